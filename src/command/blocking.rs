@@ -209,7 +209,6 @@ fn check_timeout(ctx: &WriteContext<'_>, arg: &[u8]) -> CommandResult {
     }
 }
 
-/// The end of a list or a sorted set that a command pops from.
 #[derive(Clone, Copy)]
 enum Pop {
     List(ListEnd),

@@ -20,7 +20,6 @@ use crate::types::{Db, Slot, SlotSet, UnixMs};
 /// `bulk_max_bytes` come from the log, and `one_shard` is immutable.
 #[derive(Clone, Copy, Debug)]
 pub struct Shared {
-    /// Number of databases.
     pub databases: u16,
     /// `proto-max-bulk-len`: the maximum length of a string that a command may build.
     pub bulk_max_bytes: i64,
@@ -34,15 +33,13 @@ pub struct Shared {
 /// The context of a read handler: an immutable store, the current time, and hit and miss counters.
 pub struct ReadContext<'a> {
     pub store: &'a Store,
-    /// The selected database.
     pub db: Db,
     /// The time against which expiry is checked.
     pub now: UnixMs,
     /// The feature level that determines the reply: the log entry's in a logged script, otherwise the active one.
     pub level: Level,
     pub shared: &'a Shared,
-    /// Random generator for reads such as RANDOMKEY and HRANDFIELD. In a logged script, it is the same on every
-    /// replica.
+    /// Random generator for reads such as RANDOMKEY. In a logged script, it is the same on every replica.
     pub rng: Cell<Rng>,
     pub hits: Cell<u64>,
     pub misses: Cell<u64>,
@@ -173,7 +170,6 @@ impl<'a> ReadContext<'a> {
 /// The context of a write handler: the mutable store, and the log entry's time and random generator.
 pub struct WriteContext<'a> {
     pub store: &'a mut Store,
-    /// The selected database.
     pub db: Db,
     /// The log entry's time.
     pub now: UnixMs,

@@ -20,10 +20,7 @@ use entry::Entry;
 pub use help::help;
 pub use page::commands_page;
 
-/// Executes `COMMAND` or one of its subcommands. `args[0]` is `COMMAND` itself. The caller must have checked the arity.
-///
-/// # Errors
-/// Returns Redis's error messages for invalid arguments.
+/// Executes `COMMAND` or a subcommand. `args[0]` is `COMMAND` itself. The caller must have checked the arity.
 pub fn command(renames: &Renames, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let Some(subcommand) = args.get(1) else {
         info_all(renames, reply);

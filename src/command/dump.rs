@@ -63,7 +63,6 @@ const RESTORE: CommandSpec = CommandSpec {
     ..CommandSpec::BASE
 };
 
-/// `DUMP key`
 fn dump(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let at = ctx.at(args[1]);
     let found = match ctx.lookup_meta(at.key)? {

@@ -68,9 +68,6 @@ impl Effects {
 
     /// Records the key and returns true if only kvorum can load its value. Such a key must not exist on a Redis
     /// replica.
-    ///
-    /// # Errors
-    /// Fails if the key cannot be read.
     pub fn skip_unportable(&mut self, store: &Store, at: Address<'_>, now: UnixMs) -> StorageResult<bool> {
         match store.engine(at.db, at.key).meta(at, now)?.map(|meta| meta.kind) {
             Some(Kind::Extension(id)) if !id.identity().is_portable() => {
@@ -82,9 +79,6 @@ impl Effects {
     }
 
     /// Adds a RESTORE of the key's whole value, or a DEL if the key is absent or Redis cannot load the value.
-    ///
-    /// # Errors
-    /// Fails if the value cannot be read.
     pub fn push_value(&mut self, store: &Store, at: Address<'_>, now: UnixMs) -> StorageResult<()> {
         if self.skip_unportable(store, at, now)? {
             self.push(at.db, &[b"DEL", at.key]);

@@ -124,7 +124,7 @@ impl CommandSpec {
         self.name == "LTRIM" || self.name.starts_with("ZREMRANGE")
     }
 
-    /// Whether the command [holds many elements](Self::holds_many_elements) with some arguments.
+    /// Whether `holds_many_elements` can be true for the command, given suitable arguments.
     #[inline]
     pub(crate) fn may_hold_many_elements(&self) -> bool {
         matches!(self.growth, Growth::Copy)

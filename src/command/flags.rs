@@ -56,8 +56,7 @@ impl Flags {
     pub const SCRIPT: Self = Self(1 << 29);
 
     // None of the following flags is shown to clients.
-    /// The command adds the elements in its arguments to a key that clients can block on, creating the key if
-    /// necessary.
+    /// The command adds its arguments as elements to a key that clients can block on, creating it if necessary.
     pub const PLAIN_PUSH: Self = Self(1 << 32);
     /// The outcome depends on whether a stream entry has already been delivered to a blocked consumer.
     pub const SEES_DELIVERIES: Self = Self(1 << 33);

@@ -92,10 +92,7 @@ impl FullKeyspaces {
         out
     }
 
-    /// Decodes the output of [`Self::encode`].
-    ///
-    /// # Errors
-    /// Fails if the input is truncated.
+    /// Decodes the output of [`Self::encode`]. Fails if the input is truncated.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let (mut reader, mut all) = (Reader::new(bytes, "list of full keyspaces"), Vec::new());
         while reader.remaining() > 0 {

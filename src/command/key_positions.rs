@@ -11,8 +11,6 @@ use crate::types::slot::slot_of;
 pub type KeyPositions = SmallVec<[(usize, Access); 4]>;
 
 /// Returns the positions of a request's keys. `args[0]` is the command name. The caller must have checked the arity.
-///
-/// # Errors
 /// Fails if a key count such as `numkeys` is invalid, or a required keyword such as `STREAMS` is missing.
 pub fn keys_of(spec: &CommandSpec, args: &[&[u8]]) -> Result<KeyPositions, CommandError> {
     let specs = match args.get(1).and_then(|name| find_subcommand(spec, name)) {

@@ -57,7 +57,6 @@ impl Count {
     }
 }
 
-/// Replies with items drawn at random.
 pub(super) fn reply_random(
     ctx: &ReadContext<'_>,
     items: Option<&dyn Items>,

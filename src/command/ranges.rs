@@ -58,10 +58,7 @@ impl CommandSpec {
 }
 
 /// Visits the keys of a KEYRANGE or KEYCOUNT, in order within each engine. Only keys for which `visit` returns true
-/// count towards LIMIT, which applies per engine.
-///
-/// # Errors
-/// Returns the command's errors, such as invalid arguments or an unordered engine.
+/// count towards LIMIT, which applies per engine. Fails on invalid arguments or an unordered engine.
 pub fn visit_key_range(
     ctx: &ReadContext<'_>,
     (command, args): (&str, &[&[u8]]),
@@ -312,8 +309,7 @@ impl Range<'_> {
     /// Returns the engines that can hold keys of the range. Fails if any of them is not ordered by key.
     fn engines(&self, ctx: &ReadContext<'_>, command: &str) -> Result<Vec<EngineKind>, CommandError> {
         let mut engines = Vec::new();
-        // While the keyspace rules are being changed, a key may be in the engine given by either the old or the new
-        // rules.
+        // While the keyspace rules are changing, a key may be in the engine of either the old or the new rules.
         let lists = ctx.store.placement().lists();
         let keyspaces = lists.flat_map(|rules| self.keyspaces(ctx.db, rules).into_iter().map(move |one| (rules, one)));
         for (rules, keyspace) in keyspaces {

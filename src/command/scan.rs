@@ -126,8 +126,7 @@ fn listpack_integer(score: f64) -> Option<i64> {
     (score.abs() <= MAX && score.trunc() == score).then_some(score as i64)
 }
 
-/// Runs one iteration of HSCAN, SSCAN or ZSCAN and writes the reply. The options are parsed only if the collection
-/// exists.
+/// Replies with one iteration of HSCAN, SSCAN or ZSCAN. The options are parsed only if the collection exists.
 pub(super) fn reply_step(
     items: Option<&dyn Items>,
     cursor: ScanCursor,

@@ -96,7 +96,6 @@ const CONTAINER: CommandSpec = CommandSpec {
     ..CommandSpec::BASE
 };
 
-/// The commands that manage scripts.
 pub(super) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "FUNCTION",
@@ -186,10 +185,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     },
 ];
 
-/// Splits the arguments of EVAL or a similar command into keys and other arguments.
-///
-/// # Errors
-/// Fails if `numkeys` is invalid.
+/// Splits the arguments of EVAL or a similar command into keys and other arguments. Fails if `numkeys` is invalid.
 pub fn split_keys<T: AsRef<[u8]>>(args: &[T]) -> Result<(&[T], &[T]), CommandError> {
     let count = parse_i64(args[2].as_ref()).ok_or(NOT_INTEGER)?;
     let count = usize::try_from(count).or(Err(CommandError::Static("ERR Number of keys can't be negative")))?;

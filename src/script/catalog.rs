@@ -37,10 +37,7 @@ fn source_of(text: &[u8]) -> Result<Arc<Source>, String> {
 }
 
 impl Program {
-    /// Compiles a script.
-    ///
-    /// # Errors
-    /// Returns the error reply if the script is invalid or too large.
+    /// Compiles a script. Returns the error reply if it is invalid or too large.
     pub fn script(text: &[u8], is_late: IsLate<'_>) -> Result<Arc<Self>, String> {
         let (source, flags) = (source_of(text)?, flags_of_script(text)?);
         // The image is cached, so compile it for the feature level that calls will most likely have.
@@ -71,10 +68,7 @@ pub struct Library {
 }
 
 impl Library {
-    /// Compiles a library and runs it to register its functions.
-    ///
-    /// # Errors
-    /// Returns the error reply if the library is invalid or too large.
+    /// Compiles a library and runs it to register its functions. Returns the error reply if it is invalid or too large.
     pub fn load(text: &[u8], is_late: IsLate<'_>) -> Result<Arc<Self>, String> {
         let (source, name) = (source_of(text)?, name_of_library(text)?);
         // Libraries are stored, so every build and feature level must accept the same ones.
@@ -147,10 +141,7 @@ impl Libraries {
         some
     }
 
-    /// Adds a library.
-    ///
-    /// # Errors
-    /// Returns the error reply if the library's name or one of its function names is taken.
+    /// Adds a library. Returns the error reply if its name or one of its function names is taken.
     pub fn add(&mut self, library: &Arc<Library>) -> Result<(), String> {
         if self.by_name.contains_key(&library.name) {
             return Err(format!("ERR Library '{}' already exists", library.name));

@@ -126,8 +126,7 @@ impl<'c> Commands<'c> {
         })
     }
 
-    /// Like `find`, but also replaces a renamed command's name with its declared name, which handlers and the log
-    /// require.
+    /// Like `find`, but also restores a renamed command's declared name, which handlers and the log require.
     pub(super) fn resolve(&self, args: &mut [&[u8]]) -> Option<&'static CommandSpec> {
         let spec = self.find(args)?;
         if !self.renames.is_empty() && !args[0].eq_ignore_ascii_case(spec.name.as_bytes()) {
@@ -198,8 +197,7 @@ impl<'c> Commands<'c> {
         self.spare = reply;
     }
 
-    /// Counts the most recent command error, unless the script ended with that error. `of_script` is the script's own
-    /// error.
+    /// Counts the most recent command error, unless it became the script's own error, `of_script`.
     pub(super) fn count_error(&mut self, of_script: Option<&str>) {
         if let Some(text) = self.last_error.take().filter(|text| !of_script.is_some_and(|own| own.starts_with(text))) {
             self.host.note(Event::Error(&text));

@@ -9,8 +9,7 @@ use super::header::Declaration;
 use super::host::{Abort, IsLate};
 use super::memory::Claim;
 
-/// The maximum JSON nesting depth, regardless of the script's `cjson` settings, because each level uses a native stack
-/// frame.
+/// The maximum JSON nesting depth, whatever the `cjson` settings, because each level uses a native stack frame.
 pub(super) const JSON_DEPTH_MAX: usize = 1000;
 
 pub(crate) struct Context<'c> {

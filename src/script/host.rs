@@ -94,9 +94,7 @@ pub enum Event<'e> {
 /// Executes the commands of a script.
 pub trait Host {
     /// Executes a read, a write, PUBLISH or SPUBLISH. The caller has already checked the arity and the permissions.
-    ///
-    /// # Errors
-    /// Fails if the script must be aborted.
+    /// Returns an error if the script must be aborted.
     fn execute(
         &mut self,
         spec: &'static CommandSpec,
@@ -119,9 +117,6 @@ pub trait Host {
 
     fn note(&mut self, event: Event<'_>);
 
-    /// Called periodically while a long script runs.
-    ///
-    /// # Errors
-    /// Fails if the script must be aborted.
+    /// Called periodically while a long script runs. Returns an error if the script must be aborted.
     fn poll(&mut self) -> Result<(), Abort>;
 }

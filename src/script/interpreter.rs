@@ -99,10 +99,8 @@ pub(super) fn compile(
     .map_err(|error| Fault::to_reply(error).to_string())
 }
 
-/// Runs the script of a request that ends with an [`Invocation`].
-///
-/// # Errors
-/// Returns the script's error. Unlike a command, a failed script may have changed data.
+/// Runs the script of a request that ends with an [`Invocation`]. Unlike a command, a script that returns an error may
+/// have changed data.
 pub fn run(args: &[&[u8]], environment: Environment<'_>, host: &mut dyn Host, reply: &mut Reply<'_>) -> CommandResult {
     let (invocation, request) = Invocation::split(args).ok_or(CommandError::Static("ERR the script is not named"))?;
     if !invocation.refusal.is_empty() {
@@ -117,8 +115,7 @@ pub fn run(args: &[&[u8]], environment: Environment<'_>, host: &mut dyn Host, re
             let missing = || StorageError::Corrupt { what: "script", detail: "its text is missing".to_owned() };
             let source = Source::find(&key.0).ok_or_else(missing)?;
             let mut compile = || interpreter.compile(&source, is_library, (reload_budget(edition), edition), &|| false);
-            // Compiling does not poll the host, and loading a library runs its code, so slow cases must use
-            // `block_in_place`.
+            // Compiling does not poll the host, and loading a library runs its code, so treat slow cases as blocking.
             let is_slow = is_library || source.text.len() > QUICK_TEXT_MAX_BYTES;
             let (image, _) = if is_slow { crate::runtime::block_in_place(compile) } else { compile() }?;
             if is_library {

@@ -1,4 +1,4 @@
-//! Reads the words of a command one by one.
+//! A cursor over the arguments of an `FT.*` command.
 
 use std::ops::RangeInclusive;
 
@@ -6,7 +6,7 @@ use super::error::{Result, invalid, quoted};
 use super::value::parse_number;
 use crate::types::number::parse_u64;
 
-/// The arguments that are left.
+/// The remaining arguments.
 pub(crate) struct Arguments<'a>(pub(crate) &'a [&'a [u8]]);
 
 impl<'a> Arguments<'a> {
@@ -14,12 +14,12 @@ impl<'a> Arguments<'a> {
         self.0.split_off_first().copied()
     }
 
-    /// The next argument in upper case.
+    /// Consumes the next argument and returns it in upper case.
     pub(crate) fn keyword(&mut self) -> Option<String> {
         self.next().map(|word| quoted(word).to_ascii_uppercase())
     }
 
-    /// Takes the next argument if it is this word.
+    /// Consumes the next argument and returns true if it equals `word`, ignoring case.
     pub(crate) fn accept(&mut self, word: &str) -> bool {
         self.0.first().is_some_and(|it| it.eq_ignore_ascii_case(word.as_bytes())) && self.next().is_some()
     }
@@ -41,7 +41,7 @@ impl<'a> Arguments<'a> {
         }
     }
 
-    /// A finite number that is not negative.
+    /// Parses a finite, non-negative number.
     pub(super) fn amount(&mut self, of: &str) -> Result<f64> {
         let text = self.value(of)?;
         match parse_number(text).filter(|it| it.is_finite() && *it >= 0.0) {
@@ -50,13 +50,13 @@ impl<'a> Arguments<'a> {
         }
     }
 
-    /// A count, and that many arguments.
+    /// Parses a count, and consumes and returns that many arguments.
     pub(super) fn counted(&mut self, of: &str) -> Result<Self> {
         let count = self.integer(of, 0..=self.0.len().saturating_sub(1))?;
         Ok(Self(self.0.split_off(..count).unwrap_or_default()))
     }
 
-    /// The value that a table gives to the next argument.
+    /// Looks up the next argument in `table`, ignoring case.
     pub(crate) fn choice<T: Copy>(&mut self, of: &str, table: &[(&str, T)]) -> Result<T> {
         let text = self.value(of)?;
         let Some(found) = table.iter().find(|(name, _)| text.eq_ignore_ascii_case(name.as_bytes())) else {
@@ -66,7 +66,7 @@ impl<'a> Arguments<'a> {
         Ok(found.1)
     }
 
-    /// Fails if an argument is left.
+    /// Fails if any arguments remain.
     pub(crate) fn end(&mut self) -> Result<()> {
         self.next().map_or(Ok(()), |word| unknown(&quoted(word)))
     }
@@ -76,7 +76,7 @@ pub(super) fn unknown<T>(word: &str) -> Result<T> {
     invalid(format!("Unknown argument `{word}`"))
 }
 
-/// The reverse of [`Arguments::choice`].
+/// Returns the name of a value in a table: the inverse of [`Arguments::choice`].
 pub(super) fn name_in<T: PartialEq>(table: &[(&'static str, T)], value: &T) -> &'static str {
     table.iter().find(|it| it.1 == *value).map_or("", |it| it.0)
 }

@@ -1,4 +1,4 @@
-//! The time and memory that one query may use.
+//! The time and memory limits of one query.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -7,9 +7,9 @@ use super::error::{Result, SearchError, invalid};
 use super::limits::Limits;
 use crate::clock;
 
-/// The longest TIMEOUT, which 0 stands for.
+/// The maximum timeout, which `TIMEOUT 0` selects.
 pub(crate) const TIME_MAX: Duration = Duration::from_secs(600);
-/// The clock is read once in so many steps.
+/// The number of steps between two checks of the deadline.
 const STEPS_PER_CHECK: usize = 1024;
 
 pub(crate) struct Budget {
@@ -28,7 +28,7 @@ impl Budget {
         Self { deadline, steps: Cell::new(0), bytes: Cell::new(0), max_bytes: Limits::current().memory_bytes }
     }
 
-    /// Charges work. A step is about one comparison or distance.
+    /// Charges work, and fails once the deadline has passed. A step is roughly one comparison or distance computation.
     #[inline]
     pub(crate) fn spend(&self, steps: usize) -> Result<()> {
         self.steps.set(self.steps.get() + steps);
@@ -39,7 +39,7 @@ impl Budget {
         if clock::instant() < self.deadline { Ok(()) } else { Err(SearchError::TimedOut) }
     }
 
-    /// Charges memory, and the work of filling it.
+    /// Charges memory, plus the work of filling it. Fails if the memory limit is exceeded.
     pub(super) fn keep(&self, bytes: usize) -> Result<()> {
         self.bytes.set(self.bytes.get() + bytes);
         if self.bytes.get() > self.max_bytes {

@@ -1,4 +1,4 @@
-//! Stored documents, as indexes and queries get them.
+//! The contents of stored documents, as read by indexing and by queries.
 
 use super::error::{Result, SearchError};
 use super::value::Value;
@@ -20,12 +20,12 @@ pub(crate) struct Record {
     pub(crate) expires_at: Option<UnixMs>,
 }
 
-/// Gets the position of a key, and its document if it has one.
+/// Callback that receives a key's index in the requested list, and its document if there is one.
 pub(crate) type Visit<'v> = dyn FnMut(usize, Option<Record>) -> Result<()> + 'v;
 
-/// Where documents are stored.
+/// Provides access to stored documents.
 pub(crate) trait Source {
-    /// Visits some keys in order. Of a hash, only `fields` are needed, or all without them.
+    /// Visits the documents of `keys` in order. For a hash, only `fields` are needed, or all if it is `None`.
     fn read(&self, keys: &[&[u8]], fields: Option<&[&[u8]]>, visit: &mut Visit<'_>) -> Result<()>;
 }
 
@@ -42,7 +42,8 @@ pub(super) fn field_of<'f>(fields: &'f [(Vec<u8>, Vec<u8>)], name: &[u8]) -> Opt
 }
 
 impl Content {
-    /// A field or a path. Of several JSON values it is the first, unless they are wanted `as_array`.
+    /// Returns the value of a hash field or JSON path. If a path has several matches, returns the first, or a JSON
+    /// array of all if `as_array` is set.
     pub(super) fn value(&self, path: &[u8], as_array: bool) -> Result<Value> {
         let root = match self {
             Self::Hash(fields) => return Ok(field_of(fields, path).map_or(Value::Absent, |it| Value::Text(it.into()))),
@@ -62,7 +63,7 @@ impl Content {
         })
     }
 
-    /// The same for sorting and computing, where a JSON number is a number.
+    /// Like `value`, but returns a JSON number as a number, for sorting and arithmetic.
     pub(super) fn operand(&self, path: &[u8]) -> Result<Value> {
         if let Self::Json(document) = self
             && path.starts_with(b"$")
@@ -74,7 +75,7 @@ impl Content {
         self.value(path, false)
     }
 
-    /// All fields of a hash. A JSON document has the one field `$`.
+    /// Returns all fields of a hash. A JSON document has the single field `$`.
     pub(super) fn into_fields(self, as_array: bool) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
         match self {
             Self::Hash(fields) => Ok(fields),

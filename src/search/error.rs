@@ -1,8 +1,8 @@
-//! Why a search or a change of a definition fails. Client libraries match some of these texts.
+//! Errors of searches and index definitions. Client libraries match on some of these messages.
 
 use crate::codec::{Decode, Encode};
 
-/// It crosses the bus, so new variants go at the end.
+/// Sent over the bus, so new variants must go at the end.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Encode, Decode)]
 pub(crate) enum SearchError {
     #[error("ERR {0}")]
@@ -23,10 +23,10 @@ pub(crate) enum SearchError {
     Building,
     #[error("OOM the index cannot be built while used memory is above 'maxmemory'")]
     OutOfMemory,
-    /// The state that a query was reading is gone.
+    /// The snapshot that the query was reading is no longer available.
     #[error("TRYAGAIN the index kept changing during the search")]
     Outdated,
-    /// Another layer's error reply.
+    /// An error reply from another layer, passed through unchanged.
     #[error("{0}")]
     Unavailable(String),
 }
@@ -41,7 +41,7 @@ pub(super) fn unsupported<T>(what: impl Into<String>) -> Result<T> {
     Err(SearchError::Unsupported(what.into()))
 }
 
-/// The beginning of a client's text, on one line.
+/// Truncates client input and replaces its control characters, for use in an error message.
 pub(crate) fn quoted(text: &[u8]) -> String {
     const MAX_BYTES: usize = 128;
     String::from_utf8_lossy(&text[..text.len().min(MAX_BYTES)]).replace(char::is_control, " ")

@@ -1,18 +1,18 @@
-//! The limits of queries that settings change. They hold for the whole process.
+//! The configurable query limits. They are global to the process.
 
 use parking_lot::RwLock;
 
 #[derive(Clone, Copy)]
 pub(crate) struct Limits {
-    /// For the matches and rows of one query, and for all cursors of a node.
+    /// The memory limit for the matches and rows of one query, and separately for all cursors of a node.
     pub(crate) memory_bytes: usize,
     pub(crate) search_results: usize,
     pub(crate) aggregate_results: usize,
-    /// A shorter prefix or suffix matches nothing.
+    /// A prefix or suffix query shorter than this matches nothing.
     pub(crate) affix_min_bytes: usize,
 }
 
-/// A server replaces these when it starts.
+/// The defaults, which the server replaces at startup.
 static LIMITS: RwLock<Limits> = RwLock::new(Limits {
     memory_bytes: 256 << 20,
     search_results: usize::MAX,

@@ -1,18 +1,28 @@
-//! The search engine behind `FT.*`: definitions, indexes, queries and their results. It knows no store, lock or shard.
+//! The search engine behind `FT.*`: index definitions, indexes, queries and results.
 //!
-//! | folder | purpose |
-//! |---|---|
-//! | `schema/` | definitions of indexes, their catalog, and FT.INFO |
-//! | `index/` | one replica's index: documents, terms and numbers |
-//! | `vectors/` | distances, exact scans and the HNSW graph |
-//! | `query/` | the query language, matching and scores |
-//! | `aggregate/` | expressions, reducers and the steps of FT.AGGREGATE |
-//! | `request/` | FT.SEARCH, FT.AGGREGATE and FT.HYBRID: options, one shard's part, and the merged reply |
+//! This module has no access to stores, locks or shards, and reads documents only through the `Source` trait.
+//! `shard/search/` keeps the indexes up to date, and `server/search/` fans a query out to all shards.
+//! `docs/internals/search.md` describes both.
+//!
+//! # Indexes
+//! `schema` parses FT.CREATE into a `Definition`, and keeps the catalog of definitions and aliases, which is stored in
+//! the metadata. From a definition, each replica builds an `Index` with one column per field: an inverted index for
+//! TEXT and TAG, sorted numbers for NUMERIC and GEO, and `vectors`, optionally with an HNSW graph, for VECTOR. An index
+//! is copy-on-write, so a slow query can keep its version while writes continue.
+//!
+//! # Queries
+//! `request` parses FT.SEARCH, FT.AGGREGATE and FT.HYBRID into a `Request`: a query and a pipeline of steps. On each
+//! shard, `query` evaluates the query to a bitmap of documents and scores them, and the `aggregate` steps that need no
+//! other shard produce a `Part`. The client's node merges the parts, runs the remaining steps and writes the reply.
 //!
 //! # Invariants
-//! - An index is derived from the stored documents. Nothing in it reaches the log, a snapshot or a migration.
-//! - Apart from the approximate results of a graph, no result depends on the order of writes or on the number of shards.
-//! - A query charges its time and memory to a budget, and its recursion is bounded.
+//! - Only definitions are replicated. Each replica derives its indexes from its store, and no index data reaches the
+//!   log, a snapshot or a migration.
+//! - The state machine never takes an index's lock, and no search runs in the log, because graphs differ between
+//!   replicas.
+//! - Apart from the approximate results of a graph search, no result depends on the order of writes or the number of
+//!   shards. Replicas number their documents differently, so ties are broken by key.
+//! - A query charges its time and memory to a `Budget`, and its recursion is bounded.
 
 mod aggregate;
 mod arguments;
@@ -45,7 +55,7 @@ pub(crate) use schema::catalog::{Catalog, RECORDS};
 pub(crate) use schema::definition::Definition;
 pub(crate) use schema::describe::{Summary, command_from_info};
 
-/// Whether an index defined by an FT.CREATE can run an FT.SEARCH or FT.AGGREGATE. For fuzzing.
+/// Returns whether an FT.SEARCH or FT.AGGREGATE is valid for the index that `create` defines. Used for fuzzing.
 pub fn accepts(create: &[&[u8]], request: &[&[u8]]) -> bool {
     let run = || {
         let index = Index::new(Definition::parse(0, create)?.into());

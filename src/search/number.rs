@@ -1,13 +1,13 @@
-//! Numbers that keep their digits: a double rounds 64-bit IDs, and Redis prints only 12 digits of a fraction.
+//! Exact numbers in results. A double would round 64-bit IDs, and Redis prints fractions with only 12 digits.
 
 use std::cmp::Ordering;
 
 use super::value::{Value, parse_number};
 use crate::types::json;
 
-/// From here on, several integers share a double.
+/// 2^53. From this magnitude on, a double cannot represent every integer.
 pub(super) const LONG_MIN: f64 = (1u64 << f64::MANTISSA_DIGITS) as f64;
-/// Below this, the rounding error of an integer fits into the `i32` that an index keeps.
+/// Below this, an integer's rounding error as a double fits in the `i32` that an index stores.
 const LONG_END: u128 = 10u128.pow(25);
 
 impl Value {
@@ -38,27 +38,27 @@ impl Value {
         matches!(self, Self::Long(_))
     }
 
-    /// The number that it is or spells, with its digits.
+    /// Returns the value as a number without losing digits, parsing it if it is text.
     pub(super) fn exact(&self) -> Option<Self> {
         if let Self::Text(text) = self { Self::from_digits(text) } else { self.double().map(|_| self.clone()) }
     }
 
-    /// The same, but any other value stays as it is.
+    /// Like `exact`, but returns a non-numeric value unchanged.
     pub(super) fn into_number(self) -> Self {
         self.exact().unwrap_or(self)
     }
 
-    /// The value as nodes below feature level 8 know it.
+    /// Rounds a number to a plain double, the only kind that nodes below feature level 8 support.
     pub(super) fn rounded(self) -> Self {
         self.double().map_or(self, Self::Number)
     }
 
-    /// The order of two numbers, unless one is NaN.
+    /// Compares two numbers. Returns `None` if either is NaN or not a number.
     pub(super) fn compare_numbers(&self, other: &Self) -> Option<Ordering> {
         self.double()?.partial_cmp(&other.double()?).map(|_| self.cmp(other))
     }
 
-    /// `None` for a fraction, and for a double that may have been rounded.
+    /// Returns the exact integer value, or `None` for a fraction or a double that may have been rounded.
     fn integer(&self) -> Option<i128> {
         match self {
             Self::Long(integer) => Some(*integer),
@@ -66,7 +66,8 @@ impl Value {
         }
     }
 
-    /// Arithmetic on two numbers. Long integers, and results of up to 64 bits, are exact if `of_integers` has a result.
+    /// Applies an arithmetic operation. If an operand is a `Long`, or the result is too large for a double but fits in
+    /// 64 bits, integer operands use `of_integers`. Otherwise, or if that returns `None`, it uses `of_doubles`.
     pub(super) fn compute(
         &self,
         other: &Self,

@@ -1,4 +1,4 @@
-//! Indexes against models that scan all documents.
+//! Tests of indexes, mostly against models that scan all documents.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,7 +39,7 @@ fn put_point(index: &mut Index, number: usize) {
     index.set(&(number % POINTS).to_le_bytes(), Some(&record(&[("v", &point(number))])));
 }
 
-/// The share of the ten nearest documents that the graph finds.
+/// Returns the fraction of the ten nearest documents that the graph search finds.
 fn recall(index: &Index) -> f64 {
     let (space, vectors) =
         (Space::new(ELEMENTS[4].1, 8, Metric::Euclidean), index.columns[0].vectors.as_ref().unwrap());
@@ -94,7 +94,7 @@ fn a_selective_query_takes_few_steps() {
     let count = |text: &str| {
         let mut options = query::parser::Options::default();
         options.dialect = 2;
-        // A budget first reads the clock after about a thousand steps.
+        // The deadline is first checked after about a thousand steps, so a zero timeout only fails longer queries.
         let (query, budget) =
             (options.parse(&index.definition, text.as_bytes())?, Budget::new(std::time::Duration::ZERO));
         query::matching::Matcher::new(&index, None, text::Language::English, &budget)

@@ -1,4 +1,4 @@
-//! Splits text into terms, and finds their stems.
+//! Tokenization and stemming.
 
 use std::ops::Range;
 use std::sync::LazyLock;
@@ -39,14 +39,16 @@ pub(super) fn is_default_stop_word(word: &[u8]) -> bool {
     )
 }
 
-/// Unicode's punctuation and spaces, with the zero-width space and the byte order mark. Connectors are like `_`.
+/// Unicode punctuation and spaces, plus the zero-width space and the byte order mark. Connector punctuation, like `_`,
+/// is part of a word.
 static SEPARATORS: LazyLock<ClassUnicode> =
     LazyLock::new(|| match regex_syntax::parse(r"[\p{P}\s\x{200B}\x{FEFF}--\p{Pc}]").map(Hir::into_kind) {
         Ok(HirKind::Class(Class::Unicode(class))) => class,
         _ => unreachable!("the pattern is a class"),
     });
 
-/// Shorter words are not stemmed, as in Redis. Longer ones could take quadratic time.
+/// The word lengths that are stemmed. Shorter words are skipped as in Redis, and longer ones because stemming could
+/// take quadratic time.
 const STEMMED_BYTES: std::ops::RangeInclusive<usize> = 4..=128;
 
 pub(super) fn is_in_word(byte: u8) -> bool {
@@ -55,13 +57,13 @@ pub(super) fn is_in_word(byte: u8) -> bool {
 
 pub(super) fn lowercase(text: &[u8]) -> Vec<u8> {
     match str::from_utf8(text) {
-        // Character by character, so that a prefix stays a prefix.
+        // Convert each character on its own, so that a lower-cased prefix is still a prefix of the lower-cased word.
         Ok(text) if !text.is_ascii() => text.chars().flat_map(char::to_lowercase).collect::<String>().into(),
         _ => text.to_ascii_lowercase(),
     }
 }
 
-/// Takes the bytes that `belongs` accepts from the front of a text. A backslash makes any byte belong.
+/// Consumes and returns the leading bytes that `belongs` accepts. A backslash escapes any byte.
 pub(super) fn take_escaped(text: &mut &[u8], belongs: impl Fn(u8) -> bool) -> Vec<u8> {
     let mut taken = Vec::new();
     loop {
@@ -75,7 +77,7 @@ pub(super) fn take_escaped(text: &mut &[u8], belongs: impl Fn(u8) -> bool) -> Ve
     }
 }
 
-/// Removes the backslashes before punctuation and spaces, as Redis does in a parameter.
+/// Removes backslashes before punctuation and whitespace, as Redis does in a parameter.
 pub(super) fn unescaped(mut text: &[u8]) -> Vec<u8> {
     let next = || {
         if matches!(text, [b'\\', next, ..] if next.is_ascii_punctuation() || next.is_ascii_whitespace()) {
@@ -90,7 +92,7 @@ pub(super) fn first_char(text: &[u8]) -> Option<char> {
     text[..text.len().min(4)].utf8_chunks().next()?.valid().chars().next()
 }
 
-/// Whether a character outside ASCII ends a word. No backslash changes that.
+/// Returns whether a character is a non-ASCII word separator. A backslash cannot escape these.
 fn is_separator(letter: char) -> bool {
     !letter.is_ascii() && {
         let ranges = SEPARATORS.ranges();
@@ -98,13 +100,13 @@ fn is_separator(letter: char) -> bool {
     }
 }
 
-/// The words that a word of a query stands for: two for `today—finally`.
+/// Splits a query word at non-ASCII separators. For example, `today—finally` yields two words.
 pub(super) fn pieces(word: &[u8]) -> Vec<&[u8]> {
     str::from_utf8(word)
         .map_or(vec![word], |word| word.split(is_separator).filter(|it| !it.is_empty()).map(str::as_bytes).collect())
 }
 
-/// Reads the words of a text.
+/// Splits a text into words.
 pub(super) struct Words<'t> {
     text: &'t [u8],
     at: usize,
@@ -116,7 +118,7 @@ impl<'t> Words<'t> {
         Self { text, at: 0, word: Vec::new() }
     }
 
-    /// Its place, and the word in lower case.
+    /// Returns the next word's byte range, and the word in lower case.
     #[inline]
     pub(super) fn next_word(&mut self) -> Option<(Range<usize>, &[u8])> {
         let (mut start, mut at) = (self.at, self.at);
@@ -152,7 +154,7 @@ impl<'t> Words<'t> {
     }
 }
 
-/// The stem of a word, if that differs from it.
+/// Returns the stem of a word, or `None` if it equals the word or the word is not stemmed.
 pub(super) fn stem(word: &[u8], language: Language) -> Option<Vec<u8>> {
     let word = str::from_utf8(word).ok().filter(|word| STEMMED_BYTES.contains(&word.len()))?;
     Some(Stemmer::create(language).stem(word)).filter(|stem| stem != word).map(|stem| stem.into_owned().into())

@@ -1,4 +1,4 @@
-//! The values in rows of results.
+//! Result rows and their values.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -8,10 +8,11 @@ use crate::resp::Reply;
 use crate::types::geo::{LATITUDE_MAX, LONGITUDE_MAX, Point};
 use crate::types::number::parse_f64;
 
-/// Missing values come before numbers, texts and lists. It crosses the bus, so new variants go at the end.
+/// A value in a result row. The sort order is: missing values, numbers, texts, lists. Sent over the bus, so new
+/// variants must go at the end.
 #[derive(Clone, Debug, Default, Encode, Decode)]
 pub(crate) enum Value {
-    /// The document lacks the field, so the reply leaves it out.
+    /// The document lacks the field, which is then omitted from the reply.
     #[default]
     Absent,
     Null,
@@ -20,16 +21,16 @@ pub(crate) enum Value {
     List(Vec<Value>),
     /// Since level 8: an integer that a double might round.
     Long(i128),
-    /// Since level 8: a stored double, which is printed with all its digits.
+    /// Since level 8: a stored double, which is printed at full precision.
     Precise(f64),
 }
 
-/// A number or an infinity, never NaN.
+/// Parses a number, accepting infinities but not NaN.
 pub(super) fn parse_number(text: &[u8]) -> Option<f64> {
     parse_f64(text).filter(|it| !it.is_nan())
 }
 
-/// `longitude,latitude`, with a comma or a space.
+/// Parses a longitude and a latitude, separated by a comma or a space.
 pub(super) fn parse_point(text: &[u8]) -> Option<Point> {
     let text = text.trim_ascii();
     let at = memchr::memchr(b',', text).or_else(|| memchr::memchr(b' ', text))?;
@@ -40,13 +41,13 @@ pub(super) fn point(longitude: f64, latitude: f64) -> Option<Point> {
     (longitude.abs() <= LONGITUDE_MAX && latitude.abs() <= LATITUDE_MAX).then_some(Point { longitude, latitude })
 }
 
-/// An integer that is ordered as the number is. Both zeros are equal, and so are all NaNs.
+/// Maps a double to an integer with the same ordering. Both zeros map to one value, and so do all NaNs.
 pub(super) fn ordinal(number: f64) -> u64 {
     let bits = if number.is_nan() { f64::NAN.abs() } else { number + 0.0 }.to_bits();
     if bits >> 63 == 0 { bits | 1 << 63 } else { !bits }
 }
 
-/// Integers in full, and other numbers as C's `%.12g`.
+/// Formats integers in full, and other numbers like C's `%.12g`.
 pub(super) fn format_number(number: f64) -> String {
     if number as i64 as f64 == number {
         return (number as i64).to_string();
@@ -61,7 +62,7 @@ pub(super) fn format_number(number: f64) -> String {
     format!("{}e{exponent:+03}", digits.trim_end_matches('0').trim_end_matches('.'))
 }
 
-/// The same, with more digits if the number needs them.
+/// Like `format_number`, but uses more digits if the number would not round-trip otherwise.
 fn format_precisely(number: f64) -> String {
     Some(format_number(number)).filter(|short| short.parse() == Ok(number)).unwrap_or_else(|| format!("{number:?}"))
 }
@@ -71,7 +72,7 @@ impl Value {
         matches!(self, Self::Absent | Self::Null)
     }
 
-    /// The nearest double of any kind of number.
+    /// Returns the nearest double, for any numeric variant.
     pub(super) fn double(&self) -> Option<f64> {
         match *self {
             Self::Number(number) | Self::Precise(number) => Some(number),
@@ -80,12 +81,12 @@ impl Value {
         }
     }
 
-    /// By how much a long integer exceeds its nearest double.
+    /// For a `Long`, returns the integer minus its nearest double.
     pub(super) fn rounding_error(&self) -> Option<i32> {
         if let Self::Long(integer) = *self { Some((integer - integer as f64 as i128) as i32) } else { None }
     }
 
-    /// The double that it is or spells.
+    /// Returns the value as a double, parsing it if it is text.
     pub(super) fn number(&self) -> Option<f64> {
         if let Self::Text(text) = self { parse_number(text) } else { self.double() }
     }
@@ -118,7 +119,7 @@ impl Value {
             }
     }
 
-    /// The order of a sort, in which missing values come last in either direction.
+    /// Compares for SORTBY. Missing values come last in both directions.
     pub(super) fn sort_order(&self, other: &Self, is_descending: bool) -> Ordering {
         let by_value = || if is_descending { other.cmp(self) } else { self.cmp(other) };
         self.is_missing().cmp(&other.is_missing()).then_with(by_value)
@@ -177,15 +178,15 @@ impl PartialEq for Value {
 
 impl Eq for Value {}
 
-/// One result.
+/// A result row.
 #[derive(Clone, Debug, Default, Encode, Decode)]
 pub(crate) struct Row {
     pub(super) key: Vec<u8>,
-    /// Its distance in a KNN query.
+    /// The document's distance in a KNN query.
     pub(super) distance: f64,
-    /// One for each column.
+    /// One value per column.
     pub(super) values: Vec<Value>,
-    /// All fields of the document, if they were asked for.
+    /// All fields of the document, if they were requested.
     pub(super) fields: Vec<(Vec<u8>, Vec<u8>)>,
 }
 

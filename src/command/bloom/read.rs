@@ -43,7 +43,6 @@ pub(super) fn mexists(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'
     exists(ctx, args, reply)
 }
 
-/// `BF.CARD key`
 pub(super) fn card(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     reply.integer(ctx.extension::<Filter>(args[1])?.map_or(0, |filter| filter.items().cast_signed()));
     Ok(())

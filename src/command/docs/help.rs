@@ -4,8 +4,6 @@ use crate::command::spec::{Arg, ArgKind};
 use crate::resp::Reply;
 
 /// Replies with the syntax and summary of each subcommand of `container`, as an array of simple strings like Redis's.
-///
-/// # Panics
 /// Panics if there is no such command.
 pub fn help(container: &str, reply: &mut Reply<'_>) {
     let spec = crate::command::find(container.as_bytes()).expect("containers ask for their own help");

@@ -60,7 +60,6 @@ pub(super) fn hstrlen(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'
     Ok(())
 }
 
-/// `HLEN key`
 pub(super) fn hlen(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     reply_len(ctx.hash(args[1])?.as_ref().map_or(0, len), reply);
     Ok(())
@@ -76,7 +75,6 @@ fn live_len(hash: &HashRead<'_>) -> StorageResult<usize> {
     Ok(usize::try_from(hash.live_len()?).expect("counts fit the address space"))
 }
 
-/// `HGETALL key`
 pub(super) fn hgetall(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let Some(hash) = ctx.hash(args[1])? else {
         reply.map(0);
@@ -91,12 +89,10 @@ pub(super) fn hgetall(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'
     Ok(())
 }
 
-/// `HKEYS key`
 pub(super) fn hkeys(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     halves(ctx, args[1], reply, |field, _value| field)
 }
 
-/// `HVALS key`
 pub(super) fn hvals(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     halves(ctx, args[1], reply, |_field, value| value)
 }

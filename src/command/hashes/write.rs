@@ -50,7 +50,6 @@ pub(super) fn encode_for_pairs(ctx: &mut WriteContext<'_>, key: &[u8], pairs: us
     Ok(())
 }
 
-/// Sets one field and counts the change.
 pub(super) fn set_field(ctx: &mut WriteContext<'_>, key: &[u8], field: &[u8], value: &[u8]) -> StorageResult<()> {
     let (at, now) = (ctx.at(key), ctx.now);
     ctx.engine_mut(at).hash_set(at, &[(field, value)], now)?;

@@ -35,7 +35,6 @@ pub(super) fn exists(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_
     Ok(())
 }
 
-/// `TOUCH key [key ...]`
 pub(super) fn touch(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let mut found = 0;
     for key in &args[1..] {
@@ -50,7 +49,6 @@ pub(super) fn touch(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>
     Ok(())
 }
 
-/// `TYPE key`
 pub(super) fn type_of(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     reply.simple(ctx.probe(args[1])?.map_or("none", |meta| meta.kind.name()));
     Ok(())

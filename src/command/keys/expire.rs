@@ -109,7 +109,6 @@ fn set(
     Ok(())
 }
 
-/// `PERSIST key`
 pub(super) fn persist(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let expires = ctx.meta(args[1])?.is_some_and(|meta| meta.expires_at.is_some());
     if expires {
@@ -121,22 +120,18 @@ pub(super) fn persist(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Re
     Ok(())
 }
 
-/// `TTL key`
 pub(super) fn ttl(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     tell(ctx, args[1], reply, |time, now| rounded_seconds(left_ms(time, now)))
 }
 
-/// `PTTL key`
 pub(super) fn pttl(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     tell(ctx, args[1], reply, left_ms)
 }
 
-/// `EXPIRETIME key`
 pub(super) fn expiretime(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     tell(ctx, args[1], reply, |time, _now| rounded_seconds(time.0))
 }
 
-/// `PEXPIRETIME key`
 pub(super) fn pexpiretime(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     tell(ctx, args[1], reply, |time, _now| time.0)
 }

@@ -141,10 +141,8 @@ pub struct Step {
 }
 
 impl Step {
-    /// Parses the arguments of SCAN. A single-engine cursor, issued before slots could migrate, restarts the scan.
-    ///
-    /// # Errors
-    /// Returns the same errors as a shard would.
+    /// Parses the arguments of SCAN, with the same errors as a shard. A single-engine cursor, issued before slots could
+    /// migrate, restarts the scan.
     pub fn parse(args: &[&[u8]]) -> Result<Self, CommandError> {
         let cursor = parse_cursor(args[1], Level::REDIS_8)?.0;
         let options = Options::of_scan(args, Level::REDIS_8)?;

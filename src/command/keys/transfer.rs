@@ -113,8 +113,7 @@ pub(super) struct CopyOptions {
 }
 
 impl CopyOptions {
-    /// Parses the options of COPY, given the selected database and the number of databases. Rejects copying a key to
-    /// itself.
+    /// Parses the options of COPY. `db` is the selected database. Rejects copying a key to itself.
     pub(super) fn parse(db: Db, databases: u16, args: &[&[u8]]) -> Result<Self, CommandError> {
         let mut options = Self { db, replace: false };
         let mut cursor = Cursor::new(args, 3);

@@ -17,7 +17,6 @@ pub(super) fn clamp(start: i64, stop: i64, len: u64) -> std::ops::Range<u64> {
     if start < end { start..end } else { 0..0 }
 }
 
-/// `LLEN key`
 pub(super) fn llen(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     reply.integer(ctx.list(args[1])?.map_or(0, |list| list.len()).cast_signed());
     Ok(())

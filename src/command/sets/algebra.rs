@@ -102,8 +102,7 @@ fn filter(
     Ok(found)
 }
 
-/// Returns up to `limit` members of the intersection. The cost is the size of the smallest set times the number of
-/// sets.
+/// Returns up to `limit` members of the intersection. Costs the size of the smallest set times the number of sets.
 fn intersection(sets: &dyn Sets, mut named: Vec<Named<'_>>, limit: usize) -> StorageResult<Vec<Vec<u8>>> {
     named = different(&named);
     named.cold_sort_by_key(|set| set.members);
@@ -198,7 +197,6 @@ fn store(
     Ok(())
 }
 
-/// `SINTER key [key ...]`
 pub(super) fn sinter(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let named = name_read(ctx, &args[1..])?;
     reply_members(&intersection(ctx, named, usize::MAX)?, reply);
@@ -234,7 +232,6 @@ pub(super) fn sintercard(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Repl
     Ok(())
 }
 
-/// `SUNION key [key ...]`
 pub(super) fn sunion(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let named = name_read(ctx, &args[1..])?;
     reply_members(&union(ctx, &named)?.into_members(), reply);
@@ -248,7 +245,6 @@ pub(super) fn sunionstore(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mu
     store(ctx, args[1], members, SetEncoding::Intset, "sunionstore", reply)
 }
 
-/// `SDIFF key [key ...]`
 pub(super) fn sdiff(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let named = name_read(ctx, &args[1..])?;
     reply_members(&difference(ctx, &named)?, reply);

@@ -54,7 +54,6 @@ pub(super) fn smove(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Repl
     Ok(())
 }
 
-/// `SCARD key`
 pub(super) fn scard(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     reply_len(ctx.members(args[1])?.as_ref().map_or(0, len), reply);
     Ok(())
@@ -88,7 +87,6 @@ pub(super) fn smismember(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Repl
     Ok(())
 }
 
-/// `SMEMBERS key`
 pub(super) fn smembers(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let Some(set) = ctx.members(args[1])? else {
         reply.set(0);

@@ -7,7 +7,6 @@ use crate::command::error::{CommandResult, SYNTAX};
 use crate::resp::Reply;
 use crate::storage::streams::IdRange;
 
-/// `XLEN key`
 pub(super) fn xlen(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let len = ctx.stream(args[1])?.map_or(0, |stream| stream.head().len);
     reply.integer(i64::try_from(len).unwrap_or(i64::MAX));

@@ -22,7 +22,6 @@ pub(super) enum From {
     Undelivered,
 }
 
-/// The arguments of XREAD and XREADGROUP.
 #[derive(Default)]
 pub(super) struct ReadArgs<'a> {
     level: Level,

@@ -29,7 +29,6 @@ impl References {
     }
 }
 
-/// Removes entries of one stream.
 pub(super) struct Remover {
     references: References,
     groups: Vec<GroupId>,

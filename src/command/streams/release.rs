@@ -17,8 +17,7 @@ enum Deliveries {
     Exactly(u64),
 }
 
-/// `SILENT|FAIL|FATAL IDS numids id [id ...] [RETRYCOUNT count] [FORCE]`. The options after the mode may be in any
-/// order.
+/// `SILENT|FAIL|FATAL IDS numids id [id ...] [RETRYCOUNT count] [FORCE]`. Only the mode has a fixed position.
 struct Release {
     deliveries: Deliveries,
     ids: Vec<StreamId>,

@@ -1,5 +1,4 @@
-//! Decides when an XREAD or XREADGROUP with `BLOCK` blocks and wakes up. The blocking itself is implemented by the
-//! layers above.
+//! Decides when an XREAD or XREADGROUP with `BLOCK` blocks and wakes up. The layers above do the waiting.
 
 use super::claimable::{claimable, has_idle};
 use super::read::{From, ReadArgs, no_group};
@@ -26,10 +25,7 @@ enum Look {
 }
 
 /// Returns how a stream read must block. Returns `None` if it should execute immediately, because data is available, it
-/// has no `BLOCK`, or it will fail. Does not count hits or misses.
-///
-/// # Errors
-/// Fails if an engine cannot be read.
+/// has no `BLOCK`, or it will fail. Does not count hits or misses. Fails only if an engine cannot be read.
 pub fn stream_wait(ctx: &ReadContext<'_>, args: &[&[u8]]) -> Result<Option<StreamWait>, CommandError> {
     let Ok(read @ ReadArgs { block_ms: Some(_), .. }) = ReadArgs::parse(args, ctx.now, ctx.level) else {
         return Ok(None);
@@ -52,10 +48,7 @@ pub fn stream_wait(ctx: &ReadContext<'_>, args: &[&[u8]]) -> Result<Option<Strea
 }
 
 /// Returns whether a blocked stream read should be executed: there are entries to read or claim, or its group no longer
-/// exists. As in Redis, XREAD stays blocked if its key changes to another type.
-///
-/// # Errors
-/// Fails if an engine cannot be read.
+/// exists. As in Redis, XREAD stays blocked if its key changes to another type. Fails only if an engine cannot be read.
 pub fn has_news(ctx: &ReadContext<'_>, args: &[&[u8]]) -> Result<bool, CommandError> {
     match find_news(ctx, args, Look::ForNews) {
         Err(error) if error.is_deterministic() => Ok(true),

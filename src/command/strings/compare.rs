@@ -47,7 +47,6 @@ fn digest_of(value: &[u8]) -> String {
     format!("{:0DIGEST_DIGITS$x}", XxHash3_64::oneshot(value))
 }
 
-/// `DIGEST key`
 pub(super) fn digest(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     match ctx.string(args[1])? {
         Some(value) => reply.bulk(digest_of(&value.into_bytes()).as_bytes()),

@@ -12,12 +12,10 @@ pub(in crate::command) const OVERFLOW: CommandError = CommandError::Static("ERR 
 pub(in crate::command) const NOT_FINITE: CommandError =
     CommandError::Static("ERR increment would produce NaN or Infinity");
 
-/// `INCR key`
 pub(super) fn incr(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     add(ctx, args[1], 1, reply)
 }
 
-/// `DECR key`
 pub(super) fn decr(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     add(ctx, args[1], -1, reply)
 }

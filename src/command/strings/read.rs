@@ -10,7 +10,6 @@ use crate::resp::Reply;
 use crate::storage::StorageError;
 use crate::types::number::parse_i64;
 
-/// `GET key`
 pub(super) fn get(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     match ctx.string(args[1])? {
         Some(value) => reply_string(&value, reply),
@@ -38,7 +37,6 @@ pub(super) fn mget(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>)
     Ok(())
 }
 
-/// `STRLEN key`
 pub(super) fn strlen(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     reply_len(ctx.read_string(args[1])?.map_or(0, |string| string.len()), reply);
     Ok(())

@@ -69,8 +69,7 @@ struct Options<'a> {
 }
 
 impl<'a> Options<'a> {
-    /// Parses the options of SET, starting at index `first`. An option may be repeated, but conflicting options are an
-    /// error.
+    /// Parses the options of SET from index `first`. Options may be repeated, but conflicting options are an error.
     fn of_set(args: &'a [&'a [u8]], first: usize, level: Level) -> Result<Self, CommandError> {
         let mut options = Self::default();
         let mut cursor = Cursor::new(args, first);
@@ -229,7 +228,6 @@ pub(super) fn getset(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Rep
     Ok(())
 }
 
-/// `GETDEL key`
 pub(super) fn getdel(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     if reply_old(ctx, args[1], reply)? {
         ctx.remove(args[1])?;

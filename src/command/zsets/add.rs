@@ -14,7 +14,6 @@ use crate::types::number::parse_f64;
 
 type Pairs<'a> = SmallVec<[(&'a [u8], f64); 4]>;
 
-/// The options of ZADD.
 #[derive(Clone, Copy, Default)]
 pub(in crate::command) struct AddOptions {
     pub(in crate::command) rule: ScoreRule,

@@ -1,5 +1,4 @@
-//! Union, intersection and difference of sorted sets. Plain sets are accepted as inputs, with a score of 1 for every
-//! member.
+//! Union, intersection and difference of sorted sets. Inputs may also be plain sets, whose members have score 1.
 
 use std::cell::Cell;
 

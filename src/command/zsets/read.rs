@@ -12,7 +12,6 @@ use crate::command::text::reply_len;
 use crate::level::Level;
 use crate::resp::Reply;
 
-/// `ZCARD key`
 pub(super) fn zcard(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     reply_len(ctx.zset(args[1])?.map_or(0, |zset| length(zset.len())), reply);
     Ok(())

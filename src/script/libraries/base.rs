@@ -277,8 +277,7 @@ fn remove(lua: Lua<'_>) -> Returned {
     charge_elements(lua, length - position(lua, 2, length)?)
 }
 
-/// Charges for each comparison. The cost is not known in advance, because crafted input makes Lua's quicksort
-/// quadratic.
+/// Charges for each comparison. The cost is unknown in advance: crafted input makes Lua's quicksort quadratic.
 fn sort(lua: Lua<'_>) -> Returned {
     if lua.type_of(2) != Type::Nil {
         return visit(lua);

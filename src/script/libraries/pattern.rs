@@ -1,5 +1,4 @@
-//! A matcher for Lua patterns. It replaces Lua's own, which has no time or depth limit and cannot be interrupted by a
-//! hook.
+//! A matcher for Lua patterns. Lua's own has no time or depth limit, and cannot be interrupted by a hook.
 
 use smallvec::SmallVec;
 

@@ -22,8 +22,7 @@ const SMALL_MAX_BYTES: usize = 256;
 const STEP_BYTES: usize = 8;
 const SMALL_CLASSES: usize = SMALL_MAX_BYTES / STEP_BYTES;
 const CLASSES: usize = 128;
-/// Free blocks are merged once a quarter of the heap, and at least this many bytes, has been freed since the last
-/// merge.
+/// Free blocks are merged once a quarter of the heap, and at least this much, was freed since the last merge.
 const MERGE_MIN_BYTES: usize = 256 << 10;
 /// The maximum memory that stays resident between calls.
 const RESIDENT_MAX_BYTES: usize = 16 * UNIT_BYTES;
@@ -276,7 +275,6 @@ impl Heap {
         }
     }
 
-    /// Merges adjacent free blocks.
     #[cold]
     fn merge(&self) {
         // Each block toggles the bits at its start and end. The bits of adjacent blocks cancel out, leaving the

@@ -28,7 +28,7 @@ pub(super) struct Global {
     _allocate: *mut c_void,
     /// The allocator's user data pointer.
     pub(super) core: *mut c_void,
-    /// Its low two bits are the collector's mark for new objects.
+    /// The low two bits are the GC mark given to new objects.
     pub(super) current_white: u8,
     pub(super) collector_phase: u8,
     _sweep_position: c_int,

@@ -47,8 +47,7 @@ const COLLECTION_GAP_DIVISOR: usize = 32;
 /// A version of the interpreter's observable behavior. The feature level of a log entry selects the edition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Edition {
-    /// Up to level 4: Lua's own string hash and incremental collector. A free block is only reused within its size
-    /// class.
+    /// Up to level 4: Lua's own string hash and incremental collector. Free blocks are reused only within a size class.
     #[default]
     First,
     /// From level 5 on: strings are hashed in full, collections run to completion, and free blocks are split and
@@ -103,8 +102,7 @@ impl Core {
         global.threshold_bytes = global.threshold_bytes.min(latest_bytes);
         self.threshold_bytes.set(global.threshold_bytes);
         if is_early {
-            // Charge for the extra collection, since the cost of allocations only covers collections at the normal
-            // pace.
+            // Charge for the extra collection. Allocation costs only cover collections at the normal pace.
             self.charge(live_bytes / 16);
         }
     }

@@ -441,8 +441,7 @@ impl<'l> Lua<'l> {
             self.push_bytes(b"attempt to load a binary chunk");
             return false;
         }
-        // Keep the chunk name on the stack, because the parser does not protect it from the garbage collector
-        // (CVE-2025-49844).
+        // Keep the chunk name on the stack: the parser does not protect it from the collector (CVE-2025-49844).
         self.push_bytes(name.to_bytes());
         let status = unsafe { ffi::lua_load(self.state, read, (&raw mut text).cast(), name.as_ptr()) };
         self.replace(-2);

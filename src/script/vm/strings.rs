@@ -28,8 +28,7 @@ const SWEEPING_STRINGS: u8 = 2;
 const COMPARED_BYTES_PER_STEP: usize = 64;
 
 unsafe extern "C-unwind" {
-    /// Calls the allocator and updates Lua's byte count. It never raises a Lua error, because the allocator never
-    /// returns null.
+    /// Calls the allocator and updates Lua's byte count. Raises no Lua error, because the allocator never returns null.
     fn luaM_realloc_(state: *mut ffi::lua_State, old: *mut c_void, old_bytes: usize, bytes: usize) -> *mut c_void;
 }
 

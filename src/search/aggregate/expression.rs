@@ -10,19 +10,20 @@ use crate::search::text::take_escaped;
 use crate::search::value::Value;
 
 const COMPARISONS: &[&str] = &["==", "!=", "<=", ">=", "<", ">"];
-/// By precedence, loosest first.
+/// Binary operators by ascending precedence.
 const OPERATORS: [&[&str]; 6] = [&["||"], &["&&"], COMPARISONS, &["+", "-"], &["*", "/", "%"], &["^"]];
 
-/// Finds the column of a property.
+/// Maps a property name to its column index.
 pub(in crate::search) type Resolve<'r> = dyn FnMut(&[u8]) -> Result<usize> + 'r;
 
 /// How an expression treats numbers and missing fields.
 #[derive(Clone, Copy, PartialEq)]
 pub(in crate::search) enum Rules {
-    /// An aggregation below feature level 8, where every shard must round as the older nodes do.
+    /// For aggregations below feature level 8, where every shard must round to doubles as older nodes do.
     Doubles,
     Digits,
-    /// `Digits` for FT.CREATE. As in Redis, a comparison with a missing field is false, and only `exists`, `&&` and `||` also take one.
+    /// Like `Digits`, for the FILTER of FT.CREATE. As in Redis, a comparison with a missing field is false, and any
+    /// other use of one is an error except in `exists`, `&&` and `||`.
     IndexFilter,
 }
 
@@ -49,7 +50,8 @@ enum Node {
     Constant(Value),
     Column(usize),
     Not(Box<Node>),
-    /// Operators of one precedence, applied from the left. A tree of them could be too deep to evaluate.
+    /// Operators of equal precedence, applied left to right. They are stored flat, because a tree could be too deep to
+    /// evaluate recursively.
     Chain(Box<Node>, Vec<(&'static str, Node)>),
     Call(&'static Function, Vec<Node>),
 }
@@ -73,7 +75,7 @@ impl Node {
         };
         let (first, mut rest) = (Self::chain(scanner, precedence + 1, resolve)?, Vec::new());
         while let Some(operator) = operators.iter().find(|operator| scanner.accept(operator)) {
-            // Powers are applied from the right.
+            // `^` is right-associative.
             scanner.enter()?;
             rest.push((*operator, Self::chain(scanner, precedence + usize::from(*operator != "^"), resolve)?));
             scanner.leave();
@@ -174,7 +176,8 @@ impl Node {
     }
 }
 
-/// Arithmetic on a missing value gives null, and such a value is neither less nor greater than another.
+/// Applies a binary operator. Arithmetic on a missing value yields null, and a missing value is neither less nor
+/// greater than any other.
 fn apply(operator: &str, left: &Value, right: &Value, rules: Rules) -> Result<Value> {
     let numbers = || Some((rules.round(left.exact()?), rules.round(right.exact()?)));
     let has_number = left.double().or(right.double()).is_some();

@@ -1,4 +1,4 @@
-//! The functions of expressions. Times are Unix seconds, in UTC.
+//! The built-in functions of expressions. Times are Unix seconds, in UTC.
 
 use std::borrow::Cow;
 use std::convert::identity;
@@ -13,13 +13,13 @@ use crate::search::text::lowercase;
 use crate::search::value::{Value, parse_point, point};
 use crate::types::geo::{Functions, Point, distance};
 
-/// The most pieces of `split`, and the most bytes of a time's format.
+/// The maximum number of pieces that `split` returns, and the maximum length of a time format in bytes.
 const PIECES_MAX: usize = 1024;
 
 pub(in crate::search) struct Function {
     pub(super) name: &'static str,
     pub(super) arity: RangeInclusive<usize>,
-    /// `None` for an argument of the wrong type.
+    /// Returns `None` if an argument is invalid.
     pub(super) run: fn(&[Value]) -> Option<Value>,
 }
 
@@ -36,7 +36,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
     function("log2", 1..=1, |args| math(args, libm::log2)),
     function("sqrt", 1..=1, |args| math(args, f64::sqrt)),
     function("exists", 1..=1, |args| Some(Value::from(!args[0].is_missing()))),
-    // It evaluates only the branch that it takes, so the expression does that itself.
+    // A placeholder: `Node::evaluate` implements `case`, because only the selected branch may be evaluated.
     function("case", 3..=3, |_| None),
     function("to_number", 1..=1, |args| args[0].exact()),
     function("to_str", 1..=1, |args| Some(Value::Text(args[0].text()?.into()))),
@@ -76,7 +76,7 @@ fn exact_math(args: &[Value], of_double: fn(f64) -> f64, of_integer: fn(i128) ->
     }
 }
 
-/// A long integer is usually an ID, so functions of texts take its digits.
+/// Returns a text, or the digits of a `Long`. String functions accept a `Long` because it is usually an ID.
 fn text_or_id(value: &Value) -> Option<Cow<'_, [u8]>> {
     value.text().filter(|_| matches!(value, Value::Text(_) | Value::Long(_)))
 }
@@ -89,7 +89,7 @@ fn uppercase(text: &[u8]) -> Vec<u8> {
     str::from_utf8(text).map_or_else(|_| text.to_ascii_uppercase(), |text| text.to_uppercase().into())
 }
 
-/// A negative offset counts from the end, and a negative count leaves that many bytes out.
+/// A negative offset counts from the end, and a negative count omits that many bytes at the end.
 fn substring(args: &[Value]) -> Option<Value> {
     let (text, offset, count) = (args[0].text()?, args[1].double()?, args[2].double()?);
     let within = |at: f64, len: usize| if at <= -1.0 { len.saturating_sub(-at as usize) } else { len.min(at as usize) };
@@ -125,7 +125,7 @@ fn split(args: &[Value]) -> Option<Value> {
     (pieces.len() <= PIECES_MAX).then_some(Value::List(pieces))
 }
 
-/// Each point is a text or two numbers.
+/// Each point is either one text or two numbers.
 fn geodistance(mut args: &[Value]) -> Option<Value> {
     let mut next = || -> Option<Point> {
         let first = args.split_off_first()?;
@@ -162,7 +162,7 @@ fn parse_time(args: &[Value]) -> Option<Value> {
     let (text, pattern) = (String::from_utf8_lossy(text(&args[0])?), time_format(&args[1])?);
     let mut parsed = Parsed::new();
     let time = parse_and_remainder(&mut parsed, &text, StrftimeItems::new(pattern)).and_then(|_| {
-        // What the pattern leaves out is at its beginning. A part that it has cannot be set again.
+        // Default the missing fields to January, the 1st and 00:00. Setting a field that was parsed has no effect.
         if parsed.timestamp().is_none() && parsed.to_naive_date().is_err() {
             let _ = (parsed.set_month(1), parsed.set_day(1));
         }

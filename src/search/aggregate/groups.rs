@@ -1,4 +1,4 @@
-//! GROUPBY and its reducers. Each shard reduces its own rows, and the client's node merges the states.
+//! GROUPBY and its reducers. Each shard reduces its own rows, and the client's node merges the partial states.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +15,7 @@ use crate::types::keyed_hash::keyed_hash;
 
 const SAMPLE_MAX: usize = 1000;
 
-/// Hashed with the process's secret, it gives random numbers.
+/// A counter that is hashed with the process's secret key to generate random numbers.
 static DRAWS: AtomicU64 = AtomicU64::new(0);
 
 #[derive(Clone, Copy, PartialEq)]
@@ -29,7 +29,7 @@ enum Function {
     CountDistinct,
     List,
     Quantile(f64),
-    /// By a column, which may be descending, or else by key.
+    /// FIRST_VALUE: the column to order by, or `None` to order by key, and whether the order is descending.
     First(Option<usize>, bool),
     Sample(usize),
 }
@@ -40,34 +40,35 @@ pub(in crate::search) struct Reducer {
     rules: Rules,
 }
 
-/// What a reducer has made of some rows. It crosses the bus.
+/// A reducer's partial result for some rows. Sent over the bus.
 #[derive(Debug, Default, Encode, Decode)]
 pub(crate) enum State {
     #[default]
     Empty,
-    /// The count, the sum, and the sum of the squared deviations from the mean.
+    /// The count, the sum, and the sum of squared deviations from the mean.
     Moments(f64, f64, f64),
     Extreme(f64),
     Distinct(BTreeSet<Value>),
     Numbers(Vec<f64>),
-    /// What it is sorted by, the key, and the value.
+    /// The sort value, the document key and the result value.
     First(Box<(Value, Vec<u8>, Value)>),
-    /// The values that have drawn the lowest numbers.
+    /// A random sample: the values that were assigned the lowest random numbers.
     Sample(BTreeMap<u64, Value>),
-    /// Since level 8: a sum or an extreme with its digits.
+    /// Since level 8: an exact sum, minimum or maximum.
     Exact(Value),
-    /// Since level 8, in place of `Numbers`: all numbers as doubles, and the long integers among them.
+    /// Since level 8, instead of `Numbers`: all numbers as doubles, plus the exact values of the long integers.
     ExactNumbers(Vec<f64>, Vec<i128>),
 }
 
-/// The states of the reducers for each group.
+/// Maps each group's key to the states of its reducers.
 pub(in crate::search) type Groups = BTreeMap<Vec<Value>, Vec<State>>;
 
 fn elements(value: &Value) -> &[Value] {
     if let Value::List(list) = value { list } else { std::slice::from_ref(value) }
 }
 
-/// Only the numbers that round to the quantile's double need to be sorted by their digits.
+/// Returns a quantile. It selects among the doubles first, and compares exactly only the numbers that round to the
+/// selected double.
 fn quantile(share: f64, mut all: Vec<f64>, longs: Vec<i128>) -> Value {
     let rank = ((share * all.len() as f64).ceil() as usize).saturating_sub(1);
     let (before, &mut double, behind) = all.select_nth_unstable_by(rank, f64::total_cmp);
@@ -111,7 +112,7 @@ impl Reducer {
         args.end().map(|()| Self { function, column, rules })
     }
 
-    /// The state for one row.
+    /// Returns the state for a single row.
     fn state_of(&self, row: &Row) -> State {
         let Some(value) = row.values.get(self.column).filter(|_| self.function != Function::Count) else {
             return State::Moments(1.0, 0.0, 0.0);
@@ -227,14 +228,14 @@ impl State {
     }
 }
 
-/// One GROUPBY.
+/// A GROUPBY step.
 pub(in crate::search) struct Grouping {
     pub(in crate::search) columns: Vec<usize>,
     pub(in crate::search) reducers: Vec<Reducer>,
 }
 
 impl Grouping {
-    /// A row with lists belongs to one group for each combination of their elements.
+    /// Adds a row to its group. A row with lists belongs to one group for each combination of their elements.
     pub(in crate::search) fn add(&self, groups: &mut Groups, row: &Row, budget: &Budget) -> Result<()> {
         let lists = Vec::from_iter(self.columns.iter().map(|&column| elements(&row.values[column])));
         for mut combination in 0..lists.iter().fold(1usize, |count, list| count.saturating_mul(list.len().max(1))) {
@@ -269,7 +270,7 @@ impl Grouping {
             .try_for_each(|((reducer, all), more)| reducer.merge(all, more, budget))
     }
 
-    /// One row for each group, in the order of their values.
+    /// Returns one row per group, ordered by the group's key.
     pub(in crate::search) fn rows(&self, groups: Groups) -> Vec<Row> {
         let row = |(mut values, states): (Vec<Value>, Vec<State>)| {
             values.extend(self.reducers.iter().zip(states).map(|(reducer, state)| reducer.result(state)));

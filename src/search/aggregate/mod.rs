@@ -1,4 +1,4 @@
-//! What FT.AGGREGATE does with rows.
+//! The processing steps of FT.AGGREGATE: expressions, grouping, sorting and limits.
 
 pub(super) mod expression;
 mod functions;

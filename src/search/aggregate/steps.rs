@@ -8,7 +8,7 @@ use crate::search::budget::Budget;
 use crate::search::error::Result;
 use crate::search::value::{Row, Value};
 
-/// Columns, each of which may be descending. Ties go by key.
+/// A sort order, as `(column, is descending)` pairs. Ties are broken by key.
 #[derive(Default)]
 pub(in crate::search) struct Order(pub(in crate::search) Vec<(usize, bool)>);
 
@@ -19,7 +19,7 @@ impl Order {
         orders.find(|order| order.is_ne()).unwrap_or_else(|| one.key.cmp(&other.key))
     }
 
-    /// Sorts rows, and keeps the first.
+    /// Sorts the rows and keeps the first `count`.
     pub(in crate::search) fn keep_first(&self, rows: &mut Vec<Row>, count: usize, budget: &Budget) {
         rows.sort_by(|one, other| self.compare(one, other));
         budget.release(rows.drain(count.min(rows.len())..).map(|row| row.bytes()).sum());
@@ -27,21 +27,21 @@ impl Order {
 }
 
 pub(in crate::search) enum Step {
-    /// Sets a column.
+    /// Sets a column to the value of an expression.
     Apply(usize, Expression),
     Filter(Expression),
     Group(Grouping),
-    /// Sorts, if there is an order, and keeps a range of the rows.
+    /// Sorts the rows if there is an order, and keeps a range of them.
     Arrange(Option<Order>, std::ops::Range<usize>),
 }
 
 impl Step {
-    /// Whether it looks at one row at a time.
+    /// Returns whether the step processes each row independently.
     pub(in crate::search) fn is_local(&self) -> bool {
         matches!(self, Self::Apply(..) | Self::Filter(_))
     }
 
-    /// Takes a local step, and returns whether the row stays. The budget has been charged for the row.
+    /// Applies a local step to a row, which must already be charged to the budget. Returns whether to keep the row.
     pub(in crate::search) fn keeps(&self, row: &mut Row, budget: &Budget) -> Result<bool> {
         match self {
             Self::Apply(column, expression) => {

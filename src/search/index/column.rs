@@ -1,4 +1,4 @@
-//! What an index keeps for one field. Only the parts for the field's type are filled.
+//! The index data for one schema field. Only the parts relevant to the field's type are populated.
 
 use roaring::RoaringBitmap;
 
@@ -14,10 +14,10 @@ use crate::search::value::Value;
 use crate::search::vectors::Vectors;
 use crate::types::keyed_hash::keyed_hash;
 
-/// What is known of a document's TEXT field without reading its terms.
+/// A summary of a document's TEXT field, available without reading its terms.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Digest {
-    /// Of its values; 0 without any.
+    /// A hash of the field's values, or 0 if it has none.
     hash: u64,
     words: u32,
     pub(super) highest_frequency: u32,
@@ -25,17 +25,18 @@ pub(super) struct Digest {
 
 #[derive(Clone)]
 pub(in crate::search) struct Column {
-    /// The documents that have the field.
     pub(in crate::search) present: RoaringBitmap,
     pub(in crate::search) terms: Terms,
     pub(in crate::search) numbers: Numbers,
     pub(in crate::search) vectors: Option<Box<Vectors>>,
-    /// The words of a TEXT field in all documents.
+    /// The total number of words in this TEXT field across all documents.
     pub(in crate::search) word_count: u64,
-    /// For a SORTABLE field, the first text behind a marker byte, which tells an empty text from none.
+    /// For a SORTABLE field, the first text value. It is prefixed with a marker byte to distinguish an empty text from
+    /// a missing one.
     sort_keys: Lists<u8>,
     digests: Pages<Digest>,
-    /// Restores a document's first number from its double. A field without long integers has no pages.
+    /// The correction that restores a document's first number exactly from its double. Takes no pages unless the field
+    /// has long integers.
     rounding_errors: Pages<Option<i32>>,
 }
 
@@ -54,7 +55,7 @@ impl Column {
         }
     }
 
-    /// Returns whether the words of a text have changed.
+    /// Replaces a document's values. Returns whether the words of a TEXT field changed.
     pub(super) fn set(
         &mut self,
         definition: &Definition,
@@ -137,7 +138,7 @@ impl Column {
         self.rounding_errors.get(document).copied().flatten()
     }
 
-    /// The value by which a NUMERIC, GEO or SORTABLE field sorts a document.
+    /// Returns a document's sort value for a NUMERIC, GEO or SORTABLE field.
     pub(in crate::search) fn sort_value(&self, document: u32) -> Value {
         match (self.numbers.of_documents.get(document), self.sort_keys.get(document)) {
             ([number, ..], _) => match self.rounding_error(document) {
@@ -158,7 +159,7 @@ impl Column {
         self.vectors.iter_mut().for_each(|vectors| vectors.of_documents.truncate(end));
     }
 
-    /// Its memory without the vectors.
+    /// Returns the memory used, excluding vectors.
     pub(super) fn bytes(&self) -> usize {
         size_of::<Self>() + self.terms.bytes() + self.numbers.bytes() + self.sort_keys.bytes
     }

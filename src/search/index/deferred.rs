@@ -1,4 +1,5 @@
-//! Work on an index that most queries need not wait for: the fields of an FT.ALTER, and slots that the shard does not own.
+//! Deferred indexing work that most queries need not wait for: fields added by FT.ALTER, and slots that the shard does
+//! not own.
 
 use std::sync::Arc;
 
@@ -13,13 +14,13 @@ use crate::types::{Slot, SlotSet};
 
 #[derive(Clone, Default)]
 pub(super) struct Deferred {
-    /// The shard's slots, unless it has all.
+    /// The shard's slots, or `None` if it owns all.
     owned: Option<SlotSet>,
-    /// The documents of other slots.
+    /// The documents in slots that the shard does not own.
     pub(super) foreign: RoaringBitmap,
-    /// The documents that have to be read, or read again.
+    /// The documents that must be indexed or re-indexed.
     pub(super) unread: RoaringBitmap,
-    /// Unread documents of the shard's slots lack the fields from this one on.
+    /// Unread documents in owned slots lack the fields from this index on.
     first_new_field: usize,
 }
 
@@ -28,14 +29,14 @@ impl Deferred {
         self.owned.as_ref().is_none_or(|owned| owned.contains(slot))
     }
 
-    /// The number of documents that lack new fields.
+    /// Returns the number of documents in owned slots that lack new fields.
     pub(super) fn incomplete(&self) -> u64 {
         self.unread.difference_len(&self.foreign)
     }
 }
 
 impl Index {
-    /// Adds the fields of a later version.
+    /// Adds the new fields of a later version of the definition.
     pub(crate) fn extend(&mut self, definition: &Arc<Definition>) {
         let known = self.columns.len();
         if definition.fields.len() > known {
@@ -48,13 +49,14 @@ impl Index {
         }
     }
 
-    /// Fails while a field of an FT.ALTER is incomplete.
+    /// Fails if the field was added by FT.ALTER and is not fully indexed yet.
     pub(in crate::search) fn check_built(&self, field: usize) -> Result<()> {
         let is_built = field < self.deferred.first_new_field || self.deferred.incomplete() == 0;
         if is_built { Ok(()) } else { Err(SearchError::Building) }
     }
 
-    /// Takes note of the shard's slots, and of those whose documents are stale. Returns the keys that no query can do without.
+    /// Updates the owned slots, and marks the documents in `stale` slots for re-indexing. Returns the keys that must be
+    /// re-indexed before any query can run.
     pub(crate) fn follow_slots(&mut self, owned: &SlotSet, stale: &SlotSet) -> Vec<Box<[u8]>> {
         let (deferred, mut urgent) = (&mut self.deferred, Vec::new());
         deferred.owned = (!owned.is_all()).then(|| owned.clone());
@@ -72,7 +74,7 @@ impl Index {
         urgent
     }
 
-    /// Leaves a changed key for later if the shard does not own it. Returns whether it did.
+    /// Defers indexing a changed key if the shard does not own its slot. Returns whether it was deferred.
     pub(crate) fn defer(&mut self, key: &[u8]) -> bool {
         let is_foreign = !self.deferred.owns(slot_of(key));
         if is_foreign {
@@ -86,7 +88,7 @@ impl Index {
         self.deferred.unread.iter().map(|document| self.key(document))
     }
 
-    /// The documents that queries can find in the shard's slots, unless all are there.
+    /// Returns the live documents in the shard's slots, or `None` if no documents are in other slots.
     pub(crate) fn owned_documents(&self) -> Option<RoaringBitmap> {
         (!self.deferred.foreign.is_empty()).then(|| &self.live - &self.deferred.foreign)
     }

@@ -1,4 +1,4 @@
-//! Finds and checks the values of a field in a document.
+//! Extracts and validates the values of a schema field from a document.
 
 use std::borrow::Cow;
 
@@ -9,14 +9,14 @@ use crate::search::value::{self, parse_point};
 use crate::types::geo::score_of;
 use crate::types::json::Value;
 
-/// What a document has for one field.
+/// A document's values for one field.
 #[derive(Default)]
 pub(super) struct Extracted<'c> {
     pub(super) is_present: bool,
     /// Texts, or the bytes of vectors.
     pub(super) strings: Vec<Cow<'c, [u8]>>,
     pub(super) numbers: Vec<f64>,
-    /// Of the first number, if that is a long integer.
+    /// The rounding error of the first number, if it is a long integer.
     pub(super) rounding_error: Option<i32>,
 }
 

@@ -1,4 +1,4 @@
-//! The background work on an index's graphs, and their file.
+//! Background maintenance of an index's HNSW graphs, and their file format.
 //!
 //! ```text
 //! file := graphs, encoded by `codec` | CRC-32 of them, little-endian
@@ -12,7 +12,7 @@ use crate::search::vectors::Vectors;
 use crate::search::vectors::linking::Edit;
 use crate::search::vectors::saved::SavedGraph;
 
-/// A step of work on the graph of one field.
+/// A planned change to the graph of one field.
 pub(crate) struct GraphEdit(usize, Edit);
 
 impl Index {
@@ -24,7 +24,7 @@ impl Index {
         self.vectors().any(|(_, vectors)| vectors.has_work())
     }
 
-    /// Does the slow part of a step. The index must not change before the step is applied.
+    /// Plans the next graph edit, which is the slow part. The index must not change before the edit is applied.
     pub(crate) fn plan_graph_edit(&self) -> Option<GraphEdit> {
         let (field, vectors) = self.vectors().filter(|it| it.1.has_work()).max_by_key(|it| it.1.unlinked())?;
         Some(GraphEdit(field, vectors.plan()?))
@@ -42,7 +42,7 @@ impl Index {
         Ok(bytes)
     }
 
-    /// Links the vectors that a file knows. None may be linked yet.
+    /// Restores the links of the vectors that are in a graph file. No vector may be linked yet.
     pub(crate) fn load_graphs(&mut self, file: &[u8]) -> io::Result<()> {
         let checked = file.split_last_chunk().filter(|(bytes, sum)| crc32fast::hash(bytes).to_le_bytes() == **sum);
         let graphs: Vec<SavedGraph> =

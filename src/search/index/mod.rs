@@ -1,4 +1,4 @@
-//! One replica's index. A document is known by a number, which is reused after its removal.
+//! One replica's copy of an index. Documents are identified by numbers, which are reused after a removal.
 
 mod column;
 mod deferred;
@@ -32,15 +32,15 @@ use names::Names;
 use pages::Sorted;
 use slab::Lists;
 
-/// What a document takes besides its key, and what its expiry does.
+/// The estimated memory per document, excluding its key, and per expiry.
 const DOCUMENT_BYTES: usize = 64;
 const EXPIRY_BYTES: usize = 24;
 
 #[derive(Clone, Default)]
 struct Document {
-    /// `None` for a free number.
+    /// `None` if this document number is unused.
     slot: Option<Slot>,
-    /// An `Option` would take eight bytes more.
+    /// A separate flag, because an `Option` would take eight more bytes.
     has_expiry: bool,
     expiry: UnixMs,
 }
@@ -51,24 +51,24 @@ impl Document {
     }
 }
 
-/// Clones share most of their memory, so a slow query can keep one while writes go on.
+/// An index. Clones share most of their memory, so a slow query can hold a clone while writes continue.
 #[derive(Clone)]
 pub(crate) struct Index {
     pub(crate) definition: Arc<Definition>,
     documents: Names<Document>,
     expiries: Sorted<(i64, u32)>,
     key_bytes: usize,
-    /// The documents that queries can find.
+    /// The documents that are visible to queries.
     pub(super) live: RoaringBitmap,
-    /// Those that are left out for an invalid value, and the errors.
+    /// The documents that are not indexed because of an invalid value. `errors` has their messages.
     failed: RoaringBitmap,
     errors: Lists<u8>,
-    /// From SCORE_FIELD.
+    /// Each document's score from SCORE_FIELD.
     scores: Lists<f64>,
     /// The weighted count of each document's most frequent word.
     pub(super) highest_frequencies: Lists<f64>,
     deferred: Deferred,
-    /// One for each field.
+    /// One column per schema field.
     pub(super) columns: Vec<Column>,
 }
 
@@ -100,7 +100,7 @@ impl Index {
         self.documents.find(key)
     }
 
-    /// The documents in the order of their keys, from a key on. They include those that queries cannot find.
+    /// Iterates over the documents in key order, starting at `key`. Includes documents that are not in `live`.
     pub(super) fn starting(&self, key: &[u8]) -> impl Iterator<Item = u32> {
         self.documents.starting(key)
     }
@@ -109,12 +109,12 @@ impl Index {
         self.scores.get(document).first().copied().unwrap_or(self.definition.score)
     }
 
-    /// Adds, replaces or removes the document of a key.
+    /// Adds, replaces or, if `record` is `None`, removes the document of a key.
     pub(crate) fn set(&mut self, key: &[u8], record: Option<&Record>) {
         let expires_at = record.and_then(|record| record.expires_at);
         let passes = |content: &&Content| self.definition.filter.as_ref().is_none_or(|it| it.passes(key, content));
         let content = record.map(|record| &record.content).filter(passes);
-        // A document may pass the filter once one of its fields has expired.
+        // Track a filtered-out document that has an expiry, because it may pass the filter once a field expires.
         let stays = content.is_some() || expires_at.is_some();
         let Some(document) = self.find(key).or_else(|| stays.then(|| self.add(key))) else { return };
         let before = self.documents[document].expires_at();
@@ -165,7 +165,7 @@ impl Index {
         frequencies.into_values().reduce(f64::max)
     }
 
-    /// The values of all fields, unless one is invalid.
+    /// Extracts the values of all fields. If one is invalid, records the failure and returns `None`.
     fn extract<'c>(&mut self, document: u32, content: &'c Content) -> Option<Vec<Extracted<'c>>> {
         let values = self.definition.fields.iter().map(|field| Extracted::of(field, content).map_err(|it| (field, it)));
         let (field, error) = match values.collect() {
@@ -203,12 +203,12 @@ impl Index {
         self.expiries.starting(|_| false).next().map(|entry| UnixMs(entry.0))
     }
 
-    /// The keys that have expired, or of which a field has.
+    /// Returns the keys that have expired or have an expired field.
     pub(crate) fn due_keys(&self, now: UnixMs) -> impl Iterator<Item = &[u8]> {
         self.expiries.starting(|_| false).take_while(move |entry| entry.0 < now.0).map(|entry| self.key(entry.1))
     }
 
-    /// The documents that queries can find in some slots.
+    /// Returns the live documents in `slots`.
     pub(crate) fn documents_in(&self, slots: &SlotSet) -> RoaringBitmap {
         self.live
             .iter()
@@ -216,19 +216,19 @@ impl Index {
             .collect()
     }
 
-    /// Takes a key out of some documents, or out of all.
+    /// Removes a key's document from `scope`, where `None` stands for all live documents.
     pub(crate) fn exclude(&self, key: &[u8], scope: &mut Option<RoaringBitmap>) {
         if let Some(document) = self.find(key) {
             scope.get_or_insert_with(|| self.live.clone()).remove(document);
         }
     }
 
-    /// The keys of some documents, or of all that queries can find.
+    /// Returns the keys of the documents in `scope`, or of all live documents.
     pub(crate) fn keys<'i>(&'i self, scope: Option<&'i RoaringBitmap>) -> impl Iterator<Item = &'i [u8]> {
         scope.unwrap_or(&self.live).iter().map(|document| self.key(document))
     }
 
-    /// Visits the contents of some documents. They must be as they were indexed.
+    /// Loads and visits the contents of `documents`. `source` must return them as they were when indexed.
     pub(super) fn load(
         &self,
         source: &dyn Source,
@@ -238,13 +238,14 @@ impl Index {
     ) -> Result<()> {
         let keys = Vec::from_iter(documents.iter().map(|&document| self.key(document)));
         source.read(&keys, fields, &mut |at, record| {
-            // The source does not preserve what a sweep removes.
+            // The source does not preserve data that the expiry sweep removes, so a changed expiry means that the query
+            // is outdated.
             let record = record.filter(|record| record.expires_at == self.documents[documents[at]].expires_at());
             visit(at, record.ok_or(SearchError::Outdated)?.content)
         })
     }
 
-    /// The values of a TAG field.
+    /// Returns the distinct values of a TAG field.
     pub(crate) fn tags(&self, name: &[u8], scope: Option<&RoaringBitmap>, budget: &Budget) -> Result<Vec<Vec<u8>>> {
         let Some(field) = self.definition.field(name) else { return invalid("No such field") };
         if self.definition.fields[field].kind != Kind::Tag {

@@ -1,4 +1,4 @@
-//! Numbered items that are found by their names, and listed in the order of these.
+//! A slab of named items, with lookup by name and iteration in name order.
 
 use std::sync::Arc;
 
@@ -9,9 +9,9 @@ use super::pages::Sorted;
 use super::slab::Slab;
 use crate::types::keyed_hash::keyed_hash;
 
-/// The tables are many, so that none takes long to grow, or to copy for a clone.
+/// The names are split over many hash tables, so that resizing a table or copying it on write stays fast.
 const TABLES: usize = 64;
-/// Up to this size, one table has all names.
+/// Up to this many names, a single hash table is used.
 const UNDIVIDED_MAX: usize = 4096;
 
 #[derive(Clone, Default)]
@@ -26,7 +26,7 @@ impl<T: Clone + Default> Names<T> {
         self.sorted.len()
     }
 
-    /// All numbers are below this.
+    /// Returns an exclusive upper bound on the item numbers.
     pub(super) fn end(&self) -> u32 {
         self.items.end()
     }
@@ -35,7 +35,7 @@ impl<T: Clone + Default> Names<T> {
         &self.items[number].0
     }
 
-    /// A table uses the lowest and the highest bits of a hash itself.
+    /// Picks a table by the middle bits of the hash, because the table itself uses the lowest and highest bits.
     fn table_of(&self, hash: u64) -> usize {
         (hash >> 40) as usize & self.tables.len().saturating_sub(1)
     }
@@ -46,7 +46,7 @@ impl<T: Clone + Default> Names<T> {
         self.tables.get(self.table_of(hash))?.find(hash, |&number| self.name(number) == name).copied()
     }
 
-    /// The name must be new.
+    /// Inserts an item and returns its number. The name must not exist yet.
     pub(super) fn insert(&mut self, name: &[u8], item: T) -> u32 {
         if self.tables.is_empty() || (self.tables.len() == 1 && self.len() == UNDIVIDED_MAX) {
             self.tables = vec![Default::default(); if self.len() == 0 { 1 } else { TABLES }];
@@ -78,7 +78,7 @@ impl<T: Clone + Default> Names<T> {
         self.items.remove(number);
     }
 
-    /// The numbers in order, from a name on.
+    /// Iterates over the item numbers in name order, starting at `name`.
     pub(super) fn starting(&self, name: &[u8]) -> impl Iterator<Item = u32> {
         self.sorted.starting(move |&other| self.name(other) < name)
     }

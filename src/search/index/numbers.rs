@@ -4,7 +4,7 @@ use super::pages::Sorted;
 use super::slab::Lists;
 use crate::search::value::ordinal;
 
-/// What an entry takes in runs that are two thirds full.
+/// The estimated memory per entry, assuming that runs are two thirds full.
 const ENTRY_BYTES: usize = 24;
 
 #[derive(Clone, Default)]
@@ -23,12 +23,12 @@ impl Numbers {
         }
     }
 
-    /// The documents with a number between two [ordinals](ordinal), both included.
+    /// Returns the documents with a number in an inclusive range of [ordinals](ordinal).
     pub(in crate::search) fn between(&self, (min, max): (u64, u64)) -> impl Iterator<Item = u32> {
         self.sorted.starting(move |entry| entry.0 < min).take_while(move |entry| entry.0 <= max).map(|entry| entry.1)
     }
 
-    /// About how many they are.
+    /// Estimates the number of entries in an inclusive range of ordinals.
     pub(in crate::search) fn estimate(&self, (min, max): (u64, u64)) -> usize {
         self.sorted.estimate(|entry| entry.0 < min, |entry| entry.0 <= max)
     }

@@ -1,12 +1,12 @@
-//! Sequences whose clones share their pages. A write copies the page that it changes, if a clone still has it.
+//! Copy-on-write sequences. Clones share their pages, and a write to a shared page copies only that page.
 
 use std::sync::Arc;
 
-/// With 64 items, the two counters of its `Arc` would push a page into the allocator's next size class.
+/// With 64 items, the two reference counts of the `Arc` would push a page into the allocator's next size class.
 const PAGE_ITEMS: usize = 62;
 const RUN_ITEMS_MAX: usize = 512;
 
-/// An array. Items that were never set have the default value.
+/// A paged array. Items that were never set have the default value.
 #[derive(Clone, Default)]
 pub(super) struct Pages<T>(Vec<Arc<[T; PAGE_ITEMS]>>);
 
@@ -25,14 +25,15 @@ impl<T: Clone + Default> Pages<T> {
         &mut Arc::make_mut(&mut self.0[page])[at as usize % PAGE_ITEMS]
     }
 
-    /// The items from `end` on must have the default value.
+    /// Frees the pages beyond `end`. The items from `end` on must have the default value.
     pub(super) fn truncate(&mut self, end: u32) {
         self.0.truncate((end as usize).div_ceil(PAGE_ITEMS));
         self.0.shrink_to(4 * self.0.len());
     }
 }
 
-/// An ordered set, in runs that are never empty. The order is the caller's: `is_before` holds for the items before a place.
+/// A sorted set, stored as non-empty runs. The caller defines the order by passing `is_before`, which must be true
+/// exactly for the items before the target position.
 #[derive(Clone, Default)]
 pub(super) struct Sorted<T> {
     runs: Vec<Arc<Vec<T>>>,
@@ -44,7 +45,7 @@ impl<T: Copy + PartialEq> Sorted<T> {
         self.len
     }
 
-    /// The run, and the position in it.
+    /// Returns the index of the run that contains the target position, and the offset in that run.
     fn place(&self, is_before: impl Fn(&T) -> bool) -> (usize, usize) {
         let Some((_, others)) = self.runs.split_last() else { return (0, 0) };
         let run = others.partition_point(|run| run.last().is_some_and(&is_before));
@@ -79,13 +80,13 @@ impl<T: Copy + PartialEq> Sorted<T> {
         }
     }
 
-    /// The items from a place on.
+    /// Iterates over the items from a position on.
     pub(super) fn starting(&self, is_before: impl Fn(&T) -> bool) -> impl Iterator<Item = T> {
         let (run, at) = self.place(is_before);
         self.runs[run..].iter().flat_map(|run| run.iter()).skip(at).copied()
     }
 
-    /// About how many items lie between two places.
+    /// Estimates the number of items between two positions.
     pub(super) fn estimate(&self, start: impl Fn(&T) -> bool, end: impl Fn(&T) -> bool) -> usize {
         let ((first, skipped), (last, taken)) = (self.place(start), self.place(end));
         match self.runs.get(first..last) {
@@ -97,7 +98,7 @@ impl<T: Copy + PartialEq> Sorted<T> {
 }
 
 impl<T: Copy + Ord> Sorted<T> {
-    /// Inserts or removes an item in the items' own order.
+    /// Inserts or removes an item, using the natural order of `T`.
     pub(super) fn set(&mut self, item: T, is_member: bool) {
         if is_member { self.insert(item, |it| *it < item) } else { self.remove(item, |it| *it < item) }
     }

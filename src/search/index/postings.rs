@@ -1,18 +1,18 @@
-//! The documents that have a term or a vector.
+//! Posting lists: the documents that contain a term or a vector.
 
 use std::sync::Arc;
 
 use roaring::RoaringBitmap;
 
-/// Appending to a list touches less memory than appending to a bitmap, but takes twice the room.
+/// A list becomes a bitmap at this size. Appending to a list touches less memory, but a list takes twice the space.
 const FEW_MAX: usize = 512;
 
 #[derive(Clone)]
 pub(in crate::search) enum Postings {
     One(u32),
-    /// In ascending order.
+    /// Sorted in ascending order.
     Few(Vec<u32>),
-    /// With their number.
+    /// A bitmap and its cardinality.
     Many(Arc<RoaringBitmap>, usize),
 }
 
@@ -86,7 +86,7 @@ impl Postings {
         few.iter().copied().chain(many.into_iter().flatten())
     }
 
-    /// Adds those that pass a filter.
+    /// Adds the postings to `documents`, restricted to `filter` if there is one.
     pub(in crate::search) fn add_to(&self, documents: &mut RoaringBitmap, filter: Option<&RoaringBitmap>) {
         match (self.parts(), filter) {
             ((_, Some(many)), Some(filter)) => *documents |= many & filter,
@@ -95,7 +95,7 @@ impl Postings {
         }
     }
 
-    /// Whether one of them passes a filter.
+    /// Returns whether any posting is in `filter` or, without a filter, whether there are any postings.
     pub(in crate::search) fn meets(&self, filter: Option<&RoaringBitmap>) -> bool {
         match (self.parts(), filter) {
             (_, None) => !self.is_empty(),
@@ -104,7 +104,7 @@ impl Postings {
         }
     }
 
-    /// An estimate of its memory on the heap.
+    /// Estimates the heap memory used.
     pub(in crate::search) fn bytes(&self) -> usize {
         const BITMAP_BYTES: usize = 192;
         match self {

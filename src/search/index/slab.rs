@@ -1,4 +1,4 @@
-//! Containers for things that are known by small numbers.
+//! Containers indexed by small integers.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use roaring::RoaringBitmap;
 
 use super::pages::Pages;
 
-/// Gives out the lowest free number, so that it can shrink from the end.
+/// A slab that always allocates the lowest free number, so that it can shrink from the end.
 #[derive(Clone, Default)]
 pub(in crate::search) struct Slab<T> {
     items: Pages<T>,
@@ -32,7 +32,7 @@ impl<T: Clone + Default> Slab<T> {
         self.items.truncate(self.end);
     }
 
-    /// All numbers are below this. A free one has the default value.
+    /// Returns an exclusive upper bound on the numbers in use. Free numbers below it hold the default value.
     pub(in crate::search) fn end(&self) -> u32 {
         self.end
     }
@@ -54,7 +54,7 @@ impl<T: Clone + Default> std::ops::IndexMut<u32> for Slab<T> {
     }
 }
 
-/// It is no larger than a shared slice.
+/// A list that stores a single element inline, and is no larger than an `Arc<[T]>`.
 #[derive(Clone)]
 pub(in crate::search) enum List<T> {
     One(T),
@@ -78,7 +78,7 @@ impl<T> std::ops::Deref for List<T> {
     }
 }
 
-/// A list for each document. Most have one element.
+/// A list for each document. Most lists have one element.
 #[derive(Clone, Default)]
 pub(in crate::search) struct Lists<T> {
     lists: Pages<List<T>>,
@@ -105,7 +105,7 @@ impl<T: Copy> Lists<T> {
         old
     }
 
-    /// Frees the room of documents from `end` on, which must have no elements.
+    /// Frees the space of the documents from `end` on, whose lists must be empty.
     pub(in crate::search) fn truncate(&mut self, end: u32) {
         self.lists.truncate(end);
     }

@@ -1,4 +1,4 @@
-//! The terms of a TAG or TEXT field.
+//! The inverted index of a TAG or TEXT field.
 
 use super::names::Names;
 use super::pages::Sorted;
@@ -7,9 +7,9 @@ use super::slab::Lists;
 use crate::search::text::{Language, stem};
 use crate::types::keyed_hash::keyed_hash;
 
-/// Stands between the values of a JSON array, so that no phrase spans two.
+/// A pseudo-term between the values of a JSON array, which keeps a phrase from spanning two values.
 pub(in crate::search) const GAP: u32 = u32::MAX;
-/// What a term takes besides its text, and what a stem takes.
+/// The estimated memory per term, excluding its text, and per stem.
 const TERM_BYTES: usize = 64;
 const STEM_BYTES: usize = 24;
 
@@ -18,11 +18,11 @@ pub(in crate::search) struct Terms {
     entries: Names<Postings>,
     /// `None` if words are not stemmed.
     pub(in crate::search) language: Option<Language>,
-    /// The terms that differ from their stems, by the hash of the stem.
+    /// `(hash of the stem, term)` for each term that differs from its stem.
     stems: Sorted<(u64, u32)>,
     /// Each document's terms in order.
     pub(in crate::search) of_documents: Lists<u32>,
-    /// Pairs of a document and a term.
+    /// The number of distinct (document, term) pairs.
     pub(super) records: usize,
     bytes: usize,
 }
@@ -61,7 +61,7 @@ impl Terms {
         self.stems.starting(move |entry| entry.0 < hash).take_while(move |entry| entry.0 == hash).map(|entry| entry.1)
     }
 
-    /// Adds a term if it is new. The next call of [`Self::set`] must have it.
+    /// Returns a term's number, adding it if it is new. The next call of [`Self::set`] must include a new term.
     #[inline]
     pub(super) fn number_of(&mut self, term: &[u8]) -> u32 {
         self.find(term).unwrap_or_else(|| {
@@ -72,7 +72,7 @@ impl Terms {
         })
     }
 
-    /// Replaces the terms of a document. Returns how often the most frequent one occurs.
+    /// Replaces the terms of a document. Returns the number of occurrences of its most frequent term.
     pub(super) fn set(&mut self, document: u32, mut new: Vec<u32>) -> usize {
         let mut old = self.of_documents.replace(document, &new).to_vec();
         for list in [&mut old, &mut new] {

@@ -1,4 +1,4 @@
-//! Parses what follows the name of a TAG, NUMERIC, GEO or VECTOR field, and attributes.
+//! Parses the clauses for TAG, NUMERIC, GEO and VECTOR fields, and query attributes.
 
 use super::scanner::{Scanner, literal_glob};
 use super::syntax::{Neighbours, Node, Term};
@@ -16,8 +16,8 @@ pub(super) const NEEDS_INDEX_EMPTY: &str =
 const UNITS: &[(&str, f64)] = &[("m", 1.0), ("km", 1000.0), ("mi", 1609.34), ("ft", 0.3048)];
 const TRUTHS: &[(&str, bool)] = &[("true", true), ("false", false), ("1", true), ("0", false)];
 
-/// The term for a text with a star before it, behind it, or both.
-/// It may be a piece of a longer `word`.
+/// Builds the pattern for a suffix, prefix or infix query. `text` may be one piece of a longer `word`. Returns `None`
+/// if `word` is shorter than the configured minimum.
 pub(super) fn affix(is_suffix: bool, text: &[u8], is_prefix: bool, word: &[u8]) -> Option<Term> {
     let star = |has_star: bool| b"*".repeat(has_star.into());
     (word.len() >= Limits::current().affix_min_bytes)
@@ -40,7 +40,7 @@ impl Neighbours {
             "EF_RUNTIME" => self.target.ef_runtime = args.integer(name, 1..=RESULTS_MAX)?,
             "EPSILON" => self.target.epsilon = args.amount(name)?,
             "HYBRID_POLICY" => self.target.is_exact = args.choice(name, &[("ADHOC_BF", true), ("BATCHES", false)])?,
-            // They allow shortcuts that a filtered walk has no need for.
+            // Accepted but ignored: these allow shortcuts that the filtered graph search does not need.
             "BATCH_SIZE" | "SHARD_K_RATIO" => _ = args.amount(name)?,
             _ => return unsupported(format!("the vector attribute {name}")),
         }
@@ -49,7 +49,7 @@ impl Neighbours {
 }
 
 impl Scanner<'_> {
-    /// The tags behind a `{`.
+    /// Parses the tags after a `{`.
     pub(super) fn tags(&mut self, field: Option<&Field>) -> Result<Vec<Term>> {
         let (mut terms, has) = (Vec::new(), |flag| field.is_none_or(|field| field.has(flag)));
         let cased = |text: Vec<u8>| if has(Flag::CaseSensitive) { text } else { lowercase(&text) };
@@ -74,7 +74,7 @@ impl Scanner<'_> {
         }
     }
 
-    /// A parameter stands for its value both with and without escapes.
+    /// Parses one tag. A parameter matches its value both as is and unescaped.
     fn tag(&mut self) -> Result<Vec<Vec<u8>>> {
         if let Some(value) = self.parameter()? {
             return Ok(Some(unescaped(value)).filter(|it| it != value).into_iter().chain([value.to_vec()]).collect());
@@ -91,7 +91,7 @@ impl Scanner<'_> {
         if tag.is_empty() { self.error("expected a tag") } else { Ok(vec![tag]) }
     }
 
-    /// The ordinal of a number, and 1 if a `(` excludes it.
+    /// Parses a range bound. Returns its ordinal, and 1 if `(` makes it exclusive or else 0.
     pub(super) fn bound(&mut self) -> Result<(u64, u64)> {
         let (is_open, is_negated, before) = (self.accept("("), self.accept("-"), self.rest);
         self.accept("+");
@@ -103,7 +103,7 @@ impl Scanner<'_> {
         Ok((ordinal(if is_negated { -number } else { number }), (is_open || text[0] == b'(').into()))
     }
 
-    /// The numbers behind a `[`.
+    /// Parses a numeric range after its `[`.
     pub(super) fn range(&mut self, field: usize) -> Result<Node> {
         let min = self.bound()?;
         self.accept(",");
@@ -111,7 +111,7 @@ impl Scanner<'_> {
         self.expect("]").map(|()| Node::Range(field, min.0 + min.1, max.0 - max.1))
     }
 
-    /// An operator and a number.
+    /// Parses a comparison operator and a number.
     pub(super) fn comparison(&mut self, field: usize) -> Result<Node> {
         let Some(operator) = ["==", "!=", "<=", ">=", "<", ">"].into_iter().find(|it| self.accept(it)) else {
             return self.error("expected `:` after the name of a field");
@@ -127,14 +127,14 @@ impl Scanner<'_> {
         })
     }
 
-    /// The center and the radius behind a `[`.
+    /// Parses a center and a radius after a `[`.
     pub(super) fn circle(&mut self, field: usize) -> Result<Node> {
         let mut next = || self.value().inspect(|_| _ = self.accept(","));
         let node = circle(field, &mut Arguments(&[&next()?, &next()?, &next()?, &next()?]))?;
         self.expect("]").map(|()| node)
     }
 
-    /// What follows the `[` behind a vector field.
+    /// Parses a VECTOR_RANGE clause after its `[`.
     pub(super) fn vector_range(&mut self, definition: &Definition, field: usize) -> Result<Node> {
         self.expect("VECTOR_RANGE")?;
         let radius = Arguments(&[&self.value()?]).amount("VECTOR_RANGE")?;
@@ -142,7 +142,7 @@ impl Scanner<'_> {
         self.expect("]").map(|()| Node::Within(Box::new(within)))
     }
 
-    /// What follows `=>[`.
+    /// Parses a KNN clause after `=>[`.
     pub(super) fn nearest(&mut self, definition: &Definition) -> Result<Neighbours> {
         self.expect("KNN")?;
         let count = Arguments(&[&self.value()?]).integer("KNN", 0..=RESULTS_MAX)?;
@@ -176,7 +176,7 @@ impl Scanner<'_> {
         })
     }
 
-    /// Any `=>{$name: value; …}`. Names are given in upper case.
+    /// Parses any number of `=>{$name: value; …}` blocks. `set` gets each name in upper case.
     fn attributes(&mut self, set: &mut dyn FnMut(&str, &[u8]) -> Result<()>) -> Result<()> {
         while self.accept_all(&["=>", "{"]) {
             while !self.accept("}") {
@@ -199,7 +199,7 @@ impl Scanner<'_> {
                 (_, Some(Node::Within(within))) => within.set(name, value)?,
                 ("SLOP", Some(Node::And(_, proximity))) => proximity.slop = slop(args)?,
                 ("INORDER", Some(Node::And(_, proximity))) => proximity.is_ordered = args.choice(name, TRUTHS)?,
-                // A single word is in order, and has no gaps.
+                // These have no effect on a single word.
                 ("SLOP" | "INORDER", _) => {}
                 ("PHONETIC", _) if !args.choice(name, TRUTHS)? => {}
                 _ => return unsupported(format!("the attribute {name}")),

@@ -1,4 +1,4 @@
-//! Guesses how many documents a clause matches, so that an intersection can begin with its most selective one.
+//! Estimates how many documents a clause matches, so that an intersection can start with its most selective clause.
 
 use super::syntax::{Node, Term};
 use crate::search::budget::Budget;
@@ -8,10 +8,10 @@ use crate::search::value::ordinal;
 use crate::types::geo::{Functions, Point, Shape};
 use crate::types::glob;
 
-/// A pattern whose prefix has more terms counts as matching everything.
+/// A pattern whose prefix matches more terms than this is assumed to match all documents.
 const COUNTED_TERMS_MAX: usize = 64;
 
-/// The ranges of ordinals in which the points of a circle lie.
+/// Returns the ranges of geohash ordinals that cover a circle.
 pub(super) fn boxes(center: Point, radius: f64) -> impl Iterator<Item = (u64, u64)> {
     let scores = Shape::Circle(radius).boxes(center, Functions::Portable).into_iter().map(|it| it.scores());
     scores.map(|(min, end)| (ordinal(min), ordinal(end) - 1))
@@ -56,7 +56,7 @@ impl Node {
             }
             Self::Or(nodes) => nodes.iter().map(|node| node.estimate(index, budget)).sum(),
             Self::Weighted(node, _) | Self::Counted(node) => node.estimate(index, budget),
-            // They come last, where they have the fewest candidates.
+            // Rank these last, so that they are evaluated on the fewest candidates.
             Self::All | Self::Not(_) | Self::Optional(_) | Self::Within(_) => Ok(all + 1),
         }
     }

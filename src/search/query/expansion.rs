@@ -1,4 +1,4 @@
-//! Finds the terms of a field that a word or a tag of a query stands for.
+//! Expands a query word or tag to the matching terms of a field.
 
 use roaring::RoaringBitmap;
 
@@ -9,19 +9,20 @@ use crate::search::index::terms::{GAP, Terms};
 use crate::search::text::{Language, first_char, stem};
 use crate::types::glob;
 
-/// The terms of so few documents may be quicker to scan than those of the field.
+/// With up to this many candidate documents, scanning their terms may be faster than scanning the field's.
 const CANDIDATES_MAX: u64 = 256;
-/// Of a pattern or a fuzzy word. One comparison can take the product of this and a term's length.
+/// The maximum length of a pattern or fuzzy word. One comparison can cost this length times the term's length.
 const PATTERN_MAX_BYTES: usize = 1024;
 
-/// Gets a term, and the name under which it is scored. All terms with one stem share a name.
+/// Callback that receives the name under which a term is scored, and the term's number. Terms found through the same
+/// stem share a name.
 pub(super) type Found<'f> = dyn FnMut(&[u8], u32) -> Result<()> + 'f;
 
-/// A field's terms. Those that no candidate document has may be left out.
+/// A field's terms, and optionally the candidate documents. Terms that occur in no candidate may be skipped.
 type Vocabulary<'v> = (&'v Terms, Option<&'v RoaringBitmap>);
 
 impl Term {
-    /// `language` is `None` for a field without stems.
+    /// Calls `found` for each matching term. `language` is `None` for a field without stemming.
     pub(super) fn expand(
         &self,
         vocabulary @ (terms, _): Vocabulary<'_>,
@@ -89,12 +90,12 @@ fn scan(
     RoaringBitmap::from_iter(lists.flatten().filter(|&&term| term != GAP)).into_iter().try_for_each(test)
 }
 
-/// Matches a glob in which `?` stands for a character, not a byte.
+/// Matches a glob in which `?` matches a character rather than a byte.
 fn matches_characters(mut glob: &[u8], mut text: &[u8]) -> bool {
     fn behind_first(text: &[u8]) -> &[u8] {
         &text[first_char(text).map_or(1, char::len_utf8)..]
     }
-    // What follows the last star, and the text that the star has left.
+    // The backtracking point: the glob after the last `*`, and the text that this `*` has not consumed.
     let mut retry: Option<(&[u8], &[u8])> = None;
     loop {
         (glob, text) = match (glob, text, retry) {

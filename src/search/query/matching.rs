@@ -1,4 +1,4 @@
-//! Finds the documents that match a query, as bitmaps. Positions and frequencies come from each document's own list of terms.
+//! Evaluates a query to bitmaps of documents. Word positions and frequencies come from each document's term list.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,38 +17,38 @@ use crate::search::value::ordinal;
 use crate::search::vectors::nearest::Near;
 use crate::types::geo::{Functions, Point, Shape, point_of};
 
-/// The positions between two values of an array, as in Redis.
+/// The position gap between two values of an array, as in Redis.
 const GAP_POSITIONS: usize = 100;
-/// What is kept for each term of a word, besides its name.
+/// The estimated memory per expanded term, excluding its name.
 const EXPANSION_BYTES: usize = 160;
 const SIEVE_TERMS: usize = 1024;
 
-/// The matches of a node, and of those in it that have scores.
+/// The matches of a query node, and those of its children that contribute to the score.
 pub(in crate::search) struct Matched<'q> {
     pub(super) node: &'q Node,
     pub(in crate::search) documents: RoaringBitmap,
     pub(super) children: Vec<Matched<'q>>,
-    /// The [expansions](Matcher::expansions) of a word.
+    /// For a word, its range in `Matcher::expansions`.
     expansions: std::ops::Range<usize>,
 }
 
-/// An occurrence of a query's word in a document.
+/// An occurrence of a query word in a document.
 #[derive(Clone, Copy)]
 pub(super) struct Hit {
     pub(super) expansion: usize,
     position: usize,
-    /// That of its field.
+    /// The weight of the field that contains the word.
     pub(super) weight: f64,
 }
 
 impl Matched<'_> {
-    /// Those of a document's hits that belong to this word.
+    /// Returns those of a document's hits that belong to this word.
     pub(super) fn own<'h>(&self, hits: &'h [Hit]) -> &'h [Hit] {
         let start = |of: usize| hits.partition_point(|hit| hit.expansion < of);
         &hits[start(self.expansions.start)..start(self.expansions.end)]
     }
 
-    /// Adds the expansions of the words that make a document match.
+    /// Adds to `all` the expansions of the words that make the document match.
     fn add_expansions(&self, document: u32, all: &mut RoaringBitmap) {
         all.insert_range(self.expansions.start as u32..self.expansions.end as u32);
         self.children
@@ -57,7 +57,7 @@ impl Matched<'_> {
             .for_each(|it| it.add_expansions(document, all));
     }
 
-    /// For each child that matches a document with words, their positions in ascending order.
+    /// Returns the sorted word positions for each child that matches the document through words.
     pub(super) fn positions(&self, document: u32, hits: &[Hit]) -> Vec<Vec<usize>> {
         let of_child = |child: &Self| {
             let mut all = child.positions(document, hits).concat();
@@ -70,7 +70,7 @@ impl Matched<'_> {
 }
 
 impl Proximity {
-    /// Whether one position of each list can be chosen, near enough to each other.
+    /// Returns whether one position can be chosen from each list so that the slop and order constraints hold.
     fn holds(self, lists: &[Vec<usize>], budget: &Budget) -> Result<bool> {
         let span_max = self.slop.map_or(usize::MAX, |slop| slop + lists.len().saturating_sub(1));
         let from = |list: &Vec<usize>, least: usize| list.get(list.partition_point(|&at| at < least)).copied();
@@ -89,24 +89,24 @@ impl Proximity {
     }
 }
 
-/// One query's work on one index.
+/// The state of one query's evaluation on one index.
 pub(in crate::search) struct Matcher<'q> {
     pub(in crate::search) index: &'q Index,
-    /// The documents that count, unless all do.
+    /// The documents to consider, or `None` for all.
     pub(in crate::search) scope: Option<&'q RoaringBitmap>,
     pub(in crate::search) budget: &'q Budget,
     language: Language,
-    /// The TEXT fields.
+    /// The indexes of the TEXT fields.
     pub(super) texts: Vec<usize>,
-    /// The names of the terms and stems that the words stand for, word by word.
+    /// The names of the terms and stems that the query's words expand to, grouped by word.
     pub(super) expansions: Vec<Vec<u8>>,
-    /// The expansions that a term of a field belongs to.
+    /// Maps `(field, term)` to its indexes in `expansions`.
     wanted: HashMap<(usize, u32), Vec<usize>>,
-    /// Spares most words of a document the look-up in `wanted`.
+    /// A filter over term numbers that lets most words of a document skip the lookup in `wanted`.
     may_be_wanted: [bool; SIEVE_TERMS],
-    /// The documents with each name, if they are counted.
+    /// The documents that contain each expansion name. Only collected for statistics.
     pub(super) frequencies: Option<BTreeMap<Vec<u8>, RoaringBitmap>>,
-    /// By alias and document.
+    /// Vector distances, by alias and document.
     pub(in crate::search) distances: BTreeMap<&'q [u8], HashMap<u32, f64>>,
 }
 
@@ -134,7 +134,7 @@ impl<'q> Matcher<'q> {
         }
     }
 
-    /// The matches among some candidates, or among all documents.
+    /// Evaluates a node on the candidates in `among`, or on all documents.
     pub(in crate::search) fn find(&mut self, node: &'q Node, among: Option<&RoaringBitmap>) -> Result<Matched<'q>> {
         let (all, first) = (among.unwrap_or(&self.index.live), self.expansions.len());
         node.fields().iter().try_for_each(|&field| self.index.check_built(field))?;
@@ -222,7 +222,7 @@ impl<'q> Matcher<'q> {
         word: &Term,
         among: Option<&RoaringBitmap>,
     ) -> Result<RoaringBitmap> {
-        // Names are numbered in their order, so that all shards add up a score in the same order.
+        // Number the expansions in name order, so that all shards sum a score in the same order.
         let (mut documents, mut named) = (RoaringBitmap::new(), BTreeMap::<Vec<u8>, Vec<(usize, u32)>>::new());
         for &field in fields {
             let language = (!self.index.definition.fields[field].has(Flag::NoStem)).then_some(self.language);
@@ -268,7 +268,7 @@ impl<'q> Matcher<'q> {
         self.bitmap(documents.into_iter())
     }
 
-    /// The nearest documents in order. Ties go by key.
+    /// Returns the nearest documents by ascending distance. Ties are broken by key.
     pub(in crate::search) fn nearest(
         &mut self,
         wanted: &'q Neighbours,
@@ -288,7 +288,7 @@ impl<'q> Matcher<'q> {
         Ok(found)
     }
 
-    /// Tells whether a word in a field is one of those that make a document match.
+    /// Returns a predicate for whether a word in a field is one of those that make the document match.
     pub(in crate::search) fn matching_words(&self, root: &Matched<'_>, document: u32) -> impl Fn(usize, &[u8]) -> bool {
         let mut all = RoaringBitmap::new();
         root.add_expansions(document, &mut all);
@@ -299,7 +299,8 @@ impl<'q> Matcher<'q> {
         }
     }
 
-    /// Where a document has the words that were found so far, by expansion. Positions run on from one field to the next.
+    /// Returns the document's occurrences of the words expanded so far, sorted by expansion. Positions continue from
+    /// one field to the next.
     pub(super) fn hits(&self, document: u32) -> Result<Vec<Hit>> {
         let (mut hits, mut position) = (Vec::new(), 0);
         for &field in &self.texts {

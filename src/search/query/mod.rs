@@ -1,4 +1,4 @@
-//! The query language.
+//! The query language: parsing, matching and scoring.
 
 mod clauses;
 mod estimate;

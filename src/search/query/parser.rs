@@ -1,7 +1,8 @@
 //! Parses the operators and words of a query, and the options that change its meaning.
 //!
-//! In dialect 2, `-`, `~` and a field's name apply to one word, and `|` binds less tightly than a space. In dialect 1 they apply to
-//! a run of words, and `|` binds more tightly. A clause of stop words is `None`, and is left out.
+//! In dialect 2, `-`, `~` and a field name apply to one word, and `|` has lower precedence than a space. In dialect 1,
+//! they apply to a sequence of words, and `|` has higher precedence. A clause that only has stop words parses to `None`
+//! and is dropped.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,7 +22,7 @@ type Fields = Arc<[usize]>;
 #[derive(Default)]
 pub(in crate::search) struct Options<'q> {
     pub(in crate::search) parameters: Parameters<'q>,
-    /// 0 stands for 1.
+    /// 0 means the default, dialect 1.
     pub(in crate::search) dialect: usize,
     is_verbatim: bool,
     keeps_stop_words: bool,
@@ -31,7 +32,7 @@ pub(in crate::search) struct Options<'q> {
 }
 
 impl<'q> Options<'q> {
-    /// Reads an option, if it is one of these.
+    /// Parses the option `word`. Returns false if it is not a query option.
     pub(in crate::search) fn accept(
         &mut self,
         word: &str,
@@ -99,13 +100,14 @@ fn joined(mut nodes: Vec<Node>, join: impl FnOnce(Vec<Node>) -> Node) -> Option<
     if nodes.len() > 1 { Some(join(nodes)) } else { nodes.pop() }
 }
 
-/// The words of a phrase, or the pieces of one word such as `O’Brien`.
+/// Joins nodes that must be adjacent and in order: the words of a phrase, or the pieces of a word such as `O’Brien`.
 fn adjacent(nodes: Vec<Node>) -> Option<Node> {
     joined(nodes, |nodes| Node::And(nodes, Proximity { slop: Some(0), is_ordered: true }))
 }
 
 impl Parser<'_> {
-    /// Apostrophes and hyphens join the pieces of one word. Other punctuation and spaces separate words.
+    /// Joins the nodes for the pieces of `text`. Pieces separated only by apostrophes or hyphens must be adjacent. With
+    /// other separators, they count as separate words.
     fn of_pieces(&self, text: &[u8], nodes: Vec<Node>) -> Option<Node> {
         let letters = String::from_utf8_lossy(text).replace(['‘', '’', '\u{2010}', '\u{2011}'], "");
         if pieces(letters.as_bytes()).len() > 1 {
@@ -119,7 +121,7 @@ impl Parser<'_> {
         self.options.dialect < 2
     }
 
-    /// Skips the punctuation that only separates words, and tells whether a clause follows.
+    /// Skips punctuation that only separates words, and returns whether a clause follows.
     fn is_at_clause(&mut self) -> bool {
         while let Some(byte) = self.scanner.peek() {
             let before = self.scanner.rest;
@@ -196,7 +198,7 @@ impl Parser<'_> {
         self.scanner.expect(")").map(|()| Node::Missing(field))
     }
 
-    /// What follows an `@`. In dialect 1, a field that is unknown or of another type matches nothing.
+    /// Parses a field clause after its `@`. In dialect 1, a field that is unknown or of the wrong type matches nothing.
     fn in_field(&mut self, searched: &Fields) -> Result<Option<Node>> {
         let (index, is_lenient, start, mut named) =
             (self.index, self.is_first_dialect(), self.scanner.rest, Vec::new());
@@ -282,7 +284,7 @@ impl Parser<'_> {
         if is_suffix && !scanner.rest.first().is_some_and(|&byte| is_in_word(byte) || b"$\\".contains(&byte)) {
             return Ok(Some(Node::All));
         }
-        // A parameter that vanished as a stop word would widen the query.
+        // A parameter is never dropped as a stop word, because that would widen the query.
         let is_parameter = scanner.peek() == Some(b'$');
         let (text, is_prefix) =
             (lowercase(&scanner.word_or_parameter()?), marks.is_none() && scanner.accept_attached("*"));

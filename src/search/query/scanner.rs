@@ -1,4 +1,4 @@
-//! Reads the pieces of a query or an expression.
+//! The lexer for queries and expressions.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use crate::search::text::{is_in_word, take_escaped, unescaped};
 
 const DEPTH_MAX: usize = 64;
 const CLAUSES_MAX: usize = 100_000;
-/// Of the text, and of the parameters as often as it uses them.
+/// The limit on the text plus its parameters, which count once per use.
 const TEXT_MAX_BYTES: usize = 16 << 20;
 
 pub(in crate::search) type Parameters<'q> = BTreeMap<&'q [u8], &'q [u8]>;
@@ -32,7 +32,7 @@ impl<'q> Scanner<'q> {
         Err(SearchError::Syntax { offset: self.length - self.rest.len(), near, detail: detail.into() })
     }
 
-    /// Begins a clause, in which others may be nested.
+    /// Enters a clause, and checks the limits on depth, clause count and size. Must be paired with `leave`.
     pub(in crate::search) fn enter(&mut self) -> Result<()> {
         (self.depth, self.clauses) = (self.depth + 1, self.clauses + 1);
         if self.depth > DEPTH_MAX {
@@ -48,13 +48,13 @@ impl<'q> Scanner<'q> {
         self.depth -= 1;
     }
 
-    /// The next byte after white space.
+    /// Skips whitespace and returns the next byte.
     pub(in crate::search) fn peek(&mut self) -> Option<u8> {
         self.rest = self.rest.trim_ascii_start();
         self.rest.first().copied()
     }
 
-    /// Takes some characters in any case, if they follow directly.
+    /// Consumes `text`, ignoring case, if it follows without any whitespace.
     pub(super) fn accept_attached(&mut self, text: &str) -> bool {
         let is_next = self.rest.get(..text.len()).is_some_and(|next| next.eq_ignore_ascii_case(text.as_bytes()));
         is_next && self.rest.split_off(..text.len()).is_some()
@@ -65,7 +65,7 @@ impl<'q> Scanner<'q> {
         self.accept_attached(text)
     }
 
-    /// Takes all of some texts, or none.
+    /// Consumes `texts` in sequence if they all follow, and otherwise consumes none of them.
     pub(super) fn accept_all(&mut self, texts: &[&str]) -> bool {
         self.peek();
         let (before, are_next) = (self.rest, texts.iter().all(|text| self.accept(text)));
@@ -77,7 +77,7 @@ impl<'q> Scanner<'q> {
         if self.accept(text) { Ok(()) } else { self.error(format!("expected `{text}`")) }
     }
 
-    /// The bytes that `belongs` accepts; at least one.
+    /// Consumes one or more bytes that `belongs` accepts.
     fn run(&mut self, belongs: fn(u8) -> bool) -> Result<Vec<u8>> {
         let word = take_escaped(&mut self.rest, belongs);
         if word.is_empty() { self.error("expected a word or a number") } else { Ok(word) }
@@ -87,7 +87,7 @@ impl<'q> Scanner<'q> {
         self.run(is_in_word)
     }
 
-    /// The value of a `$name`, if one follows. It is never parsed as a query.
+    /// Returns the value of a `$name` parameter, if one follows. The value is never parsed as query syntax.
     pub(in crate::search) fn parameter(&mut self) -> Result<Option<&'q [u8]>> {
         if !self.accept("$") {
             return Ok(None);
@@ -105,13 +105,13 @@ impl<'q> Scanner<'q> {
         self.parameter()?.map_or_else(|| self.word(), |value| Ok(unescaped(value)))
     }
 
-    /// A word, a number or a parameter.
+    /// Consumes a word, a number or a parameter.
     pub(super) fn value(&mut self) -> Result<Vec<u8>> {
         let belongs = |byte| is_in_word(byte) || b"+-.".contains(&byte);
         self.parameter()?.map_or_else(|| self.run(belongs), |value| Ok(value.to_vec()))
     }
 
-    /// The text between quotes, with its backslashes, if an opening and a closing quote follow.
+    /// Consumes a quoted string, if a complete one follows, and returns its contents without unescaping them.
     pub(in crate::search) fn in_quotes(&mut self) -> Option<&'q [u8]> {
         let quote = self.peek().filter(|it| b"\"'".contains(it))?;
         let (text, mut behind) = (&self.rest[1..], &self.rest[1..]);
@@ -120,7 +120,7 @@ impl<'q> Scanner<'q> {
         Some(&text[..text.len() - behind.len()])
     }
 
-    /// The glob for a `w'…'`, if one follows.
+    /// Consumes a `w'…'` wildcard, if one follows, and converts it to a glob.
     pub(super) fn wildcard(&mut self) -> Result<Option<Vec<u8>>> {
         if self.peek() != Some(b'w') || !self.rest.starts_with(b"w'") {
             return Ok(None);
@@ -138,7 +138,7 @@ impl<'q> Scanner<'q> {
     }
 }
 
-/// The glob that matches only this text.
+/// Escapes a text so that it matches literally in a glob.
 pub(super) fn literal_glob(text: &[u8]) -> Vec<u8> {
     text.iter().flat_map(|byte| b"*?[\\".contains(byte).then_some(b'\\').into_iter().chain([*byte])).collect()
 }

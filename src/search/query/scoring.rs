@@ -1,4 +1,4 @@
-//! The relevance of a document to the words of a query.
+//! Relevance scoring.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use crate::search::error::Result;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::search) enum Scorer {
     Bm25,
-    /// Divided by the highest score of all matches.
+    /// BM25 divided by the highest score of all matches.
     NormalizedBm25,
     /// The older variant, which ignores the document's length.
     LegacyBm25,
@@ -31,15 +31,15 @@ pub(in crate::search) const SCORERS: &[(&str, Scorer)] = &[
     ("DOCSCORE", Scorer::DocumentScore),
 ];
 
-/// BM25's saturation. Redis's scores show that it has single precision.
+/// BM25's saturation parameter. Redis's scores show that it uses single precision.
 const K1: f64 = 1.2f32 as f64;
 const B: f64 = 0.75;
 
-/// What scores need to know of all documents. It has only integers, so its sum does not depend on the shards.
+/// The corpus statistics for scoring. They are all integers, so their sum does not depend on how keys are sharded.
 #[derive(Clone, Debug, Default, Encode, Decode)]
 pub(crate) struct Statistics {
     documents: u64,
-    /// By field.
+    /// The total number of words in each field.
     words: BTreeMap<usize, u64>,
     /// The number of documents with each term or stem.
     frequencies: BTreeMap<Vec<u8>, u64>,
@@ -83,7 +83,7 @@ pub(in crate::search) struct Scoring<'s> {
     root: &'s Matched<'s>,
     scorer: Scorer,
     average_length: f64,
-    /// Not with NOFREQS.
+    /// False if the index has NOFREQS.
     counts_words: bool,
     /// The inverse document frequency of each expansion.
     rarities: Vec<f64>,
@@ -100,7 +100,7 @@ impl<'s> Scoring<'s> {
         let length: f64 =
             all.words.iter().filter_map(|(&at, &count)| Some(fields.get(at)?.weight * count as f64)).sum();
         let rarity = |name: &Vec<u8>| {
-            // A term may have come since the shards were counted.
+            // The term may have been added after the statistics were collected.
             let count = all.frequencies.get(name).map_or(1, |&count| count.max(1)) as f64;
             match scorer {
                 Scorer::Bm25 | Scorer::NormalizedBm25 => libm::log(1.0 + (documents - count + 0.5) / (count + 0.5)),
@@ -153,7 +153,7 @@ impl<'s> Scoring<'s> {
         let children = matched.children.iter().filter(|child| child.documents.contains(document));
         let parts = terms.chain(children.map(|child| self.sum(child, document, length, hits)));
         match matched.node {
-            // As in Redis, `*` counts as a word that each document has once.
+            // As in Redis, `*` counts as a word that occurs once in each document.
             Node::All | Node::Counted(_) => 1.0,
             Node::Weighted(_, weight) => weight * parts.sum::<f64>(),
             Node::Or(_) | Node::Word(..) if self.scorer == Scorer::DisMax => parts.fold(0.0, f64::max),
@@ -161,7 +161,8 @@ impl<'s> Scoring<'s> {
         }
     }
 
-    /// The root of the summed squares of the least distances between consecutive words of the query.
+    /// Returns the slop penalty: the Euclidean norm of the minimum distances between consecutive query words, at least
+    /// 1.
     fn spread(&self, document: u32, hits: &[Hit]) -> f64 {
         let least = |pair: &[Vec<usize>]| {
             let around = |&at: &usize| {

@@ -1,26 +1,26 @@
-//! A parsed query. Fields are known by their positions in the schema, and parameters are filled in.
+//! The syntax tree of a query. Fields are indexes into the schema, and parameters are already substituted.
 
 use std::sync::Arc;
 
 use crate::search::vectors::nearest::Target;
 use crate::types::geo::Point;
 
-/// What a word or a tag has to be.
+/// How a word or tag is matched.
 #[derive(Clone, Debug)]
 pub(in crate::search) enum Term {
     Exact(Vec<u8>),
-    /// The word, and those with the same stem.
+    /// The word, and all words with the same stem.
     Stemmed(Vec<u8>),
     /// A glob.
     Pattern(Vec<u8>),
-    /// Within a Levenshtein distance.
+    /// Words within the given Levenshtein distance.
     Fuzzy(Vec<u8>, usize),
 }
 
-/// How near to each other the words of an intersection have to be.
+/// Proximity constraints on the words of an intersection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::search) struct Proximity {
-    /// The most other words between them.
+    /// The maximum number of intervening words.
     pub(in crate::search) slop: Option<usize>,
     pub(in crate::search) is_ordered: bool,
 }
@@ -29,7 +29,7 @@ pub(in crate::search) struct Proximity {
 pub(in crate::search) struct Neighbours {
     pub(in crate::search) field: usize,
     pub(in crate::search) target: Target,
-    /// The name of the distance in the results.
+    /// The name under which the distance appears in the results.
     pub(in crate::search) alias: Option<Vec<u8>>,
 }
 
@@ -37,27 +37,27 @@ pub(in crate::search) struct Neighbours {
 pub(in crate::search) enum Node {
     All,
     Nothing,
-    /// In any of these TEXT fields.
+    /// A word in any of these TEXT fields.
     Word(Arc<[usize]>, Term),
     Tags(usize, Vec<Term>),
-    /// Between the ordinals of two numbers, both included.
+    /// A field and an inclusive range of ordinals.
     Range(usize, u64, u64),
-    /// Within so many meters.
+    /// A field, a center, and a radius in meters.
     Circle(usize, Point, f64),
     Missing(usize),
     Within(Box<Neighbours>),
     And(Vec<Node>, Proximity),
     Or(Vec<Node>),
     Not(Box<Node>),
-    /// Matches everything, and adds to the score.
+    /// Matches all documents. The inner node only affects the score.
     Optional(Box<Node>),
     Weighted(Box<Node>, f64),
-    /// Has no words, and adds 1 to the score.
+    /// A clause without words that adds 1 to the score.
     Counted(Box<Node>),
 }
 
 impl Node {
-    /// Visits it and the nodes in it, except negated ones.
+    /// Visits this node and its descendants, except those under a `Not`.
     pub(in crate::search) fn for_each<'n>(&'n self, visit: &mut dyn FnMut(&'n Self)) {
         visit(self);
         match self {
@@ -67,7 +67,7 @@ impl Node {
         }
     }
 
-    /// The fields that it reads itself.
+    /// Returns the fields that this node reads directly.
     pub(super) fn fields(&self) -> &[usize] {
         match self {
             Self::Word(fields, _) => fields,
@@ -78,21 +78,21 @@ impl Node {
         }
     }
 
-    /// Whether it has words that count toward a score.
+    /// Returns whether the node contains words that contribute to the score.
     pub(in crate::search) fn has_words(&self) -> bool {
         let mut has_words = false;
         self.for_each(&mut |node| has_words |= matches!(node, Self::Word(..)));
         has_words
     }
 
-    /// Whether its matches can differ in their scores.
+    /// Returns whether the node's matches can have different scores.
     pub(in crate::search) fn has_scores(&self) -> bool {
         let mut has_scores = false;
         self.for_each(&mut |node| has_scores |= matches!(node, Self::Word(..) | Self::Counted(_)));
         has_scores
     }
 
-    /// The same as a clause that adds to the score.
+    /// Makes the node contribute to the score, unless it already does or is a negation.
     pub(super) fn scored(self) -> Self {
         match self {
             _ if self.has_scores() => self,
@@ -106,12 +106,12 @@ impl Node {
 #[derive(Clone, Debug)]
 pub(in crate::search) struct Query {
     pub(in crate::search) root: Node,
-    /// Of the root's matches, only the nearest count.
+    /// A KNN clause, which selects the nearest of the root's matches.
     pub(in crate::search) nearest: Option<Neighbours>,
 }
 
 impl Query {
-    /// The names of the distances that it yields.
+    /// Returns the names of the distances that the query yields.
     pub(in crate::search) fn aliases(&self) -> Vec<&[u8]> {
         let mut aliases = Vec::from_iter(self.nearest.iter().filter_map(|it| it.alias.as_deref()));
         self.root.for_each(&mut |node| {

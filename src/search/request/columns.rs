@@ -1,4 +1,4 @@
-//! The columns of rows, and where their values come from.
+//! The columns of result rows, and the origins of their values.
 
 use crate::search::arguments::Arguments;
 use crate::search::error::{Result, invalid, quoted};
@@ -12,17 +12,19 @@ const COLUMNS_MAX_BYTES: usize = 2 << 20;
 pub(super) enum Origin {
     Key,
     Score,
-    /// The distance with this alias.
+    /// The vector distance with this alias.
     Distance(Vec<u8>),
-    /// What the index keeps of a field for sorting.
+    /// A field's sort value, read from the index.
     Indexed(usize),
-    /// A field or a path of the stored document.
+    /// A hash field or JSON path, read from the stored document.
     Stored(Vec<u8>),
-    /// The same as a number, if it is one.
+    /// Like `Stored`, converted to a number if possible.
     Number(Vec<u8>),
-    /// The same for sorting and computing: a JSON number is one, and of several values it is the first.
+    /// Like `Stored`, for sorting and arithmetic: a JSON number is a number, and only the first of several matches is
+    /// used.
     Operand(Vec<u8>),
-    /// The same for GROUPBY and APPLY at feature level 7, which has no other way to keep the digits of a long integer.
+    /// Like `Operand`, but a long integer stays text. Used for GROUPBY and APPLY at feature level 7, which has no other
+    /// way to preserve its digits.
     LongAsText(Vec<u8>),
     /// One of the scores of FT.HYBRID.
     Fused(usize),
@@ -30,7 +32,7 @@ pub(super) enum Origin {
 }
 
 impl Origin {
-    /// A field by its name in the schema, or else any field or path.
+    /// Resolves a name as a schema field, as `__key`, or else as an arbitrary hash field or JSON path.
     pub(super) fn of(index: &Definition, name: &[u8], has_numbers: bool) -> Self {
         match index.field(name).map(|field| &index.fields[field]) {
             Some(field) if field.kind == Kind::Numeric && has_numbers => Self::Number(field.path.clone()),
@@ -49,11 +51,11 @@ impl Origin {
     }
 }
 
-/// A column without a name is not in the reply.
+/// The name and origin of each column. Columns without a name are omitted from the reply.
 #[derive(Clone, Default)]
 pub(super) struct Columns(pub(super) Vec<(Option<Vec<u8>>, Origin)>);
 
-/// The name of a property without its `@`.
+/// Strips the leading `@` from a property name.
 pub(super) fn bare(name: &[u8]) -> &[u8] {
     name.strip_prefix(b"@").unwrap_or(name)
 }
@@ -67,12 +69,12 @@ impl Columns {
         self.0.iter().position(|column| column.0.as_deref() == Some(name))
     }
 
-    /// The size of the names and paths.
+    /// Returns the total length of the names and paths.
     pub(super) fn bytes(&self) -> usize {
         self.0.iter().flat_map(|(name, origin)| [name.as_deref(), origin.path()]).flatten().map(<[u8]>::len).sum()
     }
 
-    /// Adds a column, unless there is one of that name.
+    /// Adds a column unless one with this name exists, and returns its index.
     pub(super) fn add(&mut self, name: &[u8], origin: Origin) -> Result<usize> {
         if self.0.len() >= COLUMNS_MAX {
             return invalid(format!("a result is limited to {COLUMNS_MAX} properties"));
@@ -86,7 +88,7 @@ impl Columns {
         }))
     }
 
-    /// Adds those of RETURN or LOAD.
+    /// Adds the columns listed by RETURN or LOAD.
     pub(super) fn add_all(&mut self, mut args: Arguments<'_>, origin: &dyn Fn(&[u8]) -> Origin) -> Result<()> {
         if args.0.len() > 3 * COLUMNS_MAX {
             return invalid(format!("a result is limited to {COLUMNS_MAX} properties"));

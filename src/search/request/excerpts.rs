@@ -1,4 +1,4 @@
-//! HIGHLIGHT and SUMMARIZE: a returned text with tags around its matching words, or cut to the passages that have them.
+//! HIGHLIGHT, which wraps matching words in tags, and SUMMARIZE, which keeps only the passages that contain them.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -19,18 +19,18 @@ struct Passages {
     separator: Vec<u8>,
 }
 
-/// The options, each with the TEXT fields that it applies to.
+/// The HIGHLIGHT and SUMMARIZE options, each with the TEXT fields that it applies to.
 #[derive(Default)]
 pub(super) struct Excerpts {
     tags: Vec<(BTreeSet<usize>, [Vec<u8>; 2])>,
     passages: Vec<(BTreeSet<usize>, Passages)>,
 }
 
-/// The place of a word in its text, and whether it matches.
+/// A word's byte range in its text, and whether it matches the query.
 type Word = (Range<usize>, bool);
 
 impl Excerpts {
-    /// Reads what follows HIGHLIGHT or SUMMARIZE.
+    /// Parses the arguments of HIGHLIGHT or SUMMARIZE.
     pub(super) fn parse(&mut self, word: &str, args: &mut Arguments<'_>, index: &Definition) -> Result<()> {
         const OPTIONS_MAX: usize = 256;
         const COUNTS: std::ops::RangeInclusive<usize> = 1..=u32::MAX as usize;
@@ -70,7 +70,7 @@ impl Excerpts {
         self.tags.is_empty() && self.passages.is_empty()
     }
 
-    /// Rewrites the text of a field. The budget has been charged for the old text.
+    /// Rewrites the text of a field. The old text must already be charged to the budget.
     pub(super) fn apply(
         &self,
         field: usize,
@@ -117,7 +117,8 @@ fn on_one_line(text: &[u8]) -> Vec<u8> {
 }
 
 impl Passages {
-    /// The words of the passages with the most different matches, in the order of the text. Without a match, its beginning.
+    /// Returns the word ranges of the passages with the most distinct matches, in text order. Without any match,
+    /// returns the beginning of the text.
     fn choose(&self, words: &[Word], text: &[u8]) -> Vec<Range<usize>> {
         let mut groups = Vec::<Range<usize>>::new();
         for at in (0..words.len()).filter(|&at| words[at].1) {

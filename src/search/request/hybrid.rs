@@ -1,4 +1,4 @@
-//! The first half of FT.HYBRID: two rankings, which run as aggregations of their own, and their fusion.
+//! The first stage of FT.HYBRID: a text and a vector ranking, each run as a separate aggregation, and their fusion.
 
 use std::collections::BTreeMap;
 
@@ -10,23 +10,23 @@ use crate::search::schema::definition::Definition;
 use crate::search::schema::field::RESULTS_MAX;
 use crate::search::vectors::distance::Metric;
 
-/// The text's score, the vector's, and the fused one.
+/// The text score, the vector score and the fused score.
 pub(crate) type Scores = [Option<f64>; 3];
 pub(super) const FUSED: usize = 2;
-/// Keys with their scores or distances, the best first.
+/// Keys with their scores or distances, best first.
 pub(crate) type Ranking = Vec<(Vec<u8>, f64)>;
 
 enum Fusion {
     /// Reciprocal rank fusion, with its constant.
     Ranks(f64),
-    /// With the weights of the two scores.
+    /// A linear combination, with the weights of the text and vector scores.
     Linear([f64; 2]),
 }
 
 pub(crate) struct Hybrid {
-    /// The FT.AGGREGATE of each ranking. It sorts by the score or the distance.
+    /// The FT.AGGREGATE command for each ranking. It sorts by score or by distance.
     pub(crate) commands: [Vec<Vec<u8>>; 2],
-    /// From YIELD_SCORE_AS, for each of the [`Scores`].
+    /// The name given by YIELD_SCORE_AS for each of the [`Scores`].
     pub(super) aliases: [Option<Vec<u8>>; 3],
     metric: Metric,
     fusion: Fusion,
@@ -48,13 +48,13 @@ fn is_count(word: &&[u8]) -> bool {
     crate::types::number::parse_u64(word).is_some()
 }
 
-/// What follows VSIM's vector.
+/// The options after the vector of VSIM.
 #[derive(Default)]
 struct Similarity<'a> {
     count: Option<usize>,
     radius: Option<f64>,
     filter: Option<&'a [u8]>,
-    /// As a query has them.
+    /// The options that are passed on as query attributes, in query syntax.
     attributes: String,
     alias: Option<Vec<u8>>,
 }
@@ -69,7 +69,7 @@ impl<'a> Similarity<'a> {
             }
         }
         loop {
-            // A second FILTER is a step behind the fusion, and a second YIELD_SCORE_AS names the fused score.
+            // A second FILTER is a step after the fusion, and a second YIELD_SCORE_AS names the fused score.
             if parsed.filter.is_none() && args.accept("FILTER") {
                 let mut counted = args.0.first().is_some_and(is_count).then(|| args.counted("FILTER")).transpose()?;
                 parsed.filter = Some(counted.as_mut().unwrap_or(args).value("FILTER")?);
@@ -118,9 +118,9 @@ impl<'a> Similarity<'a> {
 }
 
 impl Hybrid {
-    /// Reads SEARCH, VSIM and COMBINE.
+    /// Parses the SEARCH, VSIM and COMBINE clauses.
     pub(super) fn parse(index: &Definition, args: &mut Arguments<'_>) -> Result<Self> {
-        // The number of rankings, which some clients send.
+        // Skip the number of rankings, which some clients send.
         args.accept("2");
         let (text, mut scorer, mut text_alias) = (expect(args, "SEARCH")?, &b"BM25STD"[..], None);
         while let Some(word) = ["SCORER", "YIELD_SCORE_AS"].into_iter().find(|it| args.accept(it)) {
@@ -147,7 +147,7 @@ impl Hybrid {
         Ok(Self { commands, aliases: [text_alias, similarity.alias, alias], metric: options.space.metric, fusion })
     }
 
-    /// The fusion, the length of each ranking, and the name of the fused score.
+    /// Parses COMBINE. Returns the fusion method, the length of each ranking, and the name of the fused score.
     fn combination(args: &mut Arguments<'_>) -> Result<(Fusion, usize, Option<Vec<u8>>)> {
         let (mut fusion, mut window, mut alias) = (Fusion::Ranks(60.0), 20, None);
         if args.accept("COMBINE") {
@@ -182,7 +182,7 @@ impl Hybrid {
         }
     }
 
-    /// The scores of all documents in the two rankings.
+    /// Computes the scores of every document that is in either ranking.
     pub(crate) fn fuse(&self, rankings: Vec<Ranking>) -> BTreeMap<Vec<u8>, Scores> {
         let mut all = BTreeMap::<Vec<u8>, Scores>::new();
         for (side, ranking) in rankings.into_iter().enumerate() {

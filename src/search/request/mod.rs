@@ -1,4 +1,5 @@
-//! A parsed FT.SEARCH, FT.AGGREGATE or FT.HYBRID. A search is an aggregation with one sorting step, whose rows are loaded last.
+//! A parsed FT.SEARCH, FT.AGGREGATE or FT.HYBRID. A search is treated as an aggregation with one sorting step, whose
+//! rows are loaded last.
 
 mod columns;
 mod excerpts;
@@ -28,15 +29,15 @@ use excerpts::Excerpts;
 use hybrid::Hybrid;
 use pipeline::{Clause, PAGE_DEFAULT, Pipeline, limit};
 
-/// Loading fewer rows before a page costs less than a second round.
+/// Below this offset, loading the rows before the page is cheaper than a second round trip to the shards.
 const DEEP_PAGE_OFFSET: usize = 32;
 const CURSOR_IDLE_MAX: Duration = Duration::from_secs(300);
 const CURSOR_ROWS_DEFAULT: usize = 1000;
-/// The first columns of a search.
+/// The fixed leading columns of FT.SEARCH.
 const SORT_COLUMN: usize = 0;
 const SCORE_COLUMN: usize = 1;
 
-/// What the reply of FT.SEARCH has for each document besides its key.
+/// The items that an FT.SEARCH reply includes for each document, besides its key.
 #[derive(Clone, Copy, Default)]
 struct Layout {
     scores: bool,
@@ -45,7 +46,7 @@ struct Layout {
     omits_content: bool,
 }
 
-/// The options that only FT.SEARCH has.
+/// The options specific to FT.SEARCH.
 #[derive(Default)]
 struct Page<'q> {
     layout: Layout,
@@ -57,20 +58,20 @@ struct Page<'q> {
 
 pub(crate) struct Request {
     query: Query,
-    /// INKEYS.
+    /// The argument of INKEYS.
     keys: Option<Vec<Vec<u8>>>,
     language: Language,
     scorer: Scorer,
-    /// From dialect 3 on, a JSON path gives an array of all its matches.
+    /// From dialect 3 on, a JSON path yields an array of all its matches.
     has_arrays: bool,
     pipeline: Pipeline,
     /// `None` for an aggregation.
     layout: Option<Layout>,
     excerpts: Excerpts,
-    /// The rest of the request then describes the steps behind the fusion.
+    /// Set for FT.HYBRID. The other fields then describe the steps after the fusion.
     pub(crate) hybrid: Option<Hybrid>,
     pub(crate) timeout: Option<Duration>,
-    /// The rows of each read, and how long the cursor lasts without one.
+    /// The number of rows per cursor read, and the cursor's idle timeout.
     pub(crate) cursor: Option<(usize, Duration)>,
 }
 
@@ -84,7 +85,8 @@ fn check_count(rows: usize, max: usize) -> Result<()> {
 }
 
 impl Request {
-    /// The command's name is in upper case. The level decides the columns and values of rows, so all shards use that of the client's node.
+    /// Parses a command, whose name must be in upper case. `level` determines the columns and value types of rows, so
+    /// all shards must use the level of the client's node.
     pub(crate) fn parse(index: &Definition, command: &[&[u8]], level: Level) -> Result<Self> {
         let [name, _, rest @ ..] = command else { return invalid("the query is missing") };
         let (args, is_search) = (&mut Arguments(rest), *name == b"FT.SEARCH");
@@ -97,7 +99,7 @@ impl Request {
             match (word.as_str(), &mut cursor) {
                 _ if is_search && page.accept(&word, args)? => {}
                 _ if !is_search && Clause::accept(&mut clauses, &word, args)? => {}
-                // Any order will do, and so does that of the scores.
+                // NOSORT allows any order, so the score order is kept.
                 ("NOSORT", _) if hybrid.is_some() => {}
                 (other, _) if hybrid.is_some() && !matches!(other, "PARAMS" | "TIMEOUT" | "DIALECT" | "FORMAT") => {
                     return unsupported(format!("{word} in FT.HYBRID"));
@@ -107,7 +109,7 @@ impl Request {
                 ("SCORER", _) => scorer = args.choice(&word, SCORERS)?,
                 ("TIMEOUT", _) => timeout = Some(milliseconds(args, &word, TIME_MAX)?),
                 ("FORMAT", _) => args.choice(&word, &[("STRING", ())])?,
-                // The count is always exact.
+                // Ignored, because the count is always exact.
                 ("WITHCOUNT" | "WITHOUTCOUNT", _) => {}
                 ("ADDSCORES", _) if !is_search => adds_scores = true,
                 ("WITHCURSOR", _) if !is_search => cursor = Some((CURSOR_ROWS_DEFAULT, CURSOR_IDLE_MAX)),
@@ -145,7 +147,7 @@ impl Request {
         Ok(Self { query, keys, language, scorer, has_arrays, pipeline, layout, excerpts, hybrid, timeout, cursor })
     }
 
-    /// Whether its scores depend on the other documents.
+    /// Returns whether scoring needs corpus statistics.
     pub(crate) fn needs_statistics(&self) -> bool {
         let has_scores = self.pipeline.columns.0.iter().any(|column| column.1 == Origin::Score);
         let scores_all = matches!(
@@ -155,7 +157,7 @@ impl Request {
         has_scores && self.scorer != Scorer::DocumentScore && (scores_all || self.query.root.has_scores())
     }
 
-    /// An option that a node of feature level 6 cannot parse.
+    /// Returns an option of the request that nodes at feature level 6 cannot parse, if there is one.
     pub(crate) fn option_of_level_7(&self) -> Option<&str> {
         let scorer = (self.scorer == Scorer::NormalizedBm25).then_some("BM25STD.NORM");
         scorer.or((!self.excerpts.is_empty()).then_some("HIGHLIGHT or SUMMARIZE"))
@@ -165,14 +167,14 @@ impl Request {
         self.scorer == Scorer::NormalizedBm25 && self.pipeline.columns.0.iter().any(|column| column.1 == Origin::Score)
     }
 
-    /// Whether the keys of its page should be chosen before any row is loaded.
+    /// Returns whether the page is so deep that its keys should be selected before any rows are loaded.
     pub(crate) fn has_deep_page(&self) -> bool {
         let loads =
             self.pipeline.loads_all || self.pipeline.columns.0.iter().any(|it| it.0.is_some() && it.1.path().is_some());
         loads && matches!(self.divided_steps().1, [Step::Arrange(_, range), ..] if range.start >= DEEP_PAGE_OFFSET)
     }
 
-    /// Which rows its cursor reads, if they can be made a few at a time.
+    /// Returns the range of rows for the request's cursor, if those rows can be produced incrementally.
     pub(crate) fn streamed_range(&self) -> Option<std::ops::Range<usize>> {
         match self.divided_steps().1 {
             _ if self.cursor.is_none() || self.query.nearest.is_some() => None,
@@ -182,12 +184,13 @@ impl Request {
         }
     }
 
-    /// Whether it may have fewer rows than matches.
+    /// Returns whether a FILTER step may drop some of the matches.
     pub(crate) fn has_filter(&self) -> bool {
         self.pipeline.steps.iter().any(|step| matches!(step, Step::Filter(_)))
     }
 
-    /// The steps that shards take, and the others. No shard knows whether its nearest documents are the nearest of all.
+    /// Splits the steps into those that shards run on each row and the rest. With KNN, shards run none, because no
+    /// shard knows whether its nearest documents are the nearest overall.
     fn divided_steps(&self) -> (&[Step], &[Step]) {
         let steps = &self.pipeline.steps;
         steps.split_at(

@@ -1,4 +1,4 @@
-//! One shard's part of a request.
+//! Executes one shard's part of a request.
 
 use roaring::RoaringBitmap;
 
@@ -16,7 +16,7 @@ use crate::search::query::scoring::{Scoring, Statistics};
 use crate::search::query::syntax::Node;
 use crate::search::value::{Row, Value};
 
-/// The most that a shard reads for a cursor at a time.
+/// The limits on one batch of a cursor's rows from one shard.
 const STRETCH_DOCUMENTS: usize = 4096;
 const STRETCH_BYTES: usize = 512 << 10;
 
@@ -30,7 +30,8 @@ impl Request {
         Statistics::of(Matcher::new(index, scope, self.language, budget), &self.query.root)
     }
 
-    /// Runs on the documents in `scope`, or on all. For [`Portion::Starting`], it also returns the first key that it has left out.
+    /// Runs the request on the documents in `scope`, or on all. For [`Portion::Starting`], also returns the key at
+    /// which the next batch starts.
     pub(crate) fn run(
         &self,
         (index, scope): (&Index, Option<&RoaringBitmap>),
@@ -96,7 +97,7 @@ impl Request {
         Ok((part, next.map(|document| index.key(document).to_vec())))
     }
 
-    /// The only documents that need to be matched, and the first one behind them.
+    /// Returns the candidate documents to which matching can be restricted, if any, and the first document after them.
     fn candidates(
         &self,
         index: &Index,
@@ -107,7 +108,7 @@ impl Request {
             (Portion::Only(keys), _) | (_, Some(keys)) => {
                 (Some(keys.iter().filter_map(|key| index.find(key)).collect()), None)
             }
-            // The first stretch counts all matches.
+            // The first batch, which has an empty start key, must count all matches and so is never restricted.
             (Portion::Starting(least), _)
                 if !least.is_empty() && self.query.root.estimate(index, budget)? > STRETCH_DOCUMENTS =>
             {
@@ -118,7 +119,7 @@ impl Request {
         })
     }
 
-    /// How many matches it needs, if their keys decide which.
+    /// Returns how many matches are needed, if key order alone determines which ones are returned.
     fn first_by_key(&self, index: &Index) -> Option<usize> {
         let ([], [Step::Arrange(order, range), ..]) = self.divided_steps() else { return None };
         let are_tied = !self.needs_statistics() && index.definition.score_field.is_none();

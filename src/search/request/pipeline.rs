@@ -16,20 +16,20 @@ use crate::search::query::scanner::{Parameters, Scanner};
 use crate::search::schema::definition::Definition;
 use crate::search::schema::field::{Flag, Kind};
 
-/// The rows of a search without LIMIT, and of a SORTBY without LIMIT or MAX.
+/// The default range of rows for a search without LIMIT, and for a SORTBY without LIMIT or MAX.
 pub(super) const PAGE_DEFAULT: Range<usize> = 0..10;
 const CLAUSES_MAX: usize = 256;
-/// Of all expressions.
+/// The limit on the total length of all expressions.
 const TEXT_MAX_BYTES: usize = 1 << 20;
 
-/// A step as it was written. Its properties can be resolved only after the query and its parameters are known.
+/// An unresolved step. Its properties can only be resolved once the query and its parameters are parsed.
 pub(super) enum Clause<'q> {
     /// `None` loads all fields.
     Load(Option<Arguments<'q>>),
-    /// An expression and its name.
+    /// An expression and the name of its result.
     Apply(&'q [u8], &'q [u8]),
     Filter(&'q [u8]),
-    /// The properties, and the function, arguments and name of each reducer.
+    /// The properties to group by, and each reducer's function, arguments and name.
     Group(Arguments<'q>, Vec<(String, Arguments<'q>, Vec<u8>)>),
     Arrange(Option<Arguments<'q>>, Option<Range<usize>>),
 }
@@ -41,7 +41,8 @@ pub(super) fn limit(args: &mut Arguments<'_>) -> Result<Range<usize>> {
 }
 
 impl<'q> Clause<'q> {
-    /// Reads a step, if the word begins one. SORTBY and LIMIT in a row are one step, in either order.
+    /// Parses a step, or returns false if `word` does not start one. Adjacent SORTBY and LIMIT, in either order, form
+    /// one step.
     pub(super) fn accept(all: &mut Vec<Self>, word: &str, args: &mut Arguments<'q>) -> Result<bool> {
         let alias = |args: &mut Arguments<'q>| args.accept("AS").then(|| args.value("AS")).transpose();
         match (word, all.last_mut()) {
@@ -75,7 +76,7 @@ impl<'q> Clause<'q> {
     }
 }
 
-/// The rows that a SORTBY must keep for a LIMIT among the steps behind it.
+/// Returns the range of rows that a SORTBY must keep to satisfy a LIMIT in a later step.
 fn rows_for_limit(later: &[Clause<'_>]) -> Option<Range<usize>> {
     match later {
         [Clause::Arrange(None, range), ..] => Some(0..range.as_ref()?.end),
@@ -85,19 +86,20 @@ fn rows_for_limit(later: &[Clause<'_>]) -> Option<Range<usize>> {
     }
 }
 
-/// How documents become the rows of a reply.
+/// The columns and steps that turn documents into the rows of a reply.
 #[derive(Default)]
 pub(super) struct Pipeline {
-    /// Of the rows that are made of documents.
+    /// The columns of the rows that are built from documents.
     pub(super) columns: Columns,
-    /// Those rows also have all fields of their documents.
+    /// Whether those rows also include all fields of their documents.
     pub(super) loads_all: bool,
     pub(super) steps: Vec<Step>,
-    /// Of the rows after the last GROUPBY.
+    /// The columns after the last GROUPBY, if there is one.
     pub(super) grouped: Option<Columns>,
-    /// For a column of the reply, those that steps read in its place. The flag marks an [`Origin::LongAsText`].
+    /// Maps a reply column to the column that steps read instead of it. The flag selects the [`Origin::LongAsText`]
+    /// variant.
     pub(super) operands: VecMap<(usize, bool), usize>,
-    /// The names in all LOADs, with `*` for all fields.
+    /// The names listed in all LOAD steps. `*` means all fields.
     pub(super) loaded: BTreeSet<Vec<u8>>,
     /// See [`Request::parse`](super::Request::parse).
     pub(super) level: Level,
@@ -105,7 +107,7 @@ pub(super) struct Pipeline {
 }
 
 impl Pipeline {
-    /// At feature level 6, steps read the stored texts.
+    /// Returns whether steps read typed values. At feature level 6, they read the stored text.
     pub(super) fn is_typed(&self) -> bool {
         self.level >= Level::LARGE_INDEXES
     }
@@ -114,7 +116,7 @@ impl Pipeline {
         if self.level >= Level::EXACT_ROWS { Rules::Digits } else { Rules::Doubles }
     }
 
-    /// Adds the columns and the LIMIT that FT.HYBRID has by default.
+    /// Adds the default columns and LIMIT of FT.HYBRID.
     pub(super) fn begin_behind(&mut self, hybrid: &Hybrid, clauses: &mut Vec<Clause<'_>>) -> Result<()> {
         self.is_hybrid = true;
         let loads = clauses.iter().any(|clause| matches!(clause, Clause::Load(_)));
@@ -139,14 +141,15 @@ impl Pipeline {
         }
     }
 
-    /// The column that steps read for a property. A field of the schema is loaded when it is first used.
+    /// Returns the column that steps read for a property. A schema field is loaded implicitly on first use.
     fn resolve(&mut self, index: &Definition, name: &[u8], is_passed_on: bool) -> Result<usize> {
         let name = bare(name);
         if let Some(grouped) = &self.grouped {
             return grouped.find(name).map_or_else(|| not_loaded(name), Ok);
         }
         let is_indexed = |&at: &usize| match index.fields[at].kind {
-            // In Redis, a JSON document's values keep their case, and so do loaded ones.
+            // In Redis, JSON values and explicitly loaded values keep their case, so they cannot use the index's
+            // lower-cased sort key.
             Kind::Tag | Kind::Text => {
                 index.fields[at].has(Flag::Sortable)
                     && !index.is_json
@@ -165,7 +168,8 @@ impl Pipeline {
             }
             None => return not_loaded(name),
         };
-        // The reply keeps all digits of a JSON number, and in dialect 3 all values of a path.
+        // The reply shows a JSON number with all its digits, and in dialect 3 all matches of a path, so steps need a
+        // separate column.
         let Some(path) = self.columns.0[shown].1.path().filter(|_| self.is_typed() && index.is_json) else {
             return Ok(shown);
         };

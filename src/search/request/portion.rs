@@ -1,4 +1,4 @@
-//! Which of its rows a shard is asked for. The types cross the bus.
+//! The messages that request rows from a shard and return them. These types are sent over the bus.
 
 use roaring::RoaringBitmap;
 
@@ -10,34 +10,34 @@ use crate::search::value::Row;
 
 #[derive(Encode, Decode)]
 pub(crate) enum Portion {
-    /// All that may be in the reply.
+    /// All rows that may appear in the reply.
     Whole,
-    /// One whose only value is the highest score.
+    /// A single row whose only value is the highest score.
     TopScore,
-    /// Those up to the end of the page, with only the values that they are sorted by.
+    /// The rows up to the end of the page, with only their sort values.
     Ranks,
-    /// Those of these keys.
+    /// The rows of these keys.
     Only(Vec<Vec<u8>>),
-    /// The first few in the order of their keys, from this key on.
+    /// The next batch of rows in key order, starting at this key.
     Starting(Vec<u8>),
-    /// Since level 8: one whose only value is an estimate of the bytes of `Whole`.
+    /// Since level 8: a single row whose only value is the estimated size of `Whole`, in bytes.
     Size,
-    /// Since level 8: none, but all are counted.
+    /// Since level 8: only the number of rows.
     Count,
 }
 
-/// What scores need to know of all shards.
+/// The data from all shards that scoring needs.
 #[derive(Clone, Default, Encode, Decode)]
 pub(crate) struct Scale {
-    /// `None` if there is only one.
+    /// `None` if there is only one part, which then uses its own statistics.
     pub(crate) statistics: Option<Statistics>,
-    /// Scores are divided by it.
+    /// Scores are divided by this to normalize them.
     pub(crate) top_score: Option<f64>,
 }
 
-/// The first matches in the order of their keys, from a key on.
+/// Returns the first `count` matches in key order, starting at the key `least`.
 pub(super) fn in_key_order(index: &Index, matches: &RoaringBitmap, least: &[u8], count: usize) -> Vec<u32> {
-    // A longer walk would cost more than comparing the keys of all matches.
+    // Limit the scan in key order: a longer one would cost more than comparing the keys of all matches.
     let walk = index.starting(least).take(matches.len() as usize);
     let mut found = Vec::from_iter(walk.filter(|&document| matches.contains(document)).take(count));
     if found.len() < count {
@@ -51,27 +51,27 @@ pub(super) fn in_key_order(index: &Index, matches: &RoaringBitmap, least: &[u8],
     found
 }
 
-/// A shard's answer.
+/// A shard's partial result.
 #[derive(Debug, Default, Encode, Decode)]
 pub(crate) struct Part {
-    /// The number of rows, including those that cannot be on the page.
+    /// The total number of rows, including those omitted because they cannot be on the page.
     pub(crate) total: u64,
     pub(super) rows: Vec<Row>,
     pub(super) groups: Groups,
 }
 
 impl Part {
-    /// The rows and groups that it has.
+    /// Returns the number of rows and groups.
     pub(crate) fn size(&self) -> usize {
         self.rows.len() + self.groups.len()
     }
 
-    /// Asks for the same documents again.
+    /// Returns a `Portion` that requests the same documents again.
     pub(crate) fn portion(&self) -> Portion {
         Portion::Only(self.rows.iter().map(|row| row.key.clone()).collect())
     }
 
-    /// The answer to [`Portion::TopScore`] or [`Portion::Size`].
+    /// Returns the result of [`Portion::TopScore`] or [`Portion::Size`].
     pub(crate) fn figure(&self) -> Option<f64> {
         self.rows.first()?.values.first()?.number()
     }

@@ -1,4 +1,4 @@
-//! Merges the parts of a request, and writes its reply.
+//! Merges the shards' partial results, and writes the reply.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -17,7 +17,7 @@ use crate::search::limits::Limits;
 use crate::search::query::syntax::Node;
 use crate::search::value::{Row, Value};
 
-/// The finished rows that a client has not read yet.
+/// Final rows that have not been sent to the client yet.
 pub(crate) struct Results {
     total: u64,
     columns: Columns,
@@ -43,13 +43,14 @@ impl Request {
         self.finish((groups.len() as u64, grouping.rows(groups)), rest, budget)
     }
 
-    /// The page, from the parts for `Portion::Ranks`.
+    /// Selects the page's rows from the results of `Portion::Ranks`.
     pub(crate) fn choose_page(&self, parts: Vec<Part>, budget: &Budget) -> Result<Part> {
         let (total, rows) = self.gather(parts, budget)?;
         Ok(Part { total, rows: self.divided_steps().1[0].run(rows, budget)?, ..Part::default() })
     }
 
-    /// Merges the parts for its keys. `None` if a document no longer has the place for which it was chosen.
+    /// Merges the rows loaded for the keys of `page`. Returns `None` if a document was removed or its sort values
+    /// changed since the page was selected.
     pub(crate) fn merge_page(&self, page: &Part, parts: Vec<Part>, budget: &Budget) -> Result<Option<Results>> {
         let (mut rows, steps) = (self.gather(parts, budget)?.1, self.divided_steps().1);
         let order = if let Step::Arrange(order, _) = &steps[0] { order.as_ref() } else { None };
@@ -62,8 +63,9 @@ impl Request {
         is_unchanged.then(|| self.finish((page.total, rows), &steps[1..], budget)).transpose()
     }
 
-    /// Merges the parts for `Portion::Starting`, before the first key that one has left out. `wanted` counts from their first row,
-    /// and afterwards from the next. `counted` is the sum for `Portion::Count`.
+    /// Merges one batch of `Portion::Starting` results, keeping the rows before `end`, the lowest key at which any
+    /// shard stopped. `wanted` is relative to the batch's first row, and is updated to be relative to the next batch.
+    /// `counted` is the total from `Portion::Count`.
     pub(crate) fn merge_stretch(
         &self,
         parts: Vec<Part>,
@@ -74,14 +76,15 @@ impl Request {
     ) -> Result<Results> {
         let (total, mut rows) = self.gather(parts, budget)?;
         rows.retain(|row| end.is_none_or(|end| *row.key < *end));
-        // The totals of all stretches are added. The first counts all matches, but knows a FILTER's outcome only for its own.
+        // The totals of all batches are summed, so only the first batch reports the overall count. With a FILTER and no
+        // `counted`, that is unknown, and each batch reports its own rows.
         let all = if self.has_filter() { counted } else { Some(total) };
         let total = all.map_or(rows.len() as u64, |all| all * u64::from(start.is_empty()));
         let later = wanted.start.saturating_sub(rows.len())..wanted.end.saturating_sub(rows.len());
         self.finish((total, rows), &[Step::Arrange(None, std::mem::replace(wanted, later))], budget)
     }
 
-    /// Merges one of the two rankings of FT.HYBRID. As in Redis, a text query that only filters has the score 0.
+    /// Merges one of the two rankings of FT.HYBRID. As in Redis, a text query that only filters scores 0.
     pub(crate) fn ranking(&self, parts: Vec<Part>, budget: &Budget) -> Result<Ranking> {
         let [Step::Arrange(Some(order), _)] = &self.pipeline.steps[..] else {
             unreachable!("`Hybrid` wrote the command")
@@ -93,7 +96,7 @@ impl Request {
         Ok(rows.map(|row| (row.key, row.values[column].number().filter(|_| counts).unwrap_or(0.0))).collect())
     }
 
-    /// Merges the parts for the keys of both rankings.
+    /// Merges the rows loaded for the keys of both rankings, and adds their scores.
     pub(crate) fn merge_fused(
         &self,
         scores: &BTreeMap<Vec<u8>, Scores>,
@@ -111,7 +114,7 @@ impl Request {
         self.finish((total, rows), &self.pipeline.steps, budget)
     }
 
-    /// The number of matches, and the rows by distance and key.
+    /// Returns the total number of matches, and the rows sorted by distance and key.
     fn gather(&self, parts: Vec<Part>, budget: &Budget) -> Result<(u64, Vec<Row>)> {
         let count = self.query.nearest.as_ref().map_or(usize::MAX, |nearest| nearest.target.count);
         let total = parts.iter().map(|part| part.total).sum::<u64>().min(count as u64);
@@ -132,7 +135,7 @@ impl Request {
             check_count(rows.len(), Limits::current().aggregate_results)?;
         }
         let columns = self.pipeline.grouped.as_ref().unwrap_or(&self.pipeline.columns).clone();
-        // The reply repeats the names in every row.
+        // The reply repeats the column names in every row.
         budget.keep(columns.bytes() * rows.len())?;
         Ok(Results {
             total,
@@ -155,7 +158,7 @@ impl Results {
         self.rows.extend(more.rows);
     }
 
-    /// Frees the rows, and returns the key of the first.
+    /// Drops all rows, and returns the key of the first one.
     pub(crate) fn discard(&mut self) -> Option<Vec<u8>> {
         self.row_bytes = 0;
         std::mem::take(&mut self.rows).pop_front().map(|row| row.key)
@@ -179,7 +182,7 @@ impl Results {
         self.columns.bytes() * self.rows.len() + self.row_bytes
     }
 
-    /// Takes the next rows, and writes them.
+    /// Removes up to `count_max` rows and writes them as a reply.
     pub(crate) fn write(&mut self, count_max: usize, reply: &mut Reply<'_>) {
         let (count, has_names) = (count_max.min(self.rows.len()), reply.protocol() == Protocol::Resp3);
         let layout = self.layout.unwrap_or_default();

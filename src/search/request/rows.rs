@@ -1,4 +1,4 @@
-//! Makes rows of one shard's matches, and takes the steps that need no other shard.
+//! Builds rows from one shard's matches, and runs the steps that need no other shard.
 
 use super::Request;
 use super::columns::Origin;
@@ -12,7 +12,7 @@ use crate::search::query::scoring::Scoring;
 use crate::search::schema::field::Kind;
 use crate::search::value::{Row, Value};
 
-/// The size of a shard's rows is estimated from about so many documents.
+/// The number of documents sampled to estimate the size of a shard's rows.
 const SAMPLE_DOCUMENTS: usize = 256;
 
 pub(super) struct Rows<'r> {
@@ -29,7 +29,7 @@ impl Rows<'_> {
         self.request.query.nearest.as_ref().and_then(|it| it.alias.clone()).map(Origin::Distance)
     }
 
-    /// Where one column decides the page, leaves only the documents up to its end.
+    /// If a single column determines the order, drops the documents that come after the end of the page.
     pub(super) fn preselect(&self, documents: &mut Vec<u32>) -> Result<()> {
         let (distance, ([], [Step::Arrange(order, range), ..])) = (self.distance(), self.request.divided_steps())
         else {
@@ -46,7 +46,8 @@ impl Rows<'_> {
         Ok(())
     }
 
-    /// Adds the rows of some documents, and does a shard's share of the `next` step. `only_ranks` leaves out what that does not sort by.
+    /// Adds the rows of `documents` to `part`, and runs this shard's share of the `next` step. With `only_ranks`, rows
+    /// keep only the values that `next` sorts by.
     pub(super) fn collect(
         &self,
         documents: &[u32],
@@ -91,27 +92,27 @@ impl Rows<'_> {
         })
     }
 
-    /// About how much memory a cursor would need for the rows of some documents.
+    /// Estimates the memory that a cursor would need for the rows of `documents`.
     pub(super) fn estimate_bytes(&self, documents: &[u32]) -> Result<f64> {
         let (stride, name_bytes) =
             (documents.len().div_ceil(SAMPLE_DOCUMENTS).max(1), self.request.pipeline.columns.bytes());
         let (mut part, mut sizes) = (Part { total: documents.len() as u64, ..Part::default() }, Vec::new());
         for (at, run) in documents.chunks(stride).enumerate() {
-            // The offset varies, because documents are often written in a repeating pattern.
+            // Vary the offset, because documents are often written in a repeating pattern.
             self.collect(&[run[at % run.len()]], None, false, &mut part)?;
             if let Some(row) = part.rows.pop() {
                 self.matcher.budget.release(row.bytes());
                 sizes.push(row.bytes() + name_bytes);
             }
         }
-        // One outlier must not stand for a whole run.
+        // Do not extrapolate from the largest sample, which may be an outlier.
         let largest = sizes.iter().copied().max().unwrap_or(0);
         let bytes = (sizes.iter().sum::<usize>() - largest) * stride + largest;
         let wanted = self.request.streamed_range().map_or(usize::MAX, |range| range.end);
         Ok(bytes as f64 * (wanted as f64 / (sizes.len() * stride).max(1) as f64).min(1.0))
     }
 
-    /// Visits documents with some or all of their fields. If none are wanted, the store is not read.
+    /// Visits documents with the fields in `paths`, or all if it is `None`. Skips the store if `paths` is empty.
     fn for_each(
         &self,
         documents: &[u32],
@@ -124,7 +125,7 @@ impl Rows<'_> {
         self.matcher.index.load(self.source, documents, paths, &mut |at, content| visit(documents[at], Some(content)))
     }
 
-    /// The documents that come first in an order, unsorted.
+    /// Returns the first `count` documents by the given sort value, in no particular order.
     fn first(&self, documents: &[u32], (origin, is_descending): (&Origin, bool), count: usize) -> Result<Vec<u32>> {
         if count == 0 || count >= documents.len() {
             return Ok(documents[..count.min(documents.len())].to_vec());
@@ -133,7 +134,7 @@ impl Rows<'_> {
         let compare = |one: &(Value, u32), other: &(Value, u32)| {
             one.0.sort_order(&other.0, is_descending).then_with(|| index.key(one.1).cmp(index.key(other.1)))
         };
-        // Afterwards the last is the worst.
+        // Keeps the best `count` entries, with the worst of them in last position.
         let trim = |best: &mut Vec<(Value, u32)>| {
             best.select_nth_unstable_by(count - 1, compare);
             budget.release(best.drain(count..).map(|entry| entry.0.bytes()).sum());
@@ -187,7 +188,7 @@ impl Rows<'_> {
         }))
     }
 
-    /// The budget is charged for it.
+    /// Builds a document's row and charges it to the budget.
     fn row(
         &self,
         document: u32,

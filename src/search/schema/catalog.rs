@@ -1,11 +1,11 @@
-//! All definitions and aliases, and their records in the metadata.
+//! The catalog of index definitions and aliases, and their records in the metadata.
 //!
 //! | name | value |
 //! |---|---|
 //! | `search/index/NAME` | the index's ID and the arguments of its FT.CREATE |
 //! | `search/alias/NAME` | the name of an index |
 //!
-//! Names are in Base64, because they can have any bytes.
+//! `NAME` is Base64-encoded, because names may contain any bytes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,18 +17,18 @@ use crate::codec;
 use crate::search::arguments::Arguments;
 use crate::search::error::{Result, SearchError, invalid, quoted, unsupported};
 
-/// The prefix of the records' names.
+/// The prefix of the metadata records' names.
 pub(crate) const RECORDS: &str = "search/";
-/// Of indexes, and of aliases.
+/// The maximum number of indexes, and separately of aliases.
 const COUNT_MAX: usize = 10_000;
 const NAME_MAX_BYTES: usize = 1024;
 
-/// A record to write, or to remove.
+/// A record's name and its new value, or `None` to remove it.
 type Change = (String, Option<Vec<u8>>);
 
 #[derive(Clone, Default)]
 pub(crate) struct Catalog {
-    /// Grows with each change that this process sees.
+    /// Increases with each change that this process sees.
     pub(crate) epoch: u64,
     indexes: BTreeMap<Arc<[u8]>, Arc<Definition>>,
     aliases: BTreeMap<Arc<[u8]>, Arc<[u8]>>,
@@ -51,7 +51,7 @@ fn check_new(name: &[u8], count: usize) -> Result<()> {
 }
 
 impl Catalog {
-    /// Takes in a record, whose name is without [`RECORDS`].
+    /// Applies a changed or removed metadata record. `name` excludes the [`RECORDS`] prefix.
     pub(crate) fn follow(&mut self, name: &str, value: Option<&[u8]>) -> Result<()> {
         let Some((kind, Ok(name))) = name.split_once('/').map(|(kind, name)| (kind, BASE64.decode(name))) else {
             return invalid("a record has an invalid name");
@@ -77,7 +77,7 @@ impl Catalog {
         self.indexes.is_empty()
     }
 
-    /// An index by its name or an alias.
+    /// Looks up an index by name or alias.
     pub(crate) fn find(&self, name: &[u8]) -> Result<&Arc<Definition>> {
         let found = self.indexes.get(name).or_else(|| self.indexes.get(self.aliases.get(name)?));
         found.ok_or_else(|| SearchError::NoIndex(quoted(name)))
@@ -87,14 +87,15 @@ impl Catalog {
         self.aliases.iter().filter(|(_, of)| ***of == *index).map(|(alias, _)| &**alias).collect()
     }
 
-    /// The commands that define everything in it.
+    /// Returns the commands that recreate all indexes and aliases.
     pub(crate) fn commands(&self) -> Vec<Vec<Vec<u8>>> {
         let aliases =
             self.aliases.iter().map(|(alias, index)| vec!["FT.ALIASADD".into(), alias.to_vec(), index.to_vec()]);
         self.indexes().map(|index| index.command.clone()).chain(aliases).collect()
     }
 
-    /// The changes that a command makes, and the indexes that they concern. Its name is in upper case. A new index gets `id`.
+    /// Returns the record changes that a command makes, and the indexes that they affect. The command name must be in
+    /// upper case. A new index gets `id`.
     pub(crate) fn plan(&self, command: &[&[u8]], id: u64) -> Result<(Vec<Change>, Vec<Arc<Definition>>)> {
         let (changes, concerned) = match *command {
             [b"FT.CREATE", name, ..] if self.find(name).is_ok() => return Err(SearchError::IndexExists),

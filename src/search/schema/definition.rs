@@ -1,4 +1,5 @@
-//! The definition of an index. It is stored as the FT.CREATE that makes it, so whatever parses once must always parse.
+//! The definition of an index. It is stored as its FT.CREATE command, so a command that parses today must also parse in
+//! all future versions.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -19,17 +20,17 @@ const ID_RANDOM_BITS: u32 = 21;
 
 #[derive(Clone)]
 pub(crate) struct Definition {
-    /// Tells it from earlier indexes of the same name. FT.ALTER keeps it.
+    /// Distinguishes the index from earlier ones with the same name. FT.ALTER preserves it.
     pub(crate) id: u64,
     pub(crate) command: Vec<Vec<u8>>,
     pub(crate) is_json: bool,
-    /// At least one, which may be empty.
+    /// There is at least one prefix, which may be the empty string.
     pub(crate) prefixes: Vec<Vec<u8>>,
     pub(in crate::search) language: Language,
     pub(in crate::search) score: f64,
     pub(in crate::search) score_field: Option<Vec<u8>>,
     pub(in crate::search) filter: Option<Arc<Filter>>,
-    /// Those without a value.
+    /// The options that take no value, such as NOFREQS.
     pub(in crate::search) options: BTreeSet<String>,
     /// `None` for the default list.
     pub(in crate::search) stop_words: Option<BTreeSet<Vec<u8>>>,
@@ -95,37 +96,38 @@ impl Definition {
         Ok(index)
     }
 
-    /// The ID for a new index, which begins with the time.
+    /// Returns the ID for a new index: the time in the high bits, and random low bits.
     pub(crate) fn new_id(now: UnixMs, random: u64) -> u64 {
         now.0.cast_unsigned() << ID_RANDOM_BITS | random >> (u64::BITS - ID_RANDOM_BITS)
     }
 
-    /// Any time at all if version 0.6.0 has created it.
+    /// Returns the creation time from the ID. It is arbitrary for an index created by version 0.6.0.
     pub(crate) fn created_at(&self) -> UnixMs {
         UnixMs((self.id >> ID_RANDOM_BITS).cast_signed())
     }
 
-    /// An option that a node of feature level 6 cannot parse.
+    /// Returns an option of the definition that nodes at feature level 6 cannot parse, if there is one.
     pub(crate) fn option_of_level_7(&self) -> Option<&str> {
         let flag = ["NOOFFSETS", "NOFIELDS", "NOFREQS"].into_iter().find(|it| self.options.contains(*it));
         flag.or(self.filter.as_ref().map(|_| "FILTER")).or(self.score_field.as_ref().map(|_| "SCORE_FIELD"))
     }
 
-    /// The fields that indexing needs of a hash.
+    /// Returns the hash fields that indexing must read.
     pub(crate) fn paths(&self) -> Vec<&[u8]> {
         let others = self.filtered_by().iter().map(|it| &it.0).chain(&self.score_field);
         self.fields.iter().map(|field| &field.path).chain(others).map(Vec::as_slice).collect()
     }
 
-    /// What the names in its FILTER stand for. An FT.ALTER can change that.
+    /// Returns the paths that the properties in the FILTER resolve to. FT.ALTER can change them.
     pub(crate) fn filtered_by(&self) -> &[(Vec<u8>, bool)] {
         self.filter.as_ref().map_or(&[], |filter| &filter.properties)
     }
 
-    /// The same index with more fields.
+    /// Returns the definition with additional fields.
     pub(super) fn extended(&self, fields: &[&[u8]]) -> Result<Self> {
         let mut command = Vec::from_iter(self.command.iter().map(Vec::as_slice));
-        // Otherwise the words could be options of the last field.
+        // Parse the first new field on its own, to detect if its arguments get parsed as options of the preceding field
+        // instead.
         let first = Field::parse(&mut Arguments(fields), self.is_json)?;
         command.extend(fields);
         let extended = Self::parse(self.id, &command)?;
@@ -136,12 +138,13 @@ impl Definition {
         &self.command[1]
     }
 
-    /// Grows with each FT.ALTER.
+    /// Returns the schema version, which increases with each FT.ALTER.
     pub(crate) fn version(&self) -> usize {
         self.fields.len()
     }
 
-    /// Without the fields of later versions, so that a request has the columns that its sender expects.
+    /// Returns the definition without the fields added after `version`, so that a request has the columns that its
+    /// sender expects.
     pub(crate) fn as_of(&self, version: usize) -> Cow<'_, Self> {
         let mut earlier = Cow::Borrowed(self);
         if version < self.version() {
@@ -165,7 +168,7 @@ impl Definition {
         self.prefixes.iter().any(|prefix| key.starts_with(prefix))
     }
 
-    /// The slots that its keys can be in: few, if each prefix has a hash tag.
+    /// Returns the slots that can contain the index's keys: all slots, unless every prefix has a hash tag.
     pub(crate) fn slots(&self) -> SlotSet {
         let slot = |prefix: &Vec<u8>| -> Option<Slot> {
             let behind = &prefix[memchr::memchr(b'{', prefix)? + 1..];

@@ -1,4 +1,5 @@
-//! The reply of FT.INFO, and the way from such a reply back to FT.CREATE. Client libraries read it by position.
+//! The reply of FT.INFO, and the conversion of such a reply back to an FT.CREATE. Client libraries read the reply by
+//! position.
 
 use super::definition::Definition;
 use super::field::{FLAGS, Field, KINDS, Kind};
@@ -9,7 +10,7 @@ use crate::search::arguments::name_in;
 use crate::search::text::{LANGUAGES, Language};
 use crate::search::vectors::distance::{ELEMENTS, METRICS};
 
-/// All are 0, because a removal frees its memory at once.
+/// These are always 0, because a removal frees its memory immediately.
 const GC_STATS: [&str; 7] = [
     "bytes_collected",
     "total_ms_run",
@@ -20,29 +21,29 @@ const GC_STATS: [&str; 7] = [
     "gc_blocks_denied",
 ];
 
-/// The size and state of an index, or of several.
+/// The size and state of an index, on one shard or summed over several.
 #[derive(Clone, Debug, Default, Encode, Decode)]
 pub(crate) struct Summary {
     pub(crate) documents: u64,
-    /// Those among them that expire.
+    /// The number of documents with an expiry.
     pub(crate) expiring: u64,
     pub(crate) terms: u64,
-    /// Pairs of a document and a term or a number.
+    /// The number of (document, term) and (document, number) pairs.
     pub(crate) records: u64,
-    /// The words of all texts.
+    /// The total number of words in TEXT fields.
     pub(crate) words: u64,
     pub(crate) document_bytes: u64,
     pub(crate) key_table_bytes: u64,
     pub(crate) bytes: u64,
     pub(crate) vector_bytes: u64,
-    /// Vectors that queries scan because they are not in their graph yet.
+    /// The number of vectors not yet linked into their graph, which queries must scan.
     pub(crate) unlinked: u64,
-    /// Changed keys that wait to be indexed.
+    /// The number of changed keys waiting to be indexed.
     pub(crate) backlog: u64,
-    /// Documents that are left out, and the key and error of one.
+    /// The number of documents that failed to index. `failure` has the key and error of one of them.
     pub(crate) failures: u64,
     pub(crate) failure: Option<(Vec<u8>, String)>,
-    /// The share of the slots that a build has yet to read, on the slowest shard.
+    /// The fraction of an index build that remains, on the slowest shard.
     pub(crate) unread: f64,
 }
 
@@ -131,7 +132,8 @@ fn attribute(field: &Field, protocol: Protocol) -> Item<'_> {
 }
 
 impl Definition {
-    /// `cursors` has the node's open cursors, the most that it keeps, and those of this index.
+    /// Writes the reply of FT.INFO. `cursors` holds the number of open cursors on the node, their maximum, and the
+    /// number for this index.
     pub(crate) fn describe(&self, summary: &Summary, cursors: [usize; 3], reply: &mut Reply<'_>) {
         let megabytes = |bytes: u64| Item::Number(bytes as f64 / f64::from(1 << 20));
         let mean = |sum: u64, count: u64| Item::Number(sum as f64 / count.max(1) as f64);
@@ -169,7 +171,7 @@ impl Definition {
             ("total_inverted_index_blocks", Item::Integer(summary.terms)),
             ("offset_vectors_sz_mb", megabytes(summary.words * size_of::<u32>() as u64)),
             ("doc_table_size_mb", megabytes(summary.document_bytes)),
-            // They count in `inverted_sz_mb`.
+            // Sortable values are included in `inverted_sz_mb`.
             ("sortable_values_size_mb", megabytes(0)),
             ("key_table_size_mb", megabytes(summary.key_table_bytes)),
             ("records_per_doc_avg", mean(summary.records, summary.documents)),
@@ -208,7 +210,8 @@ fn push_counted(command: &mut Vec<Vec<u8>>, name: impl Into<Vec<u8>>, words: Vec
     command.extend(words);
 }
 
-/// The FT.CREATE for a RESP2 reply to FT.INFO. Options that kvorum lacks are kept, so that they are refused by name.
+/// Reconstructs the FT.CREATE command from a RESP2 reply to FT.INFO. Unsupported options are kept, so that FT.CREATE
+/// rejects them by name.
 pub(crate) fn command_from_info(info: &Value) -> Option<Vec<Vec<u8>>> {
     let part = |name: &str| elements(info).chunks_exact(2).find(|pair| pair[0].text() == name).map(|pair| &pair[1]);
     let words = |list: &Value| Vec::from_iter(elements(list).iter().map(bytes));

@@ -8,7 +8,7 @@ use crate::types::json::path::Path;
 const DIMENSIONS_MAX: usize = 32_768;
 const LINKS_MAX: usize = 512;
 const CONSTRUCTION_CANDIDATES_MAX: usize = 4096;
-/// The most results, and so the most neighbours and candidates of a query.
+/// The maximum number of results, which also limits a query's neighbors and candidates.
 pub(in crate::search) const RESULTS_MAX: usize = 1_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,13 +35,13 @@ pub(in crate::search) enum Flag {
     Unnormalized,
     NoStem,
     NoIndex,
-    /// It changes no result.
+    /// Accepted, but has no effect on results.
     SuffixTrie,
     IndexEmpty,
     IndexMissing,
 }
 
-/// In the order of FT.INFO.
+/// In the order in which FT.INFO lists them.
 pub(super) const FLAGS: &[(&str, Flag)] = &[
     ("CASESENSITIVE", Flag::CaseSensitive),
     ("SORTABLE", Flag::Sortable),
@@ -56,9 +56,9 @@ pub(super) const FLAGS: &[(&str, Flag)] = &[
 #[derive(Clone, Copy, Debug)]
 pub(in crate::search) struct VectorOptions {
     pub(in crate::search) space: Space,
-    /// HNSW instead of FLAT.
+    /// True for HNSW, false for FLAT.
     pub(in crate::search) has_graph: bool,
-    /// M.
+    /// HNSW's `M` parameter.
     pub(in crate::search) links: usize,
     pub(in crate::search) ef_construction: usize,
     pub(in crate::search) ef_runtime: usize,
@@ -67,9 +67,9 @@ pub(in crate::search) struct VectorOptions {
 
 #[derive(Clone, Debug)]
 pub(in crate::search) struct Field {
-    /// The field of a hash, or a JSON path.
+    /// A hash field or a JSON path.
     pub(in crate::search) path: Vec<u8>,
-    /// What queries call it.
+    /// The name that queries use.
     pub(in crate::search) name: Vec<u8>,
     pub(in crate::search) kind: Kind,
     pub(in crate::search) weight: f64,
@@ -103,7 +103,7 @@ impl Field {
         let kind = args.choice(&format!("field `{}`: the type", quoted(&name)), KINDS)?;
         let vector = (kind == Kind::Vector).then(|| VectorOptions::parse(args)).transpose()?;
         let mut field = Self { path, name, kind, weight: 1.0, separator: (!is_json).then_some(b','), vector, flags: 0 };
-        // A field may have the name of an option, such as `weight`.
+        // The next field may be named like an option, such as `weight`, so look ahead for its type or `AS`.
         let begins_field = |word: &&[u8]| KINDS.iter().any(|kind| word.eq_ignore_ascii_case(kind.0.as_bytes()));
         loop {
             let has_value = !args.0.get(1).is_some_and(|it| begins_field(it) || it.eq_ignore_ascii_case(b"AS"));
@@ -135,7 +135,7 @@ impl VectorOptions {
                 "TYPE" => element = Some(args.choice(&word, ELEMENTS)?),
                 "DIM" => dimensions = Some(args.integer(&word, 1..=DIMENSIONS_MAX)?),
                 "DISTANCE_METRIC" => metric = Some(args.choice(&word, METRICS)?),
-                // Memory is taken for one vector at a time.
+                // Ignored, because memory is allocated per vector.
                 "INITIAL_CAP" | "BLOCK_SIZE" => _ = args.integer(&word, 0..=usize::MAX)?,
                 "M" if has_graph => links = args.integer(&word, 2..=LINKS_MAX)?,
                 "EF_CONSTRUCTION" if has_graph => {

@@ -1,4 +1,4 @@
-//! The FILTER of FT.CREATE, which chooses among the keys of an index's prefixes.
+//! The FILTER of FT.CREATE, which selects the keys to index among those that match the prefixes.
 
 use super::field::{Field, Kind};
 use crate::search::aggregate::expression::{Expression, Rules};
@@ -16,7 +16,7 @@ pub(in crate::search) struct Filter {
 }
 
 impl Filter {
-    /// A property that is not in the schema is a field of the hash, or a member of the JSON document.
+    /// Parses the expression. A property that is not in the schema refers to a hash field or a top-level JSON member.
     pub(super) fn parse(text: &[u8], fields: &[Field], is_json: bool) -> Result<Self> {
         let mut properties = Vec::new();
         let expression =
@@ -34,7 +34,7 @@ impl Filter {
         Ok(Self { text: text.to_vec(), expression, properties })
     }
 
-    /// A document for which the expression fails does not pass.
+    /// Returns whether a document passes the filter. An evaluation error counts as false.
     pub(in crate::search) fn passes(&self, key: &[u8], content: &Content) -> bool {
         let value = |(path, is_numeric): &(Vec<u8>, bool)| match &path[..] {
             b"__key" => Ok(Value::Text(key.to_vec())),

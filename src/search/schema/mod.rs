@@ -1,4 +1,4 @@
-//! What FT.CREATE and its relatives define.
+//! Index definitions and aliases, as created by FT.CREATE and related commands.
 
 pub(super) mod catalog;
 pub(super) mod definition;

@@ -1,4 +1,4 @@
-//! The types of vectors, and the distances between them.
+//! Vector element types and distance metrics.
 
 use super::kernels::{Format, Kernel, kernel};
 use crate::search::error::{Result, invalid};
@@ -33,7 +33,7 @@ pub(in crate::search) enum Metric {
 pub(in crate::search) const METRICS: &[(&str, Metric)] =
     &[("L2", Metric::Euclidean), ("IP", Metric::InnerProduct), ("COSINE", Metric::Cosine)];
 
-/// 2^112, by which the exponent biases of FLOAT16 and FLOAT32 differ.
+/// 2^112, where 112 is the difference between the exponent biases of FLOAT32 and FLOAT16.
 const HALF_SCALE: f32 = f32::from_bits((127 + 112) << 23);
 
 macro_rules! format_of {
@@ -53,28 +53,28 @@ macro_rules! format_of {
 
 format_of!(Single, 4, f32, f32::from_le_bytes);
 format_of!(Double, 8, f64, f64::from_le_bytes);
-// Without branches, so that it is vectorized. Infinities and NaN never get here.
+// Branch-free, so that it can be vectorized. Infinities and NaN are rejected earlier.
 format_of!(Half, 2, f32, |it| f32::from_bits((i32::from(i16::from_le_bytes(it)) << 13) as u32 & 0x8fff_e000)
     * HALF_SCALE);
 format_of!(Brain, 2, f32, |it| f32::from_bits(u32::from(u16::from_le_bytes(it)) << 16));
-// The largest sum, 32,768 times 255 squared, fits.
+// The largest possible sum, 32,768 × 255², fits in an `i32`.
 format_of!(Signed, 1, i32, |it| i32::from(i8::from_le_bytes(it)));
 format_of!(Unsigned, 1, i32, |it| i32::from(u8::from_le_bytes(it)));
 
-/// Drops low bits, and rounds to the nearest even result.
+/// Drops the low bits, rounding to nearest with ties to even.
 fn shorten(bits: u32, dropped: u32) -> u32 {
     (bits + (1 << (dropped - 1)) - 1 + (bits >> dropped & 1)) >> dropped
 }
 
-/// A checked vector.
+/// A validated vector.
 #[derive(Clone, Debug, Default)]
 pub(in crate::search) struct Vector {
     pub(super) bytes: bytes::Bytes,
-    /// Its product with itself, for the cosine.
+    /// The dot product of the vector with itself, for the cosine distance.
     square: f64,
 }
 
-/// The vectors of one field.
+/// The element type, dimension and metric of a vector field.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::search) struct Space {
     pub(in crate::search) element: Element,
@@ -96,7 +96,7 @@ impl Space {
         Self { element, dimensions, metric, kernel: choose(metric == Metric::Euclidean) }
     }
 
-    /// The bytes of an element, and the bits of its exponent among the highest 16.
+    /// Returns an element's size in bytes and, for floats, the mask of the exponent within its highest 16 bits.
     fn layout(&self) -> (usize, Option<u16>) {
         match self.element {
             Element::Float32 => (4, Some(0x7f80)),
@@ -124,7 +124,8 @@ impl Space {
         Ok(())
     }
 
-    /// The bytes of the elements of a JSON array. `None` if one is no number, or does not fit an integer type.
+    /// Encodes the elements of a JSON array as a vector. Returns `None` if one is not a number or does not fit an
+    /// integer type.
     pub(in crate::search) fn encode(&self, numbers: &mut dyn Iterator<Item = Option<f64>>) -> Option<Vec<u8>> {
         let mut bytes = Vec::with_capacity(self.vector_bytes());
         for number in numbers {
@@ -144,12 +145,12 @@ impl Space {
         Some(bytes)
     }
 
-    /// `bytes` have been [checked](Self::check).
+    /// Creates a vector from bytes that have been [validated](Self::check).
     pub(in crate::search) fn vector(&self, bytes: &[u8]) -> Vector {
         Vector { bytes: bytes::Bytes::copy_from_slice(bytes), square: (self.kernel)(bytes, bytes) }
     }
 
-    /// Never NaN. A vector of zeros has the cosine distance 1 from every other.
+    /// Returns the distance, which is never NaN. A zero vector has cosine distance 1 from every vector.
     #[inline]
     pub(in crate::search) fn distance(&self, one: &Vector, other: &Vector) -> f64 {
         let sum = (self.kernel)(&one.bytes, &other.bytes);

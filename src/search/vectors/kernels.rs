@@ -1,18 +1,19 @@
-//! The sums behind distances. Each is compiled twice on x86-64, and the processor decides which copy runs.
+//! The inner loops of distance computations. On x86-64, each is compiled with and without AVX2, and selected at run
+//! time.
 //!
-//! Both copies add in the same order, so all machines compute the same distances.
+//! Both versions add in the same order, so all machines compute the same distances.
 
 #![allow(unsafe_code, reason = "code for AVX2 may only be called after a check of the processor")]
 
 use std::ops::{Add, Mul, Sub};
 
-/// Takes two vectors of equal length.
+/// Computes a sum over two vectors, which must have equal length.
 pub(super) type Kernel = fn(&[u8], &[u8]) -> f64;
 
-/// Independent sums, enough to fill four AVX2 registers.
+/// The number of independent accumulators, enough to fill four AVX2 registers.
 const LANES: usize = 32;
 
-/// A type of element with `BYTES` bytes.
+/// An element type that is `BYTES` bytes wide.
 pub(super) trait Format<const BYTES: usize> {
     type Number: Copy
         + Default
@@ -24,7 +25,7 @@ pub(super) trait Format<const BYTES: usize> {
     fn decode(bytes: [u8; BYTES]) -> Self::Number;
 }
 
-/// The sum of the squared differences, or else of the products.
+/// Returns the sum of the squared differences if `SQUARES` is set, and otherwise the dot product.
 #[inline(always)]
 fn sum<F: Format<BYTES>, const BYTES: usize, const SQUARES: bool>(one: &[u8], other: &[u8]) -> f64 {
     let term = |one: [u8; BYTES], other: [u8; BYTES]| {
@@ -39,7 +40,7 @@ fn sum<F: Format<BYTES>, const BYTES: usize, const SQUARES: bool>(one: &[u8], ot
             sums[lane] = sums[lane] + term(one[lane], other[lane]);
         }
     }
-    // Otherwise the compiler arranges the loop's registers to suit the additions below.
+    // Keep the compiler from laying out the loop's registers to suit the reduction below.
     let sums = std::hint::black_box(sums);
     let quarters: [_; 8] = std::array::from_fn(|at| (sums[at] + sums[at + 8]) + (sums[at + 16] + sums[at + 24]));
     let rest = rest.iter().zip(other_rest).map(|(one, other)| term(*one, *other));
@@ -65,11 +66,11 @@ pub(super) fn kernel<F: Format<BYTES>, const BYTES: usize>(squares: bool) -> Ker
     if squares { fastest::<F, BYTES, true>() } else { fastest::<F, BYTES, false>() }
 }
 
-/// Starts loading a value into the processor's caches.
+/// Prefetches a value into the CPU cache.
 #[inline(always)]
 pub(super) fn prefetch<T>(value: &T) {
     #[cfg(target_arch = "x86_64")]
-    // SAFETY: a prefetch reads nothing, and every x86-64 processor has it.
+    // SAFETY: a prefetch has no observable effect on memory, and every x86-64 processor supports it.
     unsafe {
         use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
         _mm_prefetch::<_MM_HINT_T0>(std::ptr::from_ref(value).cast());

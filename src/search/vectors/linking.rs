@@ -1,16 +1,16 @@
-//! Puts nodes into a graph, and takes dead ones out. Each step is planned beside queries, and then applied quickly.
+//! Inserts nodes into the graph and removes dead ones. Edits are planned alongside queries, then applied quickly.
 
 use roaring::RoaringBitmap;
 
 use super::node::Near;
 use super::{Sweep, Vectors};
 
-/// A sweep begins when there is a dead node for so many live ones.
+/// A sweep starts once there is more than one dead node per this many live ones.
 const LIVE_PER_DEAD: u64 = 10;
 const SWEPT_PER_STEP: u32 = 32;
 const LAYERS_MAX: usize = 16;
 
-/// New links of a node in a layer.
+/// A node, a layer, and the node's new links in that layer.
 type Links = (u32, usize, Vec<u32>);
 
 pub(in crate::search) enum Edit {
@@ -65,10 +65,10 @@ impl Vectors {
         self.options.links * if layer == 0 { 2 } else { 1 }
     }
 
-    /// The links of a node, and those back to it.
+    /// Computes the links of a node, and the updated links of its new neighbors.
     fn links_for(&self, number: u32) -> Vec<Links> {
         let (node, mut all) = (&self.nodes[number], Vec::new());
-        // Each layer has one in M nodes of the layer below.
+        // Derive the node's top layer from its hash, so that each layer has 1/M of the nodes of the layer below.
         let drawn = (u64::MAX / node.hash.max(1)).ilog(self.options.links as u64) as usize;
         let top = node.layers().checked_sub(1).unwrap_or(drawn.min(LAYERS_MAX - 1));
         let mut start = self.descend(&node.vector, top);
@@ -87,7 +87,7 @@ impl Vectors {
                 }
                 all.push((other, layer, links));
             }
-            // A node that is linked again may be the only way to its old neighbours.
+            // Keep the old links of a relinked node, because it may be the only path to those neighbors.
             let old = node.links(layer).iter().filter(|it| !chosen.contains(it));
             all.push((number, layer, chosen.iter().chain(old).take(self.links_max(layer)).copied().collect()));
         }
@@ -102,7 +102,8 @@ impl Vectors {
         sorted
     }
 
-    /// Adds the candidates that no chosen node is nearer to, so that links point in different directions.
+    /// Extends `chosen` to at most `count` nodes with HNSW's neighbor heuristic. A candidate is skipped if it is closer
+    /// to a chosen node than to the base node, so that links point in different directions.
     fn spread(&self, mut chosen: Vec<u32>, candidates: &[Near], count: usize) -> Vec<u32> {
         for &Near(distance, node) in candidates {
             if chosen.len() < count && chosen.iter().all(|&it| self.near(&self.nodes[node].vector, it).0 >= distance) {
@@ -112,7 +113,7 @@ impl Vectors {
         chosen
     }
 
-    /// A node's links, with those to doomed nodes replaced by neighbours of these.
+    /// Returns a node's links, with each link to a `doomed` node replaced by one of the doomed nodes' neighbors.
     fn repaired(&self, node: u32, layer: usize, doomed: &RoaringBitmap) -> Vec<u32> {
         let links = self.nodes[node].links(layer);
         let (lost, kept): (Vec<u32>, Vec<u32>) = links.iter().partition(|&&link| doomed.contains(link));
@@ -136,7 +137,7 @@ impl Vectors {
             self.sweep = Some(sweep);
             return;
         }
-        // Too little is left to repair.
+        // Too few live nodes remain to repair the graph, so drop all links and rebuild it.
         (0..self.nodes.end()).for_each(|node| self.nodes[node].links = Box::default());
         self.end_sweep(&sweep);
     }
@@ -146,7 +147,8 @@ impl Vectors {
         self.relink_unreached(&sweep.reached);
     }
 
-    /// Chooses a new entry, and has the nodes linked again that a walk could not reach or leave.
+    /// Chooses a new entry point, and queues for relinking the nodes without incoming or outgoing links in the lowest
+    /// layer.
     pub(super) fn relink_unreached(&mut self, reached: &RoaringBitmap) {
         let (nodes, all) = (&self.nodes, 0..self.nodes.end());
         let linked = all.clone().filter(|&node| nodes[node].layers() > 0);

@@ -1,8 +1,10 @@
 //! The vectors of one field, and their HNSW graph (Malkov and Yashunin, 2016).
 //!
-//! - Equal vectors share a node. Many copies would otherwise link only to each other.
-//! - A new node is *unlinked*: queries scan it until the background work has put it into the graph. In a FLAT field all are.
-//! - A linked node without documents is *dead*. Walks pass through it until a sweep has replaced the links to it.
+//! - Equal vectors share a node. Otherwise, many copies of one vector would link only to each other.
+//! - A new node is *unlinked*: queries scan it until background work has inserted it into the graph. In a FLAT field,
+//!   all nodes stay unlinked.
+//! - A linked node without documents is *dead*. Searches still traverse it until a *sweep* has replaced the links to
+//!   it.
 
 pub(super) mod distance;
 mod kernels;
@@ -21,12 +23,12 @@ use super::schema::field::VectorOptions;
 use crate::types::keyed_hash::keyed_hash;
 use node::Node;
 
-/// A pass over all nodes that removes dead ones.
+/// The progress of a pass over all nodes that removes the dead ones.
 #[derive(Clone, Default)]
 struct Sweep {
     doomed: RoaringBitmap,
     next: u32,
-    /// The nodes to which a link of the lowest layer was seen.
+    /// The nodes seen so far that have an incoming link in the lowest layer.
     reached: RoaringBitmap,
 }
 
@@ -34,13 +36,13 @@ struct Sweep {
 pub(in crate::search) struct Vectors {
     options: VectorOptions,
     nodes: Slab<Node>,
-    /// All nodes but those that a sweep is removing.
+    /// Finds a node by its vector. Excludes the nodes that a sweep is removing.
     by_content: HashTable<u32>,
     pub(in crate::search) of_documents: Lists<u32>,
-    /// It also has linked nodes that have lost too many links.
+    /// The nodes waiting to be linked, including linked nodes that have lost too many links.
     unlinked: RoaringBitmap,
     dead: RoaringBitmap,
-    /// Where walks begin: a node of the highest layer.
+    /// The entry point of searches: a node in the highest layer.
     entry: Option<u32>,
     sweep: Option<Sweep>,
 }
@@ -51,7 +53,7 @@ impl Vectors {
         Self { options, nodes, by_content, of_documents, unlinked, dead, entry: None, sweep: None }
     }
 
-    /// Replaces the vectors of a document, which have been checked.
+    /// Replaces the vectors of a document. They must already be validated.
     pub(in crate::search) fn set(&mut self, document: u32, vectors: &[Cow<'_, [u8]>]) {
         let mut new = Vec::from_iter(vectors.iter().map(|bytes| self.node_of(bytes)));
         new.sort_unstable();
@@ -61,7 +63,7 @@ impl Vectors {
         }
         for &node in &new {
             self.nodes[node].documents.insert(document);
-            // Nodes that came while it was dead have no links to it.
+            // Relink a revived node, because nodes added while it was dead have no links to it.
             if self.dead.remove(node) {
                 self.unlinked.insert(node);
             }
@@ -101,17 +103,17 @@ impl Vectors {
         }
     }
 
-    /// The number of distinct vectors that documents have.
+    /// Returns the number of distinct vectors that are in use.
     fn len(&self) -> usize {
         self.by_content.len() - self.dead.len() as usize
     }
 
-    /// The number of vectors that wait to be linked.
+    /// Returns the number of vectors waiting to be linked.
     pub(in crate::search) fn unlinked(&self) -> u64 {
         if self.options.has_graph { self.unlinked.len() } else { 0 }
     }
 
-    /// An estimate of the memory of the live vectors.
+    /// Estimates the memory used by the live vectors.
     pub(in crate::search) fn bytes(&self) -> usize {
         const TABLE_BYTES: usize = 8;
         let link_bytes = if self.options.has_graph { 2 * self.options.links * size_of::<u32>() } else { 0 };

@@ -1,4 +1,4 @@
-//! Finds the documents near a vector, by a walk through the graph or by a scan, whichever is cheaper.
+//! Finds the documents near a vector, by graph search or by a scan, whichever is cheaper.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -13,15 +13,16 @@ pub(in crate::search) use super::node::Near;
 use crate::search::budget::Budget;
 use crate::search::error::Result;
 
-/// Redis's default of 10, which some libraries send explicitly, misses too many neighbours.
+/// The minimum `EF_RUNTIME`. Redis's default of 10, which some clients send explicitly, misses too many neighbors.
 const CANDIDATES_MIN: usize = 48;
 const CACHE_LINE_BYTES: usize = 64;
-/// The processor fetches the rest of a long vector by itself.
+/// The hardware prefetcher loads the rest of a longer vector.
 const PREFETCHED_LINES_MAX: usize = 32;
-/// Vectors are scattered over the heap, so that each can be freed. Fetching one takes as long as comparing so many.
+/// How many vectors to prefetch ahead: a fetch takes about as long as this many comparisons. Vectors are scattered over
+/// the heap so that each can be freed on its own.
 const PREFETCHED_AHEAD: usize = 3;
 
-/// What a query looks for.
+/// The parameters of a vector query.
 #[derive(Clone, Debug)]
 pub(in crate::search) struct Target {
     pub(in crate::search) vector: Vector,
@@ -29,7 +30,7 @@ pub(in crate::search) struct Target {
     pub(in crate::search) count: usize,
     pub(in crate::search) radius: f64,
     pub(in crate::search) ef_runtime: usize,
-    /// A walk for a radius goes on by this share beyond it.
+    /// A range search continues beyond the radius by this fraction.
     pub(in crate::search) epsilon: f64,
     pub(in crate::search) is_exact: bool,
 }
@@ -39,7 +40,7 @@ impl Vectors {
         Near(self.options.space.distance(vector, &self.nodes[node].vector), node)
     }
 
-    /// The distances of some nodes. Each vector is fetched while those before it are compared.
+    /// Returns the distances to `nodes`, prefetching each vector while the preceding ones are compared.
     #[inline]
     fn distances<'v>(&'v self, vector: &'v Vector, nodes: &'v [u32]) -> impl Iterator<Item = Near> {
         nodes.iter().enumerate().map(move |(at, &node)| {
@@ -55,7 +56,7 @@ impl Vectors {
         })
     }
 
-    /// Descends greedily from the entry to a layer.
+    /// Descends greedily from the entry point to a layer.
     pub(super) fn descend(&self, vector: &Vector, to_layer: usize) -> Option<Near> {
         let mut best = self.near(vector, self.entry?);
         for layer in (to_layer + 1..self.nodes[best.1].layers()).rev() {
@@ -68,7 +69,8 @@ impl Vectors {
         Some(best)
     }
 
-    /// The nearest nodes of a layer whose documents pass a filter, in order. `None` if `may_compare` ends the walk.
+    /// Searches one layer for the `count` nearest nodes that have a document in the filter, and returns them by
+    /// ascending distance. Returns `None` if `may_compare` stops the search.
     pub(super) fn walk(
         &self,
         vector: &Vector,
@@ -103,7 +105,7 @@ impl Vectors {
         None
     }
 
-    /// The nearest documents with their distances, in order. There may be more than were asked for, such as those in a tie.
+    /// Returns the nearest documents by ascending distance. There may be more than requested, such as ties.
     pub(in crate::search) fn nearest(
         &self,
         target: &Target,
@@ -140,7 +142,8 @@ impl Vectors {
         Ok(self.documents_of(&mut found, target.count, filter))
     }
 
-    /// The first documents of some nodes, each at its least distance. The nodes that they do not need are dropped.
+    /// Returns at least `count` nearest documents of `nodes`, if there are that many, each at its smallest distance.
+    /// Removes the unneeded nodes from `nodes`.
     fn documents_of(&self, nodes: &mut Vec<Near>, count: usize, filter: Option<&RoaringBitmap>) -> Vec<Near> {
         let (mut seen, mut documents) = (HashSet::new(), Vec::<Near>::new());
         nodes.sort_unstable();
@@ -155,7 +158,8 @@ impl Vectors {
         documents
     }
 
-    /// Walks with more and more candidates until these are enough. `None` once a scan would have been cheaper.
+    /// Repeats the graph search with more candidates until it has enough results. Returns `None` once a scan would be
+    /// cheaper.
     fn walk_for(&self, target: &Target, filter: Option<&RoaringBitmap>, budget: &Budget) -> Option<Vec<Near>> {
         let matches = filter.map_or(usize::MAX, |filter| filter.len() as usize).min(self.len());
         let (is_range, mut steps_left) = (target.count == usize::MAX, matches);

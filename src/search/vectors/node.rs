@@ -1,18 +1,18 @@
-//! A node of a graph.
+//! A node of the HNSW graph.
 
 use std::cmp::Ordering;
 
 use super::distance::Vector;
 use crate::search::index::postings::Postings;
 
-/// Ends the links of a layer.
+/// Terminates the links of one layer in `Node::links`.
 pub(super) const END: u32 = u32::MAX;
 
 #[derive(Clone, Default)]
 pub(super) struct Node {
     pub(super) vector: Vector,
     pub(super) documents: Postings,
-    /// The links of each layer, from the lowest. Empty if the node is not in the graph.
+    /// The links of each layer, lowest first. Empty if the node is not in the graph.
     pub(super) links: Box<[u32]>,
     pub(super) hash: u64,
 }
@@ -41,7 +41,7 @@ impl Node {
     }
 }
 
-/// A node or a document at a distance. The nearer is the lesser.
+/// A distance and a node or document number. Ordered by ascending distance.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(in crate::search) struct Near(pub(in crate::search) f64, pub(in crate::search) u32);
 

@@ -1,4 +1,4 @@
-//! A graph without its vectors, which the store has. Nodes are recognized by a hash of their vector.
+//! The saved form of a graph. It omits the vectors, which are in the store, and identifies each by its hash.
 
 use hashbrown::HashMap;
 use roaring::RoaringBitmap;
@@ -7,11 +7,11 @@ use twox_hash::XxHash3_64;
 use super::Vectors;
 use super::node::END;
 
-/// The hash and the links of each node, by its number.
+/// The hash and links of each node, indexed by node number.
 pub(in crate::search) type SavedGraph = Vec<(u64, Box<[u32]>)>;
 
 impl Vectors {
-    /// Unlike a node's own hash, it is the same in every process.
+    /// Returns a hash of the node's vector that, unlike `Node::hash`, is the same in every process.
     fn stable_hash(&self, node: u32) -> u64 {
         XxHash3_64::oneshot(&self.nodes[node].vector.bytes)
     }
@@ -24,7 +24,8 @@ impl Vectors {
         (0..if self.options.has_graph { self.nodes.end() } else { 0 }).map(saved).collect()
     }
 
-    /// Links to vectors that are gone are dropped. A node that loses a third of its links is linked again.
+    /// Restores the saved links, dropping those to vectors that no longer exist. A node that loses a third or more of
+    /// its links is relinked.
     pub(in crate::search) fn load(&mut self, graph: SavedGraph) {
         let mut by_hash: HashMap<u64, u32> = self.unlinked.iter().map(|node| (self.stable_hash(node), node)).collect();
         let current = |(hash, links): &(u64, Box<[u32]>)| by_hash.remove(hash).filter(|_| links.last() == Some(&END));

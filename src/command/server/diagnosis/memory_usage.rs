@@ -38,9 +38,6 @@ impl CommandSpec {
     }
 
     /// Parses the `SAMPLES` option of MEMORY USAGE. 0 means all elements.
-    ///
-    /// # Errors
-    /// Fails if the options are invalid.
     pub fn memory_samples(args: &[&[u8]]) -> Result<usize, CommandError> {
         args[3..].chunks(2).try_fold(SAMPLES_DEFAULT, |_, option| match option {
             [name, count] if name.eq_ignore_ascii_case(b"samples") => {
