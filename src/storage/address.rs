@@ -1,28 +1,24 @@
-//! Where a key lives.
+//! The location of a key: its database and slot.
 
 use crate::types::{Db, Slot, slot::slot_of};
 
 /// A key with its database and hash slot, computed once per command.
 #[derive(Clone, Copy, Debug)]
 pub struct Address<'a> {
-    /// The logical database.
     pub db: Db,
-    /// The hash slot of the key.
     pub slot: Slot,
-    /// The key itself.
     pub key: &'a [u8],
-    /// A lookup leaves a trace for OBJECT IDLETIME.
+    /// Whether a lookup counts as an access for OBJECT IDLETIME.
     pub touch: bool,
 }
 
 impl<'a> Address<'a> {
-    /// The same address, for a lookup that leaves a trace or does not.
     #[must_use]
     pub fn touching(self, touch: bool) -> Self {
         Self { touch, ..self }
     }
 
-    /// The address of `key` in `db`, where the slot of `known` is known: that is the key most often.
+    /// Like `new`, but reuses the slot in `known` if `key` is that very slice, which is the common case.
     #[inline]
     pub fn with_known(db: Db, key: &'a [u8], known: Option<(&[u8], Slot)>) -> Self {
         match known {
@@ -31,7 +27,8 @@ impl<'a> Address<'a> {
         }
     }
 
-    /// The address of `key` in `db`. Consecutive commands often name one key, such as that of a queue, and then share its slot.
+    /// Like `new`, but reuses the slot of `previous` if the key is equal. Consecutive commands often name the same key,
+    /// such as that of a queue.
     #[inline]
     pub fn after(previous: Option<&Self>, db: Db, key: &'a [u8]) -> Self {
         match previous {
@@ -42,18 +39,16 @@ impl<'a> Address<'a> {
         }
     }
 
-    /// The address of `key` in `db`.
     #[inline]
     pub fn new(db: Db, key: &'a [u8]) -> Self {
         Self { db, slot: slot_of(key), key, touch: false }
     }
 }
 
-/// What a command is about to look up.
+/// A lookup that a command is about to make, for prefetching.
 #[derive(Clone, Copy, Debug)]
 pub struct LookUp<'a> {
-    /// The key.
     pub at: Address<'a>,
-    /// A field or member of its value.
+    /// A field or member within the key's value.
     pub member: Option<&'a [u8]>,
 }

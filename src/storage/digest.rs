@@ -1,19 +1,20 @@
-//! Digests of data: equal for equal data, whatever engine keeps it and in whatever order.
+//! Data digests. Equal data has an equal digest, whatever the engine and the internal order.
 //!
 //! ```text
 //! store  := XOR over all live keys of mix(KEY, database | key | value)
 //! value  := mix(VALUE, kind | expires | expiry | body)
-//! body   := of a string its bytes; of a hash the count of fields, and the XOR over all fields of
-//!           mix(FIELD, field length | field | value); of a set the same over its members with empty
-//!           values; of a field that expires mix(EXPIRING, field length | field | expiry | value); of a sorted
-//!           set with scores as values; of a list the count and a chain:
-//!           mix(FIELD, chain so far | element) over its elements in order; of a stream a chain over its
-//!           counters, its entries and its groups
-//! mix    := 160 bits of XXH3-64 with three seeds each
+//! body   := string      its bytes
+//!           hash        count | XOR over all fields of mix(FIELD, field length | field | value)
+//!                       a field with an expiry uses mix(EXPIRING, field length | field | expiry | value)
+//!           set         like a hash with empty values
+//!           sorted set  like a hash with the scores as values
+//!           list        count | chain of mix(FIELD, chain so far | element) over the elements in order
+//!           stream      a chain over its counters, entries and groups
+//! mix    := 160 bits, from XXH3-64 with three seeds
 //! ```
 //!
-//! A digest finds divergence and damage. It is not cryptographic: who can choose the data can make
-//! different data agree.
+//! A digest detects divergence and corruption. It is not cryptographic: an attacker who chooses the data can cause
+//! collisions.
 
 use twox_hash::XxHash3_64;
 
@@ -24,10 +25,10 @@ use super::streams::StreamObject;
 use super::{Address, Engine, Kind, Object, StorageError, StorageResult};
 use crate::types::{Db, SlotSet, UnixMs};
 
-/// 160 bits, as many as Redis's digests have.
+/// 160 bits, the size of Redis's digests.
 pub type Digest = [u8; 20];
 
-/// What a mix is of; tells a key from a value of the same bytes.
+/// Domain separation, so that a key and a value with the same bytes hash differently.
 #[derive(Clone, Copy)]
 enum Domain {
     Key = 1,
@@ -39,7 +40,7 @@ enum Domain {
 fn mix(domain: Domain, bytes: &[u8]) -> Digest {
     let mut digest = [0; 20];
     for (index, lane) in digest.chunks_mut(8).enumerate() {
-        // Unrelated seeds: any odd constant times different numbers will do.
+        // Multiplying distinct numbers by an odd constant gives distinct, unrelated seeds.
         let seed = (index as u64 * 4 + domain as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let hash = XxHash3_64::oneshot_with_seed(seed, bytes).to_le_bytes();
         lane.copy_from_slice(&hash[..lane.len()]);
@@ -51,7 +52,7 @@ fn fold(into: &mut Digest, other: &Digest) {
     into.iter_mut().zip(other).for_each(|(byte, other)| *byte ^= other);
 }
 
-/// The body of elements whose order does not matter.
+/// An order-independent digest of elements.
 #[derive(Default)]
 struct Unordered {
     all: Digest,
@@ -70,7 +71,7 @@ impl Unordered {
     }
 
     fn add_scored(&mut self, member: &[u8], score: f64) {
-        // Adding zero makes the two zeros, which are equal scores, one.
+        // Adding zero turns -0.0 into 0.0, because the two are equal scores.
         self.add(member, &(score + 0.0).to_le_bytes());
     }
 
@@ -91,7 +92,7 @@ impl Unordered {
     }
 }
 
-/// The body of parts whose order matters.
+/// An order-dependent digest of parts.
 #[derive(Default)]
 struct Chain {
     last: Digest,
@@ -107,7 +108,7 @@ impl Chain {
     }
 }
 
-/// The digest of a value with its expiry, without its key (`DEBUG DIGEST-VALUE`).
+/// Returns the digest of a value and its expiry, without the key (`DEBUG DIGEST-VALUE`).
 pub fn digest_value(object: &Object, expires_at: Option<UnixMs>) -> Digest {
     let (mut bytes, mut all, mut chain) = (head(object.kind(), expires_at), Unordered::default(), Chain::default());
     match object {
@@ -129,7 +130,7 @@ pub fn digest_value(object: &Object, expires_at: Option<UnixMs>) -> Digest {
     finish(bytes, object.kind(), (all, &chain))
 }
 
-/// The same of a value that may be in its engine.
+/// Like `digest_value`, but streams a large collection from its engine.
 pub(crate) fn digest_stored(value: &Stored<'_>, expires_at: Option<UnixMs>) -> StorageResult<Digest> {
     let large = match value {
         Stored::Whole(object) => return Ok(digest_value(object, expires_at)),
@@ -176,10 +177,7 @@ fn finish(mut bytes: Vec<u8>, kind: Kind, (all, chain): (Unordered, &Chain)) -> 
     mix(Domain::Value, &bytes)
 }
 
-/// The digest of all keys of one engine in a database that are live at `now`.
-///
-/// # Errors
-/// When the engine cannot be read.
+/// Returns the digest of the keys of one database and engine that are live at `now`.
 pub fn digest_engine(engine: &dyn Engine, db: Db, now: UnixMs) -> StorageResult<Digest> {
     let mut all = Digest::default();
     let mut failure: Option<StorageError> = None;
@@ -195,7 +193,6 @@ fn fold_key(all: &mut Digest, engine: &dyn Engine, at: Address<'_>, now: UnixMs)
     Stored::read(engine, at, now)?.map_or(Ok(()), |(value, expires_at)| fold_value(all, at, &value, expires_at))
 }
 
-/// Adds a key with its value to a digest.
 pub(super) fn fold_value(
     all: &mut Digest,
     at: Address<'_>,
@@ -208,21 +205,17 @@ pub(super) fn fold_value(
     Ok(())
 }
 
-/// The digest of the keys of some slots that are live at `now`, hidden or not; zero when there are none.
+/// Returns the digest of the keys in `slots` that are live at `now`, including hidden ones; zero if there are none.
 ///
 /// # Errors
-/// When an engine cannot be read, and when a value is half loaded.
+/// If an engine cannot be read, or a value is only partly loaded.
 pub fn digest_slots(store: &Store, slots: &SlotSet, now: UnixMs) -> StorageResult<Digest> {
     let mut all = Digest::default();
     store.for_each_key_in(slots, &mut |engine, at| fold_key(&mut all, engine, at, now))?;
     Ok(all)
 }
 
-/// The digest of all visible keys of a shard that are live at `now` (`DEBUG DIGEST`); zero when there are
-/// none.
-///
-/// # Errors
-/// When an engine cannot be read.
+/// Returns the digest of all visible keys of a shard that are live at `now` (`DEBUG DIGEST`); zero if there are none.
 pub fn digest_store(store: &Store, now: UnixMs) -> StorageResult<Digest> {
     let mut all = Digest::default();
     for (_, engine) in store.engines() {

@@ -1,4 +1,4 @@
-//! All engines, for tests of what they have in common.
+//! Helpers for tests that run on every engine.
 
 use std::path::Path;
 
@@ -9,7 +9,6 @@ use super::rows::{RowEngine, RowOptions};
 use super::{EncodingSettings, Engine};
 use crate::types::{Db, UnixMs};
 
-/// An engine of any kind.
 pub(super) enum AnyEngine {
     Hash(Box<HashEngine>),
     Lsm(Box<RowEngine>),
@@ -24,18 +23,17 @@ impl AnyEngine {
         }
     }
 
-    /// Removes all garbage.
     pub(super) fn sweep_all(&mut self) {
         if let Self::Lsm(engine) | Self::BTree(engine) = self {
             while engine.sweep(100).unwrap() > 0 {}
         }
     }
 
-    /// Sweeps, and checks that no collection has left rows behind.
+    /// Sweeps all garbage and asserts that no collection has left rows behind.
     pub(super) fn assert_no_elements(&mut self) {
         self.sweep_all();
         if let Self::Lsm(engine) | Self::BTree(engine) = self {
-            // Ranges that are to be removed go with the next write.
+            // Pending range deletions are applied with the next write to the files.
             engine.prepare_sync().unwrap().unwrap()().unwrap();
             for tag in *b"EGXY" {
                 assert_eq!(engine.rows_tagged(tag), 0, "rows with tag {}", char::from(tag));
@@ -44,12 +42,12 @@ impl AnyEngine {
     }
 }
 
-/// Rows are written every few entries, so that reads meet rows both in the files and in memory.
+/// Returns options with a small overlay, so that reads find rows both in the files and in memory.
 fn options() -> RowOptions {
     RowOptions { overlay_rows: Some(40), ..RowOptions::default() }
 }
 
-/// Runs a check on a fresh engine of every kind, with the directory of its files.
+/// Runs `check` on a fresh engine of each kind, passing its name and directory.
 pub(super) fn each(settings: &EncodingSettings, check: impl Fn(&str, AnyEngine, &Path)) {
     let open = |name: &str, engine: fn(&Path) -> AnyEngine| {
         let dir = tempfile::tempdir().unwrap();
@@ -66,7 +64,7 @@ pub(super) fn each(settings: &EncodingSettings, check: impl Fn(&str, AnyEngine, 
     });
 }
 
-/// A whole snapshot.
+/// Returns all chunks of a snapshot.
 pub(super) fn snapshot(engine: &mut HashEngine) -> Vec<Vec<u8>> {
     let snapshot = engine.begin_snapshot();
     let mut next = Some(SlotCursor::default());
@@ -79,7 +77,8 @@ pub(super) fn snapshot(engine: &mut HashEngine) -> Vec<Vec<u8>> {
     chunks
 }
 
-/// Loads a chunk with every byte changed in turn, or cut off: what does not fail can be read.
+/// Loads every truncation of a chunk, and the chunk with each byte corrupted in turn. Asserts that the engine stays
+/// readable, whether or not the load fails.
 pub(super) fn load_damaged(chunk: &[u8]) {
     let load = |bytes: &[u8]| {
         let mut engine = HashEngine::new(EncodingSettings::default());
@@ -104,7 +103,7 @@ pub(super) fn load_damaged(chunk: &[u8]) {
     }
 }
 
-/// The same engine after its snapshot was loaded, or its files were opened again.
+/// Simulates a restart: loads the hash engine from its snapshot, or reopens a row engine's files.
 pub(super) fn reload(engine: AnyEngine, settings: &EncodingSettings, path: &Path) -> AnyEngine {
     let mut engine = match engine {
         AnyEngine::Hash(mut engine) => {

@@ -1,4 +1,4 @@
-//! What every engine does for the [extension types](crate::types::extension).
+//! The engine interface for [extension types](crate::types::extension).
 
 use super::{Address, Expiry, StorageError, StorageResult};
 use crate::codec::{Reader, push_sized, push_varint};
@@ -6,31 +6,29 @@ use crate::ordered::ColdSort;
 use crate::types::extension::{AnyHead, ExtensionId, ExtensionType, Head, Malformed};
 use crate::types::{EXTENSIONS, UnixMs};
 
-/// Most edits of heads that a savepoint notes one by one.
+/// Maximum number of head edits that a savepoint journals individually.
 pub(super) const NOTED_EDITS_MAX: usize = 32;
 
-/// What a page counts as in estimates.
+/// The size assumed for a page in estimates.
 pub const NOMINAL_PAGE_BYTES: u64 = 512;
 
-/// The pages of a value.
+/// Read access to the pages of a value.
 pub trait Pages {
-    /// Passes a page to `found`, if it exists.
+    /// Passes the page to `found`, if it exists.
     fn read(&self, number: u32, found: &mut dyn FnMut(&[u8])) -> StorageResult<()>;
 }
 
-/// The pages of a value that is being changed.
+/// Write access to the pages of a value.
 pub trait PagesMut: Pages {
-    /// Changes a page, which is empty if it does not exist yet.
+    /// Edits a page. A page that does not exist yet starts empty.
     fn edit(&mut self, number: u32, edit: &mut dyn FnMut(&mut Vec<u8>)) -> StorageResult<()>;
 }
 
-/// A stored value.
+/// A read view of a stored value.
 pub trait ExtensionView: Pages {
-    /// Its head.
     fn head(&self) -> &dyn AnyHead;
-    /// The number of pages that exist.
     fn page_count(&self) -> u64;
-    /// A size that does not depend on the engine.
+    /// Returns a size estimate that does not depend on the engine.
     fn nominal_bytes(&self) -> u64 {
         self.head().bytes() as u64 + self.page_count() * NOMINAL_PAGE_BYTES
     }
@@ -38,12 +36,12 @@ pub trait ExtensionView: Pages {
     fn for_each_page(&self, visit: &mut dyn FnMut(u32, &[u8]) -> bool) -> StorageResult<()>;
 }
 
-/// Changes a value and returns true, or leaves it as it is and returns false.
+/// Edits a value. Returns true if it changed the value; it must change nothing if it returns false.
 pub type EditExtension<'e> = dyn FnMut(&mut dyn AnyHead, &mut dyn PagesMut) -> bool + 'e;
 
 /// The part of [`Engine`](super::Engine) for extension types.
 pub trait ExtensionEngine {
-    /// The value at a key; `WrongType` when it has another type.
+    /// Returns the value at a key, or `WrongType` if the key holds another type.
     fn extension(
         &self,
         at: Address<'_>,
@@ -51,7 +49,7 @@ pub trait ExtensionEngine {
         now: UnixMs,
     ) -> StorageResult<Option<Box<dyn ExtensionView + '_>>>;
 
-    /// Edits the value at a key, if there is one; `WrongType` when it has another type.
+    /// Edits the value at a key, if it exists. Returns `WrongType` if the key holds another type.
     fn edit_extension(
         &mut self,
         at: Address<'_>,
@@ -60,7 +58,7 @@ pub trait ExtensionEngine {
         edit: &mut EditExtension<'_>,
     ) -> StorageResult<()>;
 
-    /// Creates or replaces a key, whatever it held.
+    /// Sets a key to `object`, replacing a value of any kind.
     fn put_extension(
         &mut self,
         at: Address<'_>,
@@ -70,13 +68,12 @@ pub trait ExtensionEngine {
     ) -> StorageResult<()>;
 }
 
-/// The type that stored data names.
+/// Looks up an extension type by its stored ID. An unknown ID gives `TooNew`.
 pub(super) fn registered(id: ExtensionId) -> StorageResult<&'static ExtensionType> {
     let unknown = || StorageError::TooNew { what: "value", detail: format!("extension type {}", id.0) };
     EXTENSIONS.iter().find(|entry| entry.identity.id == id).ok_or_else(unknown)
 }
 
-/// Decodes a stored head.
 pub(super) fn decode_head(id: ExtensionId, bytes: &[u8]) -> StorageResult<Head> {
     (registered(id)?.decode)(bytes).map_err(corrupt)
 }
@@ -96,12 +93,11 @@ pub(super) fn read_head(reader: &mut Reader<'_>) -> StorageResult<Head> {
     decode_head(ExtensionId(reader.u8()?), reader.sized()?)
 }
 
-/// A whole value, outside of any engine.
+/// An engine-independent copy of a whole value.
 #[derive(Clone, Debug)]
 pub struct ExtensionObject {
-    /// Its head.
     pub head: Head,
-    /// Its pages in order of their numbers.
+    /// Sorted by page number.
     pub pages: Vec<(u32, Vec<u8>)>,
 }
 
@@ -112,12 +108,11 @@ impl PartialEq for ExtensionObject {
 }
 
 impl ExtensionObject {
-    /// A value without pages.
     pub fn new(head: Head) -> Self {
         Self { head, pages: Vec::new() }
     }
 
-    /// A copy of a stored value.
+    /// Copies a stored value.
     pub(super) fn of(view: &dyn ExtensionView) -> StorageResult<Self> {
         let mut pages = Vec::new();
         view.for_each_page(&mut |number, page| {
@@ -128,7 +123,7 @@ impl ExtensionObject {
         Ok(Self { head: view.head().cloned(), pages })
     }
 
-    /// Adds a page from input that may be damaged.
+    /// Appends a page from untrusted input. Fails if the page is out of order or invalid for the head.
     pub(super) fn push_page(&mut self, number: u64, page: Vec<u8>) -> Result<(), Malformed> {
         let follows = |&number: &u32| self.pages.last().is_none_or(|&(last, _)| last < number);
         let number = u32::try_from(number).ok().filter(follows).filter(|&it| self.head.can_have_page(it, &page));
@@ -156,7 +151,7 @@ impl ExtensionObject {
     }
 }
 
-/// The number of a page, which engines keep as a field with a name of four big-endian bytes.
+/// Decodes a page number. Engines store a page as a field whose name is the number, in four big-endian bytes.
 pub(super) fn page_number(name: &[u8]) -> StorageResult<u32> {
     name.try_into().map(u32::from_be_bytes).map_err(|_| corrupt(Malformed("a page without a number")))
 }

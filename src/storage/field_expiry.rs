@@ -1,30 +1,27 @@
-//! Expiries of the fields of hashes: what every engine does with them.
+//! The engine interface for the expiry of hash fields.
 //!
-//! A field expires as a key does: reads treat it as absent from the millisecond after its expiry on, and the sweep
-//! removes it on every replica alike, the key with its last field. Until then [`HashRead::len`](super::HashRead::len) counts it.
+//! A field expires like a key: reads treat it as absent once `now > expires_at`, and the sweep removes it identically
+//! on every replica. Removing the last field removes the key. Until the sweep, [`HashRead::len`](super::HashRead::len)
+//! still counts an expired field.
 
 use super::{Address, StorageResult};
 use crate::types::{Db, UnixMs};
 
-/// A field with its value and its expiry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExpiringField {
-    /// The field.
     pub field: Vec<u8>,
-    /// Its value.
     pub value: Vec<u8>,
-    /// When it expires, if it does.
     pub expires_at: Option<UnixMs>,
 }
 
-/// Called with a database, a key and a field that has expired.
+/// Called with the database, key and name of each expired field that is removed.
 pub type FieldRemoved<'r> = dyn FnMut(Db, &[u8], &[u8]) + 'r;
 
-/// The operations on the expiries of fields; part of [`super::Engine`].
+/// The part of [`super::Engine`] for field expiry.
 pub trait FieldExpiryEngine {
-    /// Sets fields as [`hash_set`](super::Engine::hash_set) does, but lets those that are there keep their expiries.
+    /// Like [`hash_set`](super::Engine::hash_set), but existing fields keep their expiries.
     fn hash_update(&mut self, at: Address<'_>, pairs: &[(&[u8], &[u8])], now: UnixMs) -> StorageResult<usize>;
-    /// Sets or clears the expiry of a field; returns whether the field is there.
+    /// Sets or clears the expiry of a field. Returns whether the field exists.
     fn set_field_expiry(
         &mut self,
         at: Address<'_>,
@@ -32,17 +29,18 @@ pub trait FieldExpiryEngine {
         expires_at: Option<UnixMs>,
         now: UnixMs,
     ) -> StorageResult<bool>;
-    /// Creates or replaces a key with a hash. Without fields the key is gone afterwards.
+    /// Creates or replaces a key with a hash. If `fields` is empty, removes the key.
     fn put_expiring_hash(
         &mut self,
         at: Address<'_>,
         fields: &[ExpiringField],
         expires_at: Option<UnixMs>,
     ) -> StorageResult<()>;
-    /// The earliest expiry of all fields, if any field has one.
+    /// Returns the earliest expiry of all fields.
     fn next_field_expiry(&self) -> Option<UnixMs>;
-    /// Removes up to `limit` fields whose expiry is before `now`, and reports each: hash by hash, beginning with the
-    /// one whose earliest is due the longest. Deterministic. Returns how many were removed.
+    /// Removes up to `limit` fields whose expiry is before `now`, and passes each to `removed`. Processes one hash at a
+    /// time, in order of their earliest field expiry. Returns how many fields were removed. The result is
+    /// deterministic.
     fn expire_fields_due(&mut self, now: UnixMs, limit: usize, removed: &mut FieldRemoved<'_>) -> StorageResult<usize>;
 }
 

@@ -1,13 +1,13 @@
-//! The slots whose keys an engine keeps but does not show.
+//! Hidden slots, whose keys an engine stores although the shard does not own them.
 
 use std::sync::Arc;
 
 use crate::types::slot::slot_of;
 use crate::types::{Slot, SlotSet};
 
-/// The hidden slots. Their keys can be reached by name only: counts, walks and sweeps pass over them.
+/// A set of hidden slots. Their keys are accessible only by name: counts, scans and sweeps skip them.
 ///
-/// It is cheap to copy, and costs one comparison while no slot is hidden.
+/// It is cheap to clone, and a check costs one comparison while no slot is hidden.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Hidden(Option<Arc<SlotSet>>);
 
@@ -16,25 +16,23 @@ impl Hidden {
         Self((!slots.is_empty()).then(|| Arc::new(slots)))
     }
 
-    /// The slots, unless there are none.
+    /// Returns `None` if no slot is hidden.
     #[inline]
     pub(super) fn slots(&self) -> Option<&SlotSet> {
         self.0.as_deref()
     }
 
-    /// Whether a slot is hidden.
     #[inline]
     pub(super) fn contains(&self, slot: Slot) -> bool {
         self.slots().is_some_and(|slots| slots.contains(slot))
     }
 
-    /// Whether the slot of a key is hidden.
     #[inline]
     pub(super) fn hides(&self, key: &[u8]) -> bool {
         self.slots().is_some_and(|slots| slots.contains(slot_of(key)))
     }
 
-    /// The slots, upwards.
+    /// Iterates over the slots in ascending order.
     pub(super) fn iter(&self) -> impl Iterator<Item = Slot> {
         self.slots().into_iter().flat_map(SlotSet::iter)
     }

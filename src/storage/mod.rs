@@ -1,19 +1,48 @@
-//! The typed store of a shard: keyspaces, each kept by one of three engines.
+//! The typed key-value store of one replica of a shard.
 //!
-//! A *keyspace* is a rule `{name, database, key prefix, engine}`; the longest prefix in the
-//! database wins. Commands see one typed interface, [`Engine`], which has two implementations:
-//! native structures ([`hash::HashEngine`]) and rows over an ordered key-value store
-//! ([`rows::RowEngine`], over RocksDB or LMDB).
+//! No engine is best at everything: fast lookups need memory, large data sets need a disk, and range queries need
+//! ordered keys. So each key belongs to one of three engines, chosen by a *keyspace* rule `{name, database, key prefix,
+//! engine}`. The longest matching prefix in the database wins (`rules`). When the rules change, keys move between
+//! engines in steps (`placement`).
+//!
+//! # Structure
+//! `store::Store` holds a shard's engines and routes each key to one of them. Commands see a single typed interface,
+//! [`Engine`], which has two implementations:
+//! - [`hash::HashEngine`] keeps values as native structures in memory, and is persisted by snapshots. A snapshot shares
+//!   the pages of large values with the live data, and a write copies the page that it changes.
+//! - [`rows::RowEngine`] keeps values as rows in RocksDB (`lsm`) or LMDB (`btree`).
+//!
+//! `lists`, `sets`, `zsets`, `streams` and `field_expiry` define the types and rules that the engines share, and
+//! `collections` the enums through which commands read a collection from either. An `Object` is an engine-independent
+//! copy of a value. `rdb` reads and writes Redis's RDB files and DUMP payloads, and `aof` parses its append-only files.
+//! This module has no knowledge of commands, replies, raft or the network.
+//!
+//! No engine knows about JSON or Bloom filters. They are *extension types* (`types/extension.rs`): a head that
+//! implements one trait, plus numbered pages. Their registry is in `types/mod.rs`.
+//!
+//! # Durability
+//! The state machine brackets each log entry with `Store::begin_entry` and `Store::commit`. Engines persist their data
+//! independently, so after a crash their files end at different entries. During replay, an engine that already includes
+//! an entry is replaced by an empty one (`null`). This is safe because no logged command reads one engine to change
+//! another.
 //!
 //! # Invariants
-//! - Nothing here reads a clock or an ambient source of randomness: times and generators come in
-//!   as arguments, so that all replicas compute the same state.
-//! - A read treats a key as absent from the millisecond after its expiry on (`now > expires_at`),
-//!   before the sweep has removed it. A write that meets such a key removes it first.
-//! - A key of a *hidden* slot can be reached by its name only. Counts, walks, sweeps and eviction pass over it.
-//! - Empty collections do not exist: removing the last element removes the key.
+//! - No result depends on a clock or an ambient source of randomness: times and seeds are arguments, so all replicas
+//!   compute the same state. The same holds for `types`, `resp`, `command`, `acl` and `script`.
+//! - A read treats a key as absent once `now > expires_at`, even before the *sweep* of expired keys has removed it. The
+//!   code calls such a key *due*. A write that finds such a key treats it as absent too.
+//! - Empty collections do not exist: removing the last element removes the key. Streams are the exception.
+//! - Keys in slots that the shard does not own are *hidden*. They are accessible only by name: counts, scans (*walks*
+//!   in the code), sweeps and eviction skip them.
+//! - A *fork*, a private copy of some keys for a trial run, never changes its store. A *savepoint*, which can undo
+//!   writes, never outlives a log entry.
+//! - RocksDB never stalls a write, because the store would stay locked. Instead, the state machine waits for flushes
+//!   and compactions without holding the lock.
+//! - LMDB is used only for writes. Reads parse and verify its pages themselves (`rows/btree/`), so corruption gives an
+//!   error that names the file.
 //!
-//! This module does not know commands, replies, raft or the network.
+//! `docs/internals/engines.md` describes recovery, cross-engine commands, changing keyspaces and slot migration, and
+//! `docs/internals/snapshots.md` describes snapshots.
 
 pub mod address;
 pub mod aof;
@@ -64,10 +93,10 @@ use crate::types::{Db, UnixMs};
 /// Called with a key and its kind; returns whether to continue.
 pub type VisitKey<'v> = dyn FnMut(&[u8], Kind) -> bool + 'v;
 
-/// One storage engine's half of a shard: every typed operation a command can ask for.
+/// The typed operations that commands run on one storage engine of a shard.
 ///
-/// `now` is the time that decides whether a key has expired. Reads take `&self` and may run
-/// concurrently with each other, never with a write.
+/// `now` decides whether a key has expired; a key that has not is *live*. Reads take `&self` and may run concurrently
+/// with each other, but never with a write.
 pub trait Engine:
     field_expiry::FieldExpiryEngine
     + ListEngine
@@ -80,30 +109,29 @@ pub trait Engine:
 {
     // ---- keys: reading ----
 
-    /// Kind and expiry of a live key.
+    /// Returns the kind and expiry of a live key.
     fn meta(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<KeyMeta>>;
-    /// Name of the value's encoding as `OBJECT ENCODING` reports it.
+    /// Returns the name of the value's encoding, as `OBJECT ENCODING` reports it.
     fn encoding(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<&'static str>>;
-    /// Approximate bytes that key and value take, index included. An engine that does not know the size of a collection
-    /// judges by about `samples` of its elements, by all when that is 0.
+    /// Estimates the bytes used by the key, its value and its index entry. An engine that does not track the size of a
+    /// collection extrapolates from about `samples` elements, or reads all of them if `samples` is 0.
     fn memory_usage(&self, at: Address<'_>, samples: usize, now: UnixMs) -> StorageResult<Option<usize>>;
-    /// Seconds since the last access of the key, where the engine keeps it (else 0).
+    /// Returns the seconds since the key was last accessed, or 0 if the engine does not track accesses.
     fn idle_seconds(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<u64>>;
     /// Records an access of the key for `OBJECT IDLETIME`; may be a no-op. Never changes the digest.
     fn touch(&self, at: Address<'_>, now: UnixMs);
-    /// Brings what these lookups will read into the CPU caches. Only a hint.
+    /// Loads the data for these lookups into the CPU caches. Only a hint.
     fn prefetch(&self, look_ups: &[LookUp<'_>]) {
         let _ = look_ups;
     }
-    /// Number of keys in the database, expired ones that were not yet swept included.
+    /// Returns the number of keys in the database, including expired keys that have not been swept yet.
     fn len(&self, db: Db) -> u64;
-    /// Number of keys in the database with an expiry.
+    /// Returns the number of keys in the database that have an expiry.
     fn expires(&self, db: Db) -> u64;
-    /// A random live key, or `None` when there is none (bounded effort over expired keys).
+    /// Returns a random live key, or `None` if none is found. The work spent on expired keys is bounded.
     fn random_key(&self, db: Db, now: UnixMs, rng: &mut Rng) -> StorageResult<Option<Vec<u8>>>;
-    /// One step of `SCAN`: visits at least `count` live keys where there are as many, and returns
-    /// the next cursor, [`ScanCursor::START`] when the walk is over. A key present during the whole
-    /// walk is visited at least once.
+    /// Runs one step of `SCAN`: visits at least `count` live keys if that many remain, and returns the next cursor, or
+    /// [`ScanCursor::START`] at the end. A key that exists during the whole iteration is visited at least once.
     fn scan(
         &self,
         db: Db,
@@ -112,11 +140,11 @@ pub trait Engine:
         now: UnixMs,
         visit: &mut VisitKey<'_>,
     ) -> StorageResult<ScanCursor>;
-    /// Visits every live key that starts with `prefix`. Engines ordered by key visit in key order
-    /// and cost what they visit; the others walk the database.
+    /// Visits every live key that starts with `prefix`. An engine ordered by key visits them in order and reads only
+    /// the matching range; the others scan the whole database.
     fn for_each_key(&self, db: Db, prefix: &[u8], now: UnixMs, visit: &mut VisitKey<'_>) -> StorageResult<()>;
-    /// Visits live keys in byte order between two bounds, backwards when `reverse`.
-    /// `None` when the engine is not ordered by key.
+    /// Visits the live keys between two bounds in byte order, descending if `reverse` is set. Returns `None` if the
+    /// engine is not ordered by key.
     fn range(
         &self,
         db: Db,
@@ -126,67 +154,66 @@ pub trait Engine:
         now: UnixMs,
         visit: &mut VisitKey<'_>,
     ) -> StorageResult<Option<()>>;
-    /// The whole value as an engine-independent object, for COPY, RENAME, DUMP, DIGEST and snapshots.
+    /// Returns an engine-independent copy of the whole value, and its expiry.
     fn object(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<(Object, Option<UnixMs>)>>;
-    /// The earliest expiry times of a database, for statistics. `count` is at least 1.
+    /// Returns the `count` earliest expiry times of a database, for statistics. `count` must be at least 1.
     fn first_expiries(&self, db: Db, count: usize) -> StorageResult<Vec<UnixMs>>;
-    /// Earliest expiry of all keys, if any key has one.
+    /// Returns the earliest expiry of all keys.
     fn next_expiry(&self) -> Option<UnixMs>;
-    /// Whether a key or a field has an expiry before `now`.
+    /// Returns whether a key or a hash field has an expiry before `now`.
     fn has_due(&self, now: UnixMs) -> bool {
         [self.next_expiry(), self.next_field_expiry()].into_iter().flatten().any(|at| at < now)
     }
-    /// Bytes the engine's data takes in memory and on disk, for INFO and KEYSPACE INFO.
+    /// Returns the engine's memory and disk usage, for INFO and KEYSPACE INFO.
     fn usage(&self) -> value::EngineUsage;
 
     // ---- keys: writing ----
 
-    /// Removes a key; returns whether a live one was there.
+    /// Removes a key. Returns whether it existed and was live.
     fn remove(&mut self, at: Address<'_>, now: UnixMs) -> StorageResult<bool>;
-    /// Sets or clears the expiry of a live key; returns whether the key is there.
+    /// Sets or clears the expiry of a live key. Returns whether the key exists.
     fn set_expiry(&mut self, at: Address<'_>, expires_at: Option<UnixMs>, now: UnixMs) -> StorageResult<bool>;
     /// Creates or replaces a key with the whole value.
     fn put_object(&mut self, at: Address<'_>, object: Object, expires_at: Option<UnixMs>) -> StorageResult<()>;
-    /// Puts a live value, with its expiry and its encoding, also at another key of this engine, in the place of what is
-    /// there; with `take` it leaves its own. Returns whether there was a value.
+    /// Copies a live value, with its expiry and encoding, to another key of this engine, replacing any value there.
+    /// With `take`, the source key is removed. Returns whether the source existed.
     fn transfer(&mut self, from: Address<'_>, to: Address<'_>, take: bool, now: UnixMs) -> StorageResult<bool>;
-    /// Removes up to `limit` keys whose expiry is before `now`, oldest first, and reports each.
-    /// Deterministic. Returns how many were removed.
+    /// Removes up to `limit` keys whose expiry is before `now`, earliest first, and passes each to `removed`. Returns
+    /// how many were removed. The result is deterministic.
     fn expire_due(&mut self, now: UnixMs, limit: usize, removed: &mut dyn FnMut(Db, &[u8])) -> StorageResult<usize>;
-    /// Empties a database, its hidden slots included.
+    /// Empties a database, including its hidden slots.
     fn flush_db(&mut self, db: Db) -> StorageResult<()>;
-    /// Exchanges the contents of two databases.
     fn swap_db(&mut self, a: Db, b: Db) -> StorageResult<()>;
-    /// Tells the engine the thresholds that encodings follow from now on.
+    /// Sets the thresholds of the compact encodings for later writes.
     fn set_encoding(&mut self, settings: &EncodingSettings);
-    /// The thresholds that encodings follow.
     fn encoding_settings(&self) -> &EncodingSettings;
 
     // ---- strings ----
 
-    /// The string at a key; `WrongType` when it holds another kind.
+    /// Returns the string at a key, or `WrongType` if the key holds another kind.
     fn string(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<StringValue<'_>>>;
-    /// The same as a view, which reads only the requested parts of a long string.
+    /// Like `string`, but returns a view that reads only the requested parts of a long string.
     #[doc(hidden)]
     fn read_string(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<strings::StringRead<'_>>> {
         Ok(self.string(at, now)?.map(|value| strings::StringRead::Whole(value.into_bytes())))
     }
-    /// Creates or replaces a key with a string, whatever it held.
+    /// Sets a key to a string, replacing a value of any kind.
     fn set_string(&mut self, at: Address<'_>, value: &[u8], expiry: Expiry, now: UnixMs) -> StorageResult<()>;
-    /// The same, but the string stays text where it is the decimal form of a number.
+    /// Like `set_string`, but never uses the `int` encoding.
     fn set_text(&mut self, at: Address<'_>, value: &[u8], expiry: Expiry, now: UnixMs) -> StorageResult<()>;
-    /// Adds to a string with the encoding `int`, or to 0 for an absent key, in one lookup; keeps the expiry and returns the sum.
-    /// `None` when nothing was done: for any other value, on overflow, and in an engine without this shortcut.
+    /// Adds to an `int`-encoded string, or to 0 if the key is absent, with a single lookup. Keeps the expiry and
+    /// returns the sum. Returns `None` and changes nothing for any other value, on overflow, or if the engine lacks
+    /// this fast path.
     fn increment(&mut self, at: Address<'_>, increment: i64, now: UnixMs) -> Option<i64> {
         let _ = (at, increment, now);
         None
     }
-    /// Edits the bytes of a string in place, starting from empty when the key is absent; keeps
-    /// its expiry. `WrongType` when the key holds another kind. Amortised O(edit) in the hash
-    /// engine for appends. After this the encoding is `raw` however short the string is.
+    /// Edits a string in place and keeps its expiry. An absent key starts as the empty string; a key of another kind
+    /// gives `WrongType`. The encoding becomes `raw`, however short the string is. In the hash engine, an append costs
+    /// amortised O(bytes appended).
     fn edit_string(&mut self, at: Address<'_>, now: UnixMs, edit: &mut dyn FnMut(&mut Vec<u8>)) -> StorageResult<()>;
-    /// The same for an edit that only appends, and overwrites bytes within `ranges`, which may reach beyond the end. A savepoint
-    /// then keeps those bytes instead of the string.
+    /// Like `edit_string`, for an edit that only appends or overwrites bytes within `ranges`, which may extend past the
+    /// end. A savepoint then journals only those bytes instead of the whole string.
     fn patch_string(
         &mut self,
         at: Address<'_>,
@@ -197,7 +224,8 @@ pub trait Engine:
         let _ = ranges;
         self.edit_string(at, now, edit)
     }
-    /// The same for an edit that consists of patches. In a long string, it costs only the patched parts on every engine.
+    /// Like `edit_string`, for a list of patches. On every engine, the cost for a long string depends only on the
+    /// patched parts.
     #[doc(hidden)]
     fn write_string(&mut self, at: Address<'_>, now: UnixMs, patches: &[strings::Patch<'_>]) -> StorageResult<()> {
         let ranges: smallvec::SmallVec<[_; 4]> = patches.iter().map(|&(start, it)| start..start + it.len()).collect();
@@ -206,25 +234,26 @@ pub trait Engine:
 
     // ---- hashes ----
 
-    /// A read view of the hash at a key; `WrongType` when it holds another kind.
+    /// Returns a read view of the hash at a key, or `WrongType` if the key holds another kind.
     fn hash(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<HashRead<'_>>>;
-    /// Sets fields, creating the hash, and clears their expiries; returns how many fields are new. Later duplicates win.
+    /// Sets fields and clears their expiries, creating the hash if needed. Returns how many fields are new. If a field
+    /// is repeated, its last value wins.
     fn hash_set(&mut self, at: Address<'_>, pairs: &[(&[u8], &[u8])], now: UnixMs) -> StorageResult<usize>;
-    /// Gives the live hash at a key the encoding `hashtable`, however small it is.
+    /// Converts the live hash at a key to the `hashtable` encoding, however small it is.
     fn hash_make_table(&mut self, at: Address<'_>, now: UnixMs) -> StorageResult<()>;
-    /// Removes fields, and the key with the last one; returns how many were there.
+    /// Removes fields, and the key if no field is left. Returns how many of the fields existed.
     fn hash_remove(&mut self, at: Address<'_>, fields: &[&[u8]], now: UnixMs) -> StorageResult<usize>;
 
-    // ---- durability (all of them no-ops in memory-only engines) ----
+    // ---- durability (no-ops in the hash engine) ----
 
-    /// Marks the end of a log entry: everything written since the last call belongs to
-    /// `index`, becomes visible to recovery as a whole or not at all.
+    /// Marks the end of log entry `index`. After a crash, the writes since the previous call are recovered either all
+    /// or not at all.
     fn commit(&mut self, index: u64) -> StorageResult<()>;
-    /// The last index that the files of the engine hold, readable after a process crash;
-    /// `None` for engines without files. On opening, writes of entries up to it must be skipped.
+    /// Returns the index of the last log entry that the engine's files include, or `None` for an engine without files.
+    /// After a restart, the writes of entries up to this index must be skipped.
     fn applied(&self) -> Option<u64>;
-    /// Prepares to make everything committed so far durable against power loss. The job does the
-    /// slow part and needs no lock; once it has run, the log up to the last committed index is no
-    /// longer needed by this engine. `None` for engines without files.
+    /// Returns a job that makes all committed entries durable against power loss, or `None` for an engine without
+    /// files. The job does the slow part and needs no lock. Once it has run, this engine no longer needs the log up to
+    /// the last committed index.
     fn prepare_sync(&mut self) -> StorageResult<Option<SyncJob>>;
 }

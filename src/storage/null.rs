@@ -1,4 +1,4 @@
-//! The engine that holds nothing and takes nothing.
+//! An engine that is always empty and discards all writes.
 
 use std::ops::{Bound, Range};
 
@@ -17,8 +17,7 @@ use crate::types::extension::ExtensionId;
 use crate::types::rng::Rng;
 use crate::types::{Db, UnixMs};
 
-/// Stands in for an engine whose files are ahead of the log that is replayed: what it is told has
-/// happened already.
+/// Replaces an engine during log replay if that engine's files already include the entry being applied.
 pub(super) struct NullEngine;
 
 impl Engine for NullEngine {
@@ -135,13 +134,13 @@ impl Engine for NullEngine {
     }
 
     fn edit_string(&mut self, _: Address<'_>, _: UnixMs, edit: &mut dyn FnMut(&mut Vec<u8>)) -> StorageResult<()> {
-        // Callers may take results out of the edit, so it must run.
+        // Callers may get their results from the callback, so it must run.
         edit(&mut Vec::new());
         Ok(())
     }
 
     fn write_string(&mut self, _: Address<'_>, _: UnixMs, _: &[Patch<'_>]) -> StorageResult<()> {
-        // The default would fill a string up to the offset, for each replayed SETBIT.
+        // The default implementation would zero-fill a string up to the offset for each replayed SETBIT.
         Ok(())
     }
 
@@ -323,7 +322,7 @@ impl super::streams::StreamEngine for NullEngine {
         create: bool,
         edit: &mut EditStream<'_>,
     ) -> StorageResult<bool> {
-        // Callers may take results out of the edit, so it must run where it would have.
+        // Callers may get their results from the callback, so it must run as it would for an absent key.
         if create {
             edit(&mut MemoryStream::default().edit(&EncodingSettings::default()))?;
         }

@@ -5,30 +5,26 @@ use super::field_expiry::ExpiringField;
 use super::streams::StreamObject;
 use super::value::Kind;
 
-/// A value that has left its engine: what COPY and RENAME carry from one keyspace to another,
-/// what snapshots hold and digests are taken over.
+/// An engine-independent copy of a value, used to move values between engines, to serialise them and to compute
+/// digests.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Object {
-    /// The bytes of a string.
     String(Vec<u8>),
-    /// Fields and values in the engine's own iteration order, which the receiving engine keeps.
+    /// Fields and values in the source engine's iteration order, which the receiving engine preserves.
     Hash(Vec<(Vec<u8>, Vec<u8>)>),
-    /// The same of a hash of which at least one field expires.
+    /// Like `Hash`, but at least one field has an expiry.
     ExpiringHash(Vec<ExpiringField>),
     /// Elements from head to tail.
     List(Vec<Vec<u8>>),
-    /// Members in the engine's own iteration order, which the receiving engine keeps.
+    /// Members in the source engine's iteration order, which the receiving engine preserves.
     Set(Vec<Vec<u8>>),
-    /// Members with their scores, in order of score, then member. No score is a NaN.
+    /// Members and scores, sorted by score, then by member. No score is NaN.
     Zset(Vec<(Vec<u8>, f64)>),
-    /// Entries, groups and counters.
     Stream(Box<StreamObject>),
-    /// A value of an extension type.
     Extension(Box<ExtensionObject>),
 }
 
 impl Object {
-    /// Which kind of value this is.
     pub fn kind(&self) -> Kind {
         match self {
             Self::String(_) => Kind::String,
@@ -41,14 +37,15 @@ impl Object {
         }
     }
 
-    /// Bytes of its longest string: of itself, an element, a member, a field, a value or a name.
+    /// Returns the length of the longest string in the value: the value itself, or an element, member, field or name.
     pub fn longest_string_bytes(&self) -> usize {
         let mut longest = 0;
         self.each_string(|string| longest = longest.max(string.len()));
         longest
     }
 
-    /// A size that does not depend on the engine: its strings, and some bytes for each.
+    /// Returns a size estimate that does not depend on the engine: the lengths of all strings, plus a fixed overhead
+    /// for each.
     pub fn nominal_bytes(&self) -> usize {
         const BYTES_PER_STRING: usize = 16;
         let mut bytes = 0;

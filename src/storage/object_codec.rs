@@ -1,4 +1,4 @@
-//! Objects as bytes.
+//! The binary encoding of an `Object`.
 //!
 //! ```text
 //! object := version: u8 = 1 | kind: u8 | body
@@ -13,9 +13,7 @@
 //!           kind 6, extension type:
 //!                           type: u8 | head: run | count: varint | count * (number: varint | page: run)
 //! ```
-//! Runs and varints are those of [`crate::codec`].
-//!
-//! The version is for readers of later programs: bytes with an unknown one are refused.
+//! A `run` is a varint length followed by that many bytes; see [`crate::codec`]. An unknown version is rejected.
 
 use super::extension::ExtensionObject;
 use super::streams::StreamObject;
@@ -23,7 +21,6 @@ use super::{ExpiringField, Object, StorageError, StorageResult};
 use crate::codec::{Reader, push_sized, push_varint};
 use crate::types::UnixMs;
 
-/// The version that [`Object::encode`] writes.
 const VERSION: u8 = 1;
 const KIND_STRING: u8 = 0;
 const KIND_HASH: u8 = 1;
@@ -34,14 +31,14 @@ const KIND_STREAM: u8 = 5;
 const KIND_EXTENSION: u8 = 6;
 const KIND_EXPIRING_HASH: u8 = 9;
 
-/// Fields up to which duplicates are looked for pair by pair.
+/// Up to this many fields, duplicates are found by pairwise comparison instead of sorting.
 const PAIRWISE_MAX_FIELDS: usize = 16;
 
-/// The error for something `found` that should not be where the reader is.
+/// Returns a corruption error that names `found` and the reader's offset.
 pub(crate) fn corrupt(reader: &Reader<'_>, found: impl std::fmt::Display) -> StorageError {
     StorageError::Corrupt { what: reader.what(), detail: format!("{found}, before byte {}", reader.offset()) }
 }
-/// Refuses a field that stands twice.
+/// Returns an error if a field occurs twice.
 pub(crate) fn refuse_duplicates(reader: &Reader<'_>, fields: &[&[u8]]) -> StorageResult<()> {
     let unique = if fields.len() <= PAIRWISE_MAX_FIELDS {
         fields.iter().enumerate().all(|(index, field)| !fields[..index].contains(field))
@@ -54,7 +51,6 @@ pub(crate) fn refuse_duplicates(reader: &Reader<'_>, fields: &[&[u8]]) -> Storag
 }
 
 impl Object {
-    /// Appends the object in the format of this module.
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.push(VERSION);
         match self {
@@ -103,10 +99,8 @@ impl Object {
         }
     }
 
-    /// Reads what [`encode`](Self::encode) wrote.
-    ///
-    /// # Errors
-    /// [`StorageError::Corrupt`] when the bytes are not exactly one object.
+    /// Decodes what [`encode`](Self::encode) wrote. Returns [`StorageError::Corrupt`] unless the bytes are exactly one
+    /// object.
     pub fn decode(bytes: &[u8]) -> StorageResult<Self> {
         let mut reader = Reader::new(bytes, "object");
         let version = reader.u8()?;
@@ -139,7 +133,8 @@ fn encode_runs(out: &mut Vec<u8>, kind: u8, runs: &[Vec<u8>]) {
     runs.iter().for_each(|run| push_sized(out, run));
 }
 
-/// The number of items of at least `item_bytes` each that follow; more than fit are not believed.
+/// Reads an item count. Rejects zero, and a count that cannot fit in the remaining input at `item_bytes` or more per
+/// item.
 fn decode_count(reader: &mut Reader<'_>, item_bytes: usize) -> StorageResult<usize> {
     let count = reader.varint()?;
     if count == 0 || count > (reader.remaining() / item_bytes) as u64 {
@@ -193,7 +188,7 @@ fn decode_expiring_hash(reader: &mut Reader<'_>) -> StorageResult<Object> {
 
 fn decode_hash(reader: &mut Reader<'_>) -> StorageResult<Object> {
     let count = reader.varint()?;
-    // A field and a value take a byte each at least: more are not believed.
+    // A field and a value take at least one byte each, which bounds a valid count.
     if count == 0 || count > reader.remaining() as u64 / 2 {
         return Err(corrupt(reader, format_args!("a hash of {count} fields")));
     }

@@ -1,15 +1,14 @@
-//! Which engine keeps which key, also while a changed list of keyspaces is carried out.
+//! Maps keys to engines, including while keys are moving to a changed list of keyspaces.
 //!
-//! A change goes through the keys in the order of their *positions*: slot, then hash. Keys before the position that it
-//! has reached are where the new list says, all others where the old one does. A key's position does not depend on its
-//! database or its engine, so exchanging databases does not disturb a change, and a walk by positions meets every key
-//! once although keys move meanwhile.
+//! A change moves keys in the order of their *positions*: slot, then hash. Keys below the position reached follow the
+//! new list, and all others the old one. A key's position depends on neither its database nor its engine. So SWAPDB
+//! does not disturb a change, and a scan by position sees every key once, even while keys move.
 //!
-//! The placement is part of a shard's replicated state: records of the log change it, and a snapshot holds it.
+//! The placement is part of a shard's replicated state: log records change it, and snapshots include it.
 //!
 //! ```text
-//! placement = list | 0 u8                           the list is in force
-//!           | list | 1 u8 | list | reached u64      the second takes the place of the first, up to this position
+//! placement = list | 0 u8                           no change in progress
+//!           | list | 1 u8 | list | reached u64      the second list applies below position `reached`
 //! list      = default engine u8 | count varint | count × (db u16 | engine u8 | name | prefix)
 //! name, prefix = length varint | bytes
 //! ```
@@ -23,22 +22,20 @@ use crate::codec::Reader;
 use crate::types::slot::slot_of;
 use crate::types::{Db, Slot};
 
-/// How much of all positions is below one, from 0 to 1.
+/// Returns the fraction of all positions that are below `position`, from 0 to 1.
 pub fn share_below(position: Position) -> f64 {
     position as f64 / POSITION_COUNT as f64
 }
 
-/// The position of a key: its slot, and a hash of it.
+/// Returns the position of a key, which consists of its slot and its hash.
 pub fn position(key: &[u8]) -> Position {
     position_of(slot_of(key), key)
 }
 
-/// The slot of a position.
 pub fn slot_at(position: Position) -> Slot {
     Slot((position >> 32) as u16)
 }
 
-/// Which engine keeps which key.
 #[derive(Clone, Debug)]
 pub struct Placement {
     rules: Arc<KeyspaceRules>,
@@ -53,12 +50,10 @@ struct Change {
 }
 
 impl Placement {
-    /// Keys where one list says.
     pub fn new(rules: Arc<KeyspaceRules>) -> Self {
         Self { rules, change: None }
     }
 
-    /// The engine that keeps a key.
     #[inline]
     pub fn engine_for(&self, db: Db, key: &[u8]) -> EngineKind {
         match &self.change {
@@ -73,22 +68,21 @@ impl Placement {
         if old != new && position(key) < change.reached { new } else { old }
     }
 
-    /// The lists in force: one, or during a change the old one and the new one.
+    /// Returns the lists in effect: one, or during a change the old and then the new one.
     pub fn lists(&self) -> impl Iterator<Item = &Arc<KeyspaceRules>> {
         std::iter::once(&self.rules).chain(self.change.as_ref().map(|change| &change.to))
     }
 
-    /// Whether a key can be in the engine.
+    /// Returns whether the engine can hold any key.
     pub fn uses(&self, engine: EngineKind) -> bool {
         self.lists().any(|rules| rules.uses(engine))
     }
 
-    /// The engines that can hold keys of a database.
     pub fn engines_of(&self, db: Db) -> impl Iterator<Item = EngineKind> + '_ {
         EngineKind::ALL.into_iter().filter(move |&engine| self.lists().any(|rules| rules.can_hold(db, engine)))
     }
 
-    /// Whether an engine can hold keys of a database that begin with a prefix.
+    /// Returns whether an engine can hold keys of `db` that start with `prefix`.
     pub fn may_hold(&self, db: Db, prefix: &[u8], engine: EngineKind) -> bool {
         let longer = |rules: &Arc<KeyspaceRules>| {
             rules.rules().iter().any(|rule| rule.db == db && rule.engine == engine && rule.prefix.starts_with(prefix))
@@ -96,19 +90,20 @@ impl Placement {
         self.lists().any(|rules| rules.engine_for(db, prefix) == engine || longer(rules))
     }
 
-    /// The new list and the position that the change to it has reached, if there is a change.
+    /// Returns the new list and the position reached, if a change is in progress.
     pub fn change(&self) -> Option<(&Arc<KeyspaceRules>, Position)> {
         self.change.as_ref().map(|change| (&change.to, change.reached))
     }
 
-    /// Starts applying another list, after completing any change in progress.
+    /// Starts a change to another list. Does nothing if a change is already in progress.
     pub(super) fn begin(&mut self, to: Arc<KeyspaceRules>) {
         if self.change.is_none() {
             self.change = Some(Box::new(Change { to, reached: 0 }));
         }
     }
 
-    /// All keys below a position have moved. Behind the last one the old list goes; returns whether it did.
+    /// Records that all keys below `position` have moved. Returns true if that completes the change, and then drops the
+    /// old list.
     pub(super) fn reach(&mut self, position: Position) -> bool {
         let Some(change) = self.change.as_mut() else { return false };
         change.reached = change.reached.max(position);
@@ -120,7 +115,6 @@ impl Placement {
         true
     }
 
-    /// Appends the bytes that [`Self::decode`] reads.
     pub fn encode(&self, out: &mut Vec<u8>) {
         self.rules.encode(out);
         out.push(u8::from(self.change.is_some()));
@@ -130,10 +124,6 @@ impl Placement {
         }
     }
 
-    /// Reads a placement.
-    ///
-    /// # Errors
-    /// When the bytes are not what [`Self::encode`] writes.
     pub fn decode(bytes: &[u8]) -> StorageResult<Self> {
         let mut reader = Reader::new(bytes, "placement of keys");
         let rules = Arc::new(KeyspaceRules::read(&mut reader)?);
@@ -152,60 +142,53 @@ impl Placement {
     }
 }
 
-/// Lists of keyspaces of which each may be in force: what is known of a shard's keys without a hold of its store.
+/// The lists of keyspaces that may be in effect on a shard. Used to plan commands without locking the store.
 #[derive(Clone, Debug)]
 pub struct KeyspaceLists(Vec<Arc<KeyspaceRules>>);
 
 impl KeyspaceLists {
-    /// Those of a placement.
     pub fn of(placement: &Placement) -> Self {
         Self(placement.lists().cloned().collect())
     }
 
-    /// All of these.
     pub fn new(lists: Vec<Arc<KeyspaceRules>>) -> Self {
         Self(lists)
     }
 
-    /// The lists, the newest last.
+    /// Iterates over the lists, oldest first.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<KeyspaceRules>> {
         self.0.iter()
     }
 
-    /// Whether all keys are in one engine.
+    /// Returns whether all keys are in one engine.
     pub fn single_engine(&self) -> bool {
         self.0.iter().all(|rules| rules.single_engine() && rules.default_engine() == self.0[0].default_engine())
     }
 
-    /// The engines in which a key may be.
+    /// Returns the engines that may hold a key.
     pub fn engines_for(&self, db: Db, key: &[u8]) -> EngineSet {
         self.0.iter().fold(EngineSet::default(), |set, rules| set.with(rules.engine_for(db, key)))
     }
 
-    /// The engines that can hold keys of a database.
     pub fn engines_of(&self, db: Db) -> EngineSet {
         self.0.iter().flat_map(|rules| rules.engines_of(db)).fold(EngineSet::default(), EngineSet::with)
     }
 }
 
-/// Some of the engines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EngineSet(u8);
 
 impl EngineSet {
-    /// With one more.
     #[must_use]
     pub fn with(self, engine: EngineKind) -> Self {
         Self(self.0 | 1 << engine as u8)
     }
 
-    /// Those of both.
     #[must_use]
     pub fn or(self, other: Self) -> Self {
         Self(self.0 | other.0)
     }
 
-    /// Whether there is more than one.
     pub fn are_several(self) -> bool {
         self.0.count_ones() > 1
     }

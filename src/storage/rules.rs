@@ -1,4 +1,4 @@
-//! Which engine keeps a key: keyspace rules.
+//! Keyspace rules, which assign keys to engines.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -12,7 +12,6 @@ use crate::types::eviction::{KeyspaceLimit, MeteredKeyspace};
 use crate::types::prefixes::PrefixIndex;
 use crate::types::{Db, ReadPolicy, SLOT_COUNT, Slot};
 
-/// The three storage engines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum EngineKind {
     /// In memory, fastest lookups.
@@ -24,10 +23,10 @@ pub enum EngineKind {
 }
 
 impl EngineKind {
-    /// All of them, in the order of their positions in the store.
+    /// All kinds, indexed by discriminant.
     pub const ALL: [Self; 3] = [Self::Hash, Self::Lsm, Self::BTree];
 
-    /// The name used in settings and replies.
+    /// Returns the name used in settings and replies.
     pub fn name(self) -> &'static str {
         match self {
             Self::Hash => "hash",
@@ -36,7 +35,7 @@ impl EngineKind {
         }
     }
 
-    /// The slot in which a walk goes on at a cursor of this engine.
+    /// Returns the slot at which a scan of this engine resumes for `cursor`.
     pub fn slot_of_cursor(self, cursor: ScanCursor) -> Slot {
         let slot = match self {
             Self::Hash => cursor.0 & u64::from(SLOT_COUNT - 1),
@@ -45,13 +44,13 @@ impl EngineKind {
         Slot(slot as u16)
     }
 
-    /// The cursor at which a walk in a row engine comes to a position.
+    /// Returns the cursor that resumes a scan of a row engine at `position`.
     pub fn cursor_at_position(self, position: Position) -> ScanCursor {
         assert!(self != Self::Hash, "the hash engine is not in the order of positions");
         ScanCursor(position + 1)
     }
 
-    /// The cursor at which a walk in this engine comes to the beginning of a slot.
+    /// Returns the cursor that resumes a scan of this engine at the start of `slot`.
     pub fn cursor_at(self, slot: Slot) -> ScanCursor {
         match self {
             Self::Hash => ScanCursor(u64::from(slot.0)),
@@ -66,7 +65,6 @@ impl fmt::Display for EngineKind {
     }
 }
 
-/// A name that is not an engine's.
 #[derive(Debug, thiserror::Error)]
 #[error("'{0}' is not an engine; use hash, lsm or btree")]
 pub struct UnknownEngine(String);
@@ -82,37 +80,33 @@ impl FromStr for EngineKind {
     }
 }
 
-/// One configured keyspace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyspaceRule {
-    /// Its name, unique.
+    /// Unique among the rules.
     pub name: String,
-    /// The database whose keys it takes.
     pub db: Db,
-    /// The keys it takes start with this; empty takes all.
+    /// An empty prefix matches all keys of the database.
     pub prefix: Vec<u8>,
-    /// Where its keys are kept.
     pub engine: EngineKind,
-    /// How reads of its keys in a cluster make sure that they miss nothing, if that is not left to the node.
+    /// The read policy for these keys in a cluster. `None` uses the node's policy.
     pub read_policy: Option<ReadPolicy>,
-    /// Its own `maxmemory` and `maxmemory-policy`.
+    /// The keyspace's own `maxmemory` and `maxmemory-policy`.
     pub memory: KeyspaceLimit,
 }
 
-/// All keyspace rules and the default.
+/// A list of keyspace rules, and the default engine for keys that match none.
 #[derive(Clone, Debug)]
 pub struct KeyspaceRules {
     default: EngineKind,
     /// Sorted by prefix length, longest first.
     rules: Vec<KeyspaceRule>,
     index: PrefixIndex,
-    /// The engines that the rules name, each with the databases for which they do.
+    /// The engine and database of each rule.
     named: BTreeSet<(EngineKind, Db)>,
     has_read_policies: bool,
 }
 
 impl KeyspaceRules {
-    /// Rules with a default engine for everything they do not name.
     pub fn new(default: EngineKind, mut rules: Vec<KeyspaceRule>) -> Self {
         rules.cold_sort_by_key(|rule| std::cmp::Reverse(rule.prefix.len()));
         let index = PrefixIndex::new(rules.iter().map(|rule| (rule.db, rule.prefix.as_slice())));
@@ -121,37 +115,35 @@ impl KeyspaceRules {
         Self { default, rules, index, named, has_read_policies }
     }
 
-    /// The engine of keys that no rule takes.
     pub fn default_engine(&self) -> EngineKind {
         self.default
     }
 
-    /// The rule that takes a key, if one does.
+    /// Returns the rule with the longest matching prefix.
     pub fn rule_for(&self, db: Db, key: &[u8]) -> Option<&KeyspaceRule> {
         self.index.longest(db, key).map(|position| &self.rules[position])
     }
 
-    /// Whether any rule says what reads of its keys need.
     #[inline]
     pub fn has_read_policies(&self) -> bool {
         self.has_read_policies
     }
 
-    /// The keyspaces whose bytes have to be counted apart, longest prefix first: none, or all that are in memory.
+    /// Returns the keyspaces whose memory use is counted separately, longest prefix first: all in-memory keyspaces if
+    /// any rule has a memory limit or policy, otherwise none.
     pub fn metered(&self) -> Vec<MeteredKeyspace> {
         let is_needed = self.rules.iter().any(|rule| rule.memory != KeyspaceLimit::default());
         let in_memory = self.rules.iter().filter(|rule| is_needed && rule.engine == EngineKind::Hash).cloned();
         let mut metered: Vec<_> = in_memory
             .map(|KeyspaceRule { name, db, prefix, memory, .. }| MeteredKeyspace { name, db, prefix, limit: memory })
             .collect();
-        // Nodes name keyspaces to each other by position, whatever the order in their files is.
+        // Nodes identify keyspaces to each other by index, so the order must not depend on their configuration files.
         metered.cold_sort_by_key(|keyspace| {
             (std::cmp::Reverse(keyspace.prefix.len()), keyspace.db, keyspace.prefix.clone())
         });
         metered
     }
 
-    /// The engine that keeps a key.
     #[inline]
     pub fn engine_for(&self, db: Db, key: &[u8]) -> EngineKind {
         if self.rules.is_empty() {
@@ -160,32 +152,30 @@ impl KeyspaceRules {
         self.rule_for(db, key).map_or(self.default, |rule| rule.engine)
     }
 
-    /// The rules, longest prefix first.
+    /// Returns the rules, longest prefix first.
     pub fn rules(&self) -> &[KeyspaceRule] {
         &self.rules
     }
 
-    /// Whether any rule or the default names the engine.
+    /// Returns whether any rule or the default names the engine.
     pub fn uses(&self, engine: EngineKind) -> bool {
         self.default == engine || self.named.range((engine, Db(0))..).next().is_some_and(|first| first.0 == engine)
     }
 
-    /// Whether all keys are in one engine.
     pub fn single_engine(&self) -> bool {
         EngineKind::ALL.into_iter().all(|engine| engine == self.default || !self.uses(engine))
     }
 
-    /// The engines that can hold keys of a database.
     pub fn engines_of(&self, db: Db) -> impl Iterator<Item = EngineKind> + '_ {
         EngineKind::ALL.into_iter().filter(move |&engine| self.can_hold(db, engine))
     }
 
-    /// Whether an engine can hold keys of a database.
     pub fn can_hold(&self, db: Db, engine: EngineKind) -> bool {
         self.named.contains(&(engine, db)) || (engine == self.default && self.rule_for(db, b"").is_none())
     }
 
-    /// Whether every key is in the same engine by both lists. Names and policies of reads do not matter.
+    /// Returns whether both lists have the same default engine, and assign the same prefixes to the same engines.
+    /// Names, read policies and memory limits are ignored.
     pub fn places_as(&self, other: &Self) -> bool {
         let places = |rules: &Self| {
             let mut places: Vec<_> =
@@ -196,7 +186,7 @@ impl KeyspaceRules {
         self.default == other.default && places(self) == places(other)
     }
 
-    /// Appends the list as [`placement`](super::placement) draws it.
+    /// Appends the list in the format described in [`placement`](super::placement).
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.push(self.default as u8);
         push_varint(out, self.rules.len() as u64);
@@ -208,15 +198,11 @@ impl KeyspaceRules {
         }
     }
 
-    /// Reads the bytes that [`Self::encode`] writes.
-    ///
-    /// # Errors
-    /// When they are others.
     pub fn decode(bytes: &[u8]) -> StorageResult<Self> {
         Self::read(&mut Reader::new(bytes, "list of keyspaces"))
     }
 
-    /// Reads a list. Policies of reads and limits of memory are not in it: they are each node's own.
+    /// Decodes a list. Read policies and memory limits are local to each node, so they are not encoded.
     pub(crate) fn read(reader: &mut Reader<'_>) -> StorageResult<Self> {
         let engine = |number: u8| {
             let unknown = || StorageError::Corrupt { what: "list of keyspaces", detail: format!("engine {number}") };

@@ -1,4 +1,4 @@
-//! The terms and rules of sets that all engines share.
+//! Set types and encoding rules shared by all engines.
 
 use super::EncodingSettings;
 use crate::types::number::parse_i64;
@@ -6,19 +6,17 @@ use crate::types::number::parse_i64;
 /// Called with a member; returns whether to continue.
 pub type VisitMember<'v> = dyn FnMut(&[u8]) -> bool + 'v;
 
-/// How a set is kept, under Redis's names. Sets move downwards in this list and never back.
+/// Redis's set encodings. A set only ever converts to a later variant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SetEncoding {
-    /// Integers only, in order.
+    /// Integers only, sorted.
     Intset,
     /// Few short members.
     Listpack,
-    /// Everything else.
     Hashtable,
 }
 
 impl SetEncoding {
-    /// The name that `OBJECT ENCODING` returns.
     pub fn name(self) -> &'static str {
         match self {
             Self::Intset => "intset",
@@ -27,8 +25,7 @@ impl SetEncoding {
         }
     }
 
-    /// The encoding that a set begins with whose first member is `first`, of `expected` in all, as Redis 7.2
-    /// chooses it.
+    /// Returns the encoding that Redis 7.2 chooses for a new set of `expected` members, of which `first` is the first.
     pub(super) fn of_new(first: &[u8], expected: usize, settings: &EncodingSettings) -> Self {
         if parse_i64(first).is_some() && expected <= settings.set_max_intset_entries {
             Self::Intset
@@ -39,14 +36,15 @@ impl SetEncoding {
         }
     }
 
-    /// The encoding that the result of SINTERSTORE begins with. Redis collects it in a listpack, and makes an intset of it if it can.
+    /// Returns the initial encoding of a SINTERSTORE result. Redis collects the result in a listpack and converts it to
+    /// an intset if possible.
     pub fn of_intersection(members: &[Vec<u8>], settings: &EncodingSettings) -> Self {
         let is_intset = members.len() <= settings.set_max_intset_entries
             && members.iter().all(|member| parse_i64(member).is_some());
         if is_intset { Self::Intset } else { Self::Listpack }
     }
 
-    /// The encoding of an empty intset after these different members have been added in turn.
+    /// Returns the encoding that results from adding these distinct members to an empty intset, one by one.
     pub fn of_members(members: &[Vec<u8>], settings: &EncodingSettings) -> Self {
         let (mut encoding, mut longest) = (Self::Intset, 0);
         for (len, member) in members.iter().enumerate() {
@@ -56,7 +54,7 @@ impl SetEncoding {
         encoding
     }
 
-    /// The encoding of a set that is told that `expected` members are about to be added.
+    /// Returns the encoding to convert to before adding `expected` members.
     pub(super) fn before_adding(self, expected: usize, settings: &EncodingSettings) -> Self {
         match self {
             Self::Intset if expected > settings.set_max_intset_entries => Self::Hashtable,
@@ -65,8 +63,8 @@ impl SetEncoding {
         }
     }
 
-    /// The encoding of a set of `len` members after `member`, which it did not have, has been added. `longest` tells
-    /// how long the longest number of an intset is as text.
+    /// Returns the encoding after adding the new `member` to a set of `len` members. For an intset, `longest` returns
+    /// the length of its longest number as text.
     pub(super) fn after_adding(
         self,
         member: &[u8],

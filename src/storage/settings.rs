@@ -1,34 +1,34 @@
 //! Thresholds of the compact encodings, under Redis's names.
 
-/// When a value leaves its compact encoding. The defaults are Redis 7's.
+/// The limits above which a value leaves its compact encoding. The defaults are Redis 7's.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EncodingSettings {
-    /// `hash-max-listpack-entries`: fields a hash may have as a listpack.
+    /// Maximum number of fields in a listpack hash.
     pub hash_max_listpack_entries: usize,
-    /// `hash-max-listpack-value`: bytes of its longest field or value.
+    /// Maximum bytes of a field or value in a listpack hash.
     pub hash_max_listpack_value: usize,
-    /// `list-max-listpack-size`: elements of a node of a list, or, negative, its size class: -1 is 4 KiB, each
-    /// further one doubles it, down to -5.
+    /// If positive, the maximum number of elements in a list node. If negative, a node's size limit: from -1 (4 KiB) to
+    /// -5 (64 KiB), doubling at each step.
     pub list_max_listpack_size: i64,
-    /// `set-max-intset-entries`: members a set of integers may have as an intset.
+    /// Maximum number of members in an intset.
     pub set_max_intset_entries: usize,
-    /// `set-max-listpack-entries`: members a set may have as a listpack.
+    /// Maximum number of members in a listpack set.
     pub set_max_listpack_entries: usize,
-    /// `set-max-listpack-value`: bytes of its longest member.
+    /// Maximum bytes of a member in a listpack set.
     pub set_max_listpack_value: usize,
-    /// `zset-max-listpack-entries`: members a sorted set may have as a listpack.
+    /// Maximum number of members in a listpack sorted set.
     pub zset_max_listpack_entries: usize,
-    /// `zset-max-listpack-value`: bytes of its longest member.
+    /// Maximum bytes of a member in a listpack sorted set.
     pub zset_max_listpack_value: usize,
-    /// `hll-sparse-max-bytes`: bytes up to which a HyperLogLog stays sparse, its header included.
+    /// Maximum size of a sparse HyperLogLog, including its header.
     pub hll_sparse_max_bytes: usize,
-    /// `stream-node-max-bytes`: bytes of a node of a stream; 0 is no limit.
+    /// 0 means no limit.
     pub stream_node_max_bytes: usize,
-    /// `stream-node-max-entries`: entries of a node of a stream; 0 is no limit.
+    /// 0 means no limit.
     pub stream_node_max_entries: usize,
-    /// `stream-idmp-duration`: seconds for which a new stream remembers an idempotent ID.
+    /// `stream-idmp-duration`: how long a new stream remembers an idempotent ID.
     pub stream_idmp_duration_s: usize,
-    /// `stream-idmp-maxsize`: idempotent IDs that a new stream remembers for each producer.
+    /// `stream-idmp-maxsize`: how many idempotent IDs a new stream remembers per producer.
     pub stream_idmp_max_size: usize,
 }
 
@@ -39,7 +39,6 @@ impl Default for EncodingSettings {
 }
 
 impl EncodingSettings {
-    /// What holds unless something else is set.
     pub const DEFAULT: Self = Self {
         hash_max_listpack_entries: 128,
         hash_max_listpack_value: 64,
@@ -56,7 +55,7 @@ impl EncodingSettings {
         stream_idmp_max_size: 100,
     };
 
-    /// Sets one by its name; returns whether it is one of these.
+    /// Sets a threshold by its configuration name. Returns false if the name is unknown or the value is invalid.
     pub fn set(&mut self, name: &[u8], value: &[u8]) -> bool {
         let Some(number) = std::str::from_utf8(value).ok().and_then(|value| value.parse::<i64>().ok()) else {
             return false;
@@ -86,7 +85,7 @@ impl EncodingSettings {
 }
 
 impl EncodingSettings {
-    /// All, by their names.
+    /// Returns the name and value of every setting.
     pub(crate) fn all(&self) -> [(&'static str, i64); 13] {
         let number = |value: usize| i64::try_from(value).unwrap_or(i64::MAX);
         [
@@ -106,7 +105,7 @@ impl EncodingSettings {
         ]
     }
 
-    /// Those that are not the default, by their names.
+    /// Returns the name and value of each setting that differs from its default.
     pub fn changed(&self) -> impl Iterator<Item = (&'static str, i64)> {
         let pairs = self.all().into_iter().zip(Self::DEFAULT.all());
         pairs.filter(|(own, default)| own != default).map(|(own, _)| own)

@@ -8,34 +8,33 @@ use super::stored::Stored;
 use super::{Address, EncodingSettings, Engine, EngineKind, KeyMeta, Kind, Object, StorageResult};
 use crate::types::{SlotSet, UnixMs};
 
-/// What a key costs to digest besides its bytes: it takes several lookups.
+/// The fixed cost charged per key, because digesting a key takes several lookups.
 const KEY_COST_BYTES: usize = 256;
-/// The same for a field, a member or an element.
+/// The fixed cost charged per field, member or element.
 const ELEMENT_COST_BYTES: usize = 32;
-/// Larger collections are compared by kind, length and expiry only, as in the releases with which digests must agree.
+/// Larger collections are digested by kind, length and expiry only. Digests must match those of other releases, so this
+/// limit must not change.
 const ELEMENTS_MAX: u64 = 1 << 16;
 const SAMPLED_ELEMENTS: usize = 16;
 
-/// Told the cost of what was read in bytes, and whether it should return immediately. An error cancels the digest.
+/// A throttling callback. Receives the cost in bytes of the data just read, and a flag that asks it to return without
+/// pausing. An error cancels the digest.
 pub type Pace<'p> = dyn FnMut(usize, bool) -> StorageResult<()> + 'p;
 
-/// The keys of some slots as of one moment.
+/// A point-in-time view of the keys of some slots, from which the digest is computed.
 pub struct SlotDigest {
     slots: SlotSet,
     now: UnixMs,
     encoding: EncodingSettings,
     hash: HashSnapshot,
     rows: Vec<RowEngine>,
-    /// A B+ tree reuses no page until its rows are read.
+    /// Whether `rows` includes a B+ tree, which cannot reuse pages until this view is released.
     pins_pages: bool,
 }
 
 impl SlotDigest {
-    /// Holds on to the keys that are live at `now` in those of `slots` that the store owns. It copies nothing. Must be called
-    /// between entries.
-    ///
-    /// # Errors
-    /// When an engine's files cannot be written or read.
+    /// Pins the keys that are live at `now` in the owned slots among `slots`, without copying them. Must be called
+    /// between log entries.
     pub fn begin(store: &mut Store, slots: &SlotSet, now: UnixMs) -> StorageResult<Self> {
         let slots = slots.intersection(store.owned());
         Ok(Self {
@@ -48,10 +47,8 @@ impl SlotDigest {
         })
     }
 
-    /// Reads the keys. Without very large collections, the result is that of [`digest_slots`](super::digest::digest_slots) at the moment of [`begin`](Self::begin).
-    ///
-    /// # Errors
-    /// When an engine's files cannot be read, and those of `pace`.
+    /// Reads the keys and returns their digest. Unless a collection exceeds `ELEMENTS_MAX`, the result equals that of
+    /// [`digest_slots`](super::digest::digest_slots) at the time of [`begin`](Self::begin).
     pub fn finish(self, with_store: &WithStore<'_>, pace: &mut Pace<'_>) -> StorageResult<Digest> {
         let Self { slots, now, encoding, hash, rows, pins_pages } = self;
         let mut digest = Digest::default();
@@ -60,7 +57,7 @@ impl SlotDigest {
                 pace(add_key(&mut digest, &engine, Address::new(db, key), now)?, pins_pages)
             })?;
         }
-        // Each chunk is loaded into an engine of its own, which can give out values.
+        // Each snapshot chunk is loaded into a temporary engine, from which its values can be read.
         let mut engine = HashEngine::new(encoding.clone());
         let mut add_chunk = |chunk: Vec<u8>| -> StorageResult<()> {
             engine.load_chunk(&chunk)?;
@@ -72,7 +69,7 @@ impl SlotDigest {
                 bytes += add_key(&mut digest, &engine, Address::new(db, key), now)?;
                 Ok(())
             })?;
-            // The copies count against `maxmemory`, so they go before the pause.
+            // The copies count against `maxmemory`, so free them before pausing.
             drop(chunk);
             engine = HashEngine::new(encoding.clone());
             pace(bytes, false)

@@ -1,4 +1,4 @@
-//! All keyspaces of one shard.
+//! The store of a shard, which routes each key to its engine.
 
 mod expired_hashes;
 mod fork;
@@ -38,36 +38,36 @@ pub use portion::{Moving, Portion};
 pub use slot_image::{SlotImage, WithStore};
 pub use space::Footprint;
 
-/// Keys that were asked for.
+/// The keys that commands have accessed in a scratch store.
 type Asked = BTreeSet<(Db, Vec<u8>)>;
 
 /// The engines of one shard and the placement that chooses among them.
 pub struct Store {
     placement: Placement,
-    /// Where the files of row engines are, and their budgets.
+    /// The directory and options of the row engines.
     files: (PathBuf, RowOptions),
     hash: HashEngine,
     lsm: Option<RowEngine>,
     btree: Option<RowEngine>,
     null: NullEngine,
-    /// An engine was closed to replace its files, and is not open again.
+    /// An engine was closed to replace its files, and has not been reopened.
     lacks_engine: bool,
-    /// By engine: its files already hold the entry that is being applied.
+    /// For each engine, whether its files already include the entry being applied.
     ahead: [bool; 3],
-    /// The highest index that any engine's files held when they were opened.
+    /// The highest log index that any engine's files included when they were opened.
     ahead_until: u64,
     /// The term of the entry that is being applied.
     term: u64,
-    /// An engine was borrowed for writing since the command began.
+    /// Whether an engine was borrowed mutably since the current command began.
     is_changing: bool,
-    /// The keys that were asked for, in a scratch store.
+    /// `Some` only in a scratch store.
     asked: Option<Box<Mutex<Asked>>>,
     slots: slots::Visibility,
     observer: OnceLock<Arc<dyn Observer>>,
 }
 
 impl Store {
-    /// A store in memory that notes which keys are asked for, to try out commands on copies of values.
+    /// Creates an in-memory store that records which keys are accessed, for running commands on copies of values.
     pub fn scratch(encoding: &EncodingSettings) -> Self {
         Self {
             placement: Placement::new(Arc::new(KeyspaceRules::new(EngineKind::Hash, Vec::new()))),
@@ -87,7 +87,7 @@ impl Store {
         }
     }
 
-    /// The keys that a scratch store was asked for.
+    /// Returns and clears the keys accessed in a scratch store.
     pub fn take_asked(&mut self) -> Asked {
         self.asked.as_mut().map(|asked| std::mem::take(asked.get_mut())).unwrap_or_default()
     }
@@ -97,11 +97,8 @@ impl Store {
         asked.lock().insert((db, key.to_vec()));
     }
 
-    /// Opens the engines that the rules name, in subdirectories `lsm` and `btree` of `dir`. The rules are those that the
-    /// shard began with: a snapshot and the log say what has become of them.
-    ///
-    /// # Errors
-    /// When an engine's files cannot be opened or are damaged.
+    /// Opens the engines that the rules name, in the subdirectories `lsm` and `btree` of `dir`. `rules` is the shard's
+    /// initial list; the snapshot and the log supply any later changes.
     pub fn open(
         dir: &Path,
         rules: Arc<KeyspaceRules>,
@@ -128,12 +125,11 @@ impl Store {
         Ok(store)
     }
 
-    /// The thresholds of the compact encodings.
     pub fn encoding(&self) -> &EncodingSettings {
         self.hash.encoding_settings()
     }
 
-    /// Gives the engines the thresholds of the compact encodings, those left alone by [`Self::begin_entry`] excepted.
+    /// Sets the encoding thresholds of all engines, except those that [`Self::begin_entry`] found to be ahead.
     pub fn set_encoding(&mut self, encoding: &EncodingSettings) {
         let ahead = self.ahead;
         for kind in EngineKind::ALL.into_iter().filter(|&kind| !ahead[kind as usize]) {
@@ -144,12 +140,12 @@ impl Store {
         }
     }
 
-    /// Notes which log entry is applied next. While the log is replayed after a start, engines
-    /// whose files already hold the entry are left alone: the store shows an empty engine in their
-    /// place. This is sound because no command in the log reads one engine to change another.
+    /// Marks the start of a log entry. During replay after a restart, an engine whose files already include the entry
+    /// is *ahead*, and the store substitutes an empty engine for it. This is safe because no logged command reads one
+    /// engine to change another.
     ///
-    /// Returns whether the files of an engine contradict the log: they hold an entry of another term with this index, or the
-    /// log has a later term before the last entry that they hold.
+    /// Returns whether an engine's files contradict the log: they end at this index with another term, or they include
+    /// this index but end in an earlier term than `term`.
     pub fn begin_entry(&mut self, index: u64, term: u64) -> bool {
         self.term = term;
         if self.ahead_until == 0 {
@@ -170,23 +166,23 @@ impl Store {
         contradicts
     }
 
-    /// Whether the files of an engine already hold the entry that is being applied.
+    /// Returns whether the engine's files already include the entry being applied.
     pub fn is_ahead(&self, kind: EngineKind) -> bool {
         self.ahead[kind as usize]
     }
 
-    /// The same for the engine that keeps a key.
+    /// Like `is_ahead`, for the engine that holds a key.
     pub fn is_ahead_for(&self, db: Db, key: &[u8]) -> bool {
         self.is_ahead(self.placement.engine_for(db, key))
     }
 
-    /// Notes that a command begins; see [`Self::may_have_changed`].
+    /// Marks the start of a command; see [`Self::may_have_changed`].
     #[inline]
     pub fn begin_command(&mut self) {
         self.is_changing = false;
     }
 
-    /// Whether the command that began last may have changed anything.
+    /// Returns whether anything may have changed since `begin_command`.
     pub fn may_have_changed(&self) -> bool {
         self.is_changing
     }
@@ -194,12 +190,11 @@ impl Store {
     /// Marks the end of a log entry in all engines.
     ///
     /// # Errors
-    /// When an engine's files cannot be written. If that is for lack of room
-    /// ([`StorageError::is_storage_full`]), the entry is applied all the same, and memory holds what the
-    /// files lack; see [`Self::retry`].
+    /// If an engine's files cannot be written. On a full disk ([`StorageError::is_storage_full`]), the entry is still
+    /// applied and its rows stay in memory; see [`Self::retry`].
     pub fn commit(&mut self, index: u64) -> StorageResult<()> {
         self.release_savepoint();
-        // Between entries every engine shows what it holds.
+        // Between entries, no engine is replaced by the null engine.
         let ahead = std::mem::take(&mut self.ahead);
         let term = self.term;
         for (kind, engine) in [(EngineKind::Lsm, &mut self.lsm), (EngineKind::BTree, &mut self.btree)] {
@@ -211,39 +206,36 @@ impl Store {
         let lsm = lsm.map_or(Ok(()), |engine| engine.commit(index));
         let btree = self.btree.as_mut().filter(|_| !ahead[EngineKind::BTree as usize]);
         let btree = btree.map_or(Ok(()), |engine| engine.commit(index));
-        // An error that does not pass must not hide behind one that does.
+        // Report a permanent error in preference to a transient one.
         match (lsm, btree) {
             (Err(lsm), Err(btree)) => Err(if lsm.is_storage_full() { btree } else { lsm }),
             (lsm, btree) => lsm.and(btree),
         }
     }
 
-    /// Tries again what [`Self::commit`] could not write.
-    ///
-    /// # Errors
-    /// When it still cannot be written.
+    /// Retries the writes that failed in [`Self::commit`].
     pub fn retry(&mut self) -> StorageResult<()> {
         self.row_engines().try_for_each(RowEngine::retry)
     }
 
-    /// The highest index that an engine's files held when they were opened, as long as no later entry was
-    /// applied; else 0. When the machine crashes, the files can be ahead of the *end* of the log: then
-    /// the entries up to this index must be used up before any that has an effect.
+    /// Returns the highest log index that an engine's files included when they were opened, or 0 once a later entry has
+    /// been applied. After a machine crash, the files can be ahead of the *end* of the log. The indexes up to this one
+    /// must then be filled with empty entries before any entry that has an effect.
     pub fn ahead_until(&self) -> u64 {
         self.ahead_until
     }
 
-    /// Which row engines can hold keys, as bits numbered like [`EngineKind::ALL`].
+    /// Returns a bitmask of the row engines that can hold keys, with bits numbered like [`EngineKind::ALL`].
     pub fn row_engine_bits(&self) -> u8 {
         let bit = |kind| u8::from(self.placement.uses(kind)) << kind as u8;
         bit(EngineKind::Lsm) | bit(EngineKind::BTree)
     }
 
-    /// Checks that the files of the row engines hold everything up to the entry that a snapshot ends with.
-    /// `bits` are those engines that could hold keys when it was taken.
+    /// Checks that the row engines' files include all entries up to `index`, the last entry of a snapshot. `bits` is
+    /// the value of `row_engine_bits` when the snapshot was taken.
     ///
     /// # Errors
-    /// When an engine's files lack entries that the log no longer has.
+    /// If an engine's files lack entries that the log no longer has.
     pub fn check_reaches(&self, index: u64, bits: u8) -> StorageResult<()> {
         for (kind, engine) in self.engines() {
             let applied = engine.applied().unwrap_or(index);
@@ -259,31 +251,24 @@ impl Store {
         Ok(())
     }
 
-    /// Whether a key or a field has an expiry before `now` that a sweep may remove.
+    /// Returns whether a sweep at `now` has an expired key or field to remove.
     pub fn has_due(&self, now: UnixMs) -> bool {
         let now = self.sweep_limit(now);
         self.engines().any(|(_, engine)| engine.has_due(now))
     }
 
-    /// Whether [`Self::sweep`] may find something.
+    /// Returns whether [`Self::sweep`] may have rows to remove.
     pub fn has_garbage(&self) -> bool {
         self.lsm.iter().chain(&self.btree).any(RowEngine::has_garbage)
     }
 
-    /// Removes up to `limit` rows of values that are gone already, in each engine. Must be called between
-    /// entries.
-    ///
-    /// # Errors
-    /// When an engine's files cannot be read or written.
+    /// Removes up to `limit` garbage rows of deleted values from each row engine. Must be called between log entries.
     pub fn sweep(&mut self, limit: usize) -> StorageResult<()> {
         self.row_engines().try_for_each(|engine| engine.sweep(limit).map(|_removed| ()))
     }
 
-    /// Freezes the rows of each row engine, by its number in [`EngineKind::ALL`], to be copied to another replica. To
-    /// be called between entries.
-    ///
-    /// # Errors
-    /// When an engine's files cannot be written or read.
+    /// Takes a snapshot of each row engine in use, for copying to another replica, and returns it with the engine's
+    /// index in [`EngineKind::ALL`]. Must be called between log entries.
     pub fn freeze_rows(&mut self) -> StorageResult<Vec<(u8, Box<dyn FrozenRows>)>> {
         let mut frozen = Vec::new();
         for (kind, engine) in [(EngineKind::Lsm, &mut self.lsm), (EngineKind::BTree, &mut self.btree)] {
@@ -294,15 +279,12 @@ impl Store {
         Ok(frozen)
     }
 
-    /// The row engines as of the last entry, to be read only. Must be called between entries.
-    ///
-    /// # Errors
-    /// When an engine's files cannot be written or read.
+    /// Returns read-only views of the row engines as of the last entry. Must be called between log entries.
     pub fn pin_rows(&mut self) -> StorageResult<Vec<RowEngine>> {
         self.row_engines().map(RowEngine::pin).collect()
     }
 
-    /// The row engine with a number in [`EngineKind::ALL`], to copy rows into it.
+    /// Returns the row engine at index `number` of [`EngineKind::ALL`], if it is open.
     pub fn row_engine_mut(&mut self, number: u8) -> Option<&mut RowEngine> {
         match EngineKind::ALL.get(usize::from(number))? {
             EngineKind::Hash => None,
@@ -315,17 +297,15 @@ impl Store {
         self.lsm.iter_mut().chain(self.btree.iter_mut())
     }
 
-    /// Whether one engine keeps both keys.
     pub fn in_one_engine(&self, one: Address<'_>, other: Address<'_>) -> bool {
         self.placement.engine_for(one.db, one.key) == self.placement.engine_for(other.db, other.key)
     }
 
-    /// Whether the hash engine keeps a key.
     pub fn is_in_memory(&self, db: Db, key: &[u8]) -> bool {
         self.placement.engine_for(db, key) == EngineKind::Hash
     }
 
-    /// The engine that keeps a key.
+    /// Returns the engine for a key, or the null engine if that engine is ahead of the log.
     #[inline]
     pub fn engine(&self, db: Db, key: &[u8]) -> &dyn Engine {
         if let Some(asked) = &self.asked {
@@ -338,7 +318,7 @@ impl Store {
         self.engine_of_kind(kind).expect("rules name only open engines")
     }
 
-    /// The engine that keeps a key, to change it.
+    /// Like `engine`, but for writing. Also records the key as written.
     #[inline]
     pub fn engine_mut(&mut self, db: Db, key: &[u8]) -> &mut dyn Engine {
         self.is_changing = true;
@@ -353,7 +333,7 @@ impl Store {
         self.engine_of_kind_mut(kind).expect("rules name only open engines")
     }
 
-    /// Brings what these lookups will read into the CPU caches. Only a hint.
+    /// Loads the data for these lookups into the CPU caches. Only a hint.
     #[inline]
     pub fn prefetch(&self, look_ups: &[LookUp<'_>]) {
         if let Some(lsm) = &self.lsm {
@@ -364,7 +344,7 @@ impl Store {
         }
     }
 
-    /// The same for the first [`LOOK_AHEAD_COMMANDS_MAX`] keys of one command.
+    /// Prefetches the first [`LOOK_AHEAD_COMMANDS_MAX`] keys of a multi-key command.
     pub fn prefetch_all<'k>(&self, db: Db, keys: impl Iterator<Item = &'k [u8]>) {
         let look_ups: SmallVec<[LookUp<'_>; LOOK_AHEAD_COMMANDS_MAX]> =
             keys.take(LOOK_AHEAD_COMMANDS_MAX).map(|key| LookUp { at: Address::new(db, key), member: None }).collect();
@@ -373,7 +353,7 @@ impl Store {
         }
     }
 
-    /// An engine, if it is open.
+    /// Returns `None` if the engine is not open.
     pub fn engine_of_kind(&self, kind: EngineKind) -> Option<&dyn Engine> {
         match kind {
             EngineKind::Hash => Some(&self.hash),
@@ -382,7 +362,6 @@ impl Store {
         }
     }
 
-    /// An engine, if it is open, to change it.
     pub fn engine_of_kind_mut(&mut self, kind: EngineKind) -> Option<&mut dyn Engine> {
         self.is_changing = true;
         match kind {
@@ -392,23 +371,22 @@ impl Store {
         }
     }
 
-    /// The engines that can hold keys of a database.
     pub fn engines_of(&self, db: Db) -> impl Iterator<Item = (EngineKind, &dyn Engine)> {
         self.placement.engines_of(db).filter_map(|kind| Some((kind, self.engine_of_kind(kind)?)))
     }
 
-    /// The number of keys in a database, and of those that have an expiry.
+    /// Returns the number of keys in a database, and how many of them have an expiry.
     pub fn key_counts(&self, db: Db) -> (u64, u64) {
         let keys = self.engines_of(db).map(|(_, engine)| (engine.len(db), engine.expires(db)));
         keys.fold((0, 0), |all, one| (all.0 + one.0, all.1 + one.1))
     }
 
-    /// All open engines.
+    /// Iterates over the open engines.
     pub fn engines(&self) -> impl Iterator<Item = (EngineKind, &dyn Engine)> {
         EngineKind::ALL.into_iter().filter_map(|kind| Some((kind, self.engine_of_kind(kind)?)))
     }
 
-    /// Does the same to every open engine, those left alone by [`Self::begin_entry`] excepted.
+    /// Calls `act` on every open engine, except those that [`Self::begin_entry`] found to be ahead.
     pub fn for_each_engine(
         &mut self,
         mut act: impl FnMut(EngineKind, &mut dyn Engine) -> StorageResult<()>,
@@ -425,23 +403,21 @@ impl Store {
         Ok(())
     }
 
-    /// The hash engine, which the shard's snapshots hold.
     pub fn hash_engine(&self) -> &HashEngine {
         &self.hash
     }
 
-    /// Goes on with a [compaction](crate::types::compaction) of the data in memory.
+    /// Runs one step of a [compaction](crate::types::compaction) of the hash engine.
     pub fn compact_memory(&mut self, compaction: &mut Compaction) -> Step {
         self.hash.compact(compaction)
     }
 
-    /// The hash engine, to load a snapshot into it.
     pub fn hash_engine_mut(&mut self) -> &mut HashEngine {
         self.is_changing = true;
         &mut self.hash
     }
 
-    /// Number of keys in a database over all its engines.
+    /// Returns the number of keys in a database, across all engines.
     pub fn len(&self, db: Db) -> u64 {
         self.engines_of(db).map(|(_, engine)| engine.len(db)).sum()
     }

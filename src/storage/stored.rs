@@ -1,4 +1,4 @@
-//! Values that are read from end to end, as for a save or a digest, in bounded memory.
+//! Reads whole values in bounded memory, for saves and digests.
 
 use std::io::{self, Write};
 
@@ -9,16 +9,16 @@ use super::streams::{IdRange, NodeMark, StreamEntry, StreamObject, StreamView};
 use super::{Address, Engine, HashRead, KeyMeta, Kind, ListRead, Object, SetRead, StorageResult, ZsetRead};
 use crate::types::UnixMs;
 
-/// A collection whose rows take more stays on the disk.
+/// A collection whose rows exceed this size is streamed from the engine instead of copied.
 const WHOLE_MAX_BYTES: usize = 4 << 20;
 
-/// A value, copied or in its engine.
+/// A copy of a value, or a view of a collection that is too large to copy.
 pub(crate) enum Stored<'e> {
     Whole(Object),
     Large(Box<Large<'e>>),
 }
 
-/// A collection that is to be read element by element.
+/// A collection to be read element by element.
 pub(crate) enum Large<'e> {
     Hash(HashRead<'e>),
     List(ListRead<'e>),
@@ -28,7 +28,7 @@ pub(crate) enum Large<'e> {
 }
 
 impl<'e> Stored<'e> {
-    /// The value of a live key, with its expiry.
+    /// Returns the value and expiry of a live key.
     pub(crate) fn read(
         engine: &'e dyn Engine,
         at: Address<'_>,
@@ -53,7 +53,7 @@ impl<'e> Stored<'e> {
         Ok(large.map(|large| (Self::Large(Box::new(large)), expires_at)))
     }
 
-    /// Adds the value to an RDB file. `field_expiry` gives the expiry that a hash's field is to have there.
+    /// Writes the value to an RDB file. `field_expiry` maps the expiry of a hash field to the time to write.
     pub(crate) fn save(
         self,
         writer: &mut FileWriter<impl Write>,
@@ -89,7 +89,7 @@ impl Large<'_> {
         }
     }
 
-    /// What a file says before the items, and their number.
+    /// Returns the header that precedes the items in an RDB file, and the number of items.
     fn outline(&self) -> StorageResult<(Outline, u64)> {
         Ok(match self {
             Self::Hash(hash) => (Outline::Hash { has_expiries: hash.has_expiries() }, hash.live_len()?),
@@ -111,7 +111,7 @@ impl Large<'_> {
             }
             Self::List(list) => list.walk(0, false, &mut |element| items.add_element(element)),
             Self::Set(set) => set.for_each(&mut |member| items.add_element(member)),
-            // From the last to the first, so that Redis adds each in front.
+            // Descending order lets Redis insert each member at the front when it loads the file.
             Self::Zset(zset) => zset.walk(0..zset.len(), true, &mut |member, score| items.add_scored(member, score)),
             Self::Stream(view) => add_nodes(&**view, items),
         }

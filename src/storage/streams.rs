@@ -1,17 +1,16 @@
-//! Streams as commands see them: what every engine does with them.
+//! The engine interface for streams.
 //!
-//! A stream is a log of entries in the order of their ids, and the groups of consumers that read it together. A
-//! group remembers what it has delivered last, and a *pending list*: which entries were delivered to whom and are not
-//! yet acknowledged. A stream also remembers the recent messages of idempotent producers ([`ProducerTable`]). Unlike other
-//! collections it may be empty.
+//! A stream is a log of entries ordered by ID, with its consumer groups. A group tracks the last ID that it delivered,
+//! and a *pending list* of the entries that were delivered but not yet acknowledged. A stream also remembers the recent
+//! messages of idempotent producers ([`ProducerTable`]). Unlike other collections, it may be empty.
 //!
-//! Engines offer primitives, [`StreamView`] to read one stream and [`StreamEdit`] to change it. What commands
-//! make of them is written once, above this module.
+//! Engines provide only the primitives in [`StreamView`] and [`StreamEdit`]. The command logic is written once, on top
+//! of them.
 //!
 //! # Nodes
-//! Redis packs entries into nodes, and approximate trimming (`MAXLEN ~`) removes whole nodes only. So where nodes begin
-//! can be seen by clients, and every engine keeps account of the nodes that Redis would have made ([`NodeMark`]), by the
-//! same thresholds, whether or not it packs entries itself.
+//! Redis packs entries into nodes, and approximate trimming (`MAXLEN ~`) removes only whole nodes, so clients can
+//! observe node boundaries. Every engine therefore tracks the nodes that Redis would have created ([`NodeMark`]), using
+//! the same thresholds, whether or not it packs entries itself.
 
 pub mod counters;
 pub mod object;
@@ -31,18 +30,18 @@ pub use trim::{Threshold, Trim};
 use super::{Address, StorageResult};
 use crate::types::{StreamId, UnixMs};
 
-/// What a stream says of itself, besides its entries and groups.
+/// The length and counters of a stream.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StreamHead {
     /// Number of entries.
     pub len: u64,
-    /// Id of the first entry; `0-0` when there is none.
+    /// ID of the first entry, or `0-0` if the stream is empty.
     pub first: StreamId,
-    /// The largest id that an entry ever had, or that XSETID set.
+    /// The last ID that was added, or set by XSETID.
     pub last: StreamId,
-    /// The largest id that XDEL ever removed.
+    /// The largest ID removed by XDEL.
     pub max_deleted: StreamId,
-    /// Number of entries that were ever added.
+    /// Number of entries ever added.
     pub added: u64,
     /// Number of groups.
     pub groups: u64,
@@ -50,91 +49,84 @@ pub struct StreamHead {
     pub nodes: u64,
 }
 
-/// Where a node of entries begins and ends, and what is in it.
+/// The ID range and size of a node of entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NodeMark {
-    /// Id of the entry that began it, which may have been removed since.
+    /// ID of the first entry added to the node, which may since have been removed.
     pub master: StreamId,
-    /// Id of the last entry that was added to it, which may have been removed since.
+    /// ID of the last entry added to the node, which may since have been removed.
     pub last: StreamId,
-    /// Entries in it.
+    /// Number of entries that have not been removed.
     pub live: u32,
-    /// Entries that were ever added to it.
+    /// Number of entries ever added to the node.
     pub total: u32,
-    /// Bytes it would take in Redis, the numbers of entries left out; see [`weight`].
+    /// The node's size in bytes in Redis, excluding its entry counters; see [`weight`].
     pub weight: u32,
 }
 
-/// Names a group within its stream; never used again for another.
+/// Identifies a group within its stream. Never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct GroupId(pub u64);
 
-/// Names a consumer within its group; never used again for another.
+/// Identifies a consumer within its group. Never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ConsumerId(pub u64);
 
-/// What a group says of itself.
+/// The position and counters of a consumer group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GroupHead {
-    /// Id of the entry that was delivered last.
+    /// ID of the last delivered entry.
     pub last: StreamId,
-    /// How many entries were read up to there, if that is known.
+    /// Number of entries read up to `last`, if known.
     pub entries_read: Option<u64>,
-    /// Number of entries that are pending.
+    /// Number of pending entries.
     pub pending: u64,
     /// Number of consumers.
     pub consumers: u64,
-    /// Number of the pending entries that are released.
+    /// Number of pending entries that XNACK has released.
     pub released: u64,
-    /// A turn after that of every released entry.
+    /// Greater than the `turn` of every released entry; turns order the released entries.
     pub next_turn: u64,
 }
 
-/// What a consumer says of itself.
+/// The activity times and pending count of a consumer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ConsumerHead {
-    /// When it last asked for something.
+    /// Time of the last attempt to read or claim.
     pub seen_at: UnixMs,
-    /// When it last got something.
+    /// Time of the last successful read or claim.
     pub active_at: Option<UnixMs>,
-    /// Number of entries that are pending with it.
+    /// Number of entries pending for this consumer.
     pub pending: u64,
 }
 
-/// Whose pending entries are meant.
+/// Selects the pending entries of a group, or of one of its consumers.
 #[derive(Clone, Copy, Debug)]
 pub struct Owner {
-    /// Of this group.
     pub group: GroupId,
-    /// Only of this consumer.
     pub consumer: Option<ConsumerId>,
 }
 
-/// Ids from one to another, both included; empty when they are the wrong way round.
+/// An inclusive range of IDs. Empty if `start` is greater than `end`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IdRange {
-    /// First id.
     pub start: StreamId,
-    /// Last id.
     pub end: StreamId,
 }
 
 impl IdRange {
-    /// All ids.
     pub const ALL: Self = Self { start: StreamId::MIN, end: StreamId::MAX };
 
-    /// One id.
     pub const fn one(id: StreamId) -> Self {
         Self { start: id, end: id }
     }
 
-    /// An id and all after it.
     pub const fn from(start: StreamId) -> Self {
         Self { start, end: StreamId::MAX }
     }
 }
 
-/// The fields of an entry with their values.
+/// The field-value pairs of an entry.
 pub type Fields<'a> = [(&'a [u8], &'a [u8])];
 
 /// Called with an entry; returns whether to continue.
@@ -145,70 +137,65 @@ pub type VisitGroup<'v> = dyn FnMut(&[u8], GroupId, &GroupHead) -> bool + 'v;
 pub type VisitConsumer<'v> = dyn FnMut(&[u8], ConsumerId, &ConsumerHead) -> bool + 'v;
 /// Called with a pending entry; returns whether to continue.
 pub type VisitPending<'v> = dyn FnMut(StreamId, &Pending) -> bool + 'v;
-/// Called with a key of the producers' table; returns whether to continue.
+/// Called with a key of the producer table; returns whether to continue.
 pub type VisitKey<'v> = dyn FnMut(&[u8]) -> StorageResult<bool> + 'v;
 
-/// One stream, to read it.
+/// Read access to one stream.
 pub trait StreamView {
-    /// Length and counters.
     fn head(&self) -> StreamHead;
-    /// Whether an entry is there.
     fn contains(&self, id: StreamId) -> StorageResult<bool>;
-    /// Visits the entries of a range in the order of their ids, or in the opposite one.
+    /// Visits the entries of a range in ID order, descending if `reverse` is set.
     fn entries(&self, range: IdRange, reverse: bool, visit: &mut VisitEntry<'_>) -> StorageResult<()>;
     /// Visits the nodes in order.
     fn nodes(&self, visit: &mut dyn FnMut(NodeMark)) -> StorageResult<()>;
-    /// The node of an entry that is there.
+    /// Returns the node that contains an existing entry.
     fn node(&self, id: StreamId) -> StorageResult<Option<NodeMark>>;
-    /// A group by its name.
     fn group(&self, name: &[u8]) -> StorageResult<Option<(GroupId, GroupHead)>>;
-    /// Visits the groups in the order of their names.
+    /// Visits the groups in name order.
     fn groups(&self, visit: &mut VisitGroup<'_>) -> StorageResult<()>;
-    /// A consumer of a group by its name.
     fn consumer(&self, group: GroupId, name: &[u8]) -> StorageResult<Option<(ConsumerId, ConsumerHead)>>;
-    /// Visits the consumers of a group in the order of their names.
+    /// Visits the consumers of a group in name order.
     fn consumers(&self, group: GroupId, visit: &mut VisitConsumer<'_>) -> StorageResult<()>;
-    /// The name of a consumer of a group.
     fn consumer_name(&self, group: GroupId, consumer: ConsumerId) -> StorageResult<Vec<u8>>;
-    /// A pending entry of a group.
     fn pending_entry(&self, group: GroupId, id: StreamId) -> StorageResult<Option<Pending>>;
-    /// Visits the pending entries of a range, in the order of their ids.
+    /// Visits the pending entries of a range in ID order.
     fn pending(&self, owner: Owner, range: IdRange, visit: &mut VisitPending<'_>) -> StorageResult<()>;
-    /// The first and the last id that are pending in a group.
+    /// Returns the smallest and largest pending ID of a group.
     fn pending_bounds(&self, group: GroupId) -> StorageResult<Option<(StreamId, StreamId)>>;
-    /// Visits a group's pending entries: the released ones by turn, then the others by time of delivery and id. Unless
-    /// [`StreamEdit::index_pending`] was called, it sorts them all first.
+    /// Visits a group's pending entries: first the released ones by turn, then the others by delivery time and ID. Has
+    /// to sort all of them first, unless [`StreamEdit::index_pending`] was called.
     fn pending_by_rank(&self, group: GroupId, visit: &mut VisitPending<'_>) -> StorageResult<()>;
-    /// A value of the ordered table in which [`ProducerTable`] keeps its state.
+    /// Returns a value from the ordered table in which [`ProducerTable`] keeps its state.
     fn producer_row(&self, key: &[u8]) -> StorageResult<Option<Vec<u8>>>;
-    /// Visits the keys of that table in order, from `start` on.
+    /// Visits the keys of the producer table in order, starting at `start`.
     fn producer_keys(&self, start: &[u8], visit: &mut VisitKey<'_>) -> StorageResult<()>;
 }
 
-/// One stream, to change it. Ids of groups and consumers are those of the same stream.
+/// Write access to one stream. Group and consumer IDs must belong to this stream.
 pub trait StreamEdit: StreamView {
-    /// Appends an entry; `fields` are fields and values in turn, and `id` is larger than the last.
+    /// Appends an entry. `fields` alternates between fields and values, and `id` must be greater than the last ID.
     fn append(&mut self, id: StreamId, fields: &[&[u8]]) -> StorageResult<()>;
-    /// After the last node has lost all its entries, lets the next entry go into the node before it, if that has room. The hash
-    /// engine always does so; the engines on disk need this call, which comes with feature level 5.
+    /// After the last node has lost all its entries, lets the next entry join the preceding node if that has room. The
+    /// hash engine always does this. The row engines need this call, which is made from feature level 5 on.
     fn reopen_last_node(&mut self) -> StorageResult<()> {
         Ok(())
     }
-    /// Removes an entry on behalf of XDEL; returns whether it was there.
+    /// Removes an entry, for XDEL. Returns whether it existed.
     fn remove(&mut self, id: StreamId) -> StorageResult<bool>;
-    /// Removes entries at the front; returns how many.
+    /// Removes entries from the front and returns how many.
     fn trim(&mut self, trim: &Trim) -> StorageResult<u64>;
-    /// Sets the last id and the counters; a length or a first id that they contradict stays.
+    /// Sets the last ID and the counters. The length and first ID stay unchanged, even if they contradict the new
+    /// values.
     fn set_counters(&mut self, last: StreamId, added: u64, max_deleted: StreamId) -> StorageResult<()>;
-    /// Adds a group under a name that none has.
+    /// Creates a group. The name must be unused.
     fn create_group(&mut self, name: &[u8], last: StreamId, entries_read: Option<u64>) -> StorageResult<GroupId>;
-    /// Sets what a group has delivered last.
+    /// Sets a group's last delivered ID and its count of entries read.
     fn set_group(&mut self, group: GroupId, last: StreamId, entries_read: Option<u64>) -> StorageResult<()>;
-    /// Removes a group with all that belongs to it.
+    /// Removes a group with its consumers and pending entries.
     fn destroy_group(&mut self, group: GroupId, name: &[u8]) -> StorageResult<()>;
-    /// Adds a consumer under a name that none in the group has.
+    /// Creates a consumer. The name must be unused in the group.
     fn create_consumer(&mut self, group: GroupId, name: &[u8], seen_at: UnixMs) -> StorageResult<ConsumerId>;
-    /// Notes that a consumer asked for something, and whether it got it.
+    /// Updates a consumer's seen and active times. `None` leaves a time unchanged.
     fn touch_consumer(
         &mut self,
         group: GroupId,
@@ -216,32 +203,33 @@ pub trait StreamEdit: StreamView {
         seen_at: Option<UnixMs>,
         active_at: Option<UnixMs>,
     ) -> StorageResult<()>;
-    /// Removes a consumer with its pending entries; returns how many they were.
+    /// Removes a consumer and its pending entries. Returns the number of those entries.
     fn remove_consumer(&mut self, group: GroupId, consumer: ConsumerId, name: &[u8]) -> StorageResult<u64>;
-    /// Adds a pending entry, or changes the one of this id, which may have been another consumer's.
+    /// Adds or replaces the pending entry for `id`, which may have belonged to another consumer.
     fn put_pending(&mut self, group: GroupId, id: StreamId, pending: Pending) -> StorageResult<()>;
-    /// Removes a pending entry; returns whether it was there.
+    /// Removes a pending entry. Returns whether it existed.
     fn remove_pending(&mut self, group: GroupId, id: StreamId) -> StorageResult<bool>;
-    /// Keeps an index for [`StreamView::pending_by_rank`] from now on; needs feature level 5. It changes no result, and a copy
-    /// of the stream may lack it.
+    /// Starts maintaining an index for [`StreamView::pending_by_rank`]. Needs feature level 5. The index changes no
+    /// result, and a copy of the stream may lack it.
     fn index_pending(&mut self, group: GroupId) -> StorageResult<()>;
-    /// Takes a pending entry out of that index, if it is in it, until it is put again. It stays pending, and a copy of the stream
-    /// may visit it by rank, so no result may depend on this.
+    /// Removes a pending entry from the rank index until its next `put_pending`. The entry stays pending, and a copy of
+    /// the stream may still visit it by rank, so no result may depend on this call.
     fn unindex_pending(&mut self, group: GroupId, id: StreamId) -> StorageResult<()>;
-    /// Sets a value of the producers' table, or removes it; needs feature level 5.
+    /// Sets a value in the producer table, or removes it if `value` is `None`. Needs feature level 5.
     fn set_producer_row(&mut self, key: Vec<u8>, value: Option<Vec<u8>>);
 }
 
-/// What [`StreamEngine::edit_stream`] does with a stream; returns whether it changed anything. An edit that returns
-/// false or fails has called nothing that changes the stream.
+/// The callback of [`StreamEngine::edit_stream`]. Returns whether it changed the stream. If it returns false or an
+/// error, it must not have changed anything.
 pub type EditStream<'e> = dyn FnMut(&mut dyn StreamEdit) -> StorageResult<bool> + 'e;
 
-/// The operations of streams; part of [`super::Engine`].
+/// The part of [`super::Engine`] for streams.
 pub trait StreamEngine {
-    /// A read view of the stream at a key; `WrongType` when it holds another kind.
+    /// Returns a read view of the stream at a key, or `WrongType` if the key holds another kind.
     fn stream(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<Box<dyn StreamView + '_>>>;
-    /// Edits the stream at a key, once. If there is none, `create` says whether to begin with an empty one, which
-    /// stays if the edit returns true. Returns whether the edit was called. `WrongType` when the key holds another kind.
+    /// Calls `edit` once on the stream at a key. If the key is absent and `create` is set, `edit` gets an empty stream,
+    /// which is kept only if `edit` returns true. Returns whether `edit` was called, or `WrongType` if the key holds
+    /// another kind.
     fn edit_stream(
         &mut self,
         at: Address<'_>,
@@ -253,7 +241,7 @@ pub trait StreamEngine {
     fn put_stream(&mut self, at: Address<'_>, object: &StreamObject, expires_at: Option<UnixMs>) -> StorageResult<()>;
 }
 
-/// Implements [`StreamView`] for a type by what one of its methods returns.
+/// Implements [`StreamView`] for `$type` by delegating to the view that its method `$view` returns.
 macro_rules! delegate_view {
     ($type:ty, $view:ident) => {
         impl $crate::storage::streams::StreamView for $type {

@@ -1,4 +1,4 @@
-//! Reading and writing parts of a string, without the cost of the whole.
+//! Partial reads and writes of strings, which avoid copying the whole value.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -53,7 +53,7 @@ impl StringRead<'_> {
         Ok(())
     }
 
-    /// The bytes of a range within the string.
+    /// Returns the bytes of a range, which must lie within the string.
     pub(crate) fn slice(&self, range: Range<usize>) -> StorageResult<Cow<'_, [u8]>> {
         match self {
             Self::Whole(bytes) => Ok(Cow::Borrowed(&bytes[range])),
@@ -61,7 +61,7 @@ impl StringRead<'_> {
         }
     }
 
-    /// Copies the bytes from `start` on. Any part of `out` beyond the end of the string stays unchanged.
+    /// Copies the bytes from `start` onwards into `out`. Any part of `out` past the end of the string stays unchanged.
     pub(crate) fn copy_to(&self, start: usize, out: &mut [u8]) -> StorageResult<()> {
         self.visit(start..start + out.len(), &mut |offset, piece| {
             out[offset - start..][..piece.len()].copy_from_slice(piece);

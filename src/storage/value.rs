@@ -1,4 +1,4 @@
-//! Values as commands see them.
+//! Small types shared by the engine interface and its implementations.
 
 use std::borrow::Cow;
 
@@ -6,37 +6,29 @@ use super::StorageResult;
 pub use super::kind::Kind;
 use crate::types::UnixMs;
 
-/// What is known of a key without reading its value.
+/// The attributes of a key that are available without reading its value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyMeta {
-    /// Kind of its value.
     pub kind: Kind,
-    /// When it expires.
     pub expires_at: Option<UnixMs>,
 }
 
-/// What a write does to the expiry a key had.
+/// The effect of a write on the key's expiry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expiry {
-    /// The key has none afterwards.
     Clear,
-    /// The key keeps what it has.
     Keep,
-    /// The key expires then.
     At(UnixMs),
 }
 
-/// A string as it is stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StringValue<'a> {
-    /// Bytes.
     Bytes(Cow<'a, [u8]>),
-    /// A number that is stored as such; its decimal form is the value.
+    /// An integer-encoded string. Its value is the decimal form.
     Int(i64),
 }
 
 impl<'a> StringValue<'a> {
-    /// The bytes of the string.
     pub fn into_bytes(self) -> Cow<'a, [u8]> {
         match self {
             Self::Bytes(bytes) => bytes,
@@ -45,32 +37,29 @@ impl<'a> StringValue<'a> {
     }
 }
 
-/// Where a `SCAN` goes on. Below 2^53 so that every client can hold it as a number.
+/// The position at which a `SCAN` resumes. Always below 2^53, so that clients can hold it in a double.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScanCursor(pub u64);
 
 impl ScanCursor {
-    /// Begins a walk, and ends one.
+    /// The cursor that starts a scan, and that is returned when the scan is complete.
     pub const START: Self = Self(0);
 }
 
-/// Bytes an engine takes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EngineUsage {
-    /// Bytes of memory of its own data structures and caches, as far as it knows.
+    /// Memory used by the engine's data structures and caches, as far as the engine tracks it.
     pub memory_bytes: u64,
-    /// Bytes of its files.
     pub disk_bytes: u64,
-    /// About how much larger the files would be without compression.
+    /// An estimate of how much larger the files would be without compression.
     pub compression_saved_bytes: u64,
 }
 
-/// The keys of one slot.
+/// The number and size of the keys in one slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SlotUsage {
-    /// Their number.
     pub keys: u64,
-    /// About how many bytes they take, in memory or on disk.
+    /// An estimate, covering both memory and disk.
     pub bytes: u64,
 }
 

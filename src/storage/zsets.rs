@@ -1,46 +1,43 @@
-//! The terms and rules of sorted sets that all engines share.
+//! Sorted set types and rules shared by all engines.
 //!
-//! Members are in order of their scores, those with the same score in order of their bytes. The *rank* of a
-//! member is the number of those before it. All ranges are ranges of ranks: a command that speaks of scores or
-//! of members first asks [`super::ZsetRead::count_before`] where they begin and end.
+//! Members are ordered by score, then bytewise. The *rank* of a member is the number of members before it. Engines only
+//! take ranges of ranks: a command with a score or lexicographical range first converts its bounds with
+//! [`super::ZsetRead::count_before`].
 
 use std::cmp::Ordering;
 
 /// Called with a member and its score; returns whether to continue.
 pub type VisitMember<'v> = dyn FnMut(&[u8], f64) -> bool + 'v;
 
-/// The order of a sorted set. The two zeros are equal, and no score is a NaN.
+/// Compares two members in sorted set order. -0.0 equals 0.0, and scores must not be NaN.
 #[inline]
 pub fn compare(a: (f64, &[u8]), b: (f64, &[u8])) -> Ordering {
     a.0.partial_cmp(&b.0).unwrap_or(Ordering::Equal).then_with(|| a.1.cmp(b.1))
 }
 
-/// A place between members.
+/// A range boundary: a position between two members.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum ZsetEdge<'a> {
     /// Before all members.
     First,
-    /// Behind all members.
+    /// After all members.
     Last,
-    /// Before the members with a score or, when `after`, behind them.
+    /// Before all members with this score, or after them if `after` is set.
     Score {
-        /// The score.
         score: f64,
-        /// Whether the place is behind the members with it.
         after: bool,
     },
-    /// Before the place of a member or, when `after`, behind it, where all scores are equal. Where they are not, it is
-    /// the place that `partition_rank` finds among the members: the right one if they are in order.
+    /// Before `member`, or after it if `after` is set. Meant for sets in which all scores are equal. In other sets this
+    /// is the position that `partition_rank` finds, which is correct if the members are in byte order.
     Lex {
-        /// The member, which need not be there.
+        /// Need not be in the set.
         member: &'a [u8],
-        /// Whether the place is behind it.
         after: bool,
     },
 }
 
 impl ZsetEdge<'_> {
-    /// Whether a member is before this place.
+    /// Returns whether the given member comes before this boundary.
     #[inline]
     pub(super) fn is_behind<'m>(self, score: f64, member: impl Fn() -> &'m [u8]) -> bool {
         match self {
@@ -55,8 +52,8 @@ impl ZsetEdge<'_> {
     }
 }
 
-/// The rank before which `is_before` holds, found by halving. Which one it is when it holds here and there depends on
-/// the ranks alone, so that replicas agree however they keep the set.
+/// Binary-searches for the first rank at which `is_before` is false. If the predicate is not monotonic, the result
+/// still depends only on its values at each rank, so replicas agree however they store the set.
 pub(super) fn partition_rank(len: u64, mut is_before: impl FnMut(u64) -> bool) -> u64 {
     let (mut from, mut to) = (0, len);
     while from < to {
@@ -70,34 +67,34 @@ pub(super) fn partition_rank(len: u64, mut is_before: impl FnMut(u64) -> bool) -
     from
 }
 
-/// What ZADD does with a member, by its options.
+/// The options of ZADD.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ScoreRule {
-    /// `NX`: members that are there stay as they are.
+    /// `NX`: do not update existing members.
     pub only_new: bool,
-    /// `XX`: no members are added.
+    /// `XX`: do not add new members.
     pub only_present: bool,
-    /// `GT`: scores that are there only grow.
+    /// `GT`: update an existing score only to a greater one.
     pub only_greater: bool,
-    /// `LT`: scores that are there only shrink.
+    /// `LT`: update an existing score only to a smaller one.
     pub only_less: bool,
-    /// `INCR`: the score is added to the one that is there.
+    /// `INCR`: add to the existing score.
     pub increment: bool,
 }
 
-/// What becomes of a member.
+/// The effect of ZADD on one member.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Verdict {
-    /// The rule leaves it as it is.
+    /// The options rule out adding or updating the member.
     Keep,
-    /// It gets this score, which may be the one it has.
+    /// The member gets this score, which may equal its current one.
     Set(f64),
-    /// The sum is not a number.
+    /// The incremented score would be NaN.
     NotANumber,
 }
 
 impl ScoreRule {
-    /// What a member gets that has the score `old`, or is not there, for the score `given`.
+    /// Decides the effect of the score `given` on a member whose current score is `old` (`None` if it is absent).
     pub fn decide(self, old: Option<f64>, given: f64) -> Verdict {
         let Some(old) = old else {
             return if self.only_present { Verdict::Keep } else { Verdict::Set(given) };
@@ -116,21 +113,22 @@ impl ScoreRule {
     }
 }
 
-/// What adding members did.
+/// The result of a ZADD.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct ZaddOutcome {
-    /// Members that are new.
+    /// Number of new members.
     pub added: u64,
-    /// Members that were there and have another score now.
+    /// Number of existing members whose score changed.
     pub updated: u64,
-    /// The score that the last member got, if the rule let it have one.
+    /// The resulting score of the last member, or `None` if its verdict was not `Set`.
     pub score: Option<f64>,
-    /// Whether a sum was not a number; nothing was changed from there on.
+    /// An increment produced NaN. That member and all later ones were left unchanged.
     pub not_a_number: bool,
 }
 
 impl ZaddOutcome {
-    /// Notes the verdict on a member that has the score `old`. Returns the score to set, if that changes anything.
+    /// Records the verdict for a member whose current score is `old`. Returns the score to store, or `None` if nothing
+    /// changes.
     pub(super) fn note(&mut self, old: Option<f64>, verdict: Verdict) -> Option<f64> {
         self.score = None;
         match (verdict, old) {
@@ -152,7 +150,6 @@ impl ZaddOutcome {
         }
     }
 
-    /// Number of members that were added or got another score.
     pub fn changed(&self) -> u64 {
         self.added + self.updated
     }

@@ -6,63 +6,54 @@ use super::without_mark;
 use crate::limits::{BULK_MAX_BYTES_MAX, MULTIBULK_MAX_ARGS};
 use crate::types::number::parse_i64;
 
-/// The longest annotation, count or length, with its line end.
+/// Maximum length of an annotation, count or length line, including the line ending.
 const LINE_MAX_BYTES: u64 = 64 * 1024;
-/// Bytes of an argument for which room is made before they are read.
+/// Maximum bytes allocated for an argument before its data has been read.
 const RESERVED_MAX_BYTES: u64 = 64 * 1024;
 
-/// Why the commands cannot be read to their end.
 #[derive(Debug, thiserror::Error)]
 pub enum AofError {
-    /// The system says so.
     #[error("{0}")]
     Io(#[from] io::Error),
-    /// The file ends early. Everything before the offset was complete.
+    /// The file ends early. Everything before the offset is complete.
     #[error("it ends in the middle of the command or transaction that begins at byte {0}")]
     Truncated(u64),
-    /// It is not what the format says.
     #[error("it is damaged at byte {offset}: {reason}. 'redis-check-aof --fix' cuts a copy of it off there")]
     Damaged {
-        /// What is wrong.
         reason: &'static str,
-        /// Where the command or line begins.
+        /// The offset at which the command or line begins.
         offset: u64,
     },
 }
 
-/// A command of a file.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Command {
-    /// Where it begins.
+    /// The command's offset in the file.
     pub offset: u64,
-    /// Its name, in upper case, and its arguments.
+    /// The command name in upper case, followed by its arguments.
     pub args: Vec<Vec<u8>>,
 }
 
-/// Reads commands.
 pub struct CommandReader<R> {
     input: R,
     offset: u64,
-    /// Where the command or transaction that is being read begins.
+    /// The offset at which the current command or transaction begins.
     unit_offset: u64,
     line: Vec<u8>,
 }
 
 impl<R: BufRead> CommandReader<R> {
-    /// Reads from `input`, which is at `offset` of its file.
+    /// Creates a reader for `input`, which is positioned at `offset` in its file.
     pub fn new(input: R, offset: u64) -> Self {
         Self { input, offset, unit_offset: offset, line: Vec::new() }
     }
 
-    /// The offset in the file that reading has reached.
     pub fn offset(&self) -> u64 {
         self.offset
     }
 
-    /// The next command, or all those between the next MULTI and its EXEC; `None` at the end of the file.
-    ///
-    /// # Errors
-    /// When the file cannot be read, is damaged, or ends early.
+    /// Returns the next command, or all commands between the next MULTI and its EXEC. Returns `None` at the end of the
+    /// file.
     pub fn next_unit(&mut self) -> Result<Option<Vec<Command>>, AofError> {
         let mut transaction: Option<Vec<Command>> = None;
         self.unit_offset = self.offset;
@@ -111,7 +102,7 @@ impl<R: BufRead> CommandReader<R> {
         Ok(Some(Command { offset, args }))
     }
 
-    /// Reads a line, which lacks its end only at the end of the file.
+    /// Reads a line, including its line ending unless the file ends first.
     fn read_line(&mut self) -> Result<(), AofError> {
         self.line.clear();
         let (offset, read) = (self.offset, (&mut self.input).take(LINE_MAX_BYTES).read_until(b'\n', &mut self.line)?);
@@ -125,7 +116,8 @@ impl<R: BufRead> CommandReader<R> {
         Ok(())
     }
 
-    /// The number behind the sign with which the line must begin.
+    /// Parses the number after `sign` in the current line. Returns `None` if the line starts otherwise or has no valid
+    /// number.
     fn number(&self, sign: u8) -> Result<Option<i64>, AofError> {
         match &self.line[..] {
             [first, ..] if *first != sign => Ok(None),

@@ -1,35 +1,27 @@
-//! The manifest, which lists the append-only files of Redis 7 and later.
+//! The manifest that lists the append-only files of Redis 7 and later.
 //!
 //! ```text
 //! file appendonly.aof.2.base.rdb seq 2 type b          the base, at most one
-//! file appendonly.aof.1.incr.aof seq 1 type h          history: the base contains it already
-//! file appendonly.aof.2.incr.aof seq 2 type i          later writes, in the order of the numbers
+//! file appendonly.aof.1.incr.aof seq 1 type h          history, already included in the base
+//! file appendonly.aof.2.incr.aof seq 2 type i          later writes, in sequence order
 //! ```
 
 use super::without_mark;
 use crate::types::number::parse_i64;
 
-/// The largest manifest.
 pub const MAX_BYTES: usize = 1 << 20;
 
-/// Why a manifest cannot be used.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ManifestError {
-    /// It exceeds [`MAX_BYTES`].
     #[error("the manifest is larger than 1 MiB")]
     TooLarge,
-    /// It has no line.
     #[error("the manifest is empty")]
     Empty,
-    /// The line with this number is wrong.
     #[error("line {0} of the manifest is invalid: {1}")]
     Line(usize, &'static str),
 }
 
-/// The names of the files to replay, in order.
-///
-/// # Errors
-/// When the manifest is invalid.
+/// Returns the names of the files to replay, in order.
 pub fn parse(text: &[u8]) -> Result<Vec<Vec<u8>>, ManifestError> {
     if text.len() > MAX_BYTES {
         return Err(ManifestError::TooLarge);
@@ -69,7 +61,8 @@ pub fn parse(text: &[u8]) -> Result<Vec<Vec<u8>>, ManifestError> {
     Ok(base.into_iter().chain(later).collect())
 }
 
-/// The words of a line. Redis puts a name with unusual bytes in double quotes, with the escapes of C.
+/// Splits a line into words, or returns `None` for invalid quoting. Redis writes a name with unusual bytes in double
+/// quotes, with C escapes.
 fn words(line: &[u8]) -> Option<Vec<Vec<u8>>> {
     let (mut words, mut bytes) = (Vec::new(), line.iter().copied());
     while let Some(first) = bytes.find(|byte| !byte.is_ascii_whitespace()) {

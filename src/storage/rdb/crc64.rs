@@ -1,18 +1,19 @@
-//! The checksum of RDB: CRC-64 with Jones's polynomial, reflected, without inversions.
+//! The RDB checksum: CRC-64 with the Jones polynomial, reflected, with no initial or final inversion.
 
 use crc::{CRC_64_REDIS, Crc, Table};
 
 static CRC: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
 
-/// Continues a checksum, which begins with 0, over more bytes.
+/// Extends a checksum with more bytes. The initial value is 0.
 pub fn crc64(crc: u64, bytes: &[u8]) -> u64 {
-    // A reflected checksum begins with the bits the other way round.
+    // For a reflected CRC, the crate expects the initial value bit-reversed.
     let mut digest = CRC.digest_with_initial(crc.reverse_bits());
     digest.update(bytes);
     digest.finalize()
 }
 
-/// The checksum of the same bytes after one of them was XORed with `flipped`; `following` bytes come after that one.
+/// Returns the checksum after XORing one byte of the input with `flipped`. `following` is the number of bytes after
+/// that byte.
 pub(super) fn after_change(crc: u64, flipped: u8, mut following: u64) -> u64 {
     // The checksum is linear, and each zero byte multiplies it by x^8.
     let (mut difference, mut factor) = (crc64(0, &[flipped]), 1 << (63 - 8));
@@ -25,7 +26,7 @@ pub(super) fn after_change(crc: u64, flipped: u8, mut following: u64) -> u64 {
     crc ^ difference
 }
 
-/// The product of two polynomials modulo the checksum's. The highest bit is the coefficient of x^0.
+/// Multiplies two polynomials modulo the CRC polynomial. The highest bit is the coefficient of x^0.
 fn multiply(left: u64, mut right: u64) -> u64 {
     let mut product = 0;
     for bit in (0..u64::BITS).rev() {

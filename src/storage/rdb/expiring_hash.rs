@@ -1,8 +1,9 @@
-//! Hashes whose fields expire, in the two forms of Redis 7.4 and that of Valkey 9. Neither server takes the other's.
+//! Hashes with expiring fields, in the two formats of Redis 7.4 and the one of Valkey 9. Neither server loads the
+//! other's.
 //!
 //! ```text
 //! HASH_METADATA     earliest expiry: i64 | count | count * (time: length | field: string | value: string)
-//!                   time is 0 for a field that stays, else its expiry less the earliest, plus 1
+//!                   time is 0 for no expiry, otherwise expiry - earliest + 1
 //! HASH_LISTPACK_EX  earliest expiry: i64 | a listpack of field, value, expiry (0: none), field, …
 //! VALKEY_HASH       count | count * (field: string | value: string | expiry: i64, -1 for none)
 //! ```
@@ -16,18 +17,18 @@ use crate::storage::{ExpiringField, Object};
 use crate::types::UnixMs;
 use crate::types::number::parse_i64;
 
-/// The latest expiry that Redis loads for a field. Its commands set none beyond 46 bits, but Valkey's do.
+/// The latest field expiry that Redis can load. Redis's commands are limited to 46 bits, but Valkey's are not.
 pub const EXPIRY_MAX_MS: i64 = (1 << 48) - 1;
 const EXPIRY_MAX_MS_BEFORE_REDIS_8: i64 = 1 << 46;
 
-/// Writes the fields for Valkey, and returns the form.
+/// Writes the fields in Valkey's format, and returns the type byte.
 pub(super) fn save_for_valkey(fields: &[ExpiringField], out: &mut Output<'_>) -> u8 {
     out.count(fields.len());
     fields.iter().for_each(|it| save_valkey_field((&it.field, &it.value, it.expires_at), out));
     VALKEY_HASH
 }
 
-/// The name, the value and the expiry of a field.
+/// A field's name, value and expiry.
 type Field<'f> = (&'f [u8], &'f [u8], Option<UnixMs>);
 
 pub(super) fn save_valkey_field((field, value, expires_at): Field<'_>, out: &mut Output<'_>) {
@@ -36,7 +37,7 @@ pub(super) fn save_valkey_field((field, value, expires_at): Field<'_>, out: &mut
     out.raw(&expires_at.map_or(-1, |at| at.0).to_le_bytes());
 }
 
-/// Writes the fields, and returns the form.
+/// Writes the fields in Redis's format, and returns the type byte.
 pub(super) fn save(fields: &[ExpiringField], out: &mut Output<'_>) -> u8 {
     let earliest = fields.iter().filter_map(|field| field.expires_at).min().unwrap_or_default().0;
     out.raw(&earliest.to_le_bytes());
@@ -51,7 +52,7 @@ pub(super) fn save_field((field, value, expires_at): Field<'_>, earliest: i64, o
     out.string(value);
 }
 
-/// Reads a hash of a form. Names are not checked.
+/// Reads a hash of the RDB type `kind`. The caller must check for duplicate fields.
 pub(super) fn load(kind: u8, input: &mut Input<'_>) -> Result<Vec<ExpiringField>, DecodeError> {
     let latest = if input.is_before_redis_8 { EXPIRY_MAX_MS_BEFORE_REDIS_8 } else { EXPIRY_MAX_MS };
     let earliest = i64::from_le_bytes(input.array()?);
@@ -92,7 +93,7 @@ pub(super) fn load(kind: u8, input: &mut Input<'_>) -> Result<Vec<ExpiringField>
     Ok(fields)
 }
 
-/// The object that the fields are: one without expiries is a plain hash.
+/// Builds an object from the fields: a plain hash if none has an expiry.
 pub(super) fn object(fields: Vec<ExpiringField>) -> Object {
     if fields.iter().any(|field| field.expires_at.is_some()) {
         Object::ExpiringHash(fields)

@@ -1,15 +1,15 @@
-//! Whole RDB files, as streams.
+//! Streaming reader and writer of RDB files.
 //!
 //! ```text
 //! file     := "REDIS" | version: four digits | (annotation | value)* | 255 | CRC-64: u64, or 0 for none
 //! value    := (252 expiry in ms: i64 | 253 expiry in s: i32 | 248 idle seconds: length | 249 frequency: u8)*
-//!             form: u8 | key: string | body
+//!             type: u8 | key: string | body
 //! annotation := 254 database: length
-//!             | 251 keys: length | those that expire: length
-//!             | 250 name: string | value: string                what the writer says of itself
-//!             | 247 module: length | parts                      data of a module that belongs to no key
-//!             | 245 code: string                                a library of functions
-//!             | 244 slot: length | keys: length | those that expire: length
+//!             | 251 keys: length | keys with an expiry: length
+//!             | 250 name: string | value: string                an auxiliary field, such as redis-ver
+//!             | 247 module: length | parts                      module data that belongs to no key
+//!             | 245 code: string                                a function library
+//!             | 244 slot: length | keys: length | keys with an expiry: length
 //! ```
 
 mod read;
@@ -27,7 +27,7 @@ use super::REDIS_VERSION_MAX;
 use crate::types::{Db, text};
 
 const MAGIC: &[u8; 5] = b"REDIS";
-/// Valkey 9 begins its files so, with three digits.
+/// Valkey 9 starts its files with this, followed by a three-digit version.
 const VALKEY_MAGIC: &[u8; 6] = b"VALKEY";
 /// In Redis 8.6, data that modules attach to the next key. In Valkey 9, the state of a slot migration.
 pub(super) const OP_KEY_METADATA: u8 = 243;
@@ -44,48 +44,36 @@ const OP_EXPIRY_S: u8 = 253;
 const OP_SELECT: u8 = 254;
 const OP_END: u8 = 255;
 
-/// Whether bytes begin as an RDB file does.
+/// Returns whether the bytes start with the magic string of an RDB file.
 pub fn has_magic(bytes: &[u8]) -> bool {
     bytes.starts_with(MAGIC) || bytes.starts_with(VALKEY_MAGIC)
 }
 
-/// Why a file cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
-    /// The system says so.
     #[error("{0}")]
     Io(#[from] io::Error),
-    /// It is something else.
     #[error("it is not an RDB file: it does not begin with REDIS and a version")]
     NotRdb,
-    /// It is the output of this compression program.
+    /// The file was compressed with the named program.
     #[error("it is not an RDB file but compressed with {0}; decompress it first, for example with '{0} -dc FILE'")]
     Compressed(&'static str),
-    /// It is from a later program.
     #[error("it has RDB version {0}, but only versions up to {max} are supported", max = REDIS_VERSION_MAX)]
     Version(u16),
-    /// It has something that cannot be stored here.
     #[error("it has {0}, which kvorum cannot store")]
     Unsupported(&'static str),
-    /// The value of a key cannot be read, and so nothing after it can.
+    /// A key's value cannot be read, so the rest of the file is unreadable too.
     #[error("{cause} (key {} in database {})", text::key(key), db.0)]
     Value {
-        /// The key's database.
         db: Db,
-        /// The key.
         key: Vec<u8>,
-        /// What is wrong with the value.
         cause: Box<FileError>,
     },
-    /// It is not what the format says.
     #[error("it is damaged at byte {offset}: {reason}")]
     Damaged {
-        /// What is wrong.
         reason: &'static str,
-        /// How far reading came.
         offset: u64,
     },
-    /// What was read does not have the checksum that stands at its end.
     #[error("it is damaged: its checksum does not match")]
     Checksum,
 }
@@ -125,7 +113,6 @@ mod tests {
     /// Database, key, expiry, value.
     type Key = (Db, Vec<u8>, Option<UnixMs>, Object);
 
-    /// The keys of a file.
     fn read(bytes: &[u8]) -> Result<Vec<Key>, FileError> {
         let mut reader = FileReader::new(Cursor::new(bytes))?;
         let mut keys = Vec::new();
@@ -151,7 +138,7 @@ mod tests {
 
     #[test]
     fn an_empty_file_of_redis() {
-        // redis-server 7.0.15 after FLUSHALL and SAVE, its notes left out.
+        // The output of redis-server 7.0.15 after FLUSHALL and SAVE, without its auxiliary fields.
         let writer = FileWriter::new(Cursor::new(Vec::new()), true).expect("writes");
         let bytes = writer.finish().expect("writes").into_inner();
         assert_eq!(&bytes[..10], b"REDIS0010\xff");

@@ -1,7 +1,7 @@
 //! The payload of FUNCTION DUMP and FUNCTION RESTORE.
 //!
 //! ```text
-//! payload := (245 | code: string)* | version: u16 | CRC-64 of all before it: u64
+//! payload := (245 | code: string)* | version: u16 | CRC-64 of all preceding bytes: u64
 //! ```
 
 use super::file::OP_FUNCTION;
@@ -10,7 +10,7 @@ use super::output::Output;
 use super::{RestoreError, VERSION, crc64, split};
 use crate::limits::LIBRARIES_MAX_BYTES;
 
-/// The payload with the texts of libraries.
+/// Encodes the source code of libraries as a payload.
 pub fn dump<'t>(texts: impl Iterator<Item = &'t [u8]>) -> Vec<u8> {
     let mut payload = Vec::new();
     for text in texts {
@@ -22,12 +22,9 @@ pub fn dump<'t>(texts: impl Iterator<Item = &'t [u8]>) -> Vec<u8> {
     payload
 }
 
-/// The texts in a payload.
-///
-/// # Errors
-/// When it is damaged, or holds anything else.
+/// Returns the source code of the libraries in a payload.
 pub fn restore(payload: &[u8]) -> Result<Vec<Vec<u8>>, RestoreError> {
-    /// So many bytes count for a text besides its own.
+    /// Fixed overhead per library, counted against the size limit.
     const TEXT_BYTES: usize = 512;
     let (mut input, mut texts, mut bytes) = (Input::new(split(payload, false)?.0, "functions"), Vec::new(), 0);
     while input.end().is_err() {

@@ -1,10 +1,10 @@
-//! Lengths and strings, read from bytes that may be damaged.
+//! Decodes RDB lengths and strings from untrusted bytes.
 //!
 //! ```text
 //! length := 00llllll | 01llllll llllllll | 10000000 and a u32 | 10000001 and a u64        big-endian
 //! string := length | bytes
 //!           11000000, 11000001, 11000010 | an integer of one, two, four bytes, little-endian
-//!           11000011 | length compressed | length | LZF
+//!           11000011 | compressed length | length | LZF
 //! ```
 
 use std::borrow::Cow;
@@ -13,102 +13,96 @@ use super::lzf;
 use crate::codec::{DecodeError, Reader};
 use crate::limits::EXPANDED_VALUE_MAX_BYTES;
 
-/// Strings whose room is made before they are there; more comes as they are read.
+/// Maximum number of strings to reserve capacity for before they have been read.
 const RESERVED_MAX_ITEMS: usize = 1 << 16;
 
-/// Bytes of memory that an item takes besides its text: a vector, and what is around its bytes.
+/// Memory overhead of an item in addition to its bytes: a `Vec` and its allocation.
 const ITEM_BYTES: usize = 40;
 
-/// Bytes of memory that a value may take for each of its payload, besides what any value may: honest streams and lists of
-/// short items take nearly as much.
+/// Memory allowed per payload byte, on top of a fixed allowance. Legitimate streams and lists of short items need
+/// nearly this much.
 const MEMORY_PER_BYTE: usize = 32;
 
-/// Memory that a value may still take beyond its payload. What is hostile could become thousands of times as much.
+/// The remaining memory budget for decoding one value. Without it, a malicious payload could expand thousands of times.
 pub(super) struct Memory {
     left: usize,
-    /// Of that, what compressed strings may still become.
+    /// The part of the budget that decompressed strings may still use.
     expandable: usize,
 }
 
 impl Memory {
-    /// So many bytes.
     pub(super) fn new(bytes: usize) -> Self {
         Self { left: bytes, expandable: bytes }
     }
 
-    /// What a value may take at feature level 1.
+    /// Returns the budget of feature level 1, which limits only decompression.
     pub(super) fn of_first_level() -> Self {
         Self { left: usize::MAX, expandable: EXPANDED_VALUE_MAX_BYTES }
     }
 
-    /// Charges for bytes, before they are taken.
+    /// Charges the budget. Call this before allocating.
     pub(super) fn take(&mut self, bytes: usize) -> Result<(), &'static str> {
         self.left = self.left.checked_sub(bytes).ok_or("a value that would take too much memory")?;
         Ok(())
     }
 
-    /// Charges for what a compressed string becomes.
+    /// Charges the decompressed size of a string.
     fn expand(&mut self, bytes: usize) -> Result<(), &'static str> {
         self.expandable = self.expandable.checked_sub(bytes).ok_or("compressed strings exceed the total size limit")?;
         self.take(bytes)
     }
 
-    /// Charges for items without their text.
+    /// Charges the fixed overhead of `count` items.
     pub(super) fn take_items(&mut self, count: usize) -> Result<(), &'static str> {
         self.take(count.saturating_mul(ITEM_BYTES))
     }
 
-    /// Takes back the charge for items that are not kept.
+    /// Refunds the overhead of items that are discarded.
     pub(super) fn give_back_items(&mut self, count: usize) {
         self.left += count * ITEM_BYTES;
     }
 }
 
-/// What stands where a length is expected.
+/// A decoded length prefix.
 pub(super) enum Length {
-    /// A length.
     Plain(u64),
-    /// A string of this special form.
+    /// Not a length, but the number of a special string encoding.
     Special(u8),
 }
 
-/// Reads the body of a value.
+/// A reader for the body of a value.
 pub(super) struct Input<'a> {
     reader: Reader<'a>,
-    /// What the value may still take.
     pub(super) memory: Memory,
-    /// Only what the feature levels before 5 accepted is accepted.
+    /// Whether to accept only what feature levels below 5 accepted.
     pub(super) is_before_redis_8: bool,
 }
 
 impl<'a> Input<'a> {
-    /// Reads `bytes`; `what` names them in errors.
+    /// Creates a reader. `what` names the input in errors.
     pub(super) fn new(bytes: &'a [u8], what: &'static str) -> Self {
         let memory = EXPANDED_VALUE_MAX_BYTES.saturating_add(bytes.len().saturating_mul(MEMORY_PER_BYTE));
         Self { reader: Reader::new(bytes, what), memory: Memory::new(memory), is_before_redis_8: false }
     }
 
-    /// An error at the place reached.
+    /// Returns an error at the current offset.
     pub(super) fn error(&self, reason: &'static str) -> DecodeError {
         self.reader.error(reason)
     }
 
-    /// The next `count` bytes.
     pub(super) fn bytes(&mut self, count: usize) -> Result<&'a [u8], DecodeError> {
         self.reader.bytes(count)
     }
 
-    /// The next `N` bytes.
     pub(super) fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
         self.reader.array()
     }
 
-    /// The next byte.
     pub(super) fn u8(&mut self) -> Result<u8, DecodeError> {
         self.reader.u8()
     }
 
-    /// Refuses bytes that are left over.
+    /// Returns an error if any bytes are left.
     pub(super) fn end(&self) -> Result<(), DecodeError> {
         self.reader.end()
     }
@@ -125,7 +119,7 @@ impl<'a> Input<'a> {
         }))
     }
 
-    /// A number in the form of a length.
+    /// Reads a length-encoded number.
     pub(super) fn length(&mut self) -> Result<u64, DecodeError> {
         match self.any_length()? {
             Length::Plain(length) => Ok(length),
@@ -135,11 +129,11 @@ impl<'a> Input<'a> {
 
     fn size(&mut self) -> Result<usize, DecodeError> {
         let length = self.length()?;
-        // A length beyond the address space is beyond the bytes as well.
+        // A length that overflows `usize` also exceeds the input, so saturating still leads to an error.
         Ok(usize::try_from(length).unwrap_or(usize::MAX))
     }
 
-    /// The number of items of at least `item_bytes` each that follow: not more than fit.
+    /// Reads an item count. Rejects a count that cannot fit in the remaining input at `item_bytes` or more per item.
     pub(super) fn count(&mut self, item_bytes: usize) -> Result<usize, DecodeError> {
         let count = self.size()?;
         if count > self.reader.remaining() / item_bytes {
@@ -148,7 +142,7 @@ impl<'a> Input<'a> {
         Ok(count)
     }
 
-    /// The number of items of a value, which cannot be empty.
+    /// Like `count`, but also rejects zero, because collections cannot be empty.
     pub(super) fn count_of_value(&mut self, item_bytes: usize) -> Result<usize, DecodeError> {
         match self.count(item_bytes)? {
             0 => Err(self.error("a value without items")),
@@ -156,7 +150,6 @@ impl<'a> Input<'a> {
         }
     }
 
-    /// The next string.
     pub(super) fn string(&mut self) -> Result<Cow<'a, [u8]>, DecodeError> {
         let special = match self.any_length()? {
             Length::Plain(length) => {
@@ -183,17 +176,16 @@ impl<'a> Input<'a> {
         lzf::decompress(bytes, length).ok_or_else(|| self.error("a damaged compressed string"))
     }
 
-    /// Charges for bytes that are kept.
+    /// Charges `bytes` to the memory budget.
     pub(super) fn keep(&mut self, bytes: usize) -> Result<(), DecodeError> {
         self.memory.take(bytes).map_err(|reason| self.error(reason))
     }
 
-    /// Charges for items that are kept, without their text.
+    /// Charges the fixed overhead of `count` items to the memory budget.
     pub(super) fn keep_items(&mut self, count: usize) -> Result<(), DecodeError> {
         self.memory.take_items(count).map_err(|reason| self.error(reason))
     }
 
-    /// So many strings.
     pub(super) fn strings(&mut self, count: usize) -> Result<Vec<Vec<u8>>, DecodeError> {
         self.keep_items(count)?;
         let mut strings = Vec::with_capacity(count.min(RESERVED_MAX_ITEMS));

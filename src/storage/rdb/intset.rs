@@ -1,13 +1,13 @@
-//! Intsets: the members of a set of integers, in order.
+//! Intsets: Redis's encoding of a set of integers as a sorted array.
 //!
 //! ```text
-//! intset := width: u32 = 2, 4 or 8 | count: u32 | count * signed integer of so many bytes     all little-endian
+//! intset := width: u32 = 2, 4 or 8 | count: u32 | count * signed integer of `width` bytes     all little-endian
 //! ```
 
 use super::input::Memory;
 use crate::codec::{DecodeError, Reader};
 
-/// The integers of an intset, which are charged for.
+/// Decodes an intset, charging its members to `memory`.
 pub(super) fn decode(bytes: &[u8], memory: &mut Memory) -> Result<Vec<i64>, DecodeError> {
     let mut reader = Reader::new(bytes, "intset");
     let width = reader.u32()?;
@@ -35,7 +35,7 @@ pub(super) fn decode(bytes: &[u8], memory: &mut Memory) -> Result<Vec<i64>, Deco
     Ok(members)
 }
 
-/// Writes integers, which must be sorted and all different.
+/// Encodes integers, which must be sorted and distinct.
 pub(super) fn encode(members: &[i64]) -> Vec<u8> {
     let fits = |width: u32| {
         let bound = 1i128 << (width * 8 - 1);

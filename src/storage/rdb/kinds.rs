@@ -1,4 +1,4 @@
-//! The numbers by which RDB names the forms of values.
+//! RDB type bytes, which identify the type and encoding of a value. The code also calls them *forms*.
 
 pub(super) const STRING: u8 = 0;
 pub(super) const LIST: u8 = 1;
@@ -21,24 +21,24 @@ pub(super) const LIST_QUICKLIST_2: u8 = 18;
 pub(super) const STREAM_2: u8 = 19;
 pub(super) const SET_LISTPACK: u8 = 20;
 pub(super) const STREAM_3: u8 = 21;
-/// The release candidates of Redis 7.4 wrote the next two forms without the earliest expiry.
+/// Types 22 and 23 come from the release candidates of Redis 7.4, and lack the earliest expiry.
 pub(super) const HASH_METADATA_RC: u8 = 22;
 pub(super) const HASH_LISTPACK_EX_RC: u8 = 23;
 pub(super) const HASH_METADATA: u8 = 24;
 pub(super) const HASH_LISTPACK_EX: u8 = 25;
-/// Redis 8.6: with the ids that producers have used.
+/// Redis 8.6: adds the idempotent IDs of producers.
 pub(super) const STREAM_4: u8 = 26;
-/// Redis 8.8: with the entries that consumers have given back.
+/// Redis 8.8: adds the entries released by XNACK.
 pub(super) const STREAM_5: u8 = 27;
-/// Redis 8.8: a sparse array, which is only skipped.
+/// Redis 8.8: a sparse array. kvorum can only skip it.
 pub(super) const ARRAY: u8 = 28;
-/// Valkey 9: a hash whose fields expire.
+/// Valkey 9: a hash with expiring fields.
 pub(super) const VALKEY_HASH: u8 = 22;
 
-/// The forms whose body is a count and so many items.
+/// The types whose body is a count followed by that many items.
 pub(super) const COUNTED: [u8; 7] = [LIST, SET, ZSET, HASH, ZSET_2, LIST_QUICKLIST, LIST_QUICKLIST_2];
 
-/// The oldest version, from 10 on, of a file or payload in which a form is written.
+/// Returns the oldest RDB version, at least 10, that supports a type.
 pub(super) fn file_version(form: u8) -> u16 {
     match form {
         ..=STREAM_2 => 10,
@@ -50,7 +50,7 @@ pub(super) fn file_version(form: u8) -> u16 {
     }
 }
 
-/// How a node of a list is kept: one long element.
+/// A quicklist node that holds one long element.
 pub(super) const NODE_PLAIN: u64 = 1;
-/// How a node of a list is kept: a listpack.
+/// A quicklist node that holds a listpack.
 pub(super) const NODE_PACKED: u64 = 2;

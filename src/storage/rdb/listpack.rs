@@ -1,17 +1,17 @@
-//! Listpacks: what small collections are kept in since Redis 7.0, and the entries of streams since 5.0.
+//! Listpacks: Redis's encoding of small collections since 7.0, and of stream entries since 5.0.
 //!
 //! ```text
 //! listpack := bytes: u32 | count: u16 | entry* | 255                         little-endian
-//! entry    := encoding | data | length of both, so that it can be read from behind
+//! entry    := encoding | data | length of both, for backward traversal
 //! encoding := 0vvvvvvv                        the integer v
 //!             10llllll                        a string of l bytes
-//!             110vvvvv vvvvvvvv               an integer of 13 bits with a sign
+//!             110vvvvv vvvvvvvv               a signed 13-bit integer
 //!             1110llll llllllll               a string of l bytes
-//!             11110000 and a u32              the same
+//!             11110000 and a u32              a string of that many bytes
 //!             11110001 .. 11110100            an integer of two, three, four, eight bytes
-//! length   := seven bits a byte, highest first; the high bit is set in all but the first
+//! length   := seven bits per byte, most significant first; the high bit is set in all bytes but the first
 //! ```
-//! A count of 65535 says nothing.
+//! A count of 65535 means that the count is unknown.
 
 use std::borrow::Cow;
 
@@ -23,17 +23,15 @@ const COUNT_UNKNOWN: u16 = u16::MAX;
 const HEADER_BYTES: usize = 6;
 const END: u8 = 255;
 
-/// An entry.
+/// A listpack entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Item<'a> {
-    /// A string.
     Bytes(&'a [u8]),
-    /// The decimal form of an integer.
+    /// An integer, which stands for its decimal form.
     Int(i64),
 }
 
 impl<'a> Item<'a> {
-    /// The string that it is.
     pub(super) fn into_bytes(self) -> Cow<'a, [u8]> {
         match self {
             Self::Bytes(bytes) => Cow::Borrowed(bytes),
@@ -41,7 +39,7 @@ impl<'a> Item<'a> {
         }
     }
 
-    /// Its integer, if it is one.
+    /// Returns the entry as an integer, parsing it if it is a string.
     pub(super) fn int(self) -> Option<i64> {
         match self {
             Self::Bytes(bytes) => parse_i64(bytes),
@@ -50,8 +48,8 @@ impl<'a> Item<'a> {
     }
 }
 
-/// Bytes that the length of an entry takes behind it. The bounds are one below what seven bits each can hold,
-/// as other programs write them.
+/// Returns the size of the length that trails an entry. For compatibility with Redis, the multi-byte forms stop one
+/// short of the largest value that they could hold.
 fn back_length_bytes(length: usize) -> usize {
     match length {
         0..=127 => 1,
@@ -72,7 +70,7 @@ fn back_length(length: usize) -> ([u8; 5], usize) {
     (bytes, used)
 }
 
-/// The entries of a listpack, which are charged for.
+/// Decodes a listpack, charging its entries to `memory`.
 pub(super) fn decode<'a>(bytes: &'a [u8], memory: &mut Memory) -> Result<Vec<Item<'a>>, DecodeError> {
     let mut reader = Reader::new(bytes, "listpack");
     if reader.u32()? as usize != bytes.len() {
@@ -106,7 +104,7 @@ fn item<'a>(reader: &mut Reader<'a>, encoding: u8) -> Result<Item<'a>, DecodeErr
         0x80..=0xbf => usize::from(encoding & 0x3f),
         0xc0..=0xdf => {
             let bits = u16::from(encoding & 0x1f) << 8 | u16::from(reader.u8()?);
-            // The sign is the highest of thirteen bits.
+            // Sign-extend from 13 bits.
             return Ok(Item::Int(i64::from((bits << 3) as i16 >> 3)));
         }
         0xe0..=0xef => usize::from(encoding & 0x0f) << 8 | usize::from(reader.u8()?),
@@ -123,7 +121,7 @@ fn item<'a>(reader: &mut Reader<'a>, encoding: u8) -> Result<Item<'a>, DecodeErr
     reader.bytes(length).map(Item::Bytes)
 }
 
-/// Bytes that an integer takes as an entry.
+/// Returns the encoded size of an integer entry.
 pub(super) fn int_bytes(number: i64) -> usize {
     let mut writer = Writer::new();
     let before = writer.size();
@@ -131,34 +129,30 @@ pub(super) fn int_bytes(number: i64) -> usize {
     writer.size() - before
 }
 
-/// Writes a listpack.
 pub(super) struct Writer {
     bytes: Vec<u8>,
     count: usize,
 }
 
 impl Writer {
-    /// An empty one.
     pub(super) fn new() -> Self {
         Self { bytes: vec![0; HEADER_BYTES], count: 0 }
     }
 
-    /// Whether nothing was written.
     pub(super) fn is_empty(&self) -> bool {
         self.count == 0
     }
 
-    /// Number of entries.
     pub(super) fn len(&self) -> usize {
         self.count
     }
 
-    /// Bytes so far, and that of the end.
+    /// Returns the size that the finished listpack would have, including the terminator.
     pub(super) fn size(&self) -> usize {
         self.bytes.len() + 1
     }
 
-    /// Appends a string; decimal integers are kept as such.
+    /// Appends a string, encoded as an integer if it is a decimal number.
     pub(super) fn push(&mut self, bytes: &[u8]) {
         match parse_i64(bytes) {
             Some(number) => self.push_int(number),
@@ -180,7 +174,6 @@ impl Writer {
         self.end_entry(start);
     }
 
-    /// Appends an integer.
     pub(super) fn push_int(&mut self, number: i64) {
         let start = self.bytes.len();
         let bytes = number.to_le_bytes();
@@ -205,7 +198,6 @@ impl Writer {
         self.count += 1;
     }
 
-    /// The listpack.
     pub(super) fn finish(mut self) -> Vec<u8> {
         self.bytes.push(END);
         let length = u32::try_from(self.bytes.len()).expect("writers stop far below 4 GiB");
@@ -262,7 +254,7 @@ mod tests {
 
     #[test]
     fn the_format_is_that_of_others() {
-        // RPUSH l a 5 -1 300 of redis-server 7.0.15.
+        // The listpack that redis-server 7.0.15 creates for RPUSH l a 5 -1 300.
         assert_eq!(
             listpack(&[b"a", b"5", b"-1", b"300"]),
             b"\x12\0\0\0\x04\0\x81a\x02\x05\x01\xdf\xff\x02\xc1\x2c\x02\xff"

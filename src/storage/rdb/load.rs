@@ -1,4 +1,4 @@
-//! Values from their bodies, in every form that Redis has written so far.
+//! Decodes the bodies of values, in both current and legacy RDB encodings.
 
 use super::expiring_hash;
 use super::input::{Input, Memory};
@@ -12,7 +12,7 @@ use crate::types::number::parse_f64;
 type Pairs = Vec<(Vec<u8>, Vec<u8>)>;
 type Scored = Vec<(Vec<u8>, f64)>;
 
-/// Reads the body of a value of a form.
+/// Reads the body of a value of the RDB type `kind`.
 pub(super) fn load(kind: u8, input: &mut Input<'_>) -> Result<Object, DecodeError> {
     match kind {
         STRING => Ok(Object::String(input.string()?.into_owned())),
@@ -37,7 +37,7 @@ fn owned(items: Vec<Item<'_>>) -> Vec<Vec<u8>> {
     items.into_iter().map(|item| item.into_bytes().into_owned()).collect()
 }
 
-/// Gives every item of a packed string to `take`.
+/// Reads a string, decodes it as a packed collection, and passes the items to `take`.
 fn packed<T>(
     input: &mut Input<'_>,
     decode: for<'i> fn(&'i [u8], &mut Memory) -> Result<Vec<Item<'i>>, DecodeError>,
@@ -73,7 +73,7 @@ fn load_list(kind: u8, input: &mut Input<'_>) -> Result<Object, DecodeError> {
     if elements.is_empty() { Err(input.error("a list without elements")) } else { Ok(Object::List(elements)) }
 }
 
-/// Refuses names that stand twice, and a value without any.
+/// Rejects duplicate names and empty collections.
 fn check_names<'n>(input: &Input<'_>, names: impl Iterator<Item = &'n [u8]>) -> Result<(), DecodeError> {
     let mut names: Vec<&[u8]> = names.collect();
     if names.is_empty() {
@@ -92,7 +92,7 @@ fn load_set(kind: u8, input: &mut Input<'_>) -> Result<Object, DecodeError> {
         }
         SET_LISTPACK => packed(input, listpack::decode, owned)?,
         _ => {
-            // They are in order, so all are different.
+            // An intset is strictly sorted, so it has no duplicates.
             let packed = input.string()?;
             let members = intset::decode(&packed, &mut input.memory)?;
             let members = members.into_iter().map(|member| member.to_string().into_bytes());
@@ -133,7 +133,8 @@ fn load_hash(kind: u8, input: &mut Input<'_>) -> Result<Object, DecodeError> {
     Ok(Object::Hash(pairs))
 }
 
-/// Scores as old versions wrote them: as text, or as a length that stands for what has no digits.
+/// Reads a score in the legacy text format, in which special length bytes stand for the infinities and NaN. Returns
+/// `None` for NaN or invalid text.
 fn text_score(input: &mut Input<'_>) -> Result<Option<f64>, DecodeError> {
     Ok(match input.u8()? {
         253 => None,
@@ -162,7 +163,7 @@ fn load_zset(kind: u8, input: &mut Input<'_>) -> Result<Object, DecodeError> {
                 let score = if kind == ZSET { text_score(input)? } else { Some(f64::from_le_bytes(input.array()?)) };
                 members.push((member, valid_score(input, score)?));
             }
-            // They are written from the last to the first, but may stand in any order.
+            // Members are usually written in descending order, but any order is valid.
             members.sort_unstable_by(|(a, low), (b, high)| low.total_order(*high).then_with(|| a.cmp(b)));
         }
         _ => {
@@ -194,7 +195,7 @@ fn valid_score(input: &Input<'_>, score: Option<f64>) -> Result<f64, DecodeError
     score.filter(|score| !score.is_nan()).ok_or_else(|| input.error("a score that is not a number"))
 }
 
-/// The order of scores, in which both zeros are one.
+/// A total order of scores, in which -0.0 equals 0.0.
 trait ScoreOrder {
     fn total_order(self, other: Self) -> std::cmp::Ordering;
 }

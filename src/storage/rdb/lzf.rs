@@ -1,39 +1,36 @@
-//! LZF, the compression of strings in RDB.
+//! LZF, the string compression of RDB.
 //!
 //! ```text
-//! literal := 000lllll, then l + 1 bytes                        as they are
-//! short   := lllddddd dddddddd            1 <= l <= 6          l + 2 bytes from d + 1 bytes back
-//! long    := 111ddddd llllllll dddddddd                        l + 9 bytes from d + 1 bytes back
+//! literal := 000lllll, then l + 1 bytes                        the bytes themselves
+//! short   := lllddddd dddddddd            1 <= l <= 6          copy l + 2 bytes from d + 1 bytes back
+//! long    := 111ddddd llllllll dddddddd                        copy l + 9 bytes from d + 1 bytes back
 //! ```
-//! A copy may reach into what it writes itself, which is how runs are kept short.
+//! A copy may overlap its own output, which compresses repeated bytes.
 
-/// Most bytes of one literal.
 const LITERAL_MAX_BYTES: usize = 32;
-/// Fewest bytes worth a copy.
 const COPY_MIN_BYTES: usize = 3;
-/// Most bytes of one copy.
 const COPY_MAX_BYTES: usize = 264;
-/// Length of a copy from which it has a byte of its own.
+/// Copies of at least this length use the long form.
 const LONG_COPY_BYTES: usize = 9;
-/// How far back a copy reaches.
+/// Maximum distance between a copy and its source.
 const DISTANCE_MAX: usize = 1 << 13;
-/// Bits of the table of places where three bytes were seen.
+/// Index bits of the hash table that maps three-byte sequences to their last offset.
 const TABLE_BITS: u32 = 13;
-/// The best that three bytes can stand for.
+/// The highest possible compression ratio: three bytes encode the longest copy.
 const EXPANSION_MAX: usize = COPY_MAX_BYTES / 3;
 
-/// Whether so many compressed bytes can stand for so many.
+/// Returns whether `compressed` bytes can possibly decompress to `length` bytes.
 pub(super) fn can_expand(compressed: usize, length: usize) -> bool {
     length / EXPANSION_MAX <= compressed
 }
 
 fn place(bytes: &[u8]) -> usize {
     let three = u32::from(bytes[0]) | u32::from(bytes[1]) << 8 | u32::from(bytes[2]) << 16;
-    // Knuth's multiplier; the upper bits of the product are the mixed ones.
+    // Knuth's multiplicative hash, whose upper bits are the well-mixed ones.
     (three.wrapping_mul(0x9e37_79b1) >> (u32::BITS - TABLE_BITS)) as usize
 }
 
-/// Bytes that are equal from two places on, up to `limit`.
+/// Returns the length of the common prefix at two offsets, up to `limit`.
 fn common(input: &[u8], earlier: usize, later: usize, limit: usize) -> usize {
     input[earlier..].iter().zip(&input[later..later + limit]).take_while(|(a, b)| a == b).count()
 }
@@ -56,11 +53,11 @@ fn push_copy(out: &mut Vec<u8>, distance: usize, length: usize) {
     out.push(back as u8);
 }
 
-/// Compresses; `None` when that would not save at least `saved_min` bytes.
+/// Compresses `input`, or returns `None` if that would save fewer than `saved_min` bytes.
 pub(super) fn compress(input: &[u8], saved_min: usize) -> Option<Vec<u8>> {
     let budget = input.len().checked_sub(saved_min)?;
     let mut out = Vec::with_capacity(budget.min(input.len() / 2 + 16));
-    // One more than the place, so that 0 is none. Places beyond 32 bits are not remembered.
+    // Holds offset + 1, so that 0 means empty. Offsets beyond 32 bits are not recorded.
     let mut seen = vec![0u32; 1 << TABLE_BITS];
     let (mut at, mut literals_from) = (0, 0);
     while at + COPY_MIN_BYTES <= input.len() {
@@ -73,7 +70,7 @@ pub(super) fn compress(input: &[u8], saved_min: usize) -> Option<Vec<u8>> {
         };
         if length < COPY_MIN_BYTES {
             at += 1;
-            // What is still to be written takes at least so much.
+            // Stop early if the pending literals already exceed the budget.
             if out.len() + (at - literals_from) > budget {
                 return None;
             }
@@ -82,7 +79,7 @@ pub(super) fn compress(input: &[u8], saved_min: usize) -> Option<Vec<u8>> {
         push_literals(&mut out, &input[literals_from..at]);
         push_copy(&mut out, at + 1 - earlier, length);
         let end = at + length;
-        // Its last places are the ones that what follows is most likely to repeat.
+        // Index only the end of the match, which later input is most likely to repeat.
         for inside in (end - 2).max(at + 1)..end {
             if inside + COPY_MIN_BYTES <= input.len() {
                 seen[place(&input[inside..])] = u32::try_from(inside + 1).unwrap_or(0);
@@ -94,7 +91,8 @@ pub(super) fn compress(input: &[u8], saved_min: usize) -> Option<Vec<u8>> {
     (out.len() <= budget).then_some(out)
 }
 
-/// Decompresses to exactly `length` bytes; `None` when the input is damaged. Memory grows with what was read.
+/// Decompresses to exactly `length` bytes, or returns `None` if the input is corrupt. The allocation is bounded by the
+/// input size times `EXPANSION_MAX`.
 pub(super) fn decompress(input: &[u8], length: usize) -> Option<Vec<u8>> {
     if !can_expand(input.len(), length) {
         return None;

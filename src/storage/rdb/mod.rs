@@ -1,28 +1,22 @@
-//! RDB: values, and whole files of them, in Redis's format.
+//! Redis's RDB format, for single values and whole files.
 //!
-//! [`dump`] and [`restore`] are the payloads of DUMP and RESTORE; [`file`](mod@file) reads and writes whole files. All versions
-//! up to those of Redis 8.8 and Valkey 9 are read. What is written has the oldest version, from 10 (Redis 7.0) on, that holds it.
+//! [`dump`] and [`restore`] handle the payloads of DUMP and RESTORE; [`file`](mod@file) reads and writes files. All
+//! versions up to those of Redis 8.8 and Valkey 9 can be read. Output uses the oldest version that can represent the
+//! data, but at least 10 (Redis 7.0).
 //!
 //! ```text
-//! payload := form: u8 | body | version: u16 | CRC-64 of all before it: u64                   little-endian
+//! payload := type: u8 | body | version: u16 | CRC-64 of all preceding bytes: u64             little-endian
 //! ```
 //!
-//! | file | what it is |
-//! |---|---|
-//! | `kinds` | the numbers of the forms |
-//! | `input`, `output` | lengths and strings, of which everything else is made |
-//! | `load`, `save` | values from and to their bodies |
-//! | `pieces` | large collections as commands |
-//! | `stream` | the body of streams |
-//! | `module` | the body of extension types |
-//! | `listpack`, `ziplist`, `zipmap`, `intset` | collections packed into one string |
-//! | `lzf`, `crc64` | compression and checksum |
+//! `kinds` lists the type bytes. `load` and `save` convert between bodies and objects, using the length and string
+//! encodings in `input` and `output`, and the packed formats in `listpack`, `ziplist`, `zipmap` and `intset`. The
+//! bodies of streams are in `stream`, and those of extension types in `module`.
 //!
 //! # Invariants
-//! - What is read may be damaged or made to do harm. Every length is compared with what is there before memory
-//!   is taken for it, and a payload of megabytes cannot take any amount of it (`input::Memory`); names that must be different are, what must be in order is, no score is a NaN, no collection is
-//!   empty, and nothing is left over.
-//! - Nothing here does I/O but [`file`](mod@file), which is given a stream.
+//! - Input may be corrupt or malicious. Every length is checked against the remaining input before memory is allocated,
+//!   and the total allocation is bounded (`input::Memory`).
+//! - Decoding rejects duplicate names, wrong ordering, NaN scores, empty collections and trailing bytes.
+//! - Only [`file`](mod@file) does I/O, on a stream that the caller provides.
 
 mod crc64;
 mod expiring_hash;
@@ -56,25 +50,24 @@ use crate::level::Level;
 use crate::types::extension::Identity;
 use crate::types::{Db, text};
 
-/// The version of Redis 7.0, the oldest that is written.
+/// The RDB version of Redis 7.0, the oldest that is written.
 pub const VERSION: u16 = 10;
-/// The version of Redis 7.4, and the newest that RESTORE accepts before feature level 5.
+/// The RDB version of Redis 7.4, and the newest that RESTORE accepts below feature level 5.
 const VERSION_HASH_EXPIRY: u16 = 12;
-/// The version of Redis 8.12. A form of a value that is unknown here is an error where it stands.
+/// The RDB version of Redis 8.12. A file of this version is accepted, but fails at the first value of an unknown type.
 const REDIS_VERSION_MAX: u16 = 17;
-/// The version of Valkey 9.
+/// The RDB version of Valkey 9.
 pub const VALKEY_VERSION: u16 = 80;
 
-/// Bytes behind the body of a payload.
+/// Size of the version and checksum that follow a payload's body.
 const FOOTER_BYTES: usize = 10;
 
-/// Why a payload is no value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RestoreError {
-    /// The checksum does not fit, or the version is unknown.
+    /// The checksum does not match, or the version is unknown.
     #[error("payload version or checksum are wrong")]
     Footer,
-    /// The checksum fits, the rest does not.
+    /// The footer is valid, but the body is not.
     #[error("{0}")]
     Damaged(#[from] DecodeError),
 }
@@ -83,22 +76,22 @@ fn is_known_version(version: u16) -> bool {
     version <= REDIS_VERSION_MAX || version == VALKEY_VERSION
 }
 
-/// A value as a payload for a Redis replica, which may be Redis 7.0.
+/// Encodes a value as a DUMP payload that Redis 7.0 can load, for a Redis replica.
 pub fn dump(object: &Object, options: SaveOptions<'_>) -> Vec<u8> {
     dump_for(Dialect::Redis70, object, options)
 }
 
-/// A value as a payload.
+/// Encodes a value as a DUMP payload in the given dialect.
 pub fn dump_for(dialect: Dialect, object: &Object, options: SaveOptions<'_>) -> Vec<u8> {
     let mut value = vec![0];
     value[0] = save::save(object, options, dialect, &mut value);
     with_footer(value)
 }
 
-/// The payload for another server; `None` if this one suits it.
+/// Re-encodes a payload for a server of the given dialect. Returns `None` if that server can use the payload as it is.
 ///
 /// # Errors
-/// When the payload has to be rewritten, and is not exactly one value.
+/// If the payload needs re-encoding and is not exactly one valid value.
 pub fn convert(payload: &[u8], dialect: Dialect) -> Result<Option<Vec<u8>>, RestoreError> {
     let is_foreign = match payload.first().copied().unwrap_or_default() {
         kinds::STREAM_3 => dialect == Dialect::Redis70,
@@ -110,7 +103,7 @@ pub fn convert(payload: &[u8], dialect: Dialect) -> Result<Option<Vec<u8>>, Rest
     Ok(if is_foreign { Some(dump_for(dialect, &restore(payload)?, options)) } else { None })
 }
 
-/// Whether a payload of kvorum is a stream with state that Valkey cannot hold.
+/// Returns whether a payload written by kvorum is a stream with state that Valkey cannot represent.
 pub fn exceeds_valkey(payload: &[u8]) -> bool {
     matches!(payload, [kinds::STREAM_4 | kinds::STREAM_5, ..])
 }
@@ -119,23 +112,23 @@ fn module_id_of(value: &[u8]) -> Option<u64> {
     Input::new(value.strip_prefix(&[kinds::MODULE])?, "value").length().ok()
 }
 
-/// The extension type of a value, with or without a footer.
+/// Returns the extension type of an encoded value, which may or may not have a footer.
 pub fn extension_of(value: &[u8]) -> Option<&'static Identity> {
     module::type_of(module_id_of(value)?).map(|entry| &entry.identity)
 }
 
-/// Whether such a value is a Bloom filter that Valkey can load.
+/// Returns whether an encoded value is a Bloom filter that Valkey can load.
 pub fn is_valkey_filter(value: &[u8]) -> bool {
     module_id_of(value).is_some_and(module::is_valkey_filter)
 }
 
-/// The type of a value that only kvorum can load.
+/// Returns the value's extension type if only kvorum can load that type.
 pub fn unportable_type(object: &Object) -> Option<&'static Identity> {
     let Object::Extension(object) = object else { return None };
     Some(object.head.identity()).filter(|identity| !identity.is_portable())
 }
 
-/// Names a key that only kvorum can load, and the reason.
+/// Formats a message that names a key whose type only kvorum can load.
 pub fn describe_unportable(db: Db, key: &[u8], identity: &Identity) -> String {
     format!(
         "key {} in database {}: the target may not be able to load this format of {}",
@@ -145,15 +138,12 @@ pub fn describe_unportable(db: Db, key: &[u8], identity: &Identity) -> String {
     )
 }
 
-/// Whether a value of kvorum, with or without a footer, is a hash with fields that expire.
+/// Returns whether a value encoded by kvorum, with or without a footer, is a hash with expiring fields.
 pub fn has_field_expiries(value: &[u8]) -> bool {
     matches!(value, [kinds::HASH_METADATA | kinds::HASH_LISTPACK_EX | kinds::VALKEY_HASH, ..])
 }
 
-/// The value that RESTORE is given.
-///
-/// # Errors
-/// When the payload is not exactly one value.
+/// Decodes a RESTORE payload, which must contain exactly one value.
 pub fn restore(payload: &[u8]) -> Result<Object, RestoreError> {
     let (body, version) = split(payload, false)?;
     if !matches!(body, [kinds::VALKEY_HASH | kinds::HASH_LISTPACK_EX_RC | file::OP_KEY_METADATA, ..]) {
@@ -163,10 +153,8 @@ pub fn restore(payload: &[u8]) -> Result<Object, RestoreError> {
     Ok(decode(&file::translate(body, version).map_err(invalid)?)?)
 }
 
-/// The same for a log entry, which must be accepted or refused as it was at its feature level.
-///
-/// # Errors
-/// When the payload is not exactly one value.
+/// Like `restore`, but accepts only what feature level `level` accepted, so that replaying a log entry gives the same
+/// result.
 pub fn restore_at(level: Level, payload: &[u8]) -> Result<Object, RestoreError> {
     if level >= Level::REDIS_8 {
         return match restore(payload)? {
@@ -184,7 +172,8 @@ pub fn restore_at(level: Level, payload: &[u8]) -> Result<Object, RestoreError> 
     Ok(decode_all(input)?)
 }
 
-/// Form and body of a payload, and its version. The footer is checked; to Redis 8, a checksum of 0 means that there is none.
+/// Checks the footer, and returns the type byte with the body, and the version. As in Redis 8, a checksum of 0 disables
+/// the check, unless `is_before_redis_8` is set.
 fn split(payload: &[u8], is_before_redis_8: bool) -> Result<(&[u8], u16), RestoreError> {
     let (body, footer) = payload.split_last_chunk::<FOOTER_BYTES>().ok_or(RestoreError::Footer)?;
     let (version, checksum) = (u16::from_le_bytes([footer[0], footer[1]]), &footer[2..]);
@@ -197,10 +186,7 @@ fn split(payload: &[u8], is_before_redis_8: bool) -> Result<(&[u8], u16), Restor
     if is_accepted { Ok((body, version)) } else { Err(RestoreError::Footer) }
 }
 
-/// The value of a form and body, without a footer.
-///
-/// # Errors
-/// When the bytes are not exactly one value.
+/// Decodes a type byte and body without a footer. The bytes must be exactly one value.
 pub fn decode(bytes: &[u8]) -> Result<Object, DecodeError> {
     decode_all(Input::new(bytes, "value"))
 }
@@ -212,7 +198,7 @@ fn decode_all(mut input: Input<'_>) -> Result<Object, DecodeError> {
     Ok(object)
 }
 
-/// The payload that RESTORE takes, of a form and body.
+/// Adds a footer to a type byte and body, making a RESTORE payload.
 pub fn payload(value: &[u8]) -> Vec<u8> {
     let mut payload = Vec::with_capacity(value.len() + FOOTER_BYTES);
     payload.extend_from_slice(value);
@@ -226,7 +212,7 @@ fn with_footer(mut payload: Vec<u8>) -> Vec<u8> {
     payload
 }
 
-/// Form and body of a payload, of which only the length is looked at.
+/// Strips the footer from a payload without verifying it. Returns `None` if the payload is too short.
 pub fn value_of(payload: &[u8]) -> Option<&[u8]> {
     let body_bytes = payload.len().checked_sub(FOOTER_BYTES).filter(|&bytes| bytes > 0)?;
     Some(&payload[..body_bytes])

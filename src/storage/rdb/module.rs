@@ -1,12 +1,13 @@
-//! Values of extension types, in the form of Redis's module values.
+//! Values of extension types, encoded like Redis's module values.
 //!
 //! ```text
 //! body  := module id: length | field* | 0
-//! id    := nine characters of six bits each | version of the encoding: ten bits
+//! id    := nine characters of six bits each | encoding version: ten bits
 //! field := 1 or 2, and an integer as a length | 3, and an f32 | 4, and an f64 | 5, and a string
 //! ```
 //!
-//! The fields are those of the head, then the number and the bytes of each page. A Bloom filter in Valkey's layout has Valkey's.
+//! The head's fields come first, followed by the number and bytes of each page. A Bloom filter in Valkey's layout uses
+//! Valkey's fields instead.
 
 use std::any::Any;
 
@@ -37,7 +38,7 @@ fn has_name(id: u64, name: &str) -> bool {
     module_id((name, 0)) >> VERSION_BITS == id >> VERSION_BITS
 }
 
-/// Describes a value whose module id names no type of kvorum.
+/// Describes a value whose module ID matches none of kvorum's types.
 pub(super) fn describe_foreign(id: u64) -> &'static str {
     if has_name(id, "MBbloom--") { "a Bloom filter in Redis's undocumented format" } else { "a module value" }
 }
@@ -46,12 +47,12 @@ pub(super) fn is_valkey_filter(id: u64) -> bool {
     id == module_id(VALKEY_RDB)
 }
 
-/// The head of a Bloom filter in Valkey's layout.
+/// Returns the head if the object is a Bloom filter in Valkey's layout.
 pub(super) fn valkey_filter(object: &ExtensionObject) -> Option<&Filter> {
     (&*object.head as &dyn Any).downcast_ref::<Filter>().filter(|filter| filter.has_valkey_layout())
 }
 
-/// The type that a module id names, whatever its version.
+/// Returns the extension type for a module ID, ignoring the encoding version.
 pub(super) fn type_of(id: u64) -> Option<&'static ExtensionType> {
     let id = if is_valkey_filter(id) { module_id(Filter::IDENTITY.rdb) } else { id };
     EXTENSIONS.iter().find(|entry| has_name(id, entry.identity.rdb.0))

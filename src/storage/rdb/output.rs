@@ -1,33 +1,30 @@
-//! Lengths and strings, written as Redis writes them.
+//! Encodes RDB lengths and strings as Redis does.
 
 use super::lzf;
 use crate::types::number::parse_i64;
 
-/// Longest string that may be kept as an integer: `-2147483648`.
+/// Length of the longest string that can be encoded as an integer: `-2147483648`.
 const INTEGER_MAX_BYTES: usize = 11;
-/// Strings up to this are not worth compressing.
+/// Shorter strings are not worth compressing.
 const COMPRESSED_MIN_BYTES: usize = 21;
-/// What compression has to save.
+/// A string is stored compressed only if that saves at least this much.
 const SAVED_MIN_BYTES: usize = 4;
 
-/// Appends to bytes.
 pub(super) struct Output<'o> {
     bytes: &'o mut Vec<u8>,
     compress: bool,
 }
 
 impl<'o> Output<'o> {
-    /// Appends to `bytes`, and compresses strings if so told.
     pub(super) fn new(bytes: &'o mut Vec<u8>, compress: bool) -> Self {
         Self { bytes, compress }
     }
 
-    /// Bytes as they are.
     pub(super) fn raw(&mut self, bytes: &[u8]) {
         self.bytes.extend_from_slice(bytes);
     }
 
-    /// A number in the form of a length.
+    /// Writes a length-encoded number.
     pub(super) fn length(&mut self, length: u64) {
         match length {
             0..0x40 => self.bytes.push(length as u8),
@@ -43,12 +40,11 @@ impl<'o> Output<'o> {
         }
     }
 
-    /// The number of items.
     pub(super) fn count(&mut self, count: usize) {
         self.length(count as u64);
     }
 
-    /// A string, in its shortest form.
+    /// Writes a string, as an integer or compressed where possible.
     pub(super) fn string(&mut self, string: &[u8]) {
         if string.len() <= INTEGER_MAX_BYTES
             && let Some(number) = parse_i64(string).and_then(|number| i32::try_from(number).ok())

@@ -1,31 +1,33 @@
-//! The commands that add a collection's elements to a key. One huge RESTORE would hold up its shard, and be copied several times.
+//! Splits a large collection into commands that rebuild it. A single huge RESTORE would block its shard and be copied
+//! several times.
 
 use crate::storage::Object;
 
-/// The size and the number of elements at which a command is complete.
+/// A command is closed once it reaches this many bytes or `PIECE_ELEMENTS` elements.
 const PIECE_BYTES: usize = 1 << 20;
 const PIECE_ELEMENTS: usize = 4096;
 
 /// A command with its arguments.
 pub type Command = Vec<Vec<u8>>;
 
-/// A list, set, hash or sorted set, as commands.
+/// The commands that rebuild a list, set, hash or sorted set.
 pub struct Pieces {
     /// The commands that add the elements, in order.
     pub additions: Vec<Command>,
-    /// The commands that then give fields their expiry.
+    /// The commands that set field expiries, to be run after `additions`.
     pub expiries: Vec<Command>,
     /// The number of elements.
     pub count: usize,
-    /// The command that returns that number.
+    /// The command that returns the number of elements, such as LLEN.
     pub count_command: &'static str,
 }
 
 impl Pieces {
-    /// Splits a collection.
+    /// Splits a collection into commands.
     ///
     /// # Errors
-    /// Returns any other value: no commands rebuild a stream exactly, and a string or a document is one argument anyway.
+    /// Hands back any other value: commands cannot rebuild a stream exactly, and a string or a document is a single
+    /// argument anyway.
     pub fn of(key: &[u8], object: Object) -> Result<Self, Object> {
         Ok(match object {
             Object::List(elements) => Self::adding(key, ["RPUSH", "LLEN"], elements.into_iter().map(|it| [it])),

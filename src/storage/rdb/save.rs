@@ -1,4 +1,4 @@
-//! Writes values, in the oldest forms that hold them and the encodings that Redis 7.0 would keep them in.
+//! Encodes values, using the oldest RDB types that can represent them and the encodings that Redis 7.0 would choose.
 
 use super::expiring_hash;
 use super::intset;
@@ -9,39 +9,38 @@ use super::{module, stream};
 use crate::storage::{EncodingSettings, Object};
 use crate::types::number::{format_f64_17_digits, parse_i64};
 
-/// Bytes beyond which nothing is kept as a listpack, nor as an element of one.
+/// Size limit for a listpack, and for a single element in one.
 const LISTPACK_MAX_BYTES: usize = 1 << 30;
-/// Bytes of a listpack of which the settings limit the entries.
+/// Size limit for a list node when `list-max-listpack-size` limits the number of entries.
 const COUNTED_NODE_MAX_BYTES: usize = 8 * 1024;
-/// Bytes of a node of a list, by the size classes -1 to -5 of `list-max-listpack-size`.
+/// Size limits of a list node for the `list-max-listpack-size` values -1 to -5.
 const NODE_CLASS_BYTES: [usize; 5] = [4 * 1024, 8 * 1024, 16 * 1024, 32 * 1024, 64 * 1024];
-/// The most that an entry takes in a listpack besides its bytes.
+/// Maximum overhead of a listpack entry.
 const ENTRY_OVERHEAD_BYTES: usize = 10;
-/// Most members of an intset, whatever the settings say.
+/// Maximum number of members in an intset, regardless of the settings.
 const INTSET_MAX_ENTRIES: usize = 1 << 30;
 
-/// How values are written.
 #[derive(Clone, Copy, Debug)]
 pub struct SaveOptions<'s> {
-    /// The thresholds of the compact encodings.
     pub encoding: &'s EncodingSettings,
     /// Whether long strings are compressed.
     pub compress: bool,
 }
 
-/// Which server is to load a value. This matters only for hashes whose fields expire, and for streams.
+/// The server that is to load a value. This matters only for hashes with expiring fields, and for streams.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, crate::codec::Encode, crate::codec::Decode)]
 pub enum Dialect {
-    /// Redis, of the version that the value needs. Nothing is left out.
+    /// Redis, in whichever version the value needs. Nothing is lost.
     #[default]
     Redis,
-    /// The same without the active times of consumers, which alone would rule out Redis 7.0.
+    /// Like `Redis`, but drops the active times of stream consumers if only those would rule out Redis 7.0.
     Redis70,
-    /// Valkey. Streams lose their idempotent producers, and entries that XNACK has released get a consumer without a name.
+    /// Streams lose their idempotent producers, and entries released by XNACK are assigned to a consumer with an empty
+    /// name.
     Valkey,
 }
 
-/// Appends the body of an object, and returns its form.
+/// Appends the body of an object, and returns its type byte.
 pub(super) fn save(object: &Object, options: SaveOptions<'_>, dialect: Dialect, bytes: &mut Vec<u8>) -> u8 {
     let mut out = Output::new(bytes, options.compress);
     let encoding = options.encoding;
@@ -67,7 +66,7 @@ pub(super) fn save(object: &Object, options: SaveOptions<'_>, dialect: Dialect, 
     }
 }
 
-/// Entries and bytes that a node of a list may have.
+/// Returns the maximum entries and bytes of a list node, given `list-max-listpack-size`.
 fn node_limits(setting: i64) -> (usize, usize) {
     match usize::try_from(setting) {
         Ok(entries) => (entries.max(1), COUNTED_NODE_MAX_BYTES),
@@ -120,7 +119,7 @@ fn save_set(members: &[Vec<u8>], encoding: &EncodingSettings, out: &mut Output<'
     SET
 }
 
-/// Whether items of these lengths may be kept as a listpack.
+/// Returns whether items of these lengths fit the listpack limits.
 fn is_packed(items: usize, mut lengths: impl Iterator<Item = usize>, (entries_max, value_max): (usize, usize)) -> bool {
     let mut total = 0;
     items <= entries_max
@@ -149,9 +148,9 @@ fn save_hash(pairs: &[(Vec<u8>, Vec<u8>)], encoding: &EncodingSettings, out: &mu
     HASH
 }
 
-/// A score as an integer, if nothing of it is lost.
+/// Converts a score to an integer, if that is lossless.
 fn whole(score: f64) -> Option<i64> {
-    /// Below this every whole number of type f64 is one of type i64 as well.
+    /// Every whole `f64` below this fits in an `i64`.
     const BOUND: f64 = (1u64 << 62) as f64;
     let is_whole = score.abs() < BOUND && score.fract() == 0.0 && !(score == 0.0 && score.is_sign_negative());
     is_whole.then_some(score as i64)
@@ -172,7 +171,7 @@ fn save_zset(members: &[(Vec<u8>, f64)], encoding: &EncodingSettings, out: &mut 
         return ZSET_LISTPACK;
     }
     out.count(members.len());
-    // From the last to the first, so that the loader adds each in front.
+    // Descending order lets Redis insert each member at the front when it loads the value.
     for (member, score) in members.iter().rev() {
         out.string(member);
         out.raw(&score.to_le_bytes());

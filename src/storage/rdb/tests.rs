@@ -14,7 +14,7 @@ fn numbered(prefix: &str, count: usize) -> Vec<Vec<u8>> {
     (0..count).map(|i| format!("{prefix}{i}").into_bytes()).collect()
 }
 
-/// Objects of every kind and size class.
+/// Returns objects of various kinds, with sizes around the encoding thresholds.
 fn samples() -> Vec<Object> {
     let mut samples = vec![
         Object::String(Vec::new()),
@@ -94,7 +94,7 @@ fn the_forms_are_those_that_redis_would_choose() {
 
 #[test]
 fn payloads_are_those_of_redis() {
-    // DUMP of redis-server 7.0.15 after SET s 10, and after RPUSH l a.
+    // The reply of redis-server 7.0.15 to DUMP after SET s 10.
     assert_eq!(dumped(&Object::String(text("10"))), b"\x00\xc0\n\n\x00n\x9fWE\x0e\xaec\xbb");
 }
 
@@ -108,7 +108,7 @@ fn damage_never_passes() {
             let at = rng.below(damaged.len() as u64) as usize;
             damaged[at] ^= 1 << rng.below(8);
             assert_eq!(restore(&damaged), Err(RestoreError::Footer));
-            // With a checksum that fits the damage must be seen, or the value must be sound.
+            // Without the checksum, decoding must either fail or give a valid value.
             if let Ok(object) = decode(&damaged[..damaged.len() - FOOTER_BYTES]) {
                 assert_eq!(restore(&dumped(&object)), Ok(object));
             }
@@ -170,14 +170,14 @@ fn old_forms_are_read() {
     assert_eq!(decode(b"\x14\x0c\x0c\0\0\0\x02\0\x81a\x02\x01\x01\xff"), Ok(Object::Set(vec![text("a"), text("1")])));
 }
 
-/// The listpack of a stream's node with a long name that all its entries have.
+/// Builds the listpack of a stream node in which all entries share the field `name`.
 fn node_of_same_fields(name: &[u8], live: i64, removed: i64) -> Vec<u8> {
     let mut node = listpack::Writer::new();
     [live, removed, 1].into_iter().for_each(|number| node.push_int(number));
     node.push(name);
     node.push_int(0);
     for index in 0..live + removed {
-        // Flags, time, number, value, items so far.
+        // Flags, ms delta, seq delta, value, item count.
         let flags = 2 + i64::from(index >= live);
         [flags, index, 0, 7, 4].into_iter().for_each(|number| node.push_int(number));
     }
@@ -196,14 +196,14 @@ fn stream_of(node: &[u8], live: u8) -> Vec<u8> {
 
 #[test]
 fn a_stream_goes_on_before_what_was_removed() {
-    // redis-server's, after XADD 5-0, XADD 9-0, XDEL 9-0, XSETID 6-0 and XADD 7-0.
+    // Dumped by redis-server after XADD 5-0, XADD 9-0, XDEL 9-0, XSETID 6-0 and XADD 7-0.
     let payload = b"\x13\x01\x10\x00\x00\x00\x00\x00\x00\x00\x05\x00\x00\x00\x00\x00\x00\x00\x00\xc3+0\x070\x00\x00\x00\x14\x00\
         \x02\x01@\x00\x07\x81a\x02\x00\x01\x02\x01\x00 \x01\x04\x01\x01\x04\x01\x03 \x03@\x0f\x00\x04 \x13@\x15 \x0f\x01\x01\xff\x02\x07\x00\x05\
         \x00\t\x00\x03\x00\n\x00\xf8\xf9}\x12\x85\xe2\xe2w";
     let Ok(Object::Stream(stream)) = restore(payload) else { panic!("it is refused") };
     let ids: Vec<u64> = stream.nodes.iter().flat_map(|node| &node.entries).map(|entry| entry.id.ms).collect();
     assert_eq!((ids, stream.last_id.ms, stream.max_deleted_id.ms), (vec![5, 7], 7, 9));
-    // Here an entry that was removed stands behind a live one with a greater id, which redis-server never writes.
+    // Here a removed entry follows a live one with a greater ID, which redis-server never writes.
     let damaged = b"\x13\x01\x10\x00\x00\x00\x00\x00\x00\x00\x05\x00\x00\x00\x00\x00\x00\x00\x00\x28\x28\x00\x00\x00\x0f\x00\x01\x01\x01\x01\x01\x01\
         \x81\x61\x02\x00\x01\x02\x01\x04\x01\x00\x01\x81\x76\x02\x04\x01\x03\x01\x02\x01\x00\x01\x81\x77\x02\x04\x01\xff\x01\x09\x00\x05\x00\
         \x00\x00\x02\x00\x0a\x00\x79\x85\x4f\x18\x65\xb9\xed\x65";
@@ -225,7 +225,7 @@ fn a_value_takes_no_more_memory_than_it_may() {
     let stream = stream_of(&node_of_same_fields(&[b'f'; 10_000], 50, 0), 50);
     assert!(stream.len() < 1000 && is_refused(kinds::STREAM_2, &stream, 500_000));
     assert!(!is_refused(kinds::STREAM_2, &stream, 530_000));
-    // What was removed is not kept.
+    // Removed entries are not charged.
     let removed = stream_of(&node_of_same_fields(&[b'f'; 10_000], 1, 49), 1);
     assert!(!is_refused(kinds::STREAM_2, &removed, 30_000));
 
@@ -237,7 +237,7 @@ fn a_value_takes_no_more_memory_than_it_may() {
     assert!(list.len() < 1000 && is_refused(kinds::LIST_QUICKLIST_2, &list, 400_000));
     assert!(!is_refused(kinds::LIST_QUICKLIST_2, &list, 430_000));
 
-    // Entries of feature level 1 load whatever they made.
+    // Feature level 1 has no memory budget, so its log entries must still load.
     assert!(input::Memory::of_first_level().take(1 << 50).is_ok());
     assert!(restore_at(Level::FIRST, &payload(&[&[kinds::LIST_QUICKLIST_2], &list[..]].concat())).is_ok());
 

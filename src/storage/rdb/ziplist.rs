@@ -1,17 +1,17 @@
-//! Ziplists: what small collections were kept in before Redis 7.0; only read.
+//! Decodes ziplists, Redis's encoding of small collections before 7.0.
 //!
 //! ```text
 //! ziplist  := bytes: u32 | offset of the last entry: u32 | count: u16 | entry* | 255      all little-endian
-//! entry    := length of the entry before it | encoding | data
+//! entry    := length of the previous entry | encoding | data
 //! length   := u8 below 254, or 254 and a u32
 //! encoding := 00llllll                        a string of l bytes
-//!             01llllll llllllll               the same, big-endian
-//!             10...... and a u32              the same, big-endian
+//!             01llllll llllllll               a string of l bytes, big-endian
+//!             10...... and a u32              a string of that many bytes, big-endian
 //!             11000000, 11010000, 11100000    an integer of two, four, eight bytes
-//!             11110000, 11111110              an integer of three bytes, of one
+//!             11110000, 11111110              an integer of three bytes, of one byte
 //!             1111vvvv                        the integer v - 1, from 0 to 12
 //! ```
-//! A count of 65535 says nothing.
+//! A count of 65535 means that the count is unknown.
 
 use super::input::Memory;
 use super::listpack::Item;
@@ -21,7 +21,7 @@ const COUNT_UNKNOWN: u16 = u16::MAX;
 const LENGTH_LONG: u8 = 254;
 const END: u8 = 255;
 
-/// The entries of a ziplist, which are charged for.
+/// Decodes a ziplist, charging its entries to `memory`.
 pub(super) fn decode<'a>(bytes: &'a [u8], memory: &mut Memory) -> Result<Vec<Item<'a>>, DecodeError> {
     let mut reader = Reader::new(bytes, "ziplist");
     if reader.u32()? as usize != bytes.len() {
@@ -83,7 +83,7 @@ mod tests {
         super::decode(bytes, &mut Memory::new(1 << 20))
     }
 
-    /// `["2", "5"]`, as Redis documents it.
+    /// `["2", "5"]`, the example in Redis's documentation.
     const DOCUMENTED: &[u8] = b"\x0f\0\0\0\x0c\0\0\0\x02\0\x00\xf3\x02\xf6\xff";
 
     fn ziplist(entries: &[&[u8]]) -> Vec<u8> {

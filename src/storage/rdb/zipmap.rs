@@ -1,10 +1,10 @@
-//! Zipmaps: small hashes of Redis before 2.6; only read.
+//! Decodes zipmaps, Redis's encoding of small hashes before 2.6.
 //!
 //! ```text
-//! zipmap := count: u8 | (length | field | length | free: u8 | value | free * any)* | 255
+//! zipmap := count: u8 | (length | field | length | free: u8 | value | free * unused byte)* | 255
 //! length := u8 below 254, or 254 and a u32, little-endian
 //! ```
-//! A count of 254 says nothing.
+//! A count of 254 means that the count is unknown.
 
 use super::input::Memory;
 use crate::codec::{DecodeError, Reader};
@@ -13,7 +13,7 @@ const COUNT_UNKNOWN: u8 = 254;
 const LENGTH_LONG: u8 = 254;
 const END: u8 = 255;
 
-/// Fields and values in turn, which are charged for.
+/// Returns alternating fields and values, and charges them to `memory`.
 pub(super) fn decode(bytes: &[u8], memory: &mut Memory) -> Result<Vec<Vec<u8>>, DecodeError> {
     let mut reader = Reader::new(bytes, "zipmap");
     let count = reader.u8()?;

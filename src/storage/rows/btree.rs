@@ -1,16 +1,18 @@
-//! Rows in LMDB.
+//! The `OrderedStore` on LMDB.
 //!
-//! LMDB has no checksums and trusts its file, so it only writes. Reads parse the pages here (`page`, `cursor`, `tree`) and
-//! verify each row (`checksum`), and the pages that a write needs are checked before LMDB sees them. Damage is therefore an
-//! error that names the file, not a wrong row, a missing row or a signal (`map`).
+//! LMDB has no checksums and trusts its file, so the library is used only for writes. Reads parse the pages themselves
+//! (`page`, `cursor`, `tree`) and verify each row (`checksum`), and the pages that a write needs are checked before
+//! LMDB sees them. Corruption therefore gives an error that names the file, instead of a wrong row, a missing row or a
+//! signal (`map`).
 //!
-//! `NO_META_SYNC` without `WRITE_MAP`: a commit waits until its pages are on the disk, but not for the page that
-//! points to them. So a crash of the machine costs at most the last commit, which the raft log has, and the
-//! file is sound whatever happens. Without any sync a crash of the machine could leave a file of which nothing
-//! is readable, and the log before the last snapshot is gone by then.
+//! The environment uses `NO_META_SYNC` without `WRITE_MAP`: a commit syncs its data pages, but not the meta page that
+//! points to them. A machine crash thus loses at most the last commit, which is in the raft log, and never corrupts the
+//! file. Without any sync, a crash could leave the whole file unreadable, and the log before the last snapshot would no
+//! longer be available.
 //!
-//! The file is read through a map, and only walks and long values read ahead: what is in memory is up to the kernel, and it may be a small
-//! part of the file. Reads run beside a commit: all views of a commit share one read transaction, which keeps its pages.
+//! The file is memory-mapped, and only scans and long values use read-ahead. The kernel decides which pages stay in
+//! memory, and these may be a small part of the file. Reads run concurrently with a commit. All views of one commit
+//! share a read transaction, which keeps its pages from being reused.
 
 mod audit;
 mod checksum;
@@ -58,38 +60,38 @@ use sync::SyncedFile;
 use tree::{Origin, Tree};
 
 const DATA_FILE: &str = "data.mdb";
-/// With less room than this a write that was cut short was cut short for lack of room.
+/// With less free space than this, a short write is attributed to a full disk.
 const FULL_DISK_BYTES: u64 = 8 << 20;
-/// Checksums make the file grow. Adding them to a large file pauses when the disk has less room than this.
+/// Adding checksums grows the file, so the conversion of a large file pauses below this much free space.
 const CONVERSION_RESERVE_BYTES: u64 = 256 << 20;
-/// What a row costs to convert besides its bytes.
+/// The fixed cost charged for converting a row, in addition to its bytes.
 const CONVERSION_ROW_BYTES: usize = 64;
-/// The journal's limit for each row of the tree. A lap then rewrites about eight bytes of the index for each byte of the journal.
+/// The journal's size limit per row of the tree. One pass over the slot index then rewrites about eight bytes of index
+/// for each byte of journal.
 const JOURNAL_ROW_BYTES: u64 = 4;
-/// A tree whose journal would be smaller has none: its index has too few pages to matter.
+/// A tree whose journal limit would be lower gets no journal: its slot index has too few pages to benefit.
 const JOURNAL_MIN_BYTES: u64 = 64 << 10;
-/// The journals of a process share this fraction of its memory.
+/// All journals of the process together may use its memory divided by this.
 const JOURNAL_MEMORY_DIVISOR: u64 = 32;
-/// Rows begin with a letter.
+/// Greater than every row key, because those start with a letter.
 const END: &[u8] = &[0xff];
 
-/// A row with its value, or with `None` to remove it.
+/// A row key with its new value, or with `None` to delete the row.
 type Change<'r> = (&'r [u8], Option<&'r [u8]>);
 
 fn changes_of(rows: &Rows) -> Vec<Change<'_>> {
     rows.iter().map(|(row, value)| (&row[..], value.as_deref())).collect()
 }
 
-/// An LMDB directory.
 pub(super) struct BTreeStore {
     env: Env<WithoutTls>,
     table: Database<'static, Bytes, Bytes>,
     file: Arc<SyncedFile>,
     last: RwLock<Arc<Commit>>,
-    /// Held while the file may be ahead of `last`.
+    /// Held during a commit, when the file may be ahead of `last`. Also guards the mirror that `shrink` is building.
     committing: Mutex<Option<Mirror>>,
     peak_row_bytes: AtomicU64,
-    /// The feature level has the journal.
+    /// Whether the feature level allows the journal.
     may_defer: AtomicBool,
     map_bytes: u64,
     damage: DamageReport,
@@ -98,7 +100,6 @@ pub(super) struct BTreeStore {
 }
 
 impl BTreeStore {
-    /// Opens or creates the environment in a directory.
     pub(super) fn open(path: &Path, options: &RowOptions) -> StorageResult<Self> {
         disk::create_dir_all(path)?;
         let damage = DamageReport::default();
@@ -115,7 +116,7 @@ impl BTreeStore {
         }
         let tree = existing.map_or_else(|| Tree::open(&file, origin.clone()), Ok)?;
         if options.durable {
-            // The file may be new, or stem from a process that died before this point.
+            // Sync even an existing file's directory: the process that created it may have died before this point.
             disk::sync_dir(path)?;
         }
         let table = env
@@ -141,7 +142,7 @@ impl BTreeStore {
         if matches!(&error, heed::Error::Io(error) if error.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error()))
             && self.has_less_room_than(FULL_DISK_BYTES)
         {
-            // LMDB's word for a write that the disk took only a part of.
+            // LMDB reports a short write as EIO.
             return StorageError::Io(io::Error::from(io::ErrorKind::StorageFull));
         }
         if !matches!(error, heed::Error::Mdb(MdbError::MapFull)) {
@@ -178,7 +179,7 @@ impl BTreeStore {
                 }
             }
         }
-        // The log first, as late as may be.
+        // Sync the log before the rows become durable, but as late as possible.
         self.log.run().map_err(heed::Error::Io)?;
         self.file.syncing(|| write.commit())
     }
@@ -189,7 +190,7 @@ impl BTreeStore {
         self.commit(&plan.changes(), &plan.removed, &last.tree.coverage, plan.journal.clone())
     }
 
-    /// Commits sorted changes as they are. The rows of `coverage` get a checksum.
+    /// Commits sorted changes without consulting the journal. Rows within `coverage` get a checksum.
     fn commit(
         &self,
         rows: &[Change<'_>],
@@ -198,7 +199,7 @@ impl BTreeStore {
         journal: Journal,
     ) -> StorageResult<()> {
         let mut committing = self.committing.lock();
-        // After an error it is unknown what the mirror would have to follow.
+        // Taking the mirror drops it on an error, after which the state that it should follow is unknown.
         let mirror = committing.take();
         let last = self.last();
         let tree = &last.tree;
@@ -270,7 +271,7 @@ impl OrderedStore for BTreeStore {
     }
 
     fn pin(&self) -> StorageResult<Box<dyn OrderedStore>> {
-        // A commit in flight has made the same check.
+        // A commit in flight has already made this check.
         if let Some(_idle) = self.committing.try_lock() {
             self.last().tree.check_file(&self.file.file)?;
         }
@@ -278,7 +279,7 @@ impl OrderedStore for BTreeStore {
     }
 
     fn usage(&self) -> EngineUsage {
-        // Pages are the kernel's cache, not this process' memory.
+        // Mapped pages belong to the kernel's page cache, so they do not count as this process's memory.
         let memory_bytes = self.last.read().journal.memory_bytes() as u64;
         let disk_bytes = self.file.file.metadata().map_or(0, |file| file.len());
         EngineUsage { memory_bytes, disk_bytes, ..EngineUsage::default() }
@@ -313,7 +314,7 @@ impl OrderedStore for BTreeStore {
         if boundary.is_some() && self.has_less_room_than(CONVERSION_RESERVE_BYTES) {
             return Err(io::Error::from(io::ErrorKind::StorageFull).into());
         }
-        // The rows and the boundary change in one transaction, so a crash leaves them in agreement.
+        // The rows and the boundary change in one transaction, so they agree after a crash.
         rows.insert(MARKER_ROW.to_vec(), Some(Coverage::marker(boundary.as_deref())));
         self.commit(&changes_of(&rows), &[], &Coverage::All, last.journal.clone())
     }
@@ -338,7 +339,8 @@ impl StoreView for Arc<Commit> {
     }
 }
 
-/// A commit whose pages a read transaction keeps from being reused. The file grows while an old one lives.
+/// The tree as of one commit, with a read transaction that keeps its pages from being reused. The file grows while an
+/// old `Commit` is alive.
 struct Commit {
     tree: Tree,
     journal: Journal,
@@ -346,7 +348,7 @@ struct Commit {
 }
 
 impl Commit {
-    /// `tree` must be the file's last commit. Loading it has checked the meta pages, which LMDB reads here.
+    /// `tree` must be the file's last commit. Loading it has verified the meta pages, which LMDB reads here.
     fn new(tree: Tree, journal: Journal, env: &Env<WithoutTls>) -> StorageResult<Arc<Self>> {
         Ok(Arc::new(Self { tree, journal, _read: Mutex::new(env.clone().static_read_txn()?) }))
     }

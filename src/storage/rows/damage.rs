@@ -1,10 +1,10 @@
-//! Remembers that an engine's files are damaged, whichever read has found it.
+//! Records that an engine's files are corrupt, whichever read detected it.
 
 use std::sync::{Arc, OnceLock};
 
 use crate::storage::{StorageError, StorageResult};
 
-/// The first damage found in one engine's files. Clones share it, so pinned and frozen readers report here too.
+/// The first corruption found in an engine's files. Clones share it, so pinned and frozen readers report here too.
 #[derive(Clone, Default)]
 pub(super) struct DamageReport(Arc<OnceLock<String>>);
 
@@ -13,7 +13,7 @@ impl DamageReport {
         self.0.get_or_init(|| error.to_string());
     }
 
-    /// Passes on a result, and notes it if RocksDB reports damage.
+    /// Returns `result` unchanged, and records it if it is a RocksDB error that indicates damage.
     #[inline]
     pub(super) fn watch<T>(&self, result: StorageResult<T>) -> StorageResult<T> {
         result.inspect_err(|error| {

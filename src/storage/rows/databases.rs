@@ -1,4 +1,4 @@
-//! Numbers and counters of the databases.
+//! The physical numbers, key counters and expiry bounds of a row engine's databases.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,14 +19,14 @@ use crate::storage::StorageResult;
 use crate::storage::hidden::Hidden;
 use crate::types::{Db, Slot, UnixMs};
 
-/// How far beyond the time that was asked for the earliest expiry is looked for, while slots are hidden.
+/// While slots are hidden, a search for the earliest expiry scans at most this far past the requested time.
 const LOOK_AHEAD_MS: i64 = 100;
 
-/// What is known of the earliest expiry of a database's visible keys.
+/// The earliest expiry among a database's visible keys, or a lower bound for it.
 ///
-/// Removing the earliest leaves a bound behind, from which the next reader who asks looks on. That saves
-/// each sweep from walking over the places of everything swept before, which an LSM tree still has for
-/// a while. Readers may run side by side; they all find the same.
+/// Removing the earliest key leaves a lower bound, from which the next reader resumes the search. Without it, each
+/// sweep would scan the tombstones of all earlier sweeps in an LSM tree. Concurrent readers may update it, because they
+/// all find the same result.
 #[derive(Debug)]
 struct Earliest {
     at_or_after: AtomicI64,
@@ -42,7 +42,7 @@ impl Earliest {
         UnixMs(self.at_or_after.load(Ordering::Acquire))
     }
 
-    /// Not exact, because another reader may be changing it.
+    /// Returns a copy that is marked inexact, because another reader may be updating this one.
     fn lower_bound(&self) -> Self {
         Self::bound(self.at_or_after().0, false)
     }
@@ -51,7 +51,7 @@ impl Earliest {
         self.exact.load(Ordering::Acquire)
     }
 
-    /// Notes a better bound. Another reader may have found the earliest meanwhile.
+    /// Raises the lower bound. Never lowers it, because another reader may have found the exact value meanwhile.
     fn raise(&self, UnixMs(at): UnixMs) {
         self.at_or_after.fetch_max(at, Ordering::AcqRel);
     }
@@ -62,22 +62,21 @@ impl Earliest {
     }
 }
 
-/// One logical database.
 #[derive(Debug)]
 pub(super) struct Database {
     pub(super) physical: Physical,
-    /// Its keys, hidden ones included.
+    /// Number of keys, including hidden ones.
     pub(super) len: u64,
     pub(super) expires: u64,
-    /// An image of slots shares them.
+    /// Shared with any slot image that is being read.
     pub(super) counts: Arc<Mutex<SlotCounts>>,
     pub(super) hidden: Hidden,
-    /// The slot of this position has no key before it.
+    /// Where `clear_slots` resumes: this position's slot has no key before the position.
     pub(super) cleared_until: Option<Position>,
     earliest: Earliest,
-    /// The rows in order of expiry. A million of them may be of the same millisecond.
+    /// The start of the expiry index. A time alone is not enough, because a million rows may share one millisecond.
     expiries: Front,
-    /// The same of the fields of hashes. Exact and at the end of time when no field expires.
+    /// Like `earliest`, for hash fields. Exact and `i64::MAX` if no field has an expiry.
     earliest_field: Earliest,
     field_dues: Front,
     dirty: bool,
@@ -113,21 +112,18 @@ impl Database {
         }
     }
 
-    /// Counts a key.
     pub(super) fn key_added(&mut self, slot: Slot) {
         self.cleared_until.take_if(|until| slot_of_position(*until) == slot);
         self.len += 1;
         self.dirty = true;
     }
 
-    /// Counts a key off.
     pub(super) fn key_removed(&mut self) {
         assert!(self.len > 0, "the count of keys covers every key");
         self.len -= 1;
         self.dirty = true;
     }
 
-    /// Counts an expiry.
     pub(super) fn expiry_added(&mut self, slot: Slot, at: UnixMs, row: &[u8], value: &[u8]) {
         if !self.hidden.contains(slot) {
             self.expiries.added(row, value);
@@ -139,7 +135,6 @@ impl Database {
         self.dirty = true;
     }
 
-    /// Counts an expiry off.
     pub(super) fn expiry_removed(&mut self, at: UnixMs, row: &[u8]) {
         self.expiries.removed(row);
         assert!(self.expires > 0, "the count of expiries covers every expiry");
@@ -150,7 +145,7 @@ impl Database {
         self.dirty = true;
     }
 
-    /// Visits the expiry rows of visible keys up to and including a time.
+    /// Visits the expiry rows of visible keys with times up to and including `last`.
     pub(super) fn expiries_until(
         &self,
         reads: &Merged<'_>,
@@ -165,7 +160,7 @@ impl Database {
         self.expiries.walk_without(reads, RowRange { start, end }, |row, value| self.hides_row(row, value), visit)
     }
 
-    /// Notes a hash whose earliest field expires then.
+    /// Records a new row of the field expiry index, for a hash whose earliest field expires at `at`.
     pub(super) fn field_due_added(&mut self, slot: Slot, at: UnixMs, row: &[u8], value: &[u8]) {
         if self.hidden.contains(slot) {
             return;
@@ -176,7 +171,7 @@ impl Database {
         }
     }
 
-    /// Notes that a hash no longer has such a field.
+    /// Records the removal of a row from the field expiry index.
     pub(super) fn field_due_removed(&mut self, at: UnixMs, row: &[u8]) {
         self.field_dues.removed(row);
         if at == self.earliest_field.at_or_after() {
@@ -184,7 +179,7 @@ impl Database {
         }
     }
 
-    /// Visits the rows of visible hashes with fields that are due up to and including a time.
+    /// Visits the field expiry index rows of visible hashes with times up to and including `last`.
     pub(super) fn field_dues_until(
         &self,
         reads: &Merged<'_>,
@@ -199,29 +194,29 @@ impl Database {
         self.field_dues.walk_without(reads, RowRange { start, end }, |row, value| self.hides_row(row, value), visit)
     }
 
-    /// Is false only if no field of a visible hash has expired. It reads no row.
+    /// Returns false only if no field of a visible hash has expired. Reads no rows.
     pub(super) fn may_have_due_fields(&self, now: UnixMs) -> bool {
         self.earliest_field.at_or_after() < now
     }
 
-    /// The earliest expiry of a field of a visible hash; see [`Self::look`].
+    /// Returns the earliest field expiry of any visible hash; see [`Self::look`].
     pub(super) fn next_field_expiry(&self, reads: &Merged<'_>, last: UnixMs) -> Option<UnixMs> {
         let at = self.look(&self.earliest_field, last, |last, visit| self.field_dues_until(reads, last, visit));
         Some(at).filter(|&at| at < UnixMs(i64::MAX))
     }
 
-    /// The earliest expiry of a visible key; see [`Self::look`].
+    /// Returns the earliest expiry of any visible key; see [`Self::look`].
     pub(super) fn next_expiry(&self, reads: &Merged<'_>, last: UnixMs) -> Option<UnixMs> {
         if self.expires == 0 {
             return None;
         }
         let at = self.look(&self.earliest, last, |last, visit| self.expiries_until(reads, last, visit));
-        // All keys that expire may be hidden.
+        // All keys with an expiry may be hidden.
         Some(at).filter(|&at| at < UnixMs(i64::MAX) || self.hidden.slots().is_none())
     }
 
-    /// The earliest time of an index. If that is later than `last`, any time between the two may be answered. When reading
-    /// fails, the bound is answered.
+    /// Returns the earliest time in an index. If that is after `last`, may return any time between the two. On a read
+    /// error, returns the current lower bound.
     fn look(
         &self,
         earliest: &Earliest,
@@ -229,7 +224,7 @@ impl Database {
         walk: impl FnOnce(UnixMs, &mut VisitRow<'_>) -> StorageResult<()>,
     ) -> UnixMs {
         if !earliest.is_exact() && earliest.at_or_after() <= last {
-            // Hidden keys are stepped over when their time comes, not all at once.
+            // Limit the scan, so that hidden keys are skipped gradually as they expire instead of all at once.
             let ahead_ms = if self.hidden.slots().is_some() { LOOK_AHEAD_MS } else { i64::MAX };
             let until = last.0.max(0).saturating_add(ahead_ms);
             let mut first = None;
@@ -247,16 +242,16 @@ impl Database {
         earliest.at_or_after()
     }
 
-    /// Whether the key of a row in order of time is hidden.
+    /// Returns whether a row of an expiry index belongs to a hidden key.
     fn hides_row(&self, row: &[u8], value: &[u8]) -> bool {
         self.hidden.slots().is_some() && split_expiry(row).is_ok_and(|(_, it)| self.hidden.hides(index_name(it, value)))
     }
 
-    /// Hides these slots, and shows all others.
+    /// Replaces the set of hidden slots.
     fn hide(&mut self, hidden: &Hidden) {
         let counts = self.counts.lock();
         let shows_keys = self.hidden.iter().any(|slot| !hidden.contains(slot) && counts.may_have_keys(slot));
-        // A bound stays one while keys only go out of sight. Keeping it saves a walk over the tombstones before it.
+        // Hiding more keys leaves a lower bound valid. Keeping it avoids scanning the tombstones before it.
         for earliest in [&self.earliest, &self.earliest_field] {
             earliest.set(if shows_keys { UnixMs(i64::MIN) } else { earliest.at_or_after() }, false);
         }
@@ -267,17 +262,17 @@ impl Database {
     }
 }
 
-/// All logical databases that were ever written to.
+/// All logical databases that have ever been written to.
 #[derive(Debug)]
 pub(super) struct Databases {
     by_number: BTreeMap<Db, Database>,
     next_physical: u32,
-    /// The slots that each of them hides.
+    /// The hidden slots, which are the same for every database.
     hidden: Hidden,
 }
 
 impl Databases {
-    /// Reads what the files say.
+    /// Loads the databases from their rows.
     pub(super) fn load(reads: &Merged<'_>, next_physical: u32) -> StorageResult<Self> {
         let mut by_number = BTreeMap::new();
         reads.walk(&database_rows(), &mut |row, value| {
@@ -293,25 +288,23 @@ impl Databases {
         Ok(Self { by_number, next_physical, hidden: Hidden::default() })
     }
 
-    /// A copy that shares nothing with these.
+    /// Returns a deep copy.
     pub(super) fn copy(&self) -> Self {
         let mut copy = Self { by_number: BTreeMap::new(), hidden: self.hidden.clone(), ..*self };
         copy.by_number.extend(self.iter().map(|(db, database)| (db, database.copy())));
         copy
     }
 
-    /// The hidden slots.
     pub(super) fn hidden(&self) -> &Hidden {
         &self.hidden
     }
 
-    /// Hides these slots, and shows all others.
+    /// Replaces the set of hidden slots.
     pub(super) fn hide(&mut self, hidden: &Hidden) {
         self.hidden = hidden.clone();
         self.by_number.values_mut().for_each(|database| database.hide(hidden));
     }
 
-    /// The physical number that the next new database gets.
     pub(super) fn next_physical(&self) -> u32 {
         self.next_physical
     }
@@ -322,12 +315,12 @@ impl Databases {
         physical
     }
 
-    /// A database, if it was ever written to.
+    /// Returns `None` if the database has never been written to.
     pub(super) fn get(&self, db: Db) -> Option<&Database> {
         self.by_number.get(&db)
     }
 
-    /// A database to write to.
+    /// Returns a database for writing, creating it if needed.
     pub(super) fn get_mut(&mut self, db: Db) -> &mut Database {
         if !self.by_number.contains_key(&db) {
             let physical = self.new_physical();
@@ -336,12 +329,11 @@ impl Databases {
         self.by_number.get_mut(&db).expect("it was just inserted")
     }
 
-    /// All of them.
     pub(super) fn iter(&self) -> impl Iterator<Item = (Db, &Database)> {
         self.by_number.iter().map(|(&db, database)| (db, database))
     }
 
-    /// Gives a database a new physical number, and returns the old one; `None` when it has no key.
+    /// Empties a database by giving it a new physical number. Returns the old number, or `None` if it had no keys.
     pub(super) fn empty(&mut self, db: Db) -> Option<Physical> {
         let old = self.get(db).filter(|database| database.len > 0)?.physical;
         let fresh = Database::new(self.new_physical(), &self.hidden);
@@ -349,12 +341,11 @@ impl Databases {
         Some(old)
     }
 
-    /// Exchanges two databases.
     pub(super) fn swap(&mut self, a: Db, b: Db) {
         if a == b {
             return;
         }
-        // Both must be there, or the row of the one that is not would stay in the files.
+        // Create a missing database, or the other one's old row would stay in the files.
         for db in [a, b] {
             self.get_mut(db).dirty = true;
         }
@@ -363,14 +354,14 @@ impl Databases {
         self.by_number.insert(a, of_b);
     }
 
-    /// Writes the rows of all that changed.
+    /// Puts the rows of all dirty databases into the overlay.
     pub(super) fn write(&self, overlay: &mut Overlay) {
         for (db, database) in self.iter().filter(|(_, database)| database.dirty) {
             overlay.put(database_row(db), database_value(database.physical, database.len, database.expires));
         }
     }
 
-    /// What [`write`](Self::write) wrote is in the files.
+    /// Clears the dirty flags after [`write`](Self::write).
     pub(super) fn written(&mut self) {
         for database in self.by_number.values_mut() {
             database.dirty = false;

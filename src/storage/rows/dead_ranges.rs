@@ -1,6 +1,7 @@
-//! Ranges that were removed from an LSM tree and still take space in its files.
+//! Tracks deleted ranges that still take space in an LSM tree's files.
 //!
-//! RocksDB compacts a file early for its point tombstones, but not for a range tombstone, however much that covers.
+//! RocksDB compacts a file early if it has many point tombstones, but not for a range tombstone, however much data that
+//! covers.
 
 use std::sync::Arc;
 
@@ -13,18 +14,17 @@ use crate::storage::SyncJob;
 
 /// Smaller ranges are left to ordinary compactions.
 const RANGE_MIN_BYTES: u64 = 64 << 10;
-/// Dead bytes from which a compaction is worthwhile, if they are also this fraction of the files.
+/// A compaction is worthwhile once the dead bytes reach both this size and 1/`DEAD_MIN_FRACTION` of the files.
 const DEAD_MIN_BYTES: u64 = 4 << 20;
 const DEAD_MIN_FRACTION: u64 = 4;
-/// Most ranges that are remembered.
 const RANGES_MAX: usize = 4096;
 
-/// The ranges with their sizes. They are not persisted: after a restart ordinary compactions drop them.
+/// The deleted ranges and their sizes. Not persisted: after a restart, they are left to ordinary compactions.
 #[derive(Default)]
 pub(super) struct DeadRanges(Mutex<Vec<(RowRange, u64)>>);
 
 impl DeadRanges {
-    /// Remembers the large ranges, and returns the bytes of the small ones.
+    /// Records the large ranges, and returns the total size of the small ones.
     pub(super) fn note(&self, db: &DB, removed: &[RowRange]) -> u64 {
         let sizes = sizes(db, removed);
         let large = removed.iter().zip(sizes.iter().copied()).filter(|(_, bytes)| *bytes >= RANGE_MIN_BYTES);
@@ -34,7 +34,8 @@ impl DeadRanges {
         sizes.iter().filter(|bytes| **bytes < RANGE_MIN_BYTES).sum()
     }
 
-    /// `pending` are ranges that are about to be removed. `row_bytes` are dead too, and go when the memtable is written out.
+    /// `pending` are ranges that are about to be deleted. `row_bytes` is the size of further dead rows, which flushing
+    /// the memtable would release.
     pub(super) fn is_worth_compacting(
         &self,
         db: &DB,
@@ -51,16 +52,17 @@ impl DeadRanges {
         ranges.len() == RANGES_MAX || dead_bytes >= min_bytes.max(file_bytes / DEAD_MIN_FRACTION)
     }
 
-    /// A job that compacts the ranges after `sync`.
+    /// Returns a job that runs `sync` and then compacts the ranges.
     ///
-    /// A manual compaction flushes the memtable if that overlaps its range, which must not happen before the log is synced. After
-    /// `sync` it cannot: the tombstones are in files, and nothing is written into a removed range.
+    /// A manual compaction flushes the memtable if that overlaps its range, which must not happen before the log is
+    /// synced. After `sync` there is no overlap: the tombstones are in files, and nothing is written into a deleted
+    /// range.
     pub(super) fn job(&self, db: Arc<DB>, sync: SyncJob) -> SyncJob {
         let ranges = std::mem::take(&mut *self.0.lock());
         Box::new(move || {
             sync()?;
             for (range, _) in ranges {
-                // The compaction of a neighbour may have covered it.
+                // The compaction of a neighbouring range may already have covered this one.
                 if sizes(&db, std::slice::from_ref(&range)).iter().sum::<u64>() >= RANGE_MIN_BYTES {
                     db.compact_range(Some(&range.start), Some(&range.end));
                 }

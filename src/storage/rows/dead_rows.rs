@@ -1,9 +1,9 @@
-//! Estimates the bytes in an LSM tree's files that the removals in its memtable stand for.
+//! Estimates how many bytes in an LSM tree's files are made obsolete by the deletions in its memtable.
 //!
-//! A tombstone frees nothing until its memtable is written out, which on an idle server is never. Counting tombstones would not
-//! do, since rows differ too much in size. So a sample of the removed rows is looked up in the files.
+//! A tombstone frees nothing until its memtable is flushed, which never happens on an idle server. Counting tombstones
+//! is not enough, because row sizes vary too much. So a sample of the deleted rows is looked up in the files.
 //!
-//! Overwrites are sampled from the memtable of an idle engine instead, so that writes do not pay for it.
+//! Overwrites are instead sampled by scanning the memtable of an idle engine, which adds no cost to writes.
 
 use std::collections::BTreeMap;
 
@@ -15,18 +15,20 @@ use super::store::Rows;
 
 /// Most rows in the sample.
 const SAMPLE_MAX: usize = 128;
-/// A memtable is scanned again when it has grown by this fraction, not for each write of a slow client.
+/// A memtable is rescanned only after growing by 1/`RESCAN_FRACTION`, not after each write of a slow client.
 const RESCAN_FRACTION: u64 = 64;
 
 #[derive(Default)]
 struct State {
-    /// Counts the memtables.
+    /// The sequence number of the current memtable.
     memtable: u64,
-    /// The removed rows whose hash ends with this many zero bits, and their bytes in the files once they were looked up.
+    /// The deleted rows whose hash has at least `zero_bits` trailing zeros, each with its size in the files once that
+    /// is known.
     sample: BTreeMap<Vec<u8>, Option<u64>>,
     zero_bits: u32,
     range_bytes: u64,
-    /// The memtable's entries at its last scan, and by how much its values were shorter than those in the files.
+    /// The memtable's entry count at the last scan. `overwritten_bytes` is how much shorter its values were than the
+    /// ones in the files.
     scanned_entries: u64,
     overwritten_bytes: u64,
 }
@@ -35,7 +37,8 @@ struct State {
 pub(super) struct DeadRows(Mutex<State>);
 
 impl DeadRows {
-    /// Notes a batch that was written, and the bytes of its removed ranges that nobody else remembers.
+    /// Samples the deletions of a written batch. `range_bytes` is the size of its deleted ranges that are too small for
+    /// `DeadRanges`.
     pub(super) fn note(&self, rows: &Rows, range_bytes: u64) {
         let state = &mut *self.0.lock();
         state.range_bytes += range_bytes;
@@ -50,13 +53,13 @@ impl DeadRows {
         }
     }
 
-    /// Notes that a new memtable has begun.
+    /// Must be called when a new memtable starts.
     pub(super) fn reset(&self) {
         let mut state = self.0.lock();
         *state = State { memtable: state.memtable + 1, ..State::default() };
     }
 
-    /// The bytes as far as [`estimate`](Self::estimate) has found them, before compression.
+    /// Returns the uncompressed size of the deleted rows, as far as [`estimate`](Self::estimate) has measured it.
     pub(super) fn bytes(&self) -> u64 {
         let state = self.0.lock();
         let sampled_bytes: u64 = state.sample.values().flatten().sum();
@@ -67,7 +70,7 @@ impl DeadRows {
         self.0.lock().sample.values().any(Option::is_none)
     }
 
-    /// Looks up the new rows of the sample. Slow; writes go on meanwhile.
+    /// Looks up the sizes of newly sampled rows. Slow; runs concurrently with writes.
     pub(super) fn estimate(&self, db: &DB) -> Result<(), rocksdb::Error> {
         let state = self.0.lock();
         let (memtable, sample) = (state.memtable, state.sample.clone());
@@ -84,7 +87,7 @@ impl DeadRows {
         Ok(())
     }
 
-    /// The bytes that [`scan`](Self::scan) has found, before compression.
+    /// Returns the uncompressed bytes that overwrites would free, as measured by [`scan`](Self::scan).
     pub(super) fn overwritten_bytes(&self) -> u64 {
         self.0.lock().overwritten_bytes
     }
@@ -94,7 +97,8 @@ impl DeadRows {
         entries > scanned + scanned / RESCAN_FRACTION
     }
 
-    /// Compares the values in a memtable of so many entries with those that they replace. Slow; writes go on meanwhile.
+    /// Compares a sample of the memtable's values with the ones that they replace. `entries` is the memtable's entry
+    /// count. Slow; runs concurrently with writes.
     pub(super) fn scan(&self, db: &DB, entries: u64) -> Result<(), rocksdb::Error> {
         let mut state = self.0.lock();
         state.scanned_entries = entries;
@@ -115,7 +119,7 @@ fn is_chosen(row: &[u8], zero_bits: u32) -> bool {
 
 fn files_only() -> ReadOptions {
     let mut options = ReadOptions::default();
-    // Without RocksDB's own log, this skips the memtables.
+    // With RocksDB's WAL disabled, this tier skips the memtables.
     options.set_read_tier(ReadTier::Persisted);
     options.fill_cache(false);
     options

@@ -1,4 +1,4 @@
-//! The typed operations.
+//! The `Engine` implementation of the row engines.
 
 use std::ops::Bound;
 
@@ -24,13 +24,13 @@ use crate::storage::{
 use crate::types::rng::Rng;
 use crate::types::{Db, UnixMs};
 
-/// Bytes of the fixed parts of a key's rows, and of what a file adds to each.
+/// Estimated overhead of each row of a key: its fixed fields, and the file format's own.
 const KEY_OVERHEAD_BYTES: usize = 48;
-/// Bytes that a file adds to a row of an element.
+/// Estimated overhead that the file format adds to an element row.
 const ROW_OVERHEAD_BYTES: usize = 12;
 
 impl RowEngine {
-    /// Makes a collection report the encoding of large ones, as one does that once was large.
+    /// Makes a collection report its non-compact encoding, whatever its size.
     fn make_big(&mut self, at: Address<'_>) -> StorageResult<()> {
         let old = self.known(at)?;
         let read =
@@ -40,7 +40,7 @@ impl RowEngine {
         self.replace(at, old, Some(&meta))
     }
 
-    /// About how many bytes the rows of a collection's elements take, by the first `samples`; 0 is all.
+    /// Estimates the size of a collection's element rows from the first `samples` rows, or from all if `samples` is 0.
     fn sampled_element_bytes(
         &self,
         (version, len): (u64, u64),
@@ -63,7 +63,7 @@ impl RowEngine {
 impl Engine for RowEngine {
     fn prefetch(&self, look_ups: &[LookUp<'_>]) {
         let runs = || look_ups.chunk_by(|one, next| one.at.key == next.at.key);
-        // A single lookup has no other to overlap with.
+        // Prefetching helps only if there are at least two lookups to overlap.
         if runs().nth(1).is_some() {
             let row = |at: Address<'_>| Some(key_row(self.order, self.databases.get(at.db)?.physical, at.slot, at.key));
             self.files.prefetch(&mut runs().filter_map(|run| row(run[0].at)));
@@ -99,7 +99,7 @@ impl Engine for RowEngine {
             Ok((meta.shape, body_bytes, meta.expires_at.is_some(), collection, self.trimmed_rows(meta)?))
         })?;
         let Some((shape, body_bytes, expires, collection, trimmed)) = found else { return Ok(None) };
-        // The key is in its own row, in the slot index of the B+ tree, and in the expiry index.
+        // The key is stored in its own row, and possibly in the B+ tree's slot index and in the expiry index.
         let copies = 1 + usize::from(self.order == KeyOrder::Bytes) + usize::from(expires);
         let key_bytes = (at.key.len() + KEY_OVERHEAD_BYTES) * copies + usize::from(is_digested(at.key)) * 32;
         let elements = match collection {
@@ -256,7 +256,7 @@ impl Engine for RowEngine {
             Object::Set(members) => self.put_set(at, members, SetEncoding::Intset, expires_at),
             Object::Zset(members) => self.put_zset(at, members, expires_at),
             Object::Stream(stream) => self.put_stream(at, &stream, expires_at),
-            // The time matters only for an expiry that is kept.
+            // `now` matters only for `Expiry::Keep`.
             Object::Extension(object) => {
                 self.put_extension(at, *object, expires_at.map_or(Expiry::Clear, Expiry::At), UnixMs(0))
             }
@@ -280,7 +280,7 @@ impl Engine for RowEngine {
             let meta = Meta { expires_at, edited, big, ..Meta::new(shape, to.key, &body) };
             self.replace(to, old, Some(&meta))?;
             if take {
-                // The rows of the elements do not name the key: they stay as they are.
+                // The element rows now belong to the new key, so they must not become garbage.
                 self.replace(from, known.map(|known| Known { collection: None, ..known }), None)?;
             }
         }

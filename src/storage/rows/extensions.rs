@@ -1,4 +1,5 @@
-//! Values of extension types as rows: a collection whose elements are the pages and, if it is long, the head.
+//! Values of extension types as rows. A value is a collection whose elements are its pages and, if it is long, its
+//! head.
 
 use super::RowEngine;
 use super::format::{
@@ -13,25 +14,24 @@ use crate::storage::{Address, Expiry, StorageError, StorageResult};
 use crate::types::UnixMs;
 use crate::types::extension::{AnyHead, ExtensionId, Head};
 
-/// A longer head has a row of its own, so that SCAN, TYPE, EXPIRE and RENAME do not read it.
+/// A longer head gets its own row, so that SCAN, TYPE, EXPIRE and RENAME do not read it.
 const INLINE_HEAD_MAX_BYTES: usize = 4096;
 
-/// The row of a long head.
+/// Returns the row key of a long head.
 pub(super) fn head_row(version: u64) -> Vec<u8> {
     element_row(version, b"")
 }
 
-/// The row of a page.
 pub(super) fn page_row(version: u64, number: u32) -> Vec<u8> {
     element_row(version, &number.to_be_bytes())
 }
 
-/// The head in the row of a key, unless it is long.
+/// Returns the head that is stored in the key's row, or `None` if the head has its own row.
 pub(super) fn inline_head<'r>(meta: &Meta<'r>) -> Option<&'r [u8]> {
     meta.body.get(COLLECTION_BYTES..).filter(|head| !head.is_empty())
 }
 
-/// The rows of a value besides that of its key.
+/// Describes a value's element rows.
 #[derive(Clone, Copy)]
 struct Layout {
     version: u64,
@@ -79,7 +79,6 @@ impl ExtensionView for RowValue<'_> {
     }
 }
 
-/// A value whose rows are being written.
 struct RowEdit<'a> {
     engine: &'a mut RowEngine,
     layout: Layout,
@@ -107,7 +106,7 @@ impl RowEdit<'_> {
         self.engine.wrote()
     }
 
-    /// Writes the head and the row of the key.
+    /// Writes the head and the key's row.
     fn finish(self, at: Address<'_>, old: Option<Known>, head: &Head, expires_at: Option<UnixMs>) -> StorageResult<()> {
         let (Layout { version, pages, has_head_row }, bytes) = (self.layout, head.encoded());
         let is_inline = (1..=INLINE_HEAD_MAX_BYTES).contains(&bytes.len());
@@ -124,7 +123,7 @@ impl RowEdit<'_> {
 }
 
 impl RowEngine {
-    /// Brings the rows of edited heads up to date. Call it before the rows are written or copied as a whole.
+    /// Encodes the edited heads into the overlay. Must be called before the overlay is written or all rows are copied.
     pub(super) fn encode_heads(&mut self) {
         self.heads.write(|version, bytes| self.overlay.put(head_row(version), bytes));
     }
@@ -171,7 +170,7 @@ impl ExtensionEngine for RowEngine {
         let Some(RowValue { known, layout, mut head, .. }) = self.extension_value(at, id, now)? else { return Ok(()) };
         let mut rows = RowEdit { engine: self, layout };
         let to_write = if rows.engine.heads.has(layout.version) {
-            // While this clone exists, an edit would copy the containers on its path.
+            // While this clone exists, an edit would have to copy the shared containers on its path.
             drop(head);
             let mut heads = std::mem::take(&mut rows.engine.heads);
             rows.engine.entry_open = true;

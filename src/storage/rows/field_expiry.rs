@@ -1,7 +1,10 @@
-//! Expiries of fields as rows: one for each field that expires, one that orders it by time, and one for the hash, by its
-//! earliest. [`format`](super::format) draws them.
+//! Hash field expiry in the row engines.
 //!
-//! A hash's own row tells its earliest expiry, so reads of a hash with nothing due read nothing more.
+//! Each expiring field has two rows: one that holds its expiry, and one that orders it by time. The hash has one more,
+//! in an index of hashes by their earliest field expiry. See [`format`](super::format).
+//!
+//! The row of the hash's key also holds the earliest expiry, so reading a hash with no expired fields needs no extra
+//! lookups.
 
 use super::RowEngine;
 use super::field_times::{FieldTimes, field_time_row, hash_body, split_field_time};
@@ -17,7 +20,7 @@ impl RowEngine {
         self.databases.get(db).is_some_and(|database| database.may_have_due_fields(now))
     }
 
-    /// Removes the rows of a field's expiry, and returns it. The earliest is to be settled afterwards.
+    /// Removes the rows of a field's expiry, and returns that expiry. The caller must then call `settle_earliest`.
     pub(super) fn forget_time(&mut self, times: &mut FieldTimes, field: &[u8]) -> StorageResult<Option<UnixMs>> {
         let Some(at) = field_time(&self.reads(), *times, field)? else { return Ok(None) };
         self.overlay.remove(element_row(times.expiries, field));
@@ -26,8 +29,8 @@ impl RowEngine {
         Ok(Some(at))
     }
 
-    /// Forgets the expiries of fields that are about to be set, of those that are due even if the others are kept.
-    /// Returns how many were due.
+    /// Clears the expiries of fields that are about to be set. With `keep`, clears only those that have passed. Returns
+    /// how many of the fields had expired.
     pub(super) fn forget_times(
         &mut self,
         times: &mut FieldTimes,
@@ -50,7 +53,7 @@ impl RowEngine {
         Ok(expired)
     }
 
-    /// Looks up the earliest expiry after expiries have been removed.
+    /// Recomputes the earliest expiry after expiries have been removed.
     pub(super) fn settle_earliest(&mut self, times: &mut Option<FieldTimes>) -> StorageResult<()> {
         let Some(times) = times else { return Ok(()) };
         let mut earliest = UnixMs(0);
@@ -79,7 +82,7 @@ impl RowEngine {
 
     pub(super) fn new_times(&mut self) -> FieldTimes {
         let expiries = self.new_version();
-        // The one after it is for the rows in order of time.
+        // Reserve the next version too, for the rows ordered by time.
         self.new_version();
         FieldTimes { expiries, count: 0, earliest: UnixMs(0) }
     }
@@ -97,7 +100,7 @@ impl RowEngine {
         self.replace(at, Some(old), Some(&meta))
     }
 
-    /// Removes up to `limit` fields of a hash that are due, and the hash with its last field.
+    /// Removes up to `limit` expired fields of a hash, and the hash itself if no field is left.
     fn expire_in(
         &mut self,
         at: Address<'_>,

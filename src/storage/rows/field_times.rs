@@ -1,5 +1,5 @@
-//! The bytes of rows about fields that expire, and what a hash's own row says of them; [`format`](super::format) draws
-//! them.
+//! Encodes the rows for hash field expiry, and the expiry summary in the row of a hash's key. See
+//! [`format`](super::format).
 
 use std::collections::BTreeMap;
 
@@ -10,28 +10,28 @@ use super::format::{
 use crate::storage::StorageResult;
 use crate::types::UnixMs;
 
-/// The row of a hash with a field that expires, the earliest at this time.
+/// Returns the row key that indexes a hash by its earliest field expiry `at`.
 pub(super) fn field_due_row(physical: Physical, at: UnixMs, key: &[u8]) -> Vec<u8> {
     let mut row = field_due_start(physical, at);
     push_part(&mut row, key);
     row
 }
 
-/// Start of the rows of hashes with fields that expire.
+/// Returns the prefix of a database's field expiry index.
 pub(super) fn field_due_prefix(physical: Physical) -> Vec<u8> {
     let mut row = row_with(b'Y', EXPIRY_HEADER_BYTES);
     push_physical(&mut row, physical);
     row
 }
 
-/// The same, of those whose earliest is at this time.
+/// Returns the prefix of the index rows of hashes whose earliest field expiry is `at`.
 pub(super) fn field_due_start(physical: Physical, at: UnixMs) -> Vec<u8> {
     let mut row = field_due_prefix(physical);
     push_time(&mut row, at);
     row
 }
 
-/// The row of a field in the order of expiry.
+/// Returns the row key that orders a field by expiry within its hash.
 pub(super) fn field_time_row(times: u64, at: UnixMs, field: &[u8]) -> Vec<u8> {
     let mut row = element_prefix(times);
     push_time(&mut row, at);
@@ -39,7 +39,7 @@ pub(super) fn field_time_row(times: u64, at: UnixMs, field: &[u8]) -> Vec<u8> {
     row
 }
 
-/// Time and field of such a row.
+/// Decodes the time and field of a `field_time_row`.
 pub(super) fn split_field_time<'r>(row: &'r [u8], value: &'r [u8]) -> StorageResult<(UnixMs, &'r [u8])> {
     const WHAT: &str = "field expiry row";
     let header = element_prefix(0).len();
@@ -47,19 +47,19 @@ pub(super) fn split_field_time<'r>(row: &'r [u8], value: &'r [u8]) -> StorageRes
     Ok((UnixMs(at.cast_signed()), index_name(&row[header + 8..], value)))
 }
 
-/// The expiries that a hash's row tells of.
+/// The summary of field expiries in the row of a hash's key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct FieldTimes {
-    /// Version of the elements that hold the expiries.
+    /// The version of the element rows that hold the expiries.
     pub(super) expiries: u64,
-    /// Fields that expire.
+    /// Number of fields with an expiry.
     pub(super) count: u64,
-    /// The earliest expiry, if there is any. While expiries are removed, a bound: none is before it.
+    /// The earliest expiry, if `count` is not 0. Only a lower bound while expiries are being removed.
     pub(super) earliest: UnixMs,
 }
 
 impl FieldTimes {
-    /// The expiries of a hash's fields, if any ever had one.
+    /// Decodes the summary. Returns `None` unless the key is a hash that has had a field expiry.
     pub(super) fn of(meta: &Meta<'_>) -> StorageResult<Option<Self>> {
         const WHAT: &str = "hash";
         if meta.shape != Shape::Hash || meta.body.len() == COLLECTION_BYTES {
@@ -74,12 +74,13 @@ impl FieldTimes {
         }))
     }
 
-    /// Version of the rows in order of time.
+    /// Returns the version of the rows that order the fields by expiry.
     pub(super) fn times(&self) -> u64 {
         self.expiries + 1
     }
 
-    /// The rows of fields in the order of expiry, from the earliest on: before it there are tombstones only.
+    /// Returns the range of the rows that order the fields by expiry. It starts at `earliest`, which skips older
+    /// tombstones.
     pub(super) fn rows(&self) -> RowRange {
         let prefix = element_prefix(self.times());
         let end = after_prefix(&prefix);
@@ -88,36 +89,37 @@ impl FieldTimes {
         RowRange { start, end }
     }
 
-    /// Those of fields that expire before a time.
+    /// Like `rows`, but only for fields that expire before `end`.
     pub(super) fn rows_before(&self, end: UnixMs) -> RowRange {
         let mut range = RowRange { end: element_prefix(self.times()), ..self.rows() };
         push_time(&mut range.end, end);
         range
     }
 
-    /// The earliest expiry.
+    /// Returns the earliest expiry, if any field has one.
     pub(super) fn due(&self) -> Option<UnixMs> {
         (self.count > 0).then_some(self.earliest)
     }
 }
 
-/// Most hashes of which the first row is known.
+/// Maximum number of hashes in `FirstTimes`.
 const FIRST_TIMES_MAX: usize = 1 << 12;
 
-/// Before which row a hash has none in the order of expiry, by [`FieldTimes::times`]. Where fields are given other expiries one by one,
-/// each look for the earliest would otherwise step over all that were removed. It is in memory only, and nobody sees the difference.
+/// A lower bound for each hash's first time-ordered row, keyed by [`FieldTimes::times`]. If fields get new expiries one
+/// by one, each search for the earliest would otherwise scan the tombstones of all earlier changes. Kept in memory
+/// only; no result depends on it.
 #[derive(Default)]
 pub(super) struct FirstTimes(BTreeMap<u64, Vec<u8>>);
 
 impl FirstTimes {
-    /// Where to look from.
+    /// Moves the start of `range` forward to the hash's bound.
     pub(super) fn narrow(&self, times: u64, range: &mut RowRange) {
         if let Some(first) = self.0.get(&times).filter(|first| **first > range.start) {
             range.start.clone_from(first);
         }
     }
 
-    /// This is the first row now.
+    /// Records `row` as the hash's first row.
     pub(super) fn found(&mut self, times: u64, row: &[u8]) {
         if self.0.len() >= FIRST_TIMES_MAX {
             self.0.clear();
@@ -125,7 +127,7 @@ impl FirstTimes {
         self.0.insert(times, row.to_vec());
     }
 
-    /// There is another row.
+    /// Lowers the hash's bound if the new `row` precedes it.
     pub(super) fn added(&mut self, times: u64, row: &[u8]) {
         if let Some(first) = self.0.get_mut(&times).filter(|first| row < &first[..]) {
             *first = row.to_vec();
@@ -133,7 +135,7 @@ impl FirstTimes {
     }
 }
 
-/// The body of a hash's row.
+/// Encodes the body in the row of a hash's key.
 pub(super) fn hash_body(version: u64, len: u64, times: Option<FieldTimes>) -> Vec<u8> {
     let mut body = collection_body(version, len).to_vec();
     if let Some(times) = times {

@@ -1,4 +1,4 @@
-//! Hashes: fields as element rows.
+//! Writes to hashes, whose fields are element rows.
 
 use super::RowEngine;
 use super::field_times::hash_body;
@@ -27,7 +27,7 @@ impl RowEngine {
         self.write_fields(at, (old, live), pairs, expires_at, (keep, now))
     }
 
-    /// Creates a hash at a key that is not there.
+    /// Creates a hash at a key that does not exist.
     pub(super) fn new_hash(
         &mut self,
         at: Address<'_>,
@@ -40,8 +40,8 @@ impl RowEngine {
         Ok(())
     }
 
-    /// Sets fields of the hash `live`, or of a new one that takes the place of `old`. They keep their expiries, if
-    /// `keep`.
+    /// Sets fields of the hash `live` or, if that is `None`, of a new hash that replaces `old`. With `keep`, existing
+    /// fields keep their expiries.
     fn write_fields(
         &mut self,
         at: Address<'_>,
@@ -60,14 +60,14 @@ impl RowEngine {
         let longest = self.encoding.hash_max_listpack_value;
         let mut big = live.is_some_and(|known| known.big);
         let mut added = 0;
-        // A view is of the files alone, so the overlay can be written while it is open.
+        // The view borrows only the files, so the overlay can be written while it is open.
         let mut view = None;
         for &(field, value) in pairs {
             big |= field.len() > longest || value.len() > longest;
             let row = element_row(version, field);
             let there = match self.overlay.get(&row) {
                 Some(value) => value.is_some(),
-                // A new version has no rows but those just written.
+                // A new version has no rows in the files.
                 None if kept.is_none() => false,
                 None => {
                     let view = match &mut view {

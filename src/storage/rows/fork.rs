@@ -1,7 +1,8 @@
-//! Private copies of keys in a row engine of their own, which never writes its overlay.
+//! Forks and views: private row engines that never flush their overlay.
 //!
-//! The row of a key is rewritten, so the fork has its own databases, indexes and counters. The rows of a collection keep their
-//! version. Those in the real overlay are copied, and the others are read from the real files (`loans`).
+//! A fork rewrites the row of each key that it includes, so it has its own databases, indexes and counters. The rows of
+//! a collection keep their version. Those in the real overlay are copied, and the others are read from the real files
+//! (`loans`).
 
 use std::path::Path;
 
@@ -12,12 +13,12 @@ use super::pinned::PinnedStore;
 use super::{FlushLimits, RowEngine};
 use crate::storage::{Address, StorageResult};
 
-/// The first version that a fork draws. No real engine comes so far.
+/// The first version that a fork allocates. No real engine reaches it.
 const FIRST_VERSION: u64 = 1 << 63;
 const NO_FLUSH: FlushLimits = FlushLimits { rows: usize::MAX, bytes: usize::MAX, backlog_bytes: usize::MAX };
 
 impl RowEngine {
-    /// An empty engine for copies of this one's keys.
+    /// Returns an empty fork, into which `include` copies keys of this engine.
     pub(in crate::storage) fn fork(&self) -> Self {
         let borrowed = Borrowed::default();
         let files = Box::new(PinnedStore(borrowed.clone()));
@@ -25,7 +26,8 @@ impl RowEngine {
         Self { borrowed, next_version: FIRST_VERSION, encoding: self.encoding.clone(), level: self.level, ..empty }
     }
 
-    /// An engine with all of this one's keys as they are now, which needs no lock. Unlike [`pin`](Self::pin), it writes nothing.
+    /// Returns a private engine with the current state of all keys, usable without the store's lock. Unlike
+    /// [`pin`](Self::pin), this writes nothing to the files.
     pub(in crate::storage) fn view(&self) -> StorageResult<Self> {
         let state = (self.state(), self.databases.copy());
         Ok(Self {
@@ -46,8 +48,8 @@ impl RowEngine {
         self.flush.rows == NO_FLUSH.rows
     }
 
-    /// Copies a key of another engine, due or not. It reads no element from the files. Returns the bytes of the elements that are
-    /// not in the files yet, which it has copied.
+    /// Copies the key `from` of the real engine to `at`, even if it has expired. Reads no elements from the files.
+    /// Returns the size of the elements that had to be copied because they are not in the files yet.
     pub(in crate::storage) fn include(
         &mut self,
         real: &Self,
@@ -59,7 +61,7 @@ impl RowEngine {
         let known = Known::of(&meta)?;
         let mut versions: Vec<u64> = known.collection.iter().map(|(version, _)| *version).collect();
         versions.extend(known.times.iter().flat_map(|times| [times.expiries, times.times()]));
-        // A key that is included already was renamed since. Two keys must not share rows.
+        // The value was already included under another key, and renamed since. Two keys must not share rows.
         if versions.iter().any(|&version| self.borrowed.has(version)) {
             return Err(outdated());
         }
@@ -75,7 +77,6 @@ impl RowEngine {
         self.replace(at, old, Some(&meta)).map(|()| copied_bytes)
     }
 
-    /// Approximate bytes of the overlay.
     pub(in crate::storage) fn overlay_bytes(&self) -> usize {
         self.overlay.bytes()
     }

@@ -1,11 +1,10 @@
-//! The bytes of rows.
+//! The on-disk format of rows.
 //!
-//! Integers are big-endian, so that they sort as numbers. `part` is the part of a row key that
-//! stands for a Redis key or field: the name itself, or, when it is longer than
-//! [`NAME_MAX_BYTES`], its first 400 bytes and its SHA-256. LMDB takes keys of at most 511 bytes and
-//! Redis' may have 512 MiB. A part of 432 bytes is always a digested one, since a plain part has at most
-//! 400; the value of the row then carries the full name. RocksDB has no such limit, but rows look
-//! the same in both, so that one test covers both.
+//! Integers are big-endian, so that they sort numerically. `part` is the piece of a row key that stands for a Redis key
+//! or field. It is the name itself or, for a name longer than [`NAME_MAX_BYTES`], its first 400 bytes and its SHA-256;
+//! such a name is *digested*, and the row's value holds it in full. This is needed because LMDB limits keys to 511
+//! bytes, while Redis allows 512 MiB. A part of 432 bytes is always digested, since a plain one has at most 400.
+//! RocksDB has no such limit, but uses the same format, so that one test covers both.
 //!
 //! ```text
 //! row key                                                        row value
@@ -14,17 +13,17 @@
 //! 'D' logical u16                                                physical u32, keys u64, keys with expiry u64
 //! 'K' physical u32  slot u16  hash u32  part     (LSM)           a key, see below
 //! 'K' physical u32  part                         (B+ tree)       a key, see below
-//! 'S' physical u32  slot u16  hash u32  part     (B+ tree)       the full name when digested, else empty
-//! 'J' number u64                                 (B+ tree)       rows of the slot index, see `btree::journal`
-//! 'X' physical u32  expires_at i64 with its sign flipped  part   the full name when digested, else empty
-//! 'Y' physical u32  due at i64 with its sign flipped  part       the same, of hashes by their earliest expiry of a field
-//! 'E' version u64   hash u32  part                               an element: [name length u32, name] when digested, then the value
+//! 'S' physical u32  slot u16  hash u32  part     (B+ tree)       slot index: the full name if digested, else empty
+//! 'J' number u64                                 (B+ tree)       deferred rows of the slot index, see `btree::journal`
+//! 'X' physical u32  expires_at i64 with its sign flipped  part   expiry index: the full name if digested, else empty
+//! 'Y' physical u32  due at i64 with its sign flipped  part       like 'X', for hashes by their earliest field expiry
+//! 'E' version u64   hash u32  part                               an element: [name length u32, name] if digested, then the value
 //! 'E' version u64   number u32                                   a page of a long string, see `strings`
 //! 'N' version u64   node u64                                     a node of a collection's tree, see `counted_btree`
-//! 'G' 0 version u64                                              elements u64: a dead collection
-//! 'G' 1 physical u32                                             row to go on at: a dead database
-//! 'G' 2 version u64  group u64                                   empty: a dead group of a stream
-//! 'G' 3 version u64  id                                          row to go on at: a stream's entries and nodes up to the id
+//! 'G' 0 version u64                                              garbage, a collection: elements u64
+//! 'G' 1 physical u32                                             garbage, a database: the row key to resume at
+//! 'G' 2 version u64  group u64                                   garbage, a stream's group: empty
+//! 'G' 3 version u64  id                                          garbage, a stream up to the ID: the row key to resume at
 //! ```
 //!
 //! The value of a key's row:
@@ -32,28 +31,27 @@
 //! ```text
 //! u8     bits 0-3: 0 string, 1 integer, 2 hash, 3 list, 4 set, 5 sorted set, 6 stream, 7 extension type, 8 paged string
 //!        bit 4: expires   bit 5: edited, so reported as raw   bit 6: left the compact encoding   bit 7: digested name
-//! u8     which extension type, if it is one
-//! i64    expires_at, when bit 4 is set
-//! u32 …  length and bytes of the full name, when bit 7 is set
-//! …      string: its bytes    integer: i64    collection: version u64, elements u64, then what its kind keeps besides:
-//!        paged string: its length u64; the elements are its pages, missing ones included
-//!        set: u8 1 when it is an intset
-//!        hash, once a field of it got an expiry: expiries u64, fields that expire u64, earliest expiry i64
-//!        extension type: its head, unless that is long and so the element with the empty name; the other elements are
-//!        its pages, named by their number as a u32
+//! u8     the extension type's ID, only for an extension type
+//! i64    expires_at, if bit 4 is set
+//! u32 …  length and bytes of the full name, if bit 7 is set
+//! …      string: its bytes    integer: i64    collection: version u64, elements u64, then depending on its kind:
+//!        paged string: its length u64; the element count is the number of pages, including missing ones
+//!        set: u8, 1 for an intset
+//!        hash that has had a field expiry: expiries u64, fields with an expiry u64, earliest expiry i64
+//!        extension type: its head, unless that is long and stored as the element with the empty name; the other
+//!        elements are its pages, named by their number as a u32
 //! ```
 //!
-//! The expiries of a hash's fields are elements of a version of their own, `expiries`, whose values are times (i64); in
-//! order of time they stand under the version after it, `times`:
+//! A hash stores its field expiries as elements under a separate version, `expiries`. The next version, `times`, orders
+//! them by time:
 //!
 //! ```text
 //! 'E' expiries u64  hash u32  part                               an element: expires_at i64
-//! 'E' times u64     expires_at i64 with its sign flipped  part   the full name when digested, else empty
+//! 'E' times u64     expires_at i64 with its sign flipped  part   the full name if digested, else empty
 //! ```
 //!
-//! `hash` is the low half of XXH3 of the name. It is what makes SCAN and HSCAN cursors stateless: a
-//! cursor is a position in the order of the rows, and names that share a position are visited in one
-//! step.
+//! `hash` is the low 32 bits of the name's XXH3. It makes SCAN and HSCAN stateless: a cursor is a position in row
+//! order, and names that share a position are returned in the same step.
 
 use std::ops::Range;
 
@@ -66,60 +64,58 @@ use crate::storage::{Kind, StorageError, StorageResult};
 use crate::types::extension::ExtensionId;
 use crate::types::{Db, SLOT_COUNT, Slot, StreamId, UnixMs};
 
-/// Version of the row format, in the state row.
+/// The version of the row format, stored in the state row.
 pub(super) const FORMAT_VERSION: u8 = 2;
-/// The state row had no term.
+/// The older format, whose state row has no term.
 const FORMAT_WITHOUT_TERM: u8 = 1;
-/// Longest name that a row key holds as it is.
+/// Longer names are digested in row keys.
 pub(super) const NAME_MAX_BYTES: usize = 400;
 const DIGEST_BYTES: usize = 32;
 const DIGESTED_PART_BYTES: usize = NAME_MAX_BYTES + DIGEST_BYTES;
-/// Longest row key LMDB takes.
+/// LMDB's limit on the length of a key.
 pub(super) const ROW_KEY_MAX_BYTES: usize = 511;
-/// Bytes of `'K' physical slot hash`, the longest header but one.
+/// Length of `'K' physical slot hash`.
 const POSITION_HEADER_BYTES: usize = 11;
 pub(super) const EXPIRY_HEADER_BYTES: usize = 13;
 const ELEMENT_HEADER_BYTES: usize = 13;
 const DATABASE_HEADER_BYTES: usize = 5;
 const NODE_ROW_BYTES: usize = 17;
-/// Bytes that every collection's body begins with.
+/// Length of the version and element count that start every collection's body.
 pub(super) const COLLECTION_BYTES: usize = 16;
 const GARBAGE_DATABASE: u8 = 1;
 const GARBAGE_GROUP: u8 = 2;
 const GARBAGE_TRIMMED: u8 = 3;
 const GARBAGE_VERSION: u8 = 0;
 
-// One more byte than the longest row: range ends are rows with a zero appended.
+// Leave room for one more byte, because a range may end at a row key with a zero appended.
 const _: () = assert!(DIGESTED_PART_BYTES + EXPIRY_HEADER_BYTES < ROW_KEY_MAX_BYTES);
 
-/// Row that holds the applied index and the counters of the engine.
+/// The key of the row that holds the engine's applied index and counters.
 pub(super) const STATE_ROW: &[u8] = b"A";
 
-/// The number a logical database's rows carry. Emptying a database gives it a new one, swapping two
-/// exchanges theirs.
+/// The number under which a logical database's rows are stored. FLUSHDB assigns a new one, and SWAPDB exchanges two.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Physical(pub(super) u32);
 
-/// How the rows of keys are ordered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum KeyOrder {
-    /// By slot and hash: cheap work on slots, no second index.
+    /// By slot and hash, which needs no separate slot index.
     Slot,
-    /// By the bytes of the key, with a slot index beside it.
+    /// Bytewise by key, with a separate slot index.
     Bytes,
 }
 
 pub(super) fn corrupt(what: &'static str, bytes: &[u8]) -> StorageError {
-    // The bytes are user data, and the error reaches logs and other clients.
+    // Leave out the bytes: they are user data, and the error reaches logs and other clients.
     StorageError::Corrupt { what, detail: format!("{} bytes that cannot be decoded", bytes.len()) }
 }
 
-/// The hash that orders names within a slot or a collection.
+/// Returns the hash that orders names within a slot or a collection.
 pub(super) fn name_hash(name: &[u8]) -> u32 {
     XxHash3_64::oneshot(name) as u32
 }
 
-/// Whether a row holds the digest of a name rather than the whole name.
+/// Returns whether a row key holds the name's prefix and digest instead of the whole name.
 pub(super) fn is_digested(name: &[u8]) -> bool {
     name.len() > NAME_MAX_BYTES
 }
@@ -143,24 +139,22 @@ fn part_room(name: &[u8]) -> usize {
     name.len().min(DIGESTED_PART_BYTES)
 }
 
-/// A half-open range of rows.
+/// A range of row keys, from `start` (inclusive) to `end` (exclusive).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct RowRange {
-    /// First row.
     pub(super) start: Vec<u8>,
-    /// First row that is not part of it.
     pub(super) end: Vec<u8>,
 }
 
 impl RowRange {
-    /// All rows that start with `prefix`, which starts with a tag and so is not all `0xff`.
+    /// Returns the range of rows that start with `prefix`, which must not consist only of `0xff` bytes.
     pub(super) fn with_prefix(prefix: Vec<u8>) -> Self {
         let end = after_prefix(&prefix);
         Self { start: prefix, end }
     }
 }
 
-/// The first row behind all those that start with `prefix`.
+/// Returns the smallest row key that is greater than all keys with this prefix.
 pub(super) fn after_prefix(prefix: &[u8]) -> Vec<u8> {
     let last = prefix.iter().rposition(|&byte| byte != 0xff).expect("a row starts with an ASCII tag");
     let mut end = prefix[..=last].to_vec();
@@ -168,7 +162,7 @@ pub(super) fn after_prefix(prefix: &[u8]) -> Vec<u8> {
     end
 }
 
-/// The first row behind `row`.
+/// Returns the smallest row key greater than `row`.
 pub(super) fn after_row(row: &[u8]) -> Vec<u8> {
     let mut next = Vec::with_capacity(row.len() + 1);
     next.extend_from_slice(row);
@@ -200,13 +194,12 @@ fn push_name(value: &mut Vec<u8>, name: &[u8]) {
 
 // ---- state and databases ----
 
-/// What the state row says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct StateRow {
     pub(super) applied: u64,
     pub(super) next_version: u64,
     pub(super) next_physical: u32,
-    /// The term of the last entry applied; 0 when it is not known.
+    /// The term of the last applied entry, or 0 if unknown.
     pub(super) term: u64,
 }
 
@@ -237,19 +230,16 @@ impl StateRow {
     }
 }
 
-/// The rows of all databases.
 pub(super) fn database_rows() -> RowRange {
     RowRange::with_prefix(b"D".to_vec())
 }
 
-/// The row of a logical database.
 pub(super) fn database_row(db: Db) -> Vec<u8> {
     let mut row = row_with(b'D', 2);
     row.extend_from_slice(&db.0.to_be_bytes());
     row
 }
 
-/// The value of a database's row.
 pub(super) fn database_value(physical: Physical, len: u64, expires: u64) -> Vec<u8> {
     let mut value = Vec::with_capacity(20);
     value.extend_from_slice(&physical.0.to_be_bytes());
@@ -258,7 +248,7 @@ pub(super) fn database_value(physical: Physical, len: u64, expires: u64) -> Vec<
     value
 }
 
-/// Number of a database, its physical number, its keys and those with an expiry.
+/// Decodes a database's row into its logical number, physical number, key count and count of keys with an expiry.
 pub(super) fn decode_database(row: &[u8], value: &[u8]) -> StorageResult<(Db, Physical, u64, u64)> {
     const WHAT: &str = "database row";
     if row.len() != 3 || value.len() != 20 {
@@ -270,23 +260,21 @@ pub(super) fn decode_database(row: &[u8], value: &[u8]) -> StorageResult<(Db, Ph
 
 // ---- positions: the order of SCAN ----
 
-/// A slot and a hash: below 2^46.
+/// A key's slot (14 bits) followed by its hash (32 bits).
 pub type Position = u64;
 
-/// Number of positions.
 pub(in crate::storage) const POSITION_COUNT: u64 = 1 << 46;
 
-/// The position of a key.
 pub(in crate::storage) fn position_of(slot: Slot, key: &[u8]) -> Position {
     u64::from(slot.0) << 32 | u64::from(name_hash(key))
 }
 
-/// The slot of a position.
 pub(super) fn slot_of_position(position: Position) -> Slot {
     Slot((position >> 32) as u16)
 }
 
-/// The positions of the wanted slots from `from` on. Neighbours make one run, which costs one seek.
+/// Returns the position ranges of the wanted slots, starting at `from`. Adjacent slots are merged into one range, which
+/// needs only one seek.
 pub(super) fn slot_runs(from: Position, is_wanted: impl Fn(Slot) -> bool) -> impl Iterator<Item = Range<Position>> {
     let mut next = slot_of_position(from).0;
     std::iter::from_fn(move || {
@@ -311,7 +299,7 @@ fn push_position(row: &mut Vec<u8>, position: Position) {
     row.extend_from_slice(&position.to_be_bytes()[2..]);
 }
 
-/// The rows in the order of SCAN, from a position to the end of the database.
+/// Returns the rows in SCAN order from `position` to the end of the database.
 pub(super) fn rows_from_position(order: KeyOrder, physical: Physical, position: Position) -> RowRange {
     let mut start = row_with(tag_of_positions(order), POSITION_HEADER_BYTES);
     push_physical(&mut start, physical);
@@ -320,7 +308,7 @@ pub(super) fn rows_from_position(order: KeyOrder, physical: Physical, position: 
     RowRange { start, end }
 }
 
-/// The position and the part of a row in the order of SCAN.
+/// Splits a row key in SCAN order into its position and its `part`.
 pub(super) fn split_position(row: &[u8]) -> StorageResult<(Position, &[u8])> {
     if row.len() < POSITION_HEADER_BYTES {
         return Err(corrupt("slot row", row));
@@ -330,7 +318,7 @@ pub(super) fn split_position(row: &[u8]) -> StorageResult<(Position, &[u8])> {
     Ok((u64::from_be_bytes(position), &row[POSITION_HEADER_BYTES..]))
 }
 
-/// The row of the slot index.
+/// Returns a key's row key in the slot index.
 pub(super) fn slot_row(physical: Physical, slot: Slot, key: &[u8]) -> Vec<u8> {
     positioned_row(b'S', physical, slot, key)
 }
@@ -343,19 +331,18 @@ fn positioned_row(tag: u8, physical: Physical, slot: Slot, key: &[u8]) -> Vec<u8
     row
 }
 
-/// The value of an index row: the name when the row holds only its digest.
+/// Returns the value of an index row: the full name if it is digested, otherwise empty.
 pub(super) fn index_value(name: &[u8]) -> Vec<u8> {
     if is_digested(name) { name.to_vec() } else { Vec::new() }
 }
 
-/// The name that an index row stands for.
+/// Returns the full name that an index row refers to.
 pub(super) fn index_name<'r>(part: &'r [u8], value: &'r [u8]) -> &'r [u8] {
     if is_digested(part) { value } else { part }
 }
 
 // ---- keys ----
 
-/// The row of a key.
 pub(super) fn key_row(order: KeyOrder, physical: Physical, slot: Slot, key: &[u8]) -> Vec<u8> {
     match order {
         KeyOrder::Slot => positioned_row(b'K', physical, slot, key),
@@ -368,14 +355,14 @@ pub(super) fn key_row(order: KeyOrder, physical: Physical, slot: Slot, key: &[u8
     }
 }
 
-/// Start of the rows of a database's keys.
+/// Returns the common prefix of the rows of a database's keys.
 pub(super) fn key_prefix(physical: Physical) -> Vec<u8> {
     let mut row = row_with(b'K', DATABASE_HEADER_BYTES + NAME_MAX_BYTES);
     push_physical(&mut row, physical);
     row
 }
 
-/// The part of a key's row.
+/// Returns the `part` of the row key of a Redis key.
 pub(super) fn key_part(order: KeyOrder, row: &[u8]) -> StorageResult<&[u8]> {
     let header = match order {
         KeyOrder::Slot => POSITION_HEADER_BYTES,
@@ -384,26 +371,20 @@ pub(super) fn key_part(order: KeyOrder, row: &[u8]) -> StorageResult<&[u8]> {
     row.get(header..).ok_or_else(|| corrupt("key row", row))
 }
 
-/// Form of a key's value.
+/// The stored representation of a key's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Shape {
-    /// A string kept as bytes.
+    /// A string stored as bytes.
     Bytes,
-    /// A string kept as an integer.
+    /// A string stored as an integer.
     Int,
-    /// A string whose pages are elements.
+    /// A long string whose pages are element rows.
     Paged,
-    /// A hash, whose fields are elements.
     Hash,
-    /// A list.
     List,
-    /// A set.
     Set,
-    /// A sorted set.
     Zset,
-    /// A stream.
     Stream,
-    /// A value of an extension type.
     Extension(ExtensionId),
 }
 
@@ -420,7 +401,7 @@ impl Shape {
         }
     }
 
-    /// Whether the value has rows of its own, under a version.
+    /// Returns whether the value has further rows, stored under a version.
     pub(super) fn is_collection(self) -> bool {
         !matches!(self, Self::Bytes | Self::Int)
     }
@@ -431,22 +412,22 @@ const FLAG_EDITED: u8 = 1 << 5;
 const FLAG_BIG: u8 = 1 << 6;
 const FLAG_DIGESTED: u8 = 1 << 7;
 
-/// What a key's row says, the body left where it is.
+/// The decoded value of a key's row. Borrows the name and the body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Meta<'r> {
     pub(super) shape: Shape,
     pub(super) expires_at: Option<UnixMs>,
-    /// A string that was edited in place.
+    /// The string was edited in place, so its encoding is `raw`.
     pub(super) edited: bool,
-    /// A hash that left the compact encoding.
+    /// The collection has left its compact encoding.
     pub(super) big: bool,
-    /// The full name when the row holds only its digest.
+    /// The full name, if the row key holds it in digested form.
     pub(super) name: Option<&'r [u8]>,
     pub(super) body: &'r [u8],
 }
 
 impl<'r> Meta<'r> {
-    /// A key without expiry or flags.
+    /// Creates the metadata of a key with no expiry and no flags set.
     pub(super) fn new(shape: Shape, key: &'r [u8], body: &'r [u8]) -> Self {
         let name = is_digested(key).then_some(key);
         Self { shape, expires_at: None, edited: false, big: false, name, body }
@@ -519,7 +500,7 @@ impl<'r> Meta<'r> {
         Ok(Self { shape, expires_at, edited: head & FLAG_EDITED != 0, big: head & FLAG_BIG != 0, name, body: rest })
     }
 
-    /// The key itself, given the part of its row.
+    /// Returns the full Redis key, given the `part` of its row key.
     pub(super) fn key<'k>(&self, part: &'k [u8]) -> &'k [u8]
     where
         'r: 'k,
@@ -527,12 +508,11 @@ impl<'r> Meta<'r> {
         self.name.unwrap_or(part)
     }
 
-    /// The number, of an integer.
+    /// Decodes the body of a `Shape::Int`.
     pub(super) fn int(&self) -> StorageResult<i64> {
         Ok(be_u64(self.body, "integer string")?.cast_signed())
     }
 
-    /// How a set is kept.
     pub(super) fn set_encoding(&self) -> SetEncoding {
         match self.body.get(COLLECTION_BYTES) {
             _ if self.big => SetEncoding::Hashtable,
@@ -541,7 +521,7 @@ impl<'r> Meta<'r> {
         }
     }
 
-    /// Version and number of elements, of a collection.
+    /// Returns the version and element count of a collection.
     pub(super) fn collection(&self) -> StorageResult<(u64, u64)> {
         const WHAT: &str = "collection";
         if self.body.len() < 16 {
@@ -551,7 +531,7 @@ impl<'r> Meta<'r> {
     }
 }
 
-/// The body of a collection's row, or its beginning.
+/// Encodes the version and element count that start a collection's body.
 pub(super) fn collection_body(version: u64, len: u64) -> [u8; 16] {
     let mut body = [0; 16];
     body[..8].copy_from_slice(&version.to_be_bytes());
@@ -559,7 +539,7 @@ pub(super) fn collection_body(version: u64, len: u64) -> [u8; 16] {
     body
 }
 
-/// The number that `bytes` are the decimal form of, if they are one's only decimal form.
+/// Parses `bytes` if they are the canonical decimal form of an `i64`.
 pub(super) fn canonical_int(bytes: &[u8]) -> Option<i64> {
     let digits = bytes.strip_prefix(b"-").unwrap_or(bytes);
     let canonical = match digits {
@@ -575,33 +555,32 @@ pub(super) fn canonical_int(bytes: &[u8]) -> Option<i64> {
 
 // ---- expiry ----
 
-/// Start of the expiry rows of a database.
+/// Returns the prefix of a database's expiry index.
 pub(super) fn expiry_prefix(physical: Physical) -> Vec<u8> {
     let mut row = row_with(b'X', EXPIRY_HEADER_BYTES);
     push_physical(&mut row, physical);
     row
 }
 
-/// Start of the expiry rows of a time.
+/// Returns the prefix of the expiry index rows for the time `at`.
 pub(super) fn expiry_start(physical: Physical, at: UnixMs) -> Vec<u8> {
     let mut row = expiry_prefix(physical);
     row.extend_from_slice(&(at.0.cast_unsigned() ^ 1 << 63).to_be_bytes());
     row
 }
 
-/// Appends a time so that rows sort by it.
+/// Appends a time with its sign bit flipped, so that byte order equals time order.
 pub(super) fn push_time(row: &mut Vec<u8>, at: UnixMs) {
     row.extend_from_slice(&(at.0.cast_unsigned() ^ 1 << 63).to_be_bytes());
 }
 
-/// The expiry row of a key.
 pub(super) fn expiry_row(physical: Physical, at: UnixMs, key: &[u8]) -> Vec<u8> {
     let mut row = expiry_start(physical, at);
     push_part(&mut row, key);
     row
 }
 
-/// Time and part of an expiry row.
+/// Splits a row key of an expiry index into its time and its `part`.
 pub(super) fn split_expiry(row: &[u8]) -> StorageResult<(UnixMs, &[u8])> {
     const WHAT: &str = "expiry row";
     if row.len() < EXPIRY_HEADER_BYTES {
@@ -613,14 +592,13 @@ pub(super) fn split_expiry(row: &[u8]) -> StorageResult<(UnixMs, &[u8])> {
 
 // ---- elements ----
 
-/// Start of the elements of a collection.
 pub(super) fn element_prefix(version: u64) -> Vec<u8> {
     let mut row = row_with(b'E', ELEMENT_HEADER_BYTES);
     row.extend_from_slice(&version.to_be_bytes());
     row
 }
 
-/// The elements of a collection from a hash on.
+/// Returns the range of a collection's elements whose name hash is at least `hash`.
 pub(super) fn elements_from(version: u64, hash: u32) -> RowRange {
     let mut start = element_prefix(version);
     let end = after_prefix(&start);
@@ -628,7 +606,6 @@ pub(super) fn elements_from(version: u64, hash: u32) -> RowRange {
     RowRange { start, end }
 }
 
-/// The row of an element.
 pub(super) fn element_row(version: u64, name: &[u8]) -> Vec<u8> {
     let mut row = row_with(b'E', ELEMENT_HEADER_BYTES + part_room(name));
     row.extend_from_slice(&version.to_be_bytes());
@@ -637,7 +614,6 @@ pub(super) fn element_row(version: u64, name: &[u8]) -> Vec<u8> {
     row
 }
 
-/// The value of an element's row.
 pub(super) fn element_value(name: &[u8], value: &[u8]) -> Vec<u8> {
     if !is_digested(name) {
         return value.to_vec();
@@ -648,7 +624,7 @@ pub(super) fn element_value(name: &[u8], value: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Hash, name and value of an element.
+/// Decodes an element row into its name hash, name and value.
 pub(super) fn decode_element<'r>(row: &'r [u8], bytes: &'r [u8]) -> StorageResult<(u32, &'r [u8], &'r [u8])> {
     const WHAT: &str = "element row";
     if row.len() < ELEMENT_HEADER_BYTES {
@@ -664,19 +640,17 @@ pub(super) fn decode_element<'r>(row: &'r [u8], bytes: &'r [u8]) -> StorageResul
     }
 }
 
-/// The value in an element's row, when the name is known.
+/// Returns the value in an element row, without the full name that precedes it if `name` is digested.
 pub(super) fn element_body<'r>(name: &[u8], bytes: &'r [u8]) -> StorageResult<&'r [u8]> {
     if is_digested(name) { Ok(split_name(bytes, "element row")?.1) } else { Ok(bytes) }
 }
 
-/// Start of the nodes of a collection's tree.
 pub(super) fn node_prefix(version: u64) -> Vec<u8> {
     let mut row = row_with(b'N', NODE_ROW_BYTES);
     row.extend_from_slice(&version.to_be_bytes());
     row
 }
 
-/// The row of a node of a collection's tree.
 pub(super) fn node_row(version: u64, node: u64) -> Vec<u8> {
     let mut row = node_prefix(version);
     row.extend_from_slice(&node.to_be_bytes());
@@ -685,16 +659,15 @@ pub(super) fn node_row(version: u64, node: u64) -> Vec<u8> {
 
 // ---- garbage ----
 
-/// Something dead whose rows are still there.
+/// Deleted data whose rows have not been swept yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Garbage {
-    /// The elements of a collection.
+    /// A collection, by version.
     Collection(u64),
-    /// The rows of a database.
     Database(Physical),
-    /// The rows of a group of a stream, by the stream's version.
+    /// A consumer group, by the stream's version and the group's ID.
     Group(u64, u64),
-    /// The entries and nodes of a stream, by its version, up to an id. Feature level 8 brought it.
+    /// A stream's entries and nodes up to an ID, by the stream's version. Needs feature level 8.
     Trimmed(u64, StreamId),
 }
 
@@ -739,15 +712,14 @@ impl Garbage {
     }
 }
 
-/// Behind all garbage rows.
+/// Greater than the key of every garbage row.
 pub(super) const GARBAGE_END: &[u8] = b"H";
 
-/// All garbage rows.
 pub(super) fn garbage_rows() -> RowRange {
     RowRange { start: b"G".to_vec(), end: GARBAGE_END.to_vec() }
 }
 
-/// The number of elements a dead collection had.
+/// Decodes the element count in a deleted collection's garbage row.
 pub(super) fn decode_garbage_len(value: &[u8]) -> StorageResult<u64> {
     be_u64(value, "garbage row")
 }
@@ -804,7 +776,7 @@ mod tests {
         assert!(Meta::decode(&[FLAG_EXPIRES, 1]).is_err());
         assert!(Meta::decode(&[FLAG_DIGESTED, 0, 0, 0, 9, 1]).is_err());
         assert!(StateRow::decode(b"x").is_err());
-        // As format 1 has it.
+        // A state row in format 1.
         let old = b"\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x04\0\0\0\x05";
         let read = StateRow::decode(old).unwrap();
         assert_eq!((read.applied, read.next_version, read.next_physical, read.term), (2, 4, 5, 0));

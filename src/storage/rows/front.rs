@@ -1,9 +1,9 @@
-//! Where an index begins whose first rows are removed all the time.
+//! Tracks the start of an index whose first rows are constantly being deleted.
 //!
-//! An LSM tree has the places of removed rows for a while, and a search for the first row steps over them. The first row that was
-//! found last time is a bound that saves this. A row that is added before it does not move the bound back, which would bring
-//! all of those places back with it: a few such rows are remembered one by one. All this is in memory only, and nobody sees
-//! the difference.
+//! A search for the first row of an LSM tree has to skip the tombstones of deleted rows. Starting at the first row
+//! found last time avoids that. A row added before this bound does not move it back, which would expose those
+//! tombstones again. Instead, a limited number of such *early* rows are kept in a map. All of this is in memory only,
+//! and no result depends on it.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -15,15 +15,15 @@ use super::overlay::Merged;
 use super::store::VisitRow;
 use crate::storage::StorageResult;
 
-/// Most rows that are remembered one by one.
+/// Maximum number of early rows. Beyond that, the bound moves back.
 const EARLY_MAX: usize = 1024;
-/// The length of a row from which on none is: one of a long name has the name as its value.
+/// A larger row moves the bound back instead of being kept. Rows can be large because their value holds any digested
+/// name in full.
 const EARLY_MAX_BYTES: usize = 4096;
 
-/// The beginning of an index.
 #[derive(Debug, Default)]
 pub(super) struct Front {
-    /// All rows before this one are among the early ones.
+    /// Every row before this key is in `early`.
     first: Mutex<Vec<u8>>,
     early: BTreeMap<Vec<u8>, Vec<u8>>,
 }
@@ -35,7 +35,7 @@ impl Clone for Front {
 }
 
 impl Front {
-    /// Notes that a row was written.
+    /// Must be called when a row of the index is written.
     pub(super) fn added(&mut self, row: &[u8], value: &[u8]) {
         let first = self.first.get_mut();
         if row >= &first[..] {
@@ -50,22 +50,23 @@ impl Front {
         }
     }
 
-    /// Notes that a row was removed.
+    /// Must be called when a row of the index is deleted.
     pub(super) fn removed(&mut self, row: &[u8]) {
         self.early.remove(row);
     }
 
-    /// Whether there may be a row before `end`.
+    /// Returns whether there may be a row before `end`.
     pub(super) fn may_have_any(&self, end: &[u8]) -> bool {
         !self.early.is_empty() || &self.first.lock()[..] < end
     }
 
-    /// Visits the rows of a range until `visit` wants no more. There must be none before the range.
+    /// Visits the rows of a range until `visit` returns false. The index must have no rows before the range.
     pub(super) fn walk(&self, reads: &Merged<'_>, range: RowRange, visit: &mut VisitRow<'_>) -> StorageResult<()> {
         self.walk_without(reads, range, |_, _| false, visit)
     }
 
-    /// The same, but hidden rows count as removed. The front must be rebuilt before a row stops being hidden.
+    /// Like `walk`, but treats hidden rows as deleted. The `Front` must be reset before a hidden row becomes visible
+    /// again.
     pub(super) fn walk_without(
         &self,
         reads: &Merged<'_>,

@@ -1,7 +1,7 @@
-//! All rows of an engine as of one moment, to be copied to another replica beside service.
+//! A snapshot of all rows of an engine, for copying to another replica while the shard keeps serving.
 //!
 //! ```text
-//! chunk = (row | value)*, each behind its length, as `codec::reader` has it
+//! chunk = (row key | value)*, each prefixed with its length as in `codec::reader`
 //! ```
 
 use super::format::after_row;
@@ -9,10 +9,10 @@ use super::store::{FrozenRows, OrderedStore, Rows};
 use crate::codec::{Reader, push_sized};
 use crate::storage::{StorageError, StorageResult};
 
-/// Bytes at which a chunk is closed.
+/// A chunk is closed once it reaches this size.
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// The rows of a chunk.
+/// Decodes a chunk.
 pub(super) fn rows_of(chunk: &[u8]) -> StorageResult<Rows> {
     let corrupt = |error: crate::codec::DecodeError| StorageError::Corrupt { what: "rows", detail: error.to_string() };
     let mut reader = Reader::new(chunk, "chunk of rows");
@@ -27,7 +27,7 @@ pub(super) fn rows_of(chunk: &[u8]) -> StorageResult<Rows> {
 /// The rows of a pinned store, verified as they are read.
 pub(super) struct PinnedRows {
     store: Box<dyn OrderedStore>,
-    /// Where the next chunk starts; `None` after the last.
+    /// The row key at which the next chunk starts, or `None` after the last chunk.
     next: Option<Vec<u8>>,
 }
 

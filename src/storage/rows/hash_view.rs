@@ -10,22 +10,21 @@ use crate::storage::{ScanCursor, StorageError, StorageResult};
 use crate::types::UnixMs;
 use crate::types::rng::Rng;
 
-/// Largest hash from which a random field is drawn by counting, with an exactly uniform distribution.
+/// Up to this many fields, a random field is chosen by index, which is exactly uniform.
 const COUNTED_MAX: u64 = 128;
 
-/// From larger ones it is drawn among this many after a random place, which evens out the gaps
-/// between hashes.
+/// In a larger hash, it is chosen among this many fields after a random name hash. That evens out the bias from unequal
+/// gaps between hashes.
 const RANDOM_WINDOW: u64 = 16;
 
-/// A read view of a hash kept as rows.
 pub struct RowHash<'a> {
     reads: Merged<'a>,
     version: u64,
     len: u64,
     big: bool,
-    /// The expiries of fields, if any ever had one.
+    /// `None` if the hash has never had a field expiry.
     times: Option<FieldTimes>,
-    /// The same with the time of reading, if any is due.
+    /// `times` and the time of the read, if any field has expired by then.
     due: Option<(FieldTimes, UnixMs)>,
 }
 
@@ -35,26 +34,22 @@ impl<'a> RowHash<'a> {
         Self { reads, version, len, big, times: None, due: None }
     }
 
-    /// The same hash as of a time: fields that have expired by then are not seen.
+    /// Returns the view as of `now`, which hides expired fields.
     pub(super) fn at(self, times: Option<FieldTimes>, now: UnixMs) -> Self {
         let due = times.filter(|times| times.due().is_some_and(|at| now > at)).map(|times| (times, now));
         Self { times, due, ..self }
     }
 
-    /// Number of fields, those included that have expired and were not yet removed.
+    /// Returns the number of fields, including expired ones that have not been swept yet.
     pub fn len(&self) -> u64 {
         self.len
     }
 
-    /// Never true: empty hashes do not exist.
+    /// Always false, because empty hashes do not exist.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// The value of a field.
-    ///
-    /// # Errors
-    /// When the files cannot be read.
     pub fn get(&self, field: &[u8]) -> StorageResult<Option<Cow<'a, [u8]>>> {
         if self.is_due(field)? {
             return Ok(None);
@@ -63,7 +58,7 @@ impl<'a> RowHash<'a> {
         self.reads.get_with(&row, |bytes| Ok(Cow::Owned(element_body(field, bytes)?.to_vec())))
     }
 
-    /// Whether a field has expired.
+    /// Returns whether a field has expired.
     fn is_due(&self, field: &[u8]) -> StorageResult<bool> {
         match self.due {
             Some((times, now)) => Ok(field_time(&self.reads, times, field)?.is_some_and(|at| now > at)),
@@ -71,10 +66,7 @@ impl<'a> RowHash<'a> {
         }
     }
 
-    /// Whether all fields have expired.
-    ///
-    /// # Errors
-    /// When the files cannot be read.
+    /// Returns whether all fields have expired.
     pub fn is_expired(&self) -> StorageResult<bool> {
         let Some((times, now)) = self.due.filter(|(times, _)| times.count == self.len) else { return Ok(false) };
         let mut is_expired = true;
@@ -85,10 +77,7 @@ impl<'a> RowHash<'a> {
         Ok(is_expired)
     }
 
-    /// Number of fields that have not expired.
-    ///
-    /// # Errors
-    /// When the files cannot be read.
+    /// Returns the number of fields that have not expired.
     pub fn live_len(&self) -> StorageResult<u64> {
         let mut live = self.len;
         if let Some((times, now)) = self.due {
@@ -100,10 +89,7 @@ impl<'a> RowHash<'a> {
         Ok(live)
     }
 
-    /// The expiry of a field, if the field is there.
-    ///
-    /// # Errors
-    /// When the files cannot be read.
+    /// Returns `None` if the field is absent or expired, and `Some(None)` if it has no expiry.
     pub fn field_expiry(&self, field: &[u8]) -> StorageResult<Option<Option<UnixMs>>> {
         if self.is_due(field)? || !self.contains(field)? {
             return Ok(None);
@@ -114,28 +100,21 @@ impl<'a> RowHash<'a> {
         }
     }
 
-    /// Whether any field has an expiry.
     pub fn has_expiries(&self) -> bool {
         self.times.is_some_and(|times| times.count > 0)
     }
 
-    /// Is true if a field has expired and waits for the sweep.
+    /// Returns whether any field has expired and has not been swept yet.
     pub fn has_due_fields(&self) -> bool {
         self.due.is_some()
     }
 
-    /// Whether a field is there, expired or not.
-    ///
-    /// # Errors
-    /// When the files cannot be read.
+    /// Returns whether a field exists, even if it has expired.
     pub(super) fn contains(&self, field: &[u8]) -> StorageResult<bool> {
         self.reads.contains(&element_row(self.version, field))
     }
 
-    /// Visits every field, in the order of their hashes.
-    ///
-    /// # Errors
-    /// When the files cannot be read.
+    /// Visits the fields that have not expired, ordered by name hash.
     pub fn for_each(&self, visit: &mut VisitField<'_>) -> StorageResult<()> {
         self.reads.walk(&RowRange::with_prefix(element_prefix(self.version)), &mut |row, bytes| {
             let (_, field, value) = decode_element(row, bytes)?;
@@ -143,11 +122,8 @@ impl<'a> RowHash<'a> {
         })
     }
 
-    /// One step of `HSCAN`. The cursor is one more than the hash to go on at; fields of the same hash are
-    /// visited in one step. A compact hash is visited whole, also where it has become that since the walk began.
-    ///
-    /// # Errors
-    /// When the files cannot be read.
+    /// Runs one step of `HSCAN`. The cursor is the name hash to resume at, plus 1. Fields with the same name hash are
+    /// visited in the same step. A compact hash is visited whole, whatever the cursor.
     pub fn scan(&self, cursor: ScanCursor, count: usize, visit: &mut VisitField<'_>) -> StorageResult<ScanCursor> {
         if !self.big {
             self.for_each(visit)?;
@@ -170,10 +146,7 @@ impl<'a> RowHash<'a> {
         Ok(next)
     }
 
-    /// Visits one field chosen at random; none if all have expired.
-    ///
-    /// # Errors
-    /// When the files cannot be read.
+    /// Visits one random field, or none if all have expired.
     pub fn random(&self, rng: &mut Rng, visit: &mut VisitField<'_>) -> StorageResult<()> {
         let len = self.live_len()?;
         if len == 0 {
@@ -181,7 +154,7 @@ impl<'a> RowHash<'a> {
         }
         let (from, skip) =
             if len <= COUNTED_MAX { (0, rng.below(len)) } else { (rng.next_u64() as u32, rng.below(RANDOM_WINDOW)) };
-        // From the place to the end, then from the beginning.
+        // Scan from the random start to the end, then wrap around.
         let mut left = skip;
         let mut found = false;
         for start in [from, 0] {
@@ -210,7 +183,7 @@ impl<'a> RowHash<'a> {
     }
 }
 
-/// The expiry of a field.
+/// Looks up a field's expiry.
 pub(super) fn field_time(reads: &Merged<'_>, times: FieldTimes, field: &[u8]) -> StorageResult<Option<UnixMs>> {
     reads.get_with(&element_row(times.expiries, field), |bytes| {
         let body = element_body(field, bytes)?;

@@ -1,7 +1,8 @@
-//! Keeps large heads of extension types decoded, so that a small read or edit does not cost the whole value.
+//! Caches large heads of extension types in decoded form, so that a small read or edit need not process the whole
+//! value.
 //!
-//! A head here takes precedence over its row. An edited one is encoded when the overlay is written, so the files still hold the
-//! state at the end of an entry. No result depends on what is here.
+//! A cached head takes precedence over its row. An edited head is encoded when the overlay is written, so the files
+//! still hold the state at the end of an entry. No result depends on which heads are cached.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicUsize;
@@ -12,24 +13,24 @@ use parking_lot::Mutex;
 use crate::storage::extension::NOTED_EDITS_MAX;
 use crate::types::extension::{AnyHead, Head, Undo};
 
-/// A head that takes this much memory never fits into the row of its key, so its edits leave that row as it is.
+/// Minimum size of a cached head. Such a head never fits into its key's row, so editing it leaves that row unchanged.
 const HEAD_MIN_BYTES: usize = 256 << 10;
 const ALL_MAX_BYTES: usize = 256 << 20;
-/// They count towards `maxmemory`, and may take this part of it.
+/// Cached heads count against `maxmemory`, and may use `maxmemory` divided by this.
 const MAXMEMORY_DIVISOR: u64 = 16;
 const IDLE_PERIODS_MAX: u32 = 30;
 
-/// Of all engines of the process.
+/// The total over all engines of the process.
 static USED_BYTES: AtomicUsize = AtomicUsize::new(0);
 static LIMIT_BYTES: AtomicUsize = AtomicUsize::new(ALL_MAX_BYTES);
 
-/// Fits the memory for decoded heads to `maxmemory`, which is 0 if there is no limit.
+/// Sets the cache's size limit from `maxmemory`, where 0 means unlimited.
 pub fn limit_decoded_heads(maxmemory: u64) {
     let share = if maxmemory == 0 { usize::MAX } else { (maxmemory / MAXMEMORY_DIVISOR) as usize };
     LIMIT_BYTES.store(share.min(ALL_MAX_BYTES), Relaxed);
 }
 
-/// Bytes that count as used until it is dropped.
+/// Subtracts its size from `USED_BYTES` when dropped.
 struct Counted(usize);
 
 impl Drop for Counted {
@@ -40,7 +41,7 @@ impl Drop for Counted {
 
 struct Kept {
     head: Head,
-    /// Its row is outdated.
+    /// The head was edited, so its row is stale.
     is_unwritten: bool,
     idle_periods: u32,
     bytes: Counted,
@@ -57,17 +58,17 @@ fn is_worth_keeping(head: &Head) -> bool {
     head.bytes() >= HEAD_MIN_BYTES && USED_BYTES.load(Relaxed) + head.bytes() <= LIMIT_BYTES.load(Relaxed)
 }
 
-/// How a rollback gets a head back.
+/// The information that a rollback needs to restore a head.
 #[derive(Default)]
 struct Before {
-    /// Otherwise its row has it.
+    /// If false, the head's row has the old state, so nothing needs journaling.
     was_unwritten: bool,
     edits: Vec<Undo>,
-    /// The head after those edits, if it has changed further or is no longer kept.
+    /// A copy of the head after `edits`, made when journaling stops or the head leaves the cache.
     copy: Option<Head>,
 }
 
-/// The heads of an engine's values without pages, by version.
+/// An engine's cached heads, by version. Only values without pages are cached.
 #[derive(Default)]
 pub(super) struct Heads {
     kept: Mutex<BTreeMap<u64, Kept>>,
@@ -86,24 +87,24 @@ impl Heads {
         self.kept.lock().contains_key(&version)
     }
 
-    /// The head, if its row is outdated.
+    /// Returns the head if its row is stale.
     pub(super) fn unwritten(&self, version: u64) -> Option<Head> {
         self.kept.lock().get(&version).filter(|kept| kept.is_unwritten).map(|kept| kept.head.clone())
     }
 
-    /// May keep a head that was decoded from its row.
+    /// Caches a head that was decoded from its row, if it is large enough and the cache has room.
     pub(super) fn offer(&self, version: u64, head: &Head) {
         if is_worth_keeping(head) {
             self.kept.lock().entry(version).or_insert_with(|| Kept::new(head.clone(), false));
         }
     }
 
-    /// Gives a fork what the real engine has of a value.
+    /// Copies the real engine's cached head of a value, if any, into a fork.
     pub(super) fn copy_from(&mut self, real: &Self, version: u64) {
         self.kept.get_mut().extend(real.get(version).map(|head| (version, Kept::new(head, true))));
     }
 
-    /// The heads whose rows are outdated.
+    /// Returns a copy with only the heads whose rows are stale.
     pub(super) fn copy_unwritten(&self) -> Self {
         let mut copy = Self::default();
         for (&version, kept) in self.kept.lock().iter().filter(|(_, kept)| kept.is_unwritten) {
@@ -112,7 +113,8 @@ impl Heads {
         copy
     }
 
-    /// Edits a head that is kept. Returns it if it is kept no longer, and its row has to be written.
+    /// Edits a cached head. Returns the head if it has left the cache with unwritten changes; the caller must then
+    /// write its row.
     pub(super) fn edit(&mut self, version: u64, edit: &mut dyn FnMut(&mut dyn AnyHead) -> bool) -> Option<Head> {
         let Kept { mut head, mut is_unwritten, .. } = self.kept.get_mut().remove(&version).expect("it is kept");
         let first = Before { was_unwritten: is_unwritten, ..Before::default() };
@@ -139,7 +141,7 @@ impl Heads {
 
     pub(super) fn roll_back(&mut self) {
         let kept = self.kept.get_mut();
-        // They may have been decoded from rows that are rolled back.
+        // Clean heads may have been decoded from rows that are being rolled back.
         kept.retain(|_, kept| kept.is_unwritten);
         for (version, Before { was_unwritten, edits, copy }) in self.savepoint.take().unwrap_or_default() {
             let latest = kept.remove(&version).map(|kept| kept.head);
@@ -151,7 +153,7 @@ impl Heads {
         }
     }
 
-    /// Passes the stored form of each edited head to `write`.
+    /// Passes the encoding of each edited head to `write`, and marks it as clean.
     pub(super) fn write(&mut self, mut write: impl FnMut(u64, Vec<u8>)) {
         for (&version, kept) in self.kept.get_mut() {
             if std::mem::take(&mut kept.is_unwritten) {
@@ -160,12 +162,12 @@ impl Heads {
         }
     }
 
-    /// Drops the head of a value whose rows are swept.
+    /// Evicts the head of a value whose rows are being swept.
     pub(super) fn forget(&mut self, version: u64) {
         self.kept.get_mut().remove(&version);
     }
 
-    /// Drops the heads that were not used for a while.
+    /// Evicts the clean heads that have not been used for `IDLE_PERIODS_MAX` periods.
     pub(super) fn start_period(&self) {
         self.kept.lock().retain(|_, kept| {
             kept.idle_periods += 1;
@@ -173,7 +175,7 @@ impl Heads {
         });
     }
 
-    /// Whether a head that nobody uses is kept only because it is not written yet.
+    /// Returns whether an idle head stays cached only because it has not been written yet.
     pub(super) fn awaits_write(&self) -> bool {
         self.kept.lock().values().any(|kept| kept.is_unwritten && kept.idle_periods >= IDLE_PERIODS_MAX)
     }

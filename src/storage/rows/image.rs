@@ -1,16 +1,16 @@
-//! The keys of some slots as bytes, for a row engine of another shard.
+//! Slot images: serialises the keys of some slots, and loads them into a row engine of another shard.
 //!
 //! ```text
 //! chunk   := record*
 //! record  := 0: u8 | database: u16 | key | the value of the key's row       a new key
-//!            1: u8 | database: u16 | key                                    a collection of the last chunk goes on
-//!            2 + table: u8 | the row behind its version | its value         a row of that collection
-//! table   := 0: elements   1: nodes   2: expiries of fields   3: the same in order of time
+//!            1: u8 | database: u16 | key                                    continues the previous chunk's collection
+//!            2 + table: u8 | the row key after its version | its value      a row of the current collection
+//! table   := 0: elements   1: nodes   2: field expiries   3: field expiries ordered by time
 //! ```
 //!
-//! Keys, rows and values stand behind their lengths, as `codec::reader` has it. Rows travel as they are, so a value keeps its
-//! encoding and every order. The loader draws its own versions and makes the rows of the indexes. A key's row comes before
-//! its elements, so that removing a half-loaded key makes them garbage.
+//! Keys, row keys and values are prefixed with their lengths, as in `codec::reader`. Rows are transferred unchanged, so
+//! a value keeps its encoding and internal order. The loader allocates its own versions and builds the index rows. A
+//! key's row precedes its elements, so removing a partly loaded key turns them into garbage.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -37,10 +37,10 @@ const NEW_KEY: u8 = 0;
 const SAME_KEY: u8 = 1;
 const FIRST_TABLE: u8 = 2;
 const TABLES: u8 = 4;
-/// With this a chunk has 2,048 rows at most.
+/// The weight added per row, which limits a chunk to 2,048 rows.
 const ROW_WEIGHT_BYTES: usize = SLOT_CHUNK_BYTES / 2048;
 
-/// The beginning of the rows of one of a value's tables, if it has that table.
+/// Returns the row prefix of one of a value's tables, or `None` if the value lacks that table.
 fn table_prefix(known: &Known, table: u8) -> Option<Vec<u8>> {
     let (version, _) = known.collection?;
     let times = known.times.filter(|times| times.count > 0);
@@ -53,7 +53,6 @@ fn table_prefix(known: &Known, table: u8) -> Option<Vec<u8>> {
     }
 }
 
-/// A chunk that is being written.
 #[derive(Default)]
 struct Chunk {
     bytes: Vec<u8>,
@@ -61,7 +60,8 @@ struct Chunk {
 }
 
 impl Chunk {
-    /// Its size, with rows counted as bytes. The loader's clients wait for a whole chunk, and its time is proportional to the rows.
+    /// Returns the size plus a fixed weight per row. Loading a chunk blocks the target's clients for a time
+    /// proportional to its rows.
     fn weight(&self) -> usize {
         self.bytes.len() + self.rows * ROW_WEIGHT_BYTES
     }
@@ -78,18 +78,18 @@ impl Chunk {
     }
 }
 
-/// A collection whose rows are being written.
+/// A collection that is only partly serialised.
 struct Unfinished {
     key: Vec<u8>,
     known: Known,
     trimmed: Vec<RowRange>,
     table: u8,
-    /// The row to go on at; empty at the beginning of a table.
+    /// The row key to resume at; empty at the start of a table.
     next: Vec<u8>,
 }
 
 impl Unfinished {
-    /// Writes rows until the chunk weighs `full`. Returns whether all are written.
+    /// Appends rows until the chunk's weight reaches `full`. Returns whether the collection is complete.
     fn write(&mut self, reads: &Merged<'_>, chunk: &mut Chunk, full: usize) -> StorageResult<bool> {
         while self.table < TABLES {
             let next = std::mem::take(&mut self.next);
@@ -101,7 +101,7 @@ impl Unfinished {
                         self.next = row.to_vec();
                         return Ok(false);
                     }
-                    // The rows of a destroyed group wait for the sweep. The loader would keep them forever.
+                    // Skip the unswept rows of a destroyed group, which the loader would keep forever.
                     if let Some((version, group)) = group_of_row(row).filter(|_| self.known.kind == Kind::Stream) {
                         if live_group != Some(group) && reads.contains(&Garbage::Group(version, group).row())? {
                             self.next = after_prefix(&group_prefix(version, group));
@@ -125,22 +125,22 @@ impl Unfinished {
     }
 }
 
-/// The walk over one database.
+/// The progress of the scan over one database.
 struct Walk {
     db: Db,
     physical: Physical,
-    /// The position to resume from, and the row there. Several keys may share a position.
+    /// The position and row key to resume at. The row key is needed because several keys may share a position.
     next: (Position, Vec<u8>),
     unfinished: Option<Unfinished>,
-    /// The counts of the living database. They learn what the walk finds, so that nobody has to walk these slots under the
+    /// The live database's slot counts. The scan updates them, so that these slots need not be scanned under the
     /// shard's lock once they are hidden.
     counts: Arc<Mutex<SlotCounts>>,
-    /// The same as of the image.
+    /// A copy of `counts` from when the image was taken.
     counts_then: SlotCounts,
     found: Vec<SlotCount>,
 }
 
-/// Some slots of a row engine as of one moment.
+/// A snapshot of some slots of a row engine.
 pub(in crate::storage) struct RowImage {
     pinned: RowEngine,
     slots: SlotSet,
@@ -148,7 +148,7 @@ pub(in crate::storage) struct RowImage {
 }
 
 impl RowImage {
-    /// The next chunk; `None` after the last.
+    /// Returns the next chunk, or `None` after the last.
     pub(in crate::storage) fn next(&mut self) -> StorageResult<Option<Vec<u8>>> {
         let mut chunk = Chunk::default();
         while let Some(walk) = self.walks.front_mut() {
@@ -167,13 +167,13 @@ impl RowImage {
 }
 
 impl Walk {
-    /// Writes keys until the chunk is full. Returns whether all are written.
+    /// Appends keys until the chunk is full. Returns whether the database is complete.
     fn write(&mut self, engine: &RowEngine, slots: &SlotSet, chunk: &mut Chunk) -> StorageResult<bool> {
         let reads = engine.reads();
         self.found.resize(SLOT_COUNT.into(), SlotCount::default());
         if let Some(unfinished) = &mut self.unfinished {
             chunk.push_key(SAME_KEY, self.db, &unfinished.key);
-            // The key does not count: it may be longer than a chunk.
+            // The repeated key does not count against the limit, because it may be longer than a chunk.
             if !unfinished.write(&reads, chunk, chunk.weight() + SLOT_CHUNK_BYTES)? {
                 return Ok(false);
             }
@@ -212,8 +212,8 @@ impl Walk {
 }
 
 impl RowEngine {
-    /// Holds on to the keys of some slots, hidden and due ones included; `None` if there is certainly none. Must be called
-    /// between entries.
+    /// Takes an image of some slots, including hidden and expired keys. Returns `None` if they are known to be empty.
+    /// Must be called between log entries.
     pub(in crate::storage) fn slot_image(&mut self, slots: &SlotSet) -> StorageResult<Option<RowImage>> {
         let mut walks = VecDeque::new();
         for (db, database) in self.databases.iter().filter(|(_, database)| database.len > 0) {
@@ -236,8 +236,8 @@ impl RowEngine {
         Ok(Some(RowImage { pinned: self.pin()?, slots: slots.clone(), walks }))
     }
 
-    /// Adds the keys and rows of a chunk. A key that `admits` refuses counts as damage, and so does one that is there
-    /// already. What stands before the damage is loaded.
+    /// Loads a chunk. A key that `admits` rejects, or that already exists, is reported as corruption. The records
+    /// before an error stay loaded.
     pub(in crate::storage) fn load_admitted(
         &mut self,
         chunk: &[u8],
@@ -270,7 +270,7 @@ impl RowEngine {
         Ok(())
     }
 
-    /// Writes the row of a new key, with versions of this engine.
+    /// Writes the row of a new key, replacing its versions with newly allocated ones.
     fn load_key(&mut self, at: Address<'_>, value: &[u8]) -> StorageResult<Known> {
         const VERSION_BYTES: usize = size_of::<u64>();
         let theirs = Meta::decode(value)?;

@@ -1,18 +1,19 @@
-//! Lets a caller stop the reads of rows that run on its thread, and so abandon a command half way.
+//! Lets a caller make the row reads on its thread fail, and so abort a command midway.
 //!
-//! Only work without lasting effect may be interrupted: a read, or a write to a [view](crate::storage::store::Store::view).
+//! Only work without lasting effects may be interrupted: a read, or a write to a
+//! [view](crate::storage::store::Store::view).
 
 use std::cell::Cell;
 use std::io;
 
 use crate::storage::StorageResult;
 
-/// When to stop.
+/// The condition on which reads start to fail.
 #[derive(Clone, Copy)]
 pub(crate) enum Stop {
-    /// Once so many bytes of rows have been read.
+    /// After this many bytes of rows have been read from the files.
     AfterBytes(usize),
-    /// Once this holds. It is asked before each lookup, and after every few kilobytes of a walk.
+    /// Once the function returns true. It is called before each lookup in the files, and periodically during a scan.
     When(fn() -> bool),
 }
 
@@ -27,7 +28,7 @@ thread_local! {
     static STATE: Cell<State> = const { Cell::new(State::Unwatched) };
 }
 
-/// Restores a state when it is dropped, also after a panic.
+/// Restores the previous state when dropped, even after a panic.
 struct Restore(State);
 
 impl Drop for Restore {
@@ -36,7 +37,8 @@ impl Drop for Restore {
     }
 }
 
-/// Runs work whose reads of rows fail from the stop on. `None` if any did, whatever the work has made of that error.
+/// Runs `work`, and makes its row reads fail once `stop` is reached. Returns `None` if any read was interrupted, even
+/// if `work` ignored the error.
 #[inline]
 pub(crate) fn interruptible<T>(stop: Stop, work: impl FnOnce() -> T) -> Option<T> {
     let _restore = Restore(STATE.replace(State::Watched(stop)));
@@ -44,7 +46,7 @@ pub(crate) fn interruptible<T>(stop: Stop, work: impl FnOnce() -> T) -> Option<T
     (!is_interrupted()).then_some(result)
 }
 
-/// The result of some work, and about how many bytes of rows it has read from the files.
+/// Runs `work`, and returns its result and roughly how many bytes of rows it read from the files.
 #[cfg(test)]
 pub(crate) fn bytes_read<T>(work: impl FnOnce() -> T) -> (T, usize) {
     let _restore = Restore(STATE.replace(State::Watched(Stop::AfterBytes(usize::MAX))));
@@ -53,7 +55,7 @@ pub(crate) fn bytes_read<T>(work: impl FnOnce() -> T) -> (T, usize) {
     (result, usize::MAX - left)
 }
 
-/// Whether the result of the current work will be dropped.
+/// Returns whether the current work was interrupted, in which case its result will be discarded.
 #[inline]
 pub(crate) fn is_interrupted() -> bool {
     matches!(STATE.get(), State::Interrupted)
@@ -66,7 +68,7 @@ pub(super) fn note_read(bytes: usize) {
     }
 }
 
-/// To be called before a read of the files.
+/// Returns an error if the work must stop. Call this before reading the files.
 #[inline]
 pub(super) fn check() -> StorageResult<()> {
     match STATE.get() {

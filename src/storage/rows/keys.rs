@@ -1,4 +1,4 @@
-//! Looking up and replacing the row of a key.
+//! Looks up and replaces the row of a key.
 
 use super::RowEngine;
 use super::field_times::{FieldTimes, field_due_row};
@@ -10,7 +10,7 @@ use crate::storage::{Address, StorageError, StorageResult};
 use crate::types::UnixMs;
 
 impl RowEngine {
-    /// What `read` makes of a key's row, expired or not.
+    /// Calls `read` on a key's row, even if the key has expired.
     pub(super) fn read_key<T>(
         &self,
         reads: &Merged<'_>,
@@ -22,7 +22,7 @@ impl RowEngine {
         reads.get_with(&row, |value| read(&Meta::decode(value)?))
     }
 
-    /// What `read` makes of a live key's row.
+    /// Calls `read` on a key's row, unless the key has expired.
     pub(super) fn read_live<T>(
         &self,
         reads: &Merged<'_>,
@@ -35,14 +35,14 @@ impl RowEngine {
         Ok(found.flatten())
     }
 
-    /// A key, expired or not.
+    /// Returns the attributes of a key, even if it has expired.
     pub(super) fn known(&self, at: Address<'_>) -> StorageResult<Option<Known>> {
         let Some(database) = self.databases.get(at.db) else { return Ok(None) };
         self.reads().known(&key_row(self.order, database.physical, at.slot, at.key))
     }
 
-    /// What `read` makes of the row of a live key that ought to hold a collection: no long string is read again to see that
-    /// it is none.
+    /// Like `read_live`, for a key that should hold a collection. Remembers long strings, so that repeated `WrongType`
+    /// errors do not reread them.
     pub(super) fn read_collection<T>(
         &self,
         reads: &Merged<'_>,
@@ -65,8 +65,8 @@ impl RowEngine {
         Ok(found.flatten())
     }
 
-    /// Puts a key's row in the place of `old`, or removes it, and keeps the indexes, the counters and
-    /// the garbage in step. All changes of keys come through here.
+    /// Replaces a key's row, whose current state is `old`, or removes it if `new` is `None`. Updates the indexes,
+    /// counters and garbage rows accordingly. Every change to a key goes through here.
     pub(super) fn replace(&mut self, at: Address<'_>, old: Option<Known>, new: Option<&Meta<'_>>) -> StorageResult<()> {
         let new_known = new.map(Known::of).transpose()?;
         if let Some(savepoint) = &mut self.savepoint {
@@ -92,7 +92,8 @@ impl RowEngine {
         self.wrote()
     }
 
-    /// Brings the indexes and the counters from one state of a key to another. Returns the physical number of its database.
+    /// Updates the indexes and counters for a key that changes from `old` to `new`. Returns the physical number of its
+    /// database.
     #[inline]
     pub(super) fn index_key(&mut self, at: Address<'_>, old: Option<Known>, new: Option<Known>) -> Physical {
         let database = self.databases.get_mut(at.db);
@@ -153,7 +154,7 @@ impl RowEngine {
         }
     }
 
-    /// Notes the rows of a dead hash's expiries as garbage.
+    /// Marks the field expiry rows of a deleted hash as garbage.
     pub(super) fn note_field_garbage(&mut self, times: Option<FieldTimes>) {
         if let Some(times) = times.filter(|times| times.count > 0) {
             for version in [times.expiries, times.times()] {
@@ -162,7 +163,7 @@ impl RowEngine {
         }
     }
 
-    /// A version no collection had.
+    /// Allocates a version that has never been used.
     pub(super) fn new_version(&mut self) -> u64 {
         let version = self.next_version;
         self.next_version += 1;

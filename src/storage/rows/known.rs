@@ -1,4 +1,4 @@
-//! The facts that a key's row holds besides its value.
+//! The attributes in a key's row, without the value.
 
 use super::field_times::FieldTimes;
 use super::format::Meta;
@@ -6,18 +6,18 @@ use crate::storage::sets::SetEncoding;
 use crate::storage::{Expiry, Kind, StorageError, StorageResult};
 use crate::types::UnixMs;
 
-/// What is known of a key that is there, expired or not.
+/// The attributes of an existing key, which may have expired.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Known {
     pub(super) kind: Kind,
     pub(super) expires_at: Option<UnixMs>,
-    /// A hash that left the compact encoding.
+    /// The collection has left its compact encoding.
     pub(super) big: bool,
-    /// How a set is kept.
+    /// Meaningful only for a set.
     pub(super) set_encoding: SetEncoding,
-    /// The expiries of a hash's fields.
+    /// The summary of a hash's field expiries.
     pub(super) times: Option<FieldTimes>,
-    /// Version and length of a collection.
+    /// The version and element count of a collection.
     pub(super) collection: Option<(u64, u64)>,
 }
 
@@ -34,23 +34,21 @@ impl Known {
         })
     }
 
-    /// Whether reads see the key.
     pub(super) fn is_live(&self, now: UnixMs) -> bool {
         is_live(self.expires_at, now)
     }
 
-    /// Fails when the key holds another kind of value.
+    /// Returns `WrongType` if the key holds another kind of value.
     pub(super) fn expect_kind(self, kind: Kind) -> StorageResult<Self> {
         if self.kind == kind { Ok(self) } else { Err(StorageError::WrongType) }
     }
 }
 
-/// Whether reads see a key with this expiry.
 pub(super) fn is_live(expires_at: Option<UnixMs>, now: UnixMs) -> bool {
     expires_at.is_none_or(|at| now <= at)
 }
 
-/// The expiry of a key that is written.
+/// Returns a key's expiry after a write.
 pub(super) fn expires_at(old: Option<Known>, expiry: Expiry, now: UnixMs) -> Option<UnixMs> {
     match expiry {
         Expiry::Clear => None,

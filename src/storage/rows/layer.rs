@@ -1,4 +1,5 @@
-//! Sorted rows in memory, with a Bloom filter: most lookups are for rows that were not changed lately.
+//! A sorted in-memory layer of row changes. It has a Bloom filter, because most lookups are for rows that were not
+//! changed recently.
 
 use std::ops::Bound;
 
@@ -7,17 +8,16 @@ use twox_hash::XxHash3_64;
 use super::format::RowRange;
 use super::store::Rows;
 
-/// Bytes a row takes besides its key and value: two vectors and its share of a node.
+/// Memory overhead of a row: two `Vec`s and its share of a map node.
 const ROW_OVERHEAD_BYTES: usize = 64;
-/// Up to this many rows, a search costs no more than the filter.
+/// Up to this many rows there is no filter, because searching the map is as cheap.
 const UNFILTERED_ROWS_MAX: usize = 16;
-/// Rows for each word of the filter at which it is rebuilt with eight times the size.
+/// At this many rows per filter word, the filter is rebuilt at eight times the size.
 const WORD_ROWS_MAX: usize = 4;
 
-/// A row and its value, which is `None` if the row is removed.
+/// A row key and its value, which is `None` if the row is deleted.
 pub(super) type Change<'a> = (&'a Vec<u8>, &'a Option<Vec<u8>>);
 
-/// Rows that were written or removed.
 #[derive(Clone, Default)]
 pub(super) struct Layer {
     rows: Rows,
@@ -26,7 +26,7 @@ pub(super) struct Layer {
     bytes: usize,
 }
 
-/// The word of a filter that stands for a row, and the row's bits in it.
+/// Returns the index of a row's filter word, and the row's bits in that word.
 #[inline]
 fn filter_bits(row: &[u8], words: usize) -> (usize, u64) {
     let hash = XxHash3_64::oneshot(row);
@@ -40,7 +40,7 @@ fn add_to_filter(filter: &mut [u64], row: &[u8]) {
 }
 
 impl Layer {
-    /// Notes a change, and returns the one that it replaces.
+    /// Records a change, and returns the change that it replaces.
     pub(super) fn insert(&mut self, row: Vec<u8>, value: Option<Vec<u8>>) -> Option<Option<Vec<u8>>> {
         if self.rows.len() >= UNFILTERED_ROWS_MAX.max(self.filter.len() * WORD_ROWS_MAX) {
             self.filter = vec![0; (2 * self.rows.len()).next_power_of_two()];
@@ -59,21 +59,21 @@ impl Layer {
         old
     }
 
-    /// Forgets the change of a row, so that what is below shows through.
+    /// Discards the change to a row, which exposes the row in the lower layers.
     pub(super) fn forget(&mut self, row: &[u8]) {
         if let Some(value) = self.rows.remove(row) {
             self.bytes -= row.len() + ROW_OVERHEAD_BYTES + value.map_or(0, |bytes| bytes.len());
         }
     }
 
-    /// Adds the changes of an older layer, except where this one has replaced them.
+    /// Merges in the changes of an older layer. This layer's changes take precedence.
     pub(super) fn add_older(&mut self, older: Self) {
         for (row, value) in std::mem::replace(self, older).rows {
             self.insert(row, value);
         }
     }
 
-    /// The value of a row, `Some(None)` if it is removed.
+    /// Returns `None` if the row is unchanged in this layer, and `Some(None)` if it is deleted.
     #[inline]
     pub(super) fn get(&self, row: &[u8]) -> Option<Option<&[u8]>> {
         if !self.filter.is_empty() {
@@ -85,7 +85,6 @@ impl Layer {
         self.rows.get(row).map(Option::as_deref)
     }
 
-    /// The changes in a range, in order or in reverse.
     pub(super) fn range<'a>(&'a self, range: &'a RowRange, reverse: bool) -> impl Iterator<Item = Change<'a>> {
         let mut rows = self.rows.range::<[u8], _>((Bound::Included(&range.start[..]), Bound::Excluded(&range.end[..])));
         std::iter::from_fn(move || if reverse { rows.next_back() } else { rows.next() })
@@ -95,7 +94,7 @@ impl Layer {
         &self.rows
     }
 
-    /// Approximate bytes of rows and values.
+    /// Returns the approximate memory used.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }

@@ -5,35 +5,26 @@ use super::overlay::Merged;
 use crate::storage::StorageResult;
 use crate::storage::lists::VisitElement;
 
-/// A read view of a list kept as rows.
 pub struct RowList<'a> {
     pub(super) reads: Merged<'a>,
     pub(super) tree: CountedBTree,
 }
 
 impl RowList<'_> {
-    /// Number of elements.
     pub fn len(&self) -> u64 {
         self.tree.len()
     }
 
-    /// Never true: empty lists do not exist.
+    /// Always false, because empty lists do not exist.
     pub fn is_empty(&self) -> bool {
         self.tree.len() == 0
     }
 
-    /// The element at an index.
-    ///
-    /// # Errors
-    /// When the files cannot be read.
     pub fn get(&self, index: u64) -> StorageResult<Option<Vec<u8>>> {
         self.tree.get(&self.reads, index, <[u8]>::to_vec)
     }
 
-    /// Visits the elements from the one at index `from` on, either way.
-    ///
-    /// # Errors
-    /// When the files cannot be read.
+    /// Visits the elements starting at index `from`, towards the head if `reverse` is set.
     pub fn walk(&self, from: u64, reverse: bool, visit: &mut VisitElement<'_>) -> StorageResult<()> {
         self.tree.walk(&self.reads, from, reverse, &mut |element| Ok(visit(element)))
     }

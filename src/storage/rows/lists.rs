@@ -1,4 +1,4 @@
-//! Lists: elements in a counted tree by position.
+//! Lists, stored as a counted B+ tree ordered by position.
 
 use std::ops::Range;
 
@@ -14,13 +14,13 @@ use crate::storage::lists::ListEnd;
 use crate::storage::{Address, Kind, ListEngine, ListRead, StorageError, StorageResult};
 use crate::types::UnixMs;
 
-/// Bytes of a collection's body before the head of its tree.
+/// Length of the version and element count that precede the tree's head in the body.
 const COLLECTION_BYTES: usize = 16;
-/// A longer list that loses all its elements is left to the sweep.
+/// Emptying a longer list leaves its rows to the garbage sweep.
 const REMOVED_AT_ONCE_MAX: u64 = 4096;
 
 impl RowEngine {
-    /// What is at a key, and its list, if it holds one that has not expired.
+    /// Returns the key's attributes, and its list unless the key has expired.
     fn open_list(&self, at: Address<'_>, now: UnixMs) -> StorageResult<(Option<Known>, Option<CountedBTree>)> {
         let reads = self.reads();
         let found = self.read_key(&reads, at, |meta| {
@@ -34,7 +34,7 @@ impl RowEngine {
         Ok(found.map_or((None, None), |(known, tree)| (Some(known), tree)))
     }
 
-    /// About how many bytes the elements of a list take; see [`CountedBTree::sampled_bytes`].
+    /// Estimates the size of a list's elements; see [`CountedBTree::sampled_bytes`].
     pub(super) fn sampled_list_bytes(&self, at: Address<'_>, samples: usize, now: UnixMs) -> StorageResult<usize> {
         match self.list(at, now)? {
             Some(ListRead::Rows(list)) => list.tree.sampled_bytes(&list.reads, samples),
@@ -42,7 +42,7 @@ impl RowEngine {
         }
     }
 
-    /// Writes a list's row after its elements were changed, or removes it with the last element.
+    /// Writes the row of a list's key after its elements have changed, or removes the key if the list is empty.
     fn close_list(
         &mut self,
         at: Address<'_>,
@@ -51,7 +51,7 @@ impl RowEngine {
         expires_at: Option<UnixMs>,
     ) -> StorageResult<()> {
         if tree.len() == 0 {
-            // Its rows are gone already.
+            // The nodes are already deleted, so there is no garbage.
             let emptied = old.map(|known| Known { collection: Some((tree.version(), 0)), ..known });
             return self.replace(at, emptied, None);
         }
@@ -61,7 +61,7 @@ impl RowEngine {
         self.replace(at, old, Some(&meta))
     }
 
-    /// Removes ranges of a list's elements, which are in order, apart and not empty.
+    /// Removes ranges of elements. The ranges must be sorted, disjoint and non-empty.
     fn remove_elements(
         &mut self,
         at: Address<'_>,
@@ -72,7 +72,7 @@ impl RowEngine {
         if removed == tree.len() && removed > REMOVED_AT_ONCE_MAX {
             return self.replace(at, Some(old), None);
         }
-        // Short elements share a node.
+        // Short elements share a node, and so a tombstone.
         let tombstone_bytes =
             |bytes: u64| (TOMBSTONE_BYTES * bytes).div_ceil(NODE_MAX_BYTES as u64).min(TOMBSTONE_BYTES);
         if self.is_worth_rewriting(&tree, removed, tombstone_bytes)?
@@ -85,7 +85,7 @@ impl RowEngine {
         self.close_list(at, Some(old), &tree, old.expires_at)
     }
 
-    /// Changes the list at a key, if it has one.
+    /// Calls `change` on the list at a key, if it exists.
     fn change_list(
         &mut self,
         at: Address<'_>,
@@ -192,7 +192,7 @@ mod tests {
         sync(engine);
     }
 
-    /// A list with a million elements, in the files.
+    /// Creates a list of a million elements and flushes it to the files.
     fn million(name: &str, path: &std::path::Path) -> (RowEngine, std::sync::Arc<super::super::tests::Watch>) {
         let (mut engine, watch) = open_watched(name, path);
         let elements: Vec<Vec<u8>> = (0..1_000_000).map(|n| format!("element:{n:07}").into_bytes()).collect();

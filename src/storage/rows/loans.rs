@@ -1,8 +1,8 @@
-//! An engine's files as forks see them: as they were when a key was included.
+//! Lets forks read an engine's files as they were when a key was included in the fork.
 //!
-//! A loan reads the files themselves until the engine writes them. Just before that, the engine pins them for the loan. So most
-//! forks cost no pin. The engine owns files and pins, and a loan refers to them weakly: no fork keeps an engine from being closed
-//! or replaced. Its reads fail from then on.
+//! A *loan* reads the live files until the engine next writes to them. Just before that write, the engine pins a
+//! snapshot for the loan, so most forks need no snapshot. The engine owns the files and the pins, and a loan holds only
+//! a weak reference. A fork therefore cannot keep an engine from being closed or replaced; its reads fail from then on.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
@@ -13,22 +13,22 @@ use super::pinned::Pinned;
 use super::store::{OrderedStore, VisitRow};
 use crate::storage::{StorageError, StorageResult};
 
-/// Most pins of an engine. Each takes one of LMDB's readers, which snapshots need too. The oldest is given up.
+/// Maximum number of pins per engine; the oldest is dropped first. Each takes an LMDB reader slot, which snapshots also
+/// need.
 const PINS_MAX: usize = 256;
 
-/// The files between two writes; `None` if they could not be pinned.
+/// The state of the files between two writes. `None` if it could not be pinned, or the engine was closed.
 pub(super) struct Loan(Mutex<Option<Weak<dyn OrderedStore>>>);
 
-/// The loans of an engine.
 #[derive(Default)]
 pub(super) struct Lender {
-    /// That of the files as they are.
+    /// The loan for the current state of the files.
     current: Mutex<Weak<Loan>>,
     pins: VecDeque<(Weak<Loan>, Arc<dyn OrderedStore>)>,
 }
 
 impl Lender {
-    /// A loan of the files as they are.
+    /// Returns a loan of the current state of the files.
     pub(super) fn lend(&self, files: &Arc<dyn OrderedStore>) -> Arc<Loan> {
         let mut current = self.current.lock();
         let loan = current.upgrade().unwrap_or_else(|| Arc::new(Loan(Mutex::new(Some(Arc::downgrade(files))))));
@@ -36,7 +36,7 @@ impl Lender {
         loan
     }
 
-    /// Pins the files if a fork reads them, and lets go of the pins that none does.
+    /// Pins the files if a fork has a loan of their current state, and drops the pins that no fork uses.
     pub(super) fn before_write(&mut self, files: &dyn OrderedStore) {
         self.pins.retain(|(loan, _)| loan.strong_count() > 0);
         let Some(loan) = std::mem::take(self.current.get_mut()).upgrade() else { return };
@@ -57,27 +57,28 @@ impl Drop for Lender {
     }
 }
 
-/// The files of a fork: the rows of some versions, each from its loan, and no others. Clones share them.
+/// A fork's substitute for files: it exposes only the rows of certain versions, each through its loan. Clones share the
+/// state.
 #[derive(Clone, Default)]
 pub(super) struct Borrowed(Arc<Mutex<BTreeMap<u64, Arc<Loan>>>>);
 
-/// The error of a fork that cannot follow its engine. It does not count as damage.
+/// Returns the error for a fork whose source data is no longer available. It does not count as damage.
 pub(super) fn outdated() -> StorageError {
     std::io::Error::other("the stored value was replaced while a transaction was using it").into()
 }
 
 impl Borrowed {
-    /// Whether the rows of a version are shown.
+    /// Returns whether the rows of a version are exposed.
     pub(super) fn has(&self, version: u64) -> bool {
         self.0.lock().contains_key(&version)
     }
 
-    /// Shows the rows of a version.
+    /// Exposes the rows of a version.
     pub(super) fn add(&self, version: u64, loan: Arc<Loan>) {
         self.0.lock().insert(version, loan);
     }
 
-    /// The files that have a row, if it is shown.
+    /// Returns the files to read a row from, or `None` if the row is not exposed.
     fn files_of(&self, row: &[u8]) -> StorageResult<Option<Arc<dyn OrderedStore>>> {
         let [b'E' | b'N', rest @ ..] = row else { return Ok(None) };
         let Some(version) = rest.first_chunk::<8>() else { return Ok(None) };
@@ -95,7 +96,7 @@ impl Pinned for Borrowed {
         view.get(row, found)
     }
 
-    /// No walk goes over two versions.
+    /// No scan spans two versions, so `start` determines the loan.
     fn walk(&self, start: &[u8], end: &[u8], reverse: bool, visit: &mut VisitRow<'_>) -> StorageResult<()> {
         let Some(files) = self.files_of(start)? else { return Ok(()) };
         let view = files.view()?;

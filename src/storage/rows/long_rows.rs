@@ -1,8 +1,8 @@
-//! What is known of long rows without reading them again.
+//! Remembers facts about long rows, to avoid reading them again.
 //!
-//! RocksDB copies or decompresses a row whole, however little of it is asked for: a millisecond for a few megabytes. One command may
-//! name the same key or field a million times, to ask whether it is there or of which kind. So that is kept of the long rows
-//! which were read last, until the files are written.
+//! RocksDB copies or decompresses a whole row, however little of it is needed. One command may name the same key or
+//! field a million times, only to check its existence or kind. So these facts are cached for recently read long rows,
+//! until the files are next written.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,12 +11,12 @@ use parking_lot::Mutex;
 
 use super::known::Known;
 
-/// From this length on rows are long: to read one takes as long as to look up several.
+/// Minimum length of a long row. Reading one costs as much as several ordinary lookups.
 const LONG_ROW_BYTES: usize = 64 << 10;
-/// Most rows that something is kept of.
+/// The cache is cleared when it reaches this many rows.
 const KEPT_MAX: usize = 1024;
 
-/// Long rows of the files, with what is known of the keys among them.
+/// Long rows that exist in the files, each with its attributes if it is the row of a key.
 #[derive(Default)]
 pub(super) struct LongRows {
     is_used: AtomicBool,
@@ -24,7 +24,7 @@ pub(super) struct LongRows {
 }
 
 impl LongRows {
-    /// Notes a row that was read, if it is long.
+    /// Caches a row that was just read, if it is long.
     pub(super) fn note(&self, row: &[u8], value: &[u8], known: Option<Known>) {
         if value.len() < LONG_ROW_BYTES {
             return;
@@ -37,7 +37,7 @@ impl LongRows {
         self.is_used.store(true, Ordering::Release);
     }
 
-    /// Whether a row is among them, and the key if it is one's.
+    /// Returns `Some` if the row is cached, with the key's attributes if they were recorded.
     pub(super) fn get(&self, row: &[u8]) -> Option<Option<Known>> {
         if self.is_used.load(Ordering::Acquire) { self.rows.lock().get(row).copied() } else { None }
     }

@@ -1,16 +1,16 @@
-//! Rows in RocksDB.
+//! The `OrderedStore` on RocksDB.
 //!
-//! One column family, because then memtables reach the files in the order in which they were filled:
-//! whatever survives a crash is a prefix of the batches written, and as each batch carries the applied
-//! index, that row says how long the prefix is. RocksDB's own log is off: the raft log is the log.
+//! There is one column family, so memtables are flushed in the order in which they were filled. The data that survives
+//! a crash is thus a prefix of the written batches, and the applied index in each batch identifies that prefix.
+//! RocksDB's WAL is disabled, because the raft log replaces it.
 //!
-//! RocksDB writes a memtable out when it finds, at the beginning of a write, that it has become large. That would be
-//! before the log is durable, so it is set to come to this never: `LsmStore` itself has a memtable written out, once the log
-//! is synced. A snapshot does the same where nobody writes, and then only waits: what is written meanwhile goes to the
-//! next memtable, since the log may not have it yet.
+//! RocksDB would flush a full memtable at the start of a write, possibly before the raft log is durable. So its own
+//! threshold is set out of reach, and `LsmStore` triggers each flush after syncing the log. A snapshot triggers a flush
+//! in the same way while there are no writes, and then only waits for it. Later writes go to the next memtable, since
+//! the log may not have them on disk yet.
 //!
-//! Row cache, block cache and write buffers are shared by all instances of the process and fill only as they
-//! are used, so that an idle shard costs little.
+//! The row cache, block cache and write buffer budget are shared by all instances in the process, and fill only on use,
+//! so an idle shard costs little.
 
 #[allow(unsafe_code, reason = "glibc's allocator has no safe interface")]
 mod c_heap;
@@ -55,36 +55,37 @@ use super::store::{Demand, Fill, FrozenRows, OrderedStore, Rows, StoreView};
 use crate::storage::value::EngineUsage;
 use crate::storage::{StorageError, StorageResult, SyncJob};
 
-/// Ranges removed in a memtable at which it is written out: the first read after each that is added sorts all of them.
+/// A memtable is flushed at this many range deletions, because the first read after each new one sorts all of them.
 const MEMTABLE_RANGES_MAX: u64 = 1024;
-/// Share of tombstones among its rows at which a file is compacted immediately.
+/// A file with this fraction of tombstones is compacted immediately.
 const TOMBSTONES_MAX_SHARE: f64 = 0.5;
-/// How long a lower trigger for level 0 stays at most. A compaction that has begun goes on afterwards.
+/// Maximum time for which `compact_level_0` lowers the trigger. A compaction that has started continues afterwards.
 const LOW_TRIGGER_MAX: Duration = Duration::from_secs(5);
-/// The row cache takes half of the cache's budget, up to this.
+/// The row cache takes half of the cache budget, up to this limit.
 const ROW_CACHE_MAX_BYTES: usize = 16 << 30;
-/// Least size of a shard of the block cache. A block that is larger than its shard is never cached.
+/// Minimum size of a block cache shard. A block that is larger than its shard is never cached.
 const CACHE_SHARD_MIN_BYTES: usize = 8 << 20;
 const CACHE_SHARD_BITS_MAX: u32 = 6;
-/// Closes a block before a row that does not fit, once 1 % of the block is filled. By default that takes 90 %, so small rows
-/// share the block of a huge one, and reading them reads it. At 100 RocksDB turns the rule off. The crate has no setter for it.
+/// Closes a block before a row that does not fit, once the block is 1% full. The default needs 90%, so small rows would
+/// share a block with a huge one, and reading them would read it too. A value of 100 disables the rule. The crate has
+/// no setter for this option.
 const LARGE_ROWS_APART: &str = "block_based_table_factory={block_size_deviation=99;}";
 const BLOOM_BITS_PER_KEY: f64 = 10.0;
-/// Share of a memtable that its own bloom filter takes; it replies with "no such key" for new keys.
+/// Size of a memtable's Bloom filter as a fraction of the memtable. The filter speeds up lookups of new keys.
 const MEMTABLE_BLOOM_SHARE: f64 = 0.01;
-/// A lookup that misses the caches reads one block, and the pages at both of its ends.
+/// A lookup that misses the caches reads one block, rounded out to whole pages at both ends.
 const BLOCK_BYTES: usize = 4 << 10;
 const LOG_FILE_BYTES: usize = 1 << 20;
 /// The polling interval while waiting for memtables to be flushed.
 const WRITTEN_OUT_LOOK: Duration = Duration::from_millis(5);
-/// For how long he does: RocksDB may have given up.
+/// Timeout for that wait, because RocksDB may have stopped flushing after an error.
 const WRITTEN_OUT_WITHIN: Duration = Duration::from_secs(300);
 
-/// What all instances of the process share; made by the first one.
+/// State shared by all instances in the process. The first instance creates it.
 struct Shared {
     rows: RowCache,
     cache: Cache,
-    /// Counts what all memtables take, and never has one written out.
+    /// Only accounts for the memory of all memtables; it never triggers a flush.
     buffers: WriteBufferManager,
     buffers_max_bytes: u64,
     open: AtomicU64,
@@ -118,9 +119,10 @@ fn database_options(shared: &Shared, files_max: i32, geometry: Geometry) -> Stor
     table.set_block_size(BLOCK_BYTES);
     table.set_bloom_filter(BLOOM_BITS_PER_KEY, false);
     table.set_optimize_filters_for_memory(true);
-    // In the cache, so that the cache's size bounds them too.
+    // Keep these in the block cache, so that its size bounds them too.
     table.set_cache_index_and_filter_blocks(true);
-    // In small blocks. The filter of a file with millions of rows fits no shard of the cache, and each lookup would reread it.
+    // Partition index and filter. A whole filter for millions of rows would not fit in a cache shard, so each lookup
+    // would reread it.
     table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
     table.set_partition_filters(true);
     table.set_pin_top_level_index_and_filter(true);
@@ -135,7 +137,8 @@ fn database_options(shared: &Shared, files_max: i32, geometry: Geometry) -> Stor
     geometry.apply(&mut options);
     compactions::disable_write_stalls(&mut options);
     options.set_memtable_whole_key_filtering(true);
-    // The filter is allocated whole, but the memtables of many engines share one budget and stay small.
+    // The filter is allocated in full up front, so scale it down when many engines share the budget and their memtables
+    // stay small.
     let share_bytes = shared.buffers_max_bytes / shared.open.load(Ordering::Relaxed).max(1);
     let filled = (share_bytes as f64 / geometry.memtable_bytes() as f64).min(1.0);
     options.set_memtable_prefix_bloom_ratio(MEMTABLE_BLOOM_SHARE * filled);
@@ -143,7 +146,7 @@ fn database_options(shared: &Shared, files_max: i32, geometry: Geometry) -> Stor
     options.set_compression_type(DBCompressionType::Lz4);
     options.set_level_compaction_dynamic_level_bytes(true);
     options.add_compact_on_deletion_collector_factory(0, 0, TOMBSTONES_MAX_SHARE);
-    // The default is 4 MiB for each shard, which no plan for a nearly full disk expects.
+    // The default preallocates 4 MiB per shard, which the space planning for a nearly full disk does not allow for.
     options.set_manifest_preallocation_size(0);
     options.set_max_open_files(files_max);
     options.set_stats_dump_period_sec(0);
@@ -154,16 +157,15 @@ fn database_options(shared: &Shared, files_max: i32, geometry: Geometry) -> Stor
     Ok(options)
 }
 
-/// A RocksDB directory.
 pub(super) struct LsmStore {
     db: Arc<DB>,
     shared: &'static Shared,
     log: LogSync,
     geometry: Geometry,
     compactions: Compactions,
-    /// Memtables that are written to no longer, since the database was opened.
+    /// Number of memtables sealed for flushing since the database was opened.
     closed: Arc<AtomicU64>,
-    /// Ranges removed since the memtable was begun.
+    /// Number of range deletions in the active memtable.
     ranges: AtomicU64,
     dead: DeadRanges,
     dead_rows: Arc<DeadRows>,
@@ -172,7 +174,6 @@ pub(super) struct LsmStore {
 }
 
 impl LsmStore {
-    /// Opens or creates the database in a directory.
     pub(super) fn open(path: &Path, options: &RowOptions) -> StorageResult<Self> {
         crate::disk::create_dir_all(path)?;
         let shared = shared(options);
@@ -196,7 +197,8 @@ impl LsmStore {
         })
     }
 
-    /// Has the memtable written out if it is large, or if all together are and this one is not small.
+    /// Starts a flush if the memtable is full or has too many range deletions, or if the shared budget is nearly used
+    /// up and this memtable holds a fair share of it.
     fn write_out_if_large(&self) -> StorageResult<()> {
         if self.ranges.load(Ordering::Relaxed) >= MEMTABLE_RANGES_MAX {
             return self.begin_to_write_out();
@@ -210,10 +212,10 @@ impl LsmStore {
         self.begin_to_write_out()
     }
 
-    /// Syncs the log and begins a new memtable. Must be called while nobody writes.
+    /// Syncs the log, then seals the memtable and starts flushing it. Must not run concurrently with a write.
     fn begin_to_write_out(&self) -> StorageResult<()> {
         self.log.run()?;
-        // RocksDB does not close an empty one.
+        // RocksDB does not seal an empty memtable.
         let has_rows = || self.property(properties::NUM_ENTRIES_ACTIVE_MEM_TABLE) > 0;
         let had_rows = has_rows();
         let mut options = FlushOptions::default();
@@ -237,8 +239,8 @@ fn property(db: &DB, name: &PropName) -> u64 {
     db.property_int_value(name).ok().flatten().unwrap_or(0)
 }
 
-/// Waits until the first `wanted` memtables that were closed are in files. They are written out in their order, so it is enough
-/// that no more wait (`waiting`) than were closed later.
+/// Waits until the first `wanted` sealed memtables are flushed. Flushes happen in order, so this holds once the number
+/// of unflushed memtables (`waiting`) is at most the number sealed later.
 fn wait_until_written_out(
     closed: &AtomicU64,
     wanted: u64,
@@ -246,7 +248,7 @@ fn wait_until_written_out(
 ) -> StorageResult<()> {
     let mut waited = Duration::ZERO;
     loop {
-        // Read first: one that is closed in between makes it wait longer, not shorter.
+        // Read this before `waiting`, so that a memtable sealed in between can only prolong the wait.
         let later = closed.load(Ordering::Acquire) - wanted;
         if waiting()? <= later {
             return Ok(());
@@ -259,7 +261,8 @@ fn wait_until_written_out(
     }
 }
 
-/// Merges level 0 into the next by lowering its trigger. A manual compaction could flush new rows before the log is synced.
+/// Compacts level 0 into the next level by lowering its trigger. A manual compaction could flush new rows before the
+/// log is synced.
 fn compact_level_0(db: &DB) -> StorageResult<()> {
     let set_trigger = |files: u64| db.set_options(&[("level0_file_num_compaction_trigger", &files.to_string())]);
     let (lowered, mut waited) = (set_trigger(1), Duration::ZERO);
@@ -277,7 +280,7 @@ fn not_written_out() -> StorageError {
 
 impl Drop for LsmStore {
     fn drop(&mut self) {
-        // RocksDB writes out what it has when it is closed.
+        // RocksDB flushes its memtables when it is closed, so sync the log first.
         if let Err(error) = self.log.run() {
             tracing::warn!(%error, "the log could not be synced before an engine was closed");
         }
@@ -392,7 +395,7 @@ impl OrderedStore for LsmStore {
             + self.property(properties::ESTIMATE_TABLE_READERS_MEM)
             + (self.shared.cache.get_usage() + self.shared.rows.used_bytes()) as u64 / sharers;
         let disk_bytes = self.property(properties::TOTAL_SST_FILES_SIZE);
-        // The deepest level has the most rows. A level without files returns -1.
+        // The deepest level has the most rows. A level without files reports -1.
         let ratio_at =
             |level| self.db.property_value(properties::compression_ratio_at_level(level)).ok()??.parse().ok();
         let ratio = (0..=LAST_LEVEL).rev().filter_map(ratio_at).find(|ratio: &f64| *ratio > 0.0).unwrap_or(1.0);

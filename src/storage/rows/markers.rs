@@ -1,5 +1,4 @@
-//! A file beside an engine's own that tells whether those can be trusted: `loading` is there while a
-//! snapshot is being loaded into them.
+//! The marker file `loading`, which exists in an engine's directory while a snapshot is being loaded into it.
 
 use std::fs::{self, File};
 use std::io;
@@ -13,13 +12,13 @@ fn sync_directory(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
-/// Whether the files of an engine in a directory must be thrown away, because the load of a snapshot into
-/// them was interrupted. A crash never asks for this otherwise, not even one of the machine.
+/// Returns whether the engine's files must be discarded because loading a snapshot into them was interrupted. No other
+/// crash requires this, not even a machine crash.
 pub(super) fn must_rebuild(directory: &Path) -> io::Result<bool> {
     directory.join(LOADING_FILE).try_exists()
 }
 
-/// Fails when [`must_rebuild`] holds.
+/// Returns an error if [`must_rebuild`] is true.
 pub(super) fn check_trusted(directory: &Path) -> StorageResult<()> {
     if must_rebuild(directory)? {
         return Err(StorageError::Corrupt {
@@ -33,13 +32,13 @@ pub(super) fn check_trusted(directory: &Path) -> StorageResult<()> {
     Ok(())
 }
 
-/// Marks a directory as being loaded from a snapshot.
+/// Durably creates the marker.
 pub(super) fn begin_loading(directory: &Path) -> io::Result<()> {
     File::create(directory.join(LOADING_FILE))?.sync_all()?;
     sync_directory(directory)
 }
 
-/// Removes the mark of [`begin_loading`].
+/// Durably removes the marker.
 pub(super) fn end_loading(directory: &Path) -> io::Result<()> {
     match fs::remove_file(directory.join(LOADING_FILE)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),

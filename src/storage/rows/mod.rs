@@ -1,45 +1,43 @@
-//! Values as rows over an ordered key-value store: the LSM engine (RocksDB) and the B+ tree engine
-//! (LMDB).
+//! The row engines, which store values as rows (key-value pairs) in RocksDB (`lsm`) or LMDB (`btree`).
 //!
-//! [`RowEngine`] implements every operation once over `store::OrderedStore`, which `lsm` and `btree`
-//! implement. [`format`] draws the rows.
+//! [`RowEngine`] implements every operation once, on top of the trait `store::OrderedStore`, which `lsm` and `btree`
+//! implement. Comments call that store *the files*. [`format`] documents the rows.
 //!
-//! # Why the rows are what they are
-//! - A collection's elements carry its *version*, not its key: deleting a huge hash removes one row
-//!   and notes the version as garbage, renaming would not touch elements, and long keys are not repeated.
-//!   Versions are drawn from a counter that is stored with the applied index, so none is used twice.
-//! - Rows of keys carry a *physical* database number: emptying a database gives it a new number and
-//!   exchanging two databases exchanges theirs, both in constant time.
-//! - In the LSM tree keys are ordered by slot and hash, which makes work on slots cheap and gives SCAN
-//!   cursors that are positions: no state between steps, and a key that stays is met once whatever
-//!   else changes. The B+ tree orders keys by their bytes, for range commands, and has a slot index beside.
-//! - An expiry index per physical database is ordered by time, so that a sweep costs what it removes, and
-//!   it dies with its database.
-//! - Lists, and the order of sorted sets, are each a `counted_btree`, whose nodes are rows under the version: an index or a
-//!   rank is a few lookups away, and a queue never iterates over the rows that it removed.
+//! # Row design
+//! - The element rows of a collection are keyed by its *version*, a unique number, instead of its key. Deleting a huge
+//!   hash thus removes one row and marks the version as garbage, renaming touches no element, and long keys are not
+//!   repeated. The version counter is stored with the applied index, so no version is reused.
+//! - The row of a key contains a *physical* database number. FLUSHDB assigns a new number and SWAPDB exchanges two,
+//!   both in constant time.
+//! - The LSM tree orders keys by slot and hash. This makes slot operations cheap, and SCAN stateless: a cursor is a
+//!   position, so a key that exists throughout is returned exactly once. The B+ tree orders keys bytewise, for range
+//!   commands, and keeps a separate slot index.
+//! - Each physical database has an expiry index ordered by time, so the cost of a sweep is proportional to the keys
+//!   that it removes. The index is discarded with its database.
+//! - A list, and the order of a sorted set, is a `counted_btree` whose nodes are rows under the version. Access by
+//!   index or rank takes a few lookups, and a queue never iterates over its own tombstones.
 //!
 //! # Writing
-//! Rows go to an `overlay` first. [`Engine::commit`] marks the end of a log
-//! entry; when the overlay has become large it is written together with the counters and the applied index
-//! as one atomic batch. So the files always hold the state as of the end of an entry, and say of which.
-//! An error of the files leaves the overlay as it was, and the next commit tries again. The B+ tree's batches are written
-//! in the background (`writer`).
+//! Writes go to an in-memory `overlay` first. [`Engine::commit`] marks the end of a log entry. If the overlay is large
+//! by then, it is written as one atomic batch, together with the counters and the applied index. The files therefore
+//! always hold the state at the end of an entry, and that entry's index. A failed write leaves the overlay unchanged,
+//! and the next commit retries it. The B+ tree's batches are written in the background (`writer`).
 //!
 //! # Garbage
-//! Rows of dead collections and databases are removed a bounded number at a time: a few with each
-//! commit, more with [`RowEngine::sweep`], which a shard's ticker calls. They are never read, so replicas
-//! may be at different points of it.
+//! The rows of deleted collections and databases are removed in bounded steps: a few with each commit, and more by
+//! [`RowEngine::sweep`], which the shard's ticker calls. Commands never read these rows, so replicas may differ in how
+//! many they have removed.
 //!
 //! # Crashes
-//! After any crash, of the process or of the machine, RocksDB's files and LMDB's are a prefix of the history.
-//! What they lack the raft log has, from [`applied`](crate::storage::Engine::applied) on. The log is made durable before the
-//! rows are ([`LogSync`]), so the files never hold an entry that it has lost.
+//! After a crash of the process or the machine, the files hold a prefix of the history. The raft log has the entries
+//! after [`applied`](crate::storage::Engine::applied). The log is synced before rows become durable ([`LogSync`]), so
+//! the files never include an entry that the log has lost.
 //!
 //! # Limits
-//! - Keys that share their first 400 bytes and are longer are ordered by their digest in the files. The
-//!   range commands sort such a group in memory.
-//! - A hash's fields are rows of their own even when there are few.
-//! - The engine keeps no access times: `OBJECT IDLETIME` is 0.
+//! - Keys longer than 400 bytes that share their first 400 bytes are ordered by their digest in the files. Range
+//!   commands sort such a group in memory.
+//! - Each field of a hash is a row, however small the hash is.
+//! - Access times are not tracked: `OBJECT IDLETIME` is 0.
 
 mod btree;
 mod counted_btree;
@@ -141,21 +139,21 @@ use super::{EncodingSettings, Engine, StorageError, StorageResult};
 use crate::level::Level;
 use crate::limits::{ENTRIES_UNDER_WAY_MAX, UNWRITTEN_ROWS_MAX_BYTES};
 
-/// When the overlay is written to the files.
+/// The overlay is written to the files when it reaches `rows` or `bytes`.
 #[derive(Clone, Copy)]
 struct FlushLimits {
     rows: usize,
     bytes: usize,
-    /// By how much it may grow while they cannot.
+    /// How much the overlay may grow while the disk is full.
     backlog_bytes: usize,
 }
 
-/// Rows that wait in memory, because the files cannot grow.
+/// Tracks the rows that accumulate in the overlay while the disk is full.
 #[derive(Clone, Copy)]
 struct Backlog {
-    /// The last entry that was committed when there was no room for the first time.
+    /// The committed index when a write first failed for lack of space.
     since: u64,
-    /// Pending bytes after the last entry that was in flight at that time.
+    /// The overlay's size after the last entry that may have been in flight at that time.
     bytes: usize,
 }
 
@@ -165,27 +163,27 @@ impl FlushLimits {
     }
 }
 
-/// A memtable takes single rows as gladly as many; a few hundred save the batch's fixed cost.
+/// A memtable does not need large batches. A few hundred rows amortise the fixed cost of a write.
 const LSM_FLUSH: FlushLimits = FlushLimits { rows: 256, bytes: 1 << 20, backlog_bytes: UNWRITTEN_ROWS_MAX_BYTES };
-/// An LMDB commit rewrites the path to every page it touches, so it should touch many rows.
+/// An LMDB commit rewrites the path to every page that it touches, so it should cover many rows.
 const BTREE_FLUSH: FlushLimits = FlushLimits { rows: 4096, bytes: 4 << 20, backlog_bytes: UNWRITTEN_ROWS_MAX_BYTES };
-/// How often a writer that waits for the background work of the files looks at it.
+/// Polling interval of a writer that waits for background flushes, compactions or commits.
 pub(crate) const BEHIND_POLL: Duration = Duration::from_millis(2);
-/// Garbage rows that each commit also removes.
+/// Number of garbage rows that each commit removes.
 const SWEEP_ROWS_PER_COMMIT: usize = 128;
 
 /// A storage engine over an ordered key-value store.
 pub struct RowEngine {
-    /// First, so that its pins go before `files`.
+    /// Declared first, so that its pins are dropped before `files`.
     lender: Lender,
-    /// Only in a B+ tree. Before `files`, so that its thread ends first.
+    /// Only for a B+ tree. Declared before `files`, so that its thread ends first.
     writer: Option<Writer>,
     shrinker: Option<shrink::Shrinker>,
-    /// Before `files`, so that reads in the background end first.
+    /// Declared before `files`, so that background reads end first.
     readable: Readable,
-    /// Nobody outside of the engine has a strong reference, except during a batch or a read of a fork.
+    /// Outside the engine, only a batch in flight or a fork's running read holds a strong reference.
     files: Arc<dyn OrderedStore>,
-    /// In a fork, the collections that `files` shows.
+    /// In a fork, the collections that are readable through `files`.
     borrowed: Borrowed,
     savepoint: Option<Savepoint>,
     directory: PathBuf,
@@ -196,58 +194,50 @@ pub struct RowEngine {
     backlog: Option<Backlog>,
     databases: Databases,
     next_version: u64,
-    /// The applied index the files had when they were opened, and the term of that entry.
+    /// The index and term of the last entry in the files when they were opened.
     opened_at: u64,
     opened_term: u64,
-    /// The term of the last entry committed; 0 when it is not known.
+    /// The term of the last committed entry, or 0 if unknown.
     term: u64,
-    /// The last index committed.
+    /// The index of the last committed entry.
     committed: u64,
-    /// The committed index that the files have.
+    /// The index of the last entry that was written to the files.
     flushed: u64,
     activity: idle::Activity,
-    /// Whether something was written since the last commit.
+    /// Whether anything was written since the last commit.
     entry_open: bool,
-    /// Whether a snapshot is being loaded, so that the files need not be at the end of an entry.
+    /// Whether a snapshot is being loaded, in which case the overlay may be flushed in the middle of an entry.
     loading: bool,
-    /// The rows of what is to be swept.
+    /// The start of the garbage rows, which list the data to be swept.
     garbage: Front,
-    /// The feature level whose rows may be written.
+    /// The feature level, which limits the row formats that may be written.
     pub(super) level: Level,
     removed: RemovedElements,
     first_times: FirstTimes,
-    /// About how many bytes the files hold, if that was measured since they were written.
+    /// The cached size of the files. Cleared whenever they are written.
     file_bytes: OnceLock<u64>,
     encoding: EncodingSettings,
-    /// Last, so that it outlives `files`.
+    /// Declared last, so that it outlives `files`.
     users: reclaim::Users,
 }
 
 impl RowEngine {
-    /// Opens or creates an LSM engine in a directory.
-    ///
-    /// # Errors
-    /// When RocksDB cannot open the files, or the load of a snapshot into them was interrupted.
+    /// Opens or creates an LSM engine in a directory. Fails if [`must_rebuild`](Self::must_rebuild) is true.
     pub fn open_lsm(path: &Path) -> StorageResult<Self> {
         Self::open_lsm_with(path, &RowOptions::default())
     }
 
-    /// [`open_lsm`](Self::open_lsm) with budgets.
     pub fn open_lsm_with(path: &Path, options: &RowOptions) -> StorageResult<Self> {
         markers::check_trusted(path)?;
         let files = Box::new(LsmStore::open(path, options)?);
         Self::open(files, path, KeyOrder::Slot, LSM_FLUSH.with(options))
     }
 
-    /// Opens or creates a B+ tree engine in a directory.
-    ///
-    /// # Errors
-    /// When LMDB cannot open the file, or [`must_rebuild`](Self::must_rebuild) holds.
+    /// Opens or creates a B+ tree engine in a directory. Fails if [`must_rebuild`](Self::must_rebuild) is true.
     pub fn open_btree(path: &Path) -> StorageResult<Self> {
         Self::open_btree_with(path, &RowOptions::default())
     }
 
-    /// [`open_btree`](Self::open_btree) with budgets.
     pub fn open_btree_with(path: &Path, options: &RowOptions) -> StorageResult<Self> {
         markers::check_trusted(path)?;
         let files = Box::new(BTreeStore::open(path, options)?);
@@ -255,20 +245,13 @@ impl RowEngine {
         Ok(Self { writer: Some(Writer::new()), ..engine })
     }
 
-    /// Whether the files in a directory cannot be trusted, because [`begin_load`](Self::begin_load) had no
-    /// [`end_load`](Self::end_load). Opening refuses such a directory.
-    ///
-    /// # Errors
-    /// When the marker cannot be read.
+    /// Returns whether the files in a directory are incomplete, because a load or copy into them was interrupted. Such
+    /// a directory cannot be opened.
     pub fn must_rebuild(path: &Path) -> StorageResult<bool> {
         Ok(markers::must_rebuild(path)?)
     }
 
-    /// Throws away files that cannot be trusted, see [`must_rebuild`](Self::must_rebuild): another replica has the
-    /// data.
-    ///
-    /// # Errors
-    /// When they cannot be removed.
+    /// Deletes the directory if [`must_rebuild`](Self::must_rebuild) is true. Only for data that another replica has.
     pub fn discard_untrusted(path: &Path) -> StorageResult<()> {
         if Self::must_rebuild(path)? {
             std::fs::remove_dir_all(path)?;
@@ -322,22 +305,15 @@ impl RowEngine {
         }
     }
 
-    /// Begins to load a snapshot into this engine, which must be empty: from now on rows may
-    /// reach the files in the middle of an entry, so that loading takes little memory.
-    /// Until [`end_load`](Self::end_load) has succeeded the files count as unusable.
-    ///
-    /// # Errors
-    /// When the marker cannot be written.
+    /// Starts loading a snapshot into this engine, which must be empty. To bound memory use, rows may now be flushed in
+    /// the middle of an entry. The files are marked as incomplete until [`end_load`](Self::end_load) succeeds.
     pub fn begin_load(&mut self) -> StorageResult<()> {
         markers::begin_loading(&self.directory)?;
         self.loading = true;
         Ok(())
     }
 
-    /// Ends the load of a snapshot whose last entry is `index`, and makes it durable. Slow.
-    ///
-    /// # Errors
-    /// When the files cannot be written; the load stays unfinished.
+    /// Finishes loading a snapshot whose last entry is `index`, and makes the files durable. Slow.
     pub fn end_load(&mut self, index: u64) -> StorageResult<()> {
         self.commit(index)?;
         if let Some(job) = self.prepare_sync()? {
@@ -348,19 +324,14 @@ impl RowEngine {
         Ok(())
     }
 
-    /// Freezes all rows as of the last commit, to be copied to another replica. Must be called between entries.
-    ///
-    /// # Errors
-    /// When the files cannot be written or read.
+    /// Returns a snapshot of all rows as of the last commit, for copying to another replica. Must be called between log
+    /// entries.
     pub fn freeze(&mut self) -> StorageResult<Box<dyn FrozenRows>> {
         self.write_out()?;
         Ok(self.users.reading(self.files.freeze()?))
     }
 
-    /// An engine that shows everything as of the last commit and cannot be changed. Must be called between entries.
-    ///
-    /// # Errors
-    /// When the files cannot be written or read.
+    /// Returns a read-only engine with the state as of the last commit. Must be called between log entries.
     pub fn pin(&mut self) -> StorageResult<Self> {
         self.write_out()?;
         let mut pinned = Self::open(self.files.pin()?, &self.directory, self.order, self.flush)?;
@@ -370,39 +341,32 @@ impl RowEngine {
         Ok(pinned)
     }
 
-    /// Begins to replace everything by what another replica has frozen. Until [`end_copy`](Self::end_copy) has
-    /// succeeded the files count as unusable.
-    ///
-    /// # Errors
-    /// When the files cannot be written.
+    /// Deletes all rows, to replace them with another replica's frozen rows. The files are marked as incomplete until
+    /// [`end_copy`](Self::end_copy) succeeds.
     pub fn begin_copy(&mut self) -> StorageResult<()> {
         markers::begin_loading(&self.directory)?;
-        // Its rows are replaced, whether or not they were written.
+        // The batch's rows are about to be replaced, so its result does not matter.
         drop(self.finish_batch());
         self.lender = Lender::default();
         self.overlay = Overlay::default();
-        // The other's collections may have the same versions.
+        // These caches are keyed by version, and the other replica's collections may use the same versions.
         (self.removed, self.first_times, self.heads) = Default::default();
-        // Rows begin with a letter, and none is empty.
+        // This range covers all rows, because every row key starts with a letter.
         self.files.write(&Rows::new(), &[RowRange { start: vec![0], end: vec![0xff; 4] }])?;
-        // Only now is the removed range empty. A later compaction of it would rewrite the copy, and flush rows ahead of the log.
+        // Compact the deleted range now, while it is empty. A later compaction would rewrite the copy, and could flush
+        // rows before the log is synced.
         self.files.compaction_job(false)()
     }
 
-    /// Writes the rows of a chunk.
-    ///
-    /// # Errors
-    /// When it is damaged, or the files cannot be written.
+    /// Writes a chunk of another replica's frozen rows.
     pub fn copy(&mut self, chunk: &[u8]) -> StorageResult<()> {
         self.lender = Lender::default();
         self.wait_while_behind();
         self.files.write(&frozen::rows_of(chunk)?, &[])
     }
 
-    /// Ends what [`begin_copy`](Self::begin_copy) began, and makes it durable. Slow.
-    ///
-    /// # Errors
-    /// When the files cannot be written, or are not what an engine writes.
+    /// Finishes the copy that [`begin_copy`](Self::begin_copy) started, reloads the counters, and makes the files
+    /// durable. Slow.
     pub fn end_copy(&mut self) -> StorageResult<()> {
         let (state, mut databases) = read_state(&*self.files)?;
         databases.hide(self.databases.hidden());
@@ -418,27 +382,24 @@ impl RowEngine {
         Ok(())
     }
 
-    /// The term of the last entry that the files held when they were opened; 0 when it is not known.
+    /// Returns the term of the last entry in the files when they were opened, or 0 if unknown.
     pub fn applied_term(&self) -> u64 {
         self.opened_term
     }
 
-    /// Notes the term of the entries that are committed from now on.
+    /// Sets the term of the entries committed from now on.
     pub fn set_term(&mut self, term: u64) {
         self.term = term;
     }
 
-    /// Whether there may be garbage for [`sweep`](Self::sweep).
+    /// Returns whether [`sweep`](Self::sweep) may have rows to remove.
     pub fn has_garbage(&self) -> bool {
         self.garbage.may_have_any(format::GARBAGE_END)
     }
 
-    /// Tries again what a commit could not write, for lack of room on the disk.
-    ///
-    /// # Errors
-    /// When there still is none.
+    /// Retries a write that failed because the disk was full.
     pub fn retry(&mut self) -> StorageResult<()> {
-        // An entry that a panic has ended is never written.
+        // An entry that is still open here was aborted by a panic, and must never be written.
         if self.entry_open { Ok(()) } else { self.flush_if_large() }
     }
 
@@ -446,7 +407,7 @@ impl RowEngine {
         Merged::new(&self.overlay, &*self.files)
     }
 
-    /// Must be called after each change of the rows by an operation.
+    /// Must be called after each change to the rows.
     fn wrote(&mut self) -> StorageResult<()> {
         self.entry_open = true;
         if !self.loading {
@@ -456,12 +417,13 @@ impl RowEngine {
         self.flush_if_large()
     }
 
-    /// Whether the next entry should wait for the background work of the files. Only for the writer.
+    /// Returns whether the next entry should wait for flushes or compactions to catch up. Only the writer may call
+    /// this.
     pub(in crate::storage) fn is_behind(&self) -> bool {
         self.files.is_behind()
     }
 
-    /// Only for loads, during which nobody reads.
+    /// Only for loads and copies, during which there are no readers to block.
     fn wait_while_behind(&self) {
         while self.is_behind() {
             std::thread::sleep(BEHIND_POLL);
@@ -492,8 +454,9 @@ impl RowEngine {
         if had_room && self.can_start_batch() { self.start_batch() } else { self.write_out() }
     }
 
-    /// The error of files that cannot grow: transient, unless rows kept arriving. The leader refuses writes as soon
-    /// as it has seen the first; entries that were already in flight do not count, however large.
+    /// Handles a full-disk error. Returns it unchanged, as a transient error, unless the overlay has outgrown
+    /// `backlog_bytes`; then returns a permanent one. The leader rejects writes after the first error, so entries that
+    /// were already in flight do not count, however large they are.
     fn bound_backlog(&mut self, error: StorageError) -> StorageError {
         let bytes = self.overlay.bytes();
         let backlog = self.backlog.get_or_insert(Backlog { since: self.committed, bytes });
@@ -510,7 +473,7 @@ impl RowEngine {
     fn complete_batch(&mut self) {
         self.encode_heads();
         self.databases.write(&mut self.overlay);
-        // The overlay keeps these rows until they are in the files.
+        // Safe before the write, because the overlay keeps these rows until they are in the files.
         self.databases.written();
         self.overlay.put(STATE_ROW.to_vec(), self.state().encode());
         self.lender.before_write(&*self.files);
@@ -522,7 +485,7 @@ impl RowEngine {
         StateRow { applied: self.committed, next_version: self.next_version, next_physical, term: self.term }
     }
 
-    /// Writes all rows, the counters and the applied index, and waits for that.
+    /// Writes all rows, the counters and the applied index to the files, and waits for the write.
     fn write_out(&mut self) -> StorageResult<()> {
         self.finish_batch()?;
         self.complete_batch();
@@ -549,7 +512,7 @@ impl RowEngine {
     }
 }
 
-/// The counters and databases that the files hold.
+/// Reads the counters and databases from the files.
 fn read_state(files: &dyn OrderedStore) -> StorageResult<(StateRow, Databases)> {
     let overlay = Overlay::default();
     let reads = Merged::new(&overlay, files);

@@ -1,4 +1,4 @@
-//! Budgets of the row engines, and what they ask of the log.
+//! Resource limits of the row engines, and their hook for syncing the log.
 
 use std::fmt;
 use std::io;
@@ -9,7 +9,7 @@ use crate::limits::LSM_FILES_MAX;
 
 static PROCESS_MEMORY_BYTES: AtomicU64 = AtomicU64::new(u64::MAX);
 
-/// Fits large removals and the journals of B+ trees to the memory that the process may use.
+/// Sets the memory available to the process, from which large removals and B+ tree journals derive their limits.
 pub(crate) fn set_process_memory(bytes: u64) {
     PROCESS_MEMORY_BYTES.store(bytes, Relaxed);
 }
@@ -18,14 +18,13 @@ pub(super) fn process_memory_bytes() -> u64 {
     PROCESS_MEMORY_BYTES.load(Relaxed)
 }
 
-/// Makes the log durable up to the last entry that an engine was given. An engine calls it before rows become durable: else
-/// a power loss could leave an engine with entries that the log and all other engines have lost, a key that was
-/// moved away and never arrived for instance.
+/// A callback that syncs the log up to the last entry given to the engine. An engine calls it before rows become
+/// durable. Otherwise a power loss could leave one engine with entries that the log and the other engines have lost.
+/// For example, a key moved between engines could end up in neither.
 #[derive(Clone, Default)]
 pub struct LogSync(Option<Arc<dyn Fn() -> io::Result<()> + Send + Sync>>);
 
 impl LogSync {
-    /// Calls this.
     pub fn new(sync: impl Fn() -> io::Result<()> + Send + Sync + 'static) -> Self {
         Self(Some(Arc::new(sync)))
     }
@@ -41,33 +40,30 @@ impl fmt::Debug for LogSync {
     }
 }
 
-/// What the row engines may take of the machine.
 #[derive(Clone, Debug)]
 pub struct RowOptions {
-    /// RocksDB's block cache, shared by the process. The first engine opened decides.
+    /// The budget for RocksDB's block cache and the row cache, shared by the process. The first engine opened sets it.
     pub lsm_block_cache_bytes: usize,
-    /// All memtables of the process together, at which RocksDB begins to write them out. The first
-    /// engine opened decides.
+    /// The budget for all memtables of the process, near which they are flushed. The first engine opened sets it.
     pub lsm_write_buffer_bytes: usize,
-    /// Files that one RocksDB engine keeps open; others are opened when they are read.
+    /// Maximum number of files that one RocksDB engine keeps open. Others are opened on demand.
     pub lsm_files_max: i32,
-    /// Address space LMDB reserves for one engine, and so the most its file may grow to. Only
-    /// addresses are taken, neither memory nor disk. Where the machine refuses as much, halves are tried.
+    /// The address space that LMDB reserves for one engine, which is also the maximum file size. The reservation uses
+    /// neither memory nor disk. If it fails, it is halved and retried.
     pub btree_map_bytes: usize,
-    /// Most reads of one LMDB engine at the same time.
+    /// Maximum number of concurrent read transactions in one LMDB engine.
     pub btree_readers: u32,
-    /// Rows gathered in memory before they are written as one batch; `None` leaves it to the engine.
+    /// Number of overlay rows that triggers a batch write. `None` uses the engine's default.
     pub overlay_rows: Option<usize>,
-    /// Whether the files must survive a crash of the machine. A cache, which starts empty, need not sync.
+    /// Whether the files must survive a machine crash. A cache restarts empty, so it need not sync.
     pub durable: bool,
-    /// Whether files that cannot be trusted are thrown away: other replicas have the data.
+    /// Whether to discard incomplete files, because other replicas have the data.
     pub rebuild: bool,
-    /// The log that comes before the rows.
     pub log: LogSync,
 }
 
 impl Default for RowOptions {
-    /// 512 GiB of map leave room for 256 engines in the 47 bits of address space a process has.
+    /// A 512 GiB map leaves room for 256 engines in a 47-bit address space.
     fn default() -> Self {
         Self {
             lsm_block_cache_bytes: 64 << 20,

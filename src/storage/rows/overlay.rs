@@ -1,9 +1,8 @@
-//! Rows that are not yet in the database files, and reads that see both.
+//! The overlay of rows that are not yet in the files, and reads that merge the two.
 //!
-//! Writes go to the [`Overlay`] first. This gives a log entry its own writes before it is complete, keeps
-//! an entry's rows together until its end, and turns many small LMDB commits, each of which
-//! rewrites a path of pages, into one. While a batch is written in the background (`writer`), its rows are a frozen layer
-//! between the new rows and the files.
+//! Writes go to the [`Overlay`] first. This lets a log entry read its own writes, keeps an entry's rows together until
+//! it ends, and combines many small LMDB commits, each of which would rewrite a path of pages. While a batch is written
+//! in the background (`writer`), its rows form a frozen layer between the new rows and the files.
 
 use std::cell::OnceCell;
 use std::cmp::Ordering;
@@ -18,27 +17,26 @@ use super::long_rows::LongRows;
 use super::store::{OrderedStore, StoreView, VisitRow};
 use crate::storage::StorageResult;
 
-/// A walk may be interrupted after so many bytes. That is less than a read from the disk brings.
+/// A scan checks for an interrupt after this many bytes, which is less than one disk read returns.
 const UNCHECKED_MAX_BYTES: usize = 1024;
 
-/// What each row that has changed was in the overlay before; `None` if the overlay did not have it.
+/// For each row changed under a savepoint, its previous entry in the overlay, or `None` if it had none.
 type Journal = BTreeMap<Vec<u8>, Option<Option<Vec<u8>>>>;
 
-/// Rows written or removed since the last flush.
+/// Rows written or deleted since the last flush.
 #[derive(Default)]
 pub(super) struct Overlay {
-    /// The rows since the last batch was begun.
+    /// The changes since the last batch started.
     rows: Layer,
     /// The batch that is being written.
     frozen: Option<Arc<Layer>>,
-    /// Whether a row was removed since the last batch was begun.
+    /// Whether a row was deleted since the last batch started.
     has_removals: bool,
-    /// Ranges removed as a whole. Nothing in them is ever read or written again, so reads need not
-    /// look at them.
+    /// Range deletions. Nothing in these ranges is ever read or written again, so reads ignore this list.
     removed: Vec<RowRange>,
-    /// Of the files and the frozen rows, as they are until the next batch is begun.
+    /// Facts about long rows in the files and the frozen layer. Reset when the next batch starts.
     long: LongRows,
-    /// There while a savepoint is.
+    /// `Some` while a savepoint is open.
     journal: Option<Journal>,
 }
 
@@ -52,7 +50,7 @@ impl Overlay {
         }
     }
 
-    /// The changes of both layers in a range, in order or in reverse.
+    /// Iterates over the changes of both layers in a range. The newer layer takes precedence.
     fn range<'a>(&'a self, range: &'a RowRange, reverse: bool) -> impl Iterator<Item = Change<'a>> {
         let mut newer = self.rows.range(range, reverse).peekable();
         let mut older = self.frozen.as_ref().map(|frozen| frozen.range(range, reverse).peekable());
@@ -71,12 +69,12 @@ impl Overlay {
         })
     }
 
-    /// Begins or ends a savepoint. Nothing is flushed and no range is removed under one.
+    /// Opens or releases a savepoint. While one is open, there must be no flush and no range deletion.
     pub(super) fn set_savepoint(&mut self, is_open: bool) {
         self.journal = is_open.then(BTreeMap::new);
     }
 
-    /// Ends the savepoint, and brings back the rows as they were at its beginning.
+    /// Closes the savepoint, and restores the rows to their state when it was opened.
     pub(super) fn roll_back(&mut self) {
         for (row, old) in self.journal.take().unwrap_or_default() {
             match old {
@@ -84,33 +82,31 @@ impl Overlay {
                 None => self.rows.forget(&row),
             }
         }
-        // It may describe a row that was written here.
+        // The cache may describe a row that was just rolled back.
         self.long = LongRows::default();
     }
 
-    /// The rows, for an engine that never writes them.
+    /// Copies the rows, for an engine that never flushes them.
     pub(super) fn copy(&self) -> Self {
         Self { rows: self.rows.clone(), frozen: self.frozen.clone(), ..Self::default() }
     }
 
-    /// Copies what another overlay has of a range, removals included.
+    /// Copies another overlay's changes in a range, including deletions.
     pub(super) fn copy_from(&mut self, other: &Self, range: &RowRange) {
         for (row, value) in other.range(range, false) {
             self.set(row.clone(), value.clone());
         }
     }
 
-    /// Writes a row.
     pub(super) fn put(&mut self, row: Vec<u8>, value: Vec<u8>) {
         self.set(row, Some(value));
     }
 
-    /// Removes a row.
     pub(super) fn remove(&mut self, row: Vec<u8>) {
         self.set(row, None);
     }
 
-    /// Removes rows of which none will be read or written again.
+    /// Deletes a range of rows, none of which may be read or written again.
     pub(super) fn remove_range(&mut self, range: RowRange) {
         debug_assert!(self.frozen.is_none(), "a store that removes ranges has no background writer");
         let rows: Vec<Vec<u8>> = self.rows.range(&range, false).map(|(row, _)| row.clone()).collect();
@@ -120,37 +116,37 @@ impl Overlay {
         self.removed.push(range);
     }
 
-    /// The value of a row written here, `Some(None)` when it was removed here.
+    /// Returns `None` if the overlay has no change for the row, and `Some(None)` if the row is deleted.
     pub(super) fn get(&self, row: &[u8]) -> Option<Option<&[u8]>> {
         self.rows.get(row).or_else(|| self.frozen.as_ref()?.get(row))
     }
 
-    /// The ranges removed as a whole.
+    /// Returns the pending range deletions.
     pub(super) fn removed(&self) -> &[RowRange] {
         &self.removed
     }
 
-    /// Number of rows that are in no batch yet.
+    /// Returns the number of changes that are not yet in a batch.
     pub(super) fn len(&self) -> usize {
         self.rows.rows().len() + self.removed.len()
     }
 
-    /// Approximate bytes of the rows that are in no batch yet.
+    /// Returns the approximate size of the changes that are not yet in a batch.
     pub(super) fn new_bytes(&self) -> usize {
         self.rows.bytes()
     }
 
-    /// Approximate bytes of all rows.
+    /// Returns the approximate size of all changes, including frozen ones.
     pub(super) fn bytes(&self) -> usize {
         self.rows.bytes() + self.frozen.as_ref().map_or(0, |frozen| frozen.bytes())
     }
 
-    /// Whether the next batch removes rows.
+    /// Returns whether the next batch deletes any row.
     pub(super) fn has_removals(&self) -> bool {
         self.has_removals
     }
 
-    /// Writes everything to a store and, only if that succeeded, forgets it.
+    /// Writes all changes to `store`, and clears them only if that succeeds.
     pub(super) fn flush(&mut self, store: &dyn OrderedStore) -> StorageResult<()> {
         assert!(self.frozen.is_none(), "batches are written in order");
         store.write(self.rows.rows(), &self.removed)?;
@@ -158,7 +154,7 @@ impl Overlay {
         Ok(())
     }
 
-    /// Makes the rows a batch. They stay readable until [`forget_frozen`](Self::forget_frozen).
+    /// Freezes the rows as a batch. They stay readable until [`forget_frozen`](Self::forget_frozen).
     pub(super) fn freeze(&mut self) -> Arc<Layer> {
         assert!(self.frozen.is_none() && self.removed.is_empty(), "batches are written in order");
         let frozen = Arc::new(std::mem::take(self).rows);
@@ -166,12 +162,12 @@ impl Overlay {
         frozen
     }
 
-    /// The batch is in the files.
+    /// Drops the frozen rows, once their batch is in the files.
     pub(super) fn forget_frozen(&mut self) {
         self.frozen = None;
     }
 
-    /// The batch was not written, so its rows belong to the next one.
+    /// Merges the frozen rows back after their batch has failed, so that the next batch includes them.
     pub(super) fn thaw(&mut self) {
         if let Some(frozen) = self.frozen.take() {
             self.has_removals |= frozen.rows().values().any(Option::is_none);
@@ -180,11 +176,11 @@ impl Overlay {
     }
 }
 
-/// The rows of the files with those of the overlay over them.
+/// A read view that merges the overlay with the files.
 pub(super) struct Merged<'a> {
     overlay: &'a Overlay,
     store: &'a dyn OrderedStore,
-    /// Opened by the first read that the overlay cannot answer, used by all after it.
+    /// Opened by the first read that needs the files, and reused afterwards.
     view: OnceCell<Box<dyn StoreView + 'a>>,
 }
 
@@ -193,7 +189,7 @@ impl<'a> Merged<'a> {
         Self { overlay, store, view: OnceCell::new() }
     }
 
-    /// The files, for one more read.
+    /// Checks for an interrupt, and returns the view of the files.
     fn view(&self) -> StorageResult<&(dyn StoreView + 'a)> {
         interrupt::check()?;
         let view = match self.view.get() {
@@ -206,7 +202,7 @@ impl<'a> Merged<'a> {
         Ok(&**view)
     }
 
-    /// What `read` makes of a row's value, `None` when there is no such row.
+    /// Calls `read` on a row's value. Returns `None` if the row does not exist.
     pub(super) fn get_with<T>(
         &self,
         row: &[u8],
@@ -224,7 +220,6 @@ impl<'a> Merged<'a> {
         result.transpose()
     }
 
-    /// Whether a row is there.
     pub(super) fn contains(&self, row: &[u8]) -> StorageResult<bool> {
         if self.long_row(row).is_some() {
             return Ok(true);
@@ -236,14 +231,15 @@ impl<'a> Merged<'a> {
         Ok(found.is_some())
     }
 
-    /// What the row of a key says of it.
+    /// Returns the attributes in the row of a key.
     pub(super) fn known(&self, row: &[u8]) -> StorageResult<Option<Known>> {
         if let Some(Some(known)) = self.long_row(row) {
             return Ok(Some(known));
         }
         self.get_with(row, |value| {
             let known = Known::of(&Meta::decode(value)?)?;
-            // The row of a collection with a long name is long too, but reads want what else is in it.
+            // A collection with a long name also has a long row, but is not cached, because reads need the rest of that
+            // row.
             if known.collection.is_none() {
                 self.note_long(row, value, known);
             }
@@ -251,12 +247,12 @@ impl<'a> Merged<'a> {
         })
     }
 
-    /// Notes a string whose row was read, if the row is long.
+    /// Caches the attributes of a string key, if its row is long.
     pub(super) fn note_long(&self, row: &[u8], value: &[u8], known: Known) {
         self.overlay.long.note(row, value, Some(known));
     }
 
-    /// What is known of a long row of the files, if it was not changed since.
+    /// Returns the cached facts about a long row, unless the overlay has changed the row.
     pub(super) fn long_row(&self, row: &[u8]) -> Option<Option<Known>> {
         self.overlay.long.get(row).filter(|_| self.overlay.get(row).is_none())
     }
@@ -266,7 +262,7 @@ impl<'a> Merged<'a> {
         self.walk_either_way(range, false, visit)
     }
 
-    /// The same without the rows of some ranges, which are sorted by their starts.
+    /// Like `walk`, but skips the ranges in `skipped`, which must be sorted by start.
     pub(super) fn walk_except<'r>(
         &self,
         range: &RowRange,
@@ -288,7 +284,7 @@ impl<'a> Merged<'a> {
         self.walk(&RowRange { start, end: range.end.clone() }, visit)
     }
 
-    /// Visits the rows of a range in order, or in the opposite one.
+    /// Visits the rows of a range, in descending order if `reverse` is set.
     pub(super) fn walk_either_way(
         &self,
         range: &RowRange,

@@ -1,6 +1,6 @@
-//! Stores as they were at one moment, to read whole values from beside service.
+//! Read-only snapshots of an `OrderedStore`, which can be read while the shard keeps serving.
 //!
-//! What [`frozen`](super::frozen) copies are rows; here an engine of its own reads them, and so gives values.
+//! [`frozen`](super::frozen) copies the raw rows of such a snapshot, and `RowEngine::pin` reads typed values from it.
 
 use std::mem::ManuallyDrop;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::fail_point;
 use crate::storage::value::EngineUsage;
 use crate::storage::{StorageError, StorageResult, SyncJob};
 
-/// Reads of one moment.
+/// Read access to a snapshot.
 pub(super) trait Pinned: Send + Sync {
     fn get(&self, row: &[u8], found: &mut dyn FnMut(&[u8])) -> StorageResult<()>;
     fn walk(&self, start: &[u8], end: &[u8], reverse: bool, visit: &mut VisitRow<'_>) -> StorageResult<()>;
@@ -24,7 +24,7 @@ pub(super) trait Pinned: Send + Sync {
     }
 }
 
-/// A store that only shows what was there at one moment.
+/// Adapts a snapshot to `OrderedStore`. Writes fail.
 pub(super) struct PinnedStore<P>(pub(super) P);
 
 impl<P: Pinned> OrderedStore for PinnedStore<P> {
@@ -76,19 +76,19 @@ impl<P: Pinned> StoreView for PinnedView<'_, P> {
     }
 }
 
-/// A snapshot of RocksDB. It borrows the database in the crate's types, which nothing that outlives the call
-/// that made it could hold.
+/// A RocksDB snapshot that owns its database. The crate's snapshot type borrows the database, so it could not otherwise
+/// outlive the call that created it.
 struct PinnedLsm {
     snapshot: ManuallyDrop<SnapshotWithThreadMode<'static, DB>>,
     db: Arc<DB>,
     damage: DamageReport,
 }
 
-/// RocksDB as it is now.
+/// Takes a snapshot of the database.
 pub(super) fn pin_lsm(db: Arc<DB>, damage: DamageReport) -> Box<dyn OrderedStore> {
     let snapshot = db.snapshot();
-    // SAFETY: only the lifetime changes. The snapshot refers to the DB on the heap behind the Arc that is stored
-    // beside it, which nothing moves, and `drop` lets go of the snapshot before the Arc.
+    // SAFETY: only the lifetime changes. The snapshot refers to the heap-allocated DB, which does not move and is kept
+    // alive by the Arc stored next to it. `drop` releases the snapshot before the Arc.
     let snapshot =
         unsafe { std::mem::transmute::<SnapshotWithThreadMode<'_, DB>, SnapshotWithThreadMode<'static, DB>>(snapshot) };
     Box::new(PinnedStore(PinnedLsm { snapshot: ManuallyDrop::new(snapshot), db, damage }))
@@ -96,7 +96,7 @@ pub(super) fn pin_lsm(db: Arc<DB>, damage: DamageReport) -> Box<dyn OrderedStore
 
 impl Drop for PinnedLsm {
     fn drop(&mut self) {
-        // SAFETY: it is dropped here only, and not used afterwards.
+        // SAFETY: the snapshot is dropped only here, and is not used afterwards.
         unsafe { ManuallyDrop::drop(&mut self.snapshot) };
     }
 }
@@ -114,7 +114,7 @@ impl Pinned for PinnedLsm {
     fn walk(&self, start: &[u8], end: &[u8], reverse: bool, visit: &mut VisitRow<'_>) -> StorageResult<()> {
         let mut options = ReadOptions::default();
         options.set_snapshot(&self.snapshot);
-        // Everything is read once: what clients use stays in the cache.
+        // These blocks are read only once, so they should not evict the ones that clients use.
         options.fill_cache(false);
         self.damage.watch(walk_rows(&self.db, options, (start, end), reverse, visit))
     }

@@ -1,7 +1,8 @@
-//! Finds the rows that a command would wait for the disk for, so that they can be read beforehand without the store's lock.
+//! Finds the rows that a command would have to read from disk, so that they can be prefetched without the store's lock.
 //!
-//! A probe follows a lookup through the overlay and the caches, and stops at the first row that is in neither. Reading that
-//! row leaves it in a cache. Nothing that is read here reaches a command, so errors are left for the command to meet.
+//! A probe follows a lookup through the overlay and the caches, and stops at the first row that is in neither. Reading
+//! that row loads it into a cache. Commands never use the prefetched data directly, so errors are ignored: the
+//! command's own read reports them.
 
 use std::cell::Cell;
 use std::io;
@@ -23,30 +24,30 @@ use crate::storage::extension::decode_head;
 use crate::storage::{Address, StorageError, StorageResult};
 use crate::types::UnixMs;
 
-/// Elements that are read from the beginning of a hash or set.
+/// Number of elements prefetched from the start of a hash or set.
 const FIRST_ELEMENTS: usize = 128;
 const QUICK_ROWS_MAX_BYTES: usize = 256 << 10;
 
-/// What a command reads of a value, besides the row of its key.
+/// The part of a value that a command reads, in addition to the key's row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ValuePart<'a> {
-    /// Nothing more.
+    /// Only the key's row.
     Key,
     /// A field of a hash, a member of a set or sorted set, or an item of an extension type.
     Member(&'a [u8]),
-    /// The same, and the member's place in the order of a sorted set.
+    /// A member of a sorted set, and the tree nodes needed for its rank.
     RankedMember(&'a [u8]),
-    /// The first elements of a hash or set, both ends of a list or sorted set, or the head of an extension type. That is all
-    /// of a small collection.
+    /// The first elements of a hash or set, both ends of a list or sorted set, or the head of an extension type. This
+    /// covers the whole of a small collection.
     Ends,
-    /// The byte of a string at an offset, or its last byte.
+    /// The byte of a string at this offset, or its last byte if the string is shorter.
     Byte(usize),
 }
 
 type SharedFiles = Arc<RwLock<Option<Arc<dyn OrderedStore>>>>;
 
-/// An engine's files for [`RowRead`]s. Dropping it waits for the running ones and cancels the others, so that none keeps the
-/// files open: the directory may be opened again immediately.
+/// Gives [`RowRead`]s access to an engine's files. Dropping it waits for the running reads and cancels the others, so
+/// that none keeps the files open and the directory can be reopened immediately.
 pub(super) struct Readable(SharedFiles);
 
 impl Readable {
@@ -67,7 +68,7 @@ enum Missing {
     FirstOf(RowRange),
 }
 
-/// A read that brings rows into memory.
+/// A disk read that loads rows into the caches.
 pub struct RowRead {
     files: SharedFiles,
     missing: Missing,
@@ -80,7 +81,7 @@ impl PartialEq for RowRead {
 }
 
 impl RowRead {
-    /// Waits for the disk. It needs no lock of the store, and may run beside writes.
+    /// Performs the read, blocking on the disk. Needs no store lock, and may run concurrently with writes.
     pub fn run(&self) {
         let files = self.files.read();
         let Some(Ok(view)) = files.as_ref().map(|files| files.view()) else { return };
@@ -95,13 +96,13 @@ impl RowRead {
     }
 }
 
-/// Reads that fail instead of waiting for the disk.
+/// A reader that fails instead of waiting for the disk.
 struct Probe<'a> {
     overlay: &'a Overlay,
     heads: &'a Heads,
     view: Box<dyn StoreView + 'a>,
     missing: Cell<Option<Missing>>,
-    /// Of the rows that it has found.
+    /// Total size of the values found so far.
     bytes: Cell<usize>,
 }
 
@@ -111,7 +112,8 @@ impl Probe<'_> {
         io::Error::from(io::ErrorKind::WouldBlock).into()
     }
 
-    /// What `read` makes of a row. An absent row ends the lookup with an error too.
+    /// Calls `read` on a row that is in memory. Returns an error, which ends the probe, if the row is absent or needs a
+    /// disk read.
     fn get<T>(&self, row: Vec<u8>, read: impl FnOnce(&[u8]) -> StorageResult<T>) -> StorageResult<T> {
         let (mut read, mut result) = (Some(read), None);
         let mut found = |value: &[u8]| {
@@ -122,7 +124,7 @@ impl Probe<'_> {
             Some(value) => value.into_iter().for_each(found),
             None if self.view.get_from_memory(&row, &mut found) => {}
             None => {
-                // The pages of an item do not depend on each other, so one read fetches them all.
+                // Collect all missing rows: an item's pages are independent, so one `RowRead` can fetch them all.
                 let mut rows = if let Some(Missing::Rows(rows)) = self.missing.take() { rows } else { Vec::new() };
                 rows.push(row);
                 return Err(self.miss(Missing::Rows(rows)));
@@ -163,7 +165,7 @@ impl Probe<'_> {
                 (None, _) if self.heads.has(version) => Ok(()),
                 (None, _) => self.get(head_row(version), |_| Ok(())),
                 (Some(head), ValuePart::Member(item)) => {
-                    // A page that does not exist must not end the lookup.
+                    // A missing page must not end the probe.
                     let mut probe = |number| drop(self.get(page_row(version, number), |_| Ok(())));
                     decode_head(id, head).map(|head| head.visit_pages_of(item, &mut probe))
                 }
@@ -190,19 +192,19 @@ impl NodeRows for Probe<'_> {
 }
 
 impl RowEngine {
-    /// The first read from the disk that a lookup needs, if any. It may need more after that one.
+    /// Returns the first disk read that a lookup needs, if any. Further reads may be needed after it.
     pub(in crate::storage) fn missing_rows(&self, at: Address<'_>, part: ValuePart<'_>) -> Option<RowRead> {
         let missing = self.probe(at, part)?.missing.take()?;
         Some(RowRead { files: Arc::clone(&self.readable.0), missing })
     }
 
-    /// The reads from the disk that a sweep of expired keys needs.
+    /// Returns the disk reads that a sweep of expired keys needs.
     pub(in crate::storage) fn missing_due_rows(&self, now: UnixMs, limit: usize) -> impl Iterator<Item = RowRead> {
         let due = self.due_keys(now, limit).unwrap_or_default();
         due.into_iter().filter_map(|(_, db, key)| self.missing_rows(Address::new(db, &key), ValuePart::Key))
     }
 
-    /// Whether the rows of a lookup are in memory, and short.
+    /// Returns whether the rows of a lookup are all in memory and small in total.
     pub(in crate::storage) fn reads_quickly(&self, at: Address<'_>, part: ValuePart<'_>) -> bool {
         self.probe(at, part)
             .is_none_or(|probe| probe.missing.take().is_none() && probe.bytes.get() <= QUICK_ROWS_MAX_BYTES)

@@ -1,12 +1,13 @@
-//! Gives the disk space of dead rows back to the file system.
+//! Returns the disk space of dead rows to the file system.
 //!
-//! LMDB never shrinks its file. RocksDB does so by compactions (`lsm/compactions.rs`), but those of a tree that was shaped for a larger disk
-//! may not fit. So on a full disk, and when little of a file is in use (`shrink`), the live rows are copied into a new directory, which takes
-//! the place of the old one:
+//! LMDB never shrinks its file. RocksDB frees space by compactions (`lsm/compactions.rs`), but those of a tree that was
+//! sized for a larger disk may not fit. So on a full disk, and when a file is mostly unused (`shrink`), the live rows
+//! are copied into a new directory that replaces the old one:
 //!
-//! 1. `ENGINE.new` is written and synced. The old files stay in use if that fails.
-//! 2. The engine is closed, and `ENGINE` is renamed to `ENGINE.old`. From here on the copy counts.
-//! 3. `ENGINE.new` is renamed to `ENGINE`, and `ENGINE.old` to `ENGINE.dead`. That is deleted without the store's lock.
+//! 1. `ENGINE.new` is written and synced. If that fails, the old files stay in use.
+//! 2. The engine is closed, and `ENGINE` is renamed to `ENGINE.old`. This is the commit point.
+//! 3. `ENGINE.new` is renamed to `ENGINE`, and `ENGINE.old` to `ENGINE.dead`, which is deleted without the store's
+//!    lock.
 //!
 //! [`RowEngine::finish_replacement`] completes or undoes these steps after a crash.
 
@@ -22,23 +23,23 @@ use crate::disk;
 use crate::ordered::ColdSort;
 use crate::storage::{Engine, StorageResult, SyncJob};
 
-/// Largest copy. The shard serves nobody while it is made.
+/// Maximum size of a copy, because the shard serves no requests while it is made.
 const COPY_MAX_BYTES: u64 = 256 << 20;
 const LSM_COPY_MAX_BYTES: u64 = 32 << 20;
-/// Bytes of a copy that are written at a time.
 const COPY_BATCH_BYTES: usize = 4 << 20;
-/// What the files add to each row, about.
+/// Approximate overhead that the file format adds to each row.
 const ROW_OVERHEAD_BYTES: u64 = 16;
-/// Least gain for which a copy is made.
+/// A copy must free at least this much.
 const GAIN_MIN_BYTES: u64 = 256 << 10;
-/// Size from which files with few or no keys are replaced although the disk has room.
+/// From this size on, files with few or no keys are replaced even if the disk has room.
 pub(super) const HOLLOW_MIN_BYTES: u64 = 16 << 20;
-/// Rows in the overlay from which its removals are written soon, however small the files are.
+/// An overlay with deletions and at least this many rows is written soon, however small the files are.
 const WAITING_ROWS_MIN: usize = 128;
-/// Dead rows that are swept before the live ones are measured.
+/// Number of garbage rows to sweep before measuring the live rows.
 const SWEEP_MAX_ROWS: usize = 100_000;
 
-/// Counts who reads or syncs an engine's files beside the engine. They cannot be replaced meanwhile.
+/// A reference count of the background jobs and snapshots that use an engine's files. The files cannot be replaced
+/// while there are any.
 #[derive(Clone, Default)]
 pub(super) struct Users(Arc<()>);
 
@@ -76,23 +77,24 @@ impl RowEngine {
         self.has_no_keys() && self.files.stored_bytes() >= HOLLOW_MIN_BYTES
     }
 
-    /// The bytes that the rows take, about.
+    /// Returns the approximate size of all rows, excluding free pages.
     pub(in crate::storage) fn row_bytes(&self) -> u64 {
         self.files.stored_bytes().saturating_sub(self.reusable_bytes()) + self.overlay.bytes() as u64
     }
 
     pub(super) fn can_be_replaced(&self) -> bool {
         let is_in_use = self.entry_open || self.loading || Arc::strong_count(&self.users.0) > 1;
-        // A replacement would lose the mark of an unfinished copy from another replica.
+        // A replacement would lose the marker of an unfinished copy from another replica.
         !is_in_use && matches!(Self::must_rebuild(&self.directory), Ok(false))
     }
 
-    /// Whether [`advance_batches`](Self::advance_batches) has work to do.
+    /// Returns whether [`advance_batches`](Self::advance_batches) has work to do.
     pub(in crate::storage) fn has_waiting_batch(&self) -> bool {
         self.has_ended_batch() || self.has_waiting_rows()
     }
 
-    /// A few removals or overwrites in the overlay may stand for most of a file, and every walk steps over the removals.
+    /// Returns whether the overlay should be written although it is small. A few deletions or overwrites in it may make
+    /// most of a file obsolete, and every scan has to skip the deletions.
     fn has_waiting_rows(&self) -> bool {
         let may_write = || !self.entry_open && !self.loading && self.backlog.is_none();
         let has_removals = self.overlay.has_removals()
@@ -102,7 +104,8 @@ impl RowEngine {
             && if self.writer.is_some() { self.can_start_batch() } else { may_write() }
     }
 
-    /// Does for an idle engine what further entries would: ends a batch, and writes the rows that wait.
+    /// Completes a finished batch and writes any waiting rows, since an idle engine gets no log entries to trigger
+    /// this.
     pub(in crate::storage) fn advance_batches(&mut self) -> StorageResult<()> {
         self.retry()?;
         match self.writer {
@@ -112,7 +115,7 @@ impl RowEngine {
         }
     }
 
-    /// Rows that are only in memory.
+    /// Returns the size of the rows that are only in memory.
     pub(in crate::storage) fn unwritten_bytes(&self) -> u64 {
         let in_memory = self.overlay.bytes() as u64 + self.files.stored_bytes();
         in_memory.saturating_sub(self.files.usage().disk_bytes + self.reusable_bytes())
@@ -138,19 +141,20 @@ impl RowEngine {
         self.files.reclaim_job(fill).map(|job| self.users.during(job))
     }
 
-    /// A job that makes the removal of ranges durable, and then drops their rows from the files.
+    /// Flushes the overlay, and returns a job that makes the range deletions durable and compacts their rows away.
     pub(in crate::storage) fn prepare_compaction(&mut self) -> StorageResult<SyncJob> {
         self.write_out()?;
         Ok(self.users.during(self.files.compaction_job(self.is_idle())))
     }
 
-    /// Writes a copy of the live rows beside the engine's directory, if that is worthwhile and fits. Returns whether it did.
+    /// Copies the live rows to `ENGINE.new`, if that frees enough space and fits in `room_bytes`. Returns whether a
+    /// copy was made.
     pub(in crate::storage) fn write_replacement(
         &mut self,
         options: &RowOptions,
         room_bytes: u64,
     ) -> StorageResult<bool> {
-        // Its copy takes room, and has the same directory.
+        // Cancel any online shrink: its copy takes space and uses the same directory.
         self.shrinker = None;
         if !self.can_be_replaced() {
             return Ok(false);
@@ -163,7 +167,8 @@ impl RowEngine {
         }
         self.finish_batch()?;
         if !self.has_no_keys() {
-            // A damaged pointer may lead to outdated rows with valid checksums. In a copy, nothing would reveal them.
+            // A corrupt page pointer may lead to stale rows with valid checksums, which would be undetectable in the
+            // copy.
             self.files.pin()?.verify_structure()?;
         }
         let path = self.directory.with_extension("new");
@@ -191,11 +196,11 @@ impl RowEngine {
         Ok(bytes <= room_bytes)
     }
 
-    /// Visits all rows but those in ranges whose removal has not reached the files.
+    /// Visits all rows, except those covered by a pending range deletion.
     fn walk_live_rows(&self, visit: &mut VisitRow<'_>) -> StorageResult<()> {
         let mut dead: Vec<&RowRange> = self.overlay.removed().iter().collect();
         dead.cold_sort_by(|one, other| one.start.cmp(&other.start));
-        // Rows begin with a letter.
+        // This range covers all rows, because every row key starts with a letter.
         self.reads().walk_except(&RowRange { start: vec![0], end: vec![0xff] }, dead, visit)
     }
 
@@ -232,14 +237,14 @@ impl RowEngine {
         Ok(path.ancestors().take(2).try_for_each(disk::sync_dir)?)
     }
 
-    /// Puts the copy in the place of a closed engine's directory.
+    /// Replaces a closed engine's directory with the copy.
     pub(in crate::storage) fn install_replacement(path: &Path) -> io::Result<()> {
         fs::rename(path, path.with_extension("old"))?;
         path.parent().map_or(Ok(()), disk::sync_dir)?;
         Self::finish_replacement(path)
     }
 
-    /// Completes a replacement of the directory that has passed its point of no return, and undoes any other.
+    /// Completes a replacement of the directory that has passed its commit point, and undoes any other.
     pub(in crate::storage) fn finish_replacement(path: &Path) -> io::Result<()> {
         let (new, old) = (path.with_extension("new"), path.with_extension("old"));
         if !old.try_exists()? {
@@ -254,10 +259,7 @@ impl RowEngine {
         path.parent().map_or(Ok(()), disk::sync_dir)
     }
 
-    /// Deletes the files that a replacement of the directory has left behind. Slow.
-    ///
-    /// # Errors
-    /// When they cannot be deleted.
+    /// Deletes the old files that a replacement has left behind. Slow.
     pub fn remove_replaced(path: &Path) -> io::Result<()> {
         remove(&path.with_extension("dead"))
     }

@@ -1,11 +1,12 @@
-//! Collections that lose elements all the time.
+//! Moves sets and hashes that have lost many elements to a new version, to shed their tombstones.
 //!
-//! In an LSM tree a removed row leaves a tombstone until it is compacted, and a scan of elements steps over the tombstones
-//! between them: a set that serves as a queue would get slower with every member it ever had. So it is counted how many
-//! elements each collection has lost. When they are many more than are left, these move to a new version, and the old one is
-//! garbage, tombstones and all, which goes as a range.
+//! In an LSM tree, a deleted row leaves a tombstone until compaction, and a scan has to skip it. A set used as a queue
+//! would slow down with every member that it ever held. So the engine counts each collection's removed elements. Once
+//! they far outnumber the remaining ones, those are copied to a new version. The old version becomes garbage, and a
+//! range deletion removes it along with its tombstones.
 //!
-//! The counts are in memory only. After a restart a collection keeps its version longer than on other replicas, which nobody sees.
+//! The counts are in memory only. After a restart, a collection keeps its version longer than on other replicas, but
+//! clients cannot observe that.
 
 use std::collections::BTreeMap;
 
@@ -14,18 +15,18 @@ use super::format::{Garbage, RowRange, element_prefix};
 use super::known::Known;
 use crate::storage::StorageResult;
 
-/// Fewest removed elements for which a collection moves.
+/// Minimum number of removed elements before a collection is moved.
 const REMOVED_MIN: u64 = 512;
-/// How many times as many elements must have been removed as are left: a removal pays for a part of a move.
+/// Minimum ratio of removed to remaining elements, which amortises the move over the removals.
 const REMOVED_PER_ELEMENT: u64 = 4;
-/// Most elements that are moved; with more, a walk soon meets one.
+/// A larger collection is not moved, because a scan soon finds a live element in it.
 const MOVED_MAX_ELEMENTS: u64 = 4096;
-/// Most bytes that are moved.
+/// A collection with more bytes is not moved.
 const MOVED_MAX_BYTES: usize = 1 << 20;
-/// Most collections that are counted.
+/// At this many tracked collections, all counts are halved, and those that reach zero are dropped.
 const COUNTED_MAX: usize = 1 << 14;
 
-/// How many elements were removed of collections that are still there, by version.
+/// The number of elements removed from each collection, by version.
 #[derive(Default)]
 pub(super) struct RemovedElements(BTreeMap<u64, u64>);
 
@@ -44,8 +45,8 @@ impl RemovedElements {
 }
 
 impl RowEngine {
-    /// Must be called when elements of a set or hash were removed and `left` stay. Returns what is known of it afterwards: it may have
-    /// another version.
+    /// Must be called after `removed` elements were removed from a set or hash, leaving `left`. Returns the key's
+    /// attributes, which may now have a new version.
     pub(super) fn note_removed(&mut self, known: Known, removed: usize, left: u64) -> StorageResult<Known> {
         let Some((version, _)) = known.collection.filter(|_| self.files.removes_ranges_cheaply()) else {
             return Ok(known);

@@ -1,8 +1,9 @@
-//! Removes much of a list or a sorted set in bounded memory, by copying the rest.
+//! Removes a large part of a list or sorted set in bounded memory, by copying the remainder to a new version.
 //!
-//! The tombstones of an entry stay in memory until it ends. Rows under a new version need not: nobody reads them before the key's row
-//! names that version. So the copy goes straight to the files, with a garbage row that lets the sweep remove it after a crash. The
-//! entry then only deletes that row and replaces the key's. No reply shows the difference, so each replica decides for itself.
+//! A log entry's tombstones must stay in memory until the entry ends. Rows under a new version need not, because they
+//! are unreachable until the key's row names that version. So the copy goes straight to the files, with a garbage row
+//! that lets the sweep remove it after a crash. The entry itself only deletes that garbage row and replaces the key's
+//! row. Clients cannot observe the difference, so each replica decides independently.
 
 use std::io;
 use std::ops::Range;
@@ -18,24 +19,23 @@ use crate::disk;
 use crate::storage::{Address, Engine, StorageResult};
 use crate::types::UnixMs;
 
-/// The memory of a tombstone with a short key: in the overlay, in its batch and in a memtable.
+/// Memory used by a tombstone with a short key, across the overlay, its batch and a memtable.
 pub(super) const TOMBSTONE_BYTES: u64 = 256;
-/// A removal of up to so many elements is never worth a copy.
+/// Removing at most this many elements is never worth a copy.
 const REMOVED_MIN: u64 = 1 << 16;
-/// The tombstones of one removal may take this part of the process's memory.
+/// The tombstones of one removal may use the process's memory divided by this.
 const MEMORY_DIVISOR: u64 = 8;
 const SAMPLED_ITEMS: usize = 1024;
-/// Bytes that are copied at a time.
 const STEP_BYTES: usize = 1 << 20;
-/// A copy ends when the disk has less room.
+/// A copy is aborted when the disk has less free space than this.
 const ROOM_MIN_BYTES: u64 = 64 << 20;
 
-/// Called with the row and the value of an element; returns whether it stays.
+/// Called with the row key and value of an element; returns whether to keep it.
 pub(super) type Stays<'s> = dyn Fn(&[u8], &[u8]) -> StorageResult<bool> + 's;
 
 impl RowEngine {
-    /// Whether to [`rewrite`](Self::rewrite) a tree instead of removing so many items. `tombstone_bytes` gives the memory that the
-    /// removal takes for an item of some length.
+    /// Returns whether to [`rewrite`](Self::rewrite) a tree instead of deleting `removed` items. `tombstone_bytes` maps
+    /// an item's size to the memory that deleting it takes.
     pub(super) fn is_worth_rewriting(
         &self,
         tree: &CountedBTree,
@@ -50,20 +50,20 @@ impl RowEngine {
         Ok(self.has_room_to_copy(kept_bytes) && memory_bytes > kept_bytes.min(process_memory_bytes() / MEMORY_DIVISOR))
     }
 
-    /// A sorted set has each member twice, and files have slack.
+    /// Requires four times `item_bytes`, because a sorted set stores each member twice and the files add overhead.
     fn has_room_to_copy(&self, item_bytes: u64) -> bool {
         disk::free_bytes(&self.directory).is_none_or(|free| free >= 4 * item_bytes + ROOM_MIN_BYTES)
     }
 
-    /// Whether any removal from the list or sorted set at a key takes bounded memory.
+    /// Returns whether any removal from the list or sorted set at a key would take bounded memory.
     pub(in crate::storage) fn removes_in_bounded_memory(&self, at: Address<'_>) -> bool {
         let Ok(Some(Known { collection: Some((_, len)), .. })) = self.known(at) else { return true };
         let bytes = || self.memory_usage(at, 1, UnixMs(i64::MIN)).ok().flatten().unwrap_or(0) as u64;
         len <= REMOVED_MIN || self.has_room_to_copy(bytes())
     }
 
-    /// A copy of a tree without some ranges of items, and of the elements that stay. The key's row has to be replaced afterwards.
-    /// `None` if the disk has no room for it.
+    /// Copies a tree without the `removed` ranges, and the element rows that `stays` accepts, to a new version. The
+    /// caller must then replace the key's row. Returns `None` if the disk is too full.
     pub(super) fn rewrite(
         &mut self,
         tree: &CountedBTree,
@@ -73,7 +73,7 @@ impl RowEngine {
         if self.is_fork_or_view() {
             return self.rewrite_in_view(tree, removed, stays).map(Some);
         }
-        // The batch in flight has an older count of versions.
+        // The batch in flight would overwrite the state row with an older `next_version`.
         while self.has_running_batch() {
             std::thread::sleep(BEHIND_POLL);
         }
@@ -82,7 +82,7 @@ impl RowEngine {
         let state = StateRow { next_version: self.next_version, ..read_state(&*self.files)?.0 };
         rows.put(STATE_ROW.to_vec(), state.encode());
         rows.put(garbage.row(), u64::MAX.to_be_bytes().to_vec());
-        // The sweep must find that row if the copy is abandoned or rolled back.
+        // Reset the bound, so that the sweep finds the garbage row if the copy is abandoned or rolled back.
         self.garbage = Front::default();
         self.file_bytes.take();
         match self.write_directly(&mut rows).and_then(|()| self.copy_rest((tree, removed, stays), &mut copy, &mut rows))
@@ -96,8 +96,8 @@ impl RowEngine {
         }
     }
 
-    /// A view serves to measure the memory of writes, and the real copy takes none. So only a short rest is copied, and later commands
-    /// find a long one untrimmed.
+    /// The variant of `rewrite` for a view. A view serves to measure the memory that writes need, and a real rewrite
+    /// needs almost none. So only a short remainder is copied; with a long one, later commands see the tree unchanged.
     fn rewrite_in_view(
         &mut self,
         tree: &CountedBTree,
@@ -145,7 +145,7 @@ impl RowEngine {
         stays.map_or(Ok(()), |stays| self.copy_elements((tree.version(), copy.version()), stays, rows))
     }
 
-    /// In the order of the rows, so that a B+ tree writes each page once.
+    /// Copies the element rows in key order, so that a B+ tree writes each page only once.
     fn copy_elements(&self, (from, to): (u64, u64), stays: &Stays<'_>, rows: &mut Overlay) -> StorageResult<()> {
         let prefix = element_prefix(to);
         let mut rest = Some(RowRange::with_prefix(element_prefix(from)));
@@ -168,7 +168,7 @@ impl RowEngine {
             return Ok(());
         }
         while self.has_room_to_copy(0) {
-            // The store is locked, so this waits only as long as memory requires, and not for compactions.
+            // The store is locked, so wait only for memtable flushes, which bound memory use, and not for compactions.
             if !self.demand().has_full_memtables {
                 return rows.flush(&*self.files);
             }

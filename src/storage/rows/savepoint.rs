@@ -1,6 +1,8 @@
-//! The savepoint of a row engine. No live row reaches the files inside an entry, so only the overlay and what is in memory go back.
+//! Savepoints in a row engine. No live row reaches the files during a log entry, so a rollback restores only the
+//! overlay and other in-memory state.
 //!
-//! Versions and physical numbers that were drawn stay unused, and the counts of removed elements stay too high. No reply shows either.
+//! After a rollback, allocated versions and physical numbers stay unused, and the counts of removed elements stay too
+//! high. Clients can observe neither.
 
 use super::RowEngine;
 use super::field_times::FirstTimes;
@@ -8,7 +10,7 @@ use super::known::Known;
 use crate::storage::Address;
 use crate::types::{Db, UnixMs};
 
-/// A write that has changed what the indexes and counters have of a key.
+/// A write that changed a key's index rows or the counters.
 struct KeyChange {
     db: Db,
     key: Vec<u8>,
@@ -16,15 +18,15 @@ struct KeyChange {
     new: Option<Known>,
 }
 
-/// What has changed besides the rows, which the overlay notes itself.
+/// The changes to undo other than rows, which the overlay journals itself.
 #[derive(Default)]
 pub(super) struct Savepoint {
     keys: Vec<KeyChange>,
-    /// The new rows of garbage.
+    /// The garbage rows added under the savepoint.
     garbage: Vec<Vec<u8>>,
 }
 
-/// What the indexes have of a key: its expiry, and that of its earliest field.
+/// Returns the indexed attributes of a key: its expiry and its earliest field expiry.
 fn indexed(known: Known) -> [Option<UnixMs>; 2] {
     [known.expires_at, known.times.and_then(|times| times.due())]
 }
@@ -42,14 +44,14 @@ impl Savepoint {
 }
 
 impl RowEngine {
-    /// Begins a savepoint, or ends it and keeps its writes.
+    /// Opens a savepoint, or releases it and keeps its writes.
     pub(in crate::storage) fn set_savepoint(&mut self, is_open: bool) {
         self.savepoint = is_open.then(Savepoint::default);
         self.overlay.set_savepoint(is_open);
         self.heads.set_savepoint(is_open);
     }
 
-    /// Ends the savepoint and undoes its writes.
+    /// Closes the savepoint and undoes its writes.
     pub(in crate::storage) fn roll_back(&mut self) {
         let Some(savepoint) = self.savepoint.take() else { return };
         for KeyChange { db, key, old, new } in savepoint.keys.into_iter().rev() {
@@ -60,7 +62,7 @@ impl RowEngine {
         }
         self.overlay.roll_back();
         self.heads.roll_back();
-        // Rows may have come back before these bounds.
+        // The rollback may have restored rows before these bounds.
         self.first_times = FirstTimes::default();
     }
 }

@@ -6,7 +6,7 @@ use crate::storage::sets::{SetEncoding, VisitMember};
 use crate::storage::{ScanCursor, StorageResult};
 use crate::types::rng::Rng;
 
-/// A read view of a set kept as rows: that of a hash whose values are empty.
+/// A read view of a set, which is stored like a hash with empty values.
 pub struct RowSet<'a>(RowHash<'a>);
 
 impl<'a> RowSet<'a> {
@@ -14,44 +14,30 @@ impl<'a> RowSet<'a> {
         Self(RowHash::new(reads, collection, encoding == SetEncoding::Hashtable))
     }
 
-    /// Number of members.
     pub fn len(&self) -> u64 {
         self.0.len()
     }
 
-    /// Never true: empty sets do not exist.
+    /// Always false, because empty sets do not exist.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Whether it has a member.
-    ///
-    /// # Errors
-    /// When the files cannot be read.
     pub fn contains(&self, member: &[u8]) -> StorageResult<bool> {
         self.0.contains(member)
     }
 
-    /// Visits every member, in the order of their hashes.
-    ///
-    /// # Errors
-    /// When the files cannot be read.
+    /// Visits every member, ordered by name hash.
     pub fn for_each(&self, visit: &mut VisitMember<'_>) -> StorageResult<()> {
         self.0.for_each(&mut |member, _| visit(member))
     }
 
-    /// One step of `SSCAN`; see [`RowHash::scan`].
-    ///
-    /// # Errors
-    /// When the files cannot be read.
+    /// Runs one step of `SSCAN`; see [`RowHash::scan`].
     pub fn scan(&self, cursor: ScanCursor, count: usize, visit: &mut VisitMember<'_>) -> StorageResult<ScanCursor> {
         self.0.scan(cursor, count, &mut |member, _| visit(member))
     }
 
-    /// Visits one member chosen at random.
-    ///
-    /// # Errors
-    /// When the files cannot be read.
+    /// Visits one random member.
     pub fn random(&self, rng: &mut Rng, visit: &mut dyn FnMut(&[u8])) -> StorageResult<()> {
         self.0.random(rng, &mut |member, _| {
             visit(member);

@@ -1,4 +1,4 @@
-//! Sets: members as element rows without values.
+//! Sets, whose members are element rows with empty values.
 
 use super::RowEngine;
 use super::format::{Meta, Shape, collection_body, decode_element, element_row, element_value, elements_from};
@@ -9,7 +9,7 @@ use crate::storage::{Address, Kind, SetEngine, SetRead, StorageError, StorageRes
 use crate::types::UnixMs;
 use crate::types::number::parse_i64;
 
-/// The body of a set's row.
+/// Encodes the body in the row of a set's key.
 fn set_body(version: u64, len: u64, encoding: SetEncoding) -> [u8; 17] {
     let mut body = [0; 17];
     body[..16].copy_from_slice(&collection_body(version, len));
@@ -88,8 +88,8 @@ impl SetEngine for RowEngine {
 }
 
 impl RowEngine {
-    /// Adds members to the set `live`, or to a new one that takes the place of `old`. The set shall have the encoding
-    /// `encoding` before the first is added.
+    /// Adds members to the set `live` or, if that is `None`, to a new set that replaces `old`. `encoding` is the set's
+    /// encoding before the first member is added.
     fn write_members(
         &mut self,
         at: Address<'_>,
@@ -102,13 +102,13 @@ impl RowEngine {
         let kept = live.and_then(|known| known.collection);
         let (version, mut len) = kept.unwrap_or_else(|| (self.new_version(), 0));
         let mut added = 0;
-        // A view is of the files alone, so the overlay can be written while it is open.
+        // The view borrows only the files, so the overlay can be written while it is open.
         let mut view = None;
         for &member in members {
             let row = element_row(version, member);
             let there = match self.overlay.get(&row) {
                 Some(value) => value.is_some(),
-                // A new version has no rows but those just written.
+                // A new version has no rows in the files.
                 None if kept.is_none() => false,
                 None => {
                     let view = match &mut view {
@@ -156,7 +156,8 @@ impl RowEngine {
         self.replace(at, old, Some(&meta))
     }
 
-    /// Length of the longest member of an intset, where that may matter: no number is longer than 20 bytes.
+    /// Returns the length of an intset's longest member. Skips the scan and returns 0 if `set-max-listpack-value`
+    /// allows any integer, which has at most 20 bytes.
     fn longest_member(&self, version: u64, len: u64) -> StorageResult<usize> {
         const NUMBER_MAX_BYTES: usize = 20;
         let mut longest = 0;

@@ -1,7 +1,7 @@
 //! Shrinks a B+ tree file while the engine is in use.
 //!
-//! A thread copies the rows to a mirror in `ENGINE.new`, which follows every commit. When that is complete, it takes the file's
-//! place as `reclaim` describes. Only this last step needs the store's lock.
+//! A thread copies the rows to a *mirror* in `ENGINE.new`, to which every commit is also applied. Once complete, the
+//! mirror replaces the file as described in `reclaim`. Only this last step needs the store's lock.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,22 +17,23 @@ use super::{RowEngine, RowOptions};
 use crate::disk;
 use crate::storage::StorageResult;
 
-/// A file is sparse at this many times the size of its rows. Copy-on-write alone makes a busy file three or four times as large.
+/// A file counts as sparse at this multiple of its rows' size. Copy-on-write alone makes a busy file three or four
+/// times as large as its rows.
 const SPARSE_FACTOR: u64 = 8;
-/// The pause between two steps of a copy, in which commits have their turn.
+/// The pause between two steps of a copy, which lets commits run.
 const STEP_PAUSE: Duration = Duration::from_millis(5);
 /// The pause after a copy has failed.
 const FAILURE_PAUSE: Duration = Duration::from_secs(300);
 
-/// The bytes of all copies that this process is making. They share the room on the disk.
+/// The total size of the copies that this process is making, because they share the disk's free space.
 static PLANNED_BYTES: AtomicU64 = AtomicU64::new(0);
 
-/// Owns the thread and the directory of a copy. Dropping it gives the copy up.
+/// Owns the thread and the directory of a copy. Dropping it cancels the copy.
 pub(super) struct Shrinker {
     /// The thread stops when the sender is dropped.
     running: Option<(Sender<()>, JoinHandle<()>)>,
     files: Arc<dyn OrderedStore>,
-    /// `None` once the copy is to stay.
+    /// The directory to delete on drop. `None` once the copy is to be kept.
     path: Option<PathBuf>,
     planned_bytes: u64,
 }
@@ -74,7 +75,7 @@ fn copy(files: &dyn OrderedStore, path: &Path, options: &RowOptions, stop: &Rece
     Ok(())
 }
 
-/// A directory that stays is deleted by the next copy or the next start.
+/// Abandons a copy. Errors are ignored, because the next copy or restart deletes any leftover directory.
 fn give_up(files: &dyn OrderedStore, path: &Path) {
     drop(files.end_mirror());
     drop(remove(path));
@@ -94,7 +95,8 @@ impl Drop for Shrinker {
 }
 
 impl RowEngine {
-    /// Whether [`advance_shrinking`](Self::advance_shrinking) has work to do, with so much room for a copy.
+    /// Returns whether [`advance_shrinking`](Self::advance_shrinking) has work to do, given `room_bytes` of space for a
+    /// copy.
     pub(in crate::storage) fn is_due_for_shrinking(&self, room_bytes: u64) -> bool {
         let is_due = match &self.shrinker {
             Some(shrinker) => shrinker.has_ended(),
@@ -111,8 +113,8 @@ impl RowEngine {
         is_due && self.damage().is_none() && self.can_be_replaced()
     }
 
-    /// Starts a copy of a sparse file, or ends one. Returns whether a copy is ready to replace the engine's directory. The engine
-    /// must not be written to then.
+    /// Starts or finishes the copy of a sparse file. Returns whether a copy is ready to replace the engine's directory,
+    /// in which case the engine must not be written to again.
     pub(in crate::storage) fn advance_shrinking(
         &mut self,
         options: &RowOptions,

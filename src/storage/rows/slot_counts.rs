@@ -1,23 +1,22 @@
-//! The numbers of keys in the slots of one database.
+//! The number of keys in each slot of one database.
 //!
-//! They are in memory only: a row for each slot would double the rows that a new key writes. A database that is made in this
-//! process has all slots counted. One that is read from the files has none counted, so that opening walks no keys. A slot is
-//! counted when it is scanned, and writes keep its count from then on.
+//! The counts are in memory only, because a counter row per slot would double the rows written for a new key. In a
+//! database created by this process, all slots are *counted*. In one loaded from the files none is, so that opening
+//! scans no keys. A slot becomes counted when it is scanned, and writes maintain its count from then on.
 
 use std::ops::{Add, Sub};
 
 use crate::types::{SLOT_COUNT, Slot};
 
-/// Keys of a slot. The arithmetic wraps, because a change can be negative.
+/// The key counts of a slot. The arithmetic wraps, because a change can be negative.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct SlotCount {
     pub(super) keys: u32,
-    /// Those with an expiry.
+    /// Number of keys with an expiry.
     pub(super) expires: u32,
 }
 
 impl SlotCount {
-    /// One key.
     pub(super) fn one(expires: bool) -> Self {
         Self { keys: 1, expires: expires.into() }
     }
@@ -39,27 +38,26 @@ impl Sub for SlotCount {
     }
 }
 
-/// The counts of all slots.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SlotCounts {
-    /// The keys of a slot that is counted; of another, the change since the files were opened. Empty while all are zero.
+    /// For a counted slot, its count. For any other, the change since the files were opened. Empty while all are zero.
     by_slot: Vec<SlotCount>,
-    /// The slots that are not counted. Empty if there never was one.
+    /// Whether each slot is uncounted. Empty if all slots have always been counted.
     uncounted: Vec<bool>,
 }
 
 impl SlotCounts {
-    /// Those of a database whose files have keys.
+    /// Returns the counts for a database loaded with keys: all slots are uncounted.
     pub(super) fn unknown() -> Self {
         Self { by_slot: Vec::new(), uncounted: vec![true; SLOT_COUNT.into()] }
     }
 
-    /// The keys of a slot, if it is counted.
+    /// Returns `None` if the slot is uncounted.
     pub(super) fn get(&self, slot: Slot) -> Option<SlotCount> {
         (self.uncounted.get(usize::from(slot.0)) != Some(&true)).then(|| self.noted(slot))
     }
 
-    /// Whether a slot has keys or is not counted.
+    /// Returns whether a slot has keys or is uncounted.
     pub(super) fn may_have_keys(&self, slot: Slot) -> bool {
         self.get(slot).is_none_or(|count| count.keys > 0)
     }
@@ -68,13 +66,12 @@ impl SlotCounts {
         self.by_slot.get(usize::from(slot.0)).copied().unwrap_or_default()
     }
 
-    /// Notes a write.
     pub(super) fn change(&mut self, slot: Slot, change: SlotCount) {
         self.by_slot.resize(SLOT_COUNT.into(), SlotCount::default());
         self.by_slot[usize::from(slot.0)] = self.noted(slot) + change;
     }
 
-    /// Notes the keys that a slot has now.
+    /// Sets the current count of an uncounted slot. Does nothing if the slot is already counted.
     pub(super) fn set(&mut self, slot: Slot, count: SlotCount) {
         if self.get(slot).is_none() {
             self.change(slot, count - self.noted(slot));
@@ -82,7 +79,7 @@ impl SlotCounts {
         }
     }
 
-    /// Notes the keys that a slot had when `then` was copied from these counts.
+    /// Like `set`, for a count as of the time when `then` was cloned from these counts.
     pub(super) fn set_past(&mut self, slot: Slot, count: SlotCount, then: &Self) {
         self.set(slot, count + self.noted(slot) - then.noted(slot));
     }

@@ -1,4 +1,4 @@
-//! Work on whole slots: hiding, counting and clearing them.
+//! Hiding, counting and clearing whole slots in a row engine.
 
 use std::ops::Range;
 
@@ -13,19 +13,19 @@ use crate::types::{Db, Slot, SlotSet, UnixMs};
 const SAMPLED_KEYS: usize = 16;
 const SAMPLED_ELEMENTS: usize = 5;
 
-/// The slots of a run of positions.
+/// Returns the slots of a range from `slot_runs`.
 fn slots_of(run: &Range<Position>) -> impl Iterator<Item = Slot> + use<> {
     (slot_of_position(run.start).0..slot_of_position(run.end).0).map(Slot)
 }
 
 impl RowEngine {
-    /// Hides these slots, and shows all others.
+    /// Replaces the set of hidden slots.
     pub(in crate::storage) fn hide(&mut self, hidden: &Hidden) {
         self.databases.hide(hidden);
     }
 
-    /// The keys in some slots of a database, and those of them that expire. Slots that are not counted are walked.
-    /// If that fails they are left out.
+    /// Returns the number of keys in some slots of a database, and how many of them have an expiry. Scans uncounted
+    /// slots, and omits them if the scan fails.
     pub(super) fn count_in(&self, database: &Database, slots: &SlotSet) -> (u64, u64) {
         let is_uncounted = |slot| slots.contains(slot) && database.counts.lock().get(slot).is_none();
         for run in slot_runs(0, is_uncounted) {
@@ -46,24 +46,23 @@ impl RowEngine {
         counts.fold((0, 0), |(keys, expires), it| (keys + u64::from(it.keys), expires + u64::from(it.expires)))
     }
 
-    /// The visible keys of a database, and those of them that expire.
+    /// Returns the number of visible keys in a database, and how many of them have an expiry.
     pub(super) fn count_visible(&self, db: Db) -> (u64, u64) {
         let Some(database) = self.databases.get(db).filter(|database| database.len > 0) else { return (0, 0) };
         let (keys, expires) = database.hidden.slots().map_or((0, 0), |slots| self.count_in(database, slots));
         (database.len - keys, database.expires - expires)
     }
 
-    /// Number of keys in some slots of a database.
     pub(in crate::storage) fn keys_in_slots(&self, db: Db, slots: &SlotSet) -> u64 {
         self.databases.get(db).map_or(0, |database| self.count_in(database, slots).0)
     }
 
-    /// The keys of a slot in all databases. It reads no row: where the slot is not counted, the keys are taken to be spread
-    /// evenly over `slots_held` slots. All keys are taken to be of one size.
+    /// Estimates a slot's usage across all databases without reading rows. Assumes that all keys have the same size
+    /// and, for an uncounted slot, that keys are spread evenly over `slots_held` slots.
     pub(in crate::storage) fn slot_usage(&self, slot: Slot, slots_held: u64) -> SlotUsage {
         let (mut keys, mut all_keys) = (0, 0);
         for (_, database) in self.databases.iter() {
-            // The remainder goes to some slots, so that a few keys are not rounded away.
+            // Distribute the remainder over some slots, so that a few keys are not rounded down to zero.
             let share = || (database.len + u64::from(slot.0) % slots_held.max(1)).checked_div(slots_held).unwrap_or(0);
             keys += database.counts.lock().get(slot).map_or_else(share, |count| count.keys.into());
             all_keys += database.len;
@@ -72,14 +71,14 @@ impl RowEngine {
         SlotUsage { keys, bytes: keys * key_bytes }
     }
 
-    /// The bytes of a slot's rows, from a sample of its keys. Unlike [`Self::slot_usage`] it is not misled by the space that
-    /// deleted rows still take in the files.
+    /// Estimates the size of a slot's rows from a sample of its keys. Unlike [`Self::slot_usage`], this ignores the
+    /// space that deleted rows still take in the files.
     pub(in crate::storage) fn sample_slot_bytes(&self, slot: Slot) -> StorageResult<u64> {
         let (slots, mut bytes) = (SlotSet::range(slot, slot), 0);
         for (db, database) in self.databases.iter() {
             let (keys, mut sampled_bytes) = (self.first_keys_in(database, &slots, SAMPLED_KEYS)?, 0);
             for key in &keys {
-                // Expired keys migrate too.
+                // Use time 0 to include expired keys, which migrate too.
                 let usage = self.memory_usage(Address::new(db, key), SAMPLED_ELEMENTS, UnixMs(0))?;
                 sampled_bytes += usage.unwrap_or(0) as u64;
             }
@@ -88,12 +87,12 @@ impl RowEngine {
         Ok(bytes)
     }
 
-    /// About how many bytes all rows take. The files are asked once after each write of them.
+    /// Returns the approximate size of all rows. The size of the files is cached until they are next written.
     fn stored_bytes(&self) -> u64 {
         *self.file_bytes.get_or_init(|| self.files.stored_bytes()) + self.overlay.bytes() as u64
     }
 
-    /// Whether any database has a key in these slots.
+    /// Returns whether any database has a key in these slots.
     pub(in crate::storage) fn has_keys_in(&self, slots: &SlotSet) -> StorageResult<bool> {
         for (_, database) in self.databases.iter() {
             if !self.first_keys_in(database, slots, 1)?.is_empty() {
@@ -103,7 +102,7 @@ impl RowEngine {
         Ok(false)
     }
 
-    /// The first keys of some slots in the order of SCAN: `limit` at most, which is above zero.
+    /// Returns up to `limit` keys from the start of some slots, in SCAN order. `limit` must be positive.
     fn first_keys_in(&self, database: &Database, slots: &SlotSet, limit: usize) -> StorageResult<Vec<Vec<u8>>> {
         let mut keys = Vec::new();
         let reads = self.reads();
@@ -126,7 +125,7 @@ impl RowEngine {
         Ok(keys)
     }
 
-    /// Visits the keys of some slots, expired ones included.
+    /// Visits the keys of some slots, including expired ones.
     pub(in crate::storage) fn for_each_key_in(
         &self,
         slots: &SlotSet,
@@ -141,7 +140,8 @@ impl RowEngine {
         Ok(())
     }
 
-    /// Removes up to `limit` keys of some slots, in one database or in all. Returns how many. Their elements become garbage.
+    /// Removes up to `limit` keys of some slots, from the database `only` or from all. Returns how many were removed.
+    /// Their elements become garbage.
     pub(in crate::storage) fn clear_slots(
         &mut self,
         slots: &SlotSet,
@@ -159,7 +159,7 @@ impl RowEngine {
             }
             removed += keys.len();
             let Some(last) = keys.last().map(|key| Address::new(db, key)) else { continue };
-            // The next step begins behind the tombstones of this one.
+            // Let the next step start after this one's tombstones.
             let database = self.databases.get_mut(db);
             database.cleared_until = Some(position_of(last.slot, last.key));
             let mut counts = database.counts.lock();

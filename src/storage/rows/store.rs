@@ -1,4 +1,4 @@
-//! What rows need of an ordered key-value store.
+//! The ordered key-value interface on which the row engines are built.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -9,29 +9,29 @@ use crate::level::Level;
 use crate::storage::value::EngineUsage;
 use crate::storage::{StorageResult, SyncJob};
 
-/// Rows to write: a value, or `None` to remove the row.
+/// A batch of changes: row keys with their new values, or with `None` to delete the row.
 pub(super) type Rows = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
-/// Called with a row and its value; returns whether to continue.
+/// Called with a row's key and value; returns whether to continue.
 pub(super) type VisitRow<'v> = dyn FnMut(&[u8], &[u8]) -> StorageResult<bool> + 'v;
 
-/// What the background work of a store needs of the disk.
+/// The state and disk space needs of a store's flushes and compactions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Demand {
-    /// The size of the files that it rewrites.
+    /// Total size of the files that compactions rewrite.
     pub(crate) file_bytes: u64,
-    /// The free space that it needs now.
+    /// The free disk space needed now.
     pub(crate) free_bytes: u64,
-    /// It is far behind and fails, so further writes would only add to the space that it needs.
+    /// Background work is far behind and failing, so further writes would only increase the space that it needs.
     pub(crate) is_failing: bool,
-    /// It is rewriting files to free a full disk.
+    /// Files are being rewritten to free space on a full disk.
     pub(crate) is_reclaiming: bool,
-    /// The bytes that it has yet to rewrite.
+    /// Bytes that await compaction.
     pub(crate) backlog_bytes: u64,
     pub(crate) level_0_files: u64,
-    /// Memtables wait for flushes that make progress, so further writes would pile up in memory.
+    /// Memtables are queued for flushing and the flushes are not failing, so further writes would pile up in memory.
     pub(crate) has_full_memtables: bool,
-    /// Flushes and compactions that have failed since the files were opened.
+    /// Number of flushes and compactions that have failed since the files were opened.
     pub(crate) errors: u64,
 }
 
@@ -39,57 +39,58 @@ pub(crate) struct Demand {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fill {
     Full,
-    /// It takes writes, but would soon be full again.
+    /// The disk accepts writes, but would soon be full again.
     Tight,
     Roomy,
 }
 
 /// An ordered key-value store with atomic batches.
 pub(super) trait OrderedStore: Send + Sync {
-    /// A view to read from. No batch is begun while one is alive. One in flight changes only rows that the overlay covers.
-    /// The exception is the view of a prefetch, which may see any state and must leave the caches correct.
+    /// Opens a read view. No batch starts while a view is alive, and a batch in flight changes only rows that the
+    /// overlay covers. The exception is a prefetch's view, which may see any state and must keep the caches correct.
     fn view(&self) -> StorageResult<Box<dyn StoreView + '_>>;
-    /// Removes the ranges and then writes the rows, all or nothing, visible to views opened afterwards
-    /// and to the next process after a crash of this one (LSM: at the latest once a sync job has run).
+    /// Atomically deletes the ranges and then applies `rows`. Views opened afterwards see the batch. It survives a
+    /// process crash, although in an LSM tree that is guaranteed only after a sync job.
     fn write(&self, rows: &Rows, removed: &[RowRange]) -> StorageResult<()>;
-    /// Sets the feature level whose files later writes may make.
+    /// Sets the feature level, which limits the formats that later writes may use.
     fn set_level(&self, _level: Level) {}
-    /// Makes everything written so far durable, once the log is. Must be called while nobody writes; the job runs without any
-    /// lock, also beside reads and writes.
+    /// Returns a job that makes all writes so far durable; the log is synced first. Must not be called concurrently
+    /// with a write. The job itself needs no lock, and may run concurrently with reads and writes.
     fn sync_job(&self) -> SyncJob;
-    /// Brings the cached copies of rows into the CPU caches. Only a hint.
+    /// Loads the cached copies of rows into the CPU caches. Only a hint.
     fn prefetch(&self, _rows: &mut dyn Iterator<Item = Vec<u8>>) {}
-    /// Whether removing a range costs about as much as removing one row.
+    /// Returns whether deleting a range costs about as much as deleting one row.
     fn removes_ranges_cheaply(&self) -> bool;
-    /// All rows as of now, to be read later.
+    /// Takes a snapshot of all rows, to be read in chunks.
     fn freeze(&self) -> StorageResult<Box<dyn FrozenRows>>;
-    /// The store as it is now, to be read only; not every store has a past.
+    /// Takes a read-only snapshot. Not every store supports this.
     fn pin(&self) -> StorageResult<Box<dyn OrderedStore>> {
         Err(std::io::Error::from(std::io::ErrorKind::Unsupported).into())
     }
-    /// Bytes in memory and on disk.
     fn usage(&self) -> EngineUsage;
-    /// About how many bytes the rows take, wherever they are.
+    /// Returns the approximate size of the stored data, on disk and in memtables.
     fn stored_bytes(&self) -> u64 {
         self.usage().disk_bytes
     }
-    /// Bytes that the files may still grow by, whatever room the disk has.
+    /// Returns how much the files may still grow, regardless of free disk space.
     fn growth_bytes(&self) -> u64 {
         u64::MAX
     }
-    /// Bytes of free pages inside of the files.
+    /// Returns the size of the free pages inside the files.
     fn reusable_bytes(&self) -> u64 {
         0
     }
-    /// The most bytes that the rows of a file with free pages have taken since it was opened.
+    /// Returns the peak size of the used pages since the file was opened. Only for stores with free pages.
     fn peak_row_bytes(&self) -> u64 {
         0
     }
-    /// Begins a compact copy in a new directory, which follows all writes. Slow, but fails soon after it is cancelled.
+    /// Starts a mirror: a compact copy in a new directory, to which all later writes are also applied. Slow, but fails
+    /// soon after `is_cancelled` becomes true.
     fn begin_mirror(&self, _path: &Path, _options: &RowOptions, _is_cancelled: &dyn Fn() -> bool) -> StorageResult<()> {
         Err(std::io::Error::from(std::io::ErrorKind::Unsupported).into())
     }
-    /// Copies a few more rows to the mirror, and returns whether it has all. Runs beside reads and writes.
+    /// Copies some more rows to the mirror, and returns whether it is complete. Runs concurrently with reads and
+    /// writes.
     fn extend_mirror(&self) -> StorageResult<bool> {
         Err(std::io::Error::from(std::io::ErrorKind::Unsupported).into())
     }
@@ -97,70 +98,68 @@ pub(super) trait OrderedStore: Send + Sync {
     fn end_mirror(&self) -> StorageResult<bool> {
         Ok(false)
     }
-    /// A job that measures the latest removals for `is_worth_compacting`, if there are any. It runs beside reads and writes.
-    /// In an idle store it measures overwrites too.
+    /// Returns a job that measures recent deletions for `is_worth_compacting`, and in an idle store also overwrites.
+    /// Returns `None` if there is nothing to measure. The job runs concurrently with reads and writes.
     fn estimation_job(&self, _is_idle: bool) -> Option<SyncJob> {
         None
     }
-    /// Whether removed rows and ranges, with these that are about to be, take enough space for a `compaction_job`.
+    /// Returns whether deleted rows and ranges, including the `pending` range deletions, take enough space to justify a
+    /// `compaction_job`.
     fn is_worth_compacting(&self, _pending: &[RowRange], _is_idle: bool) -> bool {
         false
     }
-    /// A sync job that also drops the rows of removed ranges from the files and, in an idle store, overwritten values.
+    /// Returns a sync job that also compacts away deleted ranges and, in an idle store, overwritten values.
     fn compaction_job(&self, _is_idle: bool) -> SyncJob {
         self.sync_job()
     }
-    /// Whether the next write should wait for background work. Only for the writer.
+    /// Returns whether the next write should wait for background work. Only the writer may call this.
     fn is_behind(&self) -> bool {
         false
     }
     fn demand(&self) -> Demand {
         Demand::default()
     }
-    /// A job that frees the space of deleted rows on a full disk, or ends that work. It runs beside reads and writes, and is to be
-    /// repeated every few seconds.
+    /// Returns a job that starts or stops freeing the space of deleted rows on a full disk. The job runs concurrently
+    /// with reads and writes. Call this every few seconds.
     fn reclaim_job(&self, _fill: Fill) -> Option<SyncJob> {
         None
     }
-    /// The first damage that any read has found.
+    /// Returns the first corruption that any read has found.
     fn damage(&self) -> Option<&str> {
         None
     }
-    /// Verifies what reading all rows of a pinned store would not.
+    /// Checks a pinned store for corruption that reading all rows would not reveal.
     fn verify_structure(&self) -> StorageResult<()> {
         Ok(())
     }
-    /// Whether some rows have no checksum.
+    /// Returns whether some rows have no checksum.
     fn lacks_checksums(&self) -> bool {
         false
     }
-    /// Adds checksums to about so many bytes of rows, atomically. Must be called while nobody reads or writes.
+    /// Atomically adds checksums to about `bytes_max` bytes of rows. Must not run concurrently with reads or writes.
     fn add_checksums(&self, _bytes_max: usize) -> StorageResult<()> {
         Ok(())
     }
 }
 
-/// Reads of one engine call.
+/// A read view of the store, used for one engine call.
 pub(super) trait StoreView: Send {
-    /// Passes the value of a row to `found`, if the row is there.
+    /// Passes a row's value to `found`, if the row exists.
     fn get(&self, row: &[u8], found: &mut dyn FnMut(&[u8])) -> StorageResult<()>;
-    /// Visits the rows from `start` to before `end` in order, or in the opposite one.
+    /// Visits the rows from `start` (inclusive) to `end` (exclusive), in descending order if `reverse` is set.
     fn walk(&self, start: &[u8], end: &[u8], reverse: bool, visit: &mut VisitRow<'_>) -> StorageResult<()>;
     /// Like [`get`](Self::get), but returns false instead of reading from the disk. Only a hint: errors are ignored.
     fn get_from_memory(&self, _row: &[u8], _found: &mut dyn FnMut(&[u8])) -> bool {
         true
     }
-    /// Whether the first row of a range can be found without the disk. Only a hint.
+    /// Returns whether the first row of a range can be found without a disk read. Only a hint.
     fn begins_in_memory(&self, _range: &RowRange) -> bool {
         true
     }
 }
 
-/// Rows as of one moment, in chunks.
+/// A snapshot of rows that is read in chunks.
 pub trait FrozenRows: Send {
-    /// The next chunk; `None` after the last.
-    ///
-    /// # Errors
-    /// When the files cannot be read.
+    /// Returns the next chunk, or `None` after the last.
     fn next(&mut self) -> StorageResult<Option<Vec<u8>>>;
 }

@@ -1,4 +1,4 @@
-//! Streams as rows.
+//! The `StreamEngine` implementation of the row engines.
 
 use super::RowEngine;
 use super::format::{Meta, RowRange, Shape, collection_body};
@@ -8,10 +8,10 @@ use crate::storage::streams::{EditStream, StreamEngine, StreamObject, StreamView
 use crate::storage::{Address, StorageError, StorageResult};
 use crate::types::UnixMs;
 
-/// Bytes of version and number of elements, before what a stream keeps in the row of its key.
+/// Length of the version and element count that precede the stream's state in the body.
 const COLLECTION_BYTES: usize = 16;
 
-/// Version and state of a stream, given the row of its key.
+/// Decodes a stream's version and state from the row of its key.
 fn state_of(meta: &Meta<'_>) -> StorageResult<(u64, State)> {
     if meta.shape != Shape::Stream {
         return Err(StorageError::WrongType);
@@ -21,7 +21,8 @@ fn state_of(meta: &Meta<'_>) -> StorageResult<(u64, State)> {
 }
 
 impl RowEngine {
-    /// The ranges among the rows of a collection that may wait for the sweep, in order.
+    /// Returns the sorted ranges of a stream's rows that were trimmed but may not have been swept yet. Empty for other
+    /// values.
     pub(super) fn trimmed_rows(&self, meta: &Meta<'_>) -> StorageResult<Vec<RowRange>> {
         if meta.shape != Shape::Stream {
             return Ok(Vec::new());

@@ -1,5 +1,6 @@
-//! Strings as rows. A short string is in the row of its key. From feature level 8 on, a long one is a collection of pages, so that
-//! a command costs only the pages that it touches. A missing page, and the missing end of a short one, are zeros.
+//! Strings as rows. A short string is stored in the row of its key. From feature level 8 on, a long one is a collection
+//! of pages, so that a command accesses only the pages that it needs. A missing page, and the missing end of a short
+//! page, read as zeros.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -15,9 +16,9 @@ use crate::storage::strings::{Patch, StringRead, VisitPiece, apply};
 use crate::storage::{Address, Expiry, Kind, StorageError, StorageResult, StringValue};
 use crate::types::UnixMs;
 
-/// Part of the format. With its checksum and LMDB's header, a page takes one 4 KiB page of the B+ tree.
+/// Part of the on-disk format. With its checksum and LMDB's header, a page fits one 4 KiB page of the B+ tree.
 const PAGE_BYTES: usize = 4032;
-/// A longer string is paged when it is written whole. Up to here, one row is much cheaper for GET and SET.
+/// A longer string is paged when it is written whole. Up to this size, a single row is much cheaper for GET and SET.
 const WHOLE_MAX_BYTES: usize = 1 << 20;
 /// A longer string is paged when a part of it is written.
 const PATCHED_MAX_BYTES: usize = 4 * PAGE_BYTES;
@@ -47,7 +48,7 @@ impl Pages {
         row
     }
 
-    /// The row of the page with a byte, or of the last page.
+    /// Returns the row key of the page that contains `offset`, or of the last page if `offset` is past the end.
     pub(super) fn row_near(self, offset: usize) -> Vec<u8> {
         self.row(offset.min(self.len.saturating_sub(1)) / PAGE_BYTES)
     }
@@ -66,7 +67,7 @@ impl PagedString<'_> {
 
     pub(in crate::storage) fn visit(&self, range: Range<usize>, visit: &mut VisitPiece<'_>) -> StorageResult<()> {
         let mut next = range.start;
-        // Visits the zeros before a page, and then the page.
+        // Visits the zeros of any gap before a page, and then the page.
         let mut advance = |start: usize, page: &[u8]| {
             let end = range.end.min(start + page.len());
             while next < end {
@@ -81,7 +82,7 @@ impl PagedString<'_> {
         };
         let (first, end) = (range.start / PAGE_BYTES, range.end.div_ceil(PAGE_BYTES));
         if first + 1 == end {
-            // Unlike a walk, a lookup uses RocksDB's Bloom filters.
+            // Unlike a scan, a point lookup uses RocksDB's Bloom filters.
             self.reads.get_with(&self.pages.row(first), |page| advance(first * PAGE_BYTES, page))?;
         } else {
             let rows = RowRange { start: self.pages.row(first), end: self.pages.row(end) };
@@ -104,7 +105,6 @@ impl PagedString<'_> {
     }
 }
 
-/// The string in the row of a key.
 enum Body {
     Whole(StringValue<'static>),
     Paged(Pages),
@@ -143,7 +143,7 @@ impl RowEngine {
         }))
     }
 
-    /// Replaces any value with a string. The canonical form of a number is stored as the number.
+    /// Sets a key to a string, replacing any value. A canonical decimal number is stored as an integer.
     pub(super) fn put_string(
         &mut self,
         at: Address<'_>,
@@ -157,7 +157,7 @@ impl RowEngine {
         self.replace(at, old, Some(&Meta { expires_at, ..Meta::new(Shape::Int, at.key, &number) }))
     }
 
-    /// Replaces any value with the string in `meta`.
+    /// Sets a key to the string in `meta`, replacing any value. Splits a long string into pages.
     #[inline]
     pub(super) fn put_bytes(&mut self, at: Address<'_>, old: Option<Known>, meta: Meta<'_>) -> StorageResult<()> {
         if meta.body.len() <= WHOLE_MAX_BYTES || self.level < Level::PAGED_STRINGS {
@@ -194,7 +194,8 @@ impl RowEngine {
         self.put_paged_key(at, old, Pages { len: pages.len.max(end), ..pages }, expires_at)
     }
 
-    /// Writes the pages of a string. It overwrites an `old` string of a similar length in place, which leaves no garbage to sweep.
+    /// Writes the pages of a string. Reuses the version of an `old` paged string that is at most twice as long, which
+    /// leaves no garbage to sweep.
     fn put_pages(&mut self, old: Option<Known>, value: &[u8]) -> StorageResult<Pages> {
         let count = value.len().div_ceil(PAGE_BYTES);
         let old = old.filter(|old| old.kind == Kind::String).and_then(|old| old.collection);
@@ -254,7 +255,7 @@ mod tests {
         period.repeat(len / period.len() + 1)[..len].to_vec()
     }
 
-    /// An offset at or next to the boundary of a page, or anywhere.
+    /// Returns a random offset, half of the time at or next to a page boundary.
     fn random_offset(rng: &mut Rng, max: usize) -> usize {
         let offset = rng.below(max as u64 + 1) as usize;
         if rng.below(2) == 0 {
@@ -340,7 +341,8 @@ mod tests {
         assert_eq!(rows_tagged(&engine, b'E'), 1);
         engine.set_string(at(b"zeros"), &vec![0; 2 << 20], Expiry::Clear, NOW).unwrap();
         assert_eq!(rows_tagged(&engine, b'E'), 1);
-        // The format: version 2, 130,032 pages and 524,288,001 bytes. The last page ends with its last written byte.
+        // Check the format: version 2, 130,032 pages and 524,288,001 bytes. The last page ends at its last written
+        // byte.
         let row = engine.read_key(&engine.reads(), key, |meta| Ok(meta.encode())).unwrap().unwrap();
         assert_eq!(row, b"\x08\0\0\0\0\0\0\0\x02\0\0\0\0\0\x01\xfb\xf0\0\0\0\0\x1f\x40\0\x01");
         let page = engine.reads().get_with(b"E\0\0\0\0\0\0\0\x02\0\x01\xfb\xef", |page| Ok(page.to_vec()));

@@ -1,4 +1,4 @@
-//! Removing the rows of dead collections and databases, a bounded number at a time.
+//! Removes the garbage rows of deleted collections and databases, in bounded steps.
 
 use super::RowEngine;
 use super::field_times::{field_due_prefix, field_due_row};
@@ -12,18 +12,15 @@ use crate::storage::StorageResult;
 use crate::types::StreamId;
 use crate::types::slot::slot_of;
 
-/// Dead collections with more elements than this are removed as a range where that is cheap. Every
-/// removed range makes later reads in an LSM tree a little dearer, so small ones are removed row by row.
+/// A collection with more elements is removed with a range deletion, if the store makes that cheap. Each range deletion
+/// slows later LSM reads a little, so small collections are removed row by row.
 const RANGE_MIN_ELEMENTS: u64 = 64;
-/// The same for the nodes of a tree, which hold a few dozen items each.
+/// The same threshold for the items of a counted tree, whose nodes hold a few dozen items each.
 const RANGE_MIN_ITEMS: u64 = 4096;
 
 impl RowEngine {
-    /// Removes up to about `limit` dead rows, and returns how many there were to remove; 0 when nothing dead
-    /// is left. Call it periodically between log entries. Replicas may differ in this.
-    ///
-    /// # Errors
-    /// When the files cannot be read or written.
+    /// Removes up to about `limit` garbage rows. Returns roughly how many were processed, or 0 if no garbage is left.
+    /// Call it periodically between log entries. Replicas need not sweep in step.
     pub fn sweep(&mut self, limit: usize) -> StorageResult<usize> {
         let mut done = 0;
         while done < limit {
@@ -51,7 +48,7 @@ impl RowEngine {
         Ok(first)
     }
 
-    /// Up to `limit` rows of a range, each with what `keep` takes from its value.
+    /// Returns up to `limit` row keys of a range, each with the result of `keep` for that row.
     pub(super) fn collect_rows<T>(
         &self,
         range: &RowRange,
@@ -80,7 +77,8 @@ impl RowEngine {
         Ok(removed.max(1))
     }
 
-    /// Removes up to `limit` rows of a range, or all of them at once where that is cheap and there are `many`.
+    /// Removes up to `limit` rows of a range. If `many` is set and range deletions are cheap, removes the whole range
+    /// instead.
     pub(super) fn sweep_rows(&mut self, range: RowRange, many: bool, limit: usize) -> StorageResult<usize> {
         let at_once = many && self.files.removes_ranges_cheaply();
         let rows = self.collect_rows(&range, if at_once { 1 } else { limit }, |_, _| Ok(()))?;
@@ -96,7 +94,7 @@ impl RowEngine {
     fn sweep_group(&mut self, version: u64, group: u64, limit: usize) -> StorageResult<usize> {
         let range = RowRange::with_prefix(group_prefix(version, group));
         let many = RANGE_MIN_ELEMENTS as usize;
-        // Nobody has counted its rows.
+        // A group's row count is not stored, so probe for it.
         let is_large =
             self.files.removes_ranges_cheaply() && self.collect_rows(&range, many, |_, _| Ok(()))?.len() == many;
         let removed = self.sweep_rows(range, is_large, limit)?;
@@ -106,7 +104,7 @@ impl RowEngine {
         Ok(removed.max(1))
     }
 
-    /// Removes no range at once, because XSETID can bring its ids back into use.
+    /// Never uses a range deletion, because XSETID can bring the trimmed IDs back into use.
     fn sweep_trimmed(&mut self, version: u64, last: StreamId, resume: Vec<u8>, limit: usize) -> StorageResult<usize> {
         let garbage = Garbage::Trimmed(version, last);
         for mut range in rows_up_to(version, last) {
@@ -121,8 +119,8 @@ impl RowEngine {
         Ok(1)
     }
 
-    /// Walks the keys of a dead database for the collections among them, and removes the keys as it goes
-    /// (B+ tree) or all at its end (LSM). `resume` is where the walk has come to.
+    /// Scans the keys of a flushed database and marks their collections as garbage. A B+ tree deletes each key as it is
+    /// scanned; an LSM tree deletes them all as a range at the end, and resumes the scan at `resume`.
     fn sweep_database(&mut self, physical: Physical, resume: Vec<u8>, limit: usize) -> StorageResult<usize> {
         let mut range = RowRange::with_prefix(key_prefix(physical));
         let whole = range.clone();

@@ -1,4 +1,4 @@
-//! What only this engine has: garbage, loading, and files that fail.
+//! Tests specific to the row engines: garbage, loading, and failing files.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -32,25 +32,25 @@ pub(super) fn sync(engine: &mut RowEngine) {
     job().unwrap();
 }
 
-/// What a [`Watched`] store saw, and what it is to do.
+/// The counters and the fault switch of a [`Watched`] store.
 #[derive(Default)]
 pub(super) struct Watch {
-    /// Writes fail, as on a full disk.
+    /// Makes writes fail as on a full disk.
     full: AtomicBool,
-    /// Rows that were looked up, or met on a walk.
+    /// Rows looked up or scanned.
     read: AtomicUsize,
-    /// Rows and ranges of rows written and removed.
+    /// Rows written or deleted, plus range deletions.
     written: AtomicUsize,
 }
 
 impl Watch {
-    /// Rows read and written since the last call.
+    /// Returns the rows read and written since the last call.
     pub(super) fn take(&self) -> (usize, usize) {
         (self.read.swap(0, Ordering::Relaxed), self.written.swap(0, Ordering::Relaxed))
     }
 }
 
-/// A store that counts the rows it is asked for, and fails on demand.
+/// A store that counts reads and writes, and fails on demand.
 pub(super) struct Watched {
     inner: Box<dyn OrderedStore>,
     watch: Arc<Watch>,
@@ -117,13 +117,12 @@ pub(super) fn open_watched(name: &str, path: &Path) -> (RowEngine, Arc<Watch>) {
     (RowEngine::open(files, path, order, flush).unwrap(), watch)
 }
 
-/// Number of rows with a tag, in the files and the overlay.
+/// Counts the rows whose key starts with `tag`, in the files and the overlay.
 pub(super) fn rows_tagged(engine: &RowEngine, tag: u8) -> usize {
     engine.rows_tagged(tag)
 }
 
 impl RowEngine {
-    /// Number of rows with a tag.
     pub(in crate::storage) fn rows_tagged(&self, tag: u8) -> usize {
         let mut count = 0;
         let visit = &mut |_: &[u8], _: &[u8]| {
@@ -149,7 +148,7 @@ fn a_huge_hash_is_deleted_at_once_and_swept_bit_by_bit() {
 
         watch.take();
         assert!(engine.remove(at(b"huge"), NOW).unwrap());
-        // The key's row, that of the slot index, and the note of what is dead.
+        // The key's row, the garbage row and, in a B+ tree, the slot index row.
         let noted = if name == "btree" { 3 } else { 2 };
         assert_eq!((watch.take(), engine.overlay.len()), ((1, 0), noted), "{name}: no field is touched");
         assert_eq!(rows_tagged(&engine, b'E'), 100_000, "{name}");
@@ -160,7 +159,7 @@ fn a_huge_hash_is_deleted_at_once_and_swept_bit_by_bit() {
         assert!(touched <= 2 * SWEEP_ROWS_PER_COMMIT + 8, "{name}: a commit touched {touched} rows");
         assert_eq!((engine.len(Db(0)), engine.hash(at(b"huge"), NOW).unwrap().is_none()), (0, true));
 
-        // The note of what is dead survives a reopening.
+        // The garbage row survives reopening.
         sync(&mut engine);
         drop(engine);
         let mut engine = open(dir.path()).unwrap();
@@ -273,7 +272,7 @@ fn rows_are_copied_as_they_were_frozen() {
         source.commit(7).unwrap();
         let expected = digest_engine(&source, Db(0), NOW).unwrap();
         let mut frozen = source.freeze().unwrap();
-        // Not seen by the copy.
+        // The frozen snapshot does not include these writes.
         fill(&mut source, 2, 5_000);
         source.flush_db(Db(1)).unwrap();
         source.commit(8).unwrap();
@@ -304,7 +303,7 @@ fn rows_are_copied_as_they_were_frozen() {
         let later = digest_engine(&source, Db(0), NOW).unwrap();
         assert_ne!(later, expected, "{name}");
         assert_eq!(digest_engine(&copy, Db(0), NOW).unwrap(), later, "{name}");
-        // It goes on like the other.
+        // Further writes have the same effect on the copy as on the source.
         for engine in [&mut source, &mut copy] {
             fill(engine, 4, 50);
             engine.commit(9).unwrap();
@@ -475,7 +474,7 @@ fn a_full_disk_loses_nothing_and_the_next_commit_tries_again() {
     }
 }
 
-/// How many tombstones an LSM engine steps over while `work` is done.
+/// Returns how many tombstones RocksDB skips while `work` runs.
 fn tombstones_met(work: impl FnOnce()) -> u64 {
     use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
     set_perf_stats(PerfStatsLevel::EnableCount);
@@ -595,7 +594,7 @@ fn what_expires_at_one_moment_is_swept_without_meeting_what_is_gone() {
                 + engine.expire_fields_due(now, 100, &mut |_, _, _| fields += 1).unwrap();
             index += 1;
             engine.commit(index).unwrap();
-            // Both are asked after each entry.
+            // A shard queries both after each entry.
             let _ = (engine.next_expiry(), engine.next_field_expiry());
             if swept == 0 {
                 break;
@@ -627,7 +626,7 @@ fn a_long_value_is_not_read_to_see_that_it_is_there() {
         (0..100).for_each(|_| assert_eq!(hash.field_expiry(b"field").unwrap(), Some(None)));
         drop(hash);
         assert_eq!(watch.take().0, 2, "{name}: the key and the field");
-        // Changes are seen, before they are in the files and then.
+        // Changes invalidate the cached facts, both before and after they reach the files.
         engine.remove(at(b"string"), NOW).unwrap();
         engine.hash_remove(at(b"hash"), &[b"field"], NOW).unwrap();
         engine.hash_set(at(b"hash"), &[(b"other", b"value")], NOW).unwrap();
@@ -689,7 +688,7 @@ fn one_large_entry_on_a_full_disk_stops_nothing() {
         };
         // Entries that were in flight when the disk filled up may have any size.
         assert!(commit(1, 1_000_000) && commit(2, 500_000) && commit(1 + ENTRIES_UNDER_WAY_MAX, 100_000), "{name}");
-        // What comes nevertheless may not.
+        // Later entries are limited by `backlog_bytes`.
         assert!(commit(100, 5_000) && !commit(101, 10_000), "{name}");
         watch.full.store(false, Ordering::Relaxed);
         engine.retry().unwrap();
@@ -706,7 +705,7 @@ fn usage_counts_files_and_memory() {
         let dir = tempfile::tempdir().unwrap();
         let mut engine = open(dir.path()).unwrap();
         for n in 0..2_000_u64 {
-            // Not compressible.
+            // The values are incompressible.
             let value: Vec<u8> =
                 (0..100).flat_map(|i| format::name_hash(&(n * 100 + i).to_be_bytes()).to_be_bytes()).collect();
             engine.set_string(at(format!("key:{n}").as_bytes()), &value, Expiry::Clear, NOW).unwrap();
@@ -747,8 +746,8 @@ fn replaying_a_log_gives_the_same_rows() {
     }
 }
 
-/// The rows of every kind, byte by byte, as version 2 of the format has them on disks. A change of them needs another
-/// version, and the old one read. `KEEP_FIXTURE=1` regenerates the files, for a new version.
+/// Compares sample rows byte by byte with format version 2. The format is stored on disk, so a change needs a new
+/// version, and the old one must stay readable. `KEEP_FIXTURE=1` regenerates the fixtures, for a new version.
 #[test]
 fn the_rows_are_those_of_the_fixture() {
     for (name, open) in OPEN {
@@ -762,7 +761,7 @@ fn the_rows_are_those_of_the_fixture() {
         engine.hash_set(at(b"big"), &[(b"field", &[b'v'; 65]), (&[b'f'; 401], b"2")], NOW).unwrap();
         engine.commit(1).unwrap();
         sync(&mut engine);
-        // Garbage that is not swept yet.
+        // Garbage that has not been swept yet.
         engine.hash_set(at(b"dead"), &[(b"a", b"1"), (b"b", b"2")], NOW).unwrap();
         engine.remove(at(b"dead"), NOW).unwrap();
         engine.set_string(Address::new(Db(4), b"emptied"), b"", Expiry::Clear, NOW).unwrap();
@@ -790,7 +789,7 @@ fn the_rows_are_those_of_the_fixture() {
     }
 }
 
-/// One value of every kind, large enough for rows of its own, and small ones.
+/// Writes a large value of each core type, and a small list and sorted set.
 fn put_one_of_each(engine: &mut RowEngine) {
     let names = |count: usize| (0..count).map(|n| format!("{n}:{}", "x".repeat(n % 30)).into_bytes());
     let fields = names(150).map(|field| ExpiringField { value: field.clone(), field, expires_at: None });
@@ -820,8 +819,8 @@ fn put_one_of_each(engine: &mut RowEngine) {
     engine.commit(1).unwrap();
 }
 
-/// What an earlier build wrote stays on disks until it is modified. `KEEP_FIXTURE=1` writes the files of a new version; those of the
-/// old ones stay.
+/// Rows written by an earlier build stay on disk until they are modified. `KEEP_FIXTURE=1` writes the fixture for a new
+/// format version, and keeps existing ones.
 #[test]
 fn values_of_earlier_builds_are_read_and_changed() {
     for (name, open) in OPEN {
@@ -904,7 +903,7 @@ fn reads_run_side_by_side_and_beside_a_sync() {
     }
 }
 
-/// Entries that arrive during a sync are not in the log yet, so they must not reach the files with it.
+/// Entries that arrive during a sync are not durable in the log yet, so that sync must not flush them.
 #[test]
 fn a_sync_writes_out_nothing_that_the_log_may_lack() {
     type Shared = Mutex<Option<RowEngine>>;
@@ -922,7 +921,7 @@ fn a_sync_writes_out_nothing_that_the_log_may_lack() {
             let (shared, logged, durable) = (shared.clone(), Arc::clone(&logged), Arc::clone(&durable));
             let log = LogSync::new(move || {
                 durable.store(logged.load(Ordering::Relaxed), Ordering::Relaxed);
-                // If the engine is free, others write while the log is synced.
+                // If the engine is unlocked, simulate a write that arrives during the log sync.
                 let shared = shared.upgrade();
                 if let Some(mut engine) = shared.as_ref().and_then(|shared| shared.try_lock()) {
                     write_next(engine.as_mut().unwrap(), &logged);
@@ -951,7 +950,7 @@ fn a_sync_writes_out_nothing_that_the_log_may_lack() {
             reached <= durable.load(Ordering::Relaxed),
             "{name}: entry {reached} is in the files, and not in the log"
         );
-        // Its end syncs the log too, which must find it locked.
+        // Dropping the engine syncs the log too, and that callback must find the engine locked.
         let mut engine = shared.lock();
         *engine = None;
     }
@@ -965,7 +964,7 @@ fn half_an_entry_never_reaches_the_files() {
         for n in 0..5_000 {
             engine.set_string(at(format!("key:{n}").as_bytes()), b"v", Expiry::Clear, NOW).unwrap();
         }
-        // The entry did not come to its end, and the ticker tries again what a full disk did not take.
+        // The entry never commits, and the ticker then retries failed writes.
         engine.retry().unwrap();
         drop(engine);
         assert_eq!(open(dir.path()).unwrap().len(Db(0)), 0, "{name}");

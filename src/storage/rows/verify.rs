@@ -1,33 +1,30 @@
-//! Verifying an engine's files in small steps, and adding checksums to files that lack them.
+//! Verifies an engine's files in small steps, and adds checksums to files that lack them.
 
 use super::RowEngine;
 use super::reclaim::Users;
 use super::store::OrderedStore;
 use crate::storage::StorageResult;
 
-/// What a row costs to verify besides its bytes.
+/// The fixed cost charged for verifying a row, in addition to its bytes.
 const ROW_COST_BYTES: usize = 32;
 
-/// An engine's files as of one moment. It should be dropped soon, because a B+ tree reuses no page while it lives.
+/// A snapshot of an engine's files, for one verification step. Drop it soon, because a B+ tree cannot reuse pages while
+/// it exists.
 pub struct FileCheck {
     files: Box<dyn OrderedStore>,
     _user: Users,
 }
 
-/// The outcome of one step of verification.
 pub struct Verified {
-    /// The bytes that were read.
+    /// The cost of the step: the bytes read, plus `ROW_COST_BYTES` per row.
     pub bytes: usize,
-    /// Where the next step starts; `None` after the last row.
+    /// The row key at which the next step starts, or `None` after the last row.
     pub next: Option<Vec<u8>>,
 }
 
 impl FileCheck {
-    /// Verifies about `bytes_max` bytes of rows, from the row `start` on. The first step has an empty `start`, and also
-    /// verifies the structure of the files.
-    ///
-    /// # Errors
-    /// When the files are damaged or cannot be read.
+    /// Verifies about `bytes_max` bytes of rows, beginning at the row key `start`. The first step passes an empty
+    /// `start`, and also verifies the structure of the files.
     pub fn verify(self, start: &[u8], bytes_max: usize) -> StorageResult<Verified> {
         if start.is_empty() {
             self.files.verify_structure()?;
@@ -46,29 +43,23 @@ impl FileCheck {
 }
 
 impl RowEngine {
-    /// The first damage that any read has found in the files.
+    /// Returns the first corruption that any read has found in the files.
     pub fn damage(&self) -> Option<&str> {
         self.files.damage()
     }
 
-    /// Holds on to the files as they are, without the rows that wait in memory.
-    ///
-    /// # Errors
-    /// When the files are damaged or cannot be read.
+    /// Takes a snapshot of the files for verification. It excludes the overlay.
     pub fn check_files(&self) -> StorageResult<FileCheck> {
         Ok(FileCheck { files: self.files.pin()?, _user: self.users.clone() })
     }
 
-    /// Whether some rows in the files have no checksum.
+    /// Returns whether some rows in the files have no checksum.
     pub fn lacks_checksums(&self) -> bool {
         self.files.lacks_checksums()
     }
 
-    /// Adds checksums to the next `bytes_max` bytes of rows that lack them, in one atomic step. Builds that do not know
-    /// feature level 5 cannot read the files afterwards.
-    ///
-    /// # Errors
-    /// When the files cannot be read or written. Nothing has changed then.
+    /// Atomically adds checksums to the next `bytes_max` bytes of rows that lack them. Afterwards, builds without
+    /// feature level 5 cannot read the files.
     pub fn add_checksums(&mut self, bytes_max: usize) -> StorageResult<()> {
         self.finish_batch()?;
         self.file_bytes.take();

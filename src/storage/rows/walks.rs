@@ -1,4 +1,4 @@
-//! Walks over many keys: SCAN, ranges, prefixes, random keys, and the sweep of what has expired.
+//! Operations on many keys: SCAN, ranges, prefixes, random keys and the expiry sweep.
 
 use std::ops::{Bound, Range, RangeBounds};
 
@@ -15,30 +15,30 @@ use crate::types::rng::Rng;
 use crate::types::slot::slot_of;
 use crate::types::{Db, UnixMs};
 
-/// Bounds of a range of keys.
 pub(super) type KeyBounds<'b> = (Bound<&'b [u8]>, Bound<&'b [u8]>);
 
-/// Called with the position, the key and the row of a key; returns whether to continue.
+/// Called with a key's position, name and decoded row; returns whether to continue.
 pub(super) type VisitPosition<'v> = dyn FnMut(Position, &[u8], &Meta<'_>) -> StorageResult<bool> + 'v;
 
-/// Databases of up to this many keys draw a random key uniformly from all of them.
+/// Up to this many keys, a random key is chosen uniformly from all of them.
 const COUNTED_MAX: u64 = 64;
-/// From larger ones it is drawn among this many after a random place, which evens out the gaps.
+/// In a larger database, it is chosen among this many keys after a random position. That evens out the bias from
+/// unequal gaps between positions.
 const RANDOM_WINDOW: usize = 16;
-/// Rows looked at for the window; those of expired keys do not count into it.
+/// Maximum rows scanned to fill that window, since expired keys do not count towards it.
 const RANDOM_ROWS_MAX: usize = 256;
-/// Random places tried. One in a slot that has no keys is passed over, or the first keys behind the slots
-/// of other shards would be drawn far too often.
+/// Maximum number of random positions to try. A position in an empty slot is retried; otherwise the first keys after
+/// the slots of other shards would be chosen far too often.
 const RANDOM_PLACES_MAX: usize = 8;
-/// Rows scanned for any live key after random sampling found none.
+/// Maximum rows scanned for any live key after random sampling has found none.
 const RANDOM_FALLBACK_ROWS_MAX: usize = 100_000;
 
-/// The first byte string behind all those that start with `prefix`, if there is one.
+/// Returns the smallest byte string greater than all strings with this prefix, if there is one.
 fn behind_prefix(prefix: &[u8]) -> Option<Vec<u8>> {
     prefix.iter().any(|&byte| byte != 0xff).then(|| after_prefix(prefix))
 }
 
-/// The rows that hold all keys between two bounds, and, where a bound is a digested key, some more.
+/// Returns a row range that covers all keys between two bounds. If a bound is a digested key, it may cover more.
 fn rows_between(physical: Physical, (start, end): KeyBounds<'_>) -> RowRange {
     let row = |key: &[u8]| {
         let mut row = key_prefix(physical);
@@ -59,7 +59,7 @@ fn rows_between(physical: Physical, (start, end): KeyBounds<'_>) -> RowRange {
     RowRange { start, end }
 }
 
-/// One of the keys, chosen uniformly at random.
+/// Returns one of the keys, chosen uniformly at random.
 fn pick(mut keys: Vec<Vec<u8>>, rng: &mut Rng) -> Option<Vec<u8>> {
     if keys.is_empty() {
         return None;
@@ -68,8 +68,8 @@ fn pick(mut keys: Vec<Vec<u8>>, rng: &mut Rng) -> Option<Vec<u8>> {
     Some(keys.swap_remove(chosen))
 }
 
-/// Keys that share their first bytes and are in the files in the order of their digests, gathered
-/// to be visited in their own.
+/// Digested keys with the same prefix. The files order them by digest, so they are buffered and sorted before they are
+/// visited.
 struct DigestedGroup {
     keys: Vec<(Vec<u8>, Kind)>,
     reverse: bool,
@@ -90,7 +90,7 @@ impl DigestedGroup {
 }
 
 impl RowEngine {
-    /// Visits the visible keys of a database in the order of SCAN, expired ones included.
+    /// Visits the visible keys of a database in SCAN order, including expired ones.
     fn walk_positions(
         &self,
         reads: &Merged<'_>,
@@ -114,7 +114,7 @@ impl RowEngine {
         Ok(())
     }
 
-    /// Visits the keys of some positions in order, hidden and expired ones included.
+    /// Visits the keys in a range of positions in order, including hidden and expired ones.
     pub(super) fn walk_run(
         &self,
         reads: &Merged<'_>,
@@ -126,13 +126,13 @@ impl RowEngine {
         reads.walk(&rows, &mut |row, value| self.visit_position(reads, physical, (row, value), visit))
     }
 
-    /// The rows of some positions, in the order of SCAN.
+    /// Converts a range of positions to a range of rows in SCAN order.
     pub(super) fn rows_of_run(&self, physical: Physical, run: &Range<Position>) -> RowRange {
         let first_row = |position| rows_from_position(self.order, physical, position).start;
         RowRange { start: first_row(run.start), end: first_row(run.end) }
     }
 
-    /// Visits the key that a row in the order of SCAN stands for.
+    /// Visits the key of a row in SCAN order. In a B+ tree that is a slot index row, so the key's own row is looked up.
     pub(super) fn visit_position(
         &self,
         reads: &Merged<'_>,
@@ -158,8 +158,8 @@ impl RowEngine {
         }
     }
 
-    /// One step of SCAN. The cursor is one more than the position to resume from; keys of the same position are
-    /// visited in one step.
+    /// Runs one step of SCAN. The cursor is the position to resume at, plus 1. Keys with the same position are visited
+    /// in the same step.
     pub(super) fn scan_keys(
         &self,
         db: Db,
@@ -175,7 +175,7 @@ impl RowEngine {
         let mut next = ScanCursor::START;
         let (mut visited, mut last, mut stopped) = (0, None, false);
         self.walk_positions(&self.reads(), database.physical, from, &mut |position, key, meta| {
-            // Behind the last position there is no cursor; few keys can be there.
+            // No cursor refers to the last position, so its few keys are visited in this step.
             let is_last = position + 1 == POSITION_COUNT;
             if !is_last && (stopped || (visited >= count.max(1) && last != Some(position))) {
                 next = ScanCursor(position + 1);
@@ -191,7 +191,7 @@ impl RowEngine {
         Ok(next)
     }
 
-    /// Visits the live keys that start with `prefix`, in the order of the rows.
+    /// Visits the live keys that start with `prefix`, in row order.
     pub(super) fn walk_prefix(
         &self,
         db: Db,
@@ -213,7 +213,8 @@ impl RowEngine {
         }
     }
 
-    /// Visits the live keys between two bounds in byte order, or backwards. Only where rows are ordered by key.
+    /// Visits the live keys between two bounds in byte order, descending if `reverse` is set. Requires
+    /// `KeyOrder::Bytes`.
     pub(super) fn walk_range(
         &self,
         db: Db,
@@ -255,7 +256,8 @@ impl RowEngine {
         Ok(())
     }
 
-    /// Up to `keys_max` live keys from a position on, and the first position there is, expired or not.
+    /// Returns up to `keys_max` live keys starting at `from`, scanning at most `rows_max` rows. Also returns the
+    /// position of the first key found, even if it has expired.
     fn live_keys_from(
         &self,
         reads: &Merged<'_>,
@@ -276,7 +278,7 @@ impl RowEngine {
         Ok((keys, first))
     }
 
-    /// A random live key.
+    /// Returns a random live key.
     pub(super) fn draw_key(&self, db: Db, now: UnixMs, rng: &mut Rng) -> StorageResult<Option<Vec<u8>>> {
         let Some(database) = self.databases.get(db).filter(|database| database.len > 0) else { return Ok(None) };
         let (reads, physical) = (self.reads(), database.physical);
@@ -298,7 +300,7 @@ impl RowEngine {
         Ok(keys.into_iter().next())
     }
 
-    /// Up to `limit` keys whose expiry is before `now`, oldest first.
+    /// Returns up to `limit` keys whose expiry is before `now`, earliest first.
     pub(super) fn due_keys(&self, now: UnixMs, limit: usize) -> StorageResult<Vec<(UnixMs, Db, Vec<u8>)>> {
         let Some(last) = now.0.checked_sub(1).filter(|_| limit > 0) else { return Ok(Vec::new()) };
         let mut due = Vec::new();

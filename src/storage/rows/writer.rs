@@ -1,9 +1,9 @@
-//! Writes the B+ tree's batches on a thread, so that no log entry waits for a commit and its syncs.
+//! Writes the B+ tree's batches on a background thread, so that log entries need not wait for a commit and its fsyncs.
 //!
-//! At the end of an entry the overlay is frozen, with the counters and the applied index. It stays readable while the thread
-//! writes it and new rows gather above it. Reads give the same result before and after the commit, because the frozen rows
-//! cover all that it changes. At most one batch is in flight, and whatever else writes the files first calls
-//! [`RowEngine::finish_batch`]. The rows of a batch that has failed return to the overlay.
+//! At the end of an entry, the overlay is frozen together with the counters and the applied index. It stays readable
+//! while the thread writes it, and new rows accumulate on top. Reads give the same result before and after the commit,
+//! because the frozen rows cover everything that it changes. At most one batch is in flight, and any other write to the
+//! files must first wait for it, as [`RowEngine::finish_batch`] does. The rows of a failed batch return to the overlay.
 
 #[cfg(test)]
 mod tests;
@@ -17,21 +17,22 @@ use super::{FlushLimits, RowEngine};
 use crate::disk;
 use crate::storage::{StorageError, StorageResult, SyncJob};
 
-/// How many times the usual number of rows may gather during a batch. LMDB keeps a buffer for each page that its largest
-/// commit has touched, so the engines of a process share this factor.
+/// During a batch, new rows may accumulate up to this multiple of the normal flush limit. The factor is divided among
+/// the process's B+ trees, because LMDB keeps a buffer for each page that its largest commit touched.
 const ROWS_GROWTH_SHARED: usize = 8;
-/// The least share of one engine, and the factor for bytes.
+/// The minimum row factor for one engine, and the factor for the byte limit.
 const GROWTH_MIN: usize = 2;
-/// The overlay's room is counted in this many parts. Each part of the second half costs a pause, so that writes slow down
-/// gradually instead of stopping for a whole commit.
+/// The overlay's capacity is divided into this many parts. Each part used beyond the first half causes one pause, so
+/// that writes slow down gradually instead of stalling for a whole commit.
 const ROOM_PARTS: usize = 256;
-/// With less room on the disk or in the map, entries wait for their batch, so that writes are refused as soon as one does not fit.
+/// With less free space on the disk or in the map, batches are written synchronously, so that writes are rejected as
+/// soon as one does not fit.
 const ROOM_MIN_BYTES: u64 = 256 << 20;
 
-/// The writers of this process.
+/// The number of `Writer`s in this process.
 static WRITERS: AtomicUsize = AtomicUsize::new(0);
 
-/// The B+ trees of this process, at least one.
+/// Returns the number of B+ trees in this process, but at least 1.
 pub(super) fn count() -> usize {
     WRITERS.load(Relaxed).max(1)
 }
@@ -39,9 +40,9 @@ pub(super) fn count() -> usize {
 /// A batch in flight.
 struct Batch {
     thread: JoinHandle<StorageResult<()>>,
-    /// Its last entry.
+    /// The index of the batch's last log entry.
     index: u64,
-    /// The parts of the overlay's room that cost no further pause.
+    /// The number of parts that need no further pause. Starts at half of `ROOM_PARTS`.
     paused_parts: AtomicUsize,
     used_parts: usize,
 }
@@ -55,7 +56,8 @@ impl Writer {
         Self(None)
     }
 
-    /// Whether a batch is being written and the overlay, with this many new rows and bytes, has room for more.
+    /// Returns whether a batch is still being written and the overlay, with these new `rows` and `bytes`, has room for
+    /// more.
     pub(super) fn lets_rows_gather(&mut self, rows: usize, bytes: usize, limits: FlushLimits) -> bool {
         let Some(batch) = &mut self.0 else { return false };
         let rows_max = limits.rows * (ROWS_GROWTH_SHARED / count()).max(GROWTH_MIN);
@@ -79,14 +81,15 @@ fn interrupted() -> StorageError {
 }
 
 impl RowEngine {
-    /// Whether the overlay's room is running out. Each call that says so counts as a pause.
+    /// Returns whether writes should pause because the overlay is filling up. Each call that returns true counts as one
+    /// pause.
     pub(in crate::storage) fn asks_for_pause(&self) -> bool {
         let Some(Writer(Some(batch))) = &self.writer else { return false };
         let count = |paused| (paused < batch.used_parts).then_some(paused + 1);
         !batch.thread.is_finished() && batch.paused_parts.fetch_update(Relaxed, Relaxed, count).is_ok()
     }
 
-    /// Whether [`start_batch`](Self::start_batch) may be called.
+    /// Returns whether [`start_batch`](Self::start_batch) may be called.
     pub(super) fn can_start_batch(&self) -> bool {
         matches!(self.writer, Some(Writer(None)))
             && !self.entry_open
@@ -97,7 +100,7 @@ impl RowEngine {
             && disk::free_bytes(&self.directory).is_none_or(|free| free >= ROOM_MIN_BYTES)
     }
 
-    /// Freezes the overlay and has a thread write it. If no thread can be started, writes it here.
+    /// Freezes the overlay and starts a thread to write it. Writes synchronously if the thread cannot be spawned.
     pub(super) fn start_batch(&mut self) -> StorageResult<()> {
         self.complete_batch();
         let (frozen, files) = (self.overlay.freeze(), Arc::clone(&self.files));
@@ -112,11 +115,12 @@ impl RowEngine {
         Ok(())
     }
 
-    /// Works towards files that hold all entries up to `index`, without waiting for a batch. Once they do, it returns the job that
-    /// makes them durable. Until then it is to be called again, and further entries may be applied in between.
+    /// Makes progress towards writing all entries up to `index` to the files, without waiting for a batch in flight.
+    /// Once they are written, returns the job that makes them durable. Until then it returns `None` and must be called
+    /// again; further entries may be applied in between.
     ///
     /// # Errors
-    /// When the files cannot be written, or the engine is not between two entries.
+    /// If the files cannot be written, or a log entry, load or copy is in progress.
     pub fn sync_up_to(&mut self, index: u64) -> StorageResult<Option<SyncJob>> {
         if self.entry_open || self.loading {
             return Err(interrupted());
@@ -142,13 +146,13 @@ impl RowEngine {
         matches!(&self.writer, Some(Writer(Some(batch))) if !batch.thread.is_finished())
     }
 
-    /// Whether a batch has ended, and [`finish_batch`](Self::finish_batch) has not seen that yet.
+    /// Returns whether a batch has ended but has not been collected by [`finish_batch`](Self::finish_batch).
     pub(super) fn has_ended_batch(&self) -> bool {
         matches!(&self.writer, Some(Writer(Some(batch))) if batch.thread.is_finished())
     }
 
-    /// Waits for the batch in flight, if any. Returns false if the disk had no room for it: that may have passed since, so it
-    /// is left to the next write to report. Not to be called under a savepoint.
+    /// Waits for the batch in flight, if any. Returns false if it failed on a full disk; that may be over by now, so
+    /// the next write reports any error. Must not be called under a savepoint.
     pub(super) fn finish_batch(&mut self) -> StorageResult<bool> {
         let Some(batch) = self.writer.as_mut().and_then(|writer| writer.0.take()) else { return Ok(true) };
         let panicked = |_| Err(io::Error::other("the thread that writes the B+ tree panicked").into());

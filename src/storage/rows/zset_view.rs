@@ -1,4 +1,4 @@
-//! The read view of a sorted set, and the encoding of its rows, which `zsets` explains.
+//! The read view of a sorted set, and the encoding of its rows. See `zsets` for the design.
 
 use std::ops::Range;
 
@@ -11,9 +11,9 @@ use crate::types::rng::Rng;
 
 const SIGN_BIT: u64 = 1 << 63;
 
-/// A score as a number whose order is that of the scores.
+/// Maps a score to an integer with the same sort order.
 fn score_key(score: f64) -> u64 {
-    // Adding zero makes the two zeros one.
+    // Adding zero turns -0.0 into 0.0.
     let bits = (score + 0.0).to_bits();
     if bits & SIGN_BIT == 0 { bits | SIGN_BIT } else { !bits }
 }
@@ -43,13 +43,13 @@ pub(super) fn corrupt(detail: &str) -> StorageError {
     StorageError::Corrupt { what: "sorted set", detail: detail.to_owned() }
 }
 
-/// What the row of a sorted set says.
+/// The decoded row of a sorted set's key.
 #[derive(Clone, Copy)]
 pub(super) struct Head {
     pub(super) tree: CountedBTree,
-    /// It left the compact encoding.
+    /// The set has left the compact encoding.
     pub(super) big: bool,
-    /// Whether a score may be a negative zero.
+    /// Whether any score may be -0.0.
     pub(super) negative_zeros: bool,
 }
 
@@ -79,7 +79,6 @@ pub(super) fn score_in(reads: &Merged<'_>, version: u64, member: &[u8]) -> Stora
     reads.get_with(&element_row(version, member), |bytes| decode_score(element_body(member, bytes)?))
 }
 
-/// A read view of a sorted set kept as rows.
 pub struct RowZset<'a> {
     pub(super) reads: Merged<'a>,
     pub(super) head: Head,
@@ -90,43 +89,31 @@ impl<'a> RowZset<'a> {
         Self { reads, head }
     }
 
-    /// Whether it is kept compactly.
     pub fn is_compact(&self) -> bool {
         !self.head.big
     }
 
-    /// Number of members.
     pub fn len(&self) -> u64 {
         self.head.tree.len()
     }
 
-    /// Never true: empty sorted sets do not exist.
+    /// Always false, because empty sorted sets do not exist.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// The score of a member.
-    ///
-    /// # Errors
-    /// When the files cannot be read.
     pub fn score(&self, member: &[u8]) -> StorageResult<Option<f64>> {
         score_in(&self.reads, self.head.tree.version(), member)
     }
 
-    /// Rank and score of a member.
-    ///
-    /// # Errors
-    /// When the files cannot be read.
+    /// Returns a member's rank and score.
     pub fn rank(&self, member: &[u8]) -> StorageResult<Option<(u64, f64)>> {
         let Some(score) = self.score(member)? else { return Ok(None) };
         let (rank, found) = self.head.tree.rank(&self.reads, &item(score, member))?;
         if found { Ok(Some((rank, score))) } else { Err(corrupt("a member missing from the score index")) }
     }
 
-    /// Number of members before a place.
-    ///
-    /// # Errors
-    /// When the files cannot be read.
+    /// Returns the number of members before `edge`.
     pub fn count_before(&self, edge: ZsetEdge<'_>) -> StorageResult<u64> {
         let bound = match edge {
             ZsetEdge::First => return Ok(0),
@@ -152,7 +139,7 @@ impl<'a> RowZset<'a> {
         Ok(score.transpose()?.unwrap_or(0.0))
     }
 
-    /// The number of members before a place among members that are not ordered by it.
+    /// Finds a lexicographical boundary by binary search over ranks, for a set whose scores are not all equal.
     fn halve(&self, edge: ZsetEdge<'_>) -> StorageResult<u64> {
         let mut failure = None;
         let before = partition_rank(self.len(), |rank| {
@@ -169,10 +156,7 @@ impl<'a> RowZset<'a> {
         failure.map_or(Ok(before), Err)
     }
 
-    /// Visits the members with the ranks of a range, upwards or, when `reverse`, downwards.
-    ///
-    /// # Errors
-    /// When the files cannot be read.
+    /// Visits the members in a range of ranks, in descending order if `reverse` is set.
     pub fn walk(&self, ranks: Range<u64>, reverse: bool, visit: &mut VisitMember<'_>) -> StorageResult<()> {
         let mut left = ranks.end.min(self.len()).saturating_sub(ranks.start);
         if left == 0 {
@@ -186,16 +170,13 @@ impl<'a> RowZset<'a> {
         })
     }
 
-    /// The score of a member as it was given, which an item tells but for the sign of zeros.
+    /// Restores the sign of a zero score, which tree items do not store.
     fn with_sign(&self, score: f64, member: &[u8]) -> StorageResult<f64> {
         if score == 0.0 && self.head.negative_zeros { Ok(self.score(member)?.unwrap_or(score)) } else { Ok(score) }
     }
 
-    /// One step of `ZSCAN`. The cursor is one more than the hash to go on at; members of the same hash are visited
-    /// in one step. A compact set is visited whole, also where it has become that since the walk began.
-    ///
-    /// # Errors
-    /// When the files cannot be read.
+    /// Runs one step of `ZSCAN`. The cursor is the name hash to resume at, plus 1. Members with the same name hash are
+    /// visited in the same step. A compact set is visited whole, whatever the cursor.
     pub fn scan(&self, cursor: ScanCursor, count: usize, visit: &mut VisitMember<'_>) -> StorageResult<ScanCursor> {
         if !self.head.big {
             self.walk(0..self.len(), false, visit)?;
@@ -219,9 +200,6 @@ impl<'a> RowZset<'a> {
     }
 
     /// Visits one member chosen uniformly at random.
-    ///
-    /// # Errors
-    /// When the files cannot be read.
     pub fn random(&self, rng: &mut Rng, visit: &mut VisitMember<'_>) -> StorageResult<()> {
         let rank = rng.below(self.len());
         self.walk(rank..rank + 1, false, visit)

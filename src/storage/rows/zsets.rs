@@ -1,13 +1,13 @@
 //! Sorted sets as rows.
 //!
-//! Each member has an element row with its score, which answers ZSCORE and gives ZSCAN its order. Beside them a
-//! counted tree has the members in order, as items `score member`, the score in eight bytes that sort as the numbers
-//! do. What is asked by rank, score or member is a path through the tree, and a removal writes the nodes of
-//! such a path: nothing iterates over places where rows were.
+//! Each member has an element row with its score, which serves ZSCORE and gives ZSCAN its order. In addition, a counted
+//! tree holds the members in sorted order, as items `score | member` with an order-preserving eight-byte score. A query
+//! by rank, score or member follows one path through the tree, and a removal rewrites the nodes on such a path, so
+//! neither scans tombstones.
 //!
-//! Both zeros sort alike, so an item cannot tell which it is. The key's row notes whether the set may have a negative
-//! one, and only then scores of zero are looked up. Behind the head of the tree it has a byte for that: 1 or 0.
-//! As in Redis a set in the compact encoding has no negative zeros: they become zero.
+//! -0.0 and 0.0 sort as equal, so an item does not store the sign of a zero. A byte after the tree's head in the key's
+//! row (1 or 0) says whether the set may contain -0.0, and only then are zero scores looked up in the element rows. As
+//! in Redis, a set in the compact encoding converts -0.0 to 0.0.
 
 use std::ops::Range;
 
@@ -20,9 +20,9 @@ use crate::storage::zsets::{ScoreRule, ZaddOutcome};
 use crate::storage::{Address, Kind, StorageResult, ZsetEngine, ZsetRead};
 use crate::types::UnixMs;
 
-/// Sets of up to this many members that are removed whole are removed immediately, not left to the sweep.
+/// Emptying a larger set leaves its rows to the garbage sweep.
 const REMOVED_AT_ONCE_MAX: u64 = 64;
-/// Members whose rows are made before they are written.
+/// Number of members that `put_zset` encodes at a time.
 const FILL_MEMBERS: usize = 4096;
 
 fn is_negative_zero(score: f64) -> bool {
@@ -30,7 +30,7 @@ fn is_negative_zero(score: f64) -> bool {
 }
 
 impl RowEngine {
-    /// A sorted set that is to be changed, and the key that it is at: `None` in its place when it has to be made.
+    /// Returns the key's attributes, and its sorted set unless the key has expired.
     fn zset_to_change(&mut self, at: Address<'_>, now: UnixMs) -> StorageResult<(Option<Known>, Option<Head>)> {
         let Some(known) = self.known(at)? else { return Ok((None, None)) };
         if !known.is_live(now) {
@@ -40,7 +40,7 @@ impl RowEngine {
         Ok((Some(known), self.read_key(&self.reads(), at, Head::of)?))
     }
 
-    /// Puts a changed sorted set in the place of `old`; `kept` if it is the same one.
+    /// Writes the row of a sorted set's key, replacing `old`.
     fn put_head(
         &mut self,
         at: Address<'_>,
@@ -53,7 +53,7 @@ impl RowEngine {
         self.replace(at, old, Some(&meta))
     }
 
-    /// About how many bytes the order of a sorted set takes; see [`CountedBTree::sampled_bytes`].
+    /// Estimates the size of a sorted set's tree; see [`CountedBTree::sampled_bytes`].
     pub(super) fn sampled_order_bytes(&self, at: Address<'_>, samples: usize, now: UnixMs) -> StorageResult<usize> {
         match self.zset(at, now)? {
             Some(ZsetRead::Rows(zset)) => zset.head.tree.sampled_bytes(&zset.reads, samples),
@@ -61,7 +61,7 @@ impl RowEngine {
         }
     }
 
-    /// Gives a member a score, in place of the score `old` if it has one.
+    /// Sets a member's score. `old` is its current score, if it exists.
     fn set_score(&mut self, head: &mut Head, member: &[u8], old: Option<f64>, score: f64) -> StorageResult<()> {
         let mut nodes = self.nodes_mut();
         if let Some(old) = old {
@@ -78,7 +78,7 @@ impl RowEngine {
         Ok(())
     }
 
-    /// Whether a member leaves a set of so many members in the compact encoding.
+    /// Returns whether a set of `members` members that includes `member` fits the compact encoding.
     fn is_small(&self, member: &[u8], members: u64) -> bool {
         member.len() <= self.encoding.zset_max_listpack_value
             && members <= self.encoding.zset_max_listpack_entries as u64
@@ -86,14 +86,15 @@ impl RowEngine {
 
     /// Writes the element row of a member.
     fn put_score(&mut self, head: &mut Head, member: &[u8], score: f64) {
-        // Adding zero makes a negative zero a positive one.
+        // Adding zero turns -0.0 into 0.0.
         let score = if head.big { score } else { score + 0.0 };
         head.negative_zeros |= is_negative_zero(score);
         let row = element_row(head.tree.version(), member);
         self.overlay.put(row, element_value(member, &score.to_be_bytes()));
     }
 
-    /// Removes the members with the ranks of ranges, which are in order and apart, whose element rows are `rows`.
+    /// Removes the members in these ranges of ranks, which must be sorted and disjoint. `rows` are the keys of their
+    /// element rows.
     fn remove_members(
         &mut self,
         at: Address<'_>,
@@ -112,14 +113,15 @@ impl RowEngine {
         head.tree.remove(&mut self.nodes_mut(), ranges)?;
         rows.into_iter().for_each(|row| self.overlay.remove(row));
         if head.tree.len() == 0 {
-            // Nothing is left to sweep.
+            // The rows are already deleted, so there is no garbage.
             let emptied = Known { collection: Some((head.tree.version(), 0)), ..known };
             return self.replace(at, Some(emptied), None);
         }
         self.put_head(at, Some(known), head, known.expires_at)
     }
 
-    /// A copy of a set without the members of some ranks, if that is the better way to remove them. Others must stay.
+    /// Returns a copy of the set without the members in `ranks`, or `None` if deleting them in place is better. At
+    /// least one member must remain.
     fn rewrite_without(&mut self, head: Head, ranks: &Range<u64>) -> StorageResult<Option<Head>> {
         let tombstone_bytes = |bytes: u64| TOMBSTONE_BYTES + 3 * bytes.min(NAME_MAX_BYTES as u64);
         if !self.is_worth_rewriting(&head.tree, ranks.end.saturating_sub(ranks.start), tombstone_bytes)? {
@@ -134,7 +136,8 @@ impl RowEngine {
         Ok(self.rewrite(&head.tree, std::slice::from_ref(ranks), Some(&stays))?.map(|tree| Head { tree, ..head }))
     }
 
-    /// Removes a key that is there although it has expired.
+    /// Removes the key if `old` is `Some`. The caller has already decided that it must go, for example because it has
+    /// expired.
     fn remove_if_expired(&mut self, at: Address<'_>, old: Option<Known>) -> StorageResult<()> {
         match old {
             Some(_) => self.replace(at, old, None),
@@ -143,7 +146,7 @@ impl RowEngine {
     }
 }
 
-/// Ranks as ranges that are in order and apart.
+/// Merges ranks into sorted, disjoint ranges.
 fn ranges_of(mut ranks: Vec<u64>) -> Vec<Range<u64>> {
     ranks.sort_unstable();
     let mut ranges: Vec<Range<u64>> = Vec::new();

@@ -1,18 +1,18 @@
-//! Hashes whose fields have all expired, and that no sweep has removed yet.
+//! Detects hashes whose fields have all expired but have not been swept yet.
 
 use super::Store;
 use crate::storage::{Address, StorageError, StorageResult};
 use crate::types::{Db, UnixMs};
 
 impl Store {
-    /// A quick test that is true if a field in a database has expired. It may also be true otherwise.
+    /// Returns false only if no hash field in the database has expired. Cheap, but may give false positives.
     #[inline]
     pub fn may_have_due_fields(&self, db: Db, now: UnixMs) -> bool {
         self.hash.has_due_fields(db, now)
             || self.lsm.iter().chain(&self.btree).any(|engine| engine.may_have_due_fields(db, now))
     }
 
-    /// Whether a key is a hash without a live field.
+    /// Returns whether a key is a hash whose fields have all expired.
     pub fn is_expired_hash(&self, at: Address<'_>, now: UnixMs) -> StorageResult<bool> {
         match self.engine(at.db, at.key).hash(at, now) {
             Ok(Some(hash)) => hash.is_expired(),

@@ -1,4 +1,4 @@
-//! A private copy of some keys of a store, on which commands are tried.
+//! Forks: private copies of some keys of a store, for trial runs of commands.
 
 use std::collections::BTreeMap;
 
@@ -9,24 +9,25 @@ use crate::storage::rows::RowEngine;
 use crate::storage::{Address, EngineKind, StorageResult};
 use crate::types::{Db, SlotSet, UnixMs};
 
-/// A store that has only the keys that were included, each as it was then. Handlers give the replies on it that they would have given
-/// on the real store. Neither store sees the other's later writes.
+/// A store with only the included keys, each as of the time it was included. Commands return the same replies on it as
+/// they would on the real store. Neither store sees the other's later writes.
 ///
-/// It may be kept and dropped anywhere, but used only under the real store's read lock, because it reads the files of row engines.
-/// Once these are closed or replaced, reading a collection from them fails with an error that is no damage.
+/// A fork may be held and dropped anywhere, but used only under the real store's read lock, because it reads the row
+/// engines' files. Once those are closed or replaced, reading a collection from them fails with an error that does not
+/// count as damage.
 pub struct Fork {
     store: Store,
     included: BTreeMap<Db, HashSet<Vec<u8>>>,
-    /// The databases that were flushed or swapped here, each with the real one that has its other keys.
+    /// For each database flushed or swapped in the fork, the real database that holds its remaining keys, if any.
     origins: BTreeMap<Db, Option<Db>>,
-    /// Bytes of the included keys' names.
+    /// Total length of the included keys' names.
     name_bytes: usize,
-    /// Bytes that large values had in memory when they were included.
+    /// The in-memory size of large values when they were included, which `bytes` does not count.
     shared_bytes: usize,
 }
 
 impl Fork {
-    /// A fork without keys.
+    /// Creates an empty fork of `real`.
     pub fn new(real: &Store) -> Self {
         let mut store = Store {
             placement: real.placement.clone(),
@@ -40,16 +41,16 @@ impl Fork {
         Self { store, included: BTreeMap::new(), origins: BTreeMap::new(), name_bytes: 0, shared_bytes: 0 }
     }
 
-    /// Copies a key from the real store, unless it was included before. It may be absent, due or hidden there.
+    /// Copies a key from the real store, unless it is already included. The key may be absent, expired or hidden there.
     ///
     /// # Errors
-    /// When an engine's files cannot be read, or the value is that of an included key which was renamed since.
+    /// If an engine's files cannot be read, or the value is already included under a key that has since been renamed.
     pub fn include(&mut self, real: &Store, db: Db, key: &[u8]) -> StorageResult<()> {
         let Some(origin) = self.origin(db).filter(|_| !self.has(db, key)) else { return Ok(()) };
         let (from, at) = (Address::new(origin, key), Address::new(db, key));
         let kind = real.placement.engine_for(origin, key);
         if kind != self.store.placement.engine_for(db, key) {
-            // The key has moved to another engine since the fork began, which keeps its own placement.
+            // The key has moved to another engine since the fork was created, and the fork keeps the old placement.
             if let Some((object, expires_at)) = real.engine(origin, key).object(from, UnixMs(i64::MIN))? {
                 self.store.engine_mut(db, key).put_object(at, object, expires_at)?;
             }
@@ -66,22 +67,22 @@ impl Fork {
         Ok(())
     }
 
-    /// Whether a key was included.
+    /// Returns whether a key has been included.
     pub fn has(&self, db: Db, key: &[u8]) -> bool {
         self.included.get(&db).is_some_and(|keys| keys.contains(key))
     }
 
-    /// The real database that has the keys of `db` which were not included; `None` after a flush.
+    /// Returns the real database from which keys of `db` are included, or `None` if `db` was flushed in the fork.
     pub fn origin(&self, db: Db) -> Option<Db> {
         self.origins.get(&db).copied().unwrap_or(Some(db))
     }
 
-    /// Extends a flush of the copies to the keys that were not included.
+    /// Records a flush in the fork, so that it also applies to keys that are not included yet.
     pub fn note_flush(&mut self, db: Db) {
         self.origins.insert(db, None);
     }
 
-    /// Extends a swap of the copies to the keys that were not included.
+    /// Records a swap in the fork, so that it also applies to keys that are not included yet.
     pub fn note_swap(&mut self, a: Db, b: Db) {
         let swapped = [(a, b), (b, a)].map(|(from, to)| (to, self.origin(from), self.included.remove(&from)));
         for (db, origin, included) in swapped {
@@ -90,18 +91,17 @@ impl Fork {
         }
     }
 
-    /// The copies, to read them.
     pub fn store(&self) -> &Store {
         &self.store
     }
 
-    /// The copies, to change them. A key must be included before it is written.
+    /// Returns the fork's store for writing. A key must be included before it is written.
     pub fn store_mut(&mut self) -> &mut Store {
         &mut self.store
     }
 
-    /// Approximate bytes of its own keys and rows. A large value counts only with what it has grown by, so
-    /// that a limit on this figure does not limit the size of values.
+    /// Returns the approximate memory used by the fork. A large value counts only by its growth, so that a limit on
+    /// this figure does not limit the size of values.
     pub fn bytes(&self) -> usize {
         let rows: usize = self.store.lsm.iter().chain(&self.store.btree).map(RowEngine::overlay_bytes).sum();
         self.name_bytes + (rows + self.store.hash.data_bytes()).saturating_sub(self.shared_bytes)

@@ -1,19 +1,20 @@
-//! Tells an observer of the changes in database 0, which is the one that has search indexes.
+//! Notifies an observer of changes in database 0, the only one that has search indexes.
 
 use std::sync::Arc;
 
 use super::Store;
 use crate::types::{Db, SlotSet};
 
-/// It is told under the store's write lock, but not of what a sweep of expired keys or fields removes.
+/// Called under the store's write lock. Not called for keys or fields that the expiry sweep removes.
 pub trait Observer: Send + Sync {
-    /// A key may be about to change. The store still has its old value.
+    /// Called before a key may change, while the store still has its old value.
     fn before_write(&self, store: &Store, key: &[u8]);
-    /// Any keys of these slots may have come, gone or changed.
+    /// Called when any keys in these slots may have been added, removed or changed.
     fn slots_change(&self, slots: &SlotSet);
-    /// Slots without keys begin to arrive from another shard. It will be told of their keys as of others.
+    /// Called when a migration of these empty slots to this shard starts. Each loaded key is later reported through
+    /// `before_write`.
     fn slots_arrive(&self, _slots: &SlotSet) {}
-    /// The shard owns other slots than before, or has stopped expecting some.
+    /// Called when the shard gains or loses slots. `lost` also covers slots whose incoming migration was abandoned.
     fn ownership_changes(&self, gained: &SlotSet, lost: &SlotSet) {
         self.slots_change(gained);
         self.slots_change(lost);
@@ -21,7 +22,7 @@ pub trait Observer: Send + Sync {
 }
 
 impl Store {
-    /// Sets the observer, unless there is one.
+    /// Sets the observer, unless one is already set.
     pub fn observe(&self, observer: Arc<dyn Observer>) {
         self.observer.get_or_init(|| observer);
     }
@@ -34,7 +35,7 @@ impl Store {
         }
     }
 
-    /// The same for all keys of a database.
+    /// Must be called when all keys of a database are about to be replaced, as by a flush, a swap or a snapshot load.
     pub fn note_replacement(&self, db: Db) {
         if db == Db(0) {
             self.note_slots(self.owned());

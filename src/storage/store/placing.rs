@@ -1,8 +1,8 @@
-//! The placement of a store's keys, and the engines that it needs.
+//! Applies placement changes to a store, opening and removing engines as needed.
 //!
-//! An engine that a change of keyspaces needs is opened empty by the record that begins the change. After a restart the
-//! placement of the last snapshot says whose files count. An engine that could hold no keys then was opened by a later
-//! record, if at all, and is rebuilt when the log is replayed: the log has everything since the snapshot.
+//! The record that starts a change of keyspaces opens any new engine empty. After a restart, the last snapshot's
+//! placement decides which engines' files are valid. An engine that it does not use can only have been opened by a
+//! later record. Its files are deleted, and replaying the log since the snapshot rebuilds them.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,32 +14,25 @@ use crate::storage::rows::{RowEngine, RowOptions};
 use crate::storage::{Address, Engine, EngineKind, KeyspaceRules, Object, Placement, StorageResult};
 use crate::types::UnixMs;
 
-/// A value that leaves one engine for another.
+/// A value to move from one engine to another.
 pub struct Transfer<'a> {
-    /// Its key.
     pub at: Address<'a>,
-    /// Where it is.
     pub from: EngineKind,
-    /// Where it goes.
     pub to: EngineKind,
-    /// The encoded object.
+    /// The value, as encoded by `Object::encode`.
     pub object: &'a [u8],
-    /// When it expires.
     pub expires_at: Option<UnixMs>,
 }
 
 const ROW_ENGINES: [EngineKind; 2] = [EngineKind::Lsm, EngineKind::BTree];
 
 impl Store {
-    /// Which engine keeps which key.
     pub fn placement(&self) -> &Placement {
         &self.placement
     }
 
-    /// Begins to carry out another list of keyspaces, and opens the engines that it needs.
-    ///
-    /// # Errors
-    /// When an engine's files cannot be made.
+    /// Starts a change to another list of keyspaces, and opens the engines that it needs. Does nothing if a change is
+    /// already in progress.
     pub fn begin_change(&mut self, to: Arc<KeyspaceRules>) -> StorageResult<()> {
         if self.placement.change().is_some() {
             return Ok(());
@@ -54,10 +47,8 @@ impl Store {
         Ok(())
     }
 
-    /// Moves a value. Each engine does its part, unless its files have it already.
-    ///
-    /// # Errors
-    /// When the value is damaged, or an engine cannot write its files.
+    /// Removes a value from one engine and puts it into another, skipping an engine whose files already include this
+    /// entry.
     pub fn transfer(&mut self, value: &Transfer<'_>) -> StorageResult<()> {
         let Transfer { at, from, to, object, expires_at } = *value;
         self.note_write(at.db, at.key);
@@ -74,15 +65,12 @@ impl Store {
         Ok(())
     }
 
-    /// All keys below a position have moved; returns whether the change is complete.
+    /// Records that all keys below `position` have moved. Returns whether the change is complete.
     pub fn reach(&mut self, position: Position) -> bool {
         self.placement.reach(position)
     }
 
-    /// Takes over the placement of a snapshot: opens the engines that it needs, and removes those that held no keys.
-    ///
-    /// # Errors
-    /// When an engine's files cannot be opened or removed.
+    /// Adopts a snapshot's placement: opens the engines that it uses, and deletes the files of the others.
     pub fn adopt_placement(&mut self, placement: Placement) -> StorageResult<()> {
         self.placement = placement;
         for kind in ROW_ENGINES {
@@ -94,7 +82,7 @@ impl Store {
         self.open_placed()
     }
 
-    /// Opens the engines that can hold keys.
+    /// Opens the engines that the placement uses.
     pub(super) fn open_placed(&mut self) -> StorageResult<()> {
         for kind in ROW_ENGINES {
             if self.placement.uses(kind) && self.engine_of_kind(kind).is_none() {
@@ -105,7 +93,7 @@ impl Store {
         Ok(())
     }
 
-    /// Notes which entries the engines' files hold already. Must be called when they have others than before.
+    /// Recomputes `ahead_until`. Must be called after an engine's files were opened or replaced.
     pub fn note_files(&mut self) {
         self.ahead_until = self.engines().filter_map(|(_, engine)| engine.applied()).max().unwrap_or(0);
     }
@@ -136,7 +124,7 @@ impl Store {
 }
 
 fn remove_directory(directory: &Path) -> std::io::Result<()> {
-    // A replacement that was interrupted would bring the files back.
+    // Resolve any interrupted replacement first, or it would bring the files back later.
     RowEngine::finish_replacement(directory)?;
     match std::fs::remove_dir_all(directory) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),

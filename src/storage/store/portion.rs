@@ -1,4 +1,4 @@
-//! What a change of keyspaces moves next.
+//! Selects the next values to move during a change of keyspaces.
 
 use super::Store;
 use crate::limits::DATABASES_MAX;
@@ -7,34 +7,28 @@ use crate::storage::rows::POSITION_COUNT;
 use crate::storage::{Address, Engine, EngineKind, StorageResult};
 use crate::types::{Db, UnixMs};
 
-/// Expired keys that are not swept yet move as well, or they would stay behind.
+/// Reading at this time includes expired keys, which must move too or they would stay in the old engine.
 const BEFORE_ALL_TIME: UnixMs = UnixMs(i64::MIN);
 
-/// A value that is to leave one engine for another.
+/// An owned copy of a value to move from one engine to another.
 pub struct Moving {
-    /// Its database.
     pub db: Db,
-    /// Its key.
     pub key: Vec<u8>,
-    /// Where it is.
     pub from: EngineKind,
-    /// Where it goes.
     pub to: EngineKind,
-    /// When it expires.
     pub expires_at: Option<UnixMs>,
-    /// The encoded object.
+    /// The value, as encoded by `Object::encode`.
     pub object: Vec<u8>,
 }
 
-/// What moves with one log entry.
+/// The values that one log entry moves.
 pub struct Portion {
-    /// All values below `until` that are not where the new list says.
+    /// All values below `until` that are not yet in the engine that the new list names.
     pub values: Vec<Moving>,
-    /// The position that the change reaches with them.
+    /// The position reached once these values have moved.
     pub until: Position,
 }
 
-/// A key that is to move.
 struct Found {
     position: Position,
     db: Db,
@@ -44,11 +38,8 @@ struct Found {
 }
 
 impl Store {
-    /// The next part of the change in progress, if there is one: about `keys_max` keys of each engine and database are looked
-    /// at, and values of about `bytes_max` bytes are copied, one at least.
-    ///
-    /// # Errors
-    /// When an engine cannot be read.
+    /// Returns the next portion of the change in progress, if there is one. Scans about `keys_max` keys per engine and
+    /// database, and copies about `bytes_max` bytes of values. A single value may exceed that.
     pub fn next_portion(&self, keys_max: usize, bytes_max: usize) -> StorageResult<Option<Portion>> {
         let Some((_, reached)) = self.placement.change() else { return Ok(None) };
         let mut until = POSITION_COUNT;
@@ -79,7 +70,7 @@ impl Store {
         Ok(Some(Portion { values, until }))
     }
 
-    /// Looks for keys that are to move, slot by slot; returns the position up to which all were looked at.
+    /// Scans whole slots for keys that must move. Returns the position up to which all keys were scanned.
     fn look(
         &self,
         kind: EngineKind,

@@ -1,4 +1,4 @@
-//! What the row engines would have to read from the disk.
+//! Predicts which operations of the row engines would wait for the disk.
 
 use super::Store;
 use crate::storage::rows::{RowEngine, RowRead, ValuePart};
@@ -6,34 +6,35 @@ use crate::storage::{Address, EngineKind};
 use crate::types::UnixMs;
 
 impl Store {
-    /// Whether any engine on disk is open.
+    /// Returns whether any row engine is open.
     #[inline]
     pub fn has_files(&self) -> bool {
         self.lsm.is_some() || self.btree.is_some()
     }
 
-    /// The first read from the disk that a lookup needs, if any. This never waits for the disk itself.
+    /// Returns the first disk read that a lookup needs, if any. Never waits for the disk itself.
     pub fn missing_rows(&self, at: Address<'_>, part: ValuePart<'_>) -> Option<RowRead> {
         self.row_engine_of(at)?.missing_rows(at, part)
     }
 
-    /// The reads from the disk that a sweep of up to `limit` expired keys needs. This may wait for the expiry index.
+    /// Returns the disk reads that a sweep of up to `limit` expired keys needs. May read the expiry index from disk.
     pub(crate) fn missing_due_rows(&self, now: UnixMs, limit: usize) -> Vec<RowRead> {
         let now = self.sweep_limit(now);
         self.lsm.iter().chain(&self.btree).flat_map(|engine| engine.missing_due_rows(now, limit)).collect()
     }
 
-    /// Whether a lookup needs neither the disk nor a long row.
+    /// Returns whether a lookup needs neither a disk read nor a long row.
     pub fn reads_quickly(&self, at: Address<'_>, part: ValuePart<'_>) -> bool {
         self.row_engine_of(at).is_none_or(|engine| engine.reads_quickly(at, part))
     }
 
-    /// Whether [`commit`](Self::commit) may read or write files.
+    /// Returns whether [`commit`](Self::commit) may read or write files.
     pub fn commit_uses_files(&self) -> bool {
         self.lsm.iter().chain(&self.btree).any(|engine| engine.has_garbage() || engine.is_overlay_large())
     }
 
-    /// Whether writes outrun the files, so that the next entry should wait a moment. Ask again after each pause.
+    /// Returns whether the next entry should pause briefly because writes outpace the B+ tree's commits. Call again
+    /// after each pause.
     pub fn asks_for_pause(&self) -> bool {
         self.btree.as_ref().is_some_and(RowEngine::asks_for_pause)
     }

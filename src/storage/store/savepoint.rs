@@ -1,31 +1,29 @@
-//! Savepoints: the writes of a part of one log entry can be undone.
+//! Savepoints, which can undo the writes of part of one log entry.
 //!
-//! After a roll back every key has its former value, expiry and encoding, and keys and elements have their former order. Access
-//! clocks may remember the accesses. An engine whose files are ahead of the log is not written, so it has nothing to undo.
+//! A rollback restores each key's value, expiry and encoding, and the order of keys and elements. It may not restore
+//! access times. An engine that is ahead of the log is not written, so it has nothing to undo.
 
 use super::Store;
 use crate::storage::StorageResult;
 
 impl Store {
-    /// Notes all writes from now on, until [`Self::roll_back`], [`Self::release_savepoint`] or the end of the entry. Savepoints do
-    /// not nest: one that is open is released. Flushing or swapping databases and clearing slots under one panics.
+    /// Journals all writes until [`Self::roll_back`], [`Self::release_savepoint`] or the end of the entry. Savepoints
+    /// do not nest: an open one is released first. Flushing or swapping databases, or clearing slots, panics under a
+    /// savepoint.
     pub fn begin_savepoint(&mut self) {
         self.release_savepoint();
         self.hash.set_savepoint(true);
         self.row_engines().for_each(|engine| engine.set_savepoint(true));
     }
 
-    /// Ends the savepoint, if there is one, and undoes its writes.
-    ///
-    /// # Errors
-    /// None with today's engines, which undo in memory.
+    /// Closes the savepoint, if any, and undoes its writes. Cannot fail, because all engines undo in memory.
     pub fn roll_back(&mut self) -> StorageResult<()> {
         self.hash.roll_back();
         self.row_engines().for_each(|engine| engine.roll_back());
         Ok(())
     }
 
-    /// Ends the savepoint, if there is one, and keeps its writes.
+    /// Closes the savepoint, if any, and keeps its writes.
     #[inline]
     pub fn release_savepoint(&mut self) {
         if self.hash.has_savepoint() {

@@ -1,11 +1,12 @@
-//! The keys of some slots as of one moment, in chunks that another store loads.
+//! Slot images: a snapshot of the keys of some slots, in chunks that another store loads.
 //!
 //! ```text
-//! chunk := body | engine: u8 | version: u8 | XXH3-64 of all before it: u64
+//! chunk := body | engine: u8 | version: u8 | XXH3-64 of all preceding bytes: u64
 //! ```
 //!
-//! `engine` is its number in [`EngineKind::ALL`]. The body is a chunk of a snapshot for the hash engine (`hash/chunk.rs`),
-//! and rows for the others (`rows/image.rs`). Rows are loaded without being understood, so only the checksum finds their damage.
+//! `engine` is an index into [`EngineKind::ALL`]. The body is a snapshot chunk for the hash engine (`hash/chunk.rs`),
+//! and rows for the others (`rows/image.rs`). Element rows are loaded without being parsed, so only the checksum
+//! detects corruption in them.
 
 use std::collections::VecDeque;
 
@@ -24,26 +25,23 @@ const WHAT: &str = "chunk of slots";
 /// Calls its argument with the store, under the read lock.
 pub type WithStore<'a> = dyn Fn(&mut dyn FnMut(&Store)) + 'a;
 
-/// The keys of some slots as of one moment, hidden and due ones included. Dropping it abandons it.
+/// A snapshot of the keys of some slots, including hidden and expired ones. It may be dropped before it is fully read.
 pub struct SlotImage {
-    /// The hash engine's part, until it is walked.
+    /// The hash engine's part, until it has been serialised.
     hash: Option<(HashSnapshot, SlotCursor)>,
-    /// Its chunks that are complete.
+    /// Finished chunks of the hash engine.
     ready: Box<dyn Iterator<Item = Vec<u8>> + Send>,
     rows: VecDeque<(EngineKind, RowImage)>,
 }
 
 impl SlotImage {
-    /// Whether it keeps a B+ tree from reusing pages.
+    /// Returns whether the image keeps a B+ tree from reusing pages.
     pub fn pins_pages(&self) -> bool {
         self.rows.iter().any(|(kind, _)| *kind == EngineKind::BTree)
     }
 
-    /// The next chunk; `None` after the last. Slow: not to be called on a thread that serves. `with_store` shows the store
-    /// that the image was taken of, and is called for short steps only.
-    ///
-    /// # Errors
-    /// When an engine's files cannot be read.
+    /// Returns the next chunk, or `None` after the last. Slow, so do not call it on a thread that serves requests.
+    /// `with_store` must give access to the store that the image was taken from, and is used only for short steps.
     pub fn next(&mut self, with_store: &WithStore<'_>) -> StorageResult<Option<Vec<u8>>> {
         loop {
             if let Some(body) = self.ready.next() {
@@ -70,7 +68,7 @@ impl SlotImage {
     }
 }
 
-/// Makes a chunk of a body.
+/// Appends the trailer that turns a body into a chunk.
 pub(super) fn seal(mut body: Vec<u8>, engine: EngineKind) -> Vec<u8> {
     body.reserve_exact(2 + size_of::<u64>());
     body.extend_from_slice(&[engine as u8, VERSION]);
@@ -79,7 +77,7 @@ pub(super) fn seal(mut body: Vec<u8>, engine: EngineKind) -> Vec<u8> {
     body
 }
 
-/// The body of a chunk, and its engine.
+/// Verifies a chunk, and returns its body and engine.
 pub(super) fn unseal(chunk: &[u8]) -> StorageResult<(&[u8], EngineKind)> {
     let corrupt = |detail: String| StorageError::Corrupt { what: WHAT, detail };
     let checked = chunk.split_last_chunk().filter(|(rest, sum)| XxHash3_64::oneshot(rest) == u64::from_le_bytes(**sum));
@@ -94,10 +92,7 @@ pub(super) fn unseal(chunk: &[u8]) -> StorageResult<(&[u8], EngineKind)> {
 }
 
 impl Store {
-    /// Holds on to the keys of some slots as they are now. It copies nothing. Must be called between entries.
-    ///
-    /// # Errors
-    /// When an engine's files cannot be written or read.
+    /// Takes an image of some slots without copying any data. Must be called between log entries.
     pub fn slot_image(&mut self, slots: &SlotSet) -> StorageResult<SlotImage> {
         let mut rows = VecDeque::new();
         for (kind, engine) in [(EngineKind::Lsm, &mut self.lsm), (EngineKind::BTree, &mut self.btree)] {
@@ -109,12 +104,12 @@ impl Store {
         Ok(SlotImage { hash, ready: Box::new(std::iter::empty()), rows })
     }
 
-    /// Loads a chunk of an image of `slots`, inside an entry. The chunks come in their order, and nothing but
-    /// [`Self::clear_slots`] may touch the slots before the last. An engine whose files hold the entry is left alone.
+    /// Loads a chunk of an image of `slots`, within a log entry. Chunks must be loaded in order, and until the last one
+    /// only [`Self::clear_slots`] may touch the slots. Skips an engine whose files already include the entry.
     ///
     /// # Errors
-    /// `Corrupt` when the chunk is damaged, or has a key that is there already, is of another slot, or belongs into another
-    /// engine here. Keys before that one are loaded. Other errors are those of an engine's files.
+    /// `Corrupt` if the chunk is damaged, or has a key that already exists, is in another slot, or belongs in another
+    /// engine here. The keys before that one stay loaded. Other errors come from an engine's files.
     pub fn load_slots(&mut self, slots: &SlotSet, chunk: &[u8]) -> StorageResult<()> {
         let (body, kind) = unseal(chunk)?;
         if self.is_ahead(kind) {

@@ -1,4 +1,4 @@
-//! The slots of a store: those that its shard owns, those that transactions have locked, and those whose keys are hidden.
+//! Tracks which slots the shard owns, which are locked by transactions, and which are hidden.
 
 use super::Store;
 use crate::storage::hidden::Hidden;
@@ -7,15 +7,15 @@ use crate::storage::{Address, Engine, EngineKind, SlotUsage, StorageResult};
 use crate::types::slot::slot_of;
 use crate::types::{Db, SLOT_COUNT, Slot, SlotSet, UnixMs};
 
-/// Called with a key and the engine that keeps it.
+/// Called with a key and the engine that holds it.
 type VisitAddress<'v> = dyn FnMut(&dyn Engine, Address<'_>) -> StorageResult<()> + 'v;
 
-/// What the shard has told the store of its slots.
+/// The state of the shard's slots, as set by the shard.
 #[derive(Clone)]
 pub(super) struct Visibility {
     owned: SlotSet,
     owns_all: bool,
-    /// Owned and not locked.
+    /// The slots that are owned and not locked.
     served: SlotSet,
     serves_all: bool,
     locked: SlotSet,
@@ -28,7 +28,8 @@ pub(super) struct Visibility {
     has_given: bool,
     has_arrivals: bool,
     arrivals: SlotSet,
-    /// The last key of each arriving image so far. The next chunk may have more of its value, so no observer has been told yet.
+    /// The last key loaded so far from each arriving image. The next chunk may continue its value, so the observer has
+    /// not been notified of it yet.
     loading: Vec<Vec<u8>>,
     is_in_cluster: bool,
 }
@@ -55,8 +56,8 @@ impl Default for Visibility {
 }
 
 impl Store {
-    /// Says which slots the shard owns, which others may have keys, and whether some of these may be owned again.
-    /// It touches no key. Engines that are ahead of the log are told too.
+    /// Sets the slots that the shard owns, and the other slots that may have keys. `has_given` says that some of the
+    /// latter may be owned again. Changes no key, and also applies to engines that are ahead of the log.
     pub fn set_slots(&mut self, owned: SlotSet, hidden: SlotSet, has_given: bool) {
         self.note_ownership(&owned.difference(self.owned()), &self.owned().difference(&owned));
         if hidden != self.slots.hidden {
@@ -71,7 +72,7 @@ impl Store {
         (slots.owned, slots.hidden, slots.has_given) = (owned, hidden, has_given);
     }
 
-    /// Says which locked slots were freed, which free ones were taken after that, and the time of the oldest lock.
+    /// Unlocks the `freed` slots, then locks the `taken` ones. `oldest` is the time of the oldest remaining lock.
     pub fn set_locked(&mut self, taken: &[Slot], freed: &[Slot], oldest: Option<UnixMs>) {
         let slots = &mut self.slots;
         for &slot in freed {
@@ -89,41 +90,39 @@ impl Store {
         slots.locked_since = oldest;
     }
 
-    /// Whether the shard executes commands on a slot now: it owns it, and no transaction has locked it.
+    /// Returns whether the shard executes commands on a slot: it owns the slot, and no transaction has locked it.
     #[inline]
     pub fn serves(&self, slot: Slot) -> bool {
         self.slots.served.contains(slot)
     }
 
-    /// Whether the shard serves every slot.
     #[inline]
     pub fn serves_all(&self) -> bool {
         self.slots.serves_all
     }
 
-    /// The slots that the shard serves.
+    /// Returns the slots that are owned and not locked.
     pub fn served(&self) -> &SlotSet {
         &self.slots.served
     }
 
-    /// Whether any slot is locked.
     #[inline]
     pub fn has_locks(&self) -> bool {
         self.slots.locked_count > 0
     }
 
-    /// The time up to which keys may be swept. A transaction executes at the time of its locks, so it may still see later ones.
+    /// Returns the time up to which expired keys may be swept. A transaction executes at the time of its locks, so it
+    /// may still read keys that expired later.
     #[inline]
     pub fn sweep_limit(&self, now: UnixMs) -> UnixMs {
         self.slots.locked_since.map_or(now, |since| since.min(now))
     }
 
-    /// Says whether some hidden slots are arriving from another shard.
     pub fn set_has_arrivals(&mut self, has_arrivals: bool) {
         self.slots.has_arrivals = has_arrivals;
     }
 
-    /// Says which hidden slots are arriving, after [`Self::set_slots`].
+    /// Sets the hidden slots that are migrating to this shard. Must be called after [`Self::set_slots`].
     pub fn set_arrivals(&mut self, arrivals: SlotSet) {
         let ended = self.slots.arrivals.difference(&arrivals);
         self.note_ownership(&SlotSet::new(), &ended.difference(self.owned()));
@@ -132,12 +131,13 @@ impl Store {
         self.note_loaded(&ended, Vec::new());
     }
 
-    /// The hidden slots that are arriving.
+    /// Returns the hidden slots that are migrating to this shard.
     pub fn arrivals(&self) -> &SlotSet {
         &self.slots.arrivals
     }
 
-    /// Tells the observer of the keys of database 0 in a chunk of an image, once their values are whole.
+    /// Notifies the observer of the database 0 keys in a chunk of an image, deferring the last key until its value is
+    /// complete.
     pub(super) fn note_loaded(&mut self, slots: &SlotSet, mut keys: Vec<Vec<u8>>) {
         keys.splice(..0, self.slots.loading.extract_if(.., |key| slots.contains(slot_of(key))));
         keys.dedup();
@@ -145,93 +145,85 @@ impl Store {
         keys.iter().for_each(|key| self.note_write(Db(0), key));
     }
 
-    /// Whether some hidden slots are arriving. A flush must leave their keys alone.
+    /// Returns whether any hidden slots are migrating to this shard. A flush must not remove their keys.
     pub fn has_arrivals(&self) -> bool {
         self.slots.has_arrivals
     }
 
-    /// Notes that the shard is one of a cluster.
+    /// Marks the shard as part of a cluster.
     pub fn join_cluster(&mut self) {
         self.slots.is_in_cluster = true;
     }
 
-    /// Whether no other shard owns a slot that this one owns. Each shard of a standalone server owns them all.
+    /// Returns whether the shard is part of a cluster, where each slot has one owner. On a standalone server, every
+    /// shard owns all slots.
     pub fn is_in_cluster(&self) -> bool {
         self.slots.is_in_cluster
     }
 
-    /// The slots that the shard owns.
     pub fn owned(&self) -> &SlotSet {
         &self.slots.owned
     }
 
-    /// The slots that the shard does not own and that may have keys.
+    /// Returns the slots that the shard does not own but that may have keys.
     pub fn hidden(&self) -> &SlotSet {
         &self.slots.hidden
     }
 
-    /// Whether the shard owns a slot.
     #[inline]
     pub fn owns(&self, slot: Slot) -> bool {
         self.slots.owned.contains(slot)
     }
 
-    /// Whether the shard owns every slot, as those of a standalone server do.
+    /// Returns whether the shard owns every slot, as on a standalone server.
     #[inline]
     pub fn owns_all(&self) -> bool {
         self.slots.owns_all
     }
 
-    /// Whether these are all slots that the shard owns, and none may come back with its keys.
+    /// Returns whether `slots` is exactly the owned set, and no hidden slot may be owned again.
     pub fn is_whole(&self, slots: &SlotSet) -> bool {
         !self.has_given() && slots == self.owned()
     }
 
-    /// Whether hidden keys must be kept, because their slots may be owned again.
+    /// Returns whether hidden keys must be kept because their slots may be owned again.
     pub fn has_given(&self) -> bool {
         self.slots.has_given
     }
 
-    /// The keys of a slot in all databases and engines, hidden or not. It reads nothing from a disk.
+    /// Returns a slot's usage across all databases and engines, even if it is hidden. Does not read from disk.
     ///
-    /// The bytes are an estimate. So are the keys of a row engine that has not walked the slot since it opened its files.
+    /// The bytes are an estimate. So is the key count of a row engine that has not scanned the slot since it was
+    /// opened.
     pub fn slot_usage(&self, slot: Slot) -> SlotUsage {
         let held = if self.owns(slot) || self.hidden().contains(slot) { self.slots.held } else { 0 };
         self.rows().map(|engine| engine.slot_usage(slot, held)).chain([self.hash.slot_usage(slot)]).sum()
     }
 
-    /// The part of a slot's bytes that the row engines keep, from a sample of its keys. It reads from the disk.
-    ///
-    /// # Errors
-    /// When an engine's files cannot be read.
+    /// Estimates a slot's bytes in the row engines from a sample of its keys. Reads from disk.
     pub fn sample_slot_row_bytes(&self, slot: Slot) -> StorageResult<u64> {
         self.rows().map(|engine| engine.sample_slot_bytes(slot)).sum()
     }
 
-    /// The part of a slot's bytes that the hash engine keeps in memory.
+    /// Returns a slot's bytes in the hash engine.
     pub fn slot_memory_bytes(&self, slot: Slot) -> u64 {
         self.hash.slot_usage(slot).bytes
     }
 
-    /// The exact number of keys in some slots of a database, hidden or not. A row engine walks each slot once after it has
-    /// opened its files, and leaves out slots that it cannot read.
+    /// Returns the exact number of keys in some slots of a database, including hidden ones. A row engine has to scan
+    /// each slot once after it is opened, and omits slots that it cannot read.
     pub fn keys_in_slots(&self, db: Db, slots: &SlotSet) -> u64 {
         self.hash.keys_in_slots(db, slots) + self.rows().map(|engine| engine.keys_in_slots(db, slots)).sum::<u64>()
     }
 
-    /// Whether any database has a key in these slots, hidden or not. It reads one key at most.
-    ///
-    /// # Errors
-    /// When an engine's files cannot be read.
+    /// Returns whether any database has a key in these slots, even a hidden one. Reads at most one key.
     pub fn has_keys_in(&self, slots: &SlotSet) -> StorageResult<bool> {
         self.rows().try_fold(self.hash.has_keys_in(slots), |any, engine| Ok(any || engine.has_keys_in(slots)?))
     }
 
-    /// Removes up to `limit` keys of some slots from each engine, inside an entry: of one database or of all, hidden or not,
-    /// due or not. Returns how many. Engines whose files hold the entry are left alone, so the answer differs in a replay.
-    ///
-    /// # Errors
-    /// When an engine's files cannot be read.
+    /// Removes up to `limit` keys of some slots from each engine, within a log entry. Covers the database `db` or all,
+    /// including hidden and expired keys. Returns how many were removed. Skips engines whose files already include the
+    /// entry, so the result may differ during replay.
     pub fn clear_slots(&mut self, slots: &SlotSet, db: Option<Db>, limit: usize) -> StorageResult<usize> {
         self.is_changing = true;
         if db.is_none_or(|db| db == Db(0)) {
@@ -247,7 +239,7 @@ impl Store {
         Ok(removed)
     }
 
-    /// Visits the keys of some slots with their engines, hidden and expired ones included.
+    /// Visits the keys of some slots with their engines, including hidden and expired keys.
     pub(in crate::storage) fn for_each_key_in(
         &self,
         slots: &SlotSet,

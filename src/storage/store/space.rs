@@ -1,4 +1,4 @@
-//! Gives the disk space of deleted values back to the file system.
+//! Measures a store's disk usage, and returns the space of deleted values to the file system.
 
 use std::path::PathBuf;
 
@@ -8,14 +8,14 @@ use crate::storage::rows::{Demand, Fill, RowEngine, RowOptions};
 use crate::storage::{Address, Engine, EngineKind, SlotUsage, StorageResult, SyncJob};
 use crate::types::SlotSet;
 
-/// What a store's data means for the disk, approximately.
+/// Approximate sizes of a store's data, for planning disk space.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Footprint {
     /// The size of a snapshot taken now.
     pub snapshot_bytes: u64,
-    /// Rows in memory, which a snapshot adds to the engines' files.
+    /// Rows in memory, which taking a snapshot would flush to the engines' files.
     pub unwritten_bytes: u64,
-    /// Free pages inside of those files.
+    /// Free pages inside the engines' files.
     pub reusable_bytes: u64,
     /// The store has no keys, not even hidden ones.
     pub is_empty: bool,
@@ -34,33 +34,34 @@ impl Store {
         }
     }
 
-    /// The directories that row engines have, or would have.
+    /// Returns the directories of both row engines, whether or not they exist.
     pub fn row_directories(&self) -> [PathBuf; 2] {
         [EngineKind::Lsm, EngineKind::BTree].map(|kind| self.files.0.join(kind.name()))
     }
 
-    /// Whether a row engine has large files and no keys.
+    /// Returns whether a row engine has large files but no keys.
     pub fn has_hollow_files(&self) -> bool {
         self.lsm.iter().chain(&self.btree).any(RowEngine::is_hollow)
     }
 
-    /// The bytes of all data, in memory or in files, about. Unlike [`Self::footprint`] it does not look at each slot.
+    /// Returns the approximate size of all data, in memory and in files. Unlike [`Self::footprint`], it does not visit
+    /// each slot.
     pub fn data_bytes(&self) -> u64 {
         self.hash.usage().memory_bytes + self.lsm.iter().chain(&self.btree).map(RowEngine::row_bytes).sum::<u64>()
     }
 
-    /// The part of [`Self::data_bytes`] that row engines have only in memory.
+    /// Returns the part of [`Self::data_bytes`] that the row engines have only in memory.
     pub fn unwritten_bytes(&self) -> u64 {
         self.lsm.iter().chain(&self.btree).map(RowEngine::unwritten_bytes).sum()
     }
 
-    /// Whether [`Self::advance_shrinking`] has work to do.
+    /// Returns whether [`Self::advance_shrinking`] has work to do.
     pub fn is_due_for_shrinking(&self, room_bytes: u64) -> bool {
         self.btree.as_ref().is_some_and(|engine| engine.is_due_for_shrinking(room_bytes))
     }
 
-    /// Starts a background copy of a sparse B+ tree file if that fits into `room_bytes`, or puts a finished copy in the file's
-    /// place. Must be called between entries.
+    /// Starts a background copy of a sparse B+ tree file if it fits into `room_bytes`, or replaces the file with a
+    /// finished copy. Must be called between log entries.
     ///
     /// # Errors
     /// As for [`Self::shrink_files`].
@@ -68,12 +69,12 @@ impl Store {
         self.replace_files(EngineKind::BTree, |engine, options| engine.advance_shrinking(options, room_bytes))
     }
 
-    /// Whether [`Self::advance_batches`] has work to do.
+    /// Returns whether [`Self::advance_batches`] has work to do.
     pub fn has_waiting_batch(&self) -> bool {
         self.lsm.iter().chain(&self.btree).any(RowEngine::has_waiting_batch)
     }
 
-    /// Ends the B+ tree's last batch, and writes the rows that wait. Must be called between entries.
+    /// Completes the B+ tree's last batch, and writes any waiting rows. Must be called between log entries.
     ///
     /// # Errors
     /// As for [`Self::commit`].
@@ -81,14 +82,15 @@ impl Store {
         self.lsm.iter_mut().chain(&mut self.btree).try_for_each(RowEngine::advance_batches)
     }
 
-    /// A job that measures the LSM engine's latest removals for [`Self::has_dead_ranges`]. Must be called periodically: an engine
-    /// that commits nothing between two calls counts as idle.
+    /// Returns a job that measures the LSM engine's recent deletions for [`Self::has_dead_ranges`]. Must be called
+    /// periodically: an engine that commits nothing between two calls counts as idle.
     pub fn estimation_job(&self) -> Option<SyncJob> {
         self.lsm.iter().chain(&self.btree).for_each(RowEngine::start_period);
         self.lsm.as_ref()?.estimation_job()
     }
 
-    /// Whether the next entry should wait, without the lock, for the LSM engine's flushes and compactions. Only for the writer.
+    /// Returns whether the next entry should wait, without the lock, for the LSM engine's flushes and compactions. Only
+    /// the writer may call this.
     #[inline]
     pub(crate) fn is_behind(&self) -> bool {
         self.lsm.as_ref().is_some_and(RowEngine::is_behind)
@@ -98,56 +100,53 @@ impl Store {
         self.lsm.as_ref().map(RowEngine::demand).unwrap_or_default()
     }
 
-    /// A job that frees the space of the LSM engine's deleted rows on a full disk, or ends that work. Must be called periodically.
+    /// Returns a job that starts or stops freeing the space of the LSM engine's deleted rows on a full disk. Must be
+    /// called periodically.
     pub(crate) fn reclaim_job(&self, fill: Fill) -> Option<SyncJob> {
         self.lsm.as_ref()?.reclaim_job(fill)
     }
 
-    /// Sets the feature level whose rows the disk engines may write.
+    /// Sets the feature level, which limits the row formats that the engines may write.
     #[inline]
     pub(crate) fn set_row_level(&mut self, level: Level) {
         self.lsm.iter_mut().chain(&mut self.btree).for_each(|engine| engine.level = level);
     }
 
-    /// Whether any trim of a list or a sorted set takes bounded memory. On disk, a long one needs room for a copy of the rest.
+    /// Returns whether any trim of the list or sorted set at a key would take bounded memory. In a row engine, a long
+    /// trim needs disk space for a copy of the remainder.
     pub(crate) fn trims_in_bounded_memory(&self, at: Address<'_>) -> bool {
         self.row_engine_of(at).is_none_or(|engine| engine.removes_in_bounded_memory(at))
     }
 
-    /// Whether [`Self::prepare_compaction`] has work to do.
+    /// Returns whether [`Self::prepare_compaction`] has work to do.
     pub fn has_dead_ranges(&self) -> bool {
         self.lsm.as_ref().is_some_and(RowEngine::has_dead_ranges)
     }
 
-    /// A job that drops removed ranges from the files of the LSM engine. Must be called between entries.
-    ///
-    /// # Errors
-    /// When the files cannot be written.
+    /// Returns a job that compacts deleted ranges out of the LSM engine's files. Must be called between log entries.
     pub fn prepare_compaction(&mut self) -> StorageResult<Option<SyncJob>> {
         self.lsm.as_mut().map(RowEngine::prepare_compaction).transpose()
     }
 
-    /// Replaces the files of each row engine by a copy of its live rows, where that frees space and the copy fits into `room_bytes`.
-    /// Engines without keys need no room. Must be called between entries.
+    /// Replaces each row engine's files with a copy of its live rows, if that frees space and the copy fits into
+    /// `room_bytes`. An engine without keys needs no room. Must be called between log entries.
     ///
     /// # Errors
-    /// When an engine was closed and cannot be opened again. The store must not be used then.
+    /// If an engine was closed and cannot be reopened. The store must not be used afterwards.
     pub fn shrink_files(&mut self, room_bytes: u64) -> StorageResult<()> {
         [EngineKind::Lsm, EngineKind::BTree].into_iter().try_for_each(|kind| {
             self.replace_files(kind, |engine, options| engine.write_replacement(options, room_bytes))
         })
     }
 
-    /// Checks that entries can be applied, and snapshots taken.
-    ///
-    /// # Errors
-    /// When a failed replacement of its files has left an engine closed.
+    /// Returns an error if a failed replacement of its files has left an engine closed. Entries must not be applied
+    /// then, nor snapshots taken.
     #[inline]
     pub fn check_open(&self) -> StorageResult<()> {
         if self.lacks_engine { Err(std::io::Error::other("an engine could not be reopened").into()) } else { Ok(()) }
     }
 
-    /// Reopens an engine on its copy, if `prepare` says that one is ready.
+    /// Switches an engine to the copy of its files, if `prepare` returns that one is ready.
     fn replace_files(
         &mut self,
         kind: EngineKind,

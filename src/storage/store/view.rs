@@ -1,12 +1,13 @@
-//! The keys of a store's disk engines as of one moment, to be used without the store's lock.
+//! Views: snapshots of a store's row engines that can be used without the store's lock.
 
 use super::Store;
 use crate::storage::StorageResult;
 use crate::storage::rows::RowEngine;
 
 impl Store {
-    /// A store with this one's rows and slots, and without the keys of its hash engine. What is written to it stays in its memory.
-    /// It should be dropped soon, because a B+ tree reuses no page while it lives. Must be called between entries.
+    /// Returns a private store with this one's rows and slots, but none of the hash engine's keys. Writes to it stay in
+    /// its own memory. Drop it soon, because a B+ tree cannot reuse pages while it exists. Must be called between log
+    /// entries.
     pub(crate) fn view(&self) -> StorageResult<Self> {
         Ok(Self {
             placement: self.placement.clone(),

@@ -1,4 +1,4 @@
-//! Reading a file.
+//! Reads an RDB file record by record.
 
 mod streams;
 mod values;
@@ -19,14 +19,14 @@ type FileResult<T> = Result<T, FileError>;
 
 /// The first version with a checksum.
 const CHECKSUM_VERSION: u16 = 5;
-/// Bytes up to which room is made before they are there; a damaged length costs no more.
+/// Maximum bytes allocated before the data has been read, which bounds the cost of a corrupt length.
 const TRUSTED_BYTES: u64 = 64 * 1024;
-/// The capacity that the buffer keeps after a large value.
+/// The buffer shrinks to this capacity after a large value.
 const KEPT_BYTES: usize = 4 << 20;
 
-/// The length of the mark that ends a diskless transfer. `redis-cli --rdb -` leaves it behind the file.
+/// Length of the marker that ends a diskless transfer. `redis-cli --rdb -` leaves it at the end of the file.
 const TRANSFER_MARK_BYTES: usize = 40;
-/// Compression programs, and how their output begins.
+/// Compression programs and their magic bytes.
 const COMPRESSORS: [(&str, &[u8]); 5] = [
     ("gzip", b"\x1f\x8b"),
     ("zstd", b"\x28\xb5\x2f\xfd"),
@@ -35,27 +35,24 @@ const COMPRESSORS: [(&str, &[u8]); 5] = [
     ("lz4", b"\x04\x22\x4d\x18"),
 ];
 
-/// A key of a file.
+/// A key read from an RDB file.
 #[derive(Debug)]
 pub struct Entry<'r> {
-    /// Its database.
     pub db: Db,
-    /// Its name.
     pub key: Vec<u8>,
-    /// When it expires.
     pub expires_at: Option<UnixMs>,
-    /// Seconds since its last access.
+    /// Seconds since the last access, for LRU eviction.
     pub idle_seconds: Option<u64>,
-    /// How often it was accessed, as Redis counts that.
+    /// Redis's LFU access counter.
     pub frequency: Option<u8>,
-    /// Form and body of its value, which was not looked into: [`decode`](super::super::decode) does that.
+    /// The type byte and body, not yet validated; see [`decode`](super::super::decode).
     pub value: &'r [u8],
 }
 
 impl Entry<'_> {
-    /// The RESTORE command that creates the key.
+    /// Returns the RESTORE command that creates the key.
     pub fn into_restore(self, replaces: bool) -> Vec<Vec<u8>> {
-        // To RESTORE, 0 means no expiry.
+        // RESTORE treats 0 as no expiry, so an expiry must be at least 1.
         let expiry = self.expires_at.map_or(0, |at| at.0.max(1)).to_string();
         let mut args = vec!["RESTORE".into(), self.key, expiry.into(), payload(self.value), "ABSTTL".into()];
         args.extend(replaces.then(|| "REPLACE".into()));
@@ -68,32 +65,30 @@ impl Entry<'_> {
     }
 }
 
-/// What stands in a file.
 #[derive(Debug)]
 pub enum Record<'r> {
-    /// A key with its value.
     Key(Entry<'r>),
-    /// What the writer says of itself.
+    /// The name and value of an auxiliary field.
     Aux(Vec<u8>, Vec<u8>),
-    /// The database that follows has so many keys, or so its writer says.
+    /// A hint: the number of keys in the current database.
     Sizes(u64),
-    /// The code of a library of functions.
+    /// The source code of a function library.
     Functions(Vec<u8>),
-    /// Data of a module that is not the value of a key; it was skipped.
+    /// Module data that is not a key's value. It was skipped.
     ModuleData,
-    /// A key that was skipped, and what it has that kvorum cannot store.
+    /// A skipped key, with a description of the feature that kvorum cannot store.
     Unsupported(Db, Vec<u8>, &'static str),
 }
 
-/// What stands where a length is expected.
+/// A decoded length prefix: a length, or the number of a special string encoding.
 enum Length {
     Plain(u64),
     Special(u8),
 }
 
-/// What is unread of a value that comes in parts.
+/// The unread remainder of a value that is returned in parts.
 enum Rest {
-    /// `head_bytes` is the length of what stands before the count in each part.
+    /// `head_bytes` is the length of the prefix that precedes the count in each part.
     Items {
         head_bytes: usize,
         count: u64,
@@ -104,40 +99,40 @@ enum Rest {
     },
 }
 
-/// Reads an RDB file.
 pub struct FileReader<R> {
     input: R,
     version: u16,
     checksum: u64,
     offset: u64,
     db: Db,
-    /// What was read since the last record.
+    /// The raw bytes of the current record.
     taken: Vec<u8>,
-    /// Why the value that was just taken cannot be stored.
+    /// Why the value just read cannot be stored.
     unsupported: Option<&'static str>,
-    /// The last key had data of a module, which is still to be reported.
+    /// The last key had module metadata, which has not been reported yet.
     had_metadata: bool,
-    /// Commands may follow.
+    /// The file is the preamble of an append-only file, so commands may follow it.
     is_preamble: bool,
     ended: bool,
     part_bytes: usize,
-    /// Strings, and hashes whose fields expire, come in parts too.
+    /// Whether strings and hashes with expiring fields are also returned in parts.
     splits_all: bool,
     skips_entries: bool,
     rest: Option<Rest>,
     skipped: Option<streams::Skipped>,
 }
 
-/// Makes a payload that RESTORE takes at every feature level, if the value allows, of one that a newer server has checked.
+/// Converts a DUMP payload from another server into one that RESTORE accepts at every feature level, if the value
+/// allows. Does not verify the checksum.
 ///
 /// # Errors
-/// When the value cannot be stored here.
+/// If kvorum cannot store the value.
 pub fn translate_payload(foreign: &[u8]) -> FileResult<Vec<u8>> {
     let (value, footer) = foreign.split_last_chunk::<FOOTER_BYTES>().ok_or(FileError::NotRdb)?;
     Ok(payload(&translate(value, u16::from_le_bytes([footer[0], footer[1]]))?))
 }
 
-/// A form and body of a version, as [`decode`](super::super::decode) takes them.
+/// Converts a type byte and body of RDB version `version` into a form that [`decode`](super::super::decode) accepts.
 pub(in super::super) fn translate(value: &[u8], version: u16) -> FileResult<Vec<u8>> {
     let mut reader = FileReader::at_start(value, version);
     let mut form = reader.u8()?;
@@ -176,10 +171,7 @@ impl<R: Read> FileReader<R> {
         }
     }
 
-    /// Reads the beginning of a file. Single bytes are asked for, so `input` should be buffered.
-    ///
-    /// # Errors
-    /// When that is not the beginning of an RDB file.
+    /// Reads the file header. The reader makes single-byte reads, so `input` should be buffered.
     pub fn new(input: R) -> FileResult<Self> {
         let mut reader = Self::at_start(input, 0);
         let begins = match reader.take(9) {
@@ -201,20 +193,15 @@ impl<R: Read> FileReader<R> {
         Ok(reader)
     }
 
-    /// The same for the start of an append-only file: nothing behind the checksum is read.
-    ///
-    /// # Errors
-    /// When that is not the beginning of an RDB file.
+    /// Like `new`, for the RDB preamble of an append-only file. Nothing after the checksum is consumed.
     pub fn preamble(input: R) -> FileResult<Self> {
         Ok(Self { is_preamble: true, ..Self::new(input)? })
     }
 
-    /// The version that the file has.
     pub fn version(&self) -> u16 {
         self.version
     }
 
-    /// Bytes read so far.
     pub fn offset(&self) -> u64 {
         self.offset
     }
@@ -223,7 +210,7 @@ impl<R: Read> FileReader<R> {
         FileError::Damaged { reason, offset: self.offset }
     }
 
-    /// The next `count` bytes, which are kept behind those taken before.
+    /// Reads `count` bytes, appends them to `taken` and returns them.
     fn take(&mut self, count: u64) -> FileResult<&[u8]> {
         const EARLY: &str = "it ends too early";
         let start = self.taken.len();
@@ -272,7 +259,7 @@ impl<R: Read> FileReader<R> {
         }
     }
 
-    /// Takes a string, whatever its form.
+    /// Reads a string of any encoding into `taken`, without decoding it.
     fn skip_string(&mut self) -> FileResult<()> {
         let length = self.any_length()?;
         self.skip_string_of(length)
@@ -300,7 +287,7 @@ impl<R: Read> FileReader<R> {
         Ok(())
     }
 
-    /// Takes a string and looks into it.
+    /// Reads and decodes a string.
     fn string(&mut self) -> FileResult<Vec<u8>> {
         let start = self.taken.len();
         self.skip_string()?;
@@ -310,10 +297,7 @@ impl<R: Read> FileReader<R> {
         }
     }
 
-    /// The next record; `None` when the file has ended as it should.
-    ///
-    /// # Errors
-    /// When the file cannot be read, or is damaged.
+    /// Returns the next record, or `None` at the valid end of the file.
     pub fn next_record(&mut self) -> FileResult<Option<Record<'_>>> {
         if self.ended {
             return Ok(None);
@@ -405,7 +389,7 @@ impl<R: Read> FileReader<R> {
         (0..count).try_for_each(|_| self.length().map(drop))
     }
 
-    /// For each module that has attached data to a key: four bytes that name it, and the data.
+    /// Skips a key's module metadata: a count, then a four-byte ID and the data for each module.
     fn skip_key_metadata(&mut self) -> FileResult<()> {
         self.had_metadata = true;
         for _ in 0..self.length()? {
@@ -415,7 +399,7 @@ impl<R: Read> FileReader<R> {
         Ok(())
     }
 
-    /// The parts of a module's data, each of which says what it is.
+    /// Skips module data, which is a sequence of type-tagged fields.
     fn skip_module_parts(&mut self) -> FileResult<()> {
         loop {
             match self.length()? {

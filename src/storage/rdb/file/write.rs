@@ -1,4 +1,4 @@
-//! Writing a file.
+//! Writes an RDB file.
 
 mod large;
 
@@ -14,68 +14,59 @@ use crate::storage::Object;
 use crate::types::{Db, UnixMs};
 pub(in crate::storage) use large::{Items, Outline};
 
-/// Bytes that are gathered before they are written.
+/// The buffer is flushed once it reaches this size.
 const GATHERED_BYTES: usize = 256 * 1024;
 
-/// Writes an RDB file. Its header gets the oldest version that can hold its values, which is known only at the end.
+/// Writes an RDB file. The header gets the oldest version that supports all values, so `finish` may rewrite it.
 pub struct FileWriter<W> {
     out: W,
-    /// `None` when there is to be none.
+    /// `None` if checksums are disabled.
     checksum: Option<u64>,
     gathered: Vec<u8>,
     db: Option<Db>,
     version: u16,
     dialect: Dialect,
-    /// The first object that only kvorum can load, and the number of such objects.
+    /// A description of the first object that only kvorum can load, and the number of such objects.
     unportable: Option<(String, u64)>,
 }
 
-/// What the writer of a file has to know of a fragment.
+/// The summary of a finished fragment, which `end_splice` merges into the main writer.
 #[derive(Encode, Decode)]
 pub struct FragmentEnd {
     version: u16,
     unportable: Option<(String, u64)>,
 }
 
-/// The first nine bytes of a file.
+/// Returns the nine-byte file header.
 fn header(version: u16) -> Vec<u8> {
     let (magic, digits): (&[u8], _) = if version == VALKEY_VERSION { (VALKEY_MAGIC, 3) } else { (MAGIC, 4) };
     [magic, format!("{version:0digits$}").as_bytes()].concat()
 }
 
 impl<W: Write> FileWriter<W> {
-    /// Begins a file, with a checksum at its end or without.
-    ///
-    /// # Errors
-    /// When it cannot be written.
+    /// Starts a file. If `checksum` is false, the file ends with a checksum of 0.
     pub fn new(out: W, checksum: bool) -> io::Result<Self> {
         Ok(Self { checksum: checksum.then_some(0), gathered: header(VERSION), ..Self::fragment(out) })
     }
 
-    /// Begins a run of keys that another writer will [`splice`](Self::splice) into its file.
+    /// Starts a fragment: a sequence of keys that another writer will [`splice`](Self::splice) into its file.
     pub fn fragment(out: W) -> Self {
         let (gathered, dialect) = (Vec::new(), Dialect::Redis);
         Self { out, checksum: None, gathered, db: None, version: VERSION, dialect, unportable: None }
     }
 
-    /// Ends such a run.
-    ///
-    /// # Errors
-    /// When it cannot be written.
+    /// Flushes and ends a fragment.
     pub fn end_fragment(mut self) -> io::Result<FragmentEnd> {
         self.flush().map(|()| FragmentEnd { version: self.version, unportable: self.unportable })
     }
 
     /// Appends the next bytes of a fragment.
-    ///
-    /// # Errors
-    /// When they cannot be written.
     pub fn splice(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.gathered.extend_from_slice(bytes);
         self.flush_if_large()
     }
 
-    /// Must follow the last bytes of a fragment.
+    /// Must be called after the last bytes of a fragment.
     pub fn end_splice(&mut self, end: FragmentEnd) {
         (self.db, self.version) = (None, self.version.max(end.version));
         if let Some((first, count)) = end.unportable {
@@ -83,18 +74,18 @@ impl<W: Write> FileWriter<W> {
         }
     }
 
-    /// Has [`object`](Self::object) write for this server.
+    /// Sets the server for which [`object`](Self::object) encodes values.
     #[must_use]
     pub fn with_dialect(self, dialect: Dialect) -> Self {
         Self { dialect, ..self }
     }
 
-    /// The version that the values so far need.
+    /// Returns the RDB version that the values written so far need.
     pub fn version(&self) -> u16 {
         self.version
     }
 
-    /// A warning if [`object`](Self::object) has written a value that only kvorum can load.
+    /// Returns a warning if [`object`](Self::object) has written a value that only kvorum can load.
     pub fn portability_warning(&self) -> Option<String> {
         let (first, count) = self.unportable.as_ref()?;
         Some(format!(
@@ -120,10 +111,7 @@ impl<W: Write> FileWriter<W> {
         Output::new(&mut self.gathered, false)
     }
 
-    /// Says something about the writer.
-    ///
-    /// # Errors
-    /// When it cannot be written.
+    /// Writes an auxiliary field.
     pub fn aux(&mut self, name: &[u8], value: &[u8]) -> io::Result<()> {
         self.gathered.push(OP_AUX);
         let mut out = self.output();
@@ -132,20 +120,14 @@ impl<W: Write> FileWriter<W> {
         self.flush_if_large()
     }
 
-    /// A library of functions.
-    ///
-    /// # Errors
-    /// When the file cannot be written.
+    /// Writes a function library.
     pub fn library(&mut self, text: &[u8]) -> io::Result<()> {
         self.gathered.push(OP_FUNCTION);
         self.output().string(text);
         self.flush_if_large()
     }
 
-    /// The keys that follow are in this database.
-    ///
-    /// # Errors
-    /// When it cannot be written.
+    /// Selects the database for the keys that follow.
     pub fn select(&mut self, db: Db) -> io::Result<()> {
         if self.db != Some(db) {
             self.db = Some(db);
@@ -155,10 +137,7 @@ impl<W: Write> FileWriter<W> {
         self.flush_if_large()
     }
 
-    /// How many keys the database that was just selected has, and how many of them expire: a hint for the loader.
-    ///
-    /// # Errors
-    /// When it cannot be written.
+    /// Writes a hint for the loader: the number of keys in the selected database, and how many of them have an expiry.
     pub fn sizes(&mut self, keys: u64, expires: u64) -> io::Result<()> {
         self.gathered.push(OP_RESIZE);
         let mut out = self.output();
@@ -174,10 +153,7 @@ impl<W: Write> FileWriter<W> {
         }
     }
 
-    /// A key with its value.
-    ///
-    /// # Errors
-    /// When it cannot be written.
+    /// Writes a key and its value.
     pub fn object(
         &mut self,
         key: &[u8],
@@ -190,7 +166,7 @@ impl<W: Write> FileWriter<W> {
             self.unportable.get_or_insert_with(|| (describe_unportable(db, key, identity), 0)).1 += 1;
         }
         self.expiry(expires_at);
-        // The form stands before the key, and is known when the body is written.
+        // The type byte precedes the key, but is known only after the body has been encoded.
         let form_at = self.gathered.len();
         self.gathered.push(0);
         self.output().string(key);
@@ -199,13 +175,10 @@ impl<W: Write> FileWriter<W> {
         self.flush_if_large()
     }
 
-    /// A key with its value as form and body, as [`decode`](super::super::decode) takes them.
-    ///
-    /// # Errors
-    /// When it cannot be written.
+    /// Writes a key whose value is already encoded as a type byte and body.
     ///
     /// # Panics
-    /// When the value is empty.
+    /// If `value` is empty.
     pub fn encoded(&mut self, key: &[u8], expires_at: Option<UnixMs>, value: &[u8]) -> io::Result<()> {
         let (form, body) = value.split_first().expect("a value has a form");
         self.expiry(expires_at);
@@ -233,10 +206,7 @@ impl<W: Write + Seek> FileWriter<W> {
         Ok(())
     }
 
-    /// Ends the file.
-    ///
-    /// # Errors
-    /// When it cannot be written.
+    /// Writes the end marker and checksum, and corrects the version in the header.
     pub fn finish(mut self) -> io::Result<W> {
         self.gathered.push(OP_END);
         self.flush()?;

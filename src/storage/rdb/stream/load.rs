@@ -1,4 +1,4 @@
-//! Reading streams.
+//! Decodes streams.
 
 use super::super::input::{Input, Memory};
 use super::super::kinds::{STREAM, STREAM_3, STREAM_4, STREAM_5};
@@ -12,21 +12,20 @@ use crate::storage::streams::{
 };
 use crate::types::{StreamId, UnixMs};
 
-/// Most entries that a stream has counted. Redis itself may write one more.
+/// Counters are clamped to this. Redis may write a value that is one larger.
 const COUNT_MAX: u64 = i64::MAX.unsigned_abs();
-/// Bytes of an id.
 const ID_BYTES: usize = 16;
-/// Fewest bytes of a node: two empty strings.
+/// The smallest node is two empty strings.
 const NODE_MIN_BYTES: usize = 2;
-/// Fewest bytes of a pending entry: its id, a time and a number.
+/// An ID, a delivery time and a delivery count.
 const PENDING_MIN_BYTES: usize = ID_BYTES + 8 + 1;
-/// Fewest bytes of a consumer: its name, a time and a number.
+/// A name, a seen time and a count of pending entries.
 const CONSUMER_MIN_BYTES: usize = 1 + 8 + 1;
-/// The consumer of a pending entry before it is known, and of one that XNACK has released.
+/// Placeholder consumers for a pending entry: not yet assigned, and released by XNACK.
 const NO_CONSUMER: usize = usize::MAX;
 const RELEASED: usize = usize::MAX - 1;
 
-/// Reads the body of a stream of a form.
+/// Reads the body of a stream of the RDB type `form`.
 pub(in super::super) fn load(form: u8, input: &mut Input<'_>) -> Result<StreamObject, DecodeError> {
     let mut object = StreamObject::default();
     let mut last = None;
@@ -35,11 +34,11 @@ pub(in super::super) fn load(form: u8, input: &mut Input<'_>) -> Result<StreamOb
         if last.is_some_and(|last| last >= node.master_id) {
             return Err(input.error("nodes out of order"));
         }
-        // What was removed may be beyond it, after XSETID.
+        // Only live entries count: after XSETID, a removed entry may have a greater ID than later ones.
         if !node.entries.is_empty() {
             last = Some(node.last_left());
         }
-        // A node of which everything was removed says nothing.
+        // Drop a node whose entries have all been removed.
         if !node.entries.is_empty() {
             object.nodes.push(node);
         }
@@ -54,7 +53,7 @@ pub(in super::super) fn load(form: u8, input: &mut Input<'_>) -> Result<StreamOb
     if form == STREAM {
         object.entries_added = object.len();
     } else {
-        // The first id follows from the entries.
+        // Ignore the first ID, which is derived from the entries.
         id(input)?;
         object.max_deleted_id = id(input)?;
         object.entries_added = input.length()?.min(COUNT_MAX);
@@ -79,7 +78,7 @@ pub(in super::super) fn load_node(input: &mut Input<'_>) -> Result<StreamNode, D
     let master = <[u8; ID_BYTES]>::try_from(&*name).map_err(|_| input.error("a node key that is not a stream ID"))?;
     let packed = input.string()?;
     let items = listpack::decode(&packed, &mut input.memory)?;
-    // The items that are kept are charged again, entry by entry.
+    // The items that are kept are charged again below, entry by entry.
     input.memory.give_back_items(items.len());
     let node = node(StreamId::from_bytes(master), &items, &mut input.memory).map_err(|reason| input.error(reason))?;
     let counts = [items[0], items[1]].map(|item| item.int().map_or(0, listpack::int_bytes));
@@ -118,7 +117,7 @@ fn time(input: &mut Input<'_>) -> Result<UnixMs, DecodeError> {
     Ok(UnixMs(i64::from_le_bytes(input.array()?)))
 }
 
-/// Takes the items of a node, in order.
+/// A cursor over the listpack items of a node.
 struct Items<'i, 'a> {
     items: &'i [Item<'a>],
     at: usize,
@@ -135,7 +134,7 @@ impl<'a> Items<'_, 'a> {
         self.next()?.int().ok_or("a string in a node where a number is expected")
     }
 
-    /// A number of things, of which not more than are there are believed.
+    /// Reads a count, and rejects it if it exceeds the number of remaining items.
     fn count(&mut self) -> Result<usize, &'static str> {
         let left = self.items.len() - self.at;
         usize::try_from(self.int()?).ok().filter(|&count| count <= left).ok_or("a number in a node that is too large")
@@ -169,10 +168,9 @@ fn node(master_id: StreamId, items: &[Item<'_>], memory: &mut Memory) -> Result<
     Ok(node)
 }
 
-/// Fields and values of an entry.
 type Fields = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// The id of the next entry, and its fields unless it was removed.
+/// Reads an entry. Returns its ID, and its fields unless it is marked as removed.
 fn entry(
     master: StreamId,
     master_fields: &[Item<'_>],
@@ -184,7 +182,7 @@ fn entry(
     if flags & !(FLAG_REMOVED | FLAG_SAME_FIELDS) != 0 {
         return Err("unknown entry flags");
     }
-    // The differences are those of unsigned numbers, kept as signed ones.
+    // The deltas are wrapping differences of unsigned numbers, stored as signed.
     let ms = master.ms.wrapping_add(items.int()?.cast_unsigned());
     let seq = master.seq.wrapping_add(items.int()?.cast_unsigned());
     let is_removed = flags & FLAG_REMOVED != 0;
@@ -206,7 +204,7 @@ fn entry(
         if !is_removed {
             let (field, value) = (field.into_bytes(), value.into_bytes());
             if has_same_fields {
-                // The payload has it once for many entries.
+                // The payload stores a shared field name once, but each entry gets its own copy.
                 memory.take(field.len())?;
             }
             fields.push((field.into_owned(), value.into_owned()));
@@ -223,7 +221,7 @@ fn group(form: u8, input: &mut Input<'_>, stream: &StreamObject) -> Result<Strea
     let name = input.string()?.into_owned();
     let last_id = id(input)?;
     let entries_read = if form == STREAM {
-        // The best that can be said of a group of an old version.
+        // The oldest format lacks this counter, so estimate it.
         let head = StreamHead {
             len: stream.len(),
             first: stream.first_id(),
@@ -240,7 +238,7 @@ fn group(form: u8, input: &mut Input<'_>, stream: &StreamObject) -> Result<Strea
         }
     };
     let mut group = StreamGroup { name, last_id, entries_read, ..StreamGroup::default() };
-    // Until its consumer is known, a pending entry names none.
+    // The consumer of each pending entry is filled in below, from the consumers' own lists.
     let pending = input.count(PENDING_MIN_BYTES)?;
     input.keep(pending.saturating_mul(size_of::<StreamPending>()))?;
     for _ in 0..pending {
@@ -256,7 +254,7 @@ fn group(form: u8, input: &mut Input<'_>, stream: &StreamObject) -> Result<Strea
         input.keep(size_of::<StreamConsumer>())?;
         let name = input.string()?.into_owned();
         let seen_at = time(input)?;
-        // Before it was kept, the last question is the best guess; -1 is never.
+        // Older formats lack the active time, so use the seen time. -1 means never active.
         let active_at = if form >= STREAM_3 { Some(time(input)?).filter(|at| at.0 != -1) } else { Some(seen_at) };
         let mut ids = Vec::new();
         for _ in 0..input.count(ID_BYTES)? {

@@ -1,4 +1,4 @@
-//! Writing streams, in the oldest form that holds them.
+//! Encodes streams, using the oldest RDB type that can represent them.
 
 use super::super::Dialect;
 use super::super::kinds::{STREAM_2, STREAM_3, STREAM_4, STREAM_5};
@@ -9,7 +9,7 @@ use crate::ordered::ColdSort;
 use crate::storage::streams::{Producers, StreamConsumer, StreamEntry, StreamGroup, StreamObject};
 use crate::types::{StreamId, UnixMs};
 
-/// Bytes at which a node is closed, whatever the settings say.
+/// Size limit of a node, regardless of the settings.
 const NODE_MAX_BYTES: usize = 1 << 30;
 
 pub(in super::super) fn form_of(stream: &StreamObject, dialect: Dialect) -> u8 {
@@ -25,7 +25,7 @@ pub(in super::super) fn form_of(stream: &StreamObject, dialect: Dialect) -> u8 {
     }
 }
 
-/// Writes the body of a stream, and returns its form.
+/// Writes the body of a stream, and returns its type byte.
 pub(in super::super) fn save(stream: &StreamObject, dialect: Dialect, out: &mut Output<'_>) -> u8 {
     let form = form_of(stream, dialect);
     let mut nodes = Vec::new();
@@ -46,13 +46,13 @@ pub(in super::super) fn save(stream: &StreamObject, dialect: Dialect, out: &mut 
     form
 }
 
-/// Writes a node, which has at least one entry.
+/// Writes a node, which must have at least one entry.
 pub(in super::super) fn save_node(master: StreamId, entries: &[StreamEntry], out: &mut Output<'_>) {
     out.string(&master.to_bytes());
     out.string(&pack(master, &entries[0], entries));
 }
 
-/// Writes the rest of a stream that has so many entries from an id on.
+/// Writes the part of a stream that follows its nodes. `len` and `first` are its length and first ID.
 pub(in super::super) fn save_behind_nodes(
     stream: &StreamObject,
     (len, first): (u64, StreamId),
@@ -96,11 +96,11 @@ fn time(at: UnixMs, out: &mut Output<'_>) {
     out.raw(&at.0.to_le_bytes());
 }
 
-/// How many entries go into one node: at least one.
+/// Returns how many of the entries fit into one node, but at least 1.
 fn fitting(entries: &[StreamEntry]) -> usize {
     let mut bytes = 0;
     let fits = entries.iter().take_while(|entry| {
-        // No item has more than sixteen bytes around it.
+        // Allow 16 bytes of overhead per listpack item.
         let fields = entry.fields.iter().map(|(field, value)| field.len() + value.len() + 32);
         bytes += fields.sum::<usize>() + 64;
         bytes < NODE_MAX_BYTES
@@ -111,7 +111,7 @@ fn fitting(entries: &[StreamEntry]) -> usize {
 fn pack(master: StreamId, first: &StreamEntry, entries: &[StreamEntry]) -> Vec<u8> {
     let mut packed = Writer::new();
     packed.push_int(entries.len() as i64);
-    // What was removed is left out.
+    // The count of removed entries, which are not written.
     packed.push_int(0);
     packed.push_int(first.fields.len() as i64);
     first.fields.iter().for_each(|(field, _)| packed.push(field));
@@ -155,7 +155,8 @@ fn save_group(group: &StreamGroup, form: u8, out: &mut Output<'_>) {
     let (released, nameless): (Vec<_>, _) =
         (group.released.iter().map(|it| it.id).collect(), StreamConsumer::default());
     if form != STREAM_5 && !released.is_empty() {
-        // In the older forms every pending entry has a consumer. With the delivery time 0, any other can claim it.
+        // Older formats need a consumer for every pending entry. The delivery time of 0 lets any other consumer claim
+        // it.
         if consumers.first().is_none_or(|(first, _)| !first.name.is_empty()) {
             consumers.insert(0, (&nameless, Vec::new()));
         }

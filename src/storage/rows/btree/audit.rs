@@ -1,7 +1,8 @@
-//! Checks that no page has two uses, and that the file holds every page in use.
+//! Checks that no page is referenced twice, and that the file contains every page in use.
 //!
-//! A damaged page number can lead to an outdated copy of a page, whose rows have valid checksums. Such a copy is on the free
-//! list, so only this check finds it. It reads the branch pages and the free list, about one percent of the file.
+//! A corrupt page number can point to a stale copy of a page, whose rows have valid checksums. Such a copy is also on
+//! the free list, so only this check detects it. It reads the branch pages and the free list, about one percent of the
+//! file.
 
 use super::header::{Header, Root};
 use super::page::{Fault, META_PAGES, Page, Pages, u64_at};
@@ -13,16 +14,17 @@ struct Audit<'p> {
     pages: &'p Pages,
     header: &'p Header,
     is_cancelled: &'p dyn Fn() -> bool,
-    /// One bit for each page.
+    /// A bitmap of the pages seen so far.
     claimed: Vec<u64>,
-    /// The key of the last record of the free list.
+    /// The key of the last free list record seen.
     last_transaction: u64,
 }
 
-/// Checks the allocation of all pages. Skips the rest once `is_cancelled` holds, which must then stay true.
+/// Checks the allocation of all pages. Returns early once `is_cancelled` is true, which must then stay true.
 pub(super) fn audit(pages: &Pages, header: &Header, is_cancelled: &dyn Fn() -> bool) -> Result<(), Fault> {
     let truncated = |page| Fault { page, what: "is missing: the file is truncated" };
-    // LMDB does not write pages at the end that are already free, but the free list in the file has to name them.
+    // LMDB does not write trailing pages that are already free. The free list must name them, so the file's size bounds
+    // their number.
     if header.last_page + 1 - pages.count > pages.count * (pages.page_bytes / WORD_BYTES) as u64 {
         return Err(truncated(pages.count));
     }
@@ -63,7 +65,7 @@ impl Audit<'_> {
             return Ok(());
         }
         let page = self.pages.page(page, depth == 1)?;
-        // The keys of the free list are native integers, which do not sort as bytes.
+        // The free list's keys are native-endian integers, which do not sort bytewise.
         page.check(!is_free_list)?;
         if page.is_leaf {
             return self.free_pages(&page);
@@ -77,7 +79,7 @@ impl Audit<'_> {
         })
     }
 
-    /// A record of the free list is `transaction u64` to `count u64 | page u64 *`.
+    /// Claims the pages in a leaf of the free list. Each record maps `transaction u64` to `count u64 | page u64 *`.
     fn free_pages(&mut self, leaf: &Page<'_>) -> Result<(), Fault> {
         let invalid = leaf.fault("has an invalid record of the free list");
         for at in 0..leaf.len {

@@ -1,4 +1,4 @@
-//! Row checksums. They exist only in the B+ tree's file: the engine above, and other nodes, see rows without them.
+//! Row checksums. They exist only in the B+ tree's file: the row engine and other nodes see rows without them.
 //!
 //! ```text
 //! value of up to 240 bytes = value | check u32                   check = XXH3(value, seed = h)
@@ -6,17 +6,18 @@
 //! row "@checksums"         = version u8 = 1 | boundary           stored with a checksum like any other value
 //! ```
 //!
-//! `h` is XXH3 of the row's key. Checks keep the low 32 bits and are little-endian. The separate key check lets a lookup
-//! verify a neighbouring key without reading a long value.
+//! `h` is XXH3 of the row's key. Checks keep the low 32 bits and are little-endian. The separate key check lets a
+//! lookup verify a neighbouring key without reading a long value.
 //!
-//! Rows below the boundary have a checksum; an empty boundary stands for all rows. A file without the marker row has none.
+//! Rows below the boundary have a checksum; an empty boundary means all rows. In a file without the `@checksums` row,
+//! none does.
 
 use smallvec::SmallVec;
 use twox_hash::XxHash3_64;
 
 use crate::storage::{StorageError, StorageResult};
 
-/// The row that says which rows have a checksum. It sorts before all rows of the engine.
+/// The row that records which rows have a checksum. It sorts before all rows of the engine.
 pub(super) const MARKER_ROW: &[u8] = b"@checksums";
 /// No row of the engine sorts before this.
 pub(super) const FIRST_ROW: &[u8] = b"A";
@@ -42,7 +43,7 @@ impl Coverage {
         }
     }
 
-    /// The value of the marker row when rows from `boundary` on still lack a checksum.
+    /// Encodes the marker row's value. `boundary` is the first row without a checksum, or `None` if all have one.
     pub(super) fn marker(boundary: Option<&[u8]>) -> Vec<u8> {
         [&[VERSION][..], boundary.unwrap_or_default()].concat()
     }
@@ -56,7 +57,7 @@ impl Coverage {
     }
 }
 
-/// The bytes that are stored behind a value.
+/// Returns the checksum bytes to append to a value.
 #[inline]
 pub(super) fn trailer(row: &[u8], value: &[u8]) -> SmallVec<[u8; 2 * CHECK_BYTES]> {
     let key_hash = XxHash3_64::oneshot(row);
@@ -73,7 +74,7 @@ fn is_short(stored: &[u8]) -> bool {
     stored.len() <= SHORT_MAX_BYTES + CHECK_BYTES
 }
 
-/// The value without its trailer, if key and value are intact.
+/// Returns the value without its trailer, or `None` if the checksum does not match.
 #[inline]
 pub(super) fn verified<'s>(row: &[u8], stored: &'s [u8]) -> Option<&'s [u8]> {
     let trailer_bytes = if is_short(stored) { CHECK_BYTES } else { 2 * CHECK_BYTES };
@@ -81,7 +82,7 @@ pub(super) fn verified<'s>(row: &[u8], stored: &'s [u8]) -> Option<&'s [u8]> {
     (trailer(row, value).as_slice() == found).then_some(value)
 }
 
-/// Whether the key is intact. The cost does not grow with the value.
+/// Returns whether the key matches its checksum, at a cost that is bounded however long the value is.
 #[inline]
 pub(super) fn is_key_intact(row: &[u8], stored: &[u8]) -> bool {
     if is_short(stored) {

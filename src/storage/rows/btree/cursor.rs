@@ -1,4 +1,4 @@
-//! A position in the tree of rows, with the checks that prove that no row was skipped on the way to it.
+//! A cursor over the tree's pages, with checks that detect corruption that would hide a row.
 
 use smallvec::SmallVec;
 
@@ -12,7 +12,7 @@ struct Frame<'p> {
     is_checked: bool,
 }
 
-/// The path from the root to a node of a leaf, or to the end of a leaf.
+/// The path from the root to a node in a leaf, or to the end of a leaf.
 #[derive(Clone)]
 pub(super) struct Cursor<'p> {
     pages: &'p Pages,
@@ -21,7 +21,7 @@ pub(super) struct Cursor<'p> {
 }
 
 impl<'p> Cursor<'p> {
-    /// A cursor that still has to [`seek`](Self::seek); `None` for an empty tree.
+    /// Creates an unpositioned cursor; call [`seek`](Self::seek) next. Returns `None` for an empty tree.
     #[inline]
     pub(super) fn new(pages: &'p Pages, root: Root) -> Result<Option<Self>, Fault> {
         if root.depth == 0 {
@@ -44,19 +44,20 @@ impl<'p> Cursor<'p> {
         self.path.last_mut().expect("the root is never removed")
     }
 
-    /// The leaf, and the index in it.
+    /// Returns the current leaf and the index within it.
     #[inline]
     pub(super) fn position(&self) -> (Page<'p>, usize) {
         let frame = &self.path[self.depth - 1];
         (frame.page, frame.at)
     }
 
-    /// The branch above the leaf, and the leaf's index in it.
+    /// Returns the current leaf's parent and the leaf's index within it.
     pub(super) fn parent(&self) -> Option<(Page<'p>, usize)> {
         self.path.get(self.depth.checked_sub(2)?).map(|frame| (frame.page, frame.at))
     }
 
-    /// Moves to where `key` is or would be inserted, and returns its node if it exists. Keys must come in ascending order.
+    /// Moves to where `key` is or would be inserted, and returns its node if it exists. Successive calls must pass
+    /// ascending keys.
     #[inline]
     pub(super) fn seek(&mut self, key: &[u8]) -> Result<Option<Node<'p>>, Fault> {
         // Keep the part of the path that also leads to this key.
@@ -79,7 +80,7 @@ impl<'p> Cursor<'p> {
         }
     }
 
-    /// Checks the leaf, and that it is the one that its ancestors describe.
+    /// Checks the current leaf, and that its keys lie within the bounds set by its ancestors.
     pub(super) fn check_leaf(&mut self) -> Result<(), Fault> {
         let Frame { page: leaf, is_checked, .. } = *self.last();
         if is_checked {
@@ -105,7 +106,7 @@ impl<'p> Cursor<'p> {
         self.check_leaf()
     }
 
-    /// Moves to the nearest node of the next or the previous leaf. Returns false, and stays, if there is none.
+    /// Moves to the nearest node of the next or previous leaf. Returns false without moving if there is none.
     pub(super) fn cross(&mut self, forward: bool) -> Result<bool, Fault> {
         self.check_path()?;
         let has_sibling = |frame: &Frame<'_>| if forward { frame.at + 1 < frame.page.len } else { frame.at > 0 };
@@ -138,10 +139,10 @@ impl<'p> Cursor<'p> {
         leaf.node(at).map(Some)
     }
 
-    /// Proves that `key`, which [`seek`](Self::seek) did not find, is not stored.
+    /// Verifies that `key`, which [`seek`](Self::seek) did not find, is really absent.
     ///
-    /// A binary search that one damaged node misleads ends beside that node. So it is enough that the nodes on both sides
-    /// have intact keys (`verify`), enclose `key`, and are really adjacent.
+    /// A binary search that is misled by one corrupt node ends next to that node. So it suffices to check that the
+    /// nodes on both sides have intact keys (`verify`), enclose `key`, and are really adjacent.
     pub(super) fn check_gap(
         &mut self,
         key: &[u8],

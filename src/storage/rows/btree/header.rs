@@ -29,7 +29,7 @@ const FREE_LIST_FLAGS: u16 = 0x08;
 const DEPTH_MAX: usize = 32;
 const NO_PAGE: u64 = u64::MAX;
 
-/// Where a tree begins. An empty tree has depth 0.
+/// The root page and depth of a tree. An empty tree has depth 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Root {
     pub(super) page: u64,
@@ -50,7 +50,7 @@ pub(super) struct Header {
     pub(super) page_bytes: usize,
     pub(super) free_list: Root,
     pub(super) rows: Root,
-    /// Branch, leaf and overflow pages of the rows. Only an estimate may rely on it.
+    /// The number of branch, leaf and overflow pages that hold rows. Not verified, so use it only for estimates.
     pub(super) row_pages: u64,
     pub(super) row_count: u64,
     pub(super) last_page: u64,
@@ -58,7 +58,7 @@ pub(super) struct Header {
 }
 
 impl Header {
-    /// Reads the current meta page. The outer error is one of I/O, the inner one is damage.
+    /// Reads the current meta page. The outer error is an I/O error, the inner one is corruption.
     pub(super) fn read(file: &File) -> io::Result<Result<Self, Fault>> {
         let Some(first) = Self::read_page(file, 0, 0)? else { return Ok(Err(invalid(0))) };
         let second = Self::read_page(file, 1, first.page_bytes)?.filter(|it| it.page_bytes == first.page_bytes);

@@ -1,12 +1,14 @@
-//! Defers the new rows of the slot index, so that each page of it is rewritten for many of them.
+//! Defers new rows of the slot index, so that each rewrite of an index page covers many rows.
 //!
-//! The index is ordered by hash, so each new key would dirty a page of its own. Its row is appended to a journal instead, and kept
-//! in memory. Once the journal has reached its limit, each commit also moves the next of these rows into the index, in *laps*
-//! through all of it. Removals are not deferred. Like checksums, the journal exists only in the file: reads see the rows in place.
+//! The index is ordered by slot and hash, so each new key would dirty a different page. Its index row is instead
+//! appended to a journal, and kept in memory. Once the journal reaches its limit, each commit also moves the next
+//! deferred rows into the index, in key order. One pass through the whole index is a *lap*. Deletions are not deferred.
+//! Like checksums, the journal exists only in the file: reads see deferred rows as if they were in the index.
 //!
 //! ```text
-//! row 'J' number u64 = entries of: kind << 14 | length, as a big-endian u16 | row
-//! kind 0: the row is deferred   1: it no longer is   2, then 3: nor are those from the first row to before the second
+//! row 'J' number u64 = entry*, where entry = (kind << 14 | length) as a big-endian u16 | row key
+//! kind 0: the row is deferred   1: the row is no longer deferred
+//! kind 2, then 3: the rows from the first key (inclusive) to the second (exclusive) are no longer deferred
 //! ```
 
 use std::collections::BTreeSet;
@@ -22,7 +24,8 @@ use crate::storage::rows::store::{Rows, VisitRow};
 
 const JOURNAL: Range<&[u8]> = b"J"..b"K";
 const INDEX: Range<&[u8]> = b"S"..b"T";
-/// A row of the journal ends behind this size. Long values would need runs of free pages, for which the file would keep growing.
+/// A row of the journal, called a *piece*, is closed once it reaches this size. Long values would need contiguous free
+/// pages, so the file would keep growing.
 const PIECE_BYTES: usize = 960;
 const KIND_SHIFT: u16 = 14;
 const DEFERRED: u16 = 0;
@@ -31,28 +34,28 @@ const RANGE_START: u16 = 2;
 const RANGE_END: u16 = 3;
 const WHAT: &str = "journal of the slot index";
 
-/// The journal as of one commit.
+/// The journal's state as of one commit.
 #[derive(Clone, Default)]
 pub(super) struct Journal {
     deferred: PackedRows,
-    /// The numbers of its rows.
+    /// The numbers of the journal's rows in the file.
     pieces: Range<u64>,
     lap: Option<Lap>,
 }
 
 #[derive(Clone)]
 struct Lap {
-    /// The rows below it have been moved.
+    /// The deferred rows below this key have been moved in this lap.
     cursor: Vec<u8>,
-    /// The first piece of this lap. The earlier ones are obsolete at its end.
+    /// The first piece written during this lap. Earlier pieces become obsolete when the lap ends.
     first_piece: u64,
 }
 
-/// The changes that a commit makes in place of its batch.
+/// The changes that a commit actually makes for a batch, once the journal is taken into account.
 pub(super) struct Plan<'b> {
     /// The rows of the batch that are not deferred.
     direct: Vec<Change<'b>>,
-    /// Pieces of the journal, and rows that move into the index.
+    /// New journal pieces, and deferred rows that move into the index.
     own: Vec<(Vec<u8>, Vec<u8>)>,
     pub(super) removed: Vec<RowRange>,
     pub(super) journal: Journal,
@@ -68,7 +71,7 @@ impl Plan<'_> {
     }
 }
 
-/// The new pieces of a commit.
+/// The journal pieces that a commit adds.
 #[derive(Default)]
 struct Pieces(Vec<Vec<u8>>);
 
@@ -121,7 +124,7 @@ impl Journal {
         row.starts_with(INDEX.start) && self.deferred.contains(row)
     }
 
-    /// Walks the rows as they would be without a journal.
+    /// Visits the rows as if there were no journal: deferred rows are merged in, and the pieces are hidden.
     #[inline]
     pub(super) fn walk(
         &self,
@@ -141,7 +144,7 @@ impl Journal {
             while goes_on && let Some(earlier) = deferred.next_if(|it| if reverse { *it > row } else { *it < row }) {
                 goes_on = visit(earlier, &[])?;
             }
-            // A key that was removed and added again in one batch has both rows.
+            // A key that was removed and re-added in one batch can have both a deferred row and an index row.
             deferred.next_if_eq(&row);
             goes_on = goes_on && (row.starts_with(JOURNAL.start) || visit(row, value)?);
             Ok(goes_on)
@@ -162,7 +165,7 @@ impl Journal {
         for (row, value) in rows {
             let is_of_index = row.starts_with(INDEX.start);
             index_bytes += if is_of_index { row.len() } else { 0 };
-            // The row of a very long key has its name as the value.
+            // Only rows with empty values are deferred. The row of a digested key has the full name as its value.
             let is_deferred = is_of_index && limit_bytes > 0 && value.as_ref().is_some_and(Vec::is_empty);
             if is_deferred || journal.defers(row) {
                 pieces.push(if is_deferred { DEFERRED } else { REMOVED }, row);
@@ -177,7 +180,7 @@ impl Journal {
         }
         let mut own = Vec::new();
         if index_bytes > 0 && (self.pieces.end - self.pieces.start) * PIECE_BYTES as u64 > limit_bytes {
-            // A lap gains on the new rows, however few a commit has.
+            // Move slightly more than was added, so that a lap gains on the new rows even with small commits.
             own = journal.advance_lap(index_bytes / 8 * 9 + PIECE_BYTES, &mut pieces);
         }
         if journal.deferred.is_empty() {
@@ -196,7 +199,7 @@ impl Journal {
         Plan { direct, own, removed, journal }
     }
 
-    /// Takes the next rows of the lap, of about so many bytes.
+    /// Takes about `bytes` of deferred rows at the lap's cursor, and returns them for insertion into the index.
     fn advance_lap(&mut self, mut bytes: usize, pieces: &mut Pieces) -> Vec<(Vec<u8>, Vec<u8>)> {
         let lap = self.lap.take().unwrap_or(Lap { cursor: Vec::new(), first_piece: self.pieces.end });
         let is_behind_step = |row: &&[u8]| {
@@ -212,7 +215,7 @@ impl Journal {
         moved.into_iter().map(|row| (row, Vec::new())).collect()
     }
 
-    /// Takes the deferred rows of a range.
+    /// Removes and returns the deferred rows in a range, and records that in `pieces`.
     fn forget(&mut self, start: &[u8], end: &[u8], pieces: &mut Pieces) -> Vec<Vec<u8>> {
         let rows = Vec::from_iter(self.deferred.range(start, end).map(<[u8]>::to_vec));
         if !rows.is_empty() {

@@ -15,14 +15,14 @@ use std::sync::OnceLock;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 
-/// Linux cuts one request down to the device's read-ahead or its largest transfer, which is usually at least this.
+/// Linux truncates one request to the device's read-ahead or maximum transfer size, which is usually at least this.
 const ADVICE_MAX_BYTES: usize = 128 << 10;
 
-/// The addresses of one map. Regions form a list that only grows, so the signal handler reads it without a lock.
+/// The address range of one map. Regions form a list that only grows, so the signal handler can read it without a lock.
 #[derive(Default)]
 struct Region {
     is_taken: AtomicBool,
-    /// Zero while the region describes no map.
+    /// Zero while the region is unused.
     start: AtomicUsize,
     len: AtomicUsize,
     has_faulted: AtomicBool,
@@ -30,7 +30,7 @@ struct Region {
 }
 
 static REGIONS: OnceLock<Box<Region>> = OnceLock::new();
-/// The handler that was installed before ours, and the size of a memory page.
+/// The previously installed SIGBUS handler, and the system's page size.
 static INSTALLED: OnceLock<(libc::sigaction, usize)> = OnceLock::new();
 
 impl Region {
@@ -55,7 +55,7 @@ extern "C" fn on_bus_error(signal: c_int, info: *mut libc::siginfo_t, _context: 
     let Some((previous, page_bytes)) = INSTALLED.get() else { return };
     // SAFETY: with SA_SIGINFO the kernel passes a valid `siginfo_t`.
     let (code, address) = unsafe { ((*info).si_code, (*info).si_addr() as usize) };
-    // Only a positive code is a fault; a signal from kill(2) has no address.
+    // Only a positive code is a fault; a signal sent by kill(2) has no address.
     if let Some(region) = Region::containing(address).filter(|_| code > 0) {
         region.has_faulted.store(true, SeqCst);
         let page = (address & !(page_bytes - 1)) as *mut c_void;
@@ -83,7 +83,7 @@ fn install_handler() {
     });
 }
 
-/// The beginning of a file, mapped for reading. The map may be longer than the file.
+/// A read-only map of a file, from offset 0. The map may be longer than the file.
 pub(super) struct FileMap {
     start: usize,
     len: usize,
@@ -98,7 +98,8 @@ impl FileMap {
         if start == libc::MAP_FAILED {
             return Err(io::Error::last_os_error());
         }
-        // SAFETY: this is advice about the new map. A lookup needs single pages, so read-ahead would evict useful ones.
+        // SAFETY: this is only advice about the new map. Lookups need single pages, so read-ahead would evict useful
+        // ones.
         unsafe { libc::madvise(start, len, libc::MADV_RANDOM) };
         let region = Region::take();
         region.has_faulted.store(false, SeqCst);
@@ -111,7 +112,8 @@ impl FileMap {
         self.len
     }
 
-    /// A range of the file, if it lies inside the map. Callers read only pages of a committed tree that they keep alive.
+    /// Returns a range of the file, or `None` if it exceeds the map. Callers must read only pages of a committed tree
+    /// that they keep alive.
     #[inline]
     pub(super) fn bytes(&self, offset: usize, len: usize) -> Option<&[u8]> {
         // SAFETY: the range lies inside the map, which lives as long as `self`. LMDB never overwrites a page of a tree
@@ -120,26 +122,26 @@ impl FileMap {
             .then(|| unsafe { std::slice::from_raw_parts((self.start + offset) as *const u8, len) })
     }
 
-    /// Whether the page cache has the byte at an offset. True if the kernel does not say.
+    /// Returns whether the byte at `offset` is in the page cache, or true if `mincore` fails.
     pub(super) fn is_in_memory(&self, offset: usize) -> bool {
         let page = (self.start + offset.min(self.len - 1)) & !(rustix::param::page_size() - 1);
         let mut state = 1_u8;
-        // SAFETY: the call reads no memory, and writes one byte for the one page that it is asked about.
+        // SAFETY: the call does not read the mapped memory, and writes one byte to `state` for the one page queried.
         unsafe { libc::mincore(page as *mut c_void, 1, &raw mut state) };
         state & 1 != 0
     }
 
-    /// Has the kernel begin to read a range of the file. It does not wait for the disk.
+    /// Asks the kernel to start reading a range of the file. Does not wait for the disk.
     pub(super) fn will_need(&self, bytes: Range<usize>) {
         let (start, end) = (bytes.start & !(rustix::param::page_size() - 1), bytes.end.min(self.len));
         for offset in (start..end).step_by(ADVICE_MAX_BYTES) {
             let (address, len) = ((self.start + offset) as *mut c_void, ADVICE_MAX_BYTES.min(end - offset));
-            // SAFETY: this is advice about a part of the map. It changes no byte of it.
+            // SAFETY: this is only advice about part of the map, and does not change its contents.
             unsafe { libc::madvise(address, len, libc::MADV_WILLNEED) };
         }
     }
 
-    /// Whether a read has returned zeros instead of the file's bytes.
+    /// Returns whether any read has hit SIGBUS, and so has seen zeros instead of the file's bytes.
     #[inline]
     pub(super) fn has_faulted(&self) -> bool {
         self.region.has_faulted.load(SeqCst)
@@ -149,7 +151,7 @@ impl FileMap {
 impl Drop for FileMap {
     fn drop(&mut self) {
         self.region.start.store(0, SeqCst);
-        // SAFETY: the map is ours, and no slice of it outlives `self`.
+        // SAFETY: `self` owns the map, and no slice of it outlives `self`.
         unsafe { libc::munmap(self.start as *mut c_void, self.len) };
         self.region.is_taken.store(false, SeqCst);
     }

@@ -1,7 +1,8 @@
-//! A compact copy of the tree that is made while the tree is in use.
+//! A compact copy of the tree, made while the tree is in use.
 //!
-//! Rows are copied in order, a few at a time, between commits. Each commit also writes the rows that the copy already covers.
-//! So a complete mirror has exactly the rows of the last commit. Any error ends the mirror and leaves the tree alone.
+//! Rows are copied in key order, a few at a time, between commits. Each commit also applies its changes to the key
+//! range that has already been copied. A complete mirror therefore has exactly the rows of the last commit. Any error
+//! discards the mirror and leaves the tree unaffected.
 
 use std::path::Path;
 
@@ -14,18 +15,18 @@ use crate::storage::rows::format::RowRange;
 use crate::storage::rows::options::{LogSync, RowOptions};
 use crate::storage::rows::store::{OrderedStore, Rows};
 
-/// Bytes that are copied at a time, while commits wait.
+/// Bytes copied per step. Commits wait during a step.
 const STEP_BYTES: usize = 1 << 20;
-/// What a row costs to copy besides its bytes.
+/// The fixed cost charged for copying a row, in addition to its bytes.
 const ROW_BYTES: usize = 64;
 
 pub(super) struct Mirror {
     copy: Box<BTreeStore>,
-    /// The rows below this one are in the copy.
+    /// The rows below this key have been copied.
     boundary: Vec<u8>,
 }
 
-/// The rows of one step from `start` on, and the first row behind them.
+/// Returns the rows of one step beginning at `start`, and the key at which the next step begins.
 fn step_from(tree: &Tree, start: &[u8]) -> StorageResult<(Rows, Vec<u8>)> {
     let (mut rows, mut bytes, mut boundary) = (Rows::new(), 0, END.to_vec());
     tree.walk(start, END, false, &mut |row, value| {
@@ -41,7 +42,8 @@ fn step_from(tree: &Tree, start: &[u8]) -> StorageResult<(Rows, Vec<u8>)> {
 }
 
 impl Mirror {
-    /// Repeats a commit of the tree. Returns `None` if that fails, or if the tree has begun to add checksums.
+    /// Applies a commit of the tree to the mirror. Returns `None` if that fails, or if the tree has started adding
+    /// checksums.
     pub(super) fn follow(self, rows: &[Change<'_>], removed: &[RowRange], coverage: &Coverage) -> Option<Self> {
         if *coverage != self.copy.last().tree.coverage {
             return None;
@@ -57,7 +59,8 @@ fn ended() -> std::io::Error {
 }
 
 impl BTreeStore {
-    /// The journal is copied like any other rows, and read when the copy is opened again.
+    /// Bypasses the mirror's own journal. The source's journal is copied like any other rows, and loaded when the copy
+    /// is reopened.
     fn write_copied(&self, rows: &[Change<'_>], removed: &[RowRange]) -> StorageResult<()> {
         self.commit(rows, removed, &self.last().tree.coverage, Journal::default())
     }
@@ -68,9 +71,9 @@ impl BTreeStore {
         options: &RowOptions,
         is_cancelled: &dyn Fn() -> bool,
     ) -> StorageResult<()> {
-        // A damaged pointer may lead to outdated rows with valid checksums. In a copy, nothing would reveal them.
+        // A corrupt page pointer may lead to stale rows with valid checksums, which would be undetectable in the copy.
         self.last().tree.audit_until(is_cancelled)?;
-        // The copy gets only rows for which the log was synced.
+        // The copy needs no log sync, because it only gets rows for which the log was already synced.
         let copy = Box::new(Self::open(path, &RowOptions { log: LogSync::default(), ..options.clone() })?);
         if !self.lacks_checksums() {
             copy.add_checksums(0)?;
@@ -85,7 +88,7 @@ impl BTreeStore {
 
     pub(super) fn copy_to_mirror(&self) -> StorageResult<bool> {
         let start = self.committing.lock().as_ref().ok_or_else(ended)?.boundary.clone();
-        // No commit waits while the pages are read from the disk.
+        // Warm the page cache before taking the lock, so that no commit waits for disk reads.
         step_from(&self.last().tree, &start)?;
         let mut guard = self.committing.lock();
         let Mirror { copy, boundary } = guard.take().ok_or_else(ended)?;

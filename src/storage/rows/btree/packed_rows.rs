@@ -1,4 +1,5 @@
-//! A sorted set of row keys that takes little more memory than their bytes. Its versions share what has not changed.
+//! An immutable sorted set of row keys that takes little more memory than their bytes. Modified copies share the
+//! unchanged chunks.
 
 use std::sync::Arc;
 
@@ -13,7 +14,7 @@ pub(super) struct PackedRows {
     bytes: usize,
 }
 
-/// At least one row.
+/// Never empty.
 struct Chunk {
     bytes: Vec<u8>,
     ends: Vec<u16>,
@@ -56,14 +57,14 @@ impl PackedRows {
         chunk.is_some_and(|chunk| chunk.rows().find(|it| *it >= row) == Some(row))
     }
 
-    /// The rows from `start` to before `end`.
+    /// Iterates over the rows from `start` (inclusive) to `end` (exclusive).
     pub(super) fn range(&self, start: &[u8], end: &[u8]) -> impl DoubleEndedIterator<Item = &[u8]> {
         let chunks = &self.chunks[self.chunks.partition_point(|chunk| chunk.last() < start)..];
         let chunks = &chunks[..chunks.partition_point(|chunk| chunk.row(0) < end)];
         chunks.iter().flat_map(|chunk| chunk.rows()).filter(move |row| (start..end).contains(row))
     }
 
-    /// The set after sorted changes, each of which says whether its row is in it.
+    /// Returns a copy with sorted `changes` applied: true inserts the row, and false removes it.
     pub(super) fn with(&self, mut changes: &[(&[u8], bool)]) -> Self {
         let mut chunks = Vec::with_capacity(self.chunks.len());
         for chunk in &self.chunks {

@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use super::map::FileMap;
 
-/// The meta pages come first.
+/// The file starts with this many meta pages.
 pub(super) const META_PAGES: u64 = 2;
 const HEADER_BYTES: usize = 16;
 const NODE_HEADER_BYTES: usize = 8;
@@ -24,7 +24,7 @@ const LEAF_FLAG: u16 = 0x02;
 const OVERFLOW_FLAG: u16 = 0x04;
 const VALUE_OVERFLOWS: u16 = 0x01;
 
-/// Damage to a page.
+/// Corruption found in a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("page {page} {what}")]
 pub(super) struct Fault {
@@ -47,7 +47,7 @@ pub(super) fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from_ne_bytes(bytes[at..at + 8].try_into().expect("the range has eight bytes"))
 }
 
-/// The bytewise order of two keys. Keys are short, so a call of `memcmp` would cost more than the comparison.
+/// Compares two keys bytewise. Keys are short, so calling `memcmp` would cost more than the comparison itself.
 #[inline(always)]
 fn compare(one: &[u8], other: &[u8]) -> Ordering {
     let Some(last) = one.len().min(other.len()).checked_sub(8) else { return one.cmp(other) };
@@ -61,12 +61,11 @@ fn compare(one: &[u8], other: &[u8]) -> Ordering {
     word(one, at).cmp(&word(other, at)).then(one.len().cmp(&other.len()))
 }
 
-/// The pages of a file.
 #[derive(Clone)]
 pub(super) struct Pages {
     pub(super) map: Arc<FileMap>,
     pub(super) page_bytes: usize,
-    /// Pages that are both allocated and inside the file.
+    /// Number of pages that are both allocated and within the file.
     pub(super) count: u64,
 }
 
@@ -83,7 +82,7 @@ impl Pages {
         }
     }
 
-    /// A branch or a leaf with a plausible header.
+    /// Returns a branch or leaf page, after checking its header.
     #[inline]
     pub(super) fn page(&self, number: u64, is_leaf: bool) -> Result<Page<'_>, Fault> {
         let bytes = self.run(number, 1, if is_leaf { LEAF_FLAG } else { BRANCH_FLAG })?;
@@ -94,28 +93,28 @@ impl Pages {
         Ok(Page { bytes, number, is_leaf, len: (lower - HEADER_BYTES) / 2, upper })
     }
 
-    /// Whether a page can be read without the disk. That includes one that does not exist.
+    /// Returns whether a page can be read without disk I/O. True for a page that does not exist.
     pub(super) fn is_in_memory(&self, number: u64) -> bool {
         number >= self.count || self.map.is_in_memory(number as usize * self.page_bytes)
     }
 
-    /// Has the disk begin to read those of some pages that exist.
+    /// Asks the kernel to start reading these pages, ignoring any that do not exist.
     pub(super) fn will_need(&self, pages: Range<u64>) {
         let offset = |page: u64| page.min(self.count) as usize * self.page_bytes;
         self.map.will_need(offset(pages.start)..offset(pages.end));
     }
 
-    /// The number of pages that an overflow page claims for its value.
+    /// Returns the page count stored in an overflow page's header.
     pub(super) fn overflow_pages(&self, first: u64) -> Result<u64, Fault> {
         Ok(u64::from(u32_at(self.run(first, 1, OVERFLOW_FLAG)?, 12)))
     }
 
-    /// The number of overflow pages that a value needs.
+    /// Returns the number of overflow pages that a node's value needs.
     pub(super) fn pages_for(&self, node: &Node<'_>) -> u64 {
         (HEADER_BYTES + node.size as usize).div_ceil(self.page_bytes) as u64
     }
 
-    /// The stored value of a leaf's node.
+    /// Returns the stored value of a leaf node, including any checksum.
     #[inline]
     pub(super) fn value<'p>(&'p self, node: &Node<'p>) -> Result<&'p [u8], Fault> {
         let Some(first) = node.overflow() else { return Ok(node.data) };
@@ -123,7 +122,7 @@ impl Pages {
     }
 }
 
-/// An entry of a page.
+/// An entry of a page, which LMDB calls a node.
 #[derive(Clone, Copy)]
 pub(super) struct Node<'p> {
     pub(super) key: &'p [u8],
@@ -134,26 +133,26 @@ pub(super) struct Node<'p> {
 }
 
 impl Node<'_> {
-    /// The page that a branch's node points to.
+    /// Returns the page that a branch node points to.
     #[inline]
     pub(super) fn child(&self) -> u64 {
         u64::from(self.size) | u64::from(self.flags) << 32
     }
 
-    /// The first page of a value that is not stored in its leaf.
+    /// Returns the first overflow page, if the value is not stored in the leaf.
     #[inline]
     pub(super) fn overflow(&self) -> Option<u64> {
         (self.flags == VALUE_OVERFLOWS).then(|| u64_at(self.data, 0))
     }
 
-    /// The bytes that the node takes in its page.
+    /// Returns the node's size in its page, including padding.
     #[inline]
     pub(super) fn stored_bytes(&self) -> usize {
         (NODE_HEADER_BYTES + self.key.len() + self.data.len() + 1) & !1
     }
 }
 
-/// A branch or a leaf. It has at least one node.
+/// A branch or leaf page. It has at least one node.
 #[derive(Clone, Copy)]
 pub(super) struct Page<'p> {
     bytes: &'p [u8],
@@ -168,7 +167,7 @@ impl<'p> Page<'p> {
         Fault { page: self.number, what }
     }
 
-    /// The bytes that the nodes take.
+    /// Returns the total size of the nodes.
     pub(super) fn used_bytes(&self) -> usize {
         self.bytes.len() - self.upper
     }
@@ -195,7 +194,8 @@ impl<'p> Page<'p> {
         Ok(Node { key: &bytes[key_at..data_at], data: &bytes[data_at..end], size, flags, offset })
     }
 
-    /// In a leaf, the first node whose key is not below `key`, and whether it equals it. In a branch, the node to follow.
+    /// In a leaf, returns the index of the first node whose key is at least `key`, and whether it equals `key`. In a
+    /// branch, returns the index of the node to follow.
     #[inline]
     pub(super) fn search(&self, key: &[u8]) -> Result<(usize, bool), Fault> {
         let skipped = usize::from(!self.is_leaf);
@@ -211,9 +211,10 @@ impl<'p> Page<'p> {
         Ok((low - skipped, false))
     }
 
-    /// Checks that the nodes fill the page exactly, so that none is lost or listed twice. With `keys`, also their order.
+    /// Checks that the nodes fill the page exactly, so that none is lost or listed twice. With `keys`, also checks
+    /// their order.
     pub(super) fn check(&self, keys: bool) -> Result<(), Fault> {
-        // Each node starts where another ends, so all boundaries but the outermost cancel out.
+        // Each node starts where another ends, so XOR cancels all boundaries except the outermost two.
         let (mut boundaries, mut bytes) = (self.upper ^ self.bytes.len(), 0);
         let first_compared = if keys { 1 + usize::from(!self.is_leaf) } else { usize::MAX };
         let mut previous: &[u8] = &[];

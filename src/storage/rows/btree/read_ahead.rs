@@ -1,20 +1,22 @@
-//! Asks the kernel for the pages that a walk will need next, so that the disk reads several at a time.
+//! Asks the kernel for the pages that a scan will need next, so that the disk reads several at once.
 //!
-//! The kernel's own read-ahead is off, and would not help: leaves that are neighbours in the tree lie anywhere in the file.
+//! The kernel's own read-ahead is disabled, and would not help: leaves that are adjacent in the tree can be anywhere in
+//! the file.
 
 use std::ops::Range;
 
 use super::cursor::Cursor;
 use super::page::{Node, Page, Pages};
 
-/// A look at the page cache costs a system call, so a walk that finds its pages there looks once in so many nodes.
+/// Checking the page cache costs a system call, so a scan that finds its pages cached checks only once per this many
+/// nodes.
 const WARM_NODES: usize = 8;
 const WINDOW_MIN_NODES: usize = 4;
 const WINDOW_MAX_NODES: usize = 64;
-/// Of a longer value, the rest is requested when it is read.
+/// Maximum pages of one value to read ahead. The rest is requested when the value is read.
 const VALUE_MAX_PAGES: u64 = 32;
 
-/// The state of one walk.
+/// The read-ahead state of one scan.
 #[derive(Default)]
 pub(super) struct ReadAhead {
     leaf: Option<u64>,
@@ -23,7 +25,7 @@ pub(super) struct ReadAhead {
 }
 
 impl ReadAhead {
-    /// To be called at each row of the walk but the first. Many walks want only that one.
+    /// Must be called for each row of the scan except the first. Many scans stop after the first row.
     #[inline]
     pub(super) fn advance(&mut self, pages: &Pages, cursor: &Cursor<'_>, node: &Node<'_>, forward: bool) {
         let (leaf, at) = cursor.position();
@@ -45,14 +47,16 @@ impl ReadAhead {
 #[derive(Default)]
 pub(super) struct Window {
     page: u64,
-    /// The distance up to which the nodes ahead are dealt with.
+    /// How many of the upcoming nodes have already been requested, or are assumed to be cached.
     covered: usize,
-    /// Nodes that are requested at a time. It grows while pages are missing, and is 0 while they are in memory.
+    /// Number of nodes requested at a time. It doubles while pages are missing, and halves down to 0 while they are
+    /// cached.
     size: usize,
 }
 
 impl Window {
-    /// Notes that the walk has come to a node. `target` gives the pages that a node points to.
+    /// Records that the scan has reached a node, and reads ahead if needed. `target` returns the pages that a node
+    /// points to.
     pub(super) fn advance(
         &mut self,
         pages: &Pages,

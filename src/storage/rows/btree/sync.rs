@@ -1,9 +1,10 @@
-//! Syncs of the B+ tree's file that stay correct after one has failed.
+//! Syncs the B+ tree's file correctly even after a sync has failed.
 //!
-//! Linux reports a failed writeback once and marks the pages clean, so the next sync succeeds without writing them. A commit
-//! whose own sync fails is aborted, and its pages are written again by the retry. That leaves the meta pages, which a commit
-//! writes after its sync. So after any failure they are written again before another sync is believed. The same happens after
-//! opening, since an earlier process may have seen the failure. Syncs never overlap: only one of them would get the error.
+//! Linux reports a failed writeback once and marks the pages clean, so the next fsync succeeds without writing them. A
+//! commit whose own sync fails is aborted, and the retry rewrites its pages. That leaves the meta pages, which a commit
+//! writes after its sync. So after any failure, they are rewritten before another sync is trusted. The same is done
+//! after opening, since an earlier process may have received the error. Syncs never overlap, because only one of them
+//! would get the error.
 
 use std::fs::File;
 use std::io;
@@ -11,7 +12,7 @@ use std::os::unix::fs::FileExt;
 
 use parking_lot::Mutex;
 
-/// The file, and whether its meta pages are known to reach the disk with the next sync.
+/// The data file, and whether its meta pages must be rewritten before the next sync.
 pub(super) struct SyncedFile {
     pub(super) file: File,
     meta_bytes: usize,
@@ -23,7 +24,7 @@ impl SyncedFile {
         Self { file, meta_bytes, is_in_doubt: Mutex::new(is_in_doubt) }
     }
 
-    /// Runs an operation that syncs the file.
+    /// Runs an operation that syncs the file, first rewriting the meta pages if necessary.
     pub(super) fn syncing<E: From<io::Error>>(&self, operation: impl FnOnce() -> Result<(), E>) -> Result<(), E> {
         let mut is_in_doubt = self.is_in_doubt.lock();
         if *is_in_doubt {
@@ -46,7 +47,7 @@ mod tests {
     fn a_sync_after_a_failed_one_first_writes_the_meta_pages() {
         let named = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(named.path(), [7; 64]).unwrap();
-        // Writes to a file that is open for reading fail, which shows that one was attempted.
+        // The file is opened read-only, so a failure shows that a write was attempted.
         let file = SyncedFile::new(File::open(named.path()).unwrap(), 64, false);
         assert!(file.syncing(|| io::Result::Ok(())).is_ok());
         assert!(file.syncing(|| Err(io::Error::other("writeback failed"))).is_err());

@@ -1,4 +1,4 @@
-//! Damage to every part of the file, and the conversion of files without checksums.
+//! Tests for corruption in every part of the file, the conversion of files without checksums, and the journal.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::FileExt;
@@ -16,7 +16,7 @@ fn data_file(path: &Path) -> File {
     File::options().read(true).write(true).open(path.join(DATA_FILE)).unwrap()
 }
 
-/// Long keys make a tree of three levels from few rows.
+/// The keys are long, so that few rows make a tree of three levels.
 fn key(number: u64) -> Vec<u8> {
     format!("K{number:04}{}", "k".repeat(300)).into_bytes()
 }
@@ -53,7 +53,7 @@ fn walked(store: &BTreeStore, start: &[u8], end: &[u8], reverse: bool) -> Storag
     Ok(rows)
 }
 
-/// Asserts that each read is right or reports damage, and returns the number of reports.
+/// Asserts that each read is correct or reports corruption, and returns the number of errors.
 fn check_reads(store: &BTreeStore, model: &Model, keys: u64, case: &str) -> usize {
     let mut errors = Vec::new();
     let view = store.view().unwrap();
@@ -84,20 +84,20 @@ fn assert_names_file(error: &StorageError, case: &str) {
 
 const KEYS: u64 = 160;
 
-/// A file with checksums, three levels, overflow pages and outdated copies of pages.
+/// Creates a file with checksums, three levels, overflow pages and stale copies of pages.
 fn sample(path: &Path) -> Model {
     let (store, mut model, mut rng) = (open(path).unwrap(), Model::new(), Rng::new(1));
     store.add_checksums(1).unwrap();
     for count in [400, 20, 20] {
         write(&store, &mut model, random_rows(&mut rng, count, KEYS)).unwrap();
     }
-    // The last two commits have the same rows: the raft log makes up for a lost last commit.
+    // Make the last two commits identical, because losing the last commit is allowed: the raft log replays it.
     let (row, value) = model.first_key_value().unwrap();
     store.write(&Rows::from([(row.clone(), Some(value.clone()))]), &[]).unwrap();
     model
 }
 
-/// Offsets of all kinds: meta pages, page headers, node offsets, node headers, keys and values.
+/// Returns a random offset in a meta page, page header, node offset, node header, key or value.
 fn offset_to_damage(bytes: &[u8], rng: &mut Rng) -> usize {
     let mut below = |bound: usize| rng.next_u64() as usize % bound;
     let page_bytes = page::u32_at(bytes, 40) as usize;
@@ -151,7 +151,7 @@ fn no_byte_of_a_wide_branch_hides_a_row_unnoticed() {
     let header = header::Header::read(&file).unwrap().unwrap();
     let root_at = header.rows.page as usize * header.page_bytes;
     let [lower, upper] = [12, 14].map(|at| usize::from(page::u16_at(&bytes, root_at + at)));
-    // A pointer to the leaf's outdated copy is left to the audit.
+    // Only the audit can detect a pointer to a stale copy of the leaf.
     let points_to_free_page =
         || store.last().tree.audit().is_err_and(|error| error.to_string().contains("referenced twice"));
     let mut reports = 0;
@@ -230,7 +230,7 @@ fn intact_files_pass_all_checks_while_they_gain_checksums() {
     write(&store, &mut model, random_rows(&mut rng, 600, 400)).unwrap();
     let mut steps = 0;
     for round in 0..60 {
-        // A pin makes the free list long.
+        // A pin keeps pages from being reused, which makes the free list long.
         let pin = (round % 4 == 0).then(|| store.pin().unwrap());
         if round >= 5 && store.lacks_checksums() {
             store.add_checksums(20_000).unwrap();
@@ -261,7 +261,7 @@ fn copies_carry_no_checksums_and_a_wipe_keeps_the_marker() {
     assert!(!store.lacks_checksums() && walked(&store, &[0], &[0xff], false).unwrap().is_empty());
 }
 
-/// The stored form of rows with checksums. `KEEP_FIXTURE=1` writes the fixture of a new version.
+/// Checks the on-disk form of rows with checksums. `KEEP_FIXTURE=1` writes the fixture for a new version.
 #[test]
 fn checksums_are_stored_as_in_the_fixture() {
     let dir = tempfile::tempdir().unwrap();
@@ -299,7 +299,7 @@ fn a_full_map_says_so_and_loses_nothing() {
     assert_eq!(rows, [b"other".to_vec(), b"small".to_vec()]);
 }
 
-/// Rows of the slot index in two databases, with the rows around it and around the journal.
+/// Returns random changes to the slot index of two databases, and to rows that sort around the index and the journal.
 fn index_rows(rng: &mut Rng, count: usize, removed_tenths: u64) -> Rows {
     let mut row = || {
         let (number, tag) =

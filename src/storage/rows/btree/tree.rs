@@ -1,4 +1,4 @@
-//! One committed version of the tree. Every row is verified before anybody sees it.
+//! One committed version of the tree. Rows with a checksum are verified before they are returned.
 
 use std::fmt::Display;
 use std::fs::File;
@@ -18,15 +18,15 @@ use crate::storage::rows::damage::DamageReport;
 use crate::storage::rows::store::VisitRow;
 use crate::storage::{StorageError, StorageResult};
 
-/// A map is at least this long, so that a small file is not mapped again each time it grows.
+/// Minimum size of a map, so that a small file is not remapped each time it grows.
 const MAP_MIN_BYTES: usize = 16 << 20;
-/// Leaves on each side that LMDB may merge an underfull leaf with.
+/// Number of leaves on each side with which LMDB may merge an underfull leaf.
 const MERGED_LEAVES: usize = 2;
-/// A value of so many pages is worth a look at the page cache, to read them together.
+/// For a value of at least this many pages, it pays to check the page cache and request them all at once.
 const LONG_VALUE_PAGES: u64 = 4;
 const CHECKSUM_MISMATCH: &str = "has a row that does not match its checksum";
 
-/// The file that a tree is in, for errors.
+/// The path of a tree's file for error messages, and where to report corruption.
 #[derive(Clone)]
 pub(super) struct Origin {
     pub(super) path: Arc<Path>,
@@ -51,14 +51,14 @@ pub(super) struct Tree {
 }
 
 impl Tree {
-    /// The last commit of a file that was not read before.
+    /// Loads and audits the last commit of a newly opened file.
     pub(super) fn open(file: &File, origin: Origin) -> StorageResult<Self> {
         let tree = Self::load(file, origin, None)?;
         tree.audit()?;
         tree.with_coverage()
     }
 
-    /// The commit that has replaced this one.
+    /// Loads the commit that follows this one.
     pub(super) fn reload(&self, file: &File) -> StorageResult<Self> {
         let tree = Self::load(file, self.origin.clone(), Some(&self.pages.map))?;
         if self.coverage == Coverage::All { Ok(Self { coverage: Coverage::All, ..tree }) } else { tree.with_coverage() }
@@ -73,7 +73,7 @@ impl Tree {
         let bytes = count as usize * header.page_bytes;
         let map = match map.filter(|map| map.capacity() >= bytes) {
             Some(map) => Arc::clone(map),
-            // The address space may be limited.
+            // Leave room to grow, but fall back to the exact size if address space is limited.
             None => {
                 Arc::new(FileMap::new(file, (bytes * 4).max(MAP_MIN_BYTES)).or_else(|_| FileMap::new(file, bytes))?)
             }
@@ -86,7 +86,8 @@ impl Tree {
         })
     }
 
-    /// Reads the marker row, which is the first. If damage hides it, the checksums would be served as parts of values.
+    /// Reads the checksum marker, which is the first row. Fails if corruption seems to have hidden it, since checksums
+    /// would then be returned as part of the values.
     fn with_coverage(self) -> StorageResult<Self> {
         let mut first = Vec::new();
         self.walk_all(&[], &[0xff], false, &mut |row, stored| {
@@ -107,17 +108,18 @@ impl Tree {
         self.header.page_bytes
     }
 
-    /// The bytes of the pages that hold rows.
+    /// Returns the size of the pages that hold rows.
     pub(super) fn used_bytes(&self) -> u64 {
         self.header.row_pages.saturating_mul(self.header.page_bytes as u64)
     }
 
-    /// Only an estimate may rely on it.
+    /// Not verified, so use it only for estimates.
     pub(super) fn row_count(&self) -> u64 {
         self.header.row_count
     }
 
-    /// Turns a fault into an error that names the file. Zeros that replaced an unreadable page are no result either.
+    /// Converts a fault to an error that names the file. Also fails after a SIGBUS, since the result may then be based
+    /// on zeros.
     #[inline]
     fn checked<T>(&self, result: Result<T, Fault>) -> StorageResult<T> {
         if self.pages.map.has_faulted() {
@@ -131,13 +133,13 @@ impl Tree {
         self.audit_until(&|| false)
     }
 
-    /// An audit that fails, without reporting damage, once it is cancelled.
+    /// Like `audit`, but returns an error without reporting corruption once `is_cancelled` is true.
     pub(super) fn audit_until(&self, is_cancelled: &dyn Fn() -> bool) -> StorageResult<()> {
         self.checked(audit(&self.pages, &self.header, is_cancelled))?;
         if is_cancelled() { Err(std::io::Error::from(std::io::ErrorKind::Interrupted).into()) } else { Ok(()) }
     }
 
-    /// Checks that the file still has this commit as its last, and all of its pages.
+    /// Checks that this is still the file's last commit, and that the file has not been truncated.
     pub(super) fn check_file(&self, file: &File) -> StorageResult<()> {
         if file.metadata()?.len() < self.pages.count * self.header.page_bytes as u64 {
             return Err(self.origin.damaged("the file is truncated"));
@@ -150,7 +152,7 @@ impl Tree {
 
     #[inline]
     fn stored<'t>(&'t self, node: &Node<'t>) -> Result<&'t [u8], Fault> {
-        // LMDB frees as many pages as this header says.
+        // Verify the page count in this header, because LMDB uses it to free the pages.
         if let Some(page) = node.overflow()
             && self.pages.overflow_pages(page)? != self.pages.pages_for(node)
         {
@@ -172,7 +174,7 @@ impl Tree {
     }
 
     fn request_value(&self, pages: Range<u64>) {
-        // A check of the key reads both ends.
+        // Probe the second-to-last page, because verifying a key reads the first and the last.
         if pages.end - pages.start >= LONG_VALUE_PAGES && !self.pages.is_in_memory(pages.end - 2) {
             self.pages.will_need(pages);
         }
@@ -194,18 +196,19 @@ impl Tree {
         }
     }
 
-    /// Passes the value of a row to `found`, if the row exists.
+    /// Passes a row's value to `found`, if the row exists.
     pub(super) fn get(&self, row: &[u8], found: &mut dyn FnMut(&[u8])) -> StorageResult<()> {
         self.checked(self.find(row).map(|value| value.into_iter().for_each(found)))
     }
 
-    /// Like [`get`](Self::get), but returns false at the first page that is not in memory. It reports no damage.
+    /// Like [`get`](Self::get), but returns false at the first page that is not in memory. Does not report corruption.
     pub(super) fn get_from_memory(&self, row: &[u8], found: &mut dyn FnMut(&[u8])) -> bool {
         let (pages, root) = (&self.pages, self.header.rows);
         let mut descend = || {
             let mut number = root.page;
             for level in 1..=root.depth {
-                // Asking takes a system call, and the few upper pages are used too often to be evicted.
+                // Check only the lowest two levels: each check is a system call, and the upper pages are too hot to be
+                // evicted.
                 if level + 1 >= root.depth && !pages.is_in_memory(number) {
                     return Ok(false);
                 }
@@ -227,7 +230,7 @@ impl Tree {
         descend().unwrap_or(true)
     }
 
-    /// Visits the engine's rows from `start` to before `end`.
+    /// Visits the engine's rows from `start` (inclusive) to `end` (exclusive).
     pub(super) fn walk(&self, start: &[u8], end: &[u8], reverse: bool, visit: &mut VisitRow<'_>) -> StorageResult<()> {
         self.walk_all(start.max(FIRST_ROW), end, reverse, visit)
     }
@@ -239,7 +242,7 @@ impl Tree {
         while let Some(node) = next {
             let leaf = cursor.position().0;
             if node.key < start || node.key >= end {
-                // Damage may have moved this key out of the range.
+                // Corruption may have moved this key out of the range.
                 return self.checked(self.verify_key(&leaf, &node));
             }
             match &mut ahead {
@@ -270,14 +273,16 @@ impl Tree {
         if reverse || at == leaf.len { cursor.step(!reverse) } else { leaf.node(at).map(Some) }
     }
 
-    /// Checks the pages that LMDB will read to write these rows. LMDB trusts them: it could crash, or put a row in the wrong place.
+    /// Checks the pages that LMDB will read to write these rows. LMDB trusts them, so corruption could crash it or
+    /// misplace a row.
     pub(super) fn check_before_writing(&self, rows: &[Change<'_>]) -> StorageResult<()> {
         self.checked(self.check_paths(rows))
     }
 
     fn check_paths(&self, rows: &[Change<'_>]) -> Result<(), Fault> {
         let Some(mut cursor) = Cursor::new(&self.pages, self.header.rows)? else { return Ok(()) };
-        // The current leaf, the bytes that stay in it at least, and whether its neighbours are checked.
+        // The current leaf, a lower bound for the bytes that remain in it, and whether its neighbours have been
+        // checked.
         let (mut current, mut kept_bytes, mut has_neighbours) = (0, 0, false);
         for &(row, value) in rows {
             let found = cursor.seek(row)?;
@@ -286,7 +291,7 @@ impl Tree {
             if leaf.number != current {
                 (current, kept_bytes, has_neighbours) = (leaf.number, leaf.used_bytes(), false);
             }
-            // A write over or beside a row with a damaged key would hide that the row's true key is missing.
+            // Writing over or next to a row with a corrupt key would hide that the row's real key is missing.
             let Some(node) = found else {
                 cursor.check_gap(row, |leaf, node| self.verify_key(leaf, node))?;
                 continue;
@@ -294,7 +299,7 @@ impl Tree {
             self.stored(&node)?;
             self.verify_key(&leaf, &node)?;
             kept_bytes -= node.stored_bytes();
-            // LMDB rebalances a leaf that a removal leaves less than a quarter full.
+            // LMDB rebalances a leaf if a deletion leaves it less than a quarter full.
             if value.is_none() && kept_bytes <= self.header.page_bytes / 4 && !has_neighbours {
                 has_neighbours = true;
                 Self::check_neighbours(&cursor)?;

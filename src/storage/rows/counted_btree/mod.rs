@@ -1,28 +1,28 @@
-//! A counted B+ tree whose nodes are rows: the elements of a list by position, or items in the order of their bytes.
+//! A counted B+ tree whose nodes are rows. It orders its items either by position, for lists, or bytewise, for sorted
+//! sets.
 //!
 //! ```text
 //! leaf   := item*                   item  := length: varint | length bytes
-//! inner  := entry*                  entry := node: varint | items below it: varint | separator: a run
-//! head   := root: u64 | next node: u64 | levels of inner nodes: u8          in the key's row, behind version and length
+//! inner  := entry*                  entry := node: varint | items in its subtree: varint | separator length: varint | separator
+//! head   := root: u64 | next node: u64 | levels of inner nodes: u8          in the key's row, after version and length
 //! ```
 //!
-//! A node is the row `'N' version node`. Leafs are all at one depth. Every operation reads and writes the nodes on
-//! one path and their neighbours, so the rows it touches grow with the logarithm of the length.
+//! A node is the row `'N' version node`. All leaves are at the same depth. An operation on one item accesses only the
+//! nodes on one path and their neighbours, so the number of rows grows with the logarithm of the length.
 //!
-//! # Rows are looked up, never iterated over
-//! A list that serves as a queue periodically removes the leaf at its head. In an LSM tree each such row leaves a
-//! tombstone, and an iterator from the front would step over all of them. Here every row is looked up by its
-//! number, which the parent names and which is never used again, so no read meets a tombstone.
+//! # Rows are looked up, never scanned
+//! A list used as a queue keeps deleting the leaf at its head. In an LSM tree each such row leaves a tombstone, and an
+//! iterator from the front would skip all of them. Here, every node is looked up by its number, which its parent stores
+//! and which is never reused, so no read encounters a tombstone.
 //!
-//! # Order
-//! A tree in the order of bytes keeps in its inner nodes *separators*: everything below an entry sorts at or behind
-//! its separator, and everything below the entries before it sorts in front of it. It is the shortest string that
-//! tells the two apart. The separator of a node's first entry says nothing, as nothing is before it in the node.
-//! In a tree by position all separators are empty.
+//! # Separators
+//! In a bytewise tree, each entry of an inner node has a *separator*. All items in the entry's subtree are greater than
+//! or equal to it, and all items under earlier entries are less. It is the shortest prefix that distinguishes the two
+//! sides. The separator of a node's first entry is ignored. In a tree ordered by position, all separators are empty.
 //!
 //! # Limits
-//! A node of more than one item has at most [`NODE_MAX_BYTES`]; a large item has a leaf of its own. Nodes that
-//! became small are joined with a neighbour, except at the two ends, where the next removal empties them anyway.
+//! A leaf with more than one item has at most [`NODE_MAX_BYTES`]; a larger item gets its own leaf. A node that becomes
+//! small is merged with a neighbour, except after a removal at either end, where further removals will empty it anyway.
 
 mod node;
 mod read;
@@ -41,55 +41,53 @@ use super::format::{collection_body, node_row};
 use super::overlay::Merged;
 use crate::storage::{StorageError, StorageResult};
 
-/// Most bytes of a node with several items: with its key a row takes less than half of an LMDB page, above which it
-/// would get pages of its own.
+/// The size at which a node is split. With its key, the row then takes less than half an LMDB page; a larger one would
+/// need overflow pages.
 pub(super) const NODE_MAX_BYTES: usize = 1960;
-/// Most items of a leaf. Finding one in it steps over those before it.
+/// Maximum items in a leaf, which is searched linearly.
 const LEAF_MAX_ITEMS: usize = 128;
-/// A node of fewer bytes is joined with a neighbour, if that has room.
+/// A smaller node is merged with a neighbour, if the two fit together.
 const NODE_SMALL_BYTES: usize = NODE_MAX_BYTES / 4;
-/// What two nodes may have together to become one: some room stays for the next items.
+/// Maximum size of a merged node, which leaves room for further items.
 const JOINED_MAX_BYTES: usize = NODE_MAX_BYTES / 4 * 3;
 const JOINED_MAX_ITEMS: usize = LEAF_MAX_ITEMS / 4 * 3;
-/// Deeper than any tree can be: every inner node below the root was made with two entries at least.
+/// No valid tree is this deep, because every inner node is created with at least two entries.
 const HEIGHT_MAX: u8 = 64;
-/// Bytes of a head.
 pub(super) const HEAD_BYTES: usize = 17;
 
-/// What orders the items of a tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Order {
-    /// Where they were put.
+    /// Items stay where they were inserted.
     Position,
-    /// Their bytes. No two are equal.
+    /// Items are sorted bytewise, and distinct.
     Bytes,
 }
 
-/// A counted tree, apart from its nodes.
+/// The head of a counted tree. The nodes are stored in rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct CountedBTree {
     order: Order,
     version: u64,
     len: u64,
-    /// Meaningless while the tree is empty: then there is no node.
+    /// Meaningless while the tree is empty, because it then has no nodes.
     root: u64,
     next: u64,
-    /// Levels of inner nodes.
+    /// Number of levels of inner nodes.
     height: u8,
 }
 
 impl CountedBTree {
-    /// An empty tree under a version that no collection had.
+    /// Creates an empty tree. `version` must be unused.
     pub(super) fn new(version: u64, order: Order) -> Self {
         Self { order, version, len: 0, root: 0, next: 0, height: 0 }
     }
 
-    /// An empty tree of the same order.
+    /// Returns an empty tree with the same order and a new version.
     pub(super) fn empty_under(&self, version: u64) -> Self {
         Self::new(version, self.order)
     }
 
-    /// The tree that a collection's row describes; `head` is what stands behind version and length.
+    /// Decodes a tree from the row of its key. `head` is the part of the body after the version and length.
     pub(super) fn decode((version, len): (u64, u64), head: &[u8], order: Order) -> StorageResult<Self> {
         let (Some((root, rest)), true) = (head.split_first_chunk(), head.len() >= HEAD_BYTES) else {
             return Err(corrupt("truncated header"));
@@ -109,7 +107,7 @@ impl CountedBTree {
         Ok(tree)
     }
 
-    /// The body of the collection's row: version, length and head.
+    /// Encodes the body for the row of the collection's key: version, length and head.
     pub(super) fn body(&self) -> Vec<u8> {
         let mut body = Vec::with_capacity(16 + HEAD_BYTES);
         body.extend_from_slice(&collection_body(self.version, self.len));
@@ -119,12 +117,10 @@ impl CountedBTree {
         body
     }
 
-    /// The version of its rows.
     pub(super) fn version(&self) -> u64 {
         self.version
     }
 
-    /// Number of items.
     pub(super) fn len(&self) -> u64 {
         self.len
     }
@@ -136,12 +132,9 @@ impl CountedBTree {
     }
 }
 
-/// Where the nodes of trees are read from.
+/// Read access to the nodes of trees.
 pub(super) trait NodeRows {
-    /// What `read` makes of a node.
-    ///
-    /// # Errors
-    /// When it is not there, or what `read` returns.
+    /// Calls `read` on a node's bytes. A missing node is reported as corruption.
     fn with_node<T>(
         &self,
         tree: &CountedBTree,
@@ -161,7 +154,7 @@ impl NodeRows for Merged<'_> {
     }
 }
 
-/// The view of an operation that has not read from the files yet.
+/// A view of the files that is opened on first use.
 type LazyView<'e> = OnceCell<Box<dyn super::store::StoreView + 'e>>;
 
 fn missing(tree: &CountedBTree, node: u64) -> StorageError {

@@ -1,4 +1,4 @@
-//! The bytes of nodes.
+//! Encodes, searches and splits nodes.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -7,7 +7,7 @@ use super::{LEAF_MAX_ITEMS, NODE_MAX_BYTES, Order, corrupt};
 use crate::codec::{push_sized, push_varint, read_varint, varint_bytes};
 use crate::storage::StorageResult;
 
-// These two run for every entry and item that is passed over, so they build no error.
+// `take_varint` and `take_run` run for every skipped entry and item, so they avoid constructing errors.
 #[inline]
 fn take_varint(rest: &mut &[u8]) -> Option<u64> {
     let (value, used) = match **rest {
@@ -27,9 +27,9 @@ fn take_run<'n>(rest: &mut &'n [u8]) -> Option<&'n [u8]> {
     Some(run)
 }
 
-/// Replaces some bytes of a node.
+/// Replaces a range of a node's bytes.
 pub(super) fn replace(node: &mut Vec<u8>, range: Range<usize>, new: &[u8]) {
-    // The overlay counts a row by its length, so the leaf of a large item must not keep its allocation.
+    // The overlay accounts for a row by its length, so a leaf that held a large item must not keep that allocation.
     if new.len() > range.len() || node.len() > NODE_MAX_BYTES {
         *node = [&node[..range.start], new, &node[range.end..]].concat();
     } else {
@@ -38,9 +38,9 @@ pub(super) fn replace(node: &mut Vec<u8>, range: Range<usize>, new: &[u8]) {
     }
 }
 
-// ---- leafs ----
+// ---- leaves ----
 
-/// The items of a leaf, in order.
+/// An iterator over the items of a leaf.
 pub(super) struct Items<'n> {
     rest: &'n [u8],
 }
@@ -50,7 +50,6 @@ impl<'n> Items<'n> {
         Self { rest: leaf }
     }
 
-    /// The next item.
     #[inline]
     pub(super) fn next(&mut self) -> StorageResult<Option<&'n [u8]>> {
         if self.rest.is_empty() {
@@ -59,7 +58,7 @@ impl<'n> Items<'n> {
         take_run(&mut self.rest).map(Some).ok_or_else(|| corrupt("truncated item"))
     }
 
-    /// Steps over items and returns whether there were as many.
+    /// Skips `count` items. Returns false if fewer were left.
     pub(super) fn skip(&mut self, count: u64) -> StorageResult<bool> {
         for _ in 0..count {
             if self.next()?.is_none() {
@@ -69,19 +68,19 @@ impl<'n> Items<'n> {
         Ok(true)
     }
 
-    /// Bytes that are left.
+    /// Returns the number of bytes left.
     pub(super) fn remaining(&self) -> usize {
         self.rest.len()
     }
 }
 
-/// Where the item at an index of a leaf begins; the end for the index behind the last.
+/// Returns the byte offset of the item at `index`, or the leaf's length if `index` equals its item count.
 pub(super) fn offset_of(leaf: &[u8], index: u64) -> StorageResult<usize> {
     let mut items = Items::of(leaf);
     if items.skip(index)? { Ok(leaf.len() - items.remaining()) } else { Err(corrupt("a leaf with too few items")) }
 }
 
-/// Where items begin that are not before `bound`, how many are before it, and whether the first of them equals it.
+/// Finds the first item that is at least `bound`. Returns its byte offset, its index, and whether it equals `bound`.
 pub(super) fn search(leaf: &[u8], bound: &[u8]) -> StorageResult<(usize, u64, bool)> {
     let mut items = Items::of(leaf);
     let (mut offset, mut before) = (0, 0);
@@ -95,7 +94,7 @@ pub(super) fn search(leaf: &[u8], bound: &[u8]) -> StorageResult<(usize, u64, bo
     Ok((offset, before, false))
 }
 
-/// Items as they stand in a leaf.
+/// Encodes items in the format of a leaf.
 pub(super) fn encode_items(items: &[&[u8]]) -> Vec<u8> {
     let room = items.iter().map(|item| varint_bytes(item.len() as u64) + item.len()).sum();
     let mut bytes = Vec::with_capacity(room);
@@ -103,12 +102,12 @@ pub(super) fn encode_items(items: &[&[u8]]) -> Vec<u8> {
     bytes
 }
 
-/// Whether a leaf may stay as it is.
+/// Returns whether a leaf is within the limits, and so needs no split.
 pub(super) fn leaf_fits(bytes: usize, items: u64) -> bool {
     items <= 1 || (bytes <= NODE_MAX_BYTES && items <= LEAF_MAX_ITEMS as u64)
 }
 
-/// Bytes of each item of a leaf, its length included.
+/// Returns the encoded size of each item, including its length prefix.
 pub(super) fn item_sizes(leaf: &[u8]) -> StorageResult<Vec<usize>> {
     let mut items = Items::of(leaf);
     let mut sizes = Vec::new();
@@ -120,7 +119,7 @@ pub(super) fn item_sizes(leaf: &[u8]) -> StorageResult<Vec<usize>> {
     Ok(sizes)
 }
 
-/// The shortest beginning of `right`, the first item of a leaf, that sorts behind `left`, the last one before it.
+/// Returns the shortest prefix of `right`, the first item of a leaf, that is greater than `left`, the item before it.
 pub(super) fn separator(order: Order, left: &[u8], right: &[u8]) -> Vec<u8> {
     match order {
         Order::Position => Vec::new(),
@@ -134,7 +133,7 @@ pub(super) fn separator(order: Order, left: &[u8], right: &[u8]) -> Vec<u8> {
 
 // ---- inner nodes ----
 
-/// What an inner node says of a node below it.
+/// An inner node's entry for one child.
 #[derive(Clone, Debug)]
 pub(super) struct Entry<'n> {
     pub(super) node: u64,
@@ -143,20 +142,20 @@ pub(super) struct Entry<'n> {
 }
 
 impl Entry<'_> {
-    /// Bytes it takes.
+    /// Returns the encoded size.
     pub(super) fn bytes(&self) -> usize {
         let separator = self.separator.len();
         varint_bytes(self.node) + varint_bytes(self.count) + varint_bytes(separator as u64) + separator
     }
 }
 
-/// Node, count and separator of the next entry.
+/// Decodes the node, count and separator of the next entry.
 #[inline]
 fn take_entry<'n>(rest: &mut &'n [u8]) -> Option<(u64, u64, &'n [u8])> {
     Some((take_varint(rest)?, take_varint(rest)?, take_run(rest)?))
 }
 
-/// All entries of an inner node.
+/// Decodes all entries of an inner node.
 pub(super) fn entries(mut inner: &[u8]) -> StorageResult<Vec<Entry<'_>>> {
     let mut all = Vec::new();
     while !inner.is_empty() {
@@ -166,12 +165,12 @@ pub(super) fn entries(mut inner: &[u8]) -> StorageResult<Vec<Entry<'_>>> {
     if all.is_empty() { Err(corrupt("an inner node without entries")) } else { Ok(all) }
 }
 
-/// One entry of an inner node, found without decoding the others.
+/// One entry of an inner node, found without collecting the others.
 pub(super) struct Child<'n> {
     pub(super) entry: Entry<'n>,
-    /// Where the entry is in the node.
+    /// The entry's byte range in the node.
     pub(super) bytes: Range<usize>,
-    /// Items below the entries before it.
+    /// Number of items under the preceding entries.
     pub(super) before: u64,
 }
 
@@ -183,12 +182,11 @@ impl<'n> Child<'n> {
         Some(Self { entry, bytes: start..inner.len() - rest.len(), before })
     }
 
-    /// The first entry.
     pub(super) fn first(inner: &'n [u8]) -> StorageResult<Self> {
         Self::at_offset(inner, 0, 0).ok_or_else(|| corrupt("an inner node without entries"))
     }
 
-    /// The entry that has the item at `index`, in a node with `count` items below it.
+    /// Finds the entry whose subtree has the item at `index`. `count` is the number of items under the node.
     pub(super) fn by_index(inner: &'n [u8], order: Order, count: u64, index: u64) -> StorageResult<Self> {
         let found = if order == Order::Position && index > count / 2 {
             Self::search_backwards(inner, count, index)
@@ -210,7 +208,8 @@ impl<'n> Child<'n> {
         }
     }
 
-    /// Without separators an entry is three varints, and only the last byte of a varint has its high bit clear.
+    /// Requires empty separators. An entry is then three varints, which can be parsed backwards because only a varint's
+    /// last byte has its high bit clear.
     fn search_backwards(inner: &'n [u8], count: u64, index: u64) -> Option<Self> {
         let varint_before = |end: usize| {
             let (_, earlier) = inner[..end].split_last()?;
@@ -227,7 +226,7 @@ impl<'n> Child<'n> {
         }
     }
 
-    /// The entry below which an item sorts.
+    /// Finds the entry whose subtree contains `item`, or would contain it.
     pub(super) fn by_item(inner: &'n [u8], item: &[u8]) -> StorageResult<Self> {
         let search = || {
             let mut rest = inner;
@@ -247,7 +246,6 @@ impl<'n> Child<'n> {
     }
 }
 
-/// An inner node.
 pub(super) fn encode_entries(entries: &[Entry<'_>]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(entries.iter().map(Entry::bytes).sum());
     for entry in entries {
@@ -260,31 +258,31 @@ pub(super) fn encode_entries(entries: &[Entry<'_>]) -> Vec<u8> {
 
 // ---- splitting ----
 
-/// Where items come to a node, which says how it had better be split.
+/// Where items are being inserted, which determines how to split a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Growth {
-    /// At the front of the tree: the last part is filled.
+    /// At the front of the tree: fill the last part.
     Front,
-    /// At its end: the first part is filled.
+    /// At the end of the tree: fill the first part.
     Back,
-    /// Anywhere: both halves get room.
+    /// Elsewhere: leave room in both halves.
     Middle,
 }
 
-/// What a part of a node may hold.
+/// Limits on the number of items in each part of a split node.
 #[derive(Clone, Copy)]
 pub(super) struct PartLimits {
     pub(super) items_max: usize,
-    /// However large they are.
+    /// Applies even if the part then exceeds `NODE_MAX_BYTES`.
     pub(super) items_min: usize,
 }
 
 /// A leaf may have a single item, however large.
 pub(super) const LEAF_PART: PartLimits = PartLimits { items_max: LEAF_MAX_ITEMS, items_min: 1 };
-/// With fewer than two entries a level would not be smaller than the one below it.
+/// With fewer than two entries per node, a level would be no smaller than the one below it.
 pub(super) const INNER_PART: PartLimits = PartLimits { items_max: usize::MAX, items_min: 2 };
 
-/// How many of items with these sizes go to each part of a node.
+/// Returns the number of items for each part of a node that is split. `sizes` are the items' encoded sizes.
 pub(super) fn partition(sizes: &[usize], limits: PartLimits, growth: Growth) -> Vec<usize> {
     if growth == Growth::Middle {
         let total: usize = sizes.iter().sum();
@@ -326,7 +324,7 @@ pub(super) fn partition(sizes: &[usize], limits: PartLimits, growth: Growth) -> 
     parts
 }
 
-/// Gives the last part as many items as it must have, from the one before.
+/// Brings the last part up to `items_min` by taking items from the previous part, or by merging the two.
 fn complete_last(parts: &mut Vec<usize>, limits: PartLimits) {
     let [.., before, last] = &mut parts[..] else { return };
     let lacking = limits.items_min.saturating_sub(*last);

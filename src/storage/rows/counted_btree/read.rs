@@ -1,30 +1,30 @@
-//! Finding and visiting items.
+//! Lookups and scans in a counted tree.
 
 use super::node::{self, Child, Items};
 use super::{CountedBTree, LEAF_MAX_ITEMS, NodeRows, corrupt};
 use crate::storage::StorageResult;
 
-/// Bytes of the key of a node's row, of its entry in its parent, and of what a file adds.
+/// Estimated overhead of a node: its row key, its entry in its parent, and the file format's own.
 const NODE_OVERHEAD_BYTES: usize = 32;
 
 /// Called with an item; returns whether to continue.
 pub(in crate::storage::rows) type VisitItem<'v> = dyn FnMut(&[u8]) -> StorageResult<bool> + 'v;
 
-/// What the leafs that were looked at take.
+/// The size and item count of the leaves sampled so far.
 struct Sampled {
     bytes: usize,
     items: u64,
     items_max: u64,
 }
 
-/// Bytes of so many items, if `sampled` of them take `bytes`.
+/// Extrapolates the size of `items` items from a sample of `sampled` items that take `bytes`.
 pub(in crate::storage::rows) fn scaled_bytes(bytes: usize, sampled: u64, items: u64) -> usize {
     let scaled = bytes as u128 * u128::from(items) / u128::from(sampled.max(1));
     usize::try_from(scaled).unwrap_or(usize::MAX)
 }
 
 impl CountedBTree {
-    /// What `read` makes of the item at an index, `None` behind the end.
+    /// Calls `read` on the item at `index`. Returns `None` if the index is out of range.
     pub(in crate::storage::rows) fn get<T>(
         &self,
         rows: &impl NodeRows,
@@ -49,8 +49,8 @@ impl CountedBTree {
         })
     }
 
-    /// About how many bytes the nodes take: as many for each item as in the first leafs, which have `samples` items or
-    /// more; 0 is all.
+    /// Estimates the size of the nodes from the first leaves, until they hold at least `samples` items. Reads all
+    /// leaves if `samples` is 0.
     pub(in crate::storage::rows) fn sampled_bytes(&self, rows: &impl NodeRows, samples: usize) -> StorageResult<usize> {
         if self.len == 0 {
             return Ok(0);
@@ -84,7 +84,7 @@ impl CountedBTree {
         Ok(())
     }
 
-    /// How many items sort before `bound`, and whether the next one equals it. Of a tree in the order of bytes.
+    /// Returns the number of items less than `bound`, and whether the next item equals it. Requires `Order::Bytes`.
     pub(in crate::storage::rows) fn rank(&self, rows: &impl NodeRows, bound: &[u8]) -> StorageResult<(u64, bool)> {
         if self.len == 0 {
             return Ok((0, false));
@@ -101,7 +101,7 @@ impl CountedBTree {
         Ok((before + in_leaf, found))
     }
 
-    /// Visits items in order from the one at index `from` on, or backwards from it, until `visit` wants no more.
+    /// Visits the items starting at index `from`, backwards if `reverse` is set, until `visit` returns false.
     pub(in crate::storage::rows) fn walk(
         &self,
         rows: &impl NodeRows,
@@ -116,7 +116,8 @@ impl CountedBTree {
         Ok(())
     }
 
-    /// Visits what is below a node, after the first `skip` items; returns whether to continue.
+    /// Visits a node's subtree, skipping the first `skip` items in the direction of the scan. Returns whether to
+    /// continue.
     fn walk_node(
         &self,
         rows: &impl NodeRows,
@@ -132,7 +133,7 @@ impl CountedBTree {
         let index = if reverse { count.saturating_sub(skip + 1) } else { skip };
         let Child { entry, bytes, before } = Child::by_index(&inner, self.order, count, index)?;
         let skip = if reverse { (before + entry.count).saturating_sub(index + 1) } else { index - before };
-        // Most walks end in their first leaf, and need no other entry.
+        // Most scans end in their first leaf, so decode the other entries only afterwards.
         if !self.walk_node(rows, (entry.node, below, entry.count), skip, reverse, visit)? {
             return Ok(false);
         }

@@ -1,4 +1,4 @@
-//! Removing items, and joining what becomes small.
+//! Removes items from a counted tree, and merges nodes that become small.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -8,7 +8,7 @@ use super::{CountedBTree, JOINED_MAX_BYTES, JOINED_MAX_ITEMS, NODE_SMALL_BYTES, 
 use crate::storage::StorageResult;
 
 impl CountedBTree {
-    /// Removes the items of ranges, which are in order, do not overlap and are not empty.
+    /// Removes the items in `ranges`, which must be sorted, disjoint and non-empty.
     pub(in crate::storage::rows) fn remove(
         &mut self,
         rows: &mut NodeWriter<'_>,
@@ -31,7 +31,7 @@ impl CountedBTree {
         Ok(())
     }
 
-    /// Makes the only node below the root the root.
+    /// Replaces the root with its child, as long as it has only one.
     fn lower_root(&mut self, rows: &mut NodeWriter<'_>) -> StorageResult<()> {
         while self.height > 0 {
             let only = rows.with_node(self, self.root, |bytes| {
@@ -46,7 +46,8 @@ impl CountedBTree {
         Ok(())
     }
 
-    /// Removes what ranges cover below a node whose first item has the index `base`; returns what is left.
+    /// Removes the items in `ranges` from a subtree whose first item has the index `base`. Returns `None` if the
+    /// subtree is now empty.
     fn remove_below(
         &self,
         rows: &mut NodeWriter<'_>,
@@ -66,7 +67,7 @@ impl CountedBTree {
             let left = remove_from_leaf(&old, &span, ranges)?;
             return Ok(self.put_or_drop(rows, entry.node, left.1, left.0));
         };
-        // What is left of the only child that is affected, if it may have to be joined.
+        // Set if the only affected child has already been processed and may need merging.
         let mut small = None;
         if let [range] = ranges
             && range.start >= base
@@ -110,7 +111,7 @@ impl CountedBTree {
         Ok(self.put_or_drop(rows, entry.node, node::encode_entries(&entries), count))
     }
 
-    /// Writes what is left of a node, or removes it when nothing is.
+    /// Writes a node, or deletes it if it has no items left.
     fn put_or_drop(&self, rows: &mut NodeWriter<'_>, node: u64, bytes: Vec<u8>, count: u64) -> Option<Left> {
         if count == 0 {
             rows.remove(self, node);
@@ -121,7 +122,7 @@ impl CountedBTree {
         Some(left)
     }
 
-    /// Removes a node and all below it.
+    /// Deletes a node and its whole subtree.
     fn drop_below(&self, rows: &mut NodeWriter<'_>, node: u64, height: u8) -> StorageResult<()> {
         if let Some(below) = height.checked_sub(1) {
             for child in node::entries(&rows.load(self, node)?)? {
@@ -132,7 +133,7 @@ impl CountedBTree {
         Ok(())
     }
 
-    /// Joins nodes that were changed and are small with a neighbour that has room.
+    /// Merges each changed node that has become small with a neighbour, if they fit together.
     fn join_small(
         &self,
         rows: &mut NodeWriter<'_>,
@@ -145,13 +146,13 @@ impl CountedBTree {
             let joined = small
                 && ((at > 0 && self.join(rows, entries, at - 1, height)?)
                     || (at + 1 < entries.len() && self.join(rows, entries, at, height)?));
-            // What was joined may still be small, and is one entry further back at most.
+            // The merged node may still be small, and is at most one entry back.
             at = if joined { at.saturating_sub(1) } else { at + 1 };
         }
         Ok(())
     }
 
-    /// Joins the nodes of two entries, if they are small enough.
+    /// Merges the nodes of the entries `left` and `left + 1` if they fit together. Returns whether it did.
     fn join(
         &self,
         rows: &mut NodeWriter<'_>,
@@ -185,13 +186,14 @@ impl CountedBTree {
     }
 }
 
-/// What is left of a node.
+/// A node's item count and size after a removal.
 struct Left {
     count: u64,
     bytes: usize,
 }
 
-/// Number and bytes of the items of a leaf that no range covers. Each range overlaps `span`, the indexes of its items.
+/// Returns the count and encoding of the leaf's items outside `ranges`. `span` is the leaf's index range, which each
+/// range must overlap.
 fn remove_from_leaf(leaf: &[u8], span: &Range<u64>, ranges: &[Range<u64>]) -> StorageResult<(u64, Vec<u8>)> {
     let mut kept = Vec::with_capacity(leaf.len());
     let mut items = Items::of(leaf);

@@ -1,4 +1,4 @@
-//! Trees against vectors, over a store in memory that counts what is read.
+//! Compares counted trees with simple models, using an in-memory store.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -12,7 +12,7 @@ use crate::storage::value::EngineUsage;
 use crate::storage::{StorageResult, SyncJob};
 use crate::types::rng::Rng;
 
-/// A store without rows: a test's rows stay in its overlay.
+/// An empty store. A test's rows stay in its overlay.
 struct Nothing;
 
 impl OrderedStore for Nothing {
@@ -51,7 +51,7 @@ impl StoreView for Nothing {
     }
 }
 
-/// Nodes that count how many were read.
+/// Counts the nodes that are read.
 struct CountedReads<'a> {
     rows: Merged<'a>,
     read: Cell<usize>,
@@ -69,7 +69,6 @@ impl NodeRows for CountedReads<'_> {
     }
 }
 
-/// A tree with its rows.
 struct Fixture {
     overlay: Overlay,
     tree: CountedBTree,
@@ -120,7 +119,7 @@ impl Fixture {
         count
     }
 
-    /// Checks counts, limits and separators below a node and returns its number of nodes and its items.
+    /// Checks the counts, limits and separators of a subtree. Returns its number of nodes and its items.
     fn check(&self, node: u64, height: u8, is_root: bool) -> (usize, Vec<Vec<u8>>) {
         let bytes = self.reads().with_node(&self.tree, node, |bytes| Ok(bytes.to_vec())).unwrap();
         if height == 0 {
@@ -160,7 +159,7 @@ impl Fixture {
     }
 }
 
-/// Mostly short items, and occasionally one that fills at least a node.
+/// Returns a random item: usually short, but occasionally larger than a node.
 fn item(rng: &mut Rng) -> Vec<u8> {
     let length = match rng.below(200) {
         0 => 5000,
@@ -192,7 +191,7 @@ fn by_position_it_is_a_vector() {
         let mut model: Vec<Vec<u8>> = Vec::new();
         for step in 0..3_000 {
             let len = model.len() as u64;
-            // Times of growth and of decline.
+            // Alternate between phases of growth and shrinkage.
             let growing = (step / 500) % 2 == 0;
             match rng.below(if growing { 8 } else { 12 }) {
                 0..=5 => {
@@ -295,7 +294,7 @@ fn a_million_items_are_a_few_rows_away() {
     assert!(reads.read.get() <= 3, "{} nodes read", reads.read.get());
     drop(reads);
     let old = std::mem::take(&mut fixture.overlay);
-    // What is written is seen by putting the old rows below.
+    // Use the old rows as the files, so that the new overlay holds only what the insert writes.
     let written = {
         let files = Frozen(old);
         let mut overlay = Overlay::default();
@@ -305,7 +304,7 @@ fn a_million_items_are_a_few_rows_away() {
     assert!(written <= 4, "{written} rows written");
 }
 
-/// An overlay as files.
+/// Presents an overlay as a read-only store.
 struct Frozen(Overlay);
 
 impl OrderedStore for Frozen {

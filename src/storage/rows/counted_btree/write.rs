@@ -1,4 +1,4 @@
-//! Adding and replacing items.
+//! Inserts and replaces items in a counted tree.
 
 use std::borrow::Cow;
 
@@ -10,14 +10,14 @@ use crate::storage::rows::overlay::Overlay;
 use crate::storage::rows::store::OrderedStore;
 use crate::storage::rows::{RowEngine, interrupt};
 
-/// Bytes of items that [`CountedBTree::fill`] gathers before it writes them.
+/// Bytes of items that [`CountedBTree::fill`] buffers before writing them.
 const FILL_BYTES: usize = 256 * 1024;
 
-/// The nodes of trees, to be changed.
+/// Read and write access to the nodes of trees.
 pub(in crate::storage::rows) struct NodeWriter<'e> {
     overlay: &'e mut Overlay,
     files: &'e dyn OrderedStore,
-    /// Of the files alone, so the overlay can be written while it is open.
+    /// Borrows only the files, so the overlay can be written while it is open.
     view: LazyView<'e>,
 }
 
@@ -26,24 +26,23 @@ impl<'e> NodeWriter<'e> {
         Self { overlay, files, view: LazyView::new() }
     }
 
-    /// Writes a node.
     pub(super) fn put(&mut self, tree: &CountedBTree, node: u64, bytes: Vec<u8>) {
         self.overlay.put(node_row(tree.version, node), bytes);
     }
 
-    /// Removes a node.
     pub(super) fn remove(&mut self, tree: &CountedBTree, node: u64) {
         self.overlay.remove(node_row(tree.version, node));
     }
 
-    /// A copy of a node, to be changed.
+    /// Returns a copy of a node's bytes.
     pub(super) fn load(&self, tree: &CountedBTree, node: u64) -> StorageResult<Vec<u8>> {
         self.with_node(tree, node, |bytes| Ok(bytes.to_vec()))
     }
 }
 
 impl RowEngine {
-    /// The nodes of trees, to be changed; afterwards the key's row has to be replaced.
+    /// Returns write access to tree nodes. After a change, the caller must replace the key's row, which holds the
+    /// tree's head.
     pub(in crate::storage::rows) fn nodes_mut(&mut self) -> NodeWriter<'_> {
         NodeWriter::new(&mut self.overlay, &*self.files)
     }
@@ -75,12 +74,12 @@ impl NodeRows for NodeWriter<'_> {
     }
 }
 
-/// Where items are put.
+/// Where to insert items.
 #[derive(Clone, Copy)]
 enum Place<'p> {
     /// Before the item at this index.
     Index(u64),
-    /// Before the first item that is not before this one.
+    /// Before the first item that is greater than or equal to this one.
     Item(&'p [u8]),
 }
 
@@ -88,16 +87,16 @@ enum Place<'p> {
 #[derive(Clone, Copy)]
 struct Splice<'s> {
     place: Place<'s>,
-    /// Items that are removed there: none or one.
+    /// Number of items to remove at `place`: 0 or 1.
     removed: u64,
-    /// Items that are put there, and their number.
+    /// The encoded items to insert; `added` is their number.
     items: &'s [u8],
     added: u64,
     growth: Growth,
 }
 
 impl CountedBTree {
-    /// Puts items before the one at `index`, in their order. Of a tree by position.
+    /// Inserts items before `index`, in the given order. Requires `Order::Position`.
     pub(in crate::storage::rows) fn insert_at(
         &mut self,
         rows: &mut NodeWriter<'_>,
@@ -109,7 +108,7 @@ impl CountedBTree {
         self.splice(rows, Place::Index(index), 0, (&bytes, items.len() as u64)).map(|_| ())
     }
 
-    /// Replaces the item at `index`. Of a tree by position.
+    /// Replaces the item at `index`. Requires `Order::Position`.
     pub(in crate::storage::rows) fn set(
         &mut self,
         rows: &mut NodeWriter<'_>,
@@ -121,14 +120,14 @@ impl CountedBTree {
         self.splice(rows, Place::Index(index), 1, (&bytes, 1)).map(|_| ())
     }
 
-    /// Adds an item that is not there and returns its index. Of a tree in the order of bytes.
+    /// Inserts an item that is not yet in the tree, and returns its index. Requires `Order::Bytes`.
     pub(in crate::storage::rows) fn insert(&mut self, rows: &mut NodeWriter<'_>, item: &[u8]) -> StorageResult<u64> {
         assert_eq!(self.order, Order::Bytes, "an item has no place of its own in a tree by position");
         let bytes = node::encode_items(&[item]);
         self.splice(rows, Place::Item(item), 0, (&bytes, 1))
     }
 
-    /// Puts items behind all others: in a tree in the order of bytes they must sort behind them, in their order.
+    /// Appends items. With `Order::Bytes`, they must be sorted and greater than all existing items.
     pub(in crate::storage::rows) fn fill<'i>(
         &mut self,
         rows: &mut NodeWriter<'_>,
@@ -141,7 +140,7 @@ impl CountedBTree {
             crate::codec::push_sized(&mut bytes, item);
             added += 1;
             if bytes.len() >= FILL_BYTES || items.peek().is_none() {
-                // The last leaf takes what sorts behind all else, whatever the order.
+                // Appending by index works for both orders.
                 self.splice(rows, Place::Index(self.len), 0, (&bytes, added))?;
                 bytes.clear();
                 added = 0;
@@ -150,7 +149,7 @@ impl CountedBTree {
         Ok(())
     }
 
-    /// Changes one place and returns its index.
+    /// Applies a change at `place`, and returns the index of that place.
     fn splice(
         &mut self,
         rows: &mut NodeWriter<'_>,
@@ -184,8 +183,8 @@ impl CountedBTree {
         Ok(index)
     }
 
-    /// Changes a place below a node; returns what takes the place of its entry, and the index of the place. The
-    /// first of the entries has no separator: it keeps the one it had.
+    /// Applies a change within a node's subtree. Returns the entries that replace the node's entry in its parent, and
+    /// the index of the change. The first entry has no separator; the caller restores the old one.
     fn splice_node(
         &mut self,
         rows: &mut NodeWriter<'_>,
@@ -214,7 +213,7 @@ impl CountedBTree {
             return Ok((self.write_leafs(rows, node, old, count, splice.growth)?, index));
         };
         let Child { entry, bytes, before } = match splice.place {
-            // The place behind the last item is in the last leaf.
+            // The position after the last item belongs to the last leaf.
             Place::Index(index) => Child::by_index(&old, self.order, count, index.min(count.saturating_sub(1)))?,
             Place::Item(item) => Child::by_item(&old, item)?,
         };
@@ -237,7 +236,7 @@ impl CountedBTree {
         Ok((vec![Entry { node, count, separator: Cow::default() }], before + index))
     }
 
-    /// Writes a leaf, in parts where it is too large; the first part keeps its number.
+    /// Writes a leaf, splitting it if it is too large. The first part keeps the node number.
     fn write_leafs(
         &mut self,
         rows: &mut NodeWriter<'_>,
@@ -271,7 +270,7 @@ impl CountedBTree {
         Ok(entries)
     }
 
-    /// Writes an inner node, in parts where it is too large; the first part keeps its number.
+    /// Writes an inner node, splitting it if it is too large. The first part keeps the node number.
     fn write_inners(
         &mut self,
         rows: &mut NodeWriter<'_>,
@@ -289,7 +288,7 @@ impl CountedBTree {
         for items in parts {
             let mut part: Vec<Entry<'_>> = entries.drain(..items).collect();
             let count = part.iter().map(|entry| entry.count).sum();
-            // What tells a part from the one before it is told by the level above.
+            // The first separator of each later part moves up to the parent.
             let separator = match written.is_empty() {
                 true => Cow::default(),
                 false => std::mem::take(&mut part[0].separator).into_owned().into(),

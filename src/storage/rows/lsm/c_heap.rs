@@ -1,14 +1,14 @@
-//! The C library's allocator, from which RocksDB takes its memory.
+//! Tunes the C library's allocator, which RocksDB uses.
 
-/// The blocks of a memtable, at RocksDB's default size.
+/// RocksDB's default size for the allocation blocks of a memtable.
 const MEMTABLE_BLOCK_BYTES: i32 = 1 << 20;
-/// Free bytes that the end of a heap keeps, so that values just below the size of a block cause no system calls.
+/// Free bytes to keep at the top of a heap, so that allocations just below the block size cause no system calls.
 const KEPT_BYTES: i32 = 4 * MEMTABLE_BLOCK_BYTES;
 
-/// Has the blocks of a memtable returned to the kernel when it is flushed.
+/// Makes glibc return a memtable's blocks to the kernel when it is flushed.
 ///
-/// By default glibc stops mapping blocks of a size one by one as soon as it has freed one (mallopt(3)). They then come from the
-/// heap of whichever thread applies a write, and every such heap keeps the most that it has ever held.
+/// By default, glibc raises its mmap threshold as soon as it frees a mapped block (mallopt(3)). Later blocks then come
+/// from the heap of whichever thread applies a write, and each such heap stays at its peak size.
 pub(super) fn return_memtables() {
     #[cfg(target_env = "gnu")]
     // SAFETY: `mallopt` takes the allocator's lock and only sets a number.
@@ -22,7 +22,8 @@ pub(super) fn return_memtables() {
 mod tests {
     use super::*;
 
-    /// A mapping ends with a whole page, a block of a heap within a few bytes.
+    /// Returns whether glibc uses mmap for this size: a mapping is rounded up to a whole page, a heap block by only a
+    /// few bytes.
     fn is_mapped(bytes: usize) -> bool {
         // SAFETY: the block is only measured and freed.
         unsafe {

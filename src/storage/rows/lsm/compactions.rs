@@ -1,8 +1,8 @@
-//! Whether RocksDB's flushes and compactions keep up with the writes, and the free space that they need.
+//! Tracks whether RocksDB's flushes and compactions keep up with the writes, and how much free space they need.
 //!
-//! RocksDB's own write stalls are out of reach. They would wait with the store locked, and on a nearly full disk they never end.
-//! Instead, the state machine waits before it takes the lock, and only while the background work does not fail. If it does fail, the
-//! node refuses writes.
+//! RocksDB's own write stalls are effectively disabled. They would block with the store locked, and on a nearly full
+//! disk they never end. Instead, the state machine waits before it takes the lock, and only while the background work
+//! is not failing. If it fails, the node rejects writes.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -16,41 +16,41 @@ use super::property;
 use crate::storage::rows::store::{Demand, Fill};
 use crate::storage::{StorageResult, SyncJob};
 
-/// Most flushes and compactions at a time, in the whole process.
+/// Maximum concurrent flushes and compactions in the whole process.
 const BACKGROUND_JOBS_MAX: usize = 16;
-/// Memtables that wait for their flush, at which writes wait.
+/// Writes wait once this many memtables await flushing.
 const CLOSED_MEMTABLES_MAX: u64 = 2;
-/// Only a caller that never asks [`Compactions::are_behind`] gets this far.
+/// RocksDB's own stall threshold. Only a writer that ignores [`Compactions::are_behind`] can reach it.
 const STALL_MEMTABLES: i32 = 16;
-/// The backlog of compactions at which writes wait.
+/// Writes wait once this many bytes await compaction.
 const BACKLOG_MAX_BYTES: u64 = 256 << 30;
 /// The last of RocksDB's seven levels.
 pub(super) const LAST_LEVEL: usize = 6;
-/// RocksDB's default for the age at which a file is moved down a level: 30 days.
+/// RocksDB's default `ttl`, the age at which a file is compacted into the next level: 30 days.
 const USUAL_TTL_S: u64 = 30 * 24 * 3600;
-/// About how often the job that reclaims space runs.
+/// Approximate interval between runs of the job from `reclaim_job`.
 const RECLAIM_PERIOD_S: u64 = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Pace {
     KeepsUp,
     Behind,
-    /// Behind, and a flush or compaction has failed since.
+    /// Behind, and a flush or compaction has failed since the work last kept up.
     Failing,
 }
 
 pub(super) struct Compactions {
     geometry: Geometry,
-    /// Spares most entries a look at RocksDB.
+    /// Set by each flush and cleared once the work keeps up, so that most entries need not query RocksDB.
     may_be_behind: AtomicBool,
     /// RocksDB's count of background errors when the work last kept up.
     old_errors: AtomicU64,
-    /// While space is reclaimed, the age from which files are moved down.
+    /// RocksDB's `ttl` while space is being reclaimed, otherwise `None`.
     ttl_s: Arc<Mutex<Option<u64>>>,
 }
 
-/// All engines share RocksDB's thread pools, which grow to the largest number that one engine asks for. A quarter of the threads
-/// flush, at least one, and the others compact.
+/// Returns the number of background threads. All engines share RocksDB's thread pools, which grow to the largest size
+/// that any engine requests. A quarter of the threads flush, at least one, and the others compact.
 pub(super) fn background_jobs() -> i32 {
     static CORES: LazyLock<usize> = LazyLock::new(|| std::thread::available_parallelism().map_or(1, usize::from));
     (*CORES + 1).min(BACKGROUND_JOBS_MAX) as i32
@@ -74,8 +74,9 @@ impl Compactions {
         self.limit_threads(db);
     }
 
-    /// Lets only as many compactions run in the process as the disk has room for. Several that find it full together leave RocksDB
-    /// waiting for the space of them all, which the reserve does not have. Opening a database lifts the limit.
+    /// Limits the process's concurrent compactions to as many as fit on the disk. If several hit a full disk together,
+    /// RocksDB waits for enough space for all of them, which is more than the reserve holds. Opening a database resets
+    /// the limit.
     pub(super) fn limit_threads(&self, db: &DB) {
         let fitting = i32::try_from(room_bytes(db) / self.geometry.compaction_bytes()).unwrap_or(i32::MAX);
         let jobs = background_jobs();
@@ -98,7 +99,7 @@ impl Compactions {
         if errors > self.old_errors.load(Relaxed) { Pace::Failing } else { Pace::Behind }
     }
 
-    /// Whether the next write should wait. Only for the writer.
+    /// Returns whether the next write should wait. Only the writer may call this.
     pub(super) fn are_behind(&self, db: &DB) -> bool {
         if !self.may_be_behind.load(Relaxed) {
             return false;
@@ -124,20 +125,21 @@ impl Compactions {
         }
     }
 
-    /// A job that has RocksDB move the deletions of a full disk down to the last level. Only there do they meet most of the rows that they
-    /// delete. It changes options, because a manual compaction could flush rows before the log is synced.
+    /// Returns a job that, on a full disk, makes RocksDB compact tombstones down to the last level, where most of the
+    /// rows that they delete are. The job lowers `ttl` to do so, because a manual compaction could flush rows before
+    /// the log is synced.
     pub(super) fn reclaim_job(&self, db: Arc<DB>, fill: Fill) -> Option<SyncJob> {
         let (state, old) = (Arc::clone(&self.ttl_s), *self.ttl_s.lock());
         let job = move || {
             let new = match fill {
                 Fill::Full => has_deletions(&db)?.then_some(1),
-                // The limit grows with the time, which leaves out the files of later writes.
+                // Raise `ttl` in step with time, which excludes the files of later writes.
                 Fill::Tight => old.filter(|_| is_compacting(&db)).map(|ttl_s| ttl_s + RECLAIM_PERIOD_S),
                 Fill::Roomy => None,
             };
             *state.lock() = new;
             if old.or(new).is_some() {
-                // Setting the same again makes RocksDB look at the ages of the files again.
+                // Set the options even if unchanged, because that makes RocksDB recheck the ages of its files.
                 let trigger = if new == Some(1) { 1 } else { LEVEL_0_TRIGGER }.to_string();
                 let ttl_s = new.unwrap_or(USUAL_TTL_S).to_string();
                 db.set_options(&[("ttl", &ttl_s), ("level0_file_num_compaction_trigger", &trigger)])?;
@@ -148,7 +150,8 @@ impl Compactions {
     }
 }
 
-/// The free space that compactions may plan with. The other half is for the log and the flushes, which go on meanwhile.
+/// Returns the free space that compactions may plan to use: half of the disk's. The rest is for the log and for
+/// flushes, which continue meanwhile.
 fn room_bytes(db: &DB) -> u64 {
     crate::disk::free_bytes(db.path()).unwrap_or(u64::MAX) / 2
 }
@@ -157,7 +160,8 @@ fn is_compacting(db: &DB) -> bool {
     property(db, properties::NUM_RUNNING_COMPACTIONS) + property(db, properties::COMPACTION_PENDING) > 0
 }
 
-/// Whether a file above the last level may have deletions. RocksDB counts the entries of only a few files when it opens.
+/// Returns whether a file above the last level may contain tombstones. On opening, RocksDB loads the counts of only a
+/// few files, so 0 entries means unknown.
 fn has_deletions(db: &DB) -> StorageResult<bool> {
     let files = db.live_files()?;
     Ok(files.iter().any(|it| it.level < LAST_LEVEL as i32 && (it.num_deletions > 0 || it.num_entries == 0)))

@@ -1,31 +1,33 @@
-//! Ranges that hold many tombstones and no row, so that walks can seek past them.
+//! *Gaps*: key ranges with many tombstones and no live row, which scans can seek past.
 //!
-//! A walk that had to skip many tombstones notes the range. Without this, a consumer group with one old pending entry would
-//! cross every acknowledged entry on each walk. Gaps are kept in memory only and never change a result.
+//! A scan that had to skip many tombstones records their range. Otherwise, in a consumer group with one old pending
+//! entry, each scan would skip the tombstone of every acknowledged entry. Gaps are in memory only and never change a
+//! result.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
 use crate::storage::rows::format::{RowRange, after_row};
 
-/// Most gaps of an engine. All are forgotten when there are more.
+/// Maximum number of gaps per engine. On overflow, all are discarded.
 const GAPS_MAX: usize = 4096;
 
-/// How often a gap is split in a row. The gap above a queue would otherwise leave a tiny one behind each new row.
+/// Maximum number of consecutive splits of a gap. Without it, a queue growing into a gap would leave a tiny gap after
+/// each new row.
 const SPLITS_MAX: u8 = 8;
 
 struct Gap {
     end: Vec<u8>,
-    /// The splits that lie between it and a range that a walk has noted, less the merges.
+    /// The splits minus the merges since a scan recorded the original range.
     splits: u8,
 }
 
-/// The gaps by their starts. They are not empty, and neither overlap nor touch.
+/// The gaps, keyed by start. They are non-empty, and neither overlap nor touch.
 #[derive(Default)]
 pub(super) struct Gaps(BTreeMap<Vec<u8>, Gap>);
 
 impl Gaps {
-    /// Notes that a range holds no row.
+    /// Records that a range has no live row.
     pub(super) fn add(&mut self, RowRange { mut start, mut end }: RowRange) {
         if start >= end {
             return;
@@ -41,13 +43,13 @@ impl Gaps {
         self.0.insert(start, Gap { end, splits: 0 });
     }
 
-    /// The last gap that starts at or before a row.
+    /// Returns the last gap that starts at or before `row`.
     fn last_from(&self, row: &[u8]) -> Option<(&Vec<u8>, &Gap)> {
         self.0.range::<[u8], _>((Unbounded, Included(row))).next_back()
     }
 
-    /// Notes that a row was written, which splits its gap. If that has happened too often, only the lower part stays: queues grow
-    /// upwards and leave their tombstones below.
+    /// Splits the gap that contains a newly written row. After too many splits, only the lower part is kept, because
+    /// queues grow upwards and leave their tombstones below.
     pub(super) fn written(&mut self, row: &[u8]) {
         let has_room = self.0.len() < GAPS_MAX;
         let before = self.0.range_mut::<[u8], _>((Unbounded, Included(row))).next_back();
@@ -63,7 +65,7 @@ impl Gaps {
         }
     }
 
-    /// Notes that a row was removed, which joins the gaps on both sides of it.
+    /// Merges the gaps on both sides of a deleted row.
     pub(super) fn removed(&mut self, row: &[u8]) {
         if self.last_from(row).is_none_or(|(_, lower)| lower.end != row) {
             return;
@@ -75,7 +77,7 @@ impl Gaps {
         }
     }
 
-    /// Splits off the first part of `rest` that lies outside all gaps, or the last one if `reverse`.
+    /// Splits off the first part of `rest` that lies outside all gaps, or the last part if `reverse` is set.
     pub(super) fn take_part(&self, rest: &mut RowRange, reverse: bool) -> Option<RowRange> {
         if reverse { self.take_last(rest) } else { self.take_first(rest) }
     }

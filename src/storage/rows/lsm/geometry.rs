@@ -1,12 +1,13 @@
 //! The sizes of an LSM tree's memtables, files and levels.
 //!
-//! A compaction writes its output before it deletes its input, so on a full disk it has to fit into the part of the node's
-//! [reserve](crate::disk::Reserve) that is lent to it. That is about a thirty-second of the disk, and all sizes follow from it. From a
-//! disk of 32 GiB on, the tree has RocksDB's usual shape. It also has on a tiny disk, whose reserve holds no compaction of any shape.
+//! A compaction writes its output before it deletes its input, so on a full disk it must fit into the part of the
+//! node's [reserve](crate::disk::Reserve) that is lent to it. That is about 1/32 of the disk, and all sizes derive from
+//! it. On a disk of 32 GiB or more, the tree has its largest shape. It also has that shape on a tiny disk, whose
+//! reserve could not hold any compaction.
 
 use rocksdb::Options;
 
-/// Files in level 0 at which it is compacted: RocksDB's default.
+/// The number of level 0 files that triggers a compaction. This is RocksDB's default.
 pub(super) const LEVEL_0_TRIGGER: u64 = 4;
 const MIB: u64 = 1 << 20;
 const DISK_FRACTION: u64 = 32;
@@ -25,29 +26,33 @@ impl Geometry {
         Self { room_bytes: (shaped_for_bytes / DISK_FRACTION).max(16 * MIB), fits_reserve }
     }
 
-    /// Whether room that the reserve lends is of use to compactions. Otherwise flushes would only take it for good.
+    /// Returns whether a compaction fits into space lent from the reserve. If not, flushes would only consume that
+    /// space permanently.
     pub(super) fn fits_reserve(self) -> bool {
         self.fits_reserve
     }
 
-    /// The free space that one compaction may need.
+    /// Returns the free space that one compaction may need.
     pub(super) fn compaction_bytes(self) -> u64 {
         self.room_bytes.min(1024 * MIB)
     }
 
-    /// The size at which a memtable is flushed.
+    /// Returns the size at which a memtable is flushed.
     pub(super) fn memtable_bytes(self) -> u64 {
         (self.room_bytes / 16).min(28 * MIB)
     }
 
-    /// The files in level 0 at which writes wait. One compaction takes them all, with the next level. RocksDB prefers it to that
-    /// level's own, until the level has outgrown its size and theirs together by the factor by which they exceed the trigger.
+    /// Returns the number of level 0 files at which writes wait, chosen so that their compaction fits in `free_bytes`.
+    ///
+    /// One compaction takes all of them together with the next level. RocksDB prefers it to that level's own
+    /// compaction, so the level can grow to (its target size + level 0's size) × files / `LEVEL_0_TRIGGER`.
     pub(super) fn level_0_files_max(self, free_bytes: u64) -> u64 {
         let fits = |files: &u64| {
             let bytes = files * self.memtable_bytes();
             !self.fits_reserve || bytes + (self.base_level_bytes() + bytes) * files / LEVEL_0_TRIGGER <= free_bytes
         };
-        // At the trigger itself, all other levels go first, and writes would wait for the whole backlog.
+        // Stay above the trigger. At the trigger itself, all other levels are compacted first, so writes would wait for
+        // the whole backlog.
         let (least, most) = (LEVEL_0_TRIGGER + 1, (self.room_bytes / 4 * 3 / self.memtable_bytes()).min(36));
         (least..=most).rev().find(fits).unwrap_or(least)
     }
@@ -57,8 +62,8 @@ impl Geometry {
     }
 
     pub(super) fn apply(self, options: &mut Options) {
-        // No write begins with a memtable of this size, at which RocksDB would flush it by itself. After a full disk, RocksDB
-        // resumes only with as much free space.
+        // Set RocksDB's own flush threshold just high enough that no write starts with a memtable of that size. After a
+        // full disk, RocksDB resumes only once this much space is free.
         options.set_write_buffer_size((self.memtable_bytes() + self.memtable_bytes().min(4 * MIB)) as usize);
         options.set_target_file_size_base((self.room_bytes / 16).min(64 * MIB));
         options.set_max_bytes_for_level_base(self.base_level_bytes());

@@ -1,6 +1,6 @@
-//! Zeroed memory outside the allocator.
+//! Zeroed memory that bypasses the allocator.
 //!
-//! `maxmemory` is compared with what the allocator has handed out, and must not count the caches of the disk engines.
+//! `maxmemory` is compared with the allocator's total, and must not include the caches of the disk engines.
 
 use std::ptr::{self, NonNull};
 
@@ -14,7 +14,7 @@ pub(super) struct Mapping {
 unsafe impl Send for Mapping {}
 
 impl Mapping {
-    /// `None` if the kernel refuses.
+    /// Returns `None` if `mmap` fails.
     pub(super) fn new(bytes: usize) -> Option<Self> {
         let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_NORESERVE;
         // SAFETY: a new anonymous mapping at an address of the kernel's choice affects no existing memory.
@@ -22,7 +22,8 @@ impl Mapping {
         if start == libc::MAP_FAILED {
             return None;
         }
-        // With huge pages, a few rows would make the whole cache resident. A kernel without them refuses the advice.
+        // With huge pages, a few rows would make the whole cache resident. The call fails harmlessly on a kernel
+        // without them.
         // SAFETY: the range is the new mapping, and the advice does not change its contents.
         unsafe { libc::madvise(start, bytes, libc::MADV_NOHUGEPAGE) };
         Some(Self { start: NonNull::new(start.cast())?, bytes })

@@ -1,19 +1,22 @@
 //! A write-through cache of small rows, shared by all LSM engines.
 //!
-//! A lookup in RocksDB searches the memtables, and a filter, an index and a block for each level, even if all are in memory. A
-//! lookup here reads one bucket and one record. RocksDB's own row cache is per file, so it saves only the last of those steps.
+//! A RocksDB lookup searches the memtables, then a filter, an index and a block for each level, even if all are in
+//! memory. A lookup here reads one bucket and one record. RocksDB's own row cache is per file, so it saves only the
+//! last of those steps.
 //!
 //! ```text
 //! bucket := slot{8}       slot := tag: 16 bits | position of a record: 48 bits, in units of 8 bytes
-//! record := owner: u64 | row length: u16 | value length: u16 | room for the value: u16 | row | value | padding
+//! record := owner: u64 | row key length: u16 | value length: u16 | value capacity: u16 | row key | value | padding
 //! ```
 //!
-//! Records are appended to a ring, which overwrites the oldest. Positions only grow, so a slot is valid while its position is
-//! less than one lap behind, and eviction takes no work. A row has at most one valid slot.
+//! Records are appended to a ring buffer, overwriting the oldest. Positions only grow, so a slot is valid while its
+//! position is within one ring length of the head, and eviction needs no work. A row has at most one valid slot.
 //!
-//! A record can also say that its row is absent. That spares a new key's write the search which its prefetch has just made.
+//! A record can also mark its row as absent. The write of a new key then need not repeat the search that its prefetch
+//! has just made.
 //!
-//! Pinned reads, such as the scrub's, bypass the cache. The rows of a removed range stay cached, so their keys must not be reused.
+//! Pinned reads, such as the scrub's, bypass the cache. Rows in a deleted range stay cached, so their keys must not be
+//! reused.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -26,30 +29,31 @@ use crate::storage::hash::cpu::prefetch;
 use crate::storage::keyed_hash::keyed_hash;
 use crate::storage::rows::format::ROW_KEY_MAX_BYTES;
 
-/// Independently locked parts.
+/// Number of independently locked parts of the cache.
 const STRIPES: usize = 64;
 /// A smaller stripe would hold only a few of the largest records.
 const STRIPE_MIN_BYTES: usize = 16 << 10;
-/// Longest value that is cached. The nodes of counted trees fit.
+/// Maximum length of a cached value. Large enough for the nodes of counted trees.
 const VALUE_MAX_BYTES: usize = 2048;
-/// Longer values get room up to a multiple of twice this, so that a node that grows stays in its record.
+/// The capacity for a longer value is rounded up to a multiple of twice this, so that a growing tree node can be
+/// updated in place.
 const EXACT_MAX_BYTES: usize = 512;
-/// The value length of an absent row.
+/// The value length that marks an absent row.
 const ABSENT: usize = u16::MAX as usize;
 const HEADER_BYTES: usize = 14;
 const ALIGN_BYTES: usize = 8;
 const SLOT_BYTES: usize = 8;
 const BUCKET_BYTES: usize = 64;
-/// The ring is this many times as large as the buckets.
+/// The ratio of the ring's size to the total size of the buckets.
 const RING_PER_INDEX: usize = 8;
-/// As much of a record is prefetched: its header, its row and a small value.
+/// Bytes of a record to prefetch: enough for its header, its row key and a small value.
 const PREFETCHED_BYTES: usize = 128;
 const POSITION_MASK: u64 = (1 << 48) - 1;
 
 /// A copy of a cached value.
 pub(super) type Value = SmallVec<[u8; 256]>;
 
-/// The rows of one engine. Taking a new owner drops them all.
+/// Identifies one engine's rows in the cache. Switching to a new `Owner` invalidates them all.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Owner(pub(super) u64);
 
@@ -66,18 +70,17 @@ pub(super) struct RowCache {
 }
 
 impl RowCache {
-    /// A cache of at most `bytes`. It is disabled if that is too little, or cannot be mapped.
+    /// Creates a cache of at most `bytes`. It is disabled if that is too small, or the memory cannot be mapped.
     pub(super) fn new(bytes: usize) -> Self {
         let stripes: Option<Vec<_>> = (0..STRIPES).map(|_| Stripe::new(bytes / STRIPES).map(Mutex::new)).collect();
         Self { stripes: stripes.unwrap_or_default() }
     }
 
-    /// The most memory that it takes.
     pub(super) fn capacity_bytes(&self) -> usize {
         self.sum(|stripe| stripe.index_bytes + stripe.ring_bytes)
     }
 
-    /// The memory of the records, with their share of the buckets.
+    /// Returns the memory used by records, plus their share of the buckets.
     pub(super) fn used_bytes(&self) -> usize {
         let records = self.sum(Stripe::filled_bytes);
         records + records / RING_PER_INDEX
@@ -87,7 +90,8 @@ impl RowCache {
         self.stripes.iter().map(|stripe| bytes(&stripe.lock())).sum()
     }
 
-    /// `Some(None)` for an absent row. The value is copied because the caller may look up other rows while it reads this one.
+    /// Returns `None` on a miss, and `Some(None)` for a row known to be absent. The value is copied because the caller
+    /// may look up other rows while reading it.
     pub(super) fn get(&self, owner: Owner, row: &[u8]) -> Option<Option<Value>> {
         let key = Key::new(owner, row);
         let mut stripe = self.stripes.get(key.stripe())?.lock();
@@ -97,7 +101,7 @@ impl RowCache {
         Some((found.value_bytes != ABSENT).then(value))
     }
 
-    /// Starts loading the buckets of rows, and then their records, so that the misses of the CPU caches overlap.
+    /// Prefetches the rows' buckets and then their records, so that the CPU cache misses overlap.
     pub(super) fn prefetch(&self, owner: Owner, rows: impl Iterator<Item = Vec<u8>>) {
         // Only the hashes are needed.
         let keys: SmallVec<[Key<'_>; LOOK_AHEAD_COMMANDS_MAX]> =
@@ -111,7 +115,7 @@ impl RowCache {
         }
     }
 
-    /// Notes the value of a row; `None` if it is absent.
+    /// Caches a row's value, or its absence if `value` is `None`.
     pub(super) fn set(&self, owner: Owner, row: &[u8], value: Option<&[u8]>) {
         let key = Key::new(owner, row);
         if let Some(stripe) = self.stripes.get(key.stripe()) {
@@ -149,13 +153,13 @@ struct Found {
     room_bytes: usize,
 }
 
-/// Buckets, followed by the ring.
+/// One part of the cache. `memory` holds the buckets, followed by the ring.
 #[repr(align(64))]
 struct Stripe {
     memory: Mapping,
     index_bytes: usize,
     ring_bytes: usize,
-    /// Position of the next record. It starts at two laps, so that a slot of zeros is invalid.
+    /// The position of the next record. It starts at twice the ring's size, so that a zeroed slot is invalid.
     head: usize,
 }
 
@@ -185,7 +189,7 @@ impl Stripe {
         (self.head - 2 * self.ring_bytes).min(self.ring_bytes)
     }
 
-    /// The offsets of the slots that a row may have.
+    /// Returns the offsets of the slots in a row's bucket.
     fn slots(&self, key: &Key<'_>) -> impl Iterator<Item = usize> + use<> {
         let buckets = (self.index_bytes / BUCKET_BYTES) as u64;
         let bucket = (u64::from((key.hash >> 8) as u32) * buckets) >> 32;

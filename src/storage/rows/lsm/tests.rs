@@ -1,4 +1,4 @@
-//! What the LSM store reads and skips, and that its shortcuts change no result.
+//! Tests of how much the LSM store reads and skips, and that its caches change no result.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
@@ -18,7 +18,7 @@ use crate::types::rng::Rng;
 fn a_sync_does_not_wait_for_what_is_written_meanwhile() {
     let closed = AtomicU64::new(7);
     let mut looks = 0;
-    // Two wait at the beginning; with each that is written out another is closed.
+    // Two memtables are always unflushed: each time one is flushed, another is sealed.
     wait_until_written_out(&closed, 7, &mut || {
         looks += 1;
         assert!(looks <= 4, "both are in files");
@@ -29,7 +29,7 @@ fn a_sync_does_not_wait_for_what_is_written_meanwhile() {
     assert_eq!(looks, 3, "it waits for both");
 }
 
-/// What RocksDB counts on this thread during `work`.
+/// Returns RocksDB's count of `metric` on this thread while `work` runs.
 fn counted(metric: PerfMetric, work: impl FnOnce()) -> u64 {
     let mut context = PerfContext::default();
     context.reset();
@@ -119,7 +119,7 @@ fn small_rows_do_not_share_the_block_of_a_large_one() {
     assert!((1..1 << 20).contains(&bytes), "{bytes} bytes were read");
 }
 
-/// Tombstones skipped by the last 1,000 of 30,000 edits of a stream.
+/// Returns the tombstones skipped by the last 1,000 of 30,000 edits of a stream.
 fn skipped_late(mut edit: impl FnMut(&mut RowEngine, u64)) -> u64 {
     let dir = tempfile::tempdir().unwrap();
     let mut engine = RowEngine::open_lsm(dir.path()).unwrap();
@@ -234,7 +234,7 @@ fn level_0_has_fewer_files_as_the_disk_fills() {
 
 #[test]
 fn a_slow_compaction_holds_up_the_writer_but_no_flush() {
-    // This shape does not depend on the free space.
+    // A tiny disk's geometry does not depend on the free space.
     let (dir, geometry) = (tempfile::tempdir().unwrap(), Geometry::for_disk(0));
     let mut options = database_options(shared(&RowOptions::default()), -1, geometry).unwrap();
     let is_done = Arc::new(AtomicBool::new(false));

@@ -1,4 +1,4 @@
-//! Reads of an LSM engine, and what it keeps in memory to shorten them.
+//! Reads from an LSM engine, sped up by the row cache and the gaps.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -13,17 +13,18 @@ use crate::storage::rows::format::{RowRange, after_row};
 use crate::storage::rows::store::{Rows, StoreView, VisitRow};
 use crate::storage::{StorageError, StorageResult};
 
-/// Tombstones in a row from which their range is noted as a gap. Skipping this many costs about as much as a few seeks.
+/// A run of this many tombstones is recorded as a gap. Skipping them costs about as much as a few seeks.
 const SKIPPED_MAX: u64 = 64;
 
-/// An engine's cached rows and gaps. Both always agree with the database.
+/// An engine's cached rows and gaps. Both are always consistent with the database.
 pub(super) struct Shortcuts {
     rows: &'static RowCache,
     owner: AtomicU64,
     gaps: Mutex<Gaps>,
-    /// Held by a write, and shared by readers while they note what they have read.
+    /// Held exclusively during a write, and shared by readers while they cache a result.
     writing: RwLock<()>,
-    /// Writes that have ended. A row or a gap is noted only if none has since its read began, so no write waits for that read.
+    /// Number of completed writes. A read caches its result only if this has not changed since it began, so writes
+    /// never wait for a read.
     writes: AtomicU64,
     options: ReadOptions,
     memory_options: ReadOptions,
@@ -46,7 +47,7 @@ impl Shortcuts {
         Owner(self.owner.load(Ordering::Acquire))
     }
 
-    /// Notes what a read has found, if the count of writes is still that of its beginning.
+    /// Calls `note` unless a write has completed since the counter was `writes`.
     fn unless_written_since(&self, writes: u64, note: impl FnOnce()) {
         let _unchanged = self.writing.read();
         if self.writes.load(Ordering::Acquire) == writes {
@@ -54,7 +55,7 @@ impl Shortcuts {
         }
     }
 
-    /// Runs `write`, which writes this batch to the database, and follows it.
+    /// Runs `write`, which must write this batch to the database, and updates the caches to match.
     pub(super) fn write(
         &self,
         rows: &Rows,
@@ -65,8 +66,8 @@ impl Shortcuts {
         let written = write();
         self.writes.fetch_add(1, Ordering::Release);
         let mut gaps = self.gaps.lock();
-        // The rows of a dead collection or database are never looked up again. A range over several kinds of rows precedes a
-        // copy from another replica, whose rows may have the same keys.
+        // The rows of a deleted collection or database are never looked up again, so they may stay cached. But a range
+        // that spans several row tags precedes a copy from another replica, whose rows may have the same keys.
         if written.is_err() || removed.iter().any(|range| range.start.first() != range.end.first()) {
             self.owner.store(Owner::unused().0, Ordering::Release);
             *gaps = Gaps::default();
@@ -85,14 +86,14 @@ impl Shortcuts {
     }
 }
 
-/// Options with which a read is `Incomplete` where it needs a block that the block cache lacks.
+/// Returns options with which a read fails as `Incomplete` if it needs a block that is not cached.
 fn memory_options() -> ReadOptions {
     let mut options = ReadOptions::default();
     options.set_read_tier(ReadTier::BlockCache);
     options
 }
 
-/// Reads go to the database as it is: nothing is written while a command's view is alive.
+/// A view of the live database. It needs no snapshot, because nothing is written while a command's view is alive.
 pub(super) struct LsmView<'a> {
     pub(super) db: &'a DB,
     pub(super) shortcuts: &'a Shortcuts,
@@ -144,7 +145,7 @@ impl LsmView<'_> {
         Ok(())
     }
 
-    /// Visits the rows of a range and notes the gaps between them. Returns whether `visit` wants more.
+    /// Visits the rows of a range, and records any gaps between them. Returns false if `visit` stopped the scan.
     fn walk_part(&self, mut part: RowRange, reverse: bool, visit: &mut VisitRow<'_>) -> StorageResult<bool> {
         while part.start < part.end {
             let mut options = ReadOptions::default();
@@ -175,7 +176,7 @@ impl LsmView<'_> {
         Ok(true)
     }
 
-    /// Finds the next row however many tombstones precede it, and notes their range.
+    /// Seeks to the next row however many tombstones precede it, and records their range as a gap.
     fn cross_gap(&self, part: &RowRange, reverse: bool) -> StorageResult<DBRawIterator<'_>> {
         let writes = self.shortcuts.writes.load(Ordering::Acquire);
         let rows = seek(self.db, ReadOptions::default(), (&part.start, &part.end), reverse);
@@ -191,7 +192,7 @@ impl LsmView<'_> {
     }
 }
 
-/// Narrows a range to what a walk has left after `row`.
+/// Shrinks a range to the part that remains after `row`, in the direction of the scan.
 fn pass(range: &mut RowRange, row: &[u8], reverse: bool) {
     if reverse {
         row.clone_into(&mut range.end);
@@ -201,7 +202,7 @@ fn pass(range: &mut RowRange, row: &[u8], reverse: bool) {
     }
 }
 
-/// An iterator at the first row between two bounds, or at the last.
+/// Returns an iterator at the first row between two bounds, or at the last if `reverse` is set.
 fn seek<'d>(db: &'d DB, mut options: ReadOptions, (start, end): (&[u8], &[u8]), reverse: bool) -> DBRawIterator<'d> {
     options.set_iterate_lower_bound(start);
     options.set_iterate_upper_bound(end);
@@ -222,7 +223,7 @@ fn step(rows: &mut DBRawIterator<'_>, reverse: bool) {
     }
 }
 
-/// Visits the rows between two bounds, without shortcuts.
+/// Visits the rows between two bounds, without using the gaps.
 pub(in crate::storage::rows) fn walk_rows(
     db: &DB,
     options: ReadOptions,

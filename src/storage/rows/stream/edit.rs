@@ -1,4 +1,4 @@
-//! Changing a stream that is kept as rows: its entries and nodes.
+//! Edits the entries and nodes of a stream stored as rows.
 
 use twox_hash::XxHash3_64;
 
@@ -14,18 +14,18 @@ use crate::storage::streams::{
 };
 use crate::types::{StreamId, UnixMs};
 
-/// A stream kept as rows that is being changed. What changes often, the row of the key and those of groups and
-/// consumers, is kept here until [`finish`](Self::finish).
+/// An edit of a stream stored as rows. Frequently changed state (the key's row, and the rows of groups and consumers)
+/// is buffered here until [`finish`](Self::finish).
 pub(in crate::storage::rows) struct RowStreamEdit<'e> {
     pub(super) engine: &'e mut RowEngine,
     pub(super) version: u64,
     pub(super) state: State,
     pub(super) changed: Changed,
-    /// The entries that the running trim leaves to the sweep.
+    /// The entries that the current trim leaves to the garbage sweep.
     pub(super) abandoned: Option<IdRange>,
 }
 
-/// The hash of the fields among fields and values in turn.
+/// Hashes the field names in a list of alternating fields and values.
 fn hash_fields(fields: &[&[u8]]) -> u64 {
     let mut names = Vec::new();
     fields.iter().step_by(2).for_each(|field| push_sized(&mut names, field));
@@ -37,18 +37,18 @@ impl<'e> RowStreamEdit<'e> {
         Self { engine, version, state, changed: Changed::default(), abandoned: None }
     }
 
-    /// Writes what was kept back, and gives out what the row of the key says.
+    /// Writes the buffered rows, and returns the state to store in the key's row.
     pub(in crate::storage::rows) fn finish(mut self) -> StorageResult<State> {
         self.write_groups()?;
         Ok(self.state)
     }
 
-    /// The stream as it is now.
+    /// Returns a read view that includes the buffered changes.
     pub(super) fn view(&self) -> RowStream<'_> {
         RowStream { reads: self.engine.reads(), version: self.version, state: self.state, changed: Some(&self.changed) }
     }
 
-    /// Fills a new stream.
+    /// Fills an empty stream from an object.
     pub(in crate::storage::rows) fn fill(&mut self, object: &StreamObject) -> StorageResult<()> {
         for (index, node) in object.nodes.iter().enumerate() {
             for entry in &node.entries {
@@ -84,12 +84,12 @@ impl<'e> RowStreamEdit<'e> {
         self.engine.overlay.put(entry_row(self.version, id), value);
     }
 
-    /// Writes the mark of a node.
+    /// Stores an updated node, or removes it if it has no live entries.
     fn put_node(&mut self, node: &NodeMark) {
         if node.live == 0 {
             self.state.head.nodes -= 1;
         }
-        // The mark of an empty tail is no node's, though a node may begin with the same id.
+        // An empty tail is only a placeholder, although a real node may have the same master ID.
         if self.state.tail.live > 0 && node.master == self.state.tail.master {
             self.state.tail = if node.live > 0 { *node } else { NodeMark::default() };
         } else if node.live > 0 {
@@ -99,7 +99,8 @@ impl<'e> RowStreamEdit<'e> {
         }
     }
 
-    /// Removes entries from the first on as long as `goes` says so, and finds the new first. Returns how many.
+    /// Removes entries from the front while `goes` returns true, and updates the first ID. Returns how many were
+    /// removed.
     fn remove_front(&mut self, mut goes: impl FnMut(StreamId) -> bool) -> StorageResult<u64> {
         let mut gone = Vec::new();
         let mut first = StreamId::MIN;
@@ -150,8 +151,8 @@ impl TrimSteps for RowStreamEdit<'_> {
 
     fn trim_first_node(&mut self, node: &NodeMark, threshold: Threshold) -> StorageResult<u64> {
         let mut len = self.state.head.len;
-        // Entries of later nodes are not touched; the node is not dropped, so it keeps one at least, unless only its
-        // tombstones are beyond the threshold.
+        // Leave later nodes alone. This node normally keeps at least one entry, unless only its deleted entries are
+        // past the threshold.
         let mut left = node.live;
         let removed = self.remove_front(|id| {
             let goes = left > 0
@@ -205,7 +206,7 @@ impl StreamEdit for RowStreamEdit<'_> {
             return Ok(());
         }
         let Some(node) = self.view().node_of(self.state.head.last)? else { return Ok(()) };
-        // The row of a node lacks the fields that it began with, so those of its first remaining entry stand in.
+        // A node's row does not store its master fields, so use those of its first remaining entry.
         let mut hash = 0;
         self.view().entries(IdRange::from(node.master), false, &mut |_, pairs| {
             let fields: Vec<&[u8]> = pairs.iter().flat_map(|&(field, value)| [field, value]).collect();

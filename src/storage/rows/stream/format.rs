@@ -1,36 +1,37 @@
-//! The rows of a stream.
+//! The on-disk format of a stream's rows.
 //!
-//! All stand under the version of the stream; names are those of [`crate::storage::rows::format`]. Ids are 16 bytes that
-//! sort, numbers are big-endian.
+//! All rows are under the stream's version, and the notation is that of [`crate::storage::rows::format`]. An ID is 16
+//! bytes that sort in ID order, and numbers are big-endian.
 //!
 //! ```text
 //! row key, after 'E' version u64                          row value
-//! 0  id                                                   an entry: count varint, then field and value, runs
-//! 1  id                                                   a node that is not the open one: last id, live u32, total u32, weight u32
-//! 2  part                                                 a group's name: group u64, the full name when digested
+//! 0  id                                                   an entry: count varint, then length-prefixed fields and values
+//! 1  id                                                   a node other than the tail: last id, live u32, total u32, weight u32
+//! 2  part                                                 a group's name: group u64, the full name if digested
 //! 3  group u64  0                                         a group: last id, read u64 (all ones: unknown), pending u64, consumers u64,
 //!                                                         next consumer u64, first pending id
 //! 3  group u64  1  id                                     a pending entry: consumer u64, delivered at i64, deliveries u64
-//! 3  group u64  2  part                                   a consumer's name: consumer u64, the full name when digested
+//! 3  group u64  2  part                                   a consumer's name: consumer u64, the full name if digested
 //! 3  group u64  3  consumer u64                           a consumer: seen at i64, was active u8, active at i64, pending u64,
 //!                                                         first pending id, the name
-//! 3  group u64  4  consumer u64  id                       an entry that is pending with a consumer: empty
-//! 3  group u64  5  rank                                   a pending entry in the order of claiming: empty
-//! 4  key                                                  a value of the table of idempotent producers
+//! 3  group u64  4  consumer u64  id                       index of a consumer's pending entries: empty
+//! 3  group u64  5  rank                                   rank index, of pending entries in claim order: empty
+//! 4  key                                                  a value in the table of idempotent producers
 //! ```
 //!
-//! Feature level 5 brought the last two, and the following. A released entry is pending with the consumer of all ones, and has its
-//! turn in the place of the time. The row of a group that has released an entry or has an index goes on with: released u64, next
-//! turn u64, and with an index the first rank of the released entries and that of the others. If the index omits pending
-//! entries, their numbers follow in the same order, each a u64.
+//! The last two kinds of row need feature level 5, as do these extensions:
+//! - An entry released by XNACK has all ones as its consumer, and its turn in place of the delivery time.
+//! - If a group has released an entry or has a rank index, its row continues with: released u64, next turn u64.
+//! - With a rank index, the first rank of the released entries and that of the others follow.
+//! - If the index omits pending entries, their two counts follow in the same order, each a u64.
 //!
-//! The row of the key goes on after the number of elements with: length u64, first id, last id, max deleted id, added
-//! u64, groups u64, nodes u64, next group u64, and the last node: a hash of its fields u64, its id, last id, live u32, total u32, weight
-//! u32. The last node has no row, so that an XADD writes two rows.
+//! After the element count, the key's row continues with: length u64, first id, last id, max deleted id, added u64,
+//! groups u64, nodes u64, next group u64, and the tail node: a hash of its fields u64, its id, last id, live u32, total
+//! u32, weight u32. The tail has no row of its own, so XADD usually writes only two rows.
 //!
-//! The first id, and the first pending id of a group and of a consumer, are where walks begin: what was removed before them has
-//! left tombstones in an LSM tree, and a queue must not meet them at every step. They are brought up to date by the writes
-//! that remove the first, which meet each tombstone once.
+//! Scans start at the stream's first ID, or at the first pending ID of a group or consumer. Earlier rows have left
+//! tombstones in an LSM tree, which a queue must not skip again on every operation. The write that removes the first
+//! row updates these IDs, so each tombstone is skipped only once.
 
 use crate::storage::rows::format::{RowRange, element_prefix, index_name, index_value, push_part};
 use crate::storage::streams::pending::Rank;
@@ -53,12 +54,12 @@ const CONSUMER: u8 = 3;
 const CONSUMER_PENDING: u8 = 4;
 const RANK: u8 = 5;
 
-/// What stands for a number of entries read that is not known.
+/// Encodes an unknown `entries_read`.
 const UNKNOWN: u64 = u64::MAX;
-/// What stands for the consumer of a released entry.
+/// The consumer ID of an entry released by XNACK.
 const NOBODY: u64 = u64::MAX;
 
-/// Takes numbers off the front of a row or its value.
+/// Decodes fixed-size fields from the front of a byte slice.
 struct Parts<'r> {
     rest: &'r [u8],
     what: &'static str,
@@ -95,21 +96,22 @@ impl<'r> Parts<'r> {
     }
 }
 
-// ---- the row of the key ----
+// ---- the key's row ----
 
-/// What the row of the key keeps besides version and number of elements.
+/// The stream's state in the key's row, after the version and element count.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::storage::rows) struct State {
     pub(super) head: StreamHead,
     pub(super) next_group: u64,
-    /// The last node; it has no entries when there is none.
+    /// The node that takes new entries. `live` is 0 if there is none.
     pub(super) tail: NodeMark,
-    /// A hash of the fields of the entry that began it: those of the same fields take less room in Redis.
+    /// A hash of the field names of the tail's first entry. In Redis, entries with the same fields take less space.
     pub(super) tail_fields: u64,
 }
 
 impl State {
-    /// Number of elements that the row of the key tells the sweep of garbage. Never zero: there may be rows of groups.
+    /// Returns the element count for the key's row, which the garbage sweep uses. Never 0, because an empty stream may
+    /// still have rows for groups.
     pub(in crate::storage::rows) fn elements(&self) -> u64 {
         self.head.len + 1
     }
@@ -153,7 +155,7 @@ fn with_id(mut prefix: Vec<u8>, id: StreamId) -> Vec<u8> {
     prefix
 }
 
-/// Rows of a range of ids under a prefix.
+/// Returns the rows under `prefix` for a range of IDs.
 fn id_rows(prefix: &[u8], range: IdRange) -> RowRange {
     let start = with_id(prefix.to_vec(), range.start);
     let end = match range.end.next() {
@@ -163,7 +165,7 @@ fn id_rows(prefix: &[u8], range: IdRange) -> RowRange {
     RowRange { start, end }
 }
 
-/// The id that a row ends with.
+/// Decodes the ID at the end of a row key.
 pub(super) fn id_of(row: &[u8]) -> StorageResult<StreamId> {
     match row.last_chunk() {
         Some(bytes) => Ok(StreamId::from_bytes(*bytes)),
@@ -202,16 +204,17 @@ pub(super) fn decode_node(master: StreamId, value: &[u8]) -> StorageResult<NodeM
 
 // ---- groups ----
 
-/// A group, with what its rows need.
+/// The decoded row of a group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct GroupRow {
     pub(super) head: GroupHead,
     pub(super) next_consumer: u64,
-    /// The first id that is pending, if any is.
+    /// The smallest pending ID. Meaningless if nothing is pending.
     pub(super) first: StreamId,
-    /// With an index: the first rank of each of its queues, or the highest possible if that is empty.
+    /// `Some` if the group has a rank index: the first rank of each of its two queues, or the highest possible rank for
+    /// an empty queue.
     pub(super) fronts: Option<[Rank; 2]>,
-    /// How many pending entries each queue of the index omits.
+    /// The number of pending entries that each queue of the index omits.
     pub(super) omitted: [u64; 2],
 }
 
@@ -249,27 +252,26 @@ impl GroupRow {
     }
 }
 
-/// The row of a name under a prefix.
 fn name_row(mut prefix: Vec<u8>, name: &[u8]) -> Vec<u8> {
     push_part(&mut prefix, name);
     prefix
 }
 
-/// The value of a name's row.
+/// Encodes the value of the row that maps a name to a group or consumer ID.
 pub(super) fn name_value(number: u64, name: &[u8]) -> Vec<u8> {
     let mut value = number.to_be_bytes().to_vec();
     value.extend_from_slice(&index_value(name));
     value
 }
 
-/// Number and name of a row under a prefix.
+/// Decodes the ID and the name of such a name row.
 pub(super) fn split_name<'r>(prefix_bytes: usize, row: &'r [u8], value: &'r [u8]) -> StorageResult<(u64, &'r [u8])> {
     let mut parts = Parts::new(value, "name in a stream");
     let number = parts.u64()?;
     Ok((number, index_name(row.get(prefix_bytes..).unwrap_or_default(), parts.rest)))
 }
 
-/// The number in the value of a name's row.
+/// Decodes the group or consumer ID in the value of a name row.
 pub(super) fn number_of(value: &[u8]) -> StorageResult<u64> {
     Parts::new(value, "name in a stream").u64()
 }
@@ -278,7 +280,7 @@ pub(super) fn group_name_row(version: u64, name: &[u8]) -> Vec<u8> {
     name_row(tagged(version, GROUP_NAME), name)
 }
 
-/// Start of the rows of groups' names.
+/// Returns the prefix of the rows of group names.
 pub(super) fn group_names(version: u64) -> Vec<u8> {
     tagged(version, GROUP_NAME)
 }
@@ -289,14 +291,14 @@ fn in_group(version: u64, GroupId(group): GroupId, tag: u8) -> Vec<u8> {
     row
 }
 
-/// Start of all rows of a group but that of its name.
+/// Returns the prefix of all rows of a group, except for its name row.
 pub(in crate::storage::rows) fn group_prefix(version: u64, group: u64) -> Vec<u8> {
     let mut row = tagged(version, GROUP);
     row.extend_from_slice(&group.to_be_bytes());
     row
 }
 
-/// The stream's version and the group, if a row of a stream is one of a group.
+/// Returns the stream's version and the group's ID, if this row of a stream belongs to a group.
 pub(in crate::storage::rows) fn group_of_row(row: &[u8]) -> Option<(u64, u64)> {
     let (version, rest) = row.get(1..)?.split_first_chunk()?;
     let group = rest.strip_prefix(&[GROUP])?.first_chunk()?;
@@ -338,12 +340,12 @@ pub(super) fn rank_row(version: u64, group: GroupId, rank: Rank) -> Vec<u8> {
     row
 }
 
-/// The rows of a group's index from a rank on.
+/// Returns the rows of a group's rank index, starting at `first`.
 pub(super) fn rank_rows(version: u64, group: GroupId, first: Rank) -> RowRange {
     RowRange { start: rank_row(version, group, first), ..RowRange::with_prefix(in_group(version, group, RANK)) }
 }
 
-/// The rank that a row ends with.
+/// Decodes the rank at the end of a row key.
 pub(super) fn rank_of(row: &[u8]) -> StorageResult<Rank> {
     match row.last_chunk() {
         Some(bytes) => Ok(Rank(*bytes)),
@@ -353,11 +355,11 @@ pub(super) fn rank_of(row: &[u8]) -> StorageResult<Rank> {
 
 // ---- consumers ----
 
-/// A consumer, with what its rows need.
+/// The decoded row of a consumer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ConsumerRow {
     pub(super) head: ConsumerHead,
-    /// The first id that is pending, if any is.
+    /// The smallest pending ID. Meaningless if nothing is pending.
     pub(super) first: StreamId,
     pub(super) name: Vec<u8>,
 }
@@ -388,7 +390,7 @@ pub(super) fn consumer_name_row(version: u64, group: GroupId, name: &[u8]) -> Ve
     name_row(consumer_names(version, group), name)
 }
 
-/// Start of the rows of consumers' names.
+/// Returns the prefix of the rows of a group's consumer names.
 pub(super) fn consumer_names(version: u64, group: GroupId) -> Vec<u8> {
     in_group(version, group, CONSUMER_NAME)
 }
@@ -415,7 +417,6 @@ pub(super) fn consumer_pending_rows(version: u64, group: GroupId, consumer: Cons
 
 // ---- producers ----
 
-/// The row of a key of the producers' table.
 pub(super) fn producer_row(version: u64, key: &[u8]) -> Vec<u8> {
     let mut row = tagged(version, PRODUCERS);
     row.extend_from_slice(key);

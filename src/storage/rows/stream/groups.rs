@@ -1,4 +1,4 @@
-//! Changing a stream that is kept as rows: its groups, their consumers, and what is pending.
+//! Edits the groups, consumers and pending entries of a stream stored as rows.
 
 use super::edit::RowStreamEdit;
 use super::format::{
@@ -15,13 +15,13 @@ use crate::storage::streams::{
 use crate::types::{StreamId, UnixMs};
 
 impl RowStreamEdit<'_> {
-    /// The row of a group, to change it.
+    /// Returns a group's buffered row, loading it if needed.
     pub(super) fn group_mut(&mut self, group: GroupId) -> StorageResult<&mut GroupRow> {
         let row = self.view().group_row(group)?;
         Ok(self.changed.groups.entry(group).or_insert(row))
     }
 
-    /// The row of a consumer, to change it.
+    /// Returns a consumer's buffered row, loading it if needed.
     pub(super) fn consumer_mut(&mut self, group: GroupId, consumer: ConsumerId) -> StorageResult<&mut ConsumerRow> {
         if !self.changed.consumers.contains_key(&(group, consumer)) {
             let row = self.view().consumer_row(group, consumer)?;
@@ -30,7 +30,7 @@ impl RowStreamEdit<'_> {
         Ok(self.changed.consumers.get_mut(&(group, consumer)).expect("it was just put there"))
     }
 
-    /// Writes the rows of groups and consumers that were changed.
+    /// Writes the buffered rows of groups and consumers, after recomputing any stale first IDs and ranks.
     pub(super) fn write_groups(&mut self) -> StorageResult<()> {
         for (group, consumer) in std::mem::take(&mut self.changed.stale) {
             let first = self.first_pending(Owner { group, consumer })?;
@@ -52,7 +52,7 @@ impl RowStreamEdit<'_> {
         Ok(())
     }
 
-    /// The first id that is pending with an owner.
+    /// Returns the smallest pending ID of a group or consumer.
     fn first_pending(&self, owner: Owner) -> StorageResult<StreamId> {
         let mut first = StreamId::MIN;
         self.view().pending_ids(owner, IdRange::ALL, |id, _| {
@@ -77,7 +77,7 @@ impl RowStreamEdit<'_> {
         Ok(id)
     }
 
-    /// Removes a group's name; its rows are garbage.
+    /// Removes a group's name row, and marks its other rows as garbage.
     pub(super) fn drop_group(&mut self, group: GroupId, name: &[u8]) -> StorageResult<()> {
         self.changed.groups.remove(&group);
         self.changed.consumers.retain(|(of, _), _| *of != group);
@@ -187,7 +187,7 @@ impl RowStreamEdit<'_> {
         Ok(true)
     }
 
-    /// Adds a group of an object.
+    /// Adds a group from an object, with its consumers and pending entries.
     pub(super) fn fill_group(&mut self, group: &StreamGroup) -> StorageResult<()> {
         let id = self.add_group(&group.name, group.last_id, group.entries_read)?;
         let mut consumers = Vec::with_capacity(group.consumers.len());

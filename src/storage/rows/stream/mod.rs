@@ -1,4 +1,4 @@
-//! One stream as rows.
+//! Streams stored as rows.
 
 mod edit;
 mod format;

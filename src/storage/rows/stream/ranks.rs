@@ -1,4 +1,5 @@
-//! The index of a group's pending entries in the order of claiming, as rows.
+//! The rank index, which lists a group's pending entries in the order in which they are claimed. It has two queues:
+//! released entries, then entries with a consumer.
 
 use super::edit::RowStreamEdit;
 use super::format::{GroupRow, rank_of, rank_row, rank_rows};
@@ -8,13 +9,13 @@ use crate::storage::streams::pending::Rank;
 use crate::storage::streams::{GroupId, IdRange, Owner, StreamView};
 use crate::types::StreamId;
 
-/// How many ranks the index has of released entries, and how many of those with a consumer.
+/// Returns the number of index rows in each queue.
 fn queue_lengths(GroupRow { head, omitted, .. }: &GroupRow) -> [u64; 2] {
     [head.released - omitted[0], head.pending - head.released - omitted[1]]
 }
 
 impl RowStream<'_> {
-    /// Visits the `left` ranks from `front` on, which are of one queue. Returns whether `visit` wants more.
+    /// Visits the `left` ranks of one queue, starting at `front`. Returns false if `visit` stopped the scan.
     fn walk_queue(
         &self,
         group: GroupId,
@@ -23,7 +24,7 @@ impl RowStream<'_> {
     ) -> StorageResult<bool> {
         let mut goes_on = true;
         if left > 0 {
-            // Behind the last one there may be tombstones only.
+            // Stop after the last rank, to avoid scanning any tombstones that follow it.
             self.reads.walk(&rank_rows(self.version, group, front), &mut |row, _| {
                 left -= 1;
                 goes_on = visit(rank_of(row)?)?;
@@ -37,7 +38,7 @@ impl RowStream<'_> {
         Ok(self.reads.get_with(&rank_row(self.version, group, rank), |_| Ok(()))?.is_some())
     }
 
-    /// Visits the index of a group. Returns false if it has none.
+    /// Visits a group's rank index. Returns false if the group has none.
     pub(super) fn walk_ranks(
         &self,
         group: GroupId,
@@ -55,7 +56,7 @@ impl RowStream<'_> {
 }
 
 impl RowStreamEdit<'_> {
-    /// Builds the index of a group that has none.
+    /// Builds a group's rank index, unless it has one.
     pub(super) fn build_ranks(&mut self, group: GroupId) -> StorageResult<()> {
         let row = self.group_mut(group)?;
         if row.fronts.is_some() {
@@ -70,7 +71,7 @@ impl RowStreamEdit<'_> {
         ranks.into_iter().try_for_each(|rank| self.move_rank(group, None, Some(rank)))
     }
 
-    /// Takes an entry that stays pending out of the index.
+    /// Removes an entry from the index, although it stays pending.
     pub(super) fn drop_rank(&mut self, group: GroupId, id: StreamId) -> StorageResult<()> {
         let Some(pending) = self.pending_entry(group, id)? else { return Ok(()) };
         if self.group_mut(group)?.fronts.is_some() {
@@ -81,7 +82,7 @@ impl RowStreamEdit<'_> {
         Ok(())
     }
 
-    /// Takes a pending entry from its old rank to its new one, if the group has an index.
+    /// Moves a pending entry from its old rank to its new one, if the group has an index.
     pub(super) fn move_rank(&mut self, group: GroupId, old: Option<Rank>, new: Option<Rank>) -> StorageResult<()> {
         let omitted = self.group_mut(group)?.omitted;
         if let Some(old) = old
@@ -107,7 +108,7 @@ impl RowStreamEdit<'_> {
         Ok(())
     }
 
-    /// Finds the first rank of both queues of a group.
+    /// Recomputes the first rank of both queues of a group.
     pub(super) fn find_fronts(&mut self, group: GroupId) -> StorageResult<()> {
         let row = *self.group_mut(group)?;
         let Some(bounds) = row.fronts else { return Ok(()) };

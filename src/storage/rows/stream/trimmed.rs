@@ -1,7 +1,7 @@
-//! Entries that a long trim has left to the sweep, so that its memory does not grow with their number.
+//! Lets a long trim leave its entries to the garbage sweep, so that its memory use does not grow with their number.
 //!
-//! Their rows, and those of their nodes, lie before the stream's first entry and its node, where no read of entries looks. Whatever
-//! walks all rows of a stream skips [`RowStream::trimmed_rows`].
+//! The rows of these entries and their nodes lie before the stream's first entry and first node, where reads never
+//! look. Code that scans all rows of a stream must skip [`RowStream::trimmed_rows`].
 
 use super::edit::RowStreamEdit;
 use super::format::{decode_node, entry_row, entry_rows, id_of, node_row, node_rows};
@@ -12,17 +12,17 @@ use crate::storage::rows::format::{Garbage, RowRange, after_row};
 use crate::storage::streams::{IdRange, NodeMark};
 use crate::types::StreamId;
 
-/// Rows in the overlay from which a trim adds no more.
+/// Once the overlay has this many rows, a trim leaves whole nodes to the sweep.
 const OVERLAY_MAX_ROWS: usize = 1 << 16;
 
-/// The rows of the entries and nodes up to an id, in order.
+/// Returns the row ranges of the entries and of the nodes up to and including `end`, in that order.
 pub(in crate::storage::rows) fn rows_up_to(version: u64, end: StreamId) -> [RowRange; 2] {
     let ids = IdRange { start: StreamId::MIN, end };
     [entry_rows(version, ids), node_rows(version, ids)]
 }
 
 impl RowStream<'_> {
-    /// The ranges in which rows may wait for the sweep, in order.
+    /// Returns the sorted ranges that may hold trimmed rows that have not been swept yet.
     pub(in crate::storage::rows) fn trimmed_rows(&self) -> StorageResult<[RowRange; 2]> {
         let [mut entries, mut nodes] = rows_up_to(self.version, StreamId::MAX);
         if self.state.head.len > 0 {
@@ -33,7 +33,7 @@ impl RowStream<'_> {
         Ok([entries, nodes])
     }
 
-    /// The node after one that has a row.
+    /// Returns the node that follows the one with this master ID, which must not be the current tail.
     fn node_after(&self, master: StreamId) -> StorageResult<Option<NodeMark>> {
         let mut next = Some(self.state.tail).filter(|tail| tail.live > 0);
         let mut rows = node_rows(self.version, IdRange::ALL);
@@ -51,7 +51,7 @@ impl RowStreamEdit<'_> {
         self.engine.overlay.len() >= OVERLAY_MAX_ROWS && self.engine.level >= Level::SWEPT_TRIMS
     }
 
-    /// Moves the beginning of the stream past its first node, and changes no row.
+    /// Advances the start of the stream past its first node, without deleting any rows.
     pub(super) fn abandon_first_node(&mut self, node: &NodeMark) -> StorageResult<()> {
         if self.state.tail.live > 0 && self.state.tail.master == node.master {
             self.state.tail = NodeMark::default();
@@ -73,21 +73,21 @@ impl RowStreamEdit<'_> {
         Ok(())
     }
 
-    /// Must end each trim.
+    /// Marks the abandoned entries as garbage. Must be called at the end of each trim.
     pub(super) fn note_abandoned(&mut self) {
         if let Some(IdRange { start, end }) = self.abandoned.take() {
             self.engine.note_garbage(Garbage::Trimmed(self.version, end), entry_row(self.version, start));
         }
     }
 
-    /// Removes what waits for the sweep in an empty stream whose ids will be used again.
+    /// Immediately deletes the trimmed rows of an empty stream whose IDs are about to be reused.
     pub(super) fn sweep_now(&mut self) -> StorageResult<()> {
         let [first, last] = [StreamId::MIN, StreamId::MAX].map(|id| Garbage::Trimmed(self.version, id).row());
         let garbage = RowRange { start: first, end: after_row(&last) };
         for (_, garbage) in self.engine.collect_rows(&garbage, usize::MAX, |row, _| Garbage::decode(row))? {
             self.engine.forget_garbage(&garbage);
         }
-        // A fork does not see the garbage rows of its engine.
+        // Delete by ID range, not by garbage row, because a fork does not see its engine's garbage rows.
         for rows in rows_up_to(self.version, StreamId::MAX) {
             self.engine.sweep_rows(rows, false, usize::MAX)?;
         }

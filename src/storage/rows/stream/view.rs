@@ -1,4 +1,4 @@
-//! Reading a stream that is kept as rows.
+//! Reads a stream stored as rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,18 +18,17 @@ use crate::storage::streams::{
 use crate::storage::{StorageError, StorageResult};
 use crate::types::StreamId;
 
-/// Rows of groups and consumers that an edit has changed and not yet written.
+/// The rows of groups and consumers that an edit has changed but not yet written.
 #[derive(Default)]
 pub(super) struct Changed {
     pub(super) groups: BTreeMap<GroupId, GroupRow>,
     pub(super) consumers: BTreeMap<(GroupId, ConsumerId), ConsumerRow>,
-    /// Groups, and consumers of groups, whose first pending id is only a lower bound.
+    /// The groups and consumers whose first pending ID is only a lower bound.
     pub(super) stale: BTreeSet<(GroupId, Option<ConsumerId>)>,
     /// Groups whose first ranks are only lower bounds.
     pub(super) stale_fronts: BTreeSet<GroupId>,
 }
 
-/// A read view of a stream kept as rows.
 pub(in crate::storage::rows) struct RowStream<'r> {
     pub(super) reads: Merged<'r>,
     pub(super) version: u64,
@@ -41,7 +40,7 @@ fn missing(what: &'static str) -> StorageError {
     StorageError::Corrupt { what, detail: "a row is missing".to_owned() }
 }
 
-/// Fields and values of an entry's row.
+/// Decodes the fields and values in an entry's row.
 fn decode_fields<'r>(value: &'r [u8], fields: &mut Vec<(&'r [u8], &'r [u8])>) -> StorageResult<()> {
     let mut reader = Reader::new(value, "entry of a stream");
     let count = reader.varint()?;
@@ -56,13 +55,13 @@ impl<'r> RowStream<'r> {
         Self { reads, version, state, changed: None }
     }
 
-    /// The part of a range that entries can be in.
+    /// Clamps a range to the stream's first and last ID.
     fn clip(&self, range: IdRange) -> IdRange {
         let head = &self.state.head;
         IdRange { start: range.start.max(head.first), end: range.end.min(head.last) }
     }
 
-    /// Calls `visit` with the id of each entry of a range, in order.
+    /// Visits the ID of each entry in a range, in order.
     pub(super) fn ids(&self, range: IdRange, mut visit: impl FnMut(StreamId) -> bool) -> StorageResult<()> {
         if self.state.head.len == 0 {
             return Ok(());
@@ -70,7 +69,7 @@ impl<'r> RowStream<'r> {
         self.reads.walk(&entry_rows(self.version, self.clip(range)), &mut |row, _| Ok(visit(id_of(row)?)))
     }
 
-    /// The node that an id belongs to, if there is an entry at or before it.
+    /// Returns the last node whose master ID is at most `id`.
     pub(super) fn node_of(&self, id: StreamId) -> StorageResult<Option<NodeMark>> {
         let tail = &self.state.tail;
         if tail.live > 0 && tail.master <= id {
@@ -85,7 +84,6 @@ impl<'r> RowStream<'r> {
         Ok(found)
     }
 
-    /// The row of a group.
     pub(super) fn group_row(&self, group: GroupId) -> StorageResult<GroupRow> {
         if let Some(row) = self.changed.and_then(|changed| changed.groups.get(&group)) {
             return Ok(*row);
@@ -94,7 +92,6 @@ impl<'r> RowStream<'r> {
         row.ok_or_else(|| missing("group of a stream"))
     }
 
-    /// The row of a consumer.
     pub(super) fn consumer_row(&self, group: GroupId, consumer: ConsumerId) -> StorageResult<ConsumerRow> {
         if let Some(row) = self.changed.and_then(|changed| changed.consumers.get(&(group, consumer))) {
             return Ok(row.clone());
@@ -103,7 +100,7 @@ impl<'r> RowStream<'r> {
         row.ok_or_else(|| missing("consumer of a stream"))
     }
 
-    /// Calls `visit` with the ids that are pending with an owner, in order.
+    /// Visits the pending IDs of a group or consumer in order, each with its row's value.
     pub(super) fn pending_ids(
         &self,
         owner: Owner,
@@ -128,14 +125,14 @@ impl<'r> RowStream<'r> {
             None => pending_rows(self.version, owner.group, range),
             Some(consumer) => consumer_pending_rows(self.version, owner.group, consumer, range),
         };
-        // Behind the last one there may be tombstones only.
+        // Stop after the last pending entry, to avoid scanning any tombstones that follow it.
         self.reads.walk(&rows, &mut |row, value| {
             left -= 1;
             Ok(visit(id_of(row)?, value)? && left > 0)
         })
     }
 
-    /// Calls `visit` with name and number of the rows under a prefix.
+    /// Visits the name and ID in each name row under `prefix`.
     fn names(&self, prefix: Vec<u8>, visit: &mut dyn FnMut(&[u8], u64) -> StorageResult<bool>) -> StorageResult<()> {
         let prefix_bytes = prefix.len();
         self.reads.walk(&RowRange::with_prefix(prefix), &mut |row, value| {

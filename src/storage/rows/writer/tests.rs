@@ -1,4 +1,4 @@
-//! Batches that are held, or fail, at the point where they sync the log.
+//! Tests that block or fail a background batch at its log sync.
 
 use std::path::Path;
 use std::sync::mpsc::{self, Receiver, Sender};
@@ -15,7 +15,8 @@ use crate::types::Db;
 const BATCH_KEYS: u32 = 100;
 const PAUSE: std::time::Duration = std::time::Duration::from_millis(2);
 
-/// An engine whose commits each wait for the result of their log sync. They succeed once the sender is dropped.
+/// Opens an engine whose commits each wait for the test to send the result of their log sync. They succeed once the
+/// sender is dropped.
 fn open_held(path: &Path) -> (RowEngine, Sender<io::Result<()>>) {
     let (sender, results): (_, Receiver<io::Result<()>>) = mpsc::channel();
     let results = Mutex::new(results);
@@ -32,7 +33,7 @@ fn get(engine: &RowEngine, key: u32) -> Option<Vec<u8>> {
     engine.string(at(&key.to_be_bytes()), NOW).unwrap().map(|value| value.into_bytes().into_owned())
 }
 
-/// Entry 1 is in flight. Entry 2 replaces key 0, removes key 1 and adds a key.
+/// Starts a batch with entry 1. Then commits entry 2, which replaces key 0, removes key 1 and adds a key.
 fn two_entries(engine: &mut RowEngine) {
     set(engine, 0..BATCH_KEYS, b"old");
     engine.commit(1).unwrap();
@@ -141,7 +142,7 @@ fn a_failed_batch_is_reported_and_loses_nothing() {
         let (mut engine, log) = open_held(dir.path());
         two_entries(&mut engine);
         let is_full = kind == io::ErrorKind::StorageFull;
-        // On a full disk the next entry tries again, and so does the ticker.
+        // On a full disk, the next entry retries, and so does the ticker.
         (0..if is_full { 3 } else { 1 }).for_each(|_| log.send(Err(kind.into())).unwrap());
         drop(log);
         wait_for_end(&engine);
@@ -183,7 +184,7 @@ fn near_the_end_of_the_map_the_entry_that_does_not_fit_gets_the_error() {
 
 #[test]
 fn a_filling_overlay_asks_for_a_bounded_number_of_pauses() {
-    // The room depends on the number of writers in the process.
+    // The overlay's capacity depends on the number of writers in the process.
     if crate::own_process::ran_in_own_process() {
         return;
     }

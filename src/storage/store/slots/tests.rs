@@ -1,4 +1,4 @@
-//! Hidden slots, images, loading and clearing, on every engine.
+//! Tests of hiding, imaging, loading and clearing slots, on every engine.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -20,14 +20,14 @@ use crate::types::rng::Rng;
 use crate::types::slot::slot_of;
 use crate::types::{Db, SLOT_COUNT, Slot, SlotSet, StreamId, UnixMs};
 
-/// The time of writes. Nothing is due then.
+/// The time of writes, before anything expires.
 const EARLY: UnixMs = UnixMs(1000);
-/// When some keys and fields expire.
+/// The expiry of some keys and fields.
 const SOON: UnixMs = UnixMs(2000);
 const LATE: UnixMs = UnixMs(3000);
 const DATABASES: [Db; 2] = [Db(0), Db(3)];
 
-/// A store with one engine, and its place in a log.
+/// A store with one engine, and its last log index.
 struct Replica {
     store: Store,
     kind: EngineKind,
@@ -47,7 +47,7 @@ impl Replica {
         Self { store, kind, index, directory }
     }
 
-    /// The same after a snapshot and a restart.
+    /// Takes a snapshot and restarts the replica from it.
     fn restarted(mut self) -> Self {
         let chunks = snapshot(self.store.hash_engine_mut());
         if let Some(sync) = self.engine().prepare_sync().unwrap() {
@@ -98,7 +98,7 @@ impl Replica {
         assert!(!self.store.has_keys_in(&SlotSet::all()).unwrap());
         if let Some(engine) = self.store.row_engine_mut(self.kind as u8) {
             while engine.sweep(1000).unwrap() > 0 {}
-            // Ranges that are to be removed go with the next write.
+            // Pending range deletions are applied with the next write to the files.
             engine.prepare_sync().unwrap();
             for tag in *b"KSENGXY" {
                 assert_eq!(engine.rows_tagged(tag), 0, "rows with tag {}", char::from(tag));
@@ -107,7 +107,7 @@ impl Replica {
     }
 }
 
-/// Scattered slots, the first and the last among them, with that of the tag `{t}`.
+/// Returns scattered slots, including the first, the last, and the slot of the tag `{t}`.
 fn some_slots() -> SlotSet {
     let is_wanted = |slot: &u16| slot % 1000 < 500;
     (0..SLOT_COUNT).filter(is_wanted).map(Slot).chain([slot_of(b"t")]).collect()
@@ -117,7 +117,7 @@ fn names(count: usize, bytes: usize) -> Vec<Vec<u8>> {
     (0..count).map(|number| format!("{number:x>bytes$}").into_bytes()).collect()
 }
 
-/// Writes a value of each kind, with `count` elements of `bytes` bytes. Returns the keys.
+/// Writes a value of each core type, with `count` elements of `bytes` bytes. Returns the keys.
 fn write_values(engine: &mut dyn Engine, db: Db, prefix: &str, count: usize, bytes: usize) -> Vec<Vec<u8>> {
     let kinds = ["string", "edited", "number", "hash", "expiring", "list", "set", "zset", "stream"];
     let keys = kinds.map(|kind| format!("{prefix}{kind}").into_bytes());
@@ -152,7 +152,7 @@ fn write_values(engine: &mut dyn Engine, db: Db, prefix: &str, count: usize, byt
     keys.into()
 }
 
-/// Small values in many slots and two databases, and long names.
+/// Writes small values to many slots of two databases, some with long names.
 fn write_small(replica: &mut Replica) -> Vec<(Db, Vec<u8>)> {
     let mut keys = Vec::new();
     for (number, db) in (0..12).zip(DATABASES.into_iter().cycle()) {
@@ -163,13 +163,13 @@ fn write_small(replica: &mut Replica) -> Vec<(Db, Vec<u8>)> {
     keys
 }
 
-/// Values of several chunks each, in the slot of `{t}`.
+/// Writes values that each span several chunks, in the slot of `{t}`.
 fn write_large(replica: &mut Replica) -> Vec<(Db, Vec<u8>)> {
     let keys = replica.write(|engine| write_values(engine, Db(0), "{t}", 1000, 600));
     keys.into_iter().map(|key| (Db(0), key)).collect()
 }
 
-/// Everything that commands can see of a key, the order of elements and a draw of SPOP included.
+/// Returns what commands can observe of a key, including the order of its elements and some random members.
 fn looks_of(replica: &mut Replica, (db, key): &(Db, Vec<u8>)) -> impl PartialEq + use<> {
     let (engine, at) = (replica.engine(), Address::new(*db, key));
     let mut drawn = Vec::new();
@@ -180,7 +180,7 @@ fn looks_of(replica: &mut Replica, (db, key): &(Db, Vec<u8>)) -> impl PartialEq 
     (engine.object(at, EARLY).unwrap(), engine.encoding(at, EARLY).unwrap(), drawn)
 }
 
-/// Sweeps one key and one field at a time. Returns what went, in order.
+/// Sweeps one key and one field at a time. Returns the removed ones, in order.
 fn sweep(replica: &mut Replica, now: UnixMs) -> Vec<(Db, Vec<u8>, Vec<u8>)> {
     let mut gone = Vec::new();
     while replica.store.has_due(now) {
@@ -205,7 +205,7 @@ fn an_image_beside_writes_gives_the_values_of_its_moment() {
         source = source.restarted();
         let digest = digest_slots(&source.store, &slots, EARLY).unwrap();
         let looks: Vec<_> = keys.iter().map(|key| looks_of(&mut source, key)).collect();
-        // The target has used versions that the source has too.
+        // Make the target use versions that the source also uses.
         let own = target.write(|engine| write_values(engine, Db(0), "{h}", 3, 2));
         assert!(!slots.contains(slot_of(&own[0])));
         let own_digest = digest_store(&target.store, EARLY).unwrap();
@@ -230,7 +230,8 @@ fn an_image_beside_writes_gives_the_values_of_its_moment() {
         for (key, looks) in keys.iter().zip(looks) {
             assert!(looks_of(&mut target, key) == looks, "{kind} {}", key.1.escape_ascii());
         }
-        // The image has counted the slots, as they were before the writes.
+        // Reading the image has counted the slots as of before the writes, and the counts must include those writes
+        // too.
         let mut walked = 0;
         let mut count = |_: &dyn Engine, _: Address<'_>| {
             walked += 1;
@@ -259,7 +260,7 @@ fn loaded_keys_and_fields_expire_as_at_the_source() {
     }
 }
 
-/// The keys that walks meet. All kinds of walks agree.
+/// Returns the visible keys, and asserts that all ways of iterating agree.
 fn visible_keys(replica: &mut Replica, db: Db) -> BTreeSet<Vec<u8>> {
     let engine = replica.engine();
     let (mut all, mut scanned, mut ranged) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
@@ -361,7 +362,7 @@ fn counts_and_sweeps_follow_a_model_while_slots_come_and_go() {
                     model.retain(|key, _| !gone.contains(key));
                 }
                 _ => {
-                    // Some expire before keys that a sweep has stepped over.
+                    // Some expiries are earlier than those of keys that a sweep has already skipped.
                     let expires_at = (rng.below(4) > 0).then(|| UnixMs(now.0 + rng.below(600) as i64 - 200));
                     replica.write(|engine| engine.put_object(at, Object::String(key.clone()), expires_at)).unwrap();
                     model.insert(key, expires_at);
@@ -390,7 +391,7 @@ fn clearing_is_bounded_and_leaves_no_row() {
     for kind in EngineKind::ALL {
         let (slots, mut source, mut target) = (SlotSet::all(), Replica::new(kind), Replica::new(kind));
         let keys = write_small(&mut source);
-        // The rows of a destroyed group are still there when the image is taken.
+        // The rows of the destroyed group have not been swept when the image is taken.
         let stream = Address::new(keys[8].0, &keys[8].1);
         let destroyed = source.engine().edit_stream(stream, EARLY, false, &mut |stream| {
             let (group, _) = stream.group(b"a")?.unwrap();
@@ -487,7 +488,7 @@ fn rows_that_are_copied_from_another_replica_stay_hidden() {
     }
 }
 
-/// With `KEEP_FIXTURE` set, this writes the chunks of the present version first.
+/// With `KEEP_FIXTURE` set, this first rewrites the fixtures in the current format.
 #[test]
 fn chunks_of_version_1_are_loaded() {
     for kind in EngineKind::ALL {
@@ -524,7 +525,7 @@ fn wrong_and_damaged_chunks_are_refused() {
                 refuses(&mut target, &slots, &damaged) && refuses(&mut target, &slots, &chunk[..at]),
                 "{kind} {at}"
             );
-            // Damage under a good checksum may pass, but what was loaded can be cleared.
+            // Corruption under a valid checksum may go undetected, but whatever was loaded must be clearable.
             damaged.truncate(body.len());
             let _ = target.store.load_slots(&slots, &seal(damaged, kind));
             target.store.clear_slots(&slots, None, 100).unwrap();

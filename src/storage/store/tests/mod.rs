@@ -1,4 +1,4 @@
-//! Forks and savepoints, on every engine.
+//! Tests of forks and savepoints, on every engine.
 
 mod writes;
 
@@ -17,7 +17,7 @@ use crate::types::rng::Rng;
 use crate::types::slot::slot_of;
 use crate::types::{Db, SlotSet, UnixMs};
 
-/// Nothing is due then.
+/// A time before anything expires.
 const EARLY: UnixMs = UnixMs(0);
 const ROUNDS: u64 = 40;
 
@@ -30,7 +30,7 @@ fn open(kind: EngineKind, path: &Path) -> Store {
     Store::open(path, rules(kind), &EncodingSettings::default(), &options).unwrap()
 }
 
-/// In the hash engine large values have pages.
+/// The hash engine gets larger values, so that they are split into pages.
 fn writes_for(kind: EngineKind) -> Writes {
     Writes { tag: "a", large: if kind == EngineKind::Hash { 9000 } else { 400 } }
 }
@@ -39,7 +39,7 @@ fn time_of(round: u64) -> UnixMs {
     UnixMs(1000 + 300 * round as i64)
 }
 
-/// A store with one engine and large values, and its place in a log.
+/// A store with one engine and large values, and its last log index.
 struct Replica {
     store: Store,
     index: u64,
@@ -62,7 +62,7 @@ impl Replica {
         result
     }
 
-    /// Removes what is due, and names it.
+    /// Removes the expired keys and fields, and returns their names.
     fn sweep(&mut self, now: UnixMs) -> Vec<(Db, Vec<u8>)> {
         self.entry(|store| {
             let (engine, mut gone) = (store.engine_mut(Db(0), b""), Vec::new());
@@ -73,10 +73,10 @@ impl Replica {
     }
 }
 
-/// A value with its elements in their order, its expiry and its encoding.
+/// A value with its elements in order, its expiry and its encoding.
 type Value = (Option<(Object, Option<UnixMs>)>, Option<&'static str>);
 
-/// The values of the keys, due ones included.
+/// Returns the values of all keys, including expired ones.
 fn values(store: &Store, writes: Writes) -> Vec<Value> {
     let mut values = Vec::new();
     for (db, key) in writes.keys() {
@@ -86,7 +86,7 @@ fn values(store: &Store, writes: Writes) -> Vec<Value> {
     values
 }
 
-/// The digest, the order of the keys, their counts, and the earliest expiries.
+/// Formats the digest, the order of the keys, their counts, and the earliest expiries.
 fn summary(store: &Store) -> String {
     let engine = store.engine(Db(0), b"");
     let mut keys = Vec::new();
@@ -128,7 +128,7 @@ fn a_fork_answers_as_the_real_store_and_leaves_it_alone() {
             }
             assert!(values(&real.store, writes) == before, "{kind}, round {round}: the real store has changed");
 
-            // This one is used only after the real store has changed its keys.
+            // This fork is used only after the real store has changed the keys.
             let mut late = fork_of(&real.store, writes);
             for (&seed, tried) in seeds.iter().zip(&tried) {
                 assert_eq!(real.entry(|store| writes.run(store, seed, now)), *tried, "{kind}, round {round}");
@@ -226,7 +226,7 @@ fn a_store_that_rolls_back_is_like_one_that_never_wrote() {
                 assert_eq!(replica.sweep(now), twin.sweep(now), "{kind}, round {round}");
             }
         }
-        // All accounts of bytes must come out even.
+        // The memory accounting must return to zero.
         replica.entry(|store| store.clear_slots(&SlotSet::all(), None, usize::MAX).unwrap());
         assert_eq!(replica.store.hash.data_bytes(), 0);
     }

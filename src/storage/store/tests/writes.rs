@@ -1,4 +1,4 @@
-//! Seeded writes of every type, on small and large values.
+//! Seeded random writes to small and large values of every core type.
 
 use crate::storage::store::Store;
 use crate::storage::streams::{Holder, IdRange, Pending, StreamEdit, Threshold, Trim};
@@ -10,12 +10,12 @@ pub(super) const DATABASES: [Db; 2] = [Db(0), Db(3)];
 const TYPES: [&str; 6] = ["string", "hash", "set", "zset", "list", "stream"];
 const KEYS_PER_TYPE: u64 = 2;
 
-/// Writes to the keys of one slot.
+/// A generator of writes to the keys of one slot.
 #[derive(Clone, Copy)]
 pub(super) struct Writes {
     /// The hash tag of the keys.
     pub(super) tag: &'static str,
-    /// Elements of a large value.
+    /// Number of elements in a large value.
     pub(super) large: u64,
 }
 
@@ -28,7 +28,7 @@ impl Writes {
         format!("{{{}}}{kind}{number}", self.tag).into_bytes()
     }
 
-    /// All keys that are written.
+    /// Returns all keys that may be written.
     pub(super) fn keys(self) -> Vec<(Db, Vec<u8>)> {
         let mut keys = Vec::new();
         for db in DATABASES {
@@ -39,7 +39,7 @@ impl Writes {
         keys
     }
 
-    /// Adds many elements to the first key of each type, or of one.
+    /// Replaces the first key of each type with a large value. `only` restricts this to one index of `TYPES`.
     pub(super) fn fill(self, store: &mut Store, only: Option<u64>, now: UnixMs) {
         for (_, kind) in (0_u64..).zip(TYPES).filter(|(number, _)| only.is_none_or(|only| only == *number)) {
             let key = self.key(kind, 0);
@@ -49,7 +49,7 @@ impl Writes {
         }
     }
 
-    /// One write; returns its result as text.
+    /// Performs one random write, and returns its result as text.
     pub(super) fn run(self, store: &mut Store, seed: u64, now: UnixMs) -> String {
         let rng = &mut Rng::new(seed);
         let kind = TYPES[rng.below(6) as usize];

@@ -1,7 +1,8 @@
 //! Reads a large stream in bounded memory.
 //!
-//! Only RESTORE can create a stream's groups exactly, but they stand behind its entries in the file. So the reader skips the entries,
-//! and the key's record is the stream without them. They are then read again, and added by XADD. XSETID restores the counters.
+//! Only RESTORE can recreate a stream's groups exactly, but in the file they follow the entries. So the reader first
+//! skips the entries, and returns the key as a stream without them. It then reads the entries again and returns them as
+//! XADD commands, followed by an XSETID that restores the counters.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read};
@@ -13,20 +14,20 @@ use super::super::super::{kinds, stream};
 use super::{FileReader, FileResult};
 use crate::types::StreamId;
 
-/// A smaller stream is restored whole, which also keeps the boundaries of its nodes.
+/// A smaller stream is restored whole, which also preserves its node boundaries.
 const WHOLE_MAX_BYTES: usize = 8 << 20;
 const PART_BYTES: usize = 256 << 10;
 const PART_COMMANDS: usize = 4096;
-/// No nodes, no entries, three IDs of 0-0, and one entry that was ever added.
+/// The start of a stream body with no nodes, no entries, three IDs of 0-0, and an `entries_added` of 1.
 const WITHOUT_ENTRIES: [u8; 9] = [0, 0, 0, 0, 0, 0, 0, 0, 1];
 
-/// Whether a value may be a stream whose entries were skipped.
+/// Returns whether an encoded value may be a stream whose entries were skipped.
 pub(crate) fn may_lack_entries(value: &[u8]) -> bool {
     let is_stream = matches!(value, [kinds::STREAM_2 | kinds::STREAM_3 | kinds::STREAM_4 | kinds::STREAM_5, ..]);
     is_stream && value[1..].starts_with(&WITHOUT_ENTRIES)
 }
 
-/// The unread nodes of a stream, and its counters.
+/// The location of a stream's unread nodes, and the stream's counters.
 pub(super) struct Skipped {
     offset: u64,
     nodes: u64,
@@ -36,7 +37,7 @@ pub(super) struct Skipped {
     added: u64,
 }
 
-/// Reads a file from an offset without moving its position.
+/// Reads a file from an offset without moving the file position.
 struct ReadAt<'f>(&'f File, u64);
 
 impl Read for ReadAt<'_> {
@@ -46,15 +47,16 @@ impl Read for ReadAt<'_> {
 }
 
 impl<R: Read> FileReader<R> {
-    /// Leaves the entries of a large stream to [`next_stream_commands`](FileReader::next_stream_commands).
+    /// Skips the entries of large streams, which [`next_stream_commands`](FileReader::next_stream_commands) then
+    /// returns.
     pub(crate) fn with_stream_entries_apart(self) -> Self {
         Self { skips_entries: true, ..self }
     }
 
-    /// Takes the nodes and the counters of a stream.
+    /// Reads the nodes and counters of a stream.
     pub(super) fn take_stream_entries(&mut self, form: u8) -> FileResult<()> {
         let (nodes, offset) = (self.length()?, self.offset);
-        // The groups of the first form get their counters from the entries.
+        // The oldest stream type cannot be split, because its groups' counters are derived from the entries.
         let may_skip = self.skips_entries && form != kinds::STREAM;
         let mut is_skipped = false;
         for _ in 0..nodes {
@@ -65,11 +67,11 @@ impl<R: Read> FileReader<R> {
             }
         }
         if !is_skipped {
-            // The length and last id; and since the second form the first id, the highest removed and a count.
+            // The length and last ID. `STREAM_2` adds the first ID, the max deleted ID and `entries_added`.
             return self.skip_lengths(if form == kinds::STREAM { 3 } else { 8 });
         }
         let (entries, last, _first, max_deleted) = (self.length()?, self.id()?, self.id()?, self.id()?);
-        // XSETID of older servers allowed counters that today's refuses.
+        // Older servers allowed XSETID to set counters that are now rejected.
         let (max_deleted, added) = (max_deleted.min(last), self.length()?.min(i64::MAX as u64).max(entries));
         self.skipped = Some(Skipped { offset, nodes, entries, last, max_deleted, added });
         self.taken.splice(1.., WITHOUT_ENTRIES);
@@ -80,14 +82,15 @@ impl<R: Read> FileReader<R> {
         Ok(StreamId::new(self.length()?, self.length()?))
     }
 
-    /// The number of entries that the last key lacks until its [commands](Self::next_stream_commands) have run.
+    /// Returns the number of entries that were skipped in the last key; see
+    /// [`next_stream_commands`](FileReader::next_stream_commands).
     pub(crate) fn skipped_entries(&self) -> Option<u64> {
         self.skipped.as_ref().map(|skipped| skipped.entries)
     }
 }
 
 impl FileReader<BufReader<File>> {
-    /// The next commands that complete the last key, if it is a stream whose entries were skipped.
+    /// Returns the next batch of commands that complete the last key, if it is a stream whose entries were skipped.
     pub(crate) fn next_stream_commands(&mut self, key: &[u8]) -> FileResult<Option<Vec<Command>>> {
         let Some(mut rest) = self.skipped.take() else { return Ok(None) };
         let mut reader = FileReader::at_start(BufReader::new(ReadAt(self.input.get_ref(), rest.offset)), self.version);

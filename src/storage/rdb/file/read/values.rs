@@ -1,6 +1,6 @@
-//! Finds the end of a value in a file.
+//! Reads the raw bytes of one value from a file, parsing only enough to find its end.
 //!
-//! Where an older form can hold the value, it gets that form. So a cluster that is not yet fully upgraded can take it.
+//! A value is converted to an older RDB type if that can represent it, so that a partly upgraded cluster can load it.
 
 use std::io::Read;
 use std::ops::Range;
@@ -11,18 +11,17 @@ use super::super::FileError;
 use super::{FileReader, FileResult, Length, Rest};
 use crate::storage::streams::ProducerLimits;
 
-/// An engine may copy a string to append a part, so their number is bounded.
+/// Maximum number of parts of a string. Bounded because an engine may copy the whole string for each append.
 const STRING_PARTS: u64 = 16;
 
 impl<R: Read> FileReader<R> {
-    /// Leaves the form and the body of a value in `taken`, or the reason in `unsupported`.
+    /// Reads a value's body into `taken`, after its type byte. Sets `unsupported` if kvorum cannot store the value.
     pub(super) fn take_value(&mut self, form: u8) -> FileResult<()> {
         self.taken.clear();
         self.taken.push(form);
         self.skip_body(form)
     }
 
-    /// Takes the body of a value, so far as to know where it ends.
     fn skip_body(&mut self, form: u8) -> FileResult<()> {
         let is_valkey = self.version == VALKEY_VERSION;
         match form {
@@ -49,7 +48,7 @@ impl<R: Read> FileReader<R> {
             kinds::VALKEY_HASH if is_valkey => self.translate_hash(Self::valkey_field),
             kinds::HASH_METADATA_RC => self.translate_hash(Self::release_candidate_field),
             kinds::HASH_LISTPACK_EX_RC if !is_valkey => {
-                // Only the earliest expiry is missing, which is a hint.
+                // Only the earliest expiry is missing, and that is just a hint.
                 self.taken[0] = kinds::HASH_LISTPACK_EX;
                 self.taken.extend_from_slice(&[0; 8]);
                 self.skip_string()
@@ -80,7 +79,8 @@ impl<R: Read> FileReader<R> {
         }
     }
 
-    /// Takes the items of a collection, or as many as make a part. `taken` has a head of so many bytes, and then `count`.
+    /// Reads the items of a collection, or enough of them for one part. `taken` must hold `head_bytes` bytes followed
+    /// by the encoded `count`.
     fn take_items(&mut self, head_bytes: usize, count: u64) -> FileResult<()> {
         let (form, start) = (self.taken[0], self.taken.len());
         for done in 0..count {
@@ -103,7 +103,7 @@ impl<R: Read> FileReader<R> {
         Ok(())
     }
 
-    /// Takes the next part of an uncompressed string of which so many `bytes` are left.
+    /// Reads the next part of an uncompressed string that has `bytes` bytes left.
     fn take_string_part(&mut self, bytes: u64, part_bytes: u64) -> FileResult<()> {
         let length = bytes.min(part_bytes);
         self.rest = (length < bytes).then_some(Rest::String { bytes: bytes - length, part_bytes });
@@ -112,25 +112,24 @@ impl<R: Read> FileReader<R> {
         self.take(length).map(drop)
     }
 
-    /// Has large collections and strings come in parts of at least this size. A key's record has the first; see [`Self::next_part`].
+    /// Splits large collections and strings into parts of at least `part_bytes`, except for the last part. A key's
+    /// record holds the first part, and [`Self::next_part`] returns the others.
     pub fn in_parts(self, part_bytes: usize) -> Self {
         Self { part_bytes, splits_all: true, ..self }
     }
 
-    /// The same only for lists, sets, sorted sets, and hashes whose fields do not expire.
+    /// Like `in_parts`, but only for lists, sets, sorted sets, and hashes without expiring fields.
     pub(crate) fn with_plain_collections_in_parts(self, part_bytes: usize) -> Self {
         Self { part_bytes, ..self }
     }
 
-    /// Whether the last key has another part.
+    /// Returns whether the last key has another part.
     pub fn has_part(&self) -> bool {
         self.rest.is_some()
     }
 
-    /// More items of the last key, as a value of the same form. Parts that nobody asks for are skipped.
-    ///
-    /// # Errors
-    /// When the file cannot be read, or is damaged.
+    /// Returns the next part of the last key, encoded as a value of the same type. `next_record` skips any unread
+    /// parts.
     pub fn next_part(&mut self) -> FileResult<Option<&[u8]>> {
         match self.rest.take() {
             None => return Ok(None),
@@ -144,7 +143,8 @@ impl<R: Read> FileReader<R> {
         Ok(Some(&self.taken))
     }
 
-    /// A count, a flag and the position of the next insertion if it is set, and each element as index, tag and value.
+    /// Skips a Redis array: a count, a flag, the next insert position if the flag is set, then each element's index,
+    /// tag and value.
     fn skip_array(&mut self) -> FileResult<()> {
         let (count, has_position) = (self.length()?, self.length()?);
         self.skip_lengths(has_position.min(1))?;
@@ -160,25 +160,25 @@ impl<R: Read> FileReader<R> {
         Ok(())
     }
 
-    /// Takes a name and a value, and returns where they are. They stay as they are, possibly compressed.
+    /// Reads a field's name and value without decoding them, and returns their range in `taken`.
     fn pair(&mut self) -> FileResult<Range<usize>> {
         let start = self.taken.len();
         self.skip_strings(2)?;
         Ok(start..self.taken.len())
     }
 
-    /// Name, value and expiry, which is -1 for none.
+    /// Reads a name, a value and an expiry (-1 for none).
     fn valkey_field(&mut self) -> FileResult<Field> {
         Ok((self.pair()?, u64::try_from(i64::from_le_bytes(self.array()?)).ok()))
     }
 
-    /// Expiry, which is 0 for none, name and value.
+    /// Reads an expiry (0 for none), a name and a value.
     fn release_candidate_field(&mut self) -> FileResult<Field> {
         let time = self.length()?;
         Ok((self.pair()?, (time != 0).then_some(time)))
     }
 
-    /// Takes a count and so many fields, and gives them the form of Redis 7.4.
+    /// Reads a count and that many fields, and converts them to the format of Redis 7.4.
     fn translate_hash(&mut self, field: fn(&mut Self) -> FileResult<Field>) -> FileResult<()> {
         let mut fields = Vec::new();
         for _ in 0..self.length()? {
@@ -201,7 +201,7 @@ impl<R: Read> FileReader<R> {
         Ok(())
     }
 
-    /// Takes a stream of Redis 8.6 or later. One that uses nothing new gets the form of Redis 7.2.
+    /// Reads a stream of Redis 8.6 or later. Converts it to the format of Redis 7.2 if it uses no newer feature.
     fn translate_stream(&mut self, form: u8) -> FileResult<()> {
         let released = self.skip_stream(form)?;
         let end = self.taken.len();
@@ -227,7 +227,8 @@ impl<R: Read> FileReader<R> {
         Ok(())
     }
 
-    /// Returns where each group's list of released entries is, with its count.
+    /// Reads a stream up to the end of its groups. Returns the range in `taken` of each group's list of released
+    /// entries, including the count.
     fn skip_stream(&mut self, form: u8) -> FileResult<Vec<Range<usize>>> {
         self.take_stream_entries(form)?;
         let mut released = Vec::new();
@@ -258,5 +259,5 @@ impl<R: Read> FileReader<R> {
     }
 }
 
-/// Where the name and the value of a field are, and its expiry in ms.
+/// The range in `taken` of a field's name and value, and its expiry in ms.
 type Field = (Range<usize>, Option<u64>);

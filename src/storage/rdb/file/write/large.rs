@@ -1,4 +1,4 @@
-//! Writes a collection element by element. It gets the plain form of its kind, which needs only a count in advance.
+//! Writes a collection element by element, using the plain RDB type of its kind, which needs only a count in advance.
 
 use std::io::{self, Write};
 
@@ -8,7 +8,7 @@ use super::FileWriter;
 use crate::storage::streams::{StreamEntry, StreamHead, StreamObject};
 use crate::types::{StreamId, UnixMs};
 
-/// What has to be known of a collection besides its items.
+/// The kind of a collection, and any data that is not part of its items.
 pub(in crate::storage) enum Outline {
     List,
     Set,
@@ -16,23 +16,24 @@ pub(in crate::storage) enum Outline {
     Hash {
         has_expiries: bool,
     },
-    /// Its items are nodes, and the object has none.
+    /// A stream without its entries. The items are its nodes.
     Stream(Box<StreamObject>, StreamHead),
 }
 
-/// The items of one collection. Each method that adds one returns whether to continue, as the visitor of an engine's walk does.
+/// Writes the items of one collection. The `add_*` methods return whether to continue, so that they can serve as an
+/// engine's visitor callbacks.
 pub(in crate::storage) struct Items<'w, W> {
     writer: &'w mut FileWriter<W>,
     outline: Outline,
     form: u8,
     compress: bool,
-    /// Announced, and not written yet.
+    /// The number of items that were announced but not yet written.
     left: u64,
     result: io::Result<()>,
 }
 
 impl<W: Write> FileWriter<W> {
-    /// Begins a key whose value has so many items.
+    /// Starts a key whose value has `count` items.
     pub(in crate::storage) fn begin_items(
         &mut self,
         (key, expires_at): (&[u8], Option<UnixMs>),
@@ -54,7 +55,7 @@ impl<W: Write> FileWriter<W> {
         let mut out = self.output();
         out.string(key);
         if matches!(outline, Outline::Hash { .. }) && form == kinds::HASH_METADATA {
-            // The times count from the earliest, for which any lower bound will do.
+            // Field expiries are relative to the earliest one, but any lower bound works as the base.
             out.raw(&0_i64.to_le_bytes());
         }
         out.length(count);
@@ -70,7 +71,7 @@ impl<W: Write> Items<'_, W> {
         self.result.is_ok()
     }
 
-    /// Of a list or a set.
+    /// Adds an element of a list or a member of a set.
     pub(in crate::storage) fn add_element(&mut self, element: &[u8]) -> bool {
         self.add(|out| out.string(element))
     }
@@ -95,7 +96,7 @@ impl<W: Write> Items<'_, W> {
         self.add(|out| stream::save_node(master, entries, out))
     }
 
-    /// Must follow the last item.
+    /// Must be called after the last item.
     pub(in crate::storage) fn end(self) -> io::Result<()> {
         self.result?;
         if self.left != 0 {
