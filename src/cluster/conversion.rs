@@ -2,12 +2,12 @@
 //!
 //! No data is copied and no group is reopened. The server keeps its node number, its logs and its snapshots.
 //!
-//! | step | after a crash the server is |
+//! | last completed step | state after a crash |
 //! |---|---|
-//! | the metadata gets the cluster's layout, and is synced | standalone: it reads none of these values |
-//! | `node-id` gets the node's number | standalone |
-//! | `cluster-id` is written | the only node of a complete cluster |
-//! | the groups get the bus | the same |
+//! | commit the cluster's layout to the metadata, and sync the log | standalone, which ignores these values |
+//! | write the node's number to `node-id` | standalone |
+//! | write `cluster-id` | one-node cluster |
+//! | attach the raft groups to the bus | one-node cluster |
 
 use std::sync::Arc;
 
@@ -30,24 +30,21 @@ use crate::ordered::{IntoTree, VecMap};
 use crate::runtime::{block_in_place, join_all};
 use crate::shard::Shard;
 
-/// A standalone server, as far as its cluster takes it over.
+/// The parts of a standalone server that the new cluster takes over.
 pub struct Standalone<'a> {
-    /// Its data directory.
     pub data_dir: &'a DataDir,
-    /// Its metadata.
     pub metadata: Arc<Metadata>,
-    /// Its shards.
     pub shards: Vec<Arc<Shard>>,
-    /// Its users; `None` if nobody has set any.
+    /// `None` if no ACL users have been configured.
     pub users: Option<&'a Users>,
 }
 
 impl ClusterNode {
-    /// Converts the server's directory to that of a one-node cluster, and returns the node. The shards run unchanged until
-    /// [`ClusterNode::adopt_shards`]. `record` has the node's addresses.
+    /// Converts the server's data directory to that of a one-node cluster, and returns the node. The shards run
+    /// unchanged until [`ClusterNode::adopt_shards`]. `record` holds the node's addresses.
     ///
     /// # Errors
-    /// The server remains standalone.
+    /// On error, the server keeps running standalone.
     pub async fn convert(
         options: ClusterNodeOptions,
         server: Standalone<'_>,
@@ -56,7 +53,7 @@ impl ClusterNode {
     ) -> anyhow::Result<Arc<Self>> {
         let name = server.data_dir.first_node_id();
         ensure!(record.name == name, "this server is not node {}", record.name);
-        // An attempt that has failed may have written it.
+        // Reuse the cluster ID if a failed attempt has already written one.
         let id = server.data_dir.cluster_id()?.unwrap_or_else(fresh_id);
         let node = Self::with_bus(options, name, Some(id))?;
         node.take_over(server, id, record, replicas).await.inspect_err(|_| node.bus.shutdown())?;
@@ -76,7 +73,7 @@ impl ClusterNode {
         server.metadata.transact(Transaction::new(None, changes)).await?;
         block_in_place(|| {
             self.log.sync().context("cannot sync the log")?;
-            // After a crash they are opened as replicas, without `adopt_shards`.
+            // Mark the shards now: after a crash they are opened as replicas, without a call to `adopt_shards`.
             server.shards.iter().for_each(|shard| shard.note_conversion());
             server.data_dir.rename_to_first_node()?;
             FailPoint::ConversionPrepared.reach();
@@ -92,7 +89,7 @@ impl ClusterNode {
         Ok(())
     }
 
-    /// The metadata of the new cluster. It replaces whatever an interrupted attempt has left.
+    /// Returns the new cluster's initial metadata. It overwrites any values left by an interrupted attempt.
     fn first_values(
         &self,
         server: &Standalone<'_>,
@@ -106,7 +103,7 @@ impl ClusterNode {
         layout.began_with_cluster_scope = Level::CLUSTER_SCOPE.is_in_force();
         let mut changes = layout.creation()?;
         changes.extend(layout.shards.keys().map(|shard| (founded_name(*shard), Some(Vec::new()))));
-        // The logs have entries of this level.
+        // The logs already contain entries of the current feature level.
         let values = [level_value(Level::in_force()), wanted_value(&self.factory.rules)];
         changes.extend(values.map(|(name, value)| (name, Some(value))));
         changes.push(users::first_list(server.users).map_err(anyhow::Error::msg)?);
@@ -114,7 +111,7 @@ impl ClusterNode {
         Ok(changes)
     }
 
-    /// The changes that give the metadata the shared settings of this server.
+    /// Returns the changes that make the metadata's cluster-wide settings match this server's.
     fn changed_settings(&self, metadata: &Metadata) -> Changes {
         let (state, own) = (metadata.state(), self.factory.settings.changed_cluster_wide());
         let own: VecMap<&str, String> = own.into_iter().map(|(setting, value)| (setting.spec().name, value)).collect();
@@ -125,11 +122,8 @@ impl ClusterNode {
         changes
     }
 
-    /// Gives the metadata the shared settings that clients have changed during the conversion. To be called once CONFIG SET
-    /// knows this node, and before the node applies the metadata.
-    ///
-    /// # Errors
-    /// When the metadata cannot be written.
+    /// Commits the cluster-wide settings that clients changed during the conversion. Call this after CONFIG SET has
+    /// started to go through this node, and before the node applies the metadata's settings.
     pub async fn adopt_settings(&self) -> anyhow::Result<()> {
         let metadata = self.metadata().context("the metadata is not open")?;
         loop {
@@ -141,16 +135,16 @@ impl ClusterNode {
         }
     }
 
-    /// Prepares the shards of a converted server for other replicas. From then on a read may need this node, so the server
-    /// has to know it before.
+    /// Turns the shards of a converted server into replicated groups. Reads may then need this `ClusterNode`, so it
+    /// must be registered with the server first.
     ///
     /// # Errors
-    /// When a shard has stopped. The next start makes it a replica.
+    /// Fails if a shard has stopped. The next start opens that shard as a replica.
     pub async fn adopt_shards(&self) -> anyhow::Result<()> {
         let state = self.state().context("the metadata contains no cluster")?;
         let (cluster, shards) = (self.raft_options(), self.shards.by_id());
         let joining = shards.iter().map(|(id, shard)| shard.join(&cluster, state.first_ring.slots_of(*id)));
-        // None may be cancelled.
+        // Not `try_join_all`: a failed join must not cancel the others.
         Ok(join_all(joining).await.into_iter().collect::<Result<(), _>>()?)
     }
 }

@@ -1,32 +1,55 @@
-//! Who is where: what all nodes agree on, which shard owns which slot, and how a command gets to its shard's leader.
+//! Makes several nodes act as one Redis server: decides which node holds and leads each shard, gets every command to
+//! the right leader, and repairs the cluster after failures. `docs/internals/cluster.md` has the overview.
 //!
-//! Everything that is agreed on goes through a raft group of its own, the metadata, through the same code as the shards. So a
-//! cluster of many nodes differs from one of a single node in the number of voters only.
+//! # Metadata and routing
+//! The nodes, shards, ring, users and shared settings live in the *metadata group*, a raft group that runs the same
+//! code as the shards. So a cluster of many nodes differs from a single node only in the number of voters. The metadata
+//! group decides everything except who owns a slot. Each node routes by its own copy, and [`forwarding`] sends commands
+//! to remote leaders. A stale copy costs a request one more hop, never a wrong reply.
 //!
-//! The folders, lowest first. None imports one below it, except that [`ClusterNode`] names the struct in which each keeps its
-//! state, and `metadata` uses `plan` to lay out a new cluster. The fields of such a struct are private to its folder.
-//! `tests/tidy/folders.rs` checks both rules.
+//! # Reconciliation
+//! The metadata holds the desired state. On every node, the [`controller`] opens, closes and reconfigures replicas to
+//! match it. Each of its steps is idempotent, so a crash needs no repair. The [`coordinator`], which runs on the
+//! metadata leader, collects the nodes' reports and changes the desired state as the pure functions in [`plan`] decide:
 //!
-//! | folder | what it is |
-//! |---|---|
-//! | [`metadata`] | what all nodes agree on: nodes, shards, moves, jobs, keyspaces and the ring |
-//! | [`plan`] | where replicas, leaders and slots should be; pure |
-//! | `reachability` | which nodes can connect to which; pure |
-//! | [`node`] | this node: its bus, replicas, routing table, RPCs and reports |
-//! | `capacity` | the memory and disk of nodes, and the room that migrations reserve |
-//! | [`forwarding`] | commands for shards that another node leads |
-//! | [`participants`] | the calls of transactions across shards |
-//! | [`relay`] | pub/sub, invalidations, eviction and other traffic between nodes |
-//! | [`shared`] | settings, users, keyspaces, feature level and time, the same on all nodes |
-//! | `health` | periodic checks between nodes |
-//! | [`restore`] | detects a restored or cloned data directory |
-//! | `migration` | moves slots from shard to shard |
-//! | [`backup`] | archives logs, images and marks; also on a standalone server |
-//! | [`controller`] | makes this node what the metadata says: replicas, members, leaders |
-//! | [`coordinator`] | decides for all nodes: failures, moves, resharding, balance, admin requests, status |
-//! | [`scrub`] | reads stored data in the background, and compares replicas |
-//! | [`start`] | starts all services and tasks |
-//! | [`conversion`] | a standalone server becomes the first node of a cluster |
+//! - It moves replicas (`docs/internals/membership.md`). A move is a record beside its shard's voters, not a new list
+//!   of voters, because recovery must know every node that may vote. Only the coordinator ends a move, so leaders do
+//!   not compete for the metadata. A node deletes a replica only if the shard's leader agrees or the shard is retired;
+//!   a retired shard's number is never reused.
+//! - It changes the ring, to add or retire shards (`docs/internals/resharding.md`) and to balance the load
+//!   (`docs/internals/balancing.md`). Each shard's leader then migrates the slots that the ring assigns elsewhere
+//!   (`docs/internals/migration.md`). The two shards' logs decide who owns a slot, and no timer takes one back. A batch
+//!   that reaches the wrong shard is rerouted (`docs/internals/routing.md`), and commands on all keys name the slots
+//!   that they cover (`docs/internals/all-keys.md`).
+//!
+//! `coordinator/forming` creates or joins a cluster from `cluster-peers`. It creates one only if every listed peer says
+//! that it is not a member of one.
+//!
+//! # Backups
+//! [`backup`] uploads images and logs (`docs/internals/archiving.md`), and takes *marks*: the entry that each shard had
+//! reached at one real instant. A backup never stops writes; if the log cannot be retained any longer, the archive gets
+//! a gap. An archive has one writer, which holds a lease stored in the archive.
+//!
+//! # Safeguards
+//! - A restored data directory is never trusted. [`restore`] detects one before any replica opens, and raft
+//!   communicates with a peer only after the two have compared their histories.
+//! - Only a majority overrules a replica. [`scrub`] reads stored data in the background, and compares replicas at one
+//!   log entry.
+//! - An impaired leader steps down by itself (`controller/step_down.rs`), based on all nodes' probes (`reachability`),
+//!   because the coordinator may be the node that is cut off.
+//! - Data moves only to where it fits (`docs/internals/capacity.md`). The coordinator accounts for the moves in flight,
+//!   and a migration reserves space on every replica of its target.
+//!
+//! # Layering
+//! Each part may import only the parts before it in this list: [`metadata`], [`plan`], `reachability`, [`node`] (bus,
+//! open replicas, router and RPCs), `capacity`, [`forwarding`], [`participants`] (calls of cross-shard transactions),
+//! [`relay`] (pub/sub, invalidations, eviction), [`shared`] (settings, users, keyspaces, feature level, time),
+//! `health`, [`restore`], `migration`, [`backup`], [`controller`], [`coordinator`], [`scrub`], [`start`] (starts all
+//! services and tasks), [`conversion`] (turns a standalone server into a cluster).
+//!
+//! Each folder keeps its state in one struct whose fields are private to the folder, and [`ClusterNode`] only holds
+//! those structs. The import order has two exceptions: `ClusterNode` names every such struct, and `metadata` uses
+//! `plan` to lay out a new cluster. `tests/tidy/folders.rs` checks both the order and the privacy.
 
 pub mod backup;
 mod capacity;

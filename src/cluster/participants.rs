@@ -1,7 +1,9 @@
-//! Carries the calls of a transaction across shards to a shard's leader or to one of its replicas, and serves those of other nodes.
+//! Sends the calls of a cross-shard transaction to a shard's leader or to one of its replicas, and serves such calls
+//! from other nodes.
 //!
-//! A call that was certainly not executed goes to whoever leads next. After a lost answer only a call that is safe to repeat does:
-//! never a `Lock`, a `Prepare` or a part of a trial. A standalone server has no node, and calls its shards directly.
+//! A call that was certainly not executed is retried on the next leader. After a lost response, only an idempotent call
+//! is retried: never a `Lock`, a `Prepare` or a part of a trial. A standalone server has no `ClusterNode`, and calls
+//! its shards directly.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -26,33 +28,33 @@ use crate::shard::Shard;
 use crate::shard::locks::{Action, Call, Response, Step, Try};
 use crate::types::{NodeId, ReadPolicy, ShardId};
 
-/// How long a former leader may take to answer once another is known.
+/// How long to keep waiting for a former leader's response after another leader is elected. Also the interval at which
+/// the peer is checked for being down.
 const GRACE: Duration = Duration::from_millis(500);
-/// Most bytes of a call that is executed where the connections between nodes are served.
+/// The largest call that may run on the bus's threads. Larger calls go to the worker threads.
 const QUICK_CALL_MAX_BYTES: usize = 16 * 1024;
 
-/// A leader's refusal of writes during a pause. The driver waits and tries again.
+/// The error with which a leader rejects writes during CLIENT PAUSE. The driver waits and retries.
 pub const PAUSED: &str = "TRYAGAIN CLIENT PAUSE is in force; the command was not executed";
 
-/// How long a call may take.
+/// The deadlines of a call.
 #[derive(Clone, Copy, Debug)]
 pub struct Patience {
-    /// The search for a leader ends then. One attempt is made in any case.
+    /// The deadline for finding a leader. At least one attempt is always made.
     pub search_until: Instant,
-    /// An answer that has not come by then is lost.
+    /// A response that has not arrived by this time counts as lost.
     pub answer_by: Instant,
 }
 
-/// The shards, as this process reaches them.
+/// This process's access to the shards that take part in a transaction.
 #[derive(Clone, Copy)]
 pub struct Participants<'a> {
     /// `None` on a standalone server.
     pub node: Option<&'a ClusterNode>,
-    /// A recent routing table.
     pub router: &'a Router,
 }
 
-/// Whether a call may be sent again although it may have been executed.
+/// Returns whether a call is safe to resend when it may already have been executed.
 fn is_repeatable(call: &Call) -> bool {
     match call {
         Call::Steps(call) => !call.steps.iter().any(|step| matches!(step, Step::Lock { .. } | Step::Prepare { .. })),
@@ -71,7 +73,8 @@ fn prepares_writes(call: &Call) -> bool {
     matches!(call, Call::Steps(call) | Call::YieldingSteps(call) if call.steps.iter().any(Step::prepares_writes))
 }
 
-/// Whether a replica can be given a `Prepare` without delay. Otherwise the driver has to check its clients again.
+/// Returns whether a `Prepare` can reach the replica without delay. If not, the driver must first recheck that its
+/// clients are still connected.
 async fn is_ready(node: &ClusterNode, target: &Target, replica: &Replica) -> bool {
     let begun = clock::instant();
     let is_reached = match replica {
@@ -82,17 +85,17 @@ async fn is_ready(node: &ClusterNode, target: &Target, replica: &Replica) -> boo
 }
 
 impl<'a> Participants<'a> {
-    /// A shard, if this node knows of it.
+    /// Looks up a shard in the routing table, or else in the newest metadata.
     pub fn target(self, shard: ShardId) -> Option<Cow<'a, Target>> {
         self.router.find(shard).map(Cow::Borrowed).or_else(|| self.node?.newest_target(shard).map(Cow::Owned))
     }
 
-    /// This process's replica of a shard, unless it is coming or going.
+    /// Returns the local replica of a shard, unless it is being moved to or from this node.
     pub fn local(self, shard: ShardId) -> Option<&'a Arc<Shard>> {
         self.router.find(shard).filter(|target| !target.heard().is_in_transit())?.local()
     }
 
-    /// Whether a shard has a leader, as far as is known without asking.
+    /// Returns whether a shard has a leader, judged from local state only.
     pub fn has_leader(self, shard: ShardId) -> bool {
         let Some(node) = self.node else { return true };
         let is_other = |leader: NodeId| leader != node.number && !node.is_down(leader);
@@ -100,7 +103,7 @@ impl<'a> Participants<'a> {
         target.is_some_and(|target| target.serving().is_some() || target.known_leader().is_some_and(is_other))
     }
 
-    /// Calls a shard's leader, and names the replica that has answered.
+    /// Calls a shard's leader. Returns the response and the replica that sent it.
     ///
     /// [`Response::NotLeader`] means that no leader was found and nothing was executed. A deleted shard responds with
     /// [`Response::Moved`] without slots.
@@ -108,7 +111,8 @@ impl<'a> Participants<'a> {
         self.call_with_policy(shard, call, patience, ReadPolicy::Lease).await
     }
 
-    /// The same for a call on whose response a client's reply rests without a log entry.
+    /// Like `call_leader`, but applies a read policy. Used when a client's reply depends on the response and no log
+    /// entry is written.
     pub(crate) async fn call_with_policy(
         self,
         shard: ShardId,
@@ -129,7 +133,7 @@ impl<'a> Participants<'a> {
                 response => {
                     match replica {
                         Replica::At(node) if response == Response::Unknown => target.heard().note_in_vain(node),
-                        // Any replica answers a trial.
+                        // Any replica can answer a trial, so a trial's response does not identify the leader.
                         Replica::At(node) if !matches!(call, Call::Try(_)) => target.heard().note(node),
                         Replica::At(_) | Replica::Here(_) => {}
                     }
@@ -145,7 +149,7 @@ impl<'a> Participants<'a> {
         })
     }
 
-    /// Calls one replica, once.
+    /// Calls a specific replica, without retries.
     pub async fn call_replica(self, shard: ShardId, replica: &Replica, call: &Call, answer_by: Instant) -> Response {
         match self.target(shard) {
             Some(target) => self.deliver(&target, replica, call, answer_by).await,
@@ -164,7 +168,7 @@ impl<'a> Participants<'a> {
                 (Replica::Here(shard), _) => shard.participate(call.clone()).await,
                 (Replica::At(peer), Some(node)) => {
                     let Ok(payload) = codec::encode(call) else { return Response::TooLarge };
-                    // A renewal is a sign of life, so it must not queue behind clients' data.
+                    // A renewal is the driver's heartbeat, so it must not queue behind client data.
                     let class = if matches!(call, Call::Renew { .. }) { Class::Raft } else { Class::Forward };
                     send(node, target, *peer, class, payload).await
                 }
@@ -175,7 +179,7 @@ impl<'a> Participants<'a> {
     }
 }
 
-/// Sends a call to a node; gives up soon after another is elected, or it is down.
+/// Sends a call to a node. Stops waiting shortly after another leader is elected or the node is marked down.
 async fn send(node: &ClusterNode, target: &Target, to: NodeId, class: Class, payload: Vec<u8>) -> Response {
     let (bus, peer) = (&node.bus, to.into());
     let asked = async {
@@ -220,12 +224,12 @@ async fn send(node: &ClusterNode, target: &Target, to: NodeId, class: Class, pay
     }
 }
 
-/// Executes the calls that other nodes send.
+/// Registers the bus service that executes calls from other nodes.
 pub(super) fn serve(node: &Arc<ClusterNode>) {
     let handler = node.frame_handler(|node, incoming| async move {
         let Some(shard) = node.shard(ShardId(incoming.group)) else { return respond(Response::NotLeader(None)) };
         if !shard.is_leader() && node.heard_of(shard.id()).is_in_transit() {
-            // It may be empty.
+            // A replica that is being moved may be empty.
             return respond(Response::NotLeader(None));
         }
         let (payload, caller) = (incoming.payload, (incoming.node, refusal_of_writes(&node, incoming.node)));
@@ -240,7 +244,7 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
     node.bus.serve(services::TRANSACT, handler);
 }
 
-/// Why another node may not write now, although it may not know that yet.
+/// Returns the error with which to reject writes from `caller`, which may not have learned of an import or a pause yet.
 fn refusal_of_writes(node: &ClusterNode, caller: NodeId) -> Option<&'static str> {
     if node.import_excludes(caller) {
         return Some(crate::stats::import_hold::IMPORTING);
@@ -258,7 +262,8 @@ async fn execute(
         if let Some(refusal) = refusal {
             return respond(Response::Refused(refusal.to_owned()));
         }
-        // The call may have waited in the socket of a stopped process, until its driver reported an unknown outcome.
+        // The call may have sat in the socket of a stopped process for so long that its driver has already reported an
+        // unknown outcome.
         if shard.is_leader() && (!shard.read_barrier().await || *has_ended.borrow()) {
             return respond(Response::NotLeader(None));
         }
@@ -266,7 +271,7 @@ async fn execute(
     let locks = matches!(&call, Call::Steps(call) if matches!(call.steps[..], [Step::Lock { .. }]));
     let response = shard.participate(call).await;
     if let (true, Response::Stepped { index, .. }) = (locks, &response) {
-        // The caller's replica can run the trial once it has applied the lock.
+        // Announce the commit at once: the caller's replica can run the trial only after it has applied the lock.
         shard.group().hasten_commit_notice(caller, *index);
     }
     respond(response)
@@ -276,7 +281,8 @@ fn decode(payload: &[u8]) -> Result<Call, String> {
     codec::decode_large(payload).map_err(|error| error.to_string())
 }
 
-/// Raft's threads have no time for actions that wait for a disk, or take as long as their values are large.
+/// Returns whether a call may run on raft's threads. It must not wait for a disk, or take time proportional to the size
+/// of a value.
 fn is_quick(shard: &Shard, call: &Call) -> bool {
     let (Call::Try(Try { actions, .. }) | Call::Observe { actions, .. }) = call else { return true };
     let is_short = |action: &Action| match action {
@@ -291,7 +297,7 @@ fn respond(response: Response) -> Answer {
     if encoded.len() <= LOG_PAYLOAD_MAX_BYTES {
         return Ok(encoded.into());
     }
-    // The answers to steps count although no frame can hold their replies.
+    // The driver needs the steps' outcomes even if the replies are too large for a frame.
     let shorter = match response {
         Response::Stepped { answers, index, .. } => Response::Stepped { answers, index, replies: Vec::new() },
         _ => Response::TooLarge,

@@ -1,7 +1,8 @@
-//! Starts a node's part in its cluster: first what it has, then, when the server is ready, its services and tasks.
+//! Starts a cluster node in two phases: first the bus and the metadata, then, once the server is ready, the services
+//! and tasks.
 //!
-//! Every service on the bus and every task that runs until the node ends begins here. So this file may import all others of the
-//! cluster, and only `conversion` imports this one.
+//! All bus services and long-running tasks start here. This file may therefore import every other module of `cluster`,
+//! and only `conversion` imports it.
 
 use std::sync::{Arc, Weak};
 
@@ -26,25 +27,20 @@ use crate::raft::rebuild;
 use crate::runtime::{self, spawn_on};
 use crate::types::NodeId;
 
-/// What a node is started with.
 pub struct ClusterNodeOptions {
-    /// Where peers connect to.
+    /// The listener for connections from other nodes.
     pub listener: TcpListener,
     /// The port for clients.
     pub port: u16,
-    /// What it demands of other nodes.
+    /// The TLS configuration and secrets that authenticate other nodes.
     pub access: Access,
-    /// How it opens shards.
     pub factory: ShardFactory,
-    /// The runtime of the bus and of raft's groups.
+    /// The runtime for the bus and the raft groups.
     pub raft: Handle,
 }
 
 impl ClusterNode {
-    /// Starts the bus, and opens the metadata if the node is in a cluster already.
-    ///
-    /// # Errors
-    /// When files cannot be read.
+    /// Starts the bus, and opens the metadata if the node is already a cluster member.
     pub async fn start(options: ClusterNodeOptions, data_dir: &DataDir) -> anyhow::Result<Arc<Self>> {
         let cluster = data_dir.cluster_id()?;
         let node = Self::with_bus(options, data_dir.node_id().to_owned(), cluster)?;
@@ -62,14 +58,14 @@ impl ClusterNode {
                 Ok(()) if is_known => {}
                 Err(MetadataError::Open(error)) if peers.is_empty() || !error.is_damage() => return Err(error.into()),
                 Err(error @ MetadataError::Raft(_)) => return Err(error.into()),
-                // The others have them.
+                // Recover the metadata from the other nodes, in the background.
                 Ok(()) | Err(_) => drop(runtime::spawn(recovery::open_metadata(Arc::clone(&node)))),
             }
         }
         Ok(node)
     }
 
-    /// A node that has a bus, and has opened nothing.
+    /// Creates a node with a running bus, without opening the metadata or any shard.
     pub(super) fn with_bus(
         options: ClusterNodeOptions,
         name: String,
@@ -79,7 +75,7 @@ impl ClusterNode {
         let number = node_number(&name)
             .ok_or_else(|| anyhow::anyhow!("cannot derive a node number from the node name {name}"))?;
         let bus = {
-            // Sockets and tasks belong to the runtime that they are made in.
+            // A socket or task is bound to the runtime in which it is created.
             let listener = listener.into_std()?;
             let _in_raft = raft.enter();
             let listener = TcpListener::from_std(listener)?.into();

@@ -1,4 +1,4 @@
-//! Answers the source of a migration, which asks every replica of its target for room.
+//! Handles the requests for space that a migration's source sends to every replica of its target.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -17,21 +17,22 @@ use crate::types::ShardId;
 
 /// Memory for the parts in flight and for the target's cached log entries.
 const PARTS_MEMORY_BYTES: u64 = 1 << 20;
-/// A full node counts this fraction of its memory as spare. Each migration reuses what was evicted or freed for the one before.
+/// A full cache counts its memory limit divided by this as spare. Each migration reuses the memory that was evicted or
+/// freed for the previous one.
 const STEP_DIVISOR: u64 = 32;
 /// How long a released reservation waits for the local replica to apply the migration's parts.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
-/// A reservation ends this much later, for a request that measured the room just before the parts were applied.
+/// Delays the end of a reservation, to cover a concurrent request that measured the free space just before the parts
+/// were applied.
 const RELEASE_DELAY: Duration = Duration::from_millis(150);
 
-/// What a source asks of a node.
+/// A request from a migration's source.
 #[derive(Clone, Copy, Debug, Encode, Decode)]
 pub(in crate::cluster) enum Question {
-    /// Promise room.
     Reserve(Request),
-    /// May the migration go on that was granted this much?
+    /// Asks whether the migration that was granted this space may continue.
     Check(Space),
-    /// The migration with this ticket has ended. The answer means nothing.
+    /// Ends the reservation with this ticket. The response is meaningless.
     Release(u64),
 }
 
@@ -49,7 +50,8 @@ pub(in crate::cluster) fn answer(node: &Arc<ClusterNode>, target: ShardId, quest
     }
 }
 
-/// A migration may take a node beyond its limits if the node has the source too, and so gets the room back.
+/// Returns the resources available to migrations from `sources`. They may exceed the node's limits during a split that
+/// frees memory, but only if the node also holds the sources and so gets the space back.
 fn resources_for(node: &ClusterNode, sources: &[ShardId]) -> Resources {
     let is_relief = node.state().is_some_and(|state| state.is_resharding() && state.split_frees_memory());
     let health = Health::of(node);
@@ -65,12 +67,12 @@ fn resources_for(node: &ClusterNode, sources: &[ShardId]) -> Resources {
 }
 
 fn reserve(node: &Arc<ClusterNode>, target: ShardId, request: &Request) -> Admission {
-    // A source runs one migration at a time, so its earlier ones have ended, be it with their leader.
+    // A source runs one migration at a time, so its earlier ones have ended, possibly because their leader failed.
     let earlier = node.capacity.ledger.lock().of_source(request.source);
     for (ticket, target) in earlier.into_iter().filter(|(ticket, _)| *ticket != request.ticket) {
         release(node, target, ticket);
     }
-    // Asked before the measurement, which then shows whatever was cleared or compacted.
+    // Check this before measuring, so that the measurement includes a cleanup or compaction that finishes in between.
     let shards = node.shards.all();
     let is_freeing = node.capacity.is_compacting() || shards.iter().any(|shard| shard.slots.has_leftover_slots());
     let resources = resources_for(node, &[request.source]);
@@ -85,7 +87,8 @@ fn reserve(node: &Arc<ClusterNode>, target: ShardId, request: &Request) -> Admis
     node.capacity.ledger.lock().admit((request, target), spare, is_freeing, clock::instant())
 }
 
-/// A migration goes on until half of the smallest margin is gone, because its estimate was wrong or clients took the room.
+/// Lets a migration continue until half of the smallest margin is used up. That happens if its estimate was wrong or
+/// clients took the space.
 fn check(resources: &Resources, granted: Space) -> Admission {
     let margin = resources.room().margin(Purpose::Temporary).scaled(1, 2);
     let needed = margin.zip(granted, |margin, granted| if granted > 0 { margin.max(1) } else { 0 });
@@ -98,12 +101,12 @@ fn check(resources: &Resources, granted: Space) -> Admission {
     }
 }
 
-/// Ends a reservation as soon as the node's figures show the data that it stood for.
+/// Ends a reservation once the node's reported usage includes the migrated data.
 fn release(node: &Arc<ClusterNode>, target: ShardId, ticket: u64) {
     let node = Arc::clone(node);
     runtime::spawn(async move {
         if let Some(shard) = node.shard(target) {
-            // A replica that cannot catch up applies nothing either.
+            // Ignore failures: a replica that cannot catch up is not applying the parts, so it takes no more space.
             let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, shard.catch_up()).await;
         }
         tokio::time::sleep(RELEASE_DELAY).await;

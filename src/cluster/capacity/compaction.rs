@@ -1,6 +1,7 @@
-//! Frees the disk that migrations leave occupied: their parts in the log, and the slots in the source's last snapshot or LSM tree.
+//! Frees the disk space that migrations leave occupied: their parts in the log, and the migrated slots in the source's
+//! last snapshot or LSM tree.
 //!
-//! Left alone, they stay until clients have written as much again.
+//! Otherwise that space would be freed only after clients have written as much data again.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -16,15 +17,14 @@ use crate::runtime::block_in_place;
 use crate::shard::{Shard, begin_reclaiming, disk_demand};
 use crate::{clock, disk, runtime};
 
-/// A compaction has to promise this fraction of the spare disk.
+/// A compaction's expected gain must be at least the spare disk space divided by this.
 const GAIN_DIVISOR: u64 = 4;
-/// The minimum gain of a compaction.
 const GAIN_MIN_BYTES: u64 = 256 << 10;
-/// After a compaction that has freed little, the next waits this many times as long as it took.
+/// After a compaction that freed little, pause for this multiple of its duration.
 const PAUSE_FACTOR: u32 = 20;
-/// How often an LSM tree is asked whether it is done.
+/// How often to check whether the LSM trees have finished compacting.
 const POLL: Duration = Duration::from_millis(100);
-/// The longest wait for a tree. Clients that keep deleting would keep it at work.
+/// The longest wait for the LSM trees. Clients that keep deleting could keep them compacting forever.
 const RECLAIM_WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Starts a compaction if it is worth its cost. Returns whether one is running.
@@ -55,12 +55,11 @@ pub(super) fn begin(node: &Arc<ClusterNode>, resources: &Resources, spare_bytes:
 }
 
 struct Plan {
-    /// The replicas that take a snapshot.
     snapshots: Vec<(Arc<Shard>, Cost)>,
-    /// The replicas whose LSM trees drop their deleted rows. What that gains is unknown.
+    /// The replicas whose LSM trees should drop their deleted rows. The gain is unknown, so `gain_bytes` excludes it.
     trees: Vec<Arc<Shard>>,
     gain_bytes: u64,
-    /// The disk that no snapshot may take.
+    /// The disk space that snapshots must leave free.
     margin_bytes: u64,
 }
 
@@ -73,7 +72,8 @@ impl Plan {
         });
         let mut snapshots = Vec::from_iter(sized);
         let log = node.log.stats();
-        // A segment goes only when all groups have a snapshot behind it, and these may be larger than what they replace.
+        // A log segment is deleted only when every group has a snapshot past it, and the new snapshots may be larger
+        // than the old ones.
         let log_gain_bytes = log.bytes.saturating_sub(snapshots.iter().map(|(_, cost)| cost.growth()).sum());
         snapshots.retain(|(_, cost)| log_gain_bytes > 0 || cost.shrinkage() > 0);
         let is_due = node.capacity.has_migrated.load(Relaxed) && !node.log.reserve().has_plenty();

@@ -1,6 +1,7 @@
-//! The reported figures as the planner needs them: less what moves in flight will take, and with the growth that the ring asks for.
+//! Prepares the nodes' reported free space for the planner: subtracts what the moves in flight will use, and computes
+//! the growth from pending slot migrations.
 //!
-//! A node that has reported no figures, as one of an older build, has unlimited room.
+//! A node that reports no figures, such as one that runs an older build, is treated as having unlimited space.
 
 use super::resources::Resources;
 use crate::cluster::metadata::records::Move;
@@ -25,7 +26,7 @@ fn resources(state: &ClusterState, reports: &Reports) -> Nodes {
     reports.nodes.iter().map(|(id, report)| (*id, of(&report.health))).collect()
 }
 
-/// By shard, the size of its largest replica in each engine.
+/// Returns each shard's size, taking the maximum over its replicas for each engine.
 fn data_sizes(nodes: &Nodes) -> Sizes {
     let mut sizes = Sizes::new();
     for (shard, data) in nodes.values().flat_map(|it| &it.replicas) {
@@ -38,7 +39,7 @@ fn data_sizes(nodes: &Nodes) -> Sizes {
     sizes
 }
 
-/// By node, what the replicas that are moving to it still need.
+/// Returns, for each node, the space that the replicas moving to it still need.
 pub(in crate::cluster) fn moving_in(state: &ClusterState, reports: &Reports) -> VecMap<NodeId, Space> {
     let nodes = resources(state, reports);
     rest_of_moves(state, reports, &nodes, &data_sizes(&nodes))
@@ -46,11 +47,11 @@ pub(in crate::cluster) fn moving_in(state: &ClusterState, reports: &Reports) -> 
 
 fn rest_of_moves(state: &ClusterState, reports: &Reports, nodes: &Nodes, sizes: &Sizes) -> VecMap<NodeId, Space> {
     let mut moving = VecMap::<NodeId, Space>::new();
-    // A move may have ended after its receiver's report was made.
+    // Include finished moves, which the receiver's report may predate.
     let finished = reports.nodes.values().flat_map(|report| report.finished.values()).map(|(record, _)| record);
     let records = state.moves.values().chain(finished.filter(|record| !record.is_aborted));
     let in_flight = records.filter_map(|record| Some((record.planned.shard, record.planned.to?)));
-    // A closed replica takes its room again when it opens.
+    // A closed replica will need its space again when it opens.
     let voters = state.shards.iter().flat_map(|(id, shard)| shard.replicas.iter().map(move |node| (*id, *node)));
     let unreported = voters.filter(|(shard, node)| nodes.get(node).is_some_and(|it| !it.replicas.contains_key(shard)));
     for (shard, to) in in_flight.chain(unreported).into_set() {
@@ -61,8 +62,8 @@ fn rest_of_moves(state: &ClusterState, reports: &Reports, nodes: &Nodes, sizes: 
     moving
 }
 
-/// By shard, what a replica gains and what it gives back until all slots are where the ring wants them. A shard's slots are taken
-/// to be of one size.
+/// Returns, for each shard, the space that a replica will gain and release until slot ownership matches the ring.
+/// Assumes that all slots of a shard have the same size.
 fn migrations(state: &ClusterState, sizes: &Sizes) -> VecMap<ShardId, (Space, Space)> {
     let mut flows = VecMap::<ShardId, (Space, Space)>::new();
     let mut slots = VecMap::<ShardId, VecMap<ShardId, u64>>::new();
@@ -81,7 +82,7 @@ fn migrations(state: &ClusterState, sizes: &Sizes) -> VecMap<ShardId, (Space, Sp
     flows
 }
 
-/// Fills in the room of the nodes and the sizes of the shards.
+/// Fills in the nodes' free space and the shards' sizes.
 pub(in crate::cluster) fn add_capacity(view: &mut View, state: &ClusterState, reports: &Reports) {
     let nodes = resources(state, reports);
     let sizes = data_sizes(&nodes);
@@ -103,13 +104,13 @@ pub(in crate::cluster) fn add_capacity(view: &mut View, state: &ClusterState, re
     }
 }
 
-/// The node that would send the replica of a move, with what it needs for that and what it has to spare. A leader that gives its
-/// replica up hands over first.
+/// Returns the node that would send a move's copy, the space that sending needs, and the node's spare space. The node
+/// that gives up its replica is the last choice, because a leader transfers leadership before it leaves.
 pub(in crate::cluster) fn sender(view: &View, reports: &Reports, planned: &Move) -> Option<(NodeId, Space, Space)> {
     let shard = view.shards.get(&planned.shard).filter(|_| planned.to.is_some())?;
     let candidates = reports.leader(planned.shard).into_iter().chain(shard.replicas.iter().copied());
     let sender = candidates.filter(|node| reports.has(*node)).min_by_key(|node| Some(*node) == planned.from)?;
-    // The copy goes again, and may be what takes a replica off a crowded disk. So it may use half of the margin.
+    // The sender's copy is temporary, and the move may relieve a nearly full disk, so it may use half of the margin.
     let room = view.nodes.get(&sender)?.room;
     Some((sender, shard.data.to_send(), room.free - room.margin(Purpose::Temporary).scaled(1, 2)))
 }

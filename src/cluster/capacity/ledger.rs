@@ -1,4 +1,4 @@
-//! The room that a node has promised to migrations, so that no two of them count on the same.
+//! Tracks the space that a node has reserved for migrations, so that no space is granted twice.
 
 use std::time::{Duration, Instant};
 
@@ -7,33 +7,34 @@ use crate::codec::{Decode, Encode};
 use crate::ordered::VecMap;
 use crate::types::ShardId;
 
-/// A reservation that is not released ends at this age, unless its slots are arriving.
+/// An unreleased reservation expires at this age, unless its slots are still arriving.
 const LIFETIME: Duration = Duration::from_secs(15);
 
-/// A source's request for room on one replica of its target.
+/// A source's request for space on one replica of its target.
 #[derive(Clone, Copy, Debug, Encode, Decode)]
 pub(in crate::cluster) struct Request {
-    /// A random number that names the reservation.
+    /// A random ID for the reservation.
     pub(in crate::cluster) ticket: u64,
     pub(in crate::cluster) source: ShardId,
-    /// What the first slot needs.
+    /// The space needed for the first slot.
     pub(in crate::cluster) least: Space,
-    /// What all slots need.
+    /// The space needed for all slots.
     pub(in crate::cluster) most: Space,
-    /// What the replicas that are moving to the node still need. The node does not know their sizes.
+    /// The space that replicas moving to the node still need. The source supplies it because the node does not know
+    /// their sizes.
     pub(in crate::cluster) moving_in: Space,
-    /// A job waits for the migration, so a cache may evict keys for it.
+    /// Whether a cache may evict keys to make space. Set when a job is waiting for the migration.
     pub(in crate::cluster) may_evict: bool,
 }
 
-/// A node's answer.
+/// A node's response to a request for space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(in crate::cluster) enum Admission {
-    /// The migration may take `space` of the `spare` room.
+    /// The migration may use `space` out of `spare`.
     Granted { space: Space, spare: Space },
-    /// Room is about to be freed.
+    /// Space is about to be freed, so the source should retry.
     Busy,
-    /// The node has too little.
+    /// The node has too little space.
     Lacks { needed: Space, spare: Space },
 }
 
@@ -53,10 +54,12 @@ impl Ledger {
         self.0.values().map(|reservation| reservation.space).sum()
     }
 
-    /// Answers a request, given the `spare` room before any reservation. `is_freeing` says that the node is about to have more.
+    /// Decides a request. `spare` is the spare space before subtracting reservations, and `is_freeing` means that more
+    /// is about to be freed.
     ///
-    /// A migration gets half of what is left, because its size is an estimate and clients write meanwhile. Only a single slot may
-    /// take it all. When room is scarce, migrations take turns: side by side they would be tiny.
+    /// A migration gets at most half of the remaining space, because its size is an estimate and clients keep writing.
+    /// Only a single slot may take all of it. When space is scarce, migrations run one at a time, because concurrent
+    /// ones would each be tiny.
     pub(super) fn admit(
         &mut self,
         (request, target): (&Request, ShardId),
@@ -79,13 +82,13 @@ impl Ledger {
         Admission::Granted { space, spare }
     }
 
-    /// The tickets and targets of a source's reservations.
+    /// Returns the ticket and target of each of a source's reservations.
     pub(super) fn of_source(&self, source: ShardId) -> Vec<(u64, ShardId)> {
         let own = self.0.iter().filter(|(_, reservation)| reservation.source == source);
         own.map(|(ticket, reservation)| (*ticket, reservation.target)).collect()
     }
 
-    /// The sources that have reserved room for a target.
+    /// Returns the sources that hold a reservation for a target.
     pub(super) fn sources_of(&self, target: ShardId) -> Vec<ShardId> {
         self.0.values().filter(|it| it.target == target).map(|it| it.source).collect()
     }
@@ -94,7 +97,8 @@ impl Ledger {
         self.0.remove(&ticket);
     }
 
-    /// Drops the reservations whose source has gone away. `is_arriving` is asked with a source and a target.
+    /// Drops abandoned reservations. `is_arriving(source, target)` returns whether the target is still receiving slots
+    /// from the source.
     pub(super) fn expire(&mut self, now: Instant, is_arriving: impl Fn(ShardId, ShardId) -> bool) {
         self.0.retain(|_, it| now < it.since + LIFETIME || is_arriving(it.source, it.target));
     }
@@ -109,7 +113,7 @@ mod tests {
         Space { memory_bytes, disk_bytes: 0 }
     }
 
-    /// Asks a node with 100 bytes to spare.
+    /// Requests memory from a node that has 100 bytes to spare.
     fn ask(ledger: &mut Ledger, ticket: u64, least: u64, most: u64) -> Admission {
         let (least, most) = (memory(least), memory(most));
         let request = Request { ticket, source: ShardId(1), least, most, moving_in: memory(20), may_evict: false };

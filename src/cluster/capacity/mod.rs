@@ -1,15 +1,9 @@
-//! The memory and disk of nodes. `docs/internals/capacity.md` describes how moves and migrations respect them.
+//! Keeps replica moves and slot migrations within the nodes' memory and disk. See `docs/internals/capacity.md`.
 //!
-//! | file | what it does |
-//! |---|---|
-//! | `resources` | a node's report in the planner's terms |
-//! | `ledger` | the room that this node has promised to migrations |
-//! | `state` | the ledger and the compaction schedule, which the node holds |
-//! | `admission` | answers the sources of migrations, which ask for room |
-//! | `compaction` | frees the disk that the log and outdated snapshots occupy |
-//! | `snapshot_order` | orders the snapshots of a compaction |
-//! | `snapshot_round` | takes them, also for a full disk and on a standalone server |
-//! | `forecast` | adds the reported figures to the planner's view, with what is in flight |
+//! On the coordinator, `forecast` gives the planner each node's free space, net of the moves in flight. On every node,
+//! `admission` handles the requests of migrations for space and records the reservations in the `ledger`. When disk
+//! space limits a grant, `compaction` frees some by taking snapshots and purging the log. The same `snapshot_round`
+//! also serves a full disk and a standalone server.
 
 pub(super) mod admission;
 mod compaction;

@@ -1,4 +1,4 @@
-//! A node's report on its memory and disk, in the planner's terms.
+//! Converts a node's memory and disk report to the planner's types.
 
 use crate::cluster::node::reports::{Health, Memory, ReplicaHealth};
 use crate::cluster::plan::{DataSize, Room, Space};
@@ -6,18 +6,18 @@ use crate::disk::Reserve;
 use crate::ordered::VecMap;
 use crate::types::ShardId;
 
-/// A split may take this fraction of a node's memory limit in addition, and at least room for a few empty replicas.
+/// A split may exceed a node's memory limit by the limit divided by this, or by `OVERDRAFT_MIN_BYTES` if that is more.
+/// The minimum fits a few empty replicas.
 const OVERDRAFT_DIVISOR: u64 = 8;
 const OVERDRAFT_MIN_BYTES: u64 = 16 << 20;
 
-/// The figures of one node.
 #[derive(Debug, Default)]
 pub(super) struct Resources {
     /// The memory limit, and the size of the disk.
     pub(super) limit: Space,
-    /// What is free of that. A resource without figures is unlimited.
+    /// The unused part of `limit`. `u64::MAX` for a resource that the node does not report.
     pub(super) free: Space,
-    /// The part of `free` that is promised to migrations.
+    /// The part of `free` that is reserved for migrations.
     pub(super) reserved: Space,
     /// See [`Room::cache_intake_bytes`].
     pub(super) cache_intake_bytes: u64,
@@ -35,14 +35,15 @@ impl Resources {
             limit: Space { memory_bytes: memory.0, disk_bytes: disk.0 },
             free: Space { memory_bytes: memory.1, disk_bytes: disk.1 },
             reserved: health.reserved,
-            // Keys are evicted only after the data have arrived. Half of the machine's free memory is left to others.
+            // Keys are evicted only after the data has arrived. Leave half of the machine's free memory to other
+            // processes.
             cache_intake_bytes: cache.map_or(0, |memory| memory.available_bytes.unwrap_or(u64::MAX) / 2),
             overdraft_bytes: 0,
             replicas: health.replicas.iter().map(|(id, replica)| (*id, data_size(replica))).collect(),
         }
     }
 
-    /// The same for a split that frees memory on the node.
+    /// Like `of`, but adds the overdraft that is allowed for a split that frees memory on the node.
     pub(super) fn with_overdraft(health: &Health) -> Self {
         let of = |memory: Memory| {
             let bytes = (memory.limit_bytes / OVERDRAFT_DIVISOR).max(OVERDRAFT_MIN_BYTES);
@@ -51,15 +52,16 @@ impl Resources {
         Self { overdraft_bytes: health.memory.map_or(0, of), ..Self::of(health) }
     }
 
-    /// Counts the margin of the disk and a quarter of the reserve as spare. The rest is for the compactions that give the space back.
+    /// Counts the disk's margin and a quarter of its reserve as spare. The rest of the reserve is kept for the
+    /// compactions that free the space again.
     pub(super) fn borrow_from(&mut self, reserve: &Reserve) {
         self.free = self.free + Space::disk(reserve.held_bytes()) - Space::disk(reserve.size_bytes() / 4 * 3);
-        // The margin is a share of the limit.
+        // The margin is a percentage of the limit, so this removes it.
         self.limit.disk_bytes = 0;
     }
 
-    /// The node's room, with its promises to migrations still counted as free. The largest replica keeps the disk for its next
-    /// snapshot: without one the log only grows.
+    /// Returns the node's capacity, counting reservations as free. Sets aside disk space for the next snapshot of the
+    /// largest `hash` replica, because the log cannot be truncated without one.
     pub(super) fn room(&self) -> Room {
         let snapshot_bytes = self.replicas.values().map(|data| data.hash_bytes).max().unwrap_or(0);
         Room {
@@ -71,7 +73,7 @@ impl Resources {
         }
     }
 
-    /// The memory that a resharding may use although the node is full.
+    /// Returns the memory that resharding may use even when the node is full.
     pub(super) fn beyond_limit_bytes(&self) -> u64 {
         self.cache_intake_bytes.max(self.overdraft_bytes)
     }
@@ -79,7 +81,7 @@ impl Resources {
 
 fn data_size(replica: &ReplicaHealth) -> DataSize {
     let &ReplicaHealth { memory_bytes, hash_bytes, lsm_bytes, btree_bytes, compression_saved_bytes, .. } = replica;
-    // The other memory holds rows, most of which are still to be written.
+    // Memory outside the hash engine holds rows, most of which have yet to be written to disk.
     let lsm_bytes = lsm_bytes + memory_bytes.saturating_sub(hash_bytes);
     DataSize { hash_bytes, lsm_bytes, btree_bytes, compression_saved_bytes }
 }

@@ -4,13 +4,14 @@ use std::cmp::Reverse;
 
 use crate::ordered::ColdSort;
 
-/// What the snapshot of one replica does to the disk.
+/// The effect of one replica's snapshot on disk usage.
 #[derive(Clone, Copy)]
 pub(crate) struct Cost {
     pub(super) new_bytes: u64,
-    /// The snapshot that it replaces.
+    /// The size of the snapshot that the new one replaces.
     old_bytes: u64,
-    /// The shared log before the replica's first entry. No more can be deleted until the snapshot is taken.
+    /// The size of the shared log before the replica's first entry. At most this much can be deleted until the snapshot
+    /// is taken.
     pub(super) log_before_bytes: u64,
 }
 
@@ -28,8 +29,8 @@ impl Cost {
     }
 }
 
-/// Snapshots that shrink come first. Those with the oldest log follow, as far as they free more than they take. The rest go by
-/// their growth, which keeps the room for as long as possible.
+/// Sorts the snapshots that shrink first. Those with the oldest log follow, as long as they free more space than they
+/// take. The rest are sorted by growth, which preserves free space for as long as possible.
 pub(super) fn sort<T>(snapshots: &mut [(T, Cost)], mut room_bytes: u64) {
     snapshots.cold_sort_by_key(|(_, cost)| (Reverse(cost.shrinkage()), cost.log_before_bytes, cost.growth()));
     let deletable = |taken: usize| snapshots[taken..].iter().map(|(_, cost)| cost.log_before_bytes).min();
@@ -43,7 +44,8 @@ pub(super) fn sort<T>(snapshots: &mut [(T, Cost)], mut room_bytes: u64) {
     snapshots[best.1..].cold_sort_by_key(|(_, cost)| (Reverse(cost.shrinkage()), cost.growth()));
 }
 
-/// Removes the snapshots that do not fit, and those that would take room for good because the log cannot go without the former.
+/// Removes the snapshots that do not fit. Also removes those that would then cost space permanently, because a skipped
+/// snapshot keeps the log from being deleted.
 pub(super) fn keep_gainful<T>(sorted: &mut Vec<(T, Cost)>, mut room_bytes: u64) {
     let deletable = |rest: &[(T, Cost)]| rest.iter().map(|(_, cost)| cost.log_before_bytes).min().unwrap_or(u64::MAX);
     let (mut best, mut taken, mut held_from) = ((room_bytes, 0), 0, u64::MAX);

@@ -1,4 +1,5 @@
-//! Takes snapshots and drops the log behind them, on a disk with little room: for a migration, a full disk or an idle node.
+//! Takes snapshots and purges the log up to them, within limited disk space. Used for migrations, full disks and idle
+//! nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,12 +22,12 @@ pub(crate) struct SnapshotRound<'a> {
     pub(crate) metadata: Option<&'a Arc<Metadata>>,
 }
 
-/// Which of the snapshots of a round are taken.
+/// Selects the snapshots that a round takes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Choice {
-    /// Each that fits when its turn comes. Their estimated sizes may be far too high.
+    /// Every snapshot that fits when its turn comes. The size estimates may be far too high.
     Fitting,
-    /// Those that are sure to leave more room than there was.
+    /// Only the snapshots that are certain to increase the free space.
     Gainful,
 }
 
@@ -35,7 +36,7 @@ impl<'a> SnapshotRound<'a> {
         Self { log: &node.log, shards: node.shards.all(), metadata: node.metadata() }
     }
 
-    /// `room_bytes` measures the disk, and may block.
+    /// Takes the snapshots and purges the log. `room_bytes` returns the usable disk space, and may block.
     pub(crate) async fn run(
         &self,
         mut snapshots: Vec<(Arc<Shard>, Cost)>,
@@ -50,7 +51,7 @@ impl<'a> SnapshotRound<'a> {
         {
             tracing::debug!(%error, "compaction failed to snapshot the metadata");
         }
-        // Then each replica keeps only what its last snapshot lacks.
+        // Purge first, so that each replica's log holds only the entries after its last snapshot.
         self.release_log().await;
         let first_room_bytes = block_in_place(|| {
             for (shard, cost) in &mut snapshots {
@@ -79,7 +80,7 @@ impl<'a> SnapshotRound<'a> {
         self.release_log().await;
     }
 
-    /// Ends the log's current segment, if no shard needs it after these snapshots.
+    /// Seals the log's current segment if no shard will need it after these snapshots.
     fn seal_segment_for(&self, snapshots: &[(Arc<Shard>, Cost)]) {
         let is_chosen = |shard| snapshots.iter().any(|(chosen, _)| Arc::ptr_eq(chosen, shard));
         if self.shards.iter().all(|it| is_chosen(it) || it.status().snapshot_index >= it.status().applied)
@@ -93,10 +94,10 @@ impl<'a> SnapshotRound<'a> {
         let groups = Vec::from_iter(self.shards.iter().map(|it| it.group()).chain(self.metadata.map(|it| it.group())));
         for group in groups.into_iter().filter(|group| !group.sends_copies()) {
             let (status, unheard) = (group.status(), group.unheard());
-            // A follower that answers would otherwise need a whole copy.
+            // Keep the entries that responsive followers still lack, or they would need a full snapshot.
             let followers = status.matched.iter().filter(|(node, _)| !unheard.contains(node)).map(|(_, index)| *index);
             if let Some(index) = followers.fold(status.snapshot_index, Option::min) {
-                // A group that has stopped reports that elsewhere.
+                // Fails if the group has stopped, which is reported elsewhere.
                 let _ = group.release(LogIndex(index)).await;
             }
         }
@@ -105,7 +106,7 @@ impl<'a> SnapshotRound<'a> {
     }
 }
 
-/// Deletes the log that snapshots have replaced, also the tail that is usually kept for replicas that are a little behind.
+/// Purges the log entries that snapshots cover, including the tail that is normally kept for lagging replicas.
 pub async fn release_log(node: &ClusterNode) {
     SnapshotRound::of(node).release_log().await;
 }

@@ -20,12 +20,11 @@ pub(super) enum Schedule {
     After(Instant),
 }
 
-/// A node's capacity state.
 #[derive(Default)]
 pub(in crate::cluster) struct CapacityState {
     pub(super) ledger: Mutex<Ledger>,
     pub(super) compaction: Mutex<Schedule>,
-    /// A migration has ended since the last compaction began.
+    /// Whether a migration has ended since the last compaction began.
     pub(super) has_migrated: AtomicBool,
 }
 
@@ -34,7 +33,8 @@ impl CapacityState {
         *self.compaction.lock() == Schedule::Running
     }
 
-    /// The room that is promised to migrations into `shards`, the node's open replicas.
+    /// Returns the total space reserved for migrations, after dropping expired reservations. `shards` are the node's
+    /// open replicas.
     pub(in crate::cluster) fn reserved(&self, shards: &[Arc<Shard>]) -> Space {
         let mut ledger = self.ledger.lock();
         ledger.expire(clock::instant(), |source, target| {

@@ -1,4 +1,4 @@
-//! The errors of opening replicas, and of the controller's services.
+//! Errors from opening replicas and from the controller's bus services.
 
 use std::io;
 
@@ -13,7 +13,7 @@ use crate::shard::ShardError;
 pub(super) enum ReplicaError {
     #[error("its files are partly deleted, and no other node has an intact replica now")]
     HalfDeleted,
-    /// With the addresses of the voters that do not answer.
+    /// Holds the addresses of the voters that do not respond.
     #[error("this node has lost its Raft votes, {} (to continue without them, send 'CLUSTER FAILOVER \
          TAKEOVER' to this node)", describe_silent(.0))]
     ForgottenVotes(Vec<String>),
@@ -50,7 +50,7 @@ fn describe_silent(voters: &[String]) -> String {
     }
 }
 
-/// Why another node's controller gets no answer.
+/// Why a request from another node's controller failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ServiceError {
     #[error("this node cannot provide a copy of the metadata")]

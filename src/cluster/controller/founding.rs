@@ -1,7 +1,7 @@
-//! Gives the raft groups of new shards their first members.
+//! Bootstraps the raft groups of new shards.
 //!
-//! A new shard's group is founded once, by the node with its first replica. The metadata remembers that, so that a replica which
-//! has lost everything does not found the group a second time.
+//! A group is bootstrapped (*founded*) once, by the node that holds its first replica. The metadata records this, so
+//! that a replica that has lost all its data does not bootstrap the group again.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,13 +18,13 @@ use crate::raft::MembershipError;
 use crate::runtime;
 use crate::types::ShardId;
 
-/// How long the metadata's leader is waited for.
+/// The timeout for recording founded shards in the metadata.
 const TELL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Makes the first members of new groups, where this node has the first replica.
+/// Bootstraps the new groups whose first replica is on this node. Returns the errors.
 pub(super) async fn found_groups(node: &ClusterNode, state: &ClusterState) -> Vec<String> {
     let mut troubles = Vec::new();
-    // Where there is one replica, whose log was deleted, nobody else can have the group.
+    // A single-replica shard whose log was deleted is bootstrapped again, because no other node can have the group.
     let is_new = |id: &ShardId| !state.founded.contains(id) || state.holders(*id).len() == 1;
     for (id, record) in state.shards.iter().filter(|(id, _)| is_new(id)) {
         let Some(shard) = node.shard(*id).filter(|_| record.replicas.first() == Some(&node.number)) else { continue };
@@ -57,7 +57,7 @@ pub(super) fn tell_founded(node: &Arc<ClusterNode>, state: &ClusterState) {
         if let Err(error) = node.commit(Transaction::new(None, changes), deadline).await {
             tracing::debug!(%error, "cannot record new shards in the metadata; will retry");
         }
-        // Nobody is told twice.
+        // Wait for the local metadata to show the change, so that the next round does not commit it again.
         let is_here = |state: &Arc<ClusterState>| new.is_subset(&state.founded);
         let _ = tokio::time::timeout_at(deadline, metadata.watch().wait_for(is_here)).await;
         node.controller.telling_founded.store(false, Relaxed);

@@ -1,7 +1,7 @@
-//! Hands leadership of shards over: to the node that the layout names first, and to others before this node ends.
+//! Transfers leadership: to each shard's preferred node, and to other nodes before this node shuts down.
 //!
-//! Whoever is to lead is asked first ([`Group::transfer_leader`]): a replica that is not open, has just
-//! started or may lack entries would refuse, after the leader has given up its lease.
+//! [`Group::transfer_leader`] asks the successor first. A replica that is closed, has just started or may lack entries
+//! would otherwise refuse only after the leader has given up its lease.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,18 +16,18 @@ use crate::raft::{Group, GroupStatus, MembershipError, Role};
 use crate::runtime::{self, join_all};
 use crate::types::{NodeId, ShardId};
 
-/// For how long a shard's leader waits before it hands leadership back to the node that should have it.
+/// How long a leader waits before it transfers leadership to the preferred node.
 const SETTLED: Duration = Duration::from_secs(5);
-/// The same for a node that may not lead.
+/// Replaces `SETTLED` on a node that is not allowed to lead.
 const RETRY: Duration = Duration::from_secs(1);
-/// Entries that a replica may lack and be handed leadership.
+/// The most entries by which a successor may lag.
 const CLOSE_ENTRIES: u64 = 1000;
 
-/// Since when this node leads the shards that it leads, or when it last tried to hand one over.
+/// For each group that this node leads: when it became leader, or when it last attempted a transfer.
 pub(super) type Since = VecMap<ShardId, Instant>;
 
-/// Hands leadership of shards to the node that the layout names first, when it is there and has nearly everything. A node
-/// that may not lead hands all its groups to any that may.
+/// Transfers leadership of each shard to its preferred node, if that node is connected and nearly caught up. A node
+/// that is not allowed to lead transfers all its groups to any node that is.
 pub(in crate::cluster) fn spread(node: &Arc<ClusterNode>, state: &ClusterState, led_since: &mut Since) {
     let (now, may_lead) = (clock::instant(), state.may_lead(node.number));
     let mut candidates_of = |group: &Group| {
@@ -38,7 +38,7 @@ pub(in crate::cluster) fn spread(node: &Arc<ClusterNode>, state: &ClusterState, 
         }
         let since = *led_since.entry(id).or_insert(now);
         let under_way = state.moves.get(&id);
-        // Another leader would begin the move's copy again.
+        // Do not transfer during a move: a new leader would restart the move's copy.
         if now.duration_since(since) < if may_lead { SETTLED } else { RETRY } || (may_lead && under_way.is_some()) {
             return None;
         }
@@ -76,14 +76,15 @@ pub(in crate::cluster) fn spread(node: &Arc<ClusterNode>, state: &ClusterState, 
         });
     }
     let shards = node.shards.all();
-    // Another leader would begin a copy of slots again.
+    // A new leader would restart the copy of a slot migration.
     let shards = shards.into_iter().filter(|shard| !may_lead || !shard.slots.is_copying());
     let due = shards.filter_map(|shard| Some((candidates_of(shard.group())?, shard)));
-    // One at a time where nobody waits for it: each is a moment without a leader for its keys.
+    // Unless this node must stop leading, transfer one shard per round, because each transfer briefly leaves a shard
+    // without a leader.
     for (candidates, shard) in due.take(if may_lead { 1 } else { usize::MAX }) {
         let (node, count) = (Arc::clone(node), shard.search.built_count());
         runtime::spawn(async move {
-            // Searches would have to wait for a replica that still builds its indexes.
+            // Searches would have to wait if the successor were still building its indexes.
             let question = Question::HasIndexes { shard: shard.id().0, count };
             if may_lead && count > 0 && !matches!(node.ask(candidates[0], &question).await, Ok(Reply::HasIndexes(true)))
             {
@@ -95,14 +96,14 @@ pub(in crate::cluster) fn spread(node: &Arc<ClusterNode>, state: &ClusterState, 
     }
 }
 
-/// Whether a member has nearly all entries of this leader's log.
+/// Returns whether a member lags this leader's log by at most `CLOSE_ENTRIES`.
 pub(super) fn is_caught_up(status: &GroupStatus, member: NodeId) -> bool {
     let matched = status.matched.get(&member).copied().flatten();
     matched.is_some_and(|matched| matched + CLOSE_ENTRIES >= status.last_log_index.unwrap_or(0))
 }
 
-/// Whether a member confirms the end of the log quickly, several times in a row. The group has no leader while a successor waits for
-/// the entries that it lacks, and on a full link a few entries take seconds.
+/// Returns whether a member acknowledges the end of the log quickly, several times in a row. The group has no leader
+/// while a successor waits for missing entries, and on a saturated link a few entries take seconds.
 async fn keeps_up(group: &Group, member: NodeId) -> bool {
     const SAMPLES: usize = 3;
     const LAG_MAX: Duration = Duration::from_millis(300);
@@ -119,7 +120,7 @@ async fn keeps_up(group: &Group, member: NodeId) -> bool {
     true
 }
 
-/// Hands a group to the first of some nodes that is willing.
+/// Transfers leadership to the first candidate that accepts.
 pub(in crate::cluster) async fn hand_over(group: &Group, candidates: Vec<NodeId>) {
     let id = group.id().0;
     for to in candidates {
@@ -133,7 +134,7 @@ pub(in crate::cluster) async fn hand_over(group: &Group, candidates: Vec<NodeId>
     }
 }
 
-/// Before this node ends, others are asked to lead what it leads.
+/// Transfers all of this node's leaderships before it shuts down.
 pub async fn hand_everything_over(node: &Arc<ClusterNode>) {
     const TIMEOUT: Duration = Duration::from_secs(3);
     node.lifecycle.end();
@@ -149,7 +150,7 @@ pub async fn hand_everything_over(node: &Arc<ClusterNode>) {
     let _ = tokio::time::timeout(TIMEOUT, join_all(moving)).await;
 }
 
-/// The other voters, if this node leads: whoever has most of what it has comes first.
+/// Returns the other connected voters, most up to date first. Empty unless this node is the leader.
 pub(in crate::cluster) fn successors(node: &ClusterNode, status: &GroupStatus) -> Vec<NodeId> {
     if status.state != Role::Leader {
         return Vec::new();

@@ -1,7 +1,7 @@
-//! Gives the raft groups that this node leads the members that the metadata names.
+//! Changes the membership of the raft groups that this node leads to match the metadata.
 //!
-//! Before each step the leader confirms with a majority that it leads, and then reads the current metadata. So it never
-//! acts on a wish older than one that an earlier leader has acted on. It remembers nothing between two steps.
+//! Before each step, the leader confirms its leadership with a majority and then reads the current metadata. So it
+//! never acts on older metadata than a previous leader did. It keeps no state between steps.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,18 +24,18 @@ use crate::runtime::{self, join_all};
 use crate::shard::Shard;
 use crate::types::{LogIndex, NodeId, ShardId};
 
-/// Pause between two looks at members that are not healthy yet.
+/// The interval between checks of members that are not healthy yet.
 const LOOK: Duration = Duration::from_millis(100);
-/// Pause after a step that has failed.
+/// The delay after a failed step.
 const RETRY: Duration = Duration::from_millis(500);
-/// How long another node is waited for.
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a change of members is waited for. The next step finds out what became of it.
+/// The timeout for a membership change. The next step discovers the outcome.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Entries that the log of a new voter may lack. Commits may have to wait until it has them.
+/// The most entries by which a new voter's log may lag. Commits may have to wait until it has caught up.
 const CLOSE_ENTRIES: u64 = 256;
 
-/// Starts a task for each group that this node leads and whose members are not as wanted.
+/// Starts a task for each group that this node leads and whose membership differs from the metadata or has a move in
+/// progress.
 pub(in crate::cluster) fn follow(node: &Arc<ClusterNode>, state: &ClusterState) {
     node.controller
         .finished
@@ -59,7 +59,8 @@ pub(in crate::cluster) fn follow(node: &Arc<ClusterNode>, state: &ClusterState) 
     }
 }
 
-/// The voters that a group should have, the better leaders first, and the nodes that should be members in any case.
+/// Returns a group's desired voters, with those allowed to lead first, and the nodes that must be members even if they
+/// do not vote.
 fn wanted_members(state: &ClusterState, id: ShardId, voters: &BTreeSet<NodeId>) -> (Vec<NodeId>, BTreeSet<NodeId>) {
     let mut wanted = match (state.shards.get(&id), state.moves.get(&id)) {
         (Some(shard), None) => shard.replicas.clone(),
@@ -71,7 +72,8 @@ fn wanted_members(state: &ClusterState, id: ShardId, voters: &BTreeSet<NodeId>) 
     (wanted, if id == METADATA_GROUP { state.nodes.keys().copied().into_set() } else { BTreeSet::new() })
 }
 
-/// Takes steps until the members are as wanted or another node leads. `shard` is `None` for the metadata.
+/// Takes steps until the membership is as desired or this node loses leadership. `shard` is `None` for the metadata
+/// group.
 async fn change_members(node: &ClusterNode, group: &Group, shard: Option<&Shard>) {
     while group.leadership().borrow().role == Role::Leader && !node.is_ending() {
         match take_step(node, group, shard).await {
@@ -95,13 +97,14 @@ async fn take_step(node: &ClusterNode, group: &Group, shard: Option<&Shard>) -> 
     let healthy = healthy(node, group, concerned.into_set()).await;
     let step = match state.moves.get(&group.id()).filter(|record| has_lost_newcomer(record, &members, &healthy)) {
         None => next_step(node.number, &members, (&wanted, &followers), &healthy),
-        // The leaver stays at hand until the newcomer is back, or takes its place again when the move is given up.
+        // Keep the old replica as a learner until the new one recovers. If the move is aborted, the old replica becomes
+        // a voter again.
         Some(record) if !record.is_aborted => Step::Wait,
         Some(_) => next_step(node.number, &members, (&state.shards[&group.id()].replicas, &followers), &healthy),
     };
     if let (Step::AddLearner(_), Some(shard)) = (&step, shard) {
-        // Without its beginning the log is of no use to the learner, so it gets this snapshot. That is sent at a limited
-        // rate, and has each key once.
+        // Purging the start of the log forces raft to send the learner this snapshot. Unlike the log, a snapshot is
+        // rate-limited and contains each key only once.
         let contained = shard.snapshot().await?;
         group.purge(contained.min(LogIndex(1))).await?;
     }
@@ -140,14 +143,15 @@ async fn take_step(node: &ClusterNode, group: &Group, shard: Option<&Shard>) -> 
     Ok(step)
 }
 
-/// Whether a move's newcomer has failed after it took the place of a leaver that is still a healthy learner.
+/// Returns whether a move's new replica failed after becoming a voter, while the old replica is still a healthy
+/// learner.
 fn has_lost_newcomer(record: &MoveRecord, members: &Members, healthy: &BTreeSet<NodeId>) -> bool {
     !members.is_joint
         && record.planned.to.is_some_and(|to| members.voters.contains(&to) && !healthy.contains(&to))
         && record.planned.from.is_some_and(|from| members.learners.contains(&from) && healthy.contains(&from))
 }
 
-/// This node, and those of `nodes` whose replica is open, is trusted and has nearly all entries.
+/// Returns this node, plus the `nodes` whose replica is open, trusted and nearly caught up.
 async fn healthy(node: &ClusterNode, group: &Group, nodes: BTreeSet<NodeId>) -> BTreeSet<NodeId> {
     let status = group.status();
     let applied = status.applied.unwrap_or(0);
@@ -164,22 +168,22 @@ async fn healthy(node: &ClusterNode, group: &Group, nodes: BTreeSet<NodeId>) -> 
     join_all(asking).await.into_iter().flatten().chain([node.number]).into_set()
 }
 
-/// A leader's word on a node's place in its shard. A majority has confirmed the leader after the question was asked.
+/// A leader's statement on a node's membership in its shard. A majority confirmed the leader after the request arrived.
 #[derive(Clone, Copy, Debug, Encode, Decode)]
 pub(super) struct Membership {
-    /// The node is a member, or the metadata wants it to be one.
+    /// Whether the node is a member, or the metadata assigns it a replica.
     pub(super) is_needed: bool,
-    /// Its vote may count.
+    /// Whether the node's vote may count in an election.
     pub(super) may_vote: bool,
-    /// The leader's vote.
+    /// The leader's current raft vote.
     pub(in crate::cluster) promise: Promise,
 }
 
-/// Answers nodes that ask for their place in a shard that this node leads.
+/// Serves requests from nodes about their membership in a shard that this node leads.
 pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
     let answer = |node: Arc<ClusterNode>, other: NodeId, id: ShardId| async move {
         if node.state().is_some_and(|state| state.is_retired(id)) {
-            // A node that was removed while it was away gets no newer metadata.
+            // The caller may not know of the retirement: a node that was removed while down receives no newer metadata.
             return Ok(Membership { is_needed: false, may_vote: true, promise: Promise::default() });
         }
         let shard = node.shard(id).ok_or(ServiceError::NoReplica)?;
@@ -193,7 +197,7 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
     node.bus.serve(services::MEMBERSHIP, node.try_handler(answer));
 }
 
-/// Asks the leader of a shard for this node's place in it; `None` if no leader answers.
+/// Asks a shard's leader about this node's membership. Returns `None` if no leader responds.
 pub(super) async fn ask_leader(node: &ClusterNode, id: ShardId) -> Option<Membership> {
     let mut others: BTreeSet<NodeId> =
         node.state()?.holders(id).into_iter().chain(node.heard_of(id).leader()).into_set();

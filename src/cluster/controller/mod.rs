@@ -1,19 +1,20 @@
 //! Reconciles this node with the metadata.
 //!
-//! On every change of the metadata, and twice a second, the controller runs these independent steps:
+//! On every metadata change, and twice a second, the controller runs these independent steps. Each is idempotent, so a
+//! crash needs no repair.
 //!
 //! | step | what it ensures |
 //! |---|---|
-//! | `levels` | the feature level in force is that of the metadata, which is raised when all nodes know a higher one |
-//! | addresses | the bus knows where the nodes are, and this node will know it without metadata |
-//! | `replicas` | the replicas are open that this node is to keep |
-//! | `keyspaces` | the shards carry out the cluster's list of keyspaces |
-//! | `surplus` | the replicas are deleted that have moved away |
-//! | `founding`, `membership` | the raft groups have the members that they are to have |
-//! | routes | requests find their shard, whether or not this node has a replica of it |
-//! | `migration` | the shards that this node leads own the slots that the ring wants with them |
-//! | `leaders` | shards are led from where the layout has them |
-//! | `settings` | this node applies the cluster's settings |
+//! | `levels` | the node uses the metadata's feature level, which is raised once all nodes support a higher one |
+//! | addresses | the bus has every node's address, and the addresses are saved for a start without metadata |
+//! | `replicas` | the replicas assigned to this node are open |
+//! | `keyspaces` | the shards apply the cluster's keyspace rules |
+//! | `surplus` | replicas that have moved away are deleted |
+//! | `founding`, `membership` | each raft group has the members that the metadata assigns to it |
+//! | routes | the routing table covers every shard, with or without a local replica |
+//! | `migration` | the shards led by this node own the slots that the ring assigns to them |
+//! | `leaders` | each shard is led by its preferred node |
+//! | `settings` | this node applies the cluster-wide settings |
 
 mod error;
 mod founding;
@@ -41,13 +42,13 @@ use crate::ordered::VecMap;
 use crate::runtime;
 use crate::types::{SLOT_COUNT, ShardId, Slot};
 
-/// How often the controller looks even if nothing has changed.
+/// The interval between rounds when the metadata does not change.
 const ROUND: Duration = Duration::from_millis(500);
 
-/// What the routing table was made from: the epoch, and the replicas that are open.
+/// The inputs of the current routing table: the metadata epoch and the open replicas.
 type Routed = (u64, Vec<ShardId>);
 
-/// Follows the metadata until the server ends.
+/// Runs the controller until the server shuts down.
 pub(super) async fn follow(server: Weak<dyn Subscriber>, node: Arc<ClusterNode>) {
     let mut led_since = VecMap::new();
     let mut routed = Routed::default();
@@ -65,8 +66,8 @@ pub(super) async fn follow(server: Weak<dyn Subscriber>, node: Arc<ClusterNode>)
             if node.is_ending() {
                 return;
             }
-            // After a start the metadata may be older than the addresses in the data directory, until a leader tells
-            // how much of the log is committed.
+            // After a restart, the metadata may be older than the addresses saved in the data directory, until a leader
+            // announces the commit index.
             let is_replaying = metadata.group().applied() < end_at_start.min(log.last_index());
             if let Some(state) = node.state() {
                 let nodes = state.nodes.iter().filter(|(id, _)| !is_replaying || node.bus.address(**id).is_none());
@@ -100,7 +101,7 @@ fn note(node: &ClusterNode, troubles: Vec<String>) {
     *known = troubles;
 }
 
-/// Does what is missing, and returns what could not be done.
+/// Runs every step once, and returns the errors of the steps that failed.
 async fn round(
     server: &dyn Subscriber,
     node: &Arc<ClusterNode>,
@@ -128,7 +129,7 @@ async fn round(
     troubles
 }
 
-/// Commits the ID that `kvorum repair --new-identity` has given the nodes' directories.
+/// Commits the cluster ID that `kvorum repair --new-identity` wrote to the nodes' directories.
 async fn record_identity(node: &ClusterNode, state: &ClusterState) {
     let id = node.bus.cluster();
     if let Some(metadata) = node.metadata().filter(|it| id != 0 && state.id != Some(id) && it.group().read_gate()) {
@@ -138,7 +139,7 @@ async fn record_identity(node: &ClusterNode, state: &ClusterState) {
     }
 }
 
-/// Writes down where the other nodes are, beside the cluster's number, when that has changed.
+/// Saves the nodes' addresses in the `cluster-id` file if they have changed.
 async fn note_peers(node: &ClusterNode, state: &ClusterState) -> Result<(), NodeError> {
     let peers: Vec<_> = state.nodes.iter().map(|(number, record)| (*number, record.bus_address())).collect();
     let cluster = node.bus.cluster();
@@ -152,7 +153,8 @@ async fn note_peers(node: &ClusterNode, state: &ClusterState) -> Result<(), Node
     Ok(())
 }
 
-/// Tells all routing tables, also those that connections still have, which replicas here are coming or going.
+/// Flags the replicas that are being moved to or from this node. All routing tables share the flags, including old ones
+/// that connections still hold.
 fn note_transit(node: &ClusterNode, state: &ClusterState) {
     node.peers.forget_leaders(|id| state.is_retired(id));
     for id in state.shards.keys() {
@@ -161,7 +163,7 @@ fn note_transit(node: &ClusterNode, state: &ClusterState) {
     }
 }
 
-/// Puts a new routing table in force when the metadata or the replicas of this node have changed.
+/// Installs a new routing table if the metadata or the set of local replicas has changed.
 fn set_routes(server: &dyn Subscriber, node: &ClusterNode, state: &ClusterState, routed: &mut Routed) {
     let now: Routed = (state.epoch, node.shards.all().iter().map(|shard| shard.id()).collect());
     if now != *routed
@@ -172,7 +174,7 @@ fn set_routes(server: &dyn Subscriber, node: &ClusterNode, state: &ClusterState,
     }
 }
 
-/// The routing table; `None` while the metadata does not give every slot a shard.
+/// Builds the routing table. Returns `None` while some slot has no owner in the metadata.
 fn routes(node: &ClusterNode, state: &ClusterState, epoch: u64) -> Option<Router> {
     let owners: Option<Vec<ShardId>> = (0..SLOT_COUNT).map(|slot| state.owners.of(Slot(slot))).collect();
     let owners = owners?;
@@ -188,6 +190,6 @@ fn routes(node: &ClusterNode, state: &ClusterState, epoch: u64) -> Option<Router
         order.iter().map(|id| Target::replicated(*id, node.shard(*id), state.holders(*id), node.heard_of(*id)));
     let slots = owners.iter().map(|owner| positions[owner] as u16).collect();
     let router = Router::new(epoch, targets.collect(), slots);
-    // No slot migrates during an import, whose source may have one shard.
+    // No slot migrates during an import, and the import's source may be unsharded.
     Some(if state.ring.shards().count() > 1 && state.import.is_none() { router.divided() } else { router })
 }

@@ -1,8 +1,8 @@
-//! Repairs a replica whose files are unusable by copying it from the leader, without an operator.
+//! Automatically rebuilds a replica with unusable files from the leader.
 //!
-//! `raft::rebuild` explains why this is safe. This file has the steps that need other nodes: checking that they have a leader and
-//! all data before the local copy is discarded, and recovering the votes that this node has lost. If a node that is needed for this
-//! never returns, an operator accepts the loss ([`ClusterNode::accept_losses`]).
+//! `raft::rebuild` explains why this is safe. This file has the steps that involve other nodes: checking that they have
+//! a leader and all data before the local copy is discarded, and recovering the votes that this node has lost. If a
+//! required node never returns, an operator must accept the loss ([`ClusterNode::accept_losses`]).
 //!
 //! A node that has lost everything but its identity finds its peers by the addresses stored with the cluster ID
 //! (`datadir`), and rebuilds its metadata and shards in the same way.
@@ -28,25 +28,26 @@ use crate::raft::rebuild::{self, Promise, UNHEARD_TERMS};
 use crate::runtime::join_all;
 use crate::types::{NodeId, ShardId};
 
-/// How long the others are waited for.
+/// The timeout for a request to another node.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// How long the others may take to get what only the leader and this node have.
+/// How long the other voters may take to receive the entries that only the leader and this node have.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often they are looked at meanwhile.
+/// The polling interval during that wait.
 const CATCH_UP_LOOK: Duration = Duration::from_millis(200);
-/// Pause between two attempts to open the metadata.
+/// The delay between attempts to open the metadata.
 const RETRY: Duration = Duration::from_secs(1);
-/// For how long it counts that an operator has accepted losses.
+/// How long an operator's acceptance of data loss stays in effect.
 const LOSSES_ACCEPTED_FOR: Duration = Duration::from_secs(60);
-/// Pause between two looks at whether the metadata is open.
+/// The polling interval while waiting for the metadata to open.
 const LOOK: Duration = Duration::from_millis(20);
 
 impl ClusterNode {
-    /// Accepts the loss of acknowledged writes for a limited time. Elections and vote recovery proceed without unreachable nodes,
-    /// and log damage is tolerated in shards that have no other replica. Waits for the metadata, which lists this node's replicas.
+    /// Accepts the loss of acknowledged writes for a limited time. Elections and vote recovery proceed without
+    /// unreachable nodes, and log corruption is tolerated in shards that have no other replica. Waits for the metadata,
+    /// which lists this node's replicas.
     ///
     /// # Errors
-    /// When there are none in time, or the log cannot be written.
+    /// Fails if the metadata is not available by `deadline`, or the log cannot be written.
     pub async fn accept_losses(&self, deadline: Instant) -> anyhow::Result<()> {
         *self.controller.losses_accepted_until.lock() = Some(clock::instant() + LOSSES_ACCEPTED_FOR);
         if let Some(metadata) = self.metadata() {
@@ -64,7 +65,7 @@ impl ClusterNode {
             );
             tokio::time::sleep(LOOK).await;
         }
-        // The remaining losses are accepted when their replicas are next opened.
+        // Any shards left at the deadline are handled when their replicas are next opened.
         for id in self.log.damaged().into_iter().take_while(|_| clock::instant() < deadline) {
             if self.has_only_copy(id).await == Some(true) {
                 self.accept_damage(id).await?;
@@ -74,8 +75,9 @@ impl ClusterNode {
         Ok(())
     }
 
-    /// Whether no other node has a shard's data. The target of a move has the data once it votes. `None` while the
-    /// metadata or the target cannot tell, unless the target is down and an operator accepts the loss.
+    /// Returns whether this node has the only copy of a shard's data. A move's target counts as a copy once it is a
+    /// voter. Returns `None` while the metadata or the target cannot say, unless the target is down and an operator has
+    /// accepted the loss.
     pub(super) async fn has_only_copy(&self, shard: ShardId) -> Option<bool> {
         let is_alone =
             |state: &ClusterState| state.shards.get(&shard).is_some_and(|record| record.replicas == [self.number]);
@@ -83,13 +85,13 @@ impl ClusterNode {
             let under_way = state.moves.get(&shard).zip(state.shards.get(&shard));
             under_way.is_some_and(|(it, record)| it.planned.applied_to(&record.replicas) == [self.number])
         };
-        // Old metadata may be of a time when the cluster had one node.
+        // Confirm with the current metadata: a stale copy may date from when the cluster had one node.
         let state = match self.state()? {
             state if is_alone(&state) || ends_alone(&state) => self.current_state().await.ok()?,
             state => state,
         };
         if ends_alone(&state) {
-            // The voters may have changed although the metadata does not know yet.
+            // The voters may have changed before the metadata records it.
             let voters = self.voters(shard, &state.holders(shard)).await;
             return (!voters.is_empty() || self.controller.accepts_losses()).then(|| voters == [self.number].into());
         }
@@ -109,9 +111,10 @@ impl ClusterNode {
         }
     }
 
-    /// Accepts the entries lost to log damage in a shard that has no other replica.
+    /// Accepts the loss of the corrupt log entries of a shard that has no other replica.
     pub(super) async fn accept_damage(&self, shard: ShardId) -> std::io::Result<()> {
-        // The rows may hold entries of any term that there was. Few groups have a thousand elections in a millisecond.
+        // The engines' rows may reflect entries of any past term, so derive a higher term from the clock. This assumes
+        // fewer than about 1,000 elections per millisecond.
         let later_term = u64::try_from(clock::now().0).unwrap_or(0) << 10;
         let state = self.state();
         let own = state.as_ref().and_then(|state| state.nodes.get(&self.number));
@@ -135,7 +138,7 @@ impl ClusterNode {
         join_all(asking).await.into_iter().flatten().collect()
     }
 
-    /// Gives up what this node has of a group, once the others can do without it.
+    /// Discards this node's data of a group, once the other replicas can do without it.
     pub(in crate::cluster) async fn empty_replica(
         &self,
         group: ShardId,
@@ -146,7 +149,7 @@ impl ClusterNode {
             return Err(NoSource::OnlyReplica);
         }
         if let Some(why) = self.log.failure() {
-            // That is what ails the replica, and not its files.
+            // The failed log is the problem, not the replica's files.
             return Err(NoSource::LogFailed(why));
         }
         let voters = self.voters(group, replicas).await;
@@ -162,7 +165,8 @@ impl ClusterNode {
         Ok(rebuild::empty_replica(&self.log, group, dir).await?)
     }
 
-    /// One of the other voters, if all of them are sound. In a joint change they may need this one's vote to elect.
+    /// Returns one of the other voters, if all of them are intact and have data. During joint consensus they may be
+    /// unable to elect a leader without this node's vote.
     async fn any_of_all_sound(&self, group: ShardId, voters: &BTreeSet<NodeId>) -> Option<NodeId> {
         let others: Vec<NodeId> = voters.iter().copied().filter(|node| *node != self.number).collect();
         let answers = self.ask_all(&others, &ask::Question::Replicas).await;
@@ -170,12 +174,14 @@ impl ClusterNode {
         (with_data.count() == others.len()).then_some(*others.first()?)
     }
 
-    /// The other of two voters, if its replica is sound. Neither can lead alone, and each has everything that was ever
-    /// committed. The other must know these two as the voters: no change can have begun without it.
+    /// Returns the other of two voters, if its replica is intact. Neither can lead alone, and each has every committed
+    /// entry. The other node must list exactly these two voters, because no membership change can have begun without
+    /// it.
     async fn other_of_two(&self, group: ShardId, voters: &BTreeSet<NodeId>) -> Option<NodeId> {
         let other = *voters.iter().find(|node| **node != self.number)?;
         let replicas = self.ask_all(&[other], &ask::Question::Replicas).await.remove(&other)?;
-        // It may have missed the end of a joint change, after which this node committed alone.
+        // The other node may have missed the end of a joint-consensus change, after which this node committed entries
+        // alone.
         let may_be_joint = self.bus.newest_level_of(other)? >= Level::MEMBERSHIP;
         if may_be_joint && !self.call::<_, Report>(other, services::REPORT, &()).await.ok()?.uniform.contains(&group) {
             return None;
@@ -186,8 +192,8 @@ impl ClusterNode {
         (voters.len() == 2 && are_two && sound(&replicas, group).is_some()).then_some(other)
     }
 
-    /// Whether the others serve a shard, and have everything, without this node's replica. A leader that does not serve may be asking
-    /// whose state counts.
+    /// Returns whether the other replicas serve the shard and have all its entries without this node. A leader that is
+    /// not serving does not count, because it may still be determining whose state is authoritative.
     pub(super) async fn can_do_without(&self, shard: ShardId, replicas: &[NodeId]) -> bool {
         let voters = self.voters(shard, replicas).await;
         self.wait_for_others(shard, replicas, &voters).await.is_ok()
@@ -197,12 +203,12 @@ impl ClusterNode {
         self.state().is_some_and(|state| state.moves.contains_key(&shard))
     }
 
-    /// Who votes in a group, as far as is known.
+    /// Returns a group's voters, as far as they can be determined.
     async fn voters(&self, group: ShardId, replicas: &[NodeId]) -> BTreeSet<NodeId> {
         if group != METADATA_GROUP && !self.is_moving(group) {
             return replicas.iter().copied().into_set();
         }
-        // Not every one of the replicas votes.
+        // Some of these replicas may be learners, so ask them for the voters.
         let answers = self.ask_all(replicas, &ask::Question::Promise { group: group.0 }).await;
         let known = answers.into_values().filter_map(|reply| match reply {
             ask::Reply::Promise { voters, .. } => Some(voters),
@@ -211,7 +217,7 @@ impl ClusterNode {
         known.flatten().map(NodeId).into_set()
     }
 
-    /// Waits until the others have everything that a group has committed so far, and returns who leads them.
+    /// Waits until the other voters have every entry that the group has committed so far, and returns their leader.
     async fn wait_for_others(
         &self,
         group: ShardId,
@@ -219,7 +225,8 @@ impl ClusterNode {
         voters: &BTreeSet<NodeId>,
     ) -> Result<NodeId, Lack> {
         let begun = clock::instant();
-        // The end of the leader's log when it was asked first: what is committed later the others have without this node's word.
+        // The end of the leader's log at the first poll. Later entries are committed without this node's
+        // acknowledgement, so the others have them anyway.
         let mut end = None;
         loop {
             let answers = self.ask_all(replicas, &ask::Question::Replicas).await;
@@ -238,8 +245,8 @@ impl ClusterNode {
         }
     }
 
-    /// Completes an [`Self::empty_replica`] that was interrupted after the log was reset. The other nodes had all data then,
-    /// but if none of them is left, the remaining files may still be valuable.
+    /// Completes an [`Self::empty_replica`] that was interrupted after the log was reset. The other nodes had all data
+    /// then. If none of them has an intact replica now, this fails, because the remaining files may be valuable.
     pub(super) async fn finish_emptying(
         &self,
         group: ShardId,
@@ -253,8 +260,8 @@ impl ClusterNode {
         rebuild::finish_emptying(&self.log, group, dir).await.map_err(ReplicaError::from)
     }
 
-    /// Finds out what this node has promised in a group of which its log knows nothing any more. `replicas` know the
-    /// group, and those of a shard are its voters.
+    /// Recovers this node's vote in a group that its log no longer has any record of. `replicas` are the nodes to ask.
+    /// For a shard they are also treated as its voters.
     pub(super) async fn remember_promises(
         &self,
         group: ShardId,
@@ -262,7 +269,7 @@ impl ClusterNode {
         replicas: &[NodeId],
     ) -> Result<(), ReplicaError> {
         if replicas == [self.number] {
-            // Nobody counts on its votes.
+            // No other node depends on a sole replica's votes.
             tracing::warn!(
                 group = group.0,
                 "the log of the only replica was deleted; continuing with its remaining data"
@@ -283,7 +290,8 @@ impl ClusterNode {
             voters.extend(known.into_iter().map(NodeId));
         }
         let is_complete = !voters.is_empty() && greatest.term > 0;
-        // A learner has promised nothing. Only a leader knows that it is one: others may have missed a change of voters.
+        // A learner has promised nothing. But trust that this node is a learner only if a leader responded, because
+        // followers may have missed a change of voters.
         let is_voter = voters.contains(&self.number) || !self.is_led_by_any(group, &told).await;
         if voters.is_empty() {
             voters.extend(replicas);
@@ -297,7 +305,8 @@ impl ClusterNode {
                 "recovered this node's lost votes from the other voters"
             );
             if is_voter && self.controller.is_adopted.load(Relaxed) {
-                // Should the lost nodes return, their logs must not win against what is written from now on.
+                // Skip ahead in terms, so that the lost nodes' logs cannot win against new writes if those nodes
+                // return.
                 greatest = Promise { term: greatest.term.saturating_add(UNHEARD_TERMS), node: self.number.0 };
             }
         } else if self.controller.accepts_losses()
@@ -305,8 +314,8 @@ impl ClusterNode {
             && !silent.iter().any(|node| self.is_connected(*node))
         {
             tracing::warn!(group = group.0, "TAKEOVER: continuing without the lost votes");
-            // Should those come back who know them, nobody follows what they began. The vote is its own: no other node knows of
-            // that term.
+            // Skip ahead in terms, so that no replica follows the unreachable voters' history if they return. The node
+            // votes for itself, because no other node knows this term.
             greatest = Promise { term: greatest.term.saturating_add(UNHEARD_TERMS), node: self.number.0 };
         } else {
             return Err(ReplicaError::ForgottenVotes(silent.iter().map(|node| self.name_of(*node)).collect()));
@@ -324,7 +333,7 @@ impl ClusterNode {
     }
 }
 
-/// What a node has said of its replica, if that is open and lacks nothing that it once had.
+/// Returns a node's reported replica status, if the replica is open and has lost no entries.
 fn sound(reply: &ask::Reply, group: ShardId) -> Option<&ask::ReplicaStatus> {
     match reply {
         ask::Reply::Replicas(replicas) => replicas.get(&group.0).filter(|replica| replica.is_sound()),
@@ -332,11 +341,11 @@ fn sound(reply: &ask::Reply, group: ShardId) -> Option<&ask::ReplicaStatus> {
     }
 }
 
-/// The other nodes' sound replicas.
+/// The other nodes' intact replicas.
 type Others<'a> = VecMap<NodeId, &'a ask::ReplicaStatus>;
 
-/// Whether enough voters have the leader's log up to an entry, one of them left out: a majority, or all others where there is but one.
-/// What the leader and this one alone have confirmed would be on a single disk otherwise.
+/// Returns whether enough voters besides `left_out` have the leader's log up to `end`: a majority of all voters, or the
+/// other one of two. Otherwise, entries acknowledged only by the leader and `left_out` would be left on a single disk.
 fn have_everything(others: &Others<'_>, end: u64, voters: &BTreeSet<NodeId>, left_out: NodeId) -> bool {
     let leader = others.values().find(|replica| replica.leads);
     let has_it = |node: &&NodeId| {
@@ -347,12 +356,12 @@ fn have_everything(others: &Others<'_>, end: u64, voters: &BTreeSet<NodeId>, lef
     count * 2 > voters.len() || (voters.len() == 2 && count == 1)
 }
 
-/// Opens the metadata of a node that has lost it, as soon as the other nodes make it possible.
+/// Reopens the metadata on a node that has lost it, retrying until the other nodes make recovery possible.
 pub(in crate::cluster) async fn open_metadata(node: Arc<ClusterNode>) {
     let dir = node.factory.dir.join("metadata");
     let mut was_damaged = false;
     while !node.is_ending() {
-        // Nodes that joined while this one was down are among them once a peer has told (`addresses`).
+        // Includes nodes that joined while this one was down, once a peer has announced them (see `addresses`).
         let peers = node.bus.known_nodes();
         let attempt = async {
             restore::recover_if_restored(&node, METADATA_GROUP).await?;
@@ -361,7 +370,7 @@ pub(in crate::cluster) async fn open_metadata(node: Arc<ClusterNode>) {
             }
             match node.open_metadata().await {
                 Ok(()) => Ok(()),
-                // A disk may fail once.
+                // Rebuild only on the second failure, because a disk error may be transient.
                 Err(MetadataError::Open(error)) if error.is_damage() && std::mem::replace(&mut was_damaged, true) => {
                     note_damage(&node.bus, METADATA_GROUP, true);
                     node.empty_replica(METADATA_GROUP, &dir, &peers)

@@ -1,9 +1,9 @@
-//! Opens the replicas that this node is to keep, each by itself.
+//! Opens the replicas assigned to this node, each independently.
 //!
 //! A replica that fails to open does not block the others. It is recorded with the reason (`closed`), shown in `cluster
-//! status`, and retried with backoff. One that stops with an error is closed and reopened in the same way. It is rebuilt from
-//! another replica (`recovery`) if its files are damaged, or if it stops again soon after opening, as it does when its log
-//! conflicts with the leader's.
+//! status`, and retried with backoff. A replica that stops with an error is closed and reopened in the same way. It is
+//! rebuilt from another replica (`recovery`) if its files are corrupt, or if it stops again soon after opening, as it
+//! does when its log conflicts with the leader's.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,13 +24,13 @@ use crate::shard::{Remedy, Shard, ShardError};
 use crate::storage::KeyspaceRules;
 use crate::types::{NodeId, ShardId, SlotSet};
 
-/// The delay between two replicas of a shard that close to be rebuilt.
+/// Staggers the replicas of one shard that close to be rebuilt.
 const GIVE_UP_STEP: Duration = Duration::from_secs(1);
 /// A node that has just joined waits this long for the metadata's leader before it reports an error.
 const ELECTION_WAIT: Duration = Duration::from_secs(2);
 const ELECTION_POLL: Duration = Duration::from_millis(50);
 
-/// Closes what has stopped, and opens what is missing and due. Returns at once.
+/// Closes failed replicas, and opens missing ones whose retry is due. The work runs in background tasks.
 pub(super) fn follow(node: &Arc<ClusterNode>, state: &ClusterState) {
     let is_over =
         |shard: &Arc<Shard>| shard.has_failed() || (is_another_history(shard) && node.keeps(state, shard.id()));
@@ -48,11 +48,11 @@ pub(super) fn follow(node: &Arc<ClusterNode>, state: &ClusterState) {
         }
     }
     if node.metadata().is_some_and(|metadata| metadata.began_as_one_shard()) {
-        // Before a replica executes any entry.
+        // This must be set before a replica applies any entry.
         node.factory.settings.note_one_shard();
     }
     let mine: Vec<ShardId> = state.held_by(node.number).filter(|id| node.keeps(state, *id)).collect();
-    // A new node will get its share.
+    // A new node has few replicas yet, so assume that it will get an even share.
     let share = state.shards.values().map(|record| record.replicas.len()).sum::<usize>() / state.nodes.len().max(1);
     let count = mine.len().max(share);
     let first = state.keyspaces.as_ref().map_or(&node.factory.rules, |(first, _)| first);
@@ -76,7 +76,7 @@ fn is_arriving(node: &ClusterNode, state: &ClusterState, id: ShardId) -> bool {
     state.moves.get(&id).is_some_and(|record| record.planned.to == Some(node.number))
 }
 
-/// Whether the replica has diverged from the shard's leader and must be rebuilt.
+/// Returns whether the replica has diverged from the shard's leader and must be rebuilt.
 fn is_another_history(shard: &Shard) -> bool {
     shard.group().is_contradicted() || shard.wants_rebuild()
 }
@@ -85,7 +85,7 @@ fn is_another_history(shard: &Shard) -> bool {
 /// clients, but its leader may need its acknowledgements.
 async fn give_up(node: Arc<ClusterNode>, shard: Arc<Shard>, replicas: Vec<NodeId>) {
     let id = shard.id();
-    // One at a time: those after the first find it closed.
+    // Stagger the replicas, so that the later ones see that the first has closed.
     let place = replicas.iter().position(|one| *one == node.number).unwrap_or(0);
     tokio::time::sleep(GIVE_UP_STEP * u32::try_from(place).unwrap_or(0)).await;
     let may_go = node.can_do_without(id, &replicas).await && is_another_history(&shard) && !node.is_ending();
@@ -99,13 +99,13 @@ async fn give_up(node: Arc<ClusterNode>, shard: Arc<Shard>, replicas: Vec<NodeId
 async fn close(node: Arc<ClusterNode>, shard: Arc<Shard>) {
     let id = shard.id();
     let is_foreign = is_another_history(&shard);
-    // Connections still have the routing table in which it is.
+    // Wake the controller to replace the routing table, which still refers to this replica.
     node.closed.changed.notify_one();
     shard.close().await;
     let why = if is_foreign {
         Stop::Foreign
     } else if node.log.failure().is_some() {
-        // All groups of the node have stopped with it.
+        // The log has failed, which stops all groups on the node.
         Stop::Failed(Remedy::TryAgain)
     } else {
         Stop::Failed(Remedy::of(&shard))
@@ -117,18 +117,18 @@ async fn close(node: Arc<ClusterNode>, shard: Arc<Shard>) {
     }
 }
 
-/// A replica that this node is to have.
+/// A replica that this node should open.
 struct Wanted {
     id: ShardId,
-    /// The list of keyspaces and the slots with which the shard began.
+    /// The shard's initial keyspace rules and slots.
     first: (Arc<KeyspaceRules>, SlotSet),
-    /// How many replicas this node has in all.
+    /// The expected total number of replicas on this node.
     count: usize,
-    /// All nodes that have one, this one too.
+    /// All nodes that hold a replica of the shard, including this one.
     replicas: Vec<NodeId>,
-    /// A move brings it here.
+    /// Whether the replica is the target of a move.
     is_arriving: bool,
-    /// It has stopped again and again.
+    /// Whether the replica has failed repeatedly.
     is_spoilt: bool,
 }
 
@@ -138,8 +138,9 @@ impl Wanted {
         node.factory.open_replica(node.number, self.id, self.first.clone(), self.count, node.raft_options()).await
     }
 
-    /// Whether the shard has had a leader, by the metadata as it is *now*. A node that has lost its own is given them
-    /// entry by entry. It would take an old shard for a new one and vote, or ask the replicas of long ago.
+    /// Returns whether the shard has had a leader, according to the *current* metadata. A node that lost its metadata
+    /// replays it entry by entry. With such a stale copy it would mistake an old shard for a new one and vote, or query
+    /// former replicas.
     async fn is_founded(&mut self, node: &ClusterNode) -> Result<bool, ReplicaError> {
         let deadline = clock::instant() + ELECTION_WAIT;
         let state = loop {
@@ -156,17 +157,17 @@ impl Wanted {
         Ok(state.founded.contains(&self.id))
     }
 
-    /// The vote with which an empty replica begins that a move brings here. It counts as one that has lost everything, so
-    /// it elects nobody before it has caught up.
+    /// Returns the initial vote of an empty replica that is the target of a move. The replica is treated as having lost
+    /// all entries, so it cannot help elect a leader before it has caught up.
     async fn first_promise(&self, node: &ClusterNode) -> Option<Promise> {
         if !self.is_arriving {
             return None;
         }
         if rebuild::is_known(&node.log, self.id) {
-            // It was here before, and has kept its vote.
+            // This node held the replica before, and has kept its vote.
             return node.log.view(self.id).is_blank().then(Promise::default);
         }
-        // Nobody counts on the votes of a replica that is no voter. So a dead voter need not tell them.
+        // No election depends on a non-voter's votes, so the leader's vote is enough even if a voter is dead.
         let membership = membership::ask_leader(node, self.id).await?;
         (!membership.may_vote).then_some(membership.promise)
     }
@@ -184,7 +185,7 @@ impl Wanted {
             log.miss();
             return Err(ReplicaError::OnlyCopyLost);
         }
-        // Old metadata may name a replica that this node has deleted.
+        // Stale metadata may list a replica that this node has deleted.
         let was_deleted = rebuild::is_known(&node.log, self.id) && log.is_blank() && !dir.exists();
         if let Some(promise) = self.first_promise(node).await.or(was_deleted.then(Promise::default)) {
             rebuild::adopt_promise(&node.log, self.id, &dir, promise).await?;
@@ -220,21 +221,21 @@ async fn open(node: Arc<ClusterNode>, mut wanted: Wanted) {
     let id = wanted.id;
     let opening = {
         let node = Arc::clone(&node);
-        // A task of its own: a panic is a failure like any other.
+        // Run in a separate task, so that a panic is handled like any other failure.
         runtime::spawn(async move { wanted.open_or_rebuild(&node).await })
     };
     let why = match opening.await {
         Ok(Ok(shard)) if node.is_ending() => return shard.close().await,
         Ok(Ok(shard)) => {
             if let Err(error) = check_databases(&node.factory.settings, std::slice::from_ref(&shard)) {
-                // The replicas are still equal: entries say how many databases there are.
+                // The replicas stay identical anyway, because log entries carry the number of databases.
                 tracing::error!(%error, "some data is inaccessible to this node's clients");
             }
             if node.controller.accepts_losses() {
                 shard.trust_log();
             }
             node.shards.insert(id, Arc::clone(&shard));
-            // The replica has missed the changes that were made while it opened.
+            // Apply the settings that changed while the replica was opening.
             shard.set_shared(shared(&node.factory.settings));
             return node.closed.opened(id);
         }
@@ -248,7 +249,7 @@ async fn open(node: Arc<ClusterNode>, mut wanted: Wanted) {
             "cannot open this node's replica of a shard; other shards are not affected"
         );
     }
-    // The damage may have been found after an operator had accepted it.
+    // The corruption may have been found after an operator accepted the loss.
     if node.controller.accepts_losses()
         && node.log.damaged().contains(&id)
         && node.has_only_copy(id).await == Some(true)

@@ -1,4 +1,4 @@
-//! What the controller's tasks remember between rounds. Nothing of it outlives the process.
+//! The state that the controller's tasks keep between rounds. None of it is persisted.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,20 +14,19 @@ use crate::types::{NodeId, ShardId};
 /// Moves that a leader has completed, with the voters after each.
 type Finished = VecMap<ShardId, (MoveRecord, BTreeSet<NodeId>)>;
 
-/// A node's controller.
 #[derive(Default)]
 pub(in crate::cluster) struct ControllerState {
     /// The groups whose members a task of this node is changing.
     pub(super) changing: Mutex<BTreeSet<ShardId>>,
-    /// Kept until the metadata has them.
+    /// Kept until the metadata records the end of the move.
     pub(super) finished: Mutex<Finished>,
-    /// A task is recording in the metadata which shards were founded.
+    /// Whether a task is recording founded shards in the metadata.
     pub(super) telling_founded: AtomicBool,
-    /// This node has taken the identity of a lost one.
+    /// Whether this node has taken over the identity of a lost node.
     pub(super) is_adopted: AtomicBool,
-    /// Until when an operator accepts the loss of entries and votes.
+    /// When an operator's acceptance of lost entries and votes expires.
     pub(super) losses_accepted_until: Mutex<Option<Instant>>,
-    /// What the last round could not do.
+    /// The errors of the last round.
     pub(super) troubles: Mutex<Vec<String>>,
 }
 
@@ -36,17 +35,17 @@ impl ControllerState {
         self.is_adopted.store(is_adopted, Ordering::Relaxed);
     }
 
-    /// Whether an operator has recently accepted losses.
+    /// Returns whether an operator has recently accepted data loss.
     pub(in crate::cluster) fn accepts_losses(&self) -> bool {
         self.losses_accepted_until.lock().is_some_and(|until| clock::instant() < until)
     }
 
-    /// The moves that this node has completed as a leader, and that the metadata still lists.
+    /// Returns the moves that this node has completed as leader and that the metadata still lists.
     pub(in crate::cluster) fn finished_moves(&self) -> Finished {
         self.finished.lock().clone()
     }
 
-    /// What the last round could not do.
+    /// Returns the errors of the last round.
     pub(in crate::cluster) fn troubles(&self) -> Vec<String> {
         self.troubles.lock().clone()
     }

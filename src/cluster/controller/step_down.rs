@@ -1,8 +1,8 @@
-//! A leader that cannot serve all clients transfers its leadership to a voter that serves them better.
+//! Transfers leadership away from a leader that cannot serve all clients.
 //!
-//! The leader decides this itself, by `reachability`: the coordinator may be the node that is cut off, and an unreachable
-//! node receives no metadata. It steps down only for a strictly better voter, so leadership stays where it is when all are
-//! equally impaired.
+//! The leader decides this itself, based on `reachability`: the coordinator may be the partitioned node, and an
+//! unreachable node receives no metadata. A leader steps down only for a strictly better voter, so leadership does not
+//! move when all voters are equally impaired.
 
 use std::sync::Weak;
 use std::time::{Duration, Instant};
@@ -19,10 +19,9 @@ use crate::types::{NodeId, ShardId};
 
 /// How often a node checks whether it is impaired.
 const ROUND: Duration = Duration::from_millis(100);
-/// The time between two attempts for one group.
+/// The minimum interval between transfer attempts for one group.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// Runs until the node ends.
 pub(in crate::cluster) async fn step_down_forever(node: Weak<ClusterNode>) {
     let mut attempted = VecMap::<ShardId, Instant>::new();
     loop {
@@ -50,7 +49,8 @@ pub(in crate::cluster) async fn step_down_forever(node: Weak<ClusterNode>) {
     }
 }
 
-/// If this node leads a group and other voters would do better: its impairment, and those voters, the best first.
+/// Returns this node's impairment and the voters that would lead the group better, best first. Returns `None` if there
+/// are none or this node is not the leader.
 fn better_voters(node: &ClusterNode, state: &ClusterState, group: &Group) -> Option<(Impairment, Vec<NodeId>)> {
     let (id, status) = (group.id(), group.status());
     let mut voters = successors(node, &status);
@@ -58,14 +58,14 @@ fn better_voters(node: &ClusterNode, state: &ClusterState, group: &Group) -> Opt
     let reachability = node.reachability.lock();
     let impairment = |voter, evidence| reachability.impairment(voter, id, &members, evidence);
     let own = impairment(node.number, Evidence::Confirmed);
-    // Slow disks stall at different moments. Leadership would go round if only the present moment counted.
+    // Slow disks stall at different moments. If only current stalls counted, leadership would rotate among them.
     let is_as_slow = |voter| node.log.is_disk_stalled() && impairment(voter, Evidence::Recent).refuses_writes;
     voters.retain(|voter| {
         reachability.is_running(*voter)
             && !is_as_slow(*voter)
             && impairment(*voter, Evidence::Suspected) < own
             && is_caught_up(&status, *voter)
-            // It would give the leadership away again, in order to leave the group.
+            // A leaving voter would have to transfer leadership again.
             && !state.is_leaving(*voter)
             && state.moves.get(&id).is_none_or(|record| record.planned.from != Some(*voter))
     });

@@ -1,7 +1,8 @@
-//! Deletes the replicas that this node is not to keep any more.
+//! Deletes the replicas that are no longer assigned to this node.
 //!
-//! A node's copy of the metadata may be old, and a replica that has moved away may have come back. So the node asks the shard's
-//! leader, and deletes only after an explicit no. A retired shard has no leader, and needs none: it never comes back.
+//! The local metadata may be stale, and a replica that moved away may have moved back. So the node deletes a replica
+//! only after the shard's leader confirms that it is not needed. A retired shard needs no confirmation, because it
+//! never comes back.
 
 use std::io;
 use std::sync::Arc;
@@ -14,13 +15,13 @@ use crate::raft::rebuild;
 use crate::runtime;
 use crate::types::ShardId;
 
-/// Takes note of the replicas in the data directory, among them those that the metadata gave away while the node was down.
+/// Registers the replicas in the data directory, including any that were reassigned while the node was down.
 pub(in crate::cluster) fn find_stored(node: &ClusterNode) -> io::Result<()> {
     node.factory.stored()?.into_iter().for_each(|id| node.closed.note(id));
     Ok(())
 }
 
-/// Begins to delete the surplus replicas that are due. Returns at once.
+/// Starts background tasks to delete the surplus replicas that are due.
 pub(in crate::cluster) fn follow(node: &Arc<ClusterNode>, state: &ClusterState) {
     for id in node.closed.known() {
         if !node.keeps(state, id) && node.closed.begin(id) {
@@ -44,7 +45,7 @@ async fn delete(node: Arc<ClusterNode>, id: ShardId) {
     node.closed.changed.notify_one();
     if let Some(shard) = open {
         shard.close().await;
-        // As long as it was open, a new move could have made it a voter again.
+        // Check again: while the replica was open, a new move could have made it a voter.
         if !may_go(&node, id).await {
             return node.closed.keep(id);
         }

@@ -1,8 +1,8 @@
-//! The coordinator's questions about the number of shards: how many cores the nodes have, and which shards are done with.
+//! Collects the inputs of resharding: the nodes' core counts, and the retired shards that can be dropped.
 //!
-//! A shard is done with when two things hold, in this order. Its log says that it is retired: it has no slot, and never takes
-//! one again. And afterwards the leader of every other shard says that it waits for no answer from it. Where backups are
-//! made, its log must be archived too.
+//! A shard can be dropped after two confirmations, in this order. First, its log says that it is retired: it has no
+//! slots and will never take any. Then the leader of every other shard confirms that it has no open hand-over to that
+//! shard. If backups are enabled, the shard's log must also be archived.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,34 +21,33 @@ use crate::runtime::join_all;
 use crate::shard::Shard;
 use crate::types::{NodeId, ShardId};
 
-/// How long a node's cores are waited for.
 const CORES_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long the standings of a node's shards are waited for.
+/// The timeout for a node to report the `Standing` of its shards.
 const NODE_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a node waits for one of its shards.
+/// The timeout for a node to determine the `Standing` of one shard.
 const SHARD_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The answers of one moment.
+/// The responses collected in one round.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Census {
-    /// The cores of the nodes that have answered.
+    /// The core counts of the nodes that responded.
     pub(in crate::cluster) cores: VecMap<NodeId, usize>,
-    /// The retired shards that no other shard waits for.
+    /// The retired shards to which no other shard has an open hand-over.
     pub(super) done_with: BTreeSet<ShardId>,
 }
 
-/// A leader's word on its shard. A majority has confirmed the leader after the question was asked.
+/// A leader's report on its shard. A majority confirmed the leader after the request arrived.
 #[derive(Clone, Debug, Default, Encode, Decode)]
 struct Standing {
     is_retired: bool,
-    /// The shards to which it has given slots without knowing whether they took them.
+    /// The shards to which this shard has given slots without knowing yet whether they were taken.
     waits_for: BTreeSet<ShardId>,
 }
 
 type Standings = VecMap<ShardId, Standing>;
 
 impl Census {
-    /// Asks what the metadata makes worth asking, which is most often nothing.
+    /// Collects only the information that the current metadata calls for, which is usually none.
     pub(in crate::cluster) async fn take(node: &ClusterNode, state: &ClusterState) -> Self {
         if state.level < Level::SLOTS {
             return Self::default();
@@ -57,7 +56,7 @@ impl Census {
         Self { done_with, ..cores }
     }
 
-    /// Asks for the cores only, and changes nothing.
+    /// Collects only the core counts. Has no side effects.
     pub(super) async fn of_cores(node: &ClusterNode, state: &ClusterState) -> Self {
         let cores_of = async |other: NodeId| {
             if other == node.number {
@@ -70,19 +69,20 @@ impl Census {
         Self { cores: answers.into_iter().flatten().collect(), ..Self::default() }
     }
 
-    /// The nodes by which the number of shards goes. A lost node counts until it is removed, so a failure migrates no slots.
+    /// Returns the nodes that determine the number of shards. A lost node counts until it is removed, so a failure
+    /// migrates no slots.
     pub(super) fn capacities<'s>(&self, state: &'s ClusterState) -> Vec<Capacity<'s>> {
         let counted = state.nodes.iter().filter(|(id, _)| !state.is_leaving(**id) && !state.details(**id).is_cordoned);
         counted.map(|(id, record)| Capacity { machine: record.machine(), cores: self.cores.get(id).copied() }).collect()
     }
 }
 
-/// The cores of this machine or container, as far as the node's threads can use them.
+/// Returns the core count of this machine or container, limited to what the node's threads can use.
 pub(super) fn cores(node: &ClusterNode) -> usize {
     std::thread::available_parallelism().map_or(1, usize::from).min(node.factory.settings.io_threads() + 1)
 }
 
-/// Retires the shards that are to go and have no slot left, and returns those that are done with.
+/// Retires the outgoing shards that have no slots left, and returns those that can be dropped.
 async fn retire_emptied(node: &ClusterNode, state: &ClusterState) -> BTreeSet<ShardId> {
     let mut emptied = state.sharding.going.clone();
     if !emptied.is_empty() {
@@ -100,14 +100,15 @@ async fn retire_emptied(node: &ClusterNode, state: &ClusterState) -> BTreeSet<Sh
     unawaited(state, emptied, &afterwards)
 }
 
-/// Those of some retired shards that no shard waits for. A shard without an answer may wait for any.
+/// Returns the `retired` shards to which no other shard has an open hand-over. A shard that did not respond may have
+/// one to any of them.
 fn unawaited(state: &ClusterState, mut retired: BTreeSet<ShardId>, standings: &Standings) -> BTreeSet<ShardId> {
     let others: Vec<ShardId> = state.shards_in_use().filter(|id| !retired.contains(id)).collect();
     retired.retain(|id| others.iter().all(|other| standings.get(other).is_some_and(|it| !it.waits_for.contains(id))));
     retired
 }
 
-/// Asks the nodes that have replicas of some shards.
+/// Requests standings from the nodes that hold replicas of `shards`.
 async fn ask_leaders(
     node: &ClusterNode,
     state: &ClusterState,
@@ -125,10 +126,10 @@ async fn ask_leaders(
     join_all(holders.into_iter().filter(is_there).map(ask)).await.into_iter().flatten().flatten().collect()
 }
 
-/// The standings of the shards that this node leads, after an attempt to retire some of them.
+/// Tries to retire the shards in `retiring`, and returns the standings of all shards that this node leads.
 async fn standings(node: &ClusterNode, retiring: &BTreeSet<ShardId>) -> Standings {
     let led: Vec<Arc<Shard>> = node.shards.all().into_iter().filter(|shard| shard.is_leader()).collect();
-    // The job may have been cancelled since the question was asked.
+    // The job may have been cancelled since the request was sent.
     let is_going = |id| node.state().is_some_and(|state| state.sharding.going.contains(&id));
     let asking = led.into_iter().map(|shard| {
         let is_to_retire = retiring.contains(&shard.id()) && is_going(shard.id());
@@ -149,7 +150,7 @@ async fn standing(node: &ClusterNode, shard: Arc<Shard>, is_to_retire: bool) -> 
     })
 }
 
-/// Answers the coordinator.
+/// Registers the bus services that the coordinator's census calls.
 pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
     node.bus.serve(services::CORES, node.handler(|node, _, ()| async move { Ok(cores(&node)) }));
     let retire = |node: Arc<ClusterNode>, _, retiring| async move { Ok(standings(&node, &retiring).await) };

@@ -1,7 +1,7 @@
-//! The failure detector: which nodes are suspect, lost or flapping, and which replicas are broken.
+//! The failure detector. Decides which nodes are suspect, lost or flapping, and which replicas are broken.
 //!
-//! Silence counts in rounds that the coordinator has run, so its own pause accuses nobody. The findings go into the
-//! metadata, so the next coordinator goes on from them.
+//! Silence is measured in the coordinator's own rounds, so a pause of the coordinator makes no node suspect. The
+//! results are stored in the metadata, where the next coordinator picks them up.
 
 use super::survey::Survey;
 use crate::cluster::metadata::records::{JobKind, NodeDetails};
@@ -9,20 +9,20 @@ use crate::cluster::metadata::state::ClusterState;
 use crate::ordered::VecMap;
 use crate::types::{NodeId, ShardId};
 
-/// The most that one round counts for.
+/// The most elapsed time that one round can count.
 const ROUND_MAX_MS: i64 = 2000;
 /// The length of a probation, in node timeouts.
 const PROBATION_TIMEOUTS: i64 = 6;
-/// A silence of this part of the node timeout is an absence.
+/// A silence of at least the node timeout divided by this counts as an absence.
 const ABSENCE_DIVISOR: i64 = 5;
-/// A node with so many absences within the length of a probation is flapping.
+/// A node with this many absences within one probation period is flapping.
 const ABSENCES_MAX: usize = 3;
-/// Node timeouts for which a replica may be busy without visible progress.
+/// How long a replica may be busy without visible progress, in node timeouts.
 const BUSY_TIMEOUTS: i64 = 30;
-/// A large replica gets a millisecond more for so many bytes.
+/// The busy limit grows by one millisecond for this many bytes of shard data.
 const BUSY_BYTES_PER_MS: u64 = 4000;
 
-/// The coordinator's memory of earlier rounds. It is lost with the leadership of the metadata.
+/// The history of earlier rounds. Reset when this node loses the metadata leadership.
 #[derive(Default)]
 pub(super) struct Detector {
     nodes: VecMap<NodeId, NodeHistory>,
@@ -30,27 +30,27 @@ pub(super) struct Detector {
     stalls: VecMap<(ShardId, NodeId), Stall>,
 }
 
-/// The last progress of a replica, and the time since.
+/// A replica's last progress, and the time since.
 #[derive(Default)]
 struct Stall {
     applied: u64,
-    /// Bytes of a snapshot that it was sent.
+    /// The snapshot bytes sent to the replica.
     sent_bytes: u64,
-    /// Time in which it was closed, or open and did not catch up.
+    /// Time during which the replica was closed, or open but not catching up.
     idle_ms: i64,
-    /// Time in which its node was down, it was being opened, or a snapshot for it was being written or installed.
+    /// Time during which its node was down, it was opening, or a snapshot for it was being written or installed.
     busy_ms: i64,
 }
 
 #[derive(Default)]
 struct NodeHistory {
     silent_ms: i64,
-    /// When its last absences ended.
+    /// The end times of the node's recent absences.
     returns_ms: Vec<i64>,
 }
 
 impl Detector {
-    /// Takes in the reports of a round that came `elapsed_ms` after the last, and writes its findings into `state`.
+    /// Updates `state` from one round's reports. `elapsed_ms` is the time since the previous round.
     pub(super) fn observe(&mut self, state: &mut ClusterState, survey: &Survey, elapsed_ms: i64) {
         let elapsed_ms = elapsed_ms.min(ROUND_MAX_MS);
         self.nodes.retain(|node, _| state.nodes.contains_key(node));
@@ -122,7 +122,7 @@ impl Detector {
 }
 
 impl NodeHistory {
-    /// Notes that the node has reported. An absence that an operator has announced costs no probation.
+    /// Records that the node has reported. An absence that an operator announced does not lead to probation.
     fn note_answer(&mut self, details: &mut NodeDetails, survey: &Survey, is_expected: bool) {
         let probation_ms = PROBATION_TIMEOUTS * survey.node_timeout_ms;
         let was_absent = std::mem::take(&mut self.silent_ms) * ABSENCE_DIVISOR >= survey.node_timeout_ms;
@@ -136,7 +136,8 @@ impl NodeHistory {
     }
 }
 
-/// Whether most of the nodes that report do not reach a node. Else it is busy, or only the coordinator is cut off from it.
+/// Returns whether most reporting nodes cannot reach a node. Otherwise a silent node is just busy, or cut off only from
+/// the coordinator.
 fn is_away_for_most(survey: &Survey, node: NodeId) -> bool {
     let reports = &survey.reports.nodes;
     reports.values().filter(|report| report.away.contains(&node)).count() * 2 > reports.len()

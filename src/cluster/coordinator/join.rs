@@ -1,9 +1,8 @@
-//! How nodes become a cluster.
+//! Creates a cluster, and handles invitations to join one.
 //!
-//! One node is told who the others are (`kvorum cluster create`). It chooses the cluster's number, notes it in
-//! its data directory, asks each of the others to come in, makes the metadata group, and commits the layout as
-//! the first transaction. Each step is one that the next attempt finds done, so that after a failure or a crash
-//! anywhere the same command completes what was begun.
+//! `kvorum cluster create` sends the list of nodes to one of them. That node chooses the cluster ID, stores it in its
+//! data directory, invites the others, bootstraps the metadata group, and commits the layout as the first transaction.
+//! Every step is idempotent, so repeating the command completes the creation after a failure or crash at any point.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,36 +33,33 @@ use crate::runtime;
 use crate::settings::Setting;
 use crate::types::{NodeId, ShardId};
 
-/// How long one attempt to reach a node may take.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long creation waits for nodes and elections.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Pause between two attempts.
 const RETRY: Duration = Duration::from_millis(100);
 
-/// The shards of a cluster whose number of shards is not named, if one of its nodes cannot migrate slots.
+/// The default number of shards if some node's build cannot migrate slots.
 const SHARDS_BEFORE_SLOTS: usize = 8;
 
-/// Come into this cluster.
+/// A request to join a cluster.
 #[derive(Clone, Debug, Encode, Decode)]
 struct Invitation {
     cluster: u128,
-    /// Who is meant.
+    /// The invited node's name.
     name: String,
 }
 
-/// A cluster to be made.
+/// The specification of a new cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
-    /// Its nodes.
     pub nodes: Vec<NodeRecord>,
-    /// How many shards; `None` if their number is to follow the nodes.
+    /// The number of shards, or `None` to choose it automatically.
     pub shards: Option<usize>,
-    /// How many replicas of each.
+    /// The number of replicas per shard.
     pub replicas: usize,
 }
 
-/// Lets other nodes ask this one to come into their cluster.
+/// Registers the bus services through which other nodes identify this node and invite it.
 pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
     let identify = |node: Arc<ClusterNode>, _, ()| async move {
         let is_willing = node.state().is_none() && node.replaces_wiped_nodes();
@@ -80,7 +76,7 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
                 return Answer::Ok(Vec::new().into());
             }
             if node.bus.cluster() == invitation.cluster {
-                // It has lost its metadata, and opens it when the others have told its votes.
+                // This node has lost its metadata, and will reopen it once it has recovered its votes.
                 return Err(COMING.to_owned());
             }
             runtime::spawn(async move {
@@ -93,17 +89,18 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
     );
 }
 
-/// The answer of a node that is about to join: ask again.
+/// The response of a node that is still joining. The caller should retry.
 const COMING: &str = "joining; ask again";
 
 impl ClusterNode {
-    /// Whether a node may join without an operator. An unguarded bus must not open a way around the clients' password.
+    /// Returns whether an empty node may replace a wiped one without an operator. An unauthenticated bus must not offer
+    /// a way around the clients' passwords.
     pub(in crate::cluster) fn replaces_wiped_nodes(&self) -> bool {
         let settings = &self.factory.settings;
         settings.bool(Setting::ReplaceWipedNodes) && (self.bus.is_guarded() || !has_users(self))
     }
 
-    /// The name of the node whose bus listens at an address, if it is empty and may take the place of another.
+    /// Returns the name of the node at a bus address, if that node is empty and may replace another.
     pub(super) async fn empty_node_at(&self, address: String) -> Option<String> {
         if !self.replaces_wiped_nodes() {
             return None;
@@ -113,7 +110,7 @@ impl ClusterNode {
 
     fn check_invitation(&self, invitation: &Invitation) -> Result<(), JoinError> {
         if invitation.name != self.name {
-            // Whoever knows the name of this node could make it join, so it is not told.
+            // Do not reveal this node's name: anyone who knows it could make the node join.
             return Err(JoinError::WrongNode(invitation.name.clone()));
         }
         match self.bus.cluster() {
@@ -123,7 +120,7 @@ impl ClusterNode {
         }
     }
 
-    /// Becomes a member of a cluster, for the life of the data directory.
+    /// Joins a cluster. The membership lasts for the lifetime of the data directory.
     async fn enter(&self, cluster: u128) -> Result<(), JoinError> {
         let _one_at_a_time = self.coordinator.joining.lock().await;
         match self.bus.cluster() {
@@ -143,10 +140,7 @@ impl ClusterNode {
         Ok(())
     }
 
-    /// Restarts this empty node as a lost member of a cluster. `members` includes that one.
-    ///
-    /// # Errors
-    /// When this node is in a cluster, a name is invalid, or the directory cannot be written.
+    /// Restarts this empty node with the identity of the lost member `name`. `members` must include that member.
     pub async fn adopt(&self, cluster: u128, name: String, members: &[NodeRecord]) -> Result<(), JoinError> {
         let _one_at_a_time = self.coordinator.joining.lock().await;
         if self.bus.cluster() != 0 || self.must_stop().is_some() {
@@ -167,10 +161,10 @@ impl ClusterNode {
         Ok(())
     }
 
-    /// Makes a cluster of this node and others, and returns when every shard has a leader.
+    /// Creates a cluster of the nodes in `plan`, which must include this one. Returns once every shard has a leader.
     ///
     /// # Errors
-    /// When the plan is invalid or a step fails. What was begun is completed by the next attempt.
+    /// Fails if the plan is invalid or a step fails. A retry resumes the creation.
     pub async fn create(&self, plan: Plan) -> Result<Arc<ClusterState>, JoinError> {
         if !plan.nodes.iter().any(|record| record.name == self.name) {
             return Err(JoinError::NotListed(self.name.clone()));
@@ -218,7 +212,7 @@ impl ClusterNode {
         layout.began_with_member_ports = level >= Level::REDIS_8;
         layout.began_with_cluster_scope = level >= Level::CLUSTER_SCOPE;
         let metadata = self.metadata().ok_or(JoinError::MetadataNotOpen)?;
-        // This node is one of the first voters, and the others come in the order in which they were named.
+        // The initial voters are this node, then the others in the order listed.
         let others = plan.nodes.iter().filter(|record| record.name != self.name).map(|record| &record.name);
         let voters: BTreeMap<NodeId, String> = std::iter::once(&self.name)
             .chain(others)
@@ -239,11 +233,11 @@ impl ClusterNode {
         self.wait_for_leaders().await
     }
 
-    /// The newest feature level that all nodes of a layout know. It fails if one of them does not answer in time.
+    /// Returns the highest feature level that all nodes of a layout support. Fails if a node does not respond in time.
     async fn common_level(&self, layout: &ClusterState, deadline: Instant) -> Result<Level, JoinError> {
         let mut common = Level::newest();
         for &node in layout.nodes.keys() {
-            // The greeting of any connection tells it.
+            // The handshake of any connection carries the peer's level, so make a dummy call.
             while self.newest_level_of(node).is_none() && Instant::now() < deadline {
                 let (peer, empty) = (Target::Node(node), crate::bus::Body::default());
                 if self.bus.call(&peer, Class::Raft, services::PRESENCE, 0, empty, CALL_TIMEOUT).await.is_err() {
@@ -256,7 +250,8 @@ impl ClusterNode {
         Ok(common)
     }
 
-    /// The number of shards that suits the nodes of a layout; `None` if one of them runs a build that cannot change it.
+    /// Returns the ideal number of shards for a layout's nodes, or `None` if one of them runs a build that cannot
+    /// reshard.
     async fn ideal_for(&self, mut layout: ClusterState, deadline: Instant) -> Result<Option<usize>, JoinError> {
         layout.set_shard_count(ShardCount::Automatic);
         loop {
@@ -274,7 +269,7 @@ impl ClusterNode {
         }
     }
 
-    /// Asks a node to come in until it has.
+    /// Invites a node, and retries until it has joined.
     pub(super) async fn invite(&self, cluster: u128, record: &NodeRecord, deadline: Instant) -> Result<(), JoinError> {
         let payload = crate::codec::encode(&Invitation { cluster, name: record.name.clone() });
         let payload = payload?;
@@ -311,8 +306,8 @@ impl ClusterNode {
         }
     }
 
-    /// Waits until every shard has a leader that serves, and the metadata knows it, and what all nodes know may be
-    /// used. Slower replicas are waited for too, but the cluster exists without them.
+    /// Waits until every shard has a serving leader and is recorded as founded, and the highest common feature level is
+    /// active. Also waits for slower replicas, but succeeds without them at the deadline.
     async fn wait_for_leaders(&self) -> Result<Arc<ClusterState>, JoinError> {
         let deadline = Instant::now() + CREATE_TIMEOUT;
         loop {
@@ -346,7 +341,7 @@ pub(in crate::cluster) fn fresh_id() -> u128 {
     (u128::from(entropy()) << 64 | u128::from(entropy())).max(1)
 }
 
-/// Whether what exists is what is asked for.
+/// Checks that the existing cluster matches the requested one.
 fn same_cluster(existing: &ClusterState, wanted: &ClusterState, shards: Option<usize>) -> Result<(), JoinError> {
     if existing.id != wanted.id {
         return Err(JoinError::OtherClusterExists);

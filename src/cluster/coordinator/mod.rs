@@ -1,7 +1,7 @@
-//! The coordinator: the task on the metadata's leader that gathers reports and decides.
+//! The coordinator: the task on the metadata leader that collects the nodes' reports and makes cluster-wide decisions.
 //!
-//! Each round commits its decisions as one transaction for the epoch that it has read. So a deposed coordinator and an
-//! operator's order never overwrite each other.
+//! Each round commits its decisions as one transaction, conditional on the epoch that it read. So neither a deposed
+//! coordinator nor an operator's order can overwrite a concurrent change.
 
 pub mod balancing;
 pub(super) mod census;
@@ -40,14 +40,14 @@ use crate::fail_point::FailPoint;
 use crate::level::Level;
 use crate::runtime::{self, join_all};
 
-/// The time between two rounds while no job runs.
+/// The interval between rounds when the cluster is idle.
 const ROUND: Duration = Duration::from_secs(1);
-/// The least time between two rounds.
+/// The minimum interval between rounds.
 const ROUND_MIN: Duration = Duration::from_millis(100);
-/// Each node adds this much, up to [`ROUND`].
+/// Each node adds this much to the minimum interval, up to [`ROUND`].
 const ROUND_PER_NODE: Duration = Duration::from_millis(10);
 
-/// Coordinates whenever this node leads the metadata, until the node ends.
+/// Runs coordinator rounds whenever this node leads the metadata group, until the node shuts down.
 pub(super) async fn coordinate_forever(node: Weak<ClusterNode>) {
     let (mut detector, mut last_round, mut last_epoch) = (Detector::default(), Instant::now(), 0);
     let mut probing: Option<JoinHandle<()>> = None;
@@ -117,7 +117,8 @@ async fn commit(metadata: &Metadata, before: &ClusterState, next: &ClusterState)
     Ok(())
 }
 
-/// Lets an empty node take the place of the suspect at whose address it answers: the suspect's disk was wiped.
+/// Replaces each suspect node at whose address an empty node now responds, which means that the suspect's disk was
+/// wiped.
 async fn replace_wiped(node: Arc<ClusterNode>, state: ClusterState) {
     if state.is_paused {
         return;

@@ -1,6 +1,7 @@
-//! An operator's orders: add, remove, replace or drain a node; change the number of shards; cancel a job; pause.
+//! Operator orders: add, remove, replace or drain a node, change the number of shards, cancel a job, pause or resume.
 //!
-//! An order writes a wish into the metadata and moves nothing. Any node takes one, and repeating one does no harm.
+//! An order only writes the desired state to the metadata, and moves no data itself. Any node accepts orders, and
+//! repeating one is harmless.
 
 use std::time::Duration;
 
@@ -22,36 +23,33 @@ use crate::types::NodeId;
 
 /// The timeout for committing an order to the metadata.
 const TIMEOUT: Duration = Duration::from_secs(15);
-/// Pause between two attempts.
 const RETRY: Duration = Duration::from_millis(100);
-/// Digits of a node's name that name it, at least.
+/// The minimum length of a name prefix that identifies a node.
 const NAME_DIGITS_MIN: usize = 4;
 
-/// An order. A member is named by its address for clients or by the beginning of its name.
+/// An operator's request. A member is identified by its client address or by a prefix of its name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Order {
-    /// These nodes join, and get their share.
+    /// Adds nodes, and moves their share of the replicas to them.
     Add(Vec<NodeRecord>),
-    /// Members give everything away, and leave.
+    /// Moves all replicas off some members, then removes the members.
     Remove {
-        /// The members.
         nodes: Vec<String>,
-        /// The operator says that they do not come back.
+        /// The operator declares that the nodes will not return.
         are_dead: bool,
         /// The operator accepts fewer nodes than replicas.
         is_forced: bool,
     },
-    /// A member gives everything to a node that joins, and leaves.
+    /// Moves a member's replicas to a new node, then removes the member.
     Replace(String, NodeRecord),
-    /// A member leads nothing until it has restarted.
+    /// Keeps a member from leading any group until it has restarted.
     Drain(String),
-    /// The number of shards follows another rule.
+    /// Changes the rule for the number of shards.
     Reshard(ShardCount),
-    /// A job is given up.
+    /// Cancels the job with this number.
     Cancel(u64),
-    /// No further moves begin.
+    /// Stops new moves from starting.
     Pause,
-    /// Moves begin again.
     Resume,
 }
 
@@ -64,7 +62,7 @@ impl Order {
         }
     }
 
-    /// Writes the wish into a copy of the metadata, and returns the numbers of its jobs.
+    /// Applies the order to a copy of the metadata, and returns its job numbers.
     pub(in crate::cluster) fn apply(
         &self,
         state: &mut ClusterState,
@@ -117,7 +115,7 @@ impl Order {
     }
 }
 
-/// Whether an operator's word names the node with this number and address.
+/// Returns whether the operator's `word` identifies the node with this number and address.
 fn names(word: &str, node: NodeId, address: &str) -> bool {
     let begins = word.len() >= NAME_DIGITS_MIN && format!("{:016x}", node.0).starts_with(word);
     word == address || begins || node_number(word) == Some(node)
@@ -136,7 +134,7 @@ fn member(state: &ClusterState, word: &str) -> Result<NodeId, OrderError> {
     }
 }
 
-/// The newest job that was not cancelled by which the named node leaves or has left.
+/// Returns the newest uncancelled job of a matching kind for the node that `word` identifies.
 fn departure(state: &ClusterState, word: &str, is_kind: impl Fn(JobKind) -> bool) -> Option<u64> {
     let mut jobs = state.jobs.iter().rev().filter(|(_, job)| is_kind(job.kind) && job.state != JobState::Cancelled);
     jobs.find(|(_, job)| job.node.is_some_and(|node| names(word, node, &job.address))).map(|(number, _)| *number)
@@ -177,7 +175,7 @@ fn remove(state: &mut ClusterState, reports: &Reports, name: &str, is_dead: bool
         (None, true, true) => Err(OrderError::NotDead(name.to_owned())),
         (None, false, false) => Err(OrderError::MayBeDead(name.to_owned())),
         (None, ..) => {
-            // The node that it was to replace would leave too, without a successor.
+            // Cancel a replacement by this node. Otherwise the node being replaced would also leave, with no successor.
             let replacement = state.running_jobs().find(|(_, job)| job.kind == JobKind::Replace(node));
             if let Some(number) = replacement.map(|(number, _)| number) {
                 cancel(state, number)?;
@@ -200,7 +198,7 @@ fn replace(state: &mut ClusterState, old: &str, record: &NodeRecord) -> Result<V
     Ok(vec![begin_departure(state, JobKind::Replace(new), old), added])
 }
 
-/// Begins the last job of a node. It takes the place of all others.
+/// Starts the job that removes a node, and cancels the node's other jobs.
 fn begin_departure(state: &mut ClusterState, kind: JobKind, node: NodeId) -> u64 {
     for job in state.jobs.values_mut().filter(|job| job.node == Some(node) && job.state == JobState::Running) {
         job.state = JobState::Cancelled;
@@ -217,7 +215,7 @@ fn reshard(state: &mut ClusterState, count: ShardCount) -> Result<u64, OrderErro
     }
     state.set_shard_count(match (count, state.sharding.count) {
         (ShardCount::Automatic, same @ (ShardCount::OnDemand(_) | ShardCount::Chosen(_))) => same,
-        // As if all nodes had just been added.
+        // `nodes: 0` makes the sizing rule treat all nodes as just added.
         (ShardCount::Automatic, _) if state.level >= Level::GROWTH => {
             ShardCount::Chosen(Choice { shards: state.staying_shards(), nodes: 0, ..Choice::default() })
         }
@@ -248,9 +246,9 @@ fn cancel(state: &mut ClusterState, number: u64) -> Result<(), OrderError> {
     job.state = JobState::Cancelled;
     state.moves.values_mut().filter(|record| record.job == number).for_each(|record| record.is_aborted = true);
     let Some(new) = newcomer.filter(|new| state.nodes.contains_key(new)) else { return Ok(()) };
-    // Else the balance would go on with the same moves.
+    // Cordon the node, or rebalancing would start the same moves again.
     state.details.entry(new).or_default().is_cordoned = true;
-    // A replacement and the addition of its new node end together.
+    // A replacement and the job that adds its new node are cancelled together.
     let other = state
         .running_jobs()
         .find(|(_, job)| job.kind == JobKind::Replace(new) || (job.kind == JobKind::AddNode && job.node == Some(new)));
@@ -258,10 +256,10 @@ fn cancel(state: &mut ClusterState, number: u64) -> Result<(), OrderError> {
 }
 
 impl ClusterNode {
-    /// Writes an order into the metadata, and returns the numbers of its jobs.
+    /// Commits an order to the metadata, and returns its job numbers.
     ///
     /// # Errors
-    /// When the order is refused. After [`OrderError::OutcomeUnknown`] it may still have been committed.
+    /// Fails if the order is rejected. After [`OrderError::OutcomeUnknown`] it may still have been committed.
     pub async fn order(&self, order: &Order) -> Result<Vec<u64>, OrderError> {
         let deadline = Instant::now() + TIMEOUT;
         if let Order::Add(records) = order
@@ -271,7 +269,7 @@ impl ClusterNode {
         }
         let mut state = self.state_for_orders(deadline).await?;
         let reports = Reports::gather(self, &state).await;
-        // A node stays in the cluster that it joins, so it is invited only if the order is sound.
+        // Joining is irreversible, so validate the order before inviting any node.
         order.apply(&mut state.clone(), &reports)?;
         for record in order.newcomers() {
             self.invite(self.bus.cluster(), record, deadline).await?;
@@ -289,7 +287,7 @@ impl ClusterNode {
                 .commit(Transaction::new(Some(state.epoch), changes), deadline)
                 .await
                 .map_err(|why| unknown(OrderError::Node(why)))?;
-            // Also after a success: whoever asks this node next finds the jobs.
+            // Catch up even after a success, so that the next request to this node sees the jobs.
             let current = self.state_for_orders(deadline).await;
             if is_accepted {
                 return Ok(jobs);
@@ -301,10 +299,8 @@ impl ClusterNode {
         }
     }
 
-    /// Says which moves an order would cause, and why. `zones` are those of the nodes that it adds.
-    ///
-    /// # Errors
-    /// When the order would be refused.
+    /// Describes the moves that an order would cause, and why. `zones` holds the zones of the nodes that the order
+    /// adds. Fails if the order would be rejected.
     pub async fn dry_run(&self, order: &Order, zones: &[String]) -> Result<String, OrderError> {
         let mut state = self.state_for_orders(Instant::now() + TIMEOUT).await?;
         let mut survey = Survey::new(Reports::gather(self, &state).await, self);
@@ -313,7 +309,7 @@ impl ClusterNode {
         let mean_cores = census.cores.values().sum::<usize>() / census.cores.len().max(1);
         for (index, record) in order.newcomers().iter().enumerate() {
             let newcomer = number_of(record)?;
-            // It has not joined, so it cannot be asked.
+            // The node has not joined, so it cannot be queried. Assume the mean core count and unlimited memory.
             census.cores.entry(newcomer).or_insert(mean_cores);
             let health = &mut survey.reports.nodes.entry(newcomer).or_default().health;
             health.memory.get_or_insert(Memory { limit_bytes: u64::MAX, ..Memory::default() });
@@ -325,14 +321,15 @@ impl ClusterNode {
         Ok(resharding + &progress::describe_plan(&state, &survey))
     }
 
-    /// Gives the bus the addresses of members that it cannot reach. Returns whether all of `records` are such members:
-    /// the metadata may have no leader until more of them are introduced.
+    /// Passes the bus the new addresses of unreachable members. Returns whether all `records` are such members. The
+    /// order must then skip the metadata, which may have no leader until more addresses are supplied.
     fn introduce(&self, records: &[NodeRecord]) -> bool {
         let (state, dialled) = (self.state(), self.bus.dialled());
         let moved = records.iter().filter_map(|record| {
             let (node, differs) = match &state {
                 Some(state) => state.node_by_name(&record.name).map(|(node, known)| (node, known != record))?,
-                // A restored node opens its metadata only after it has reached the others.
+                // Without metadata, accept any known node: a restored node opens its metadata only after it has reached
+                // the others.
                 None => node_number(&record.name).filter(|node| self.bus.address(*node).is_some()).zip(Some(true))?,
             };
             let has_moved = node != self.number && !dialled.contains_key(&node) && differs;
@@ -341,7 +338,7 @@ impl ClusterNode {
         moved.count() == records.len()
     }
 
-    /// A copy of the current metadata, if this node takes orders.
+    /// Returns a copy of the current metadata. Fails if this node cannot accept orders.
     async fn state_for_orders(&self, deadline: Instant) -> Result<ClusterState, OrderError> {
         loop {
             if self.bus.cluster() == 0 {

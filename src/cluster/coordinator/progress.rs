@@ -1,4 +1,4 @@
-//! Jobs and plans for operators: how far they are, and how long they will take.
+//! Describes jobs and plans for operators, with their progress and estimated time left.
 
 mod shortfalls;
 
@@ -16,10 +16,10 @@ use crate::limits::NODE_MOVES_MAX;
 use crate::ordered::VecMap;
 use crate::types::{NodeId, SLOT_COUNT, ShardId, human};
 
-/// Seconds that a move takes besides its copy: a few rounds of the coordinator and of the shard's leader.
+/// The estimated time that a move takes in addition to its copy: a few rounds of the coordinator and of the shard's
+/// leader.
 const MOVE_SECONDS: f64 = 1.5;
 
-/// A move in words.
 pub(super) fn describe_move(state: &ClusterState, planned: &Move) -> String {
     let way = match (planned.from.map(|node| state.address(node)), planned.to.map(|node| state.address(node))) {
         (Some(from), Some(to)) => format!("the replica on {from} moves to {to}"),
@@ -29,7 +29,7 @@ pub(super) fn describe_move(state: &ClusterState, planned: &Move) -> String {
     format!("shard {}: {way} ({})", planned.shard.0, planned.reason.text())
 }
 
-/// The output of `--dry-run`: everything that this metadata would cause.
+/// Returns the output of `--dry-run`: the moves and leader changes that `state` would cause.
 pub(super) fn describe_plan(state: &ClusterState, survey: &Survey) -> String {
     let mut view = survey.view(state);
     let plan = plan_moves(&view);
@@ -52,7 +52,7 @@ pub(super) fn describe_plan(state: &ClusterState, survey: &Survey) -> String {
     )
 }
 
-/// Chooses and changes the number of shards as the coordinator would, and says so.
+/// Changes the number of shards in `state` as the coordinator would, and describes the change.
 pub(super) fn describe_resharding(state: &mut ClusterState, survey: &Survey, census: &Census) -> String {
     sizing::choose(state, survey);
     let choice = sizing::describe(state).map(|text| text + "\n").unwrap_or_default();
@@ -85,7 +85,7 @@ fn bytes_left(survey: &Survey, planned: &Move) -> u64 {
     copy.map_or(survey.reports.bytes(planned.shard), |copy| copy.total_bytes.saturating_sub(copy.sent_bytes))
 }
 
-/// The rest of some moves.
+/// The work that remains for a set of moves.
 struct Work {
     moves: u64,
     bytes: u64,
@@ -93,7 +93,8 @@ struct Work {
 }
 
 impl Work {
-    /// The busiest node decides the time. The copies of a sender share its rate; a receiver takes several at full rate.
+    /// Estimates the work. The busiest node determines the time: a sender's copies share its rate limit, but a receiver
+    /// takes several copies at the full rate each.
     fn of(survey: &Survey, moves: &[Move]) -> Self {
         let mut sending = VecMap::<Option<NodeId>, f64>::new();
         let mut receiving = sending.clone();
@@ -111,25 +112,27 @@ impl Work {
     }
 }
 
-/// A job with the work that it has left.
+/// A job with its remaining work.
 pub(super) struct JobProgress {
     number: u64,
     pub(super) job: Job,
     node_name: Option<String>,
     state: &'static str,
     left: Work,
-    /// The slots that have to migrate before it is done.
+    /// The number of slots that must migrate before the job is done.
     slots_left: usize,
-    /// Its node and, for a replacement, the new one.
+    /// The job's node and, for a replacement, the new node. For resharding, the desired number of shards.
     subject: String,
-    /// The reason for which it stands still.
+    /// Why the job is making no progress.
     obstacle: Option<String>,
-    /// For the last change of the nodes, the number of shards that the cluster has chosen.
+    /// A description of the chosen number of shards. Set only on the latest job that added or removed a node, once it
+    /// is done.
     choice: Option<String>,
 }
 
 impl JobProgress {
-    /// All jobs, the oldest first. `plan` has the moves that have not begun, `delays` the migrations that are held up.
+    /// Returns all jobs, oldest first. `plan` holds the moves that have not started, and `delays` describes the delayed
+    /// migrations.
     pub(super) fn all(state: &ClusterState, survey: &Survey, plan: &[Move], delays: &[String]) -> Vec<Self> {
         let mut moves = VecMap::<u64, Vec<Move>>::new();
         for planned in state.moves.values().filter(|record| !record.is_aborted).map(|it| &it.planned).chain(plan) {
@@ -181,7 +184,6 @@ impl JobProgress {
         state.jobs.iter().map(progress).collect()
     }
 
-    /// One line for people.
     pub(super) fn text(&self) -> String {
         let Self { number, job, left, .. } = self;
         let title = format!("{} {}", job.kind.name(), self.subject);
@@ -217,7 +219,7 @@ impl JobProgress {
     }
 }
 
-/// The step that a change of the number of shards waits for, unless slots are migrating.
+/// Describes what resharding is waiting for, other than slot migrations.
 fn resharding_obstacle(state: &ClusterState, survey: &Survey, misplaced: usize) -> Option<String> {
     let lacks_majority = |id: &ShardId| {
         let voters = &state.shards[id].replicas;
@@ -244,7 +246,7 @@ fn resharding_obstacle(state: &ClusterState, survey: &Survey, misplaced: usize) 
     })
 }
 
-/// Why an added node has not helped a full one.
+/// Explains why an added node has not relieved a full one.
 fn lack_of_relief(state: &ClusterState, survey: &Survey, job: &Job) -> Option<String> {
     let added = job.node.filter(|_| job.kind == JobKind::AddNode && job.state == JobState::Running)?;
     let has_chosen =
@@ -258,7 +260,7 @@ fn lack_of_relief(state: &ClusterState, survey: &Survey, job: &Job) -> Option<St
     Some(format!("node {full} is still full: {why}"))
 }
 
-/// The reason why a job stands still. `lack` describes one of its moves that does not fit.
+/// Returns why a job is making no progress. `lack` describes one of its moves that does not fit.
 fn obstacle(state: &ClusterState, survey: &Survey, job: &Job, moves: &[Move], lack: Option<String>) -> Option<String> {
     if job.state != JobState::Running {
         return None;
@@ -272,7 +274,8 @@ fn obstacle(state: &ClusterState, survey: &Survey, job: &Job, moves: &[Move], la
     if state.is_paused && !moves.is_empty() {
         return Some("waiting for 'kvorum cluster resume'".to_owned());
     }
-    // During a hand-over a shard has no leader either, so the voters are counted.
+    // Count responding voters instead of looking for a leader, because a shard also has none during a leadership
+    // transfer.
     let lacks_majority = |planned: &&Move| {
         let voters = &state.shards[&planned.shard].replicas;
         voters.iter().filter(|node| survey.reports.has(**node)).count() * 2 <= voters.len()

@@ -1,14 +1,15 @@
-//! The coordinator's decisions about the number of shards. Like the scheduler's, they only change a copy of the metadata.
+//! The coordinator's decisions about the number of shards. Like the scheduler, this code only changes a copy of the
+//! metadata.
 //!
 //! ```text
-//! record ──► coming ── founded, all replicas healthy ──► in the ring ──► going ── done with ──► no record
+//! record ──► coming ── founded, all replicas healthy ──► in the ring ──► going ── retired ──► no record
 //!               └── not needed, or a node fails ──► no record
 //! ```
 //!
 //! # Invariants
-//! - A shard's number is never used again. So any copy of the metadata that has lost a shard's record is right about that.
-//! - A shard that is coming was never in the ring. No slot was ever sent to it, and it can be dropped at any time.
-//! - A shard that is going and has no slots never comes back: its log may say already that it is retired.
+//! - Shard numbers are never reused. So if any copy of the metadata shows a shard as deleted, it is deleted for good.
+//! - A `coming` shard has never been in the ring. No slot was ever sent to it, so it can be dropped at any time.
+//! - A `going` shard without slots is never reinstated, because its log may already record its retirement.
 
 use super::census::Census;
 use super::sizing;
@@ -22,7 +23,7 @@ use crate::ordered::IntoTree;
 use crate::shard::Claim;
 use crate::types::{NodeId, ShardId, Slot};
 
-/// Takes the steps towards the wanted number of shards that are due.
+/// Takes the steps that are due towards the desired number of shards.
 pub(super) fn reshard(state: &mut ClusterState, survey: &Survey, census: &Census) {
     if state.level < Level::SLOTS || state.sharding.count == ShardCount::AsCreated {
         return;
@@ -38,7 +39,8 @@ pub(super) fn reshard(state: &mut ClusterState, survey: &Survey, census: &Census
         change_number(state, survey, wanted);
         admit(state, survey);
     }
-    // An automatic number that finds no room holds up only the addition of the nodes that it is meant for.
+    // If an automatically chosen number cannot be reached for lack of space, keep a job open only while the `add-node`
+    // job that caused it is running.
     let insists = state.is_paused || !state.sharding.count.is_automatic() || sizing::is_awaited(state);
     let has_work = !state.sharding.coming.is_empty()
         || !state.sharding.going.is_empty()
@@ -52,7 +54,8 @@ pub(super) fn reshard(state: &mut ClusterState, survey: &Survey, census: &Census
     }
 }
 
-/// Begins the job, and returns its number. The balancer's wishes are withdrawn: the job would have to wait for them.
+/// Starts a resharding job and returns its number. Withdraws the balancer's pending migrations, which the job would
+/// otherwise have to wait for.
 pub(super) fn begin_job(state: &mut ClusterState) -> u64 {
     let kept = |(slot, claim): (Slot, Claim)| match state.ring.owner(slot) {
         Some(wanted) if state.ring.weight(claim.owner).is_none() => wanted,
@@ -65,9 +68,10 @@ pub(super) fn begin_job(state: &mut ClusterState) -> u64 {
     state.begin_job(JobKind::Reshard, None)
 }
 
-/// Leaves the slots where they are, and pins the number of the shards that have any. Another job retires the others.
+/// Cancels resharding: leaves the slots where they are, and pins the count at the number of shards that own any. A new
+/// job retires the empty shards.
 ///
-/// A hand-over that the claims do not show yet is undone by another migration.
+/// A hand-over that the claims do not show yet is reversed by a later migration.
 pub(super) fn cancel(state: &mut ClusterState) {
     state.sharding.coming.clone().into_iter().for_each(|id| drop_shard(state, id));
     leave_slots(state);
@@ -79,13 +83,13 @@ pub(super) fn cancel(state: &mut ClusterState) {
     }
 }
 
-/// Has the ring want each slot where it is, so that no shard with slots is retired.
+/// Resets the ring to the current slot owners, so that no shard with slots is retired.
 fn leave_slots(state: &mut ClusterState) {
     state.ring = state.ring.with_owners(state.owners.iter().map(|(_, claim)| claim.owner));
     state.sharding.going.retain(|id| state.ring.weight(*id).is_none());
 }
 
-/// The number of shards that the cluster should have.
+/// Returns the number of shards that the cluster should have.
 pub(super) fn wanted(state: &ClusterState, census: &Census) -> usize {
     match state.sharding.count {
         ShardCount::AsCreated => state.staying_shards(),
@@ -96,7 +100,7 @@ pub(super) fn wanted(state: &ClusterState, census: &Census) -> usize {
             let (now, nodes) = (state.staying_shards(), census.capacities(state));
             let asked = match split {
                 Some(Split { shards, cause: SplitCause::Size }) => shards,
-                // The cores that it was meant for may have left.
+                // Cap the split, because nodes whose cores justified it may have left.
                 Some(Split { shards, .. }) => shards.min(ideal_shards(&nodes)),
                 None => 0,
             };
@@ -106,7 +110,7 @@ pub(super) fn wanted(state: &ClusterState, census: &Census) -> usize {
     }
 }
 
-/// Makes records for the shards that are missing, or takes those out of the ring that are too many.
+/// Creates records for missing shards, or removes excess shards from the ring.
 pub(super) fn change_number(state: &mut ClusterState, survey: &Survey, wanted: usize) {
     while state.staying_shards() > wanted
         && let Some(&id) = state.sharding.coming.last()
@@ -118,7 +122,7 @@ pub(super) fn change_number(state: &mut ClusterState, survey: &Survey, wanted: u
         && state.staying_shards() < wanted
         && state.sharding.going.iter().any(has_slots)
     {
-        // The merge may be waiting for room, which only the split would bring.
+        // Abandon the merge in progress. It may be waiting for space that only the split would free.
         leave_slots(state);
         state.ring.even_out();
     }
@@ -133,7 +137,7 @@ pub(super) fn change_number(state: &mut ClusterState, survey: &Survey, wanted: u
         state.ring.dissolve(&state.sharding.going);
         return;
     }
-    // The new shards are meant for a node that is being added, so they wait until it has told its room.
+    // The new shards are intended for a node that is being added, so wait until it has reported its capacity.
     let is_joining = |id: &NodeId| {
         let has_told =
             view.nodes[id].takes_replicas && survey.reports.nodes.get(id).is_some_and(|it| it.health.memory.is_some());
@@ -154,8 +158,8 @@ pub(super) fn change_number(state: &mut ClusterState, survey: &Survey, wanted: u
     }
 }
 
-/// Puts the new shards into the ring when all of them are ready. One by one, slots would migrate more than once. A full
-/// disk is no obstacle here, because the split may be what relieves it.
+/// Adds the new shards to the ring once all of them are ready. Adding them one by one would migrate some slots more
+/// than once. A full disk does not prevent this, because the split may relieve it.
 fn admit(state: &mut ClusterState, survey: &Survey) {
     let is_ready = |id: &ShardId| {
         state.founded.contains(id)
@@ -181,7 +185,7 @@ pub(super) fn add_to_ring(state: &mut ClusterState) {
     added.expect("the shards are new, and there are more slots than shards");
 }
 
-/// Takes a shard that has no slots out of the metadata. Its nodes then delete it.
+/// Deletes a shard without slots from the metadata. Its nodes then delete their replicas.
 fn drop_shard(state: &mut ClusterState, id: ShardId) {
     state.shards.remove(&id);
     state.moves.remove(&id);
@@ -199,7 +203,7 @@ mod tests {
     use crate::cluster::metadata::state::lay_out;
     use crate::types::SlotSet;
 
-    /// Four shards, each with a quarter of the slots.
+    /// Returns a cluster of four shards, each with a quarter of the slots.
     fn four_shards() -> ClusterState {
         let record = NodeRecord { name: String::new(), host: String::new(), port: 1, bus_port: 2 };
         let mut state = lay_out(1, vec![record], 4, 1).unwrap();

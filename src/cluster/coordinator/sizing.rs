@@ -1,4 +1,4 @@
-//! The facts by which the [number of shards](crate::cluster::plan::sizing) is chosen, and the choice in words.
+//! Collects the facts that determine the [number of shards](crate::cluster::plan::sizing), and describes the choice.
 
 use super::census::Census;
 use super::survey::Survey;
@@ -9,15 +9,17 @@ use crate::cluster::plan::sizing::Facts;
 use crate::level::Level;
 use crate::stats::crossing::Requests;
 
-/// The data explain this multiple of their size.
+/// Memory up to this multiple of the data size is attributed to the data.
 const DATA_FACTOR: f64 = 1.2;
-/// Indexes and the like may take more. No split relieves a node whose memory has a larger multiple.
+/// A looser multiple, which allows for indexes and similar overhead. No split can relieve a node whose memory use
+/// exceeds it.
 const LASTING_DATA_FACTOR: f64 = 20.0;
 
-/// The larger share of its memory or its disk that a node uses. What other programs take counts as not being there.
+/// Returns the fraction of its memory or disk that a node uses, whichever is larger. Space used by other programs is
+/// excluded from the total.
 ///
-/// A split needs room for the next snapshot, and for a copy of a B+ tree, whose file does not shrink otherwise. Both count as used.
-/// Memory counts up to a multiple of the data.
+/// A split needs space for the next snapshot, and for a copy of each B+ tree, whose file does not shrink otherwise.
+/// Both count as used. Memory counts only up to `data_factor` times the data size.
 fn fullness(health: &Health, data_factor: f64) -> f64 {
     let share = |used: u64, free: u64| used as f64 / used.saturating_add(free).max(1) as f64;
     let sum = |bytes: fn(&ReplicaHealth) -> u64| health.replicas.values().map(bytes).sum::<u64>();
@@ -55,7 +57,7 @@ pub(super) fn facts(state: &ClusterState, survey: &Survey) -> Facts {
     }
 }
 
-/// Whether the facts are complete, and no change is in progress.
+/// Returns whether all nodes have reported, no job or import is running, and the cluster is not paused.
 pub(super) fn is_calm(state: &ClusterState, survey: &Survey) -> bool {
     state.nodes.keys().all(|&node| survey.reports.has(node))
         && state.running_jobs().next().is_none()
@@ -63,17 +65,19 @@ pub(super) fn is_calm(state: &ClusterState, survey: &Survey) -> bool {
         && !state.is_paused
 }
 
-/// Makes the decisions that need no lasting evidence.
+/// Makes the sizing decisions that take effect immediately, without a period of observation.
 pub(super) fn choose(state: &mut ClusterState, survey: &Survey) {
     let Some(before) = state.sharding.count.choice() else { return };
     let facts = facts(state, survey);
-    // Without transactions, a second shard makes requests with several slots fail, so only an operator causes one.
+    // Without cross-shard transactions, a second shard makes multi-slot requests fail. The first split then happens
+    // only when an operator changes the nodes.
     if facts.nodes != before.nodes || (is_calm(state, survey) && (before.shards > 1 || survey.has_transactions)) {
         state.set_shard_count(ShardCount::Chosen(facts.decide_now(before)));
     }
 }
 
-/// Replaces the rule of level 6 before an operator changes the nodes. An upgrade alone must migrate no slot.
+/// Replaces the sizing rule of level 6 with the current one. Called only for an operator's order, because an upgrade
+/// alone must not migrate slots.
 pub(super) fn adopt(state: &mut ClusterState) {
     if let ShardCount::OnDemand(split) = state.sharding.count
         && state.level >= Level::GROWTH
@@ -84,7 +88,7 @@ pub(super) fn adopt(state: &mut ClusterState) {
     }
 }
 
-/// Whether an `add-node` job has to wait for the chosen number, however long room is lacking.
+/// Returns whether an `add-node` job must wait for the chosen number of shards, however long space is lacking.
 pub(super) fn is_awaited(state: &ClusterState) -> bool {
     let runs = |is_kind: fn(JobKind) -> bool| state.running_jobs().any(|(_, job)| is_kind(job.kind));
     state.sharding.count.choice().is_some_and(|choice| choice.shards > state.staying_shards())
@@ -92,7 +96,8 @@ pub(super) fn is_awaited(state: &ClusterState) -> bool {
         && !runs(|kind| matches!(kind, JobKind::Replace(_)))
 }
 
-/// Says what the cluster has chosen and why, unless that is one shard on all nodes.
+/// Describes the automatically chosen number of shards and its cause. Returns `None` if there is neither a split nor a
+/// withheld split to explain.
 pub(super) fn describe(state: &ClusterState) -> Option<String> {
     const CROSSING: &str =
         "over a tenth of the recent requests use several hash slots, and a split would slow them down";

@@ -1,19 +1,18 @@
-//! What a node remembers while it coordinates, or joins a cluster.
+//! The state that a node keeps while it is the coordinator, or while it joins a cluster.
 
 use parking_lot::Mutex;
 
 use crate::cluster::plan::evidence::Evidence;
 use crate::cluster::plan::sizing::Load;
 
-/// A node's coordinator.
 #[derive(Default)]
 pub(in crate::cluster) struct CoordinatorState {
-    /// The load history of the cluster, while this node coordinates.
+    /// The cluster's load history. Set only while this node is the coordinator.
     pub(super) evidence: Mutex<Option<Evidence>>,
-    /// The balancer's last measurements, while it acts on them.
+    /// The balancer's latest measurements. Set only while balancing is automatic.
     pub(super) load: Mutex<Option<Load>>,
     /// Held during an attempt to join or create a cluster.
     pub(super) joining: tokio::sync::Mutex<()>,
-    /// With `cluster-peers`, why this node has not joined and caught up since its start.
+    /// With `cluster-peers`: why this node has not yet joined and caught up since it started.
     pub(super) waiting: Mutex<Option<String>>,
 }

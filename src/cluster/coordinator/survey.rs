@@ -1,4 +1,4 @@
-//! The metadata and the reports together: the planner's view, and the job that a move belongs to.
+//! Combines the metadata with the nodes' reports into the planner's view, and assigns moves to jobs.
 
 use crate::clock;
 use crate::cluster::capacity::forecast;
@@ -12,11 +12,10 @@ use crate::level::Level;
 use crate::settings::Setting;
 use crate::types::NodeId;
 
-/// The reports of one moment, with the time and the settings by which they are judged.
+/// One round's reports, with the time and the settings needed to evaluate them.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Survey {
     pub(super) reports: Reports,
-    /// The cluster's time.
     pub(super) now_ms: i64,
     pub(super) node_timeout_ms: i64,
     pub(super) replacement_delay_ms: i64,
@@ -24,7 +23,7 @@ pub(super) struct Survey {
     pub(super) half_life_ms: i64,
     pub(super) shard_max_bytes: u64,
     pub(super) has_transactions: bool,
-    /// Only the coordinator knows it, and only while it balances automatically.
+    /// Set only on the coordinator, and only while balancing is automatic.
     pub(super) load: Option<Load>,
 }
 
@@ -44,13 +43,13 @@ impl Survey {
         }
     }
 
-    /// Milliseconds until something that failed at `since_ms` is replaced; 0 when it is due.
+    /// Returns the milliseconds until a node or replica that failed at `since_ms` is replaced, or 0 if that is due.
     pub(super) fn replaced_in_ms(&self, since_ms: i64) -> i64 {
         (since_ms + self.replacement_delay_ms - self.now_ms).max(0)
     }
 
-    /// Whether more than a third of the nodes is silent. That is rather the network's fault, and copies would make it
-    /// worse. Nodes that leave do not count, nor do lost ones whose replicas are all rebuilt.
+    /// Returns whether more than a third of the nodes are silent. That suggests a network fault, which copying replicas
+    /// would make worse. Ignores leaving nodes, and lost nodes whose replicas have all been rebuilt.
     pub(super) fn too_many_are_silent(&self, state: &ClusterState) -> bool {
         let is_replaced = |node: NodeId| state.details(node).is_lost && state.held_by(node).next().is_none();
         let counted = state.nodes.keys().filter(|&&node| !state.is_leaving(node) && !is_replaced(node));
@@ -58,7 +57,8 @@ impl Survey {
         silent.len() * 2 > answering.len()
     }
 
-    /// A node that refuses writes for lack of room, while an added one has taken next to nothing off it.
+    /// Returns a node that rejects writes for lack of space while the `added` node holds less than a quarter as much
+    /// data.
     pub(super) fn unrelieved_by(&self, state: &ClusterState, added: NodeId) -> Option<NodeId> {
         let bytes_of = |node| state.held_by(node).map(|shard| self.reports.bytes(shard)).sum::<u64>();
         let mut nodes = self.reports.nodes.iter().filter(|(node, _)| !state.is_leaving(**node));
@@ -67,7 +67,6 @@ impl Survey {
         full.map(|(node, _)| *node).filter(|_| state.level >= Level::GROWTH)
     }
 
-    /// The planner's view.
     pub(super) fn view(&self, state: &ClusterState) -> View {
         let mut view = state.view();
         for (id, node) in &mut view.nodes {
@@ -84,7 +83,7 @@ impl Survey {
             shard.bytes = self.reports.bytes(*id);
         }
         forecast::add_capacity(&mut view, state, &self.reports);
-        // The replicas of a shard that is about to go are copied only to repair it.
+        // Replicas of a shard that is being retired are moved only for a repair.
         view.shards.retain(|id, shard| {
             let is_dead =
                 |node: NodeId| state.details(node).is_lost || (state.is_leaving(node) && !self.reports.has(node));
@@ -95,7 +94,7 @@ impl Survey {
     }
 }
 
-/// The running job that a move belongs to; else the kind and the node of the job that the move needs.
+/// Returns the running job that a move belongs to. If there is none, `Err` holds the kind and node of the job to start.
 pub(super) fn job_of(state: &ClusterState, planned: &Move) -> Result<u64, (JobKind, Option<NodeId>)> {
     let find = |kind, node| state.running_job(node, |other| other == kind).ok_or((kind, node));
     match (state.running_job(planned.from, JobKind::is_departure), planned.reason) {

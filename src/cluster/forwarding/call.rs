@@ -1,4 +1,4 @@
-//! One request to the leader on another node.
+//! Sends a single request to a leader on another node.
 
 use std::time::Duration;
 
@@ -13,7 +13,8 @@ use crate::types::NodeId;
 /// How long to wait for the former leader's reply once a new leader is known.
 const GRACE: Duration = Duration::from_millis(500);
 
-/// Sends a request to a node; gives up soon after it is known that another leads.
+/// Sends a request to `leader`. Once another leader is elected, stops waiting: at once if `only_reads`, otherwise when
+/// the old leader stops responding.
 pub(super) async fn call(
     bus: &Bus,
     target: &Target,
@@ -29,7 +30,8 @@ pub(super) async fn call(
                 "the leader in time: too many requests are waiting for the connection".to_owned(),
             ));
         }
-        // The bus ends the call if the leader falls silent. As long as it is there, a command takes as long as it takes.
+        // No timeout: a command may take any time while the leader is alive, and the bus fails the call if the leader
+        // goes silent.
         bus.start_call(&peer, Class::Forward, service, target.id().0, payload.into(), Urgency::Now)?.await
     };
     let Some(shard) = target.local() else { return asked.await };
@@ -42,7 +44,7 @@ pub(super) async fn call(
         if !elected {
             std::future::pending::<()>().await;
         }
-        // A leader that has handed over still learns what became of the writes, and answers.
+        // A leader that has transferred leadership still learns the outcome of its writes, and replies.
         if !only_reads {
             Box::pin(until_silent(bus, leader)).await;
         }
@@ -54,8 +56,8 @@ pub(super) async fn call(
     }
 }
 
-/// Opens the forwarding connection to a node if there is none, and returns whether it is open. A write that the bus had queued
-/// meanwhile would be sent even if its client has left.
+/// Opens the forwarding connection to a node if necessary, and returns whether it is open. Connecting first keeps a
+/// write out of the bus's queue, from which it would be sent even if its client had left.
 pub(in crate::cluster) async fn connect(bus: &Bus, target: &Target, leader: NodeId) -> bool {
     let peer = leader.into();
     if bus.has_link(&peer, Class::Forward) {

@@ -1,11 +1,13 @@
 //! Sends a batch to the leader of its shard, and retries where that is safe.
 //!
-//! # What is executed how often
-//! A batch that was certainly not executed (the request was not sent, or its receiver is not the leader) is retried at the next
-//! leader until the client's timeout. A batch of reads is retried after any failure, but only once if its cost depends on the data
-//! and it has run for long: it may have caused the failure. A batch whose shard does not own its slots was not executed either:
-//! [`reroute`] sends its commands to their owners. A write whose reply was lost is retried only if [`recover`] says that it was not
-//! executed. No attempt of a write begins once its client has given up.
+//! # Retry rules
+//! - A batch that was certainly not executed (it was never sent, or the receiver is not the leader) is retried on the
+//!   next leader until the client's timeout.
+//! - A batch of reads is retried after any failure. If its cost depends on the data and it ran for a long time, it is
+//!   retried only once, because it may have caused the failure.
+//! - A batch whose shard does not own its slots was not executed. [`reroute`] sends its commands to the owners.
+//! - A write whose reply was lost is retried only if [`recover`] confirms that it was not executed.
+//! - No attempt of a write starts after its client has given up.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,12 +32,13 @@ use crate::shard::{CLIENT_LEFT, CommandBatch, ExecuteOptions, Executed, Mailbox,
 use crate::stats::command_log::{LogKind, Relayed};
 use crate::types::{LogIndex, NodeId, ReadPolicy, ShardId};
 
-/// A batch of reads that has been in flight for longer is retried only once.
+/// A batch of potentially slow reads that fails after being in flight for longer than this is retried only once.
 const SHORT_READ: Duration = Duration::from_secs(1);
 
-/// Executes a batch on whatever replica may, and waits for its replies. Commands whose slots have migrated follow them.
+/// Executes a batch on an eligible replica and returns its replies. Commands whose slots have migrated are rerouted.
 ///
-/// There are fewer replies than requests if a script was undone, or if the caller `takes_back` and [`reroute`] hands some back.
+/// There are fewer replies than requests if a script was undone, or if `takes_back` is set and [`reroute`] hands some
+/// requests back.
 pub async fn execute(
     node: &ClusterNode,
     target: &Target,
@@ -50,9 +53,10 @@ pub async fn execute(
     }
 }
 
-/// Executes a batch that a shard has given back, at the owners of its slots.
+/// Executes a batch that a shard rejected with `Moved`, on the current owners of its slots.
 ///
-/// If the caller `takes_back`, only the requests before the first that may need a second slot are executed and answered.
+/// If `takes_back` is set, stops before the first request that may need a second slot, and hands the rest back to the
+/// caller.
 pub async fn reroute(
     node: &ClusterNode,
     moved: &Moved,
@@ -64,7 +68,7 @@ pub async fn reroute(
     node.forwarding.count_rerouted();
     let mut bytes = mailbox.take_buffer();
     if batch.condition.is_some() {
-        // No other shard knows its watch.
+        // No other shard has the WATCH, so EXEC fails.
         bytes.reply(options.protocol).null_array();
         return Replies::single(bytes, CommandOutcome::Nothing);
     }
@@ -87,7 +91,8 @@ pub async fn reroute(
         });
         for (share, executed) in join_all(executing).await {
             match executed {
-                // Where cut replies end is not known. They are all that the caller looks at.
+                // Replies truncated at the size limit have no known boundaries. Return their buffer, because the caller
+                // checks only that it was truncated.
                 Ok(replies) if replies.bytes.is_cut() => {
                     bytes = replies.bytes;
                     rerouting.answer(&share, Replies::error(REPLIES_OVER_LIMIT, share.batch.len(), options.protocol));
@@ -100,12 +105,12 @@ pub async fn reroute(
     rerouting.finish(bytes, options.protocol)
 }
 
-/// Executes a batch on whatever replica of one shard may, and waits for its replies. If the mailbox says that the batch
-/// [is lost](Mailbox::is_lost), the caller has submitted it already, and holds its lane.
+/// Executes a batch on an eligible replica of one shard and returns its replies. If the mailbox says that the batch [is
+/// lost](Mailbox::is_lost), the caller has already submitted it and holds its lane.
 ///
 /// # Errors
-/// When nothing was executed because the shard does not own all slots of the batch. Also when the shard has no leader, and
-/// the metadata says that it is deleted or lacks one of them.
+/// Returns `Moved`, with nothing executed, if the shard does not own all slots of the batch. Also if the shard has no
+/// leader, and the metadata shows it as deleted or assigns one of the slots elsewhere.
 pub async fn execute_at(
     node: &ClusterNode,
     target: &Target,
@@ -119,7 +124,8 @@ pub async fn execute_at(
     let mut delivery =
         Delivery { node, target, batch, mailbox, options, has_texts: false, was_lost: false, is_cancelled: false };
     let mut executed = mailbox.take_lost().map_or(Executed::NotLeader(None), Executed::Lost);
-    // Only once: a follower may refuse for a long time, because it lags or is waiting to be rebuilt.
+    // Try the local replica only once: a follower may keep refusing for a long time if it lags or is waiting to be
+    // rebuilt.
     if let Some(shard) =
         target.local().filter(|_| delivery.batch.is_read_only() && target.may_read_here(options.policy))
     {
@@ -176,18 +182,18 @@ pub async fn execute_at(
     }
 }
 
-/// The attempts to have one shard execute a batch.
+/// The state of a batch across its attempts on one shard.
 struct Delivery<'a> {
     node: &'a ClusterNode,
     target: &'a Target,
     batch: &'a mut CommandBatch,
     mailbox: &'a Arc<Mailbox>,
     options: ExecuteOptions,
-    /// The request carries the texts of its scripts.
+    /// Whether to include the scripts' source code in the request.
     has_texts: bool,
-    /// An earlier attempt got no answer.
+    /// Whether an earlier attempt got no response.
     was_lost: bool,
-    /// The client has given up on an attempt in flight, which is no fault of the leader.
+    /// Whether the client gave up on an attempt in flight. That does not count as a failure of the leader.
     is_cancelled: bool,
 }
 
@@ -215,7 +221,7 @@ impl Delivery<'_> {
         let answer = tokio::select! {
             biased;
             answer = call(&node.bus, target, (leader, services::FORWARD), payload, only_reads) => answer,
-            // The question about its outcome cancels a write that is still waiting at the leader.
+            // Treat the attempt as lost: the query for its outcome cancels a write that is still waiting at the leader.
             Some(()) = OptionFuture::from(requester.map(|it| it.wait_given_up())) => {
                 self.is_cancelled = true;
                 return Executed::Lost(LogIndex(0));
@@ -268,7 +274,7 @@ impl Delivery<'_> {
         }
     }
 
-    /// The replies to the last attempt, or `None` if it was not executed.
+    /// Returns the replies to the last attempt, or `None` if it was not executed.
     async fn recover(&self, after: LogIndex) -> Option<Replies> {
         let Self { node, target, mailbox, options, .. } = *self;
         let kept = match recover(node, target, (self.batch.attempt, after), FORWARD_TIMEOUT).await {
@@ -284,7 +290,7 @@ impl Delivery<'_> {
         }
         let mut reads = self.batch.trailing_reads();
         if !reads.is_empty() && replies.ends.len() + reads.len() == self.batch.len() {
-            // They must see the writes.
+            // The trailing reads must see the writes.
             let options = ExecuteOptions { policy: options.policy.stricter(ReadPolicy::Lease), ..options };
             let mut rest = execute_boxed(node, target, &mut reads, mailbox, options).await;
             replies.ends.extend(rest.ends.iter().map(|end| replies.bytes.len() + end));
@@ -295,7 +301,7 @@ impl Delivery<'_> {
     }
 }
 
-/// Names the type of the future, without which the compiler cannot tell that the recursion is `Send`.
+/// Boxes the future, because the compiler cannot otherwise prove that the recursion is `Send`.
 fn execute_boxed<'a>(
     node: &'a ClusterNode,
     target: &'a Target,
@@ -306,7 +312,7 @@ fn execute_boxed<'a>(
     Box::pin(execute(node, target, batch, mailbox, options, false))
 }
 
-/// Logs a slow or large command that another node has executed for a client of this one.
+/// Logs a slow or large command that another node executed for a client of this node.
 fn log_here(node: &ClusterNode, entry: Relayed, mailbox: &Mailbox) {
     let counters = &node.factory.counters;
     let log = match entry.kind {
@@ -317,7 +323,7 @@ fn log_here(node: &ClusterNode, entry: Relayed, mailbox: &Mailbox) {
     log.adopt(entry, mailbox.origin());
 }
 
-/// Whether the metadata no longer has a shard, or assigns a slot of a batch to another.
+/// Returns whether the metadata no longer has the shard, or assigns one of the batch's slots to another shard.
 fn is_outdated(node: &ClusterNode, shard: ShardId, batch: &CommandBatch) -> bool {
     let state = node.state().unwrap_or_default();
     let is_elsewhere = |slot| state.owners.of(slot).is_some_and(|owner| owner != shard);

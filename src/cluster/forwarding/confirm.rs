@@ -1,4 +1,5 @@
-//! Applies a read policy to the questions whose messages carry none, and which a leader answers by its lease.
+//! Applies a read policy to requests whose messages carry no policy, and which a leader would otherwise serve under its
+//! lease.
 
 use super::call::call;
 use super::wire::{Answered, read_logged_answer, request};
@@ -9,11 +10,12 @@ use crate::resp::Protocol;
 use crate::shard::{CommandBatch, ExecuteOptions};
 use crate::types::{NodeId, ReadPolicy};
 
-/// Has a replica pass the barrier of a policy, so that its next answer reflects all writes acknowledged before this call. Another
-/// node is sent an empty batch of reads, which every release understands.
+/// Under `ReadIndex`, makes a replica pass a read barrier, so that its next response reflects all writes acknowledged
+/// before this call. A no-op under other policies. A remote replica is sent an empty batch of reads, which every
+/// release understands.
 ///
 /// # Errors
-/// When the replica does not lead. The error has the leader, if known.
+/// Fails if the replica is not the leader. The error holds the leader, if known.
 pub(crate) async fn confirm(
     node: Option<&ClusterNode>,
     target: &Target,

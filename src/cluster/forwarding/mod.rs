@@ -1,16 +1,9 @@
-//! Commands for a shard that this node does not lead, or cannot be sure to lead.
+//! Executes commands for a shard that this node does not lead, or cannot be sure that it leads.
 //!
-//! | file | what it does |
-//! |---|---|
-//! | `wire` | encodes batches and their answers |
-//! | `server` | executes what other nodes send |
-//! | `client`, `call` | send a batch to the leader, and retry |
-//! | `confirm` | applies a request's read policy to a question for a leader |
-//! | `recovery` | finds out what became of a write whose reply was lost |
-//! | `stalls` | notices that this process was stopped |
-//! | `reroute` | divides a batch again whose slots have migrated |
-//! | `remote_wait` | blocked clients that wait at a leader on another node |
-//! | `remote_probe` | asks a leader on another node whether a key has something for a blocked client |
+//! `client` sends a batch to the shard's leader in the `wire` format, and `server` executes it there. If the reply to a
+//! write is lost, `recovery` asks the leader for the outcome (`docs/internals/failover.md`). If the shard no longer
+//! owns the slots, `reroute` splits the batch among the new owners (`docs/internals/routing.md`). `remote_wait` and
+//! `remote_probe` serve blocked clients whose leader is on another node.
 
 mod call;
 mod client;
@@ -30,14 +23,14 @@ pub(super) use call::connect;
 pub use client::{execute, execute_at, reroute};
 pub(crate) use confirm::confirm;
 pub use server::must_flush_messages;
-// A path of 0.5.0.
+// Re-exported to keep a public path of version 0.5.0.
 #[doc(hidden)]
 pub use state::ForwardingState;
 
 use super::node::ClusterNode;
 use crate::runtime::spawn_on;
 
-/// Answers the other nodes.
+/// Registers the forwarding services, and starts the stall detector.
 pub(super) fn serve(node: &Arc<ClusterNode>) {
     server::serve(node);
     recovery::serve(node);

@@ -1,7 +1,8 @@
-//! Asks a shard's leader what became of a write whose reply was lost; see [`outcomes`](crate::shard::outcomes).
+//! Asks a shard's leader for the outcome of a write whose reply was lost; see [`outcomes`](crate::shard::outcomes).
 //!
-//! If no leader answers in time, the client gets an error. A task then goes on asking, and until it has an answer this node sends
-//! the shard nothing else. So the write cannot overtake a later command, even one on another connection.
+//! If no leader responds in time, the client gets an error. A background task then keeps asking, and until it has an
+//! answer this node sends the shard no other request. So the write cannot take effect after a later command, even one
+//! on another connection.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
@@ -24,10 +25,11 @@ use crate::{clock, codec, runtime};
 
 /// How often other nodes are checked for silence.
 const SILENCE_CHECK: Duration = Duration::from_millis(250);
-/// A node that was silent at so many checks in a row has given up its requests. Nodes probe each other at least every second.
+/// A node that is silent for this many consecutive checks is assumed to have abandoned its requests. Nodes probe each
+/// other at least once a second.
 const SILENT_CHECKS: u32 = 5;
 
-/// Answers the other nodes, and fences the writes that they or this node have given up on.
+/// Serves outcome queries, and starts the tasks that fence writes abandoned by this node or by silent nodes.
 pub(super) fn serve(node: &Arc<ClusterNode>) {
     let handler = node.frame_handler(|node, incoming| async move {
         let attempt = codec::decode(&incoming.payload).map_err(|error| error.to_string())?;
@@ -42,7 +44,8 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
     spawn_on(node.bus.runtime(), drop_silent_senders(Arc::downgrade(node)));
 }
 
-/// Finds out what became of an attempt that the log does not have up to the entry `after`. Below level 7 a write has none.
+/// Determines the outcome of an attempt that is known not to be in the log up to entry `after`. Below level 7, a write
+/// has no `Attempt`, and its outcome is unknown.
 pub async fn recover(
     node: &ClusterNode,
     target: &Target,
@@ -68,14 +71,15 @@ pub async fn recover(
     fate
 }
 
-/// The replies to work that a shard has committed; none if they are lost.
+/// Fetches the replies to work that a shard has committed. Returns an empty list if they are lost.
 pub async fn kept_replies(node: &ClusterNode, target: &Target, attempt: Attempt, until: Instant) -> Vec<Vec<u8>> {
     let Some(Fate::Executed { replies, .. }) = resolve(node, target, attempt, until).await else { return Vec::new() };
     node.factory.counters.outcomes.recovered.fetch_add(1, Relaxed);
     replies
 }
 
-/// `None` if the attempt may still be logged.
+/// Fences an attempt and returns its outcome. Returns `None` if no leader responded in time, so the attempt may still
+/// be logged.
 async fn resolve(node: &ClusterNode, target: &Target, attempt: Attempt, mut until: Instant) -> Option<Fate> {
     let ask = |replica| async move {
         let resolution = match replica {
@@ -107,7 +111,7 @@ async fn fence_abandoned(node: Weak<ClusterNode>, mut abandoned: mpsc::Unbounded
         && let Some(node) = node.upgrade()
     {
         runtime::spawn(async move {
-            // One task searches for a leader. Once it has found one, all others ask together.
+            // Only one task searches for a leader. Once it has found one, all the others query concurrently.
             let (fencing, search) = (&target.heard().lanes.fencing, || clock::instant() + FORWARD_TIMEOUT);
             loop {
                 if let Ok(_searching) = fencing.try_write() {
@@ -124,7 +128,8 @@ async fn fence_abandoned(node: Weak<ClusterNode>, mut abandoned: mpsc::Unbounded
     }
 }
 
-/// A node that is cut off cannot set fences. Its blocked clients must not be served, nor its delayed requests executed.
+/// Closes the forwarding connections of silent nodes. A partitioned node cannot set fences, yet its blocked clients
+/// must not be served and its delayed requests must not be executed.
 async fn drop_silent_senders(node: Weak<ClusterNode>) {
     loop {
         tokio::time::sleep(SILENCE_CHECK).await;

@@ -1,4 +1,4 @@
-//! Carries a [`Probe`] to a leader on another node. The frame's group is the shard. Only sent from level 5 on.
+//! Sends a [`Probe`] to a leader on another node. The frame's group is the shard. Requires feature level 5.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,12 +14,11 @@ use crate::shard::{Probe, Probed, QueuePosition, Shard};
 use crate::types::{NodeId, ShardId};
 use crate::{codec, runtime};
 
-/// Probes of other nodes that may wait here; more are answered at once.
+/// The most probes from other nodes that may wait here. Further ones are answered immediately.
 const WAITING_MAX: usize = REMOTE_WAITS_MAX;
-/// How often the sender checks whether another node leads by now.
+/// How often the sender checks whether the leader has changed.
 const LEADER_CHECK: Duration = Duration::from_millis(500);
 
-/// Answers the probes of other nodes.
 pub(super) fn serve(node: &Arc<ClusterNode>) {
     let room = Arc::new(Semaphore::new(WAITING_MAX));
     for service in [services::KEY_PROBE, services::KEY_TURN] {
@@ -60,7 +59,8 @@ fn serve_one(node: &Arc<ClusterNode>, service: u8, room: Arc<Semaphore>) {
     );
 }
 
-/// Revokes a probe's claim if its node is slow to come back for it, whether the probe is answered or its connection ends.
+/// When dropped, starts a task that revokes the probe's claim if its node is slow to use it. This covers both an
+/// answered probe and a closed connection.
 struct Claimant<'a> {
     leader: Arc<ClusterNode>,
     shard: &'a Arc<Shard>,
@@ -88,10 +88,10 @@ impl Drop for Claimant<'_> {
     }
 }
 
-/// Asks the node that is thought to lead a shard. A lost answer counts as [`Probed::NotLeader`].
+/// Sends a probe to the presumed leader of a shard. A lost response counts as [`Probed::NotLeader`].
 ///
 /// # Errors
-/// The text for the client, if the probe is too large for the bus.
+/// Returns the error text for the client if the probe is too large for the bus.
 pub(crate) async fn ask(
     node: &ClusterNode,
     (target, leader): (&Target, NodeId),
@@ -105,7 +105,7 @@ pub(crate) async fn ask(
     let payload = payload.map_err(|_| errors::TOO_LARGE)?;
     let (peer, known) = (leader.into(), target.known_leader());
     let timeout = Duration::from_millis(probe.wait_ms) + LOCK_WAIT_MAX + FORWARD_TIMEOUT;
-    // A leader that is cut off does not say that it was replaced.
+    // A partitioned leader cannot report that it was replaced.
     let other_leads = async {
         while target.known_leader().is_none_or(|now| now == leader || Some(now) == known) {
             tokio::time::sleep(LEADER_CHECK).await;

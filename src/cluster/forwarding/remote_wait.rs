@@ -1,22 +1,23 @@
-//! Clients of this node that wait at the leader of a shard on another.
+//! Lets a blocked client of this node wait at a shard's leader on another node.
 //!
-//! Little endian, with lengths as `codec::reader` has them; the frame's group is the shard:
+//! Integers are little-endian, and lengths are encoded as in `codec::reader`. The frame's group is the shard. `place`
+//! is the client's position in the wait queue.
 //!
 //! ```text
-//! request  ticket u128 | place u64, 0 if it has none | milliseconds left u64, 0 is for ever | commands: as in `forward`
-//! answer   code u8
-//!          0 served       the reply's bytes
-//!          1 not leader   leader u64, 0 if unknown | commands, as they are now
-//!          2 refused      the error's text, UTF-8
-//!          3 waits on     place u64: ask again with it | commands, as they are now
+//! request  ticket u128 | place u64, 0 if none yet | milliseconds left u64, 0 for no timeout | commands: a `wire` request
+//! response code u8
+//!          0 served         the reply's bytes
+//!          1 not leader     leader u64, 0 if unknown | updated commands
+//!          2 refused        the error text, UTF-8
+//!          3 still waiting  place u64, to send with the next request | updated commands
 //!          4 timed out
-//!          5 called off
-//!          6 moved        the shard that got the slot u32, 0 if unknown | it has waited here u8 | place u64 | commands, as they are now
+//!          5 cancelled
+//!          6 moved          the slot's new shard u32, 0 if unknown | has waited here u8 | place u64 | updated commands
 //!          7 outdated, 8 lost: as in `wire`
-//! call off ticket u128; one way
+//! cancel   ticket u128; needs no response
 //! ```
 //!
-//! The commands change where the leader has found out what `$` in XREAD stands for; nothing for no change.
+//! The updated commands have XREAD's `$` replaced by the ID that the leader resolved. An empty field means no change.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,41 +40,37 @@ use crate::shard::outcomes::Position;
 use crate::shard::{Blocked, CallOff, CommandBatch, ExecuteOptions, SentTo, Unserved};
 use crate::types::{LogIndex, NodeId, ShardId};
 
-/// How long another node's client waits here before its node has to ask again.
+/// How long a remote client waits here before its node must repeat the request.
 pub const REMOTE_WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// What the leader answered.
+/// The leader's response.
 pub(crate) enum Answer {
-    /// The request is over.
     Over(Blocked),
-    /// An error.
     Failed(String),
-    /// Ask again, with this place.
+    /// Repeat the request with this queue position.
     StillWaiting(u64),
-    /// Wait on at another shard, with this place.
+    /// Continue waiting at another shard, with this queue position.
     Moved(Unserved, u64),
-    /// Ask again with an attempt for this position.
+    /// Retry with a new attempt based on this log position.
     Outdated(Position),
 }
 
-/// The clients of other nodes that wait here, by ticket.
+/// The other nodes' clients that are waiting here, by ticket.
 #[derive(Default)]
 struct RemoteWaits(Mutex<BTreeMap<u128, Arc<CallOff>>>);
 
-/// Nobody knows whether the client was served.
+/// It is unknown whether the client was served.
 const LOST: Answer = Answer::Over(Blocked::Lost(LogIndex(0)));
-/// The code of that answer.
 const CALLED_OFF: u8 = 5;
-/// The code of the answer that the slot has migrated.
 const MOVED: u8 = 6;
 
-/// How soon a leader that cannot be reached is told again that a client waits no more.
+/// The delay before resending a cancellation to an unreachable leader.
 const CALL_OFF_RETRY: Duration = Duration::from_millis(100);
 
-/// How long the answer may take once the wait is over.
+/// How long the response may take after the wait has ended.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Lets the clients of other nodes wait here.
+/// Registers the bus services that start and cancel remote waits.
 pub(super) fn serve(node: &Arc<ClusterNode>) {
     let remote_waits = Arc::<RemoteWaits>::default();
     let waiting_here = Arc::clone(&remote_waits);
@@ -83,14 +80,14 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
             let remote_waits = Arc::clone(&waiting_here);
             async move {
                 let shard = ShardId(incoming.group);
-                // Here, in the order of the frames: the next may call it off.
+                // Register the wait before moving to a worker thread, because the very next frame may cancel it.
                 let remote_wait =
                     RemoteWait::begin(&remote_waits, &incoming.payload).map_err(|error| error.to_string())?;
                 let leader = Arc::clone(&node);
                 let waiting = async move {
                     wait_here(&leader, shard, remote_wait, incoming).await.map_err(|error| error.to_string())
                 };
-                // Cut off, it may have taken something: the client must not simply wait on.
+                // An interrupted wait may have popped an element, so the client must not simply keep waiting.
                 let cut_off =
                     |_| if Level::FAILOVER.is_in_force() { vec![wire::LOST].into() } else { refused(errors::UNKNOWN) };
                 Ok(node.on_workers(waiting).await.unwrap_or_else(cut_off))
@@ -110,7 +107,7 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
 }
 
 impl RemoteWaits {
-    /// Ends the wait that a frame calls off.
+    /// Cancels the wait whose ticket is in `payload`.
     fn call_off(&self, payload: &[u8]) {
         if let Some(ticket) = payload.first_chunk::<16>()
             && let Some(call_off) = self.0.lock().get(&u128::from_le_bytes(*ticket))
@@ -120,7 +117,7 @@ impl RemoteWaits {
     }
 }
 
-/// A client of another node that waits here, until its answer is known or nobody waits for it.
+/// A remote client's entry in `RemoteWaits`. Removed on drop.
 struct RemoteWait {
     remote_waits: Arc<RemoteWaits>,
     ticket: u128,
@@ -128,7 +125,7 @@ struct RemoteWait {
 }
 
 impl RemoteWait {
-    /// Enters the client that a request is for; `None` if there are too many.
+    /// Registers the client of a request. Returns `None` if too many are waiting.
     fn begin(remote_waits: &Arc<RemoteWaits>, payload: &[u8]) -> Result<Option<Self>, DecodeError> {
         let mut reader = Reader::new(payload, "blocking request");
         let ticket = u128::from(reader.u64()?) | u128::from(reader.u64()?) << 64;
@@ -164,10 +161,10 @@ async fn wait_here(
     let Some(shard) = node.shard(shard) else { return Ok(not_leader(None, &[])) };
     let call_off = remote_wait.as_ref().map(|remote_wait| Arc::clone(&remote_wait.call_off)).unwrap_or_default();
     if call_off.is_off() || *has_ended.borrow() {
-        // Nobody would have what it takes.
+        // No client would receive a popped element.
         return Ok(vec![CALLED_OFF].into());
     }
-    // Who has waited before waits on.
+    // Apply admission checks only to new waits. A client that already has a queue position keeps waiting.
     if let Some(refusal) = server::refusal(&shard, &batch).filter(|_| place == 0) {
         return Ok(refused(refusal));
     }
@@ -177,10 +174,11 @@ async fn wait_here(
         Err(_) => return Ok(not_leader(shard.leader(), &[])),
     };
     let left = (left_ms > 0).then(|| Duration::from_millis(left_ms));
-    // Its node must know at once what `$` stands for, or the next leader would skip entries.
+    // Return a resolved `$` to the client's node at once. Otherwise a new leader would resolve it again and skip
+    // entries.
     let has_last_id = || batch.single().is_some_and(|step| step.args.iter().any(|arg| arg == b"$"));
     let is_unresolved = place == 0 && batch.is_read_only() && Level::FAILOVER.is_in_force() && has_last_id();
-    // A client for which there is no room gets a single look at its keys too.
+    // A client that could not be registered also gets just one check of its keys, without waiting.
     let lasts = if remote_wait.is_some() && !is_unresolved { REMOTE_WAIT_MAX } else { Duration::ZERO };
     let is_last = left.is_some_and(|left| left <= lasts);
     let deadline = clock::instant() + left.unwrap_or(lasts).min(lasts);
@@ -188,7 +186,8 @@ async fn wait_here(
     let outcome = tokio::select! {
         outcome = shard.execute_blocking(&mut batch, options, Some(deadline), &mut order, &call_off, max_bytes) => outcome,
         () = async {
-            // Its node would not hear what the client is given, and may ask again for it at once.
+            // Cancel when the connection ends: the client's node would not receive the reply, and may resend the
+            // request at once.
             let _ = has_ended.subscribe().wait_for(|has_ended| *has_ended).await;
             call_off.call_off();
             std::future::pending().await
@@ -229,7 +228,7 @@ fn waits_on(place: u64, commands: &[u8]) -> Body {
     [&[3], &place.to_le_bytes()[..], commands].concat().into()
 }
 
-/// A request that waits at a leader; dropped, it is called off.
+/// A request that is waiting at a leader. Dropping it cancels the wait.
 struct Asked<'a> {
     node: &'a Arc<ClusterNode>,
     shard: ShardId,
@@ -241,7 +240,7 @@ struct Asked<'a> {
 impl Asked<'_> {
     fn call_off(&self) {
         let ticket = self.ticket.to_le_bytes().to_vec();
-        // If it is lost, the wait ends in time.
+        // Best effort: if the cancellation is lost, the wait times out.
         let peer = self.leader.into();
         let body = Body::from(ticket);
         let _ = self.node.bus.send(&peer, Class::Forward, services::CALL_OFF, self.shard.0, body, Urgency::Now);
@@ -256,7 +255,7 @@ impl Drop for Asked<'_> {
     }
 }
 
-/// Asks a leader to let a client wait there.
+/// Asks a leader to let a client wait there, and returns the leader's response.
 pub(crate) async fn ask(
     node: &Arc<ClusterNode>,
     shard: ShardId,
@@ -280,7 +279,7 @@ pub(crate) async fn ask(
     let asked = node.bus.call(&peer, Class::Forward, services::REMOTE_WAIT, shard.0, payload, timeout);
     let mut asked = std::pin::pin!(asked);
     let answered = tokio::select! {
-        // The request is sent first: called off before it comes, it would wait for nobody.
+        // Send the request first. If its cancellation arrived before it, the leader would keep a wait with no client.
         biased;
         answered = &mut asked => answered,
         () = call_off.wait() => {
@@ -303,8 +302,8 @@ pub(crate) async fn ask(
     }
 }
 
-/// Below level 7, calls off a wait whose answer was lost. The leader may not have noticed that the connection is gone,
-/// and the client may wait there again by then: what is pushed for it must not go to the earlier wait.
+/// Below level 7, cancels a wait whose response was lost, with retries. The leader may not have noticed that the
+/// connection is gone, and the client may wait there again. An element pushed for it must not go to the old wait.
 async fn call_off_for_certain(node: Arc<ClusterNode>, shard: ShardId, leader: NodeId, ticket: u128) {
     let peer = leader.into();
     let end = clock::instant() + REMOTE_WAIT_MAX;
@@ -317,7 +316,7 @@ async fn call_off_for_certain(node: Arc<ClusterNode>, shard: ShardId, leader: No
     }
 }
 
-/// Reads what the leader says; the batch becomes what it is now.
+/// Decodes the leader's response, and replaces `batch` with the updated commands, if any.
 fn read_answer(bytes: &[u8], batch: &mut CommandBatch) -> Result<Answer, DecodeError> {
     let mut reader = Reader::new(bytes, "response to a blocking request");
     Ok(match reader.u8()? {

@@ -1,10 +1,11 @@
-//! Splits a batch again when its shard does not own its slots. `client` sends the parts.
+//! Splits a batch whose shard does not own its slots among the current owners. `client` sends the parts.
 //!
-//! It goes in rounds. In each, all commands of a slot that have no reply yet go to one shard, in one batch and in their
-//! order. A shard executes all of a batch or nothing. So the commands of a slot take effect in their order, and none twice.
+//! Rerouting works in rounds. In each round, all unanswered commands of a slot go to one shard, in one batch and in
+//! order. A shard executes a batch completely or not at all. So the commands of a slot take effect in order, and at
+//! most once.
 //!
-//! A request with several slots has no place in such rounds. It is handed back with all that follow it, if the client's node
-//! can execute them as transactions across shards.
+//! A request with several slots does not fit this scheme. It and all later requests are handed back, if the client's
+//! node can run them as cross-shard transactions.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,15 +23,16 @@ use crate::shard::{CommandBatch, Moved, Needs, Replies, Request, Step};
 use crate::types::slot::slot_of;
 use crate::types::{ShardId, Slot, SlotSet};
 
-/// The number of rounds without a pause: one for the target, and one for the shard to which it passed the slot.
+/// The number of rounds without backoff: one for the migration's target, and one for a shard to which that target
+/// passed the slot.
 const ROUNDS_WITHOUT_PAUSE: u32 = 2;
-/// After this many rounds, one round follows the metadata and ignores the shards' hints.
+/// Once in this many rounds, the hints are discarded and routing follows the metadata.
 const ROUNDS_BY_HINTS: u32 = 8;
 
-/// What shards have told one request of slots that they lack.
+/// The hints that shards have given one request about where its slots went.
 ///
-/// A hint has no generation, so it may be older than the metadata. But it leads to a shard that owned the slot later than
-/// the one that gave it. Between the two records of a hand-over, hints may lead in a circle.
+/// A hint has no generation, so it may be older than the metadata. But it always names a later owner than the shard
+/// that gave it. During a hand-over, hints may form a cycle.
 #[derive(Default)]
 pub struct Hints {
     sent_to: BTreeMap<Slot, ShardId>,
@@ -38,7 +40,7 @@ pub struct Hints {
 }
 
 impl Hints {
-    /// Takes note of a shard's answer.
+    /// Records the hints in a shard's response.
     pub fn learn(&mut self, moved: &Moved) {
         if moved.slots.is_empty() {
             self.sent_to.retain(|_, shard| *shard != moved.shard);
@@ -51,13 +53,14 @@ impl Hints {
         }
     }
 
-    /// The shard to ask next for a slot. A hint does not count if its shard was deleted, or is not known here yet.
+    /// Returns the shard to try next for a slot. Ignores a hint whose shard is deleted or not in the local metadata
+    /// yet.
     pub fn shard_of(&self, state: &ClusterState, slot: Slot) -> Option<ShardId> {
         let hint = self.sent_to.get(&slot).copied().filter(|shard| state.shards.contains_key(shard));
         hint.or_else(|| state.owners.of(slot))
     }
 
-    /// Begins a round, after a pause that grows with their number.
+    /// Starts a round, after an exponential backoff.
     pub async fn next_round(&mut self) {
         if let Some(pauses) = self.rounds.checked_sub(ROUNDS_WITHOUT_PAUSE) {
             tokio::time::sleep(FORWARD_RETRY.min(Duration::from_millis(1 << pauses.min(8)))).await;
@@ -69,12 +72,12 @@ impl Hints {
     }
 }
 
-/// A command or a transaction, and what has come of it so far.
+/// A command or a transaction, with the replies received so far.
 struct Routed {
     request: Request,
-    /// For a command that can be divided: the arguments of each key, and how the replies become one.
+    /// For a command that can be split by key: the number of arguments per key, and how to merge the replies.
     division: Option<(usize, Merge)>,
-    /// By key, the reply that has it. A request that cannot be divided counts as one key.
+    /// For each key, the index of its reply in `replies`. A request that cannot be split counts as one key.
     routes: Vec<Option<u16>>,
     replies: Vec<Vec<u8>>,
 }
@@ -95,7 +98,7 @@ impl Routed {
         Self { request, division, routes: vec![None; keys.unwrap_or(1)], replies: Vec::new() }
     }
 
-    /// The keys without a reply.
+    /// Returns the indexes of the keys that have no reply yet.
     fn open_keys(&self) -> impl Iterator<Item = usize> {
         (0..self.routes.len()).filter(|&key| self.routes[key].is_none())
     }
@@ -128,8 +131,8 @@ impl Routed {
     }
 }
 
-/// Scripts that were let in while one shard had all slots would need them all. If their request names one slot at most, they
-/// get the rules of several shards instead.
+/// A script that was accepted while one shard owned all slots may use any key, so it would need all slots. If its
+/// request declares at most one slot, this applies the multi-shard rules instead, which confine it to that slot.
 fn keep_scripts_in_their_slot(request: &mut Request) {
     let slots_of = |step: &Step| {
         let keys = keys_of(step.spec, &step.borrowed()).unwrap_or_default();
@@ -149,7 +152,7 @@ fn keep_scripts_in_their_slot(request: &mut Request) {
     }
 }
 
-/// Whether a request has several slots, or may turn out to have them.
+/// Returns whether a request uses several slots, or may turn out to.
 fn may_need_several_slots(request: &Request) -> bool {
     let mut needs = Needs::default();
     for step in &request.steps {
@@ -166,14 +169,14 @@ fn may_need_several_slots(request: &Request) -> bool {
 #[derive(Default)]
 pub(in crate::cluster) struct Share {
     pub(super) batch: CommandBatch,
-    /// For each reply, its request and the keys of that.
+    /// For each reply, the index of its request and of the keys that it covers.
     origins: Vec<(usize, Vec<usize>)>,
 }
 
 /// A batch that is being routed to the owners of its slots.
 pub(super) struct Rerouting {
     requests: Vec<Routed>,
-    /// The shard that was asked first.
+    /// The shard to which the batch was first sent.
     first: ShardId,
     is_part: bool,
 }
@@ -183,8 +186,8 @@ impl Rerouting {
         Self { requests: batch.requests().into_iter().map(Routed::new).collect(), first, is_part: batch.is_part() }
     }
 
-    /// Leaves out the first request that may need a second slot, and all behind it: shares are executed concurrently. To be
-    /// called before the first round.
+    /// Removes the first request that may need a second slot, and all later ones, because shares run concurrently. Call
+    /// this before the first round.
     pub(super) fn hand_back(&mut self) {
         let mut needs = Needs::default();
         let first = self.requests.iter().position(|Routed { request, .. }| {
@@ -194,7 +197,7 @@ impl Rerouting {
         self.requests.truncate(first.unwrap_or(usize::MAX));
     }
 
-    /// Divides what has no reply yet. `owner` names the shard to ask for a slot.
+    /// Groups the unanswered commands by shard. `owner` returns the shard to try for a slot.
     pub(super) fn divide(&mut self, owner: impl Fn(Slot) -> ShardId) -> VecMap<ShardId, Share> {
         let mut shares = VecMap::<ShardId, Share>::new();
         for (index, routed) in self.requests.iter_mut().enumerate() {
@@ -219,12 +222,13 @@ impl Rerouting {
             steps.iter().for_each(|step| needs.add(step.spec, &step.borrowed(), *is_transaction));
             let slots = needs.to_set();
             let mut owners = slots.iter().map(&owner);
-            // Without keys, any shard answers; the first may be deleted.
+            // Any shard can execute a command without keys. Avoid the first shard, which may have been deleted.
             let is_any = steps.iter().all(|step| matches!(step.spec.shards, Shards::One | Shards::ByKey { .. }));
             let shard = owners.next().unwrap_or_else(|| if is_any { owner(Slot(0)) } else { self.first });
-            // A node that has not heard of migrations sends such a command to each shard. Another may have executed it.
+            // A node that is unaware of migrations sends an all-keys command to every shard, so another shard may
+            // already have executed it.
             let lacks_scope = !is_transaction && steps[0].spec.is_about_all_keys();
-            // Otherwise it was let in while one shard had all slots.
+            // A request with several owners was accepted while one shard owned all slots.
             if owners.any(|other| other != shard) || (lacks_scope && shard != self.first) {
                 routed.refuse(if lacks_scope { STILL_MIGRATING } else { CROSS_SLOT });
                 continue;
@@ -242,7 +246,7 @@ impl Rerouting {
         shares
     }
 
-    /// Takes the replies to a share.
+    /// Records the replies to a share.
     pub(in crate::cluster) fn answer(&mut self, share: &Share, replies: Replies) {
         let (bytes, mut start) = (replies.bytes.into_vec(), 0);
         for ((index, keys), end) in share.origins.iter().zip(replies.ends) {
@@ -250,12 +254,11 @@ impl Rerouting {
         }
     }
 
-    /// Whether everything has its reply.
     pub(in crate::cluster) fn is_done(&self) -> bool {
         self.requests.iter().all(|routed| routed.open_keys().next().is_none())
     }
 
-    /// Puts the replies into `bytes`, in the order of the batch. What no shard has executed is answered with an error.
+    /// Appends the replies to `bytes` in batch order. Requests that no shard executed get an error.
     pub(in crate::cluster) fn finish(self, mut bytes: ReplyBuffer, protocol: Protocol) -> Replies {
         let (count, mut ends, mut outcome) = (self.requests.len(), Vec::new(), CommandOutcome::Done);
         for routed in self.requests {
@@ -293,7 +296,7 @@ mod tests {
         Rerouting::new(&batch, SOURCE)
     }
 
-    /// The target has the slots of these keys.
+    /// Assigns the slots of `keys` to `TARGET`, and all others to `SOURCE`.
     fn owner(keys: &str) -> impl Fn(Slot) -> ShardId {
         move |slot| if keys.split(' ').any(|key| slot_of(key.as_bytes()) == slot) { TARGET } else { SOURCE }
     }

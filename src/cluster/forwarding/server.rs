@@ -9,10 +9,9 @@ use crate::shard::{Admission, CommandBatch, Executed, Mailbox, Shard};
 use crate::stats::import_hold::IMPORTING;
 use crate::types::ShardId;
 
-/// Most bytes of commands that are read where the connections between nodes are served.
+/// The largest batch of reads that may run on the bus's threads.
 const QUICK_READS_MAX_BYTES: usize = 64 * 1024;
 
-/// Executes the batches that other nodes send.
 pub(super) fn serve(node: &Arc<ClusterNode>) {
     node.bus.serve(
         services::FORWARD,
@@ -22,7 +21,7 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
             };
             let (mut batch, options) = read_request(&incoming.payload).map_err(|error| error.to_string())?;
             if !shard.is_leader() && node.heard_of(shard.id()).is_in_transit() {
-                // It may be empty, which even a stale read must not see.
+                // A replica that is being moved may be empty, which not even a stale read may see.
                 return Ok(answer(Executed::NotLeader(None)));
             }
             if let Some(refusal) = refusal(&shard, &batch) {
@@ -50,7 +49,7 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
             if writes && node.import_excludes(incoming.node) {
                 return Ok(answer(Executed::Refused(IMPORTING)));
             }
-            // Raft's threads have no time for reads that wait for a disk, or are many.
+            // Reads that may wait for a disk, and large batches, must not run on raft's threads.
             let is_quick =
                 || batch.is_short() && batch.bytes() <= QUICK_READS_MAX_BYTES && !shard.keyspaces.has_row_engines();
             let is_short = if writes { !shard.executes_alone(&batch) } else { is_quick() };
@@ -78,13 +77,14 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
     );
 }
 
-/// Whether a batch's messages have to reach all nodes before its replies. The next may come from another shard's leader.
+/// Returns whether a batch's published messages must reach all nodes before its replies are sent. The client's next
+/// message may be published by another shard's leader, and must not overtake them.
 pub fn must_flush_messages(shard: &Shard, batch: &CommandBatch) -> bool {
     batch.may_publish() && !shard.slots.owned().is_all()
 }
 
-/// Why a batch of another node is not executed here, if it is not: that node knows its own memory only, and its
-/// metadata may be old.
+/// Returns the error with which to reject a forwarded batch, if any. The sender cannot make these checks: it knows only
+/// its own memory usage, and its metadata may be stale.
 pub(super) fn refusal(shard: &Shard, batch: &CommandBatch) -> Option<&'static str> {
     if shard.lacks_scope(batch) {
         return Some(STILL_MIGRATING);
@@ -92,7 +92,7 @@ pub(super) fn refusal(shard: &Shard, batch: &CommandBatch) -> Option<&'static st
     Admission::of(shard).refusal_of_batch(batch).filter(|_| shard.is_leader())
 }
 
-/// The answer to a batch whose execution is cut off, as when the process ends.
+/// Returns the response for a batch whose execution is interrupted, for example by a shutdown.
 fn cut_off(batch: &CommandBatch) -> Executed {
     match batch.attempt {
         Some(attempt) => Executed::Lost(attempt.sent_at.index),

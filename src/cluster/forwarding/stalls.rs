@@ -1,4 +1,5 @@
-//! Notices that this process was stopped, as by a signal or a paused virtual machine. Clients may have timed out meanwhile.
+//! Detects that this process was suspended, for example by a signal or a paused virtual machine. Clients may have timed
+//! out meanwhile.
 
 use std::sync::Weak;
 use std::time::Duration;
@@ -7,12 +8,12 @@ use crate::clock;
 use crate::cluster::node::ClusterNode;
 
 const TICK: Duration = Duration::from_millis(250);
-/// A longer time between two ticks is a stall. By then the other nodes begin to replace this one's leaders.
+/// A longer gap between ticks is a stall. By then the other nodes start to replace this node's leaders.
 const GAP_MAX_US: i64 = 600_000;
-/// The time after a stall in which the requests that have waited in sockets are read.
+/// How long a stall stays flagged afterwards, to cover the requests that were waiting in sockets.
 const BACKLOG_TIME: Duration = Duration::from_millis(500);
 
-/// Runs on raft's threads, which no long command holds up.
+/// Runs on raft's threads, which a long command cannot block.
 pub(super) async fn watch(node: Weak<ClusterNode>) {
     loop {
         let due_us = clock::steady_us() + GAP_MAX_US;

@@ -1,4 +1,4 @@
-//! The reply limit and the counters of forwarding.
+//! A node's forwarding state: the reply size limit, counters, abandoned writes and stall detection.
 
 use std::sync::OnceLock;
 use std::sync::atomic::Ordering::Relaxed;
@@ -11,10 +11,9 @@ use crate::cluster::node::router::Target;
 use crate::shard::outcomes::Attempt;
 use crate::stats::striped::StripedCounter;
 
-/// A write whose client has got an error.
+/// A write whose client got an unknown-outcome error, and which has yet to be fenced.
 pub(super) type Abandoned = (Target, Attempt, Unfenced);
 
-/// A node's part in forwarding.
 #[derive(Default)]
 pub struct ForwardingState {
     replies_max_bytes: AtomicUsize,
@@ -22,38 +21,37 @@ pub struct ForwardingState {
     rerouted: AtomicU64,
     requests: [StripedCounter; 2],
     abandoned: OnceLock<mpsc::UnboundedSender<Abandoned>>,
-    /// By `clock::steady_us`; 0 before the first tick.
+    /// The deadline for the stall detector's next tick, in `clock::steady_us` time. 0 before the first tick.
     tick_due_us: AtomicI64,
 }
 
 impl ForwardingState {
-    /// Limits the replies to one batch of another node.
+    /// Sets the size limit for the replies to one forwarded batch.
     pub fn set_replies_max_bytes(&self, bytes: usize) {
         self.replies_max_bytes.store(bytes, Relaxed);
     }
 
-    /// The number of batches that were sent to other nodes.
+    /// Returns the number of batches sent to other nodes.
     pub fn forwarded_batches(&self) -> u64 {
         self.forwarded.load(Relaxed)
     }
 
-    /// The number of batches that were routed again because their slots had migrated.
+    /// Returns the number of batches rerouted because their slots had migrated.
     pub fn rerouted_batches(&self) -> u64 {
         self.rerouted.load(Relaxed)
     }
 
-    /// Counts the requests of a client.
     #[inline]
     pub fn count_requests(&self, count: u64, is_redirected: bool) {
         self.requests[usize::from(is_redirected)].add(count);
     }
 
-    /// The requests of the clients that are redirected to the leaders, or of the others.
+    /// Returns the number of requests from clients that follow redirects, or from the other clients.
     pub fn requests(&self, is_redirected: bool) -> u64 {
         self.requests[usize::from(is_redirected)].sum()
     }
 
-    /// Whether this process has just been stopped for a while.
+    /// Returns whether this process has just been suspended.
     #[inline]
     pub(crate) fn has_stalled(&self, now_us: i64) -> bool {
         (1..now_us).contains(&self.tick_due_us.load(Relaxed))
@@ -63,7 +61,7 @@ impl ForwardingState {
         self.tick_due_us.store(due_us, Relaxed);
     }
 
-    /// Called once, by the task that sets the fences.
+    /// Called once, by the task that fences abandoned writes.
     pub(super) fn receive_abandoned(&self) -> mpsc::UnboundedReceiver<Abandoned> {
         let (sender, receiver) = mpsc::unbounded_channel();
         self.abandoned.get_or_init(|| sender);
@@ -71,7 +69,7 @@ impl ForwardingState {
     }
 
     pub(super) fn abandon(&self, write: Abandoned) {
-        // The task ends only with the process.
+        // Sending cannot fail before shutdown, because the receiving task runs until then.
         self.abandoned.get().inspect(|sender| drop(sender.send(write)));
     }
 

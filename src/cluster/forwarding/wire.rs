@@ -1,34 +1,35 @@
-//! The wire format of forwarded batches and their answers.
+//! The wire format of forwarded batches and their responses.
 //!
-//! A batch goes to the shard's leader as one request on the bus, and its replies come back as one answer. Little
-//! endian, varints as `codec::reader` has them; the frame's group is the shard:
+//! A batch goes to the shard's leader as one bus request, and its replies come back as one response. Integers are
+//! little-endian, and varints are encoded as in `codec::reader`. The frame's group is the shard.
 //!
 //! ```text
-//! request  version u8 = 1 | RESP version u8 | flags u8: 1 look-ups leave a trace, 2 they are counted, 4 code 3 is understood,
-//!          8, since level 5, code 6 is understood
-//!          read policy u8 | with flag 64, texts of scripts: count varint | for each: length varint, bytes
-//!          commands: varint | for each: kind u8 (0 write, 1 read) | database varint, of a read
+//! request  version u8 = 1 | RESP version u8 | flags u8: 1 lookups touch keys, 2 lookups are counted, 4 sender understands
+//!          code 3, 8 (since level 5) sender understands code 6
+//!          read policy u8 | with flag 64, script sources: count varint | for each: length varint, bytes
+//!          commands: varint | for each: kind u8 (0 write, 1 read) | for a read: database varint
 //!          length varint, records of the writes | length varint, records of the reads
 //!          with flag 128: the client's tracker u64
-//!          with flag 32, since level 4, the slots that commands about all keys concern: length varint, a `SlotSet`
+//!          with flag 32, since level 4, the slots that all-keys commands apply to: length varint, a `SlotSet`
 //!          with flag 16, since level 7, the attempt: lane u64 | sequence varint | term varint | index varint
-//! answer   version u8 = 1 | code u8
+//! response version u8 = 1 | code u8
 //!          code 0 done        replies: varint | for each: length varint | then their bytes
 //!          code 1 not leader  leader u64, 0 if unknown
-//!          code 2 refused     the error's text, UTF-8
+//!          code 2 refused     the error text, UTF-8
 //!          code 3 took long   nanoseconds of work: varint | then as code 0
-//!          code 4 send it again with the texts of its scripts; nothing was executed
-//!          code 5 moved       for each slot that the shard lacks: slot u16 | the shard that got it u32, 0 if unknown
-//!          code 6 logged      length varint, entries for the sender's slow log and command logs | then another answer
-//!          code 7 outdated    term u64 | index u64 for another attempt; nothing was executed
+//!          code 4 resend the batch with its script sources; nothing was executed
+//!          code 5 moved       for each slot that the shard lacks: slot u16 | its new shard u32, 0 if unknown
+//!          code 6 logged      length varint, entries for the sender's slow log and command logs | then another response
+//!          code 7 outdated    term u64 | index u64 for the next attempt; nothing was executed
 //!          code 8 lost        the attempt may be in the log
 //! ```
 //!
-//! Since level 5 an answer may have fewer replies than the batch has requests. The others are handed back, because a script has
-//! left its slots. Only a sender at that level asks for this, in the script's invocation.
+//! Since level 5, a response may have fewer replies than the batch has requests. The remaining requests are handed
+//! back, because a script accessed keys outside its slots. Only a sender at that level asks for this, in the script's
+//! invocation.
 //!
-//! A build ignores flags that it does not know, so code 3 needs no feature level. No client has a tracker before level 3.
-//! No slot migrates before level 4.
+//! A build ignores unknown flags, so code 3 needs no feature level. No client has a tracker before level 3, and no slot
+//! migrates before level 4.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -60,7 +61,7 @@ const MOVED: u8 = 5;
 const LOGGED: u8 = 6;
 pub(super) const OUTDATED: u8 = 7;
 pub(super) const LOST: u8 = 8;
-/// Where a request has its flags.
+/// The offset of the flags in a request.
 const FLAGS_AT: usize = 2;
 const FLAG_TOUCH: u8 = 1;
 const FLAG_COUNT: u8 = 2;
@@ -69,11 +70,10 @@ const FLAG_LOGS: u8 = 8;
 const FLAG_ATTEMPT: u8 = 16;
 const FLAG_SCOPE: u8 = 32;
 const FLAG_TEXTS: u8 = 64;
-/// Where it has the texts.
+/// The offset of the script sources in a request.
 const TEXTS_AT: usize = 4;
 const FLAG_TRACKER: u8 = 128;
 
-/// Encodes a batch.
 pub(super) fn request(batch: &CommandBatch, options: ExecuteOptions) -> Vec<u8> {
     let protocol = if options.protocol == Protocol::Resp3 { 3 } else { 2 };
     let flag = |is_set, flag| if is_set { flag } else { 0 };
@@ -100,7 +100,7 @@ pub(super) fn request(batch: &CommandBatch, options: ExecuteOptions) -> Vec<u8> 
     out
 }
 
-/// The same with the texts of its scripts.
+/// Like `request`, but includes the sources of the batch's scripts.
 pub(super) fn request_with_texts(batch: &CommandBatch, options: ExecuteOptions) -> Vec<u8> {
     let mut out = request(batch, options);
     let commands = out.split_off(TEXTS_AT);
@@ -144,32 +144,32 @@ pub(super) fn read_request(bytes: &[u8]) -> Result<(CommandBatch, ExecuteOptions
     Ok((batch, ExecuteOptions { protocol, touch, policy, count }))
 }
 
-/// Whether a request that [`read_request`] has accepted carries the texts of its scripts.
+/// Returns whether a request carries script sources. The request must have passed [`read_request`].
 pub(super) fn has_texts(request: &[u8]) -> bool {
     request[FLAGS_AT] & FLAG_TEXTS != 0
 }
 
-/// Whether the sender of such a request understands an answer that reports its work.
+/// Returns whether the sender understands a response that reports the execution time.
 pub(super) fn wants_work(request: &[u8]) -> bool {
     request[FLAGS_AT] & FLAG_WORK != 0
 }
 
-/// Whether it logs its slow and large commands itself.
+/// Returns whether the sender wants the slow and large commands relayed for its own logs.
 pub(super) fn wants_logs(request: &[u8]) -> bool {
     request[FLAGS_AT] & FLAG_LOGS != 0
 }
 
-/// The answer that asks for the request again, with the texts of its scripts.
+/// Returns the response that asks the sender to resend the batch with its script sources.
 pub(super) fn answer_lacks_text() -> Body {
     vec![VERSION, LACKS_TEXT].into()
 }
 
-/// The answer to an attempt that was not admitted.
+/// Returns the response to an attempt that was not admitted.
 pub(super) fn answer_outdated(position: Position) -> Body {
     [&[VERSION], &outdated(position)[..]].concat().into()
 }
 
-/// Its code and fields, which blocked clients get too.
+/// Encodes the code and fields of that response. Also used for blocked clients.
 pub(super) fn outdated(Position { term, index }: Position) -> Vec<u8> {
     [&[OUTDATED], &term.to_le_bytes()[..], &index.0.to_le_bytes()].concat()
 }
@@ -182,7 +182,7 @@ pub(super) fn answer(executed: Executed) -> Body {
     answer_with_work(executed, 0, &VecDeque::new())
 }
 
-/// A connection that hears of much work makes its next batches shorter.
+/// Encodes a response. A large `work_ns` is reported so that the client's connection makes its next batches shorter.
 pub(super) fn answer_with_work(executed: Executed, work_ns: u64, logged: &VecDeque<Relayed>) -> Body {
     let mut head = vec![VERSION];
     if !logged.is_empty() {
@@ -229,7 +229,7 @@ pub(super) fn answer_with_work(executed: Executed, work_ns: u64, logged: &VecDeq
     head.into()
 }
 
-/// Replaces with an error each reply that does not fit in an answer of `max_bytes`.
+/// Replaces each reply that does not fit in a response of `max_bytes` with an error.
 fn fit(replies: ReplyBuffer, ends: Vec<usize>, max_bytes: usize) -> (ReplyBuffer, Vec<usize>) {
     let error_bytes = b"-\r\n".len() + REPLY_TOO_LONG.len();
     let mut room = max_bytes.saturating_sub(2 + VARINT_MAX_BYTES + ends.len() * (VARINT_MAX_BYTES + error_bytes));
@@ -254,7 +254,7 @@ fn fit(replies: ReplyBuffer, ends: Vec<usize>, max_bytes: usize) -> (ReplyBuffer
     (fitting, ends)
 }
 
-/// Takes so many bytes off the front.
+/// Removes `count` bytes from the front of `pieces`, and passes them to `take`.
 fn take_bytes(pieces: &mut VecDeque<Bytes>, mut count: usize, mut take: impl FnMut(Bytes)) {
     while count > 0
         && let Some(first) = pieces.front_mut()
@@ -268,9 +268,9 @@ fn take_bytes(pieces: &mut VecDeque<Bytes>, mut count: usize, mut take: impl FnM
     }
 }
 
-/// What came back.
+/// A decoded response.
 pub(super) enum Answered {
-    /// The replies, and their work if it was much.
+    /// The replies, and their execution time if it was long.
     Done(Replies, Duration),
     NotLeader(Option<NodeId>),
     Refused(String),
@@ -280,7 +280,7 @@ pub(super) enum Answered {
     Moved(Vec<(Slot, Option<ShardId>)>),
 }
 
-/// Takes the entries for the command logs off the front of an answer, and reads the rest.
+/// Decodes a response, and passes any relayed command log entries to `log`.
 pub(super) fn read_logged_answer(
     bytes: &Bytes,
     commands: usize,
@@ -415,7 +415,7 @@ mod tests {
         let mut replies = ReplyBuffer::default();
         let mut ends = Vec::new();
         for length in [10, 5000, 20, 3000, 0] {
-            // Replies go over the borders of pieces, and pieces over those of replies.
+            // Each reply spans several chunks.
             replies.push(format!("${length}\r\n").into_bytes());
             replies.push([&vec![b'x'; length][..], b"\r\n"].concat());
             ends.push(replies.len());

@@ -1,10 +1,12 @@
-//! Tells the leaders of shards which nodes have a full disk.
+//! Notifies shard leaders of the nodes whose disk is full.
 //!
-//! A follower logs whatever its leader sends, from its reserve if need be. That is harmless while the other voters are a majority.
-//! Once they are not, the leader has to refuse ordinary writes, or no majority would be left to commit a deletion.
+//! A follower logs whatever its leader sends, using its disk reserve if necessary. That is harmless while the other
+//! voters form a majority. Once they do not, the leader must reject ordinary writes, or no majority would be left to
+//! commit a deletion.
 //!
-//! A full node repeats an empty message to all others; it counts as having room when they stop. Reports are too rare for this.
-//! The first message waits for no tick at either end: one tick of writes can take the room that compaction needs.
+//! A full node repeatedly sends an empty message to all others, and counts as having space again when the messages
+//! stop. The nodes' reports are too infrequent for this. Neither side waits for a tick to handle the first message,
+//! because one tick of writes can use up the space that compaction needs.
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -21,17 +23,17 @@ use crate::runtime::{self, spawn_on};
 use crate::types::NodeId;
 
 const TICK: Duration = Duration::from_millis(100);
-/// For how long a message counts.
+/// How long a node counts as full after its last message.
 const NOTICE_LASTS: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 struct Notices {
-    /// When each full node last said so.
+    /// When the last message from each full node arrived.
     times: Mutex<VecMap<NodeId, Instant>>,
     has_new_node: Notify,
 }
 
-/// Serves the message, and sends it while this node is full.
+/// Registers the handler for the message, and starts the task that sends it while this node is full.
 pub(in crate::cluster) fn start(node: &Arc<ClusterNode>) {
     let notices = Arc::new(Notices::default());
     let heard = Arc::clone(&notices);
@@ -73,7 +75,7 @@ fn announce(node: &Arc<ClusterNode>) {
     for &peer in state.nodes.keys().filter(|&&peer| peer != node.number) {
         let node = Arc::clone(node);
         runtime::spawn(async move {
-            // The next tick repeats it.
+            // Ignore failures: the next tick resends the message.
             let peer = Target::Node(peer);
             drop(node.bus.call(&peer, Class::Raft, services::DISK_FULL, 0, Body::default(), NOTICE_LASTS).await);
         });

@@ -1,10 +1,7 @@
 //! Periodic checks between nodes.
 //!
-//! | file | what it finds |
-//! |---|---|
-//! | `observer` | which nodes answer, and who leads each shard |
-//! | `probes` | broken links, for `reachability` |
-//! | `full_disks` | nodes whose log cannot grow |
+//! `observer` finds out which nodes respond and which node leads each shard. `probes` detects broken links for
+//! `reachability`. `full_disks` tracks the nodes whose log cannot grow.
 
 pub(super) mod full_disks;
 pub(super) mod observer;

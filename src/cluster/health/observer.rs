@@ -1,10 +1,9 @@
-//! What a node knows of the others, because it asks each of them every second: whether it is there, and which shards it leads. So a
-//! node can send clients to leaders of shards of which it has no replica.
+//! Polls every other node once a second to learn whether it is up and which shards it leads. This lets a node route
+//! requests to the leaders of shards of which it has no replica.
 //!
-//! And what the log says about the cluster, for whoever operates it: one line when a node goes away and one when it is back, one when
-//! shards have another leader or none. Nodes are called what `kvorum cluster status` calls them.
-//!
-//! Changes are gathered for a second: a node that goes away takes the leaders of hundreds of shards with it.
+//! Also logs cluster events for operators: a node becomes unreachable or returns, and shards change or lose their
+//! leader. Nodes are named as in `kvorum cluster status`. Leader changes are batched per round, because one failed node
+//! can affect hundreds of shards.
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -23,24 +22,27 @@ use crate::runtime::join_all;
 use crate::shard::outcomes::Position;
 use crate::types::{LogIndex, NodeId, ShardId};
 
-/// How often nodes are asked for a sign of life, and leaders are looked at.
+/// The interval for polling the nodes and checking the leaders.
 const ROUND: Duration = Duration::from_secs(1);
-/// How long a node has been silent when it is said to be away.
+/// How long a node must be silent before it is logged as unreachable.
 const AWAY: Duration = Duration::from_millis(1500);
-/// How long a shard has had no leader when that is said.
+/// How long a shard must be without a leader before that is logged.
 const LEADERLESS: Duration = Duration::from_secs(3);
-/// Ranges of shards that a line names.
+/// The most shard ranges that one log line lists.
 const RANGES_MAX: usize = 8;
 
-/// Answers those who ask for a sign of life with whether this node uses more memory than it may, u8, and the shards that it leads: for
-/// each its number, u32, and the term, u64, little endian. Older builds say nothing. Since level 7 a request that is not empty
-/// also gets each shard's applied index, u64.
+/// Serves presence polls.
+///
+/// The response is little-endian: a u8 that says whether this node is over its memory limit, then the number (u32) and
+/// term (u64) of each shard that it leads. Since level 7, a non-empty request also gets each shard's applied index
+/// (u64). Older builds send an empty response.
 pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
     let (weak, screen) = (Arc::downgrade(node), Screen::of(&node.bus));
     node.bus.serve(
         services::PRESENCE,
         Arc::new(move |incoming| {
-            // A restored directory may lead shards that it has no right to.
+            // Send an empty response until the two nodes have compared histories. If this node's directory was
+            // restored, it may lead shards that it has no right to.
             let is_verified = screen.admits(incoming.node);
             let led = weak
                 .upgrade()
@@ -67,7 +69,8 @@ fn led_by(node: &ClusterNode, with_indexes: bool) -> Vec<u8> {
     led
 }
 
-/// Reads what [`led_by`] wrote: for each shard the position, and whether its leader uses too much memory.
+/// Decodes the output of [`led_by`] into each shard's ID, its log position, and whether its leader is over its memory
+/// limit.
 fn read_led(bytes: &[u8], with_indexes: bool) -> impl Iterator<Item = (ShardId, Position, bool)> {
     let (is_over, entries) = bytes.split_first().map_or((false, bytes), |(flag, entries)| (*flag != 0, entries));
     entries.chunks_exact(size_of::<u32>() + size_of::<u64>() * (1 + usize::from(with_indexes))).filter_map(
@@ -79,7 +82,7 @@ fn read_led(bytes: &[u8], with_indexes: bool) -> impl Iterator<Item = (ShardId, 
     )
 }
 
-/// Watches the other nodes and the leaders until the node ends.
+/// Polls the other nodes and tracks the leaders until the node shuts down.
 pub(in crate::cluster) async fn watch(node: Weak<ClusterNode>) {
     let (mut peers, mut leaders) = (Peers::default(), Leaders::default());
     let mut rounds = tokio::time::interval(ROUND);
@@ -89,7 +92,7 @@ pub(in crate::cluster) async fn watch(node: Weak<ClusterNode>) {
         let Some(node) = node.upgrade() else { return };
         let Some(state) = node.state() else { continue };
         let name = |number: NodeId| state.label(number);
-        // The bus also knows nodes that are not in this node's metadata yet.
+        // Use the bus's list, which includes nodes that are not in the local metadata yet.
         let others = node.bus.known_nodes().into_iter().filter(|number| !state.removed.contains(number));
         let (asked, with_indexes) = (&node, Level::FAILOVER.is_in_force());
         let asking = others.map(|number| async move { (number, is_there(asked, number, with_indexes).await) });
@@ -118,8 +121,8 @@ pub(in crate::cluster) async fn watch(node: Weak<ClusterNode>) {
                 None => {}
             }
         }
-        // A leader that cannot connect to this node outlives an election that the replica here has lost. Its claim is newer
-        // than that term.
+        // A leader that cannot connect to this node stays in office while the local replica raises its term in failed
+        // elections. Treat that leader's claim as at least as recent as the local term.
         for (shard, own_term) in own_terms {
             led.entry(shard).and_modify(|(term, ..)| *term = own_term.max(*term));
         }
@@ -133,7 +136,7 @@ pub(in crate::cluster) async fn watch(node: Weak<ClusterNode>) {
     }
 }
 
-/// Whether a node answers, and what. A refusal is an answer too.
+/// Polls a node and returns its response. A refusal counts as an empty response.
 async fn is_there(node: &ClusterNode, number: NodeId, with_indexes: bool) -> Result<Bytes, BusError> {
     let peer = Target::Node(number);
     let answer =
@@ -149,7 +152,7 @@ enum Change {
     Back(Duration),
 }
 
-/// When each node was last heard of, and whether it is said to be away.
+/// For each node: when it last responded, and whether it has been logged as unreachable.
 #[derive(Default)]
 struct Peers(VecMap<NodeId, (Instant, bool)>);
 
@@ -166,14 +169,14 @@ impl Peers {
     }
 }
 
-/// What was last said of a shard.
+/// The last logged state of a shard.
 #[derive(Clone, Copy)]
 struct Known {
     leader: Option<NodeId>,
     leaderless_since: Option<Instant>,
 }
 
-/// Who leads the shards that this node has replicas of.
+/// The leaders of the shards that this node has replicas of.
 #[derive(Default)]
 struct Leaders(VecMap<ShardId, Known>);
 
@@ -215,7 +218,7 @@ impl Leaders {
     }
 }
 
-/// "shard 3", or "shards 1-4, 7": numbers in order, not more than a line takes.
+/// Formats sorted shard numbers as "shard 3" or "shards 1-4, 7", with at most `RANGES_MAX` ranges.
 fn list(shards: &[ShardId]) -> String {
     let mut ranges: Vec<(u32, u32)> = Vec::new();
     for shard in shards {

@@ -1,7 +1,7 @@
-//! Each node probes every other several times a second, and both exchange their conditions and listings. The results go
-//! into `reachability` and `listings`. Since feature level 5.
+//! Each node probes every other node several times a second, and the two exchange their `Condition` and `Listing`. The
+//! results go into `reachability` and `listings`. Requires feature level 5.
 //!
-//! Probes run on the bus's threads, so a long command makes no node look unreachable.
+//! Probes run on the bus's threads, so a long command does not make a node look unreachable.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
@@ -25,16 +25,15 @@ use crate::settings::Setting;
 use crate::types::NodeId;
 use crate::{clock, codec};
 
-/// How long the answer to a probe may take.
 const TIMEOUT: Duration = Duration::from_secs(1);
-/// A disk is nearly full with less free space than this, or than [`LOW_DISK_DIVISOR`] allows on a small one.
+/// A disk is nearly full if its free space is below both this and its size divided by [`LOW_DISK_DIVISOR`].
 const LOW_DISK_BYTES: u64 = 16 << 20;
 const LOW_DISK_DIVISOR: u64 = 64;
 
-/// A probe, or its answer.
+/// A probe or its response.
 #[derive(Encode, Decode)]
 struct Probe {
-    /// The sender's port for clients.
+    /// The sender's client port.
     port: u16,
     gossip: Gossip,
     /// `None` until the sender has opened its member ports.
@@ -50,14 +49,14 @@ impl Probe {
     fn note(self, node: &ClusterNode, sender: NodeId) {
         node.reachability.lock().note_gossip(sender, self.gossip, clock::instant());
         node.peers.note_heard(sender);
-        // A clone must not draw the node's clients to itself.
+        // Ignore unverified senders, so that a clone of a node cannot attract that node's clients.
         if let Some(listing) = self.listing.filter(|_| sender != node.number && Screen::of(&node.bus).admits(sender)) {
             node.listings.note(sender, listing);
         }
     }
 }
 
-/// Answers probes, and sends them until the node ends.
+/// Registers the probe handler, and starts the task that sends probes.
 pub(in crate::cluster) fn start(node: &Arc<ClusterNode>) {
     let handler = node.frame_handler(|node, incoming| async move {
         let probe: Probe = codec::decode(&incoming.payload).map_err(|error| error.to_string())?;
@@ -104,9 +103,10 @@ async fn probe(node: Arc<ClusterNode>, peer: NodeId) {
     let Ok(payload) = Probe::encode_for(&node, peer) else { return };
     let sent_at = clock::instant();
     let answer = node.bus.call(&peer.into(), Class::Raft, services::PROBE, 0, payload, TIMEOUT).await;
-    // A node that is starting accepts connections before it has its services.
+    // An error response counts as success: a starting node accepts connections before it has registered its services.
     let has_succeeded = matches!(answer, Ok(_) | Err(BusError::Unserved(_) | BusError::Refused(_)));
-    // Heartbeats alone would keep a leader in place that can replicate nothing.
+    // Also require a working connection for log entries. Heartbeats alone would keep a leader in place that cannot
+    // replicate.
     let has_succeeded = has_succeeded && !node.bus.is_losing_requests(peer, Class::Append);
     node.reachability.lock().note_probe(peer, has_succeeded, clock::instant());
     if let Some(answer) = answer.ok().and_then(|bytes| codec::decode::<Probe>(&bytes).ok()) {

@@ -1,12 +1,12 @@
-//! Lists of keyspaces in the metadata.
+//! The keyspace rules in the metadata.
 //!
 //! | name | value |
 //! |---|---|
-//! | `keyspace/default`, `keyspace/dbN/PREFIX` | the engine's name, as text: the list with which every shard begins |
-//! | `keyspaces` | the list that shards carry out, as `storage::placement` draws it; else it is the first |
+//! | `keyspace/default`, `keyspace/dbN/PREFIX` | an engine's name, as text; together, the *first list*, with which every shard starts |
+//! | `keyspaces` | the list that shards should apply, encoded as in `storage::placement`; defaults to the first list |
 //!
-//! The first list is written once and never changes. Later changes are part of each shard's own state, so a reopened shard
-//! reaches the current list by replaying its log.
+//! The first list is written once and never changes. Later changes are part of each shard's own state, so a reopened
+//! shard reaches the current list by replaying its log.
 
 use std::io;
 
@@ -14,33 +14,30 @@ use super::records::Map;
 use crate::storage::{EngineKind, KeyspaceRule, KeyspaceRules};
 use crate::types::Db;
 
-/// Names of the entries of the first list begin with this.
+/// The name prefix of the first list's entries.
 const FIRST: &str = "keyspace/";
 const DEFAULT: &str = "default";
-/// Name of the list that is carried out.
+/// The name of the list that shards should apply.
 const WANTED: &str = "keyspaces";
 
-/// The values that note the first list.
+/// Returns the metadata entries that store the first list.
 pub fn first_values(rules: &KeyspaceRules) -> Vec<(String, Vec<u8>)> {
     let value = |name: &str, engine: EngineKind| (format!("{FIRST}{name}"), engine.name().as_bytes().to_vec());
     let named = rules.rules().iter().map(|rule| {
-        // Prefixes come from a configuration file, which is text.
+        // The conversion loses nothing, because prefixes come from a configuration file, which is text.
         value(&format!("db{}/{}", rule.db.0, String::from_utf8_lossy(&rule.prefix)), rule.engine)
     });
     std::iter::once(value(DEFAULT, rules.default_engine())).chain(named).collect()
 }
 
-/// The value that says which list is carried out.
+/// Returns the metadata entry that stores the list that shards should apply.
 pub fn wanted_value(rules: &KeyspaceRules) -> (String, Vec<u8>) {
     let mut list = Vec::new();
     rules.encode(&mut list);
     (WANTED.to_owned(), list)
 }
 
-/// The list with which shards begin; `None` before one was noted.
-///
-/// # Errors
-/// When a value is damaged.
+/// Returns the list with which shards start, or `None` if none is stored yet.
 pub fn first_list(map: &Map) -> io::Result<Option<KeyspaceRules>> {
     let (mut default, mut rules) = (None, Vec::new());
     for (name, engine) in map.range(FIRST.to_owned()..).take_while(|(name, _)| name.starts_with(FIRST)) {
@@ -65,10 +62,7 @@ pub fn first_list(map: &Map) -> io::Result<Option<KeyspaceRules>> {
     Ok(default.map(|default| KeyspaceRules::new(default, rules)))
 }
 
-/// The list that shards carry out; `None` before one was noted.
-///
-/// # Errors
-/// When a value is damaged.
+/// Returns the list that shards should apply, or `None` if none is stored yet.
 pub fn wanted_list(map: &Map) -> io::Result<Option<KeyspaceRules>> {
     match map.get(WANTED) {
         Some(list) => KeyspaceRules::decode(list).map(Some).map_err(io::Error::other),
@@ -76,7 +70,7 @@ pub fn wanted_list(map: &Map) -> io::Result<Option<KeyspaceRules>> {
     }
 }
 
-/// Whether a first list was noted.
+/// Returns whether a first list is stored.
 pub fn is_noted(map: &Map) -> bool {
     map.contains_key(&format!("{FIRST}{DEFAULT}"))
 }

@@ -1,11 +1,11 @@
-//! The metadata group: a small replicated map of names to values, changed by transactions.
+//! The metadata group: a small replicated map from names to values, changed by transactions.
 //!
-//! A standalone server keeps there the keyspaces with which its shards began (`keyspaces`), so that a changed
-//! configuration cannot silently look for data in the wrong engine. In a cluster it also holds nodes, shards and the ring
+//! A standalone server stores its shards' initial keyspaces there (`keyspace_records`), so that a changed configuration
+//! cannot silently look for data in the wrong engine. In a cluster, the map also holds the nodes, shards and ring
 //! (`state`).
 //!
-//! Every transaction that is accepted raises the epoch by one. It may name the epoch that it was made for, and
-//! is then refused when another came first.
+//! Every accepted transaction increments the epoch. A transaction may name an expected epoch, and is then rejected if
+//! another transaction came first.
 //!
 //! ```text
 //! payload = version u8 = 1 | name length u16 | name | value                    one value, any epoch
@@ -42,57 +42,52 @@ const SINGLE_VERSION: u8 = 1;
 const TRANSACTION_VERSION: u8 = 2;
 /// The raft group of the metadata; shards are numbered from 1.
 pub const METADATA_GROUP: ShardId = ShardId(0);
-/// Under which name the map itself keeps its epoch.
+/// The name under which the map stores its own epoch.
 const EPOCH: &str = "epoch";
-/// Name of the number of shards of a standalone server.
+/// The name under which a standalone server stores its number of shards.
 const SHARDS: &str = "shards";
-/// The transactions whose names are remembered.
+/// The number of recent transactions whose changed names are kept.
 const RECENT_MAX: usize = 16;
 
-/// What the metadata cannot do.
 #[derive(Debug, thiserror::Error)]
 pub enum MetadataError {
-    /// The group cannot be opened.
     #[error("metadata group: {0}")]
     Open(#[from] GroupError),
-    /// The group cannot be written.
+    /// A write failed, or its outcome is unknown.
     #[error("metadata group: {0}")]
     Raft(String),
     /// Another node leads the group; nothing was changed.
     #[error("another node leads the metadata group")]
     NotLeader {
-        /// Who, if known.
+        /// The leader, if known.
         leader: Option<NodeId>,
     },
     /// Another transaction came first; nothing was changed.
     #[error("the metadata was changed concurrently")]
     Conflict,
-    /// The keys are divided otherwise.
+    /// The configured number of shards differs from that of the stored data.
     #[error(
         "setting shards is {configured}, but the keys in this data directory are divided among {existing} \
          shards; restore the setting, or start with an empty data directory and import the data"
     )]
     ShardsChanged {
-        /// What the configuration says.
         configured: usize,
-        /// How many there are.
         existing: String,
     },
 }
 
-/// Values to set (`Some`) and names to remove (`None`), all or none of them.
+/// An atomic change: values to set (`Some`) and names to remove (`None`).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Transaction {
-    /// Only if this still is the epoch.
+    /// If set, the transaction applies only at this epoch.
     pub epoch: Option<u64>,
-    /// Names, and their new values.
     pub changes: Vec<(String, Option<Vec<u8>>)>,
-    /// Made by the proposer, so that it recognises its own.
+    /// Assigned by the proposing node, so that it can recognize its own transactions when they are applied.
     ticket: u64,
 }
 
 impl Transaction {
-    /// A transaction for one epoch, or for any.
+    /// Creates a transaction that applies only at `epoch`, or at any epoch if that is `None`.
     pub fn new(epoch: Option<u64>, changes: Vec<(String, Option<Vec<u8>>)>) -> Self {
         Self { epoch, changes, ticket: 0 }
     }
@@ -104,16 +99,16 @@ pub struct Metadata {
     group: Group,
 }
 
-/// What the group's machine shares with the handle.
+/// The state shared between the state machine and the `Metadata` handle.
 struct Inner {
     map: RwLock<Map>,
-    /// The names that the latest transactions have changed, by the epoch before each. Used under the map's lock.
+    /// The names changed by recent transactions, keyed by the epoch before each. Accessed only under the map's lock.
     recent: Mutex<BTreeMap<u64, Vec<String>>>,
     state: watch::Sender<Arc<ClusterState>>,
-    /// Transactions proposed here, by ticket; whether they were accepted, once they are applied.
+    /// For each transaction proposed here, by ticket: whether it was accepted, or `None` until it is applied.
     outcomes: Mutex<HashMap<u64, Option<bool>>>,
     tickets: std::sync::atomic::AtomicU64,
-    /// The map is a copy from another node, and follows the log no more. Changed and read under the map's lock.
+    /// Whether the map is a copy from another node and no longer follows the log. Accessed only under the map's lock.
     is_copy: AtomicBool,
 }
 
@@ -133,7 +128,7 @@ impl Inner {
         map.get(EPOCH).and_then(|bytes| bytes.as_slice().try_into().ok()).map_or(0, u64::from_le_bytes)
     }
 
-    /// Applies the transaction if it is for this epoch, and returns whether it did.
+    /// Applies the transaction if its expected epoch matches, and returns whether it did.
     fn commit(&self, transaction: &Transaction) -> bool {
         let mut map = self.map.write();
         let epoch = Self::epoch(&map);
@@ -155,7 +150,7 @@ impl Inner {
         true
     }
 
-    /// Tells those who watch what the map says now.
+    /// Decodes the map and sends the new state to the watchers.
     fn publish(&self) -> io::Result<()> {
         let state = {
             let map = self.map.read();
@@ -167,11 +162,8 @@ impl Inner {
 }
 
 impl Metadata {
-    /// Opens the group of a standalone server in `dir`, and waits until it can be used; `seed` as for
-    /// [`open_group`](Self::open_group).
-    ///
-    /// # Errors
-    /// When its files cannot be read.
+    /// Opens a standalone server's group in `dir`, and waits until it is ready. See [`open_group`](Self::open_group)
+    /// for `seed`.
     pub async fn open(dir: PathBuf, node: NodeId, log: Arc<SharedLog>, seed: u64) -> Result<Self, MetadataError> {
         let metadata =
             Self::open_group(GroupOptions { id: METADATA_GROUP, node, dir, log, cluster: None }, seed).await?;
@@ -179,10 +171,8 @@ impl Metadata {
         Ok(metadata)
     }
 
-    /// Opens this node's replica of the group. `seed` is a random number: transactions of other processes begin elsewhere.
-    ///
-    /// # Errors
-    /// When its files cannot be read.
+    /// Opens this node's replica of the group. `seed` is the first transaction ticket. It must be random, so that the
+    /// tickets of different processes do not collide.
     pub async fn open_group(options: GroupOptions, seed: u64) -> Result<Self, MetadataError> {
         let inner = Inner::new(seed);
         let machine = Machine { inner: Arc::clone(&inner) };
@@ -190,32 +180,31 @@ impl Metadata {
         Ok(Self { inner, group })
     }
 
-    /// The raft group.
     pub fn group(&self) -> &Group {
         &self.group
     }
 
-    /// What the cluster looks like, now and whenever it changes.
+    /// Subscribes to the cluster state.
     pub fn watch(&self) -> watch::Receiver<Arc<ClusterState>> {
         self.inner.state.subscribe()
     }
 
-    /// What the cluster looks like to this node.
+    /// Returns this node's copy of the cluster state, which may be stale.
     pub fn state(&self) -> Arc<ClusterState> {
         Arc::clone(&self.inner.state.borrow())
     }
 
-    /// A value.
     pub fn get(&self, name: &str) -> Option<Vec<u8>> {
         self.inner.map.read().get(name).cloned()
     }
 
-    /// The number of changes that this node has applied.
+    /// Returns the number of accepted transactions that this node has applied.
     pub fn epoch(&self) -> u64 {
         self.inner.state.borrow().epoch
     }
 
-    /// What `make` makes of each value whose name has a prefix. It is given the rest of the name.
+    /// Calls `make` with the rest of the name and the value of each entry whose name starts with `prefix`, and collects
+    /// the results.
     pub fn map_prefixed<T>(&self, prefix: &str, make: impl Fn(&str, &[u8]) -> T) -> Vec<T> {
         let map = self.inner.map.read();
         map.range(prefix.to_owned()..)
@@ -223,8 +212,8 @@ impl Metadata {
             .collect()
     }
 
-    /// The current values of the names with a prefix that have changed after an epoch, by the rest of the name. `None` if that
-    /// is too long ago.
+    /// Returns the current values of the names under `prefix` that changed after `epoch`, keyed by the rest of the
+    /// name. Returns `None` if the history does not reach back to `epoch`.
     pub fn changed_since(&self, epoch: u64, prefix: &str) -> Option<BTreeMap<String, Option<Vec<u8>>>> {
         let (map, recent) = (self.inner.map.read(), self.inner.recent.lock());
         let names: Vec<_> = (epoch..Inner::epoch(&map)).map(|epoch| recent.get(&epoch)).collect::<Option<_>>()?;
@@ -232,12 +221,12 @@ impl Metadata {
         (epoch <= Inner::epoch(&map)).then(|| names.into_iter().flatten().filter_map(current).into_map())
     }
 
-    /// All names and values.
     pub(super) fn copy(&self) -> Map {
         self.inner.map.read().clone()
     }
 
-    /// Uses a member's newer copy instead of this replica, until the process ends. Only for a node that was removed.
+    /// Replaces the map with a member's newer copy, and stops applying the log until the process exits. Only for a
+    /// removed node.
     pub(super) fn adopt(&self, copy: Map) -> io::Result<()> {
         let mut map = self.inner.map.write();
         if Inner::epoch(&copy) > Inner::epoch(&map) {
@@ -253,15 +242,15 @@ impl Metadata {
     /// Sets a value on all nodes.
     ///
     /// # Errors
-    /// When this node does not lead the group, or the outcome is unknown.
+    /// Fails if this node does not lead the group, or the outcome is unknown.
     pub async fn set(&self, name: &str, value: &[u8]) -> Result<(), MetadataError> {
         self.transact(Transaction::new(None, vec![(name.to_owned(), Some(value.to_vec()))])).await
     }
 
-    /// Changes values on all nodes; returns when this node has the change.
+    /// Commits a transaction, and returns once this node has applied it.
     ///
     /// # Errors
-    /// When this node does not lead the group, the epoch is another, or the outcome is unknown.
+    /// Fails if this node does not lead the group, the epoch does not match, or the outcome is unknown.
     pub async fn transact(&self, mut transaction: Transaction) -> Result<(), MetadataError> {
         transaction.ticket = self.inner.tickets.fetch_add(1, Relaxed);
         let ticket = transaction.ticket;
@@ -274,7 +263,7 @@ impl Metadata {
             let _ = sender.send(result.map(|_| accepted));
         };
         self.inner.outcomes.lock().insert(ticket, None);
-        // On an error `done` was called with it.
+        // Errors are also passed to `done`.
         let _ = self.group.propose(Bytes::from(payload), done).await;
         let unknown = || MetadataError::Raft("the group stopped; the outcome is unknown".to_owned());
         match receiver.await.map_err(|_| unknown())? {
@@ -286,35 +275,30 @@ impl Metadata {
         }
     }
 
-    /// [`transact`](Self::transact) for tasks with other work: a leader without a majority would wait until it has one again.
+    /// Like [`transact`](Self::transact), but with a timeout. Without one, a leader that has lost its quorum would wait
+    /// until it regains it.
     pub(super) async fn transact_with_timeout(&self, transaction: Transaction) -> Result<(), MetadataError> {
         const TIMEOUT: Duration = Duration::from_secs(2);
         let late = || raft_error(&"no majority of the voters answered in time; the outcome is unknown");
         tokio::time::timeout(TIMEOUT, self.transact(transaction)).await.map_err(|_| late())?
     }
 
-    /// The list of keyspaces with which the shards began. At the first start that is the configured one.
-    ///
-    /// # Errors
-    /// When it is damaged, or cannot be noted.
+    /// Returns the shards' initial keyspace rules. On the first start, stores and returns `configured`.
     pub async fn first_keyspaces(&self, configured: &KeyspaceRules) -> Result<KeyspaceRules, MetadataError> {
         let first = keyspace_records::first_list(&self.inner.map.read()).map_err(|error| raft_error(&error))?;
         if let Some(first) = first {
             return Ok(first);
         }
-        // All or none of them: a part would be taken for the whole list.
+        // Use one transaction, because a partial list would be mistaken for the whole.
         let changes = keyspace_records::first_values(configured).into_iter().map(|(name, value)| (name, Some(value)));
         self.transact(Transaction::new(None, changes.collect())).await?;
         Ok(configured.clone())
     }
 
-    /// Compares the configured number of shards with that of the data, and notes it at the first start. To be
-    /// called before [`Self::first_keyspaces`].
-    ///
-    /// # Errors
-    /// When the number has changed.
+    /// Checks that the configured number of shards matches the stored one, and stores it on the first start. Call this
+    /// before [`Self::first_keyspaces`].
     pub async fn reconcile_shards(&self, configured: usize) -> Result<(), MetadataError> {
-        // Directories of versions that had one shard only do not say so.
+        // Directories from versions that supported only one shard store no number.
         let is_old = || keyspace_records::is_noted(&self.inner.map.read());
         let existing = match self.get(SHARDS) {
             Some(existing) => String::from_utf8_lossy(&existing).into_owned(),
@@ -329,20 +313,16 @@ impl Metadata {
         Ok(())
     }
 
-    /// Whether this metadata was created by a standalone server with one shard.
+    /// Returns whether this metadata was created by a standalone server with one shard.
     pub fn began_as_one_shard(&self) -> bool {
         self.get(SHARDS).is_some_and(|count| count == b"1")
     }
 
-    /// Takes a snapshot and drops the log before it.
-    ///
-    /// # Errors
-    /// When its file cannot be written.
+    /// Takes a snapshot and purges the log before it.
     pub async fn snapshot(&self) -> Result<(), MetadataError> {
         self.group.snapshot().await.map(|_index| ()).map_err(|error| raft_error(&error))
     }
 
-    /// Stops the group.
     pub async fn shutdown(&self) {
         self.group.shutdown().await;
     }
@@ -360,7 +340,7 @@ fn damaged() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, "damaged metadata entry")
 }
 
-/// Reads a payload of either version.
+/// Decodes a payload of either version.
 fn read_payload(payload: &[u8]) -> io::Result<Transaction> {
     match payload {
         [SINGLE_VERSION, low, high, rest @ ..] => {

@@ -1,7 +1,7 @@
-//! The owners of the slots, according to the metadata.
+//! Slot ownership according to the metadata.
 //!
-//! The shards' logs decide who owns a slot. Each shard's leader writes its claims into the metadata afterwards, and the newest claim to
-//! a slot wins. So shards never compete for a value, and a claim that comes late does no harm.
+//! The shards' logs decide which shard owns a slot. Each shard's leader then writes its claims to the metadata, and the
+//! claim with the highest generation wins. So shards never compete for a metadata value, and a late claim is harmless.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,10 +10,10 @@ use super::ring::{Ring, SlotRange};
 use crate::shard::Claim;
 use crate::types::{SLOT_COUNT, ShardId, Slot, SlotSet};
 
-/// A shard's claims in the metadata: ranges of slots as first slot, last slot and generation.
+/// A shard's claims in the metadata, as `(first slot, last slot, generation)` ranges.
 pub type Claims = Vec<(u16, u16, u64)>;
 
-/// The ranges of some claims of one shard, whose slots ascend.
+/// Merges one shard's claims into ranges. The slots must be in ascending order.
 pub fn claims_of(claims: impl Iterator<Item = (Slot, Claim)>) -> Claims {
     let mut ranges = Claims::new();
     for (Slot(slot), claim) in claims {
@@ -25,12 +25,12 @@ pub fn claims_of(claims: impl Iterator<Item = (Slot, Claim)>) -> Claims {
     ranges
 }
 
-/// By slot, the newest claim.
+/// The newest claim for each slot, indexed by slot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Owners(Arc<[Claim]>);
 
 impl Owners {
-    /// The owners after some claims, in a cluster that began with a ring.
+    /// Computes the owners from the cluster's first ring and the claims made since.
     pub fn new(first: &Ring, claims: &BTreeMap<ShardId, Claims>) -> Self {
         let first = (0..SLOT_COUNT).map_while(|slot| first.owner(Slot(slot)));
         let mut newest: Vec<Claim> = first.map(|owner| Claim { generation: 0, owner }).collect();
@@ -43,32 +43,31 @@ impl Owners {
         Self(newest.into())
     }
 
-    /// The newest claim to a slot; none before the cluster was created.
+    /// Returns the newest claim to a slot, or `None` before the cluster is created.
     pub fn claim(&self, slot: Slot) -> Option<Claim> {
         self.0.get(usize::from(slot.0)).copied()
     }
 
-    /// The owner of a slot; none before the cluster was created.
+    /// Returns the owner of a slot, or `None` before the cluster is created.
     pub fn of(&self, slot: Slot) -> Option<ShardId> {
         self.claim(slot).map(|claim| claim.owner)
     }
 
-    /// Every slot with its newest claim, in ascending order.
+    /// Iterates over all slots and their newest claims, in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = (Slot, Claim)> + '_ {
         self.0.iter().zip(0..).map(|(claim, slot)| (Slot(slot), *claim))
     }
 
-    /// The slots of a shard.
     pub fn slots_of(&self, shard: ShardId) -> SlotSet {
         self.iter().filter(|(_, claim)| claim.owner == shard).map(|(slot, _)| slot).collect()
     }
 
-    /// The slots that a ring wants with another shard.
+    /// Returns the slots that `ring` assigns to a shard other than their owner.
     pub fn misplaced(&self, ring: &Ring) -> SlotSet {
         self.iter().filter(|(slot, claim)| ring.owner(*slot) != Some(claim.owner)).map(|(slot, _)| slot).collect()
     }
 
-    /// The runs of slots that have one owner, in ascending order.
+    /// Returns the ranges of consecutive slots with the same owner, in ascending order.
     pub fn ranges(&self) -> Vec<SlotRange> {
         let mut ranges: Vec<SlotRange> = Vec::new();
         for (slot, Claim { owner, .. }) in self.iter() {

@@ -1,4 +1,4 @@
-//! The metadata's records of nodes, shards, moves and jobs. `state` says under which names they are kept.
+//! The metadata's records of nodes, shards, moves and jobs. `state` lists the names under which they are stored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -6,141 +6,131 @@ use std::net::IpAddr;
 use crate::codec::{Decode, Encode};
 use crate::types::{NodeId, ShardId};
 
-/// Digits of a node's name that are enough for people.
+/// The number of digits of a node's name that are displayed.
 const SHORT_NAME: usize = 8;
 
-/// Names and values, as the metadata group has them.
+/// The contents of the metadata group.
 pub type Map = BTreeMap<String, Vec<u8>>;
 
-/// A node of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct NodeRecord {
-    /// Its name: 40 hexadecimal digits, made once and kept in its data directory.
+    /// 40 hexadecimal digits, generated once and stored in the node's data directory.
     pub name: String,
-    /// Where clients reach it.
+    /// The host at which clients and other nodes reach the node.
     pub host: String,
-    /// The port for clients by which it was added, with or without TLS.
+    /// The client port with which the node was added. It may be a plain or a TLS port.
     pub port: u16,
-    /// The port of the bus.
     pub bus_port: u16,
 }
 
 impl NodeRecord {
-    /// Where its bus listens, `host:port`.
+    /// Returns the bus address as `host:port`.
     pub fn bus_address(&self) -> String {
         address(&self.host, self.bus_port)
     }
 
-    /// Where clients reach it, `host:port`.
+    /// Returns the client address as `host:port`.
     pub fn client_address(&self) -> String {
         address(&self.host, self.port)
     }
 
-    /// The machine that it runs on. Nodes on the loopback interface stand for machines of their own, as in a trial.
+    /// Returns the node's machine, or `None` for a loopback address. Each node on loopback counts as a separate
+    /// machine, as in a local test cluster.
     pub fn machine(&self) -> Option<&str> {
         let is_loopback = self.host == "localhost" || self.host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
         (!is_loopback).then_some(&self.host)
     }
 
-    /// The part of its name that is shown to people.
     pub fn short_name(&self) -> &str {
         &self.name[..SHORT_NAME.min(self.name.len())]
     }
 }
 
-/// `host:port`, with brackets around an IPv6 address.
+/// Formats `host:port`, with brackets around an IPv6 address.
 pub fn address(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
-/// A restore from a backup that has not ended. Until it has, only one connection reaches the data.
+/// A restore from a backup that is in progress. Until it ends, only one connection may access the data.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct RestoreRecord {
-    /// That connection: the run ID of its server, and its client ID.
+    /// Identifies that connection by its server's run ID and its client ID.
     pub owner: String,
-    /// What is being restored, for people.
+    /// A description of the backup being restored.
     pub source: String,
 }
 
-/// A live import that holds the cluster.
+/// A live import in progress. It blocks other writes to the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ImportRecord {
-    /// The node that runs it.
+    /// The node that runs the import.
     pub node: NodeId,
-    /// The source's host.
     pub host: String,
-    /// The source's port.
     pub port: u16,
-    /// A Unix time before the copy began.
+    /// A Unix time no later than the start of the copy.
     pub since_ms: i64,
 }
 
-/// A shard of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ShardRecord {
-    /// Its name: 40 hexadecimal digits.
+    /// 40 hexadecimal digits.
     pub name: String,
-    /// Its voters as of the last move that has ended. The first should lead.
+    /// The voters as of the last completed move. The first is the preferred leader.
     pub replicas: Vec<NodeId>,
 }
 
 /// The rule for the number of shards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub enum ShardCount {
-    /// The shards stay those with which the cluster was created.
+    /// The cluster keeps the shards that it was created with.
     #[default]
     AsCreated,
-    /// An operator has chosen it.
+    /// Set by an operator.
     Pinned(u16),
-    /// It follows the nodes and their cores. Before level 6, this is what `auto` means.
+    /// Follows the number of nodes and their cores. The meaning of `auto` before level 6.
     Automatic,
-    /// It is as low as the nodes allow, and as the last split has asked for. At level 6, this is what `auto` means.
+    /// The fewest shards that the nodes and the last split require. The meaning of `auto` at level 6.
     OnDemand(Option<Split>),
-    /// It follows the nodes, their room and the traffic. This needs feature level 7.
+    /// Follows the nodes, their free space and the traffic. Requires feature level 7.
     Chosen(Choice),
 }
 
 impl ShardCount {
-    /// Whether the cluster chooses the number.
+    /// Returns whether the cluster chooses the number itself.
     pub fn is_automatic(self) -> bool {
         matches!(self, Self::Automatic | Self::OnDemand(_) | Self::Chosen(_))
     }
 
-    /// The choice, under the rule that has one.
     pub fn choice(self) -> Option<Choice> {
         if let Self::Chosen(choice) = self { Some(choice) } else { None }
     }
 }
 
-/// The number of shards that a cluster has chosen, and what the next choice has to know.
+/// An automatically chosen number of shards, with the history that the next decision needs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Choice {
-    /// The number.
     pub shards: usize,
-    /// Why it is more than one.
+    /// Why there is more than one shard.
     pub cause: Option<SplitCause>,
-    /// The split that is not made, because requests would cross shards.
+    /// A split that was not made because requests would cross shards.
     pub withheld: Option<Split>,
-    /// The number of nodes for which it was chosen.
+    /// The number of nodes at the time of the choice.
     pub nodes: usize,
-    /// When the cluster last changed it without an operator, and whether that was a merge.
+    /// The time of the last automatic change in milliseconds, and whether it was a merge.
     pub last_change: Option<(i64, bool)>,
-    /// The half-lives for which the wish for a merge has to last, if that is more than at first.
+    /// How many half-lives the condition for a merge must last, if that exceeds the default.
     pub merge_age: u32,
-    /// The same for the wish to spread the data over spare nodes.
+    /// Like `merge_age`, for spreading the data over spare nodes.
     pub spread_age: u32,
 }
 
-/// A number of shards that the load or the data has made necessary.
+/// A number of shards that the load or the data size requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Split {
-    /// The number.
     pub shards: usize,
-    /// Why.
     pub cause: SplitCause,
 }
 
-/// The reason for a [`Split`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum SplitCause {
     /// The shards were too large.
@@ -149,14 +139,14 @@ pub enum SplitCause {
     Writes,
     /// A leader had no CPU time left.
     LeaderCpu,
-    /// A node ran short of memory or disk. This needs feature level 7.
+    /// A node ran short of memory or disk. Requires feature level 7.
     Room,
-    /// Some nodes would hold no data otherwise. This needs feature level 7.
+    /// Some nodes would otherwise hold no data. Requires feature level 7.
     Nodes,
 }
 
 impl SplitCause {
-    /// The words after "because".
+    /// Returns a clause to follow "because".
     pub fn text(self) -> &'static str {
         match self {
             Self::Size => "the shards outgrew cluster-shard-max-bytes",
@@ -168,27 +158,25 @@ impl SplitCause {
     }
 }
 
-/// The shards that come and go.
+/// The state of resharding.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Sharding {
-    /// The rule for their number.
     pub count: ShardCount,
-    /// The highest number that a shard has ever had; 0 while the rule is [`ShardCount::AsCreated`].
+    /// The highest shard number ever allocated; 0 while the rule is [`ShardCount::AsCreated`].
     pub last: u32,
     /// New shards that are not in the ring yet.
     pub coming: BTreeSet<ShardId>,
-    /// Shards that have left the ring.
+    /// Shards that have left the ring and are being retired.
     pub going: BTreeSet<ShardId>,
 }
 
-/// The address of a node as the node itself knows it. Others may reach it by a name or through a mapping.
+/// A node's address as the node itself sees it. Others may reach it by a host name or through a port mapping.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Endpoint {
-    /// Its IP address; empty if it cannot tell.
+    /// Empty if the node cannot determine its IP address.
     pub ip: String,
-    /// The port on which it listens for clients; that for TLS if it has no other.
+    /// The plain client port, or the TLS port if there is no plain one.
     pub port: u16,
-    /// The port on which its bus listens.
     pub bus_port: u16,
     /// The setting `cluster-announce-ip`.
     pub announced_host: Option<String>,
@@ -207,7 +195,8 @@ impl Endpoint {
         self.tls_port == Some(self.port) || [self.tls_port, self.announced_tls_port].contains(&Some(port))
     }
 
-    /// The port for clients with or without TLS, if the node has one. The port of its record may be of either kind.
+    /// Returns the node's plain or TLS client port, if it has one. `recorded` is the port in its record, which may be
+    /// of either kind.
     pub fn client_port(&self, recorded: u16, is_tls: bool) -> Option<u16> {
         match (is_tls, self.is_for_tls(recorded)) {
             (true, true) | (false, false) => Some(recorded),
@@ -218,8 +207,8 @@ impl Endpoint {
 }
 
 impl NodeRecord {
-    /// The record of a node whose endpoint was `before` and is `now`. A part of the address follows the node if it was
-    /// the node's own. A name or a mapped port stays, unless the node announces another.
+    /// Returns the record after the node's endpoint has changed from `before` to `now`. A part of the address is
+    /// updated if it matched the old endpoint. A host name or mapped port is kept, unless the node announces another.
     #[must_use]
     pub fn at(&self, before: &Endpoint, now: &Endpoint) -> Self {
         fn follow<T: PartialEq>(recorded: T, before: T, now: T, announced: Option<T>) -> T {
@@ -241,39 +230,34 @@ impl NodeRecord {
     }
 }
 
-/// The coordinator's knowledge of a node. Times are milliseconds on the cluster's clock.
+/// What the coordinator has recorded about a node. Times are in milliseconds on the cluster's clock.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct NodeDetails {
-    /// Its zone. Without one, its machine counts as its zone.
+    /// If empty, the node's machine counts as its zone.
     pub zone: String,
-    /// Its endpoint; `None` before its first report.
+    /// `None` before the node's first report.
     pub endpoint: Option<Endpoint>,
-    /// It has been silent for `node-timeout` at this time, and ever since.
+    /// When the node's current silence reached `node-timeout`.
     pub suspect_since_ms: Option<i64>,
-    /// It has been suspect for `replica-replacement-delay`: its replicas are built elsewhere.
+    /// Whether the node has been suspect for `replica-replacement-delay`. Its replicas are then rebuilt elsewhere.
     pub is_lost: bool,
-    /// It came and went, and leads nothing until then.
+    /// The end of the probation after an outage or flapping. The node leads nothing until then.
     pub probation_until_ms: Option<i64>,
-    /// Its replicas that are closed or make no progress, and since when.
+    /// The node's replicas that are closed or making no progress, and since when.
     pub broken_since_ms: BTreeMap<ShardId, i64>,
-    /// A replica broke on it, so it gets no new ones until then.
+    /// The node gets no new replicas until this time, because one broke on it.
     pub avoided_until_ms: Option<i64>,
-    /// An operator has cancelled its addition: it gets no new replicas.
+    /// Whether an operator cancelled the node's addition. It then gets no new replicas.
     pub is_cordoned: bool,
 }
 
-/// The reason for a move, the most urgent first.
+/// The reason for a move, most urgent first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub enum Reason {
-    /// The replica's node is lost.
     Lost,
-    /// The replica is broken.
     Broken,
-    /// The shard has too few replicas.
     TooFew,
-    /// The replica's node leaves.
     Leaving,
-    /// The shard has too many replicas.
     TooMany,
     /// The replica shares its zone with another.
     Zone,
@@ -281,12 +265,11 @@ pub enum Reason {
     Count,
     /// Two nodes have very different amounts of data.
     Size,
-    /// The replica's node, or its partner in an exchange, has too much load. This needs feature level 4.
+    /// The replica's node, or its partner in an exchange, is overloaded. Requires feature level 4.
     Load,
 }
 
 impl Reason {
-    /// The reason in words for an operator.
     pub fn text(self) -> &'static str {
         match self {
             Self::Lost => "its node is lost",
@@ -302,21 +285,17 @@ impl Reason {
     }
 }
 
-/// A replica goes from one node to another. Without one of the two, the shard gains or loses a replica.
+/// Moves a replica between nodes. Without `from` the shard gains a replica, and without `to` it loses one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Move {
-    /// The shard.
     pub shard: ShardId,
-    /// The node that gives its replica up.
     pub from: Option<NodeId>,
-    /// The node that gets a replica.
     pub to: Option<NodeId>,
-    /// Why.
     pub reason: Reason,
 }
 
 impl Move {
-    /// The replicas after the move.
+    /// Returns the replicas after the move.
     pub fn applied_to(&self, replicas: &[NodeId]) -> Vec<NodeId> {
         replicas.iter().copied().filter(|node| Some(*node) != self.from).chain(self.to).collect()
     }
@@ -325,37 +304,33 @@ impl Move {
 /// A move in progress. A shard has at most one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct MoveRecord {
-    /// The move.
     pub planned: Move,
-    /// The epoch at which it was decided. It tells this move from an equal one of before.
+    /// The epoch at which the move was planned. Distinguishes it from an identical earlier move.
     pub epoch: u64,
-    /// The job that it belongs to.
     pub job: u64,
-    /// The move is given up: the shard keeps the voters that it has now.
+    /// Whether the move was aborted. The shard then keeps its current voters.
     pub is_aborted: bool,
 }
 
-/// The purpose of a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum JobKind {
-    /// The node gets its share of replicas and leaders.
+    /// Gives the node its share of replicas and leaders.
     AddNode,
-    /// The node gives everything away and leaves.
+    /// Moves all replicas off the node, then removes it.
     RemoveNode,
-    /// The node gives everything to this one and leaves.
+    /// Moves all of the node's replicas to the given node, then removes it.
     Replace(NodeId),
-    /// The node leads nothing as long as it runs this process.
+    /// Keeps the node from leading until it restarts. Holds the random ID of the node's current process.
     Drain(u64),
-    /// The node's lost or broken replicas are built elsewhere.
+    /// Rebuilds the node's lost or broken replicas elsewhere.
     Repair,
-    /// Replicas are spread evenly.
+    /// Spreads replicas evenly.
     Balance,
-    /// The shards become as many as wanted, and each gets its slots.
+    /// Changes the number of shards and migrates the slots accordingly.
     Reshard,
 }
 
 impl JobKind {
-    /// Its name for operators.
     pub fn name(self) -> &'static str {
         match self {
             Self::AddNode => "add-node",
@@ -368,42 +343,35 @@ impl JobKind {
         }
     }
 
-    /// Whether the job's node leaves the cluster.
+    /// Returns whether the job removes its node from the cluster.
     pub fn is_departure(self) -> bool {
         matches!(self, Self::RemoveNode | Self::Replace(_))
     }
 
-    /// Whether the job's node is to lead nothing until it restarts.
     pub fn is_drain(self) -> bool {
         matches!(self, Self::Drain(_))
     }
 }
 
-/// The state of a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum JobState {
-    /// The coordinator works on it.
     Running,
-    /// It has reached its purpose.
     Done,
-    /// It was given up.
     Cancelled,
 }
 
-/// A wish with a number. Its work is the difference between the wish and the facts, so it needs no resuming.
+/// A numbered goal for the cluster. Its remaining work is derived from the current state, so there is nothing to resume
+/// after a crash.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Job {
-    /// Its purpose.
     pub kind: JobKind,
-    /// The node that it is about.
+    /// The node that the job concerns.
     pub node: Option<NodeId>,
-    /// That node's address for clients, which outlives the node's record.
+    /// That node's client address, kept because the job outlives the node's record.
     pub address: String,
-    /// Its state.
     pub state: JobState,
-    /// Moves that are finished.
     pub moves_done: u64,
-    /// The sizes of the shards that they copied.
+    /// The total size of the replicas that the finished moves copied.
     pub bytes_done: u64,
 }
 

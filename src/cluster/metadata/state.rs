@@ -1,35 +1,35 @@
-//! What the nodes of a cluster agree on: who is there, which replicas each shard has, and which shard owns
-//! which slot.
+//! The decoded cluster metadata: the nodes, each shard's replicas, and each slot's owner.
 //!
-//! The metadata group keeps names and values (`metadata`); this is the view of them that the rest of the
-//! server works with. Every value is encoded by [`crate::codec`].
+//! The metadata group stores names and values (`metadata`), and the rest of the server works with this view of them.
+//! Values are encoded by [`crate::codec`] unless noted otherwise.
 //!
 //! | name | value |
 //! |---|---|
-//! | `keyspace/…`, `keyspaces` | lists of keyspaces, see `keyspaces` |
-//! | `acl/users` | the users of all nodes, see `users` |
+//! | `keyspace/…`, `keyspaces` | keyspace rules, see `keyspace_records` |
+//! | `acl/users` | the cluster's users, see `users` |
 //! | `backup/record` | the state of backups, see `backup` |
 //! | `claims/NNNN` | a shard's [`Claims`] to slots; NNNN as for `shard` |
 //! | `cluster/client-node` | the number of the node at which most requests enter |
-//! | `cluster/first-ring` | the ring with which the cluster began, once `cluster/ring` is another |
-//! | `cluster/id` | the cluster's number, 16 bytes |
+//! | `cluster/data-scope` | empty; present if RDB files have covered the whole cluster since its creation |
+//! | `cluster/first-ring` | the cluster's initial ring, once `cluster/ring` differs from it |
+//! | `cluster/id` | the cluster ID, 16 bytes |
 //! | `cluster/import` | an [`ImportRecord`], during a live import |
-//! | `cluster/level` | the feature level in force, one byte; [`Level::FIRST`] when it is not there |
-//! | `cluster/member-ports` | nothing: all nodes knew level 5 when the cluster was created |
-//! | `cluster/paused` | nothing: no moves begin |
-//! | `cluster/replicas` | the replication factor; without it, the most replicas that a shard has |
+//! | `cluster/level` | the active feature level, one byte; defaults to [`Level::FIRST`] |
+//! | `cluster/member-ports` | empty; present if all nodes supported level 5 when the cluster was created |
+//! | `cluster/paused` | empty; present while no moves may start |
+//! | `cluster/replicas` | the replication factor; defaults to the highest replica count of any shard |
 //! | `cluster/restore` | a [`RestoreRecord`], while a backup is being loaded |
 //! | `cluster/ring` | the ring, see `ring` |
 //! | `cluster/sharding` | the [`Sharding`], once the number of shards may change |
 //! | `details/NNNN` | a node's [`NodeDetails`]; NNNN as for `node` |
-//! | `founded/NNNN` | nothing: the shard has had a leader; NNNN as for `shard` |
+//! | `founded/NNNN` | empty; present once the shard has had a leader; NNNN as for `shard` |
 //! | `job/NNNN` | a [`Job`]; NNNN is its number in 16 hexadecimal digits |
 //! | `lua/…` | libraries and scripts, see `server/scripts.rs` |
 //! | `search/…` | indexes and aliases, see `search/schema/catalog.rs` |
 //! | `move/NNNN` | a shard's [`MoveRecord`]; NNNN as for `shard` |
 //! | `node/NNNN` | a [`NodeRecord`]; NNNN is the node's number in 16 hexadecimal digits |
-//! | `removed/NNNN` | nothing: the node was removed permanently; NNNN as for `node` |
-//! | `setting/NAME` | the value of a setting that all nodes share, as text |
+//! | `removed/NNNN` | empty; present if the node was removed permanently; NNNN as for `node` |
+//! | `setting/NAME` | the value of a cluster-wide setting, as text |
 //! | `shard/NNNN` | a [`ShardRecord`]; NNNN is the shard's number in 8 hexadecimal digits |
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,7 +51,7 @@ use crate::ordered::{ColdSort, IntoTree};
 use crate::storage::KeyspaceRules;
 use crate::types::{NodeId, ShardId};
 
-// A path of 0.5.0.
+// Re-exported to keep a public path of version 0.5.0.
 #[doc(hidden)]
 pub use super::records::Map;
 
@@ -68,7 +68,6 @@ const LEVEL: &str = "cluster/level";
 const MEMBER_PORTS: &str = "cluster/member-ports";
 const PAUSED: &str = "cluster/paused";
 const REPLICAS: &str = "cluster/replicas";
-/// The name of the [`RestoreRecord`].
 pub const RESTORE: &str = "cluster/restore";
 const RING: &str = "cluster/ring";
 const SHARDING: &str = "cluster/sharding";
@@ -81,68 +80,63 @@ const REMOVED: &str = "removed/";
 const SETTING: &str = "setting/";
 const SHARD: &str = "shard/";
 
-/// What the nodes agree on, at one epoch.
+/// The cluster metadata at one epoch.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterState {
-    /// The cluster's number; `None` before it was created.
+    /// The cluster ID; `None` before the cluster is created.
     pub id: Option<u128>,
-    /// Grows with every change of the metadata.
+    /// Incremented by every metadata change.
     pub epoch: u64,
-    /// The feature level in force: the builds of all nodes know it.
+    /// The active feature level, which the builds of all nodes support.
     pub level: Level,
-    /// The cluster has had member ports from its creation, so its firewalls are expected to allow them.
+    /// Whether the cluster has had member ports since its creation, so that firewalls can be expected to allow them.
     pub began_with_member_ports: bool,
-    /// RDB files have covered all keys from its creation, so no program expects those of one node.
+    /// Whether RDB files have covered all of the cluster's keys since its creation, so that no program expects one
+    /// node's keys only.
     pub began_with_cluster_scope: bool,
-    /// All nodes.
     pub nodes: BTreeMap<NodeId, NodeRecord>,
-    /// The coordinator's knowledge of them; [`ClusterState::details`] has a default.
+    /// What the coordinator has recorded about each node. [`ClusterState::details`] supplies a default for missing
+    /// entries.
     pub details: BTreeMap<NodeId, NodeDetails>,
     /// Nodes that were removed permanently.
     pub removed: BTreeSet<NodeId>,
-    /// Replicas that each shard should have, as far as there are nodes.
+    /// The number of replicas that each shard should have, if there are enough nodes.
     pub replication_factor: usize,
-    /// The moves in progress.
     pub moves: BTreeMap<ShardId, MoveRecord>,
-    /// The jobs that run and the last that have ended, by number.
+    /// The running and recently ended jobs, by number.
     pub jobs: BTreeMap<u64, Job>,
-    /// An operator has said that no moves are to begin.
+    /// Whether an operator has stopped new moves from starting.
     pub is_paused: bool,
-    /// The node at which most requests enter. It should lead all its shards.
+    /// The node at which most requests enter. It should lead all shards that it holds.
     pub client_node: Option<NodeId>,
-    /// The live import, if one has not ended.
+    /// The live import in progress, if any.
     pub import: Option<ImportRecord>,
-    /// The restore from a backup, if one has not ended.
+    /// The restore from a backup in progress, if any.
     pub restore: Option<RestoreRecord>,
-    /// All shards.
     pub shards: BTreeMap<ShardId, ShardRecord>,
-    /// The rule for their number, and those that come and go.
     pub sharding: Sharding,
-    /// Shards that have had a leader. Their data are with their replicas: one that is empty has lost what it had, and
-    /// founds no group again.
+    /// The shards that have had a leader. An empty replica of such a shard has lost its data, and must not bootstrap
+    /// the group again.
     pub founded: BTreeSet<ShardId>,
     /// Which shard should own which slot.
     pub ring: Ring,
-    /// The slots with which the shards began.
+    /// The initial assignment of slots to shards.
     pub first_ring: Ring,
     /// The claims that the shards' leaders have written.
     pub claims: BTreeMap<ShardId, Claims>,
-    /// Which shard owns which slot, by the first ring and the claims.
+    /// Which shard owns which slot, derived from the first ring and the claims.
     pub owners: Owners,
-    /// Settings that all nodes share, by name.
+    /// The cluster-wide settings, by name.
     pub settings: BTreeMap<String, String>,
-    /// The list of keyspaces with which shards begin, and the one that they carry out.
+    /// The shards' initial keyspace rules, and the rules that they should apply now.
     pub keyspaces: Option<(Arc<KeyspaceRules>, Arc<KeyspaceRules>)>,
 }
 
 impl ClusterState {
-    /// Reads the metadata.
-    ///
-    /// # Errors
-    /// When a value is damaged, or of a newer version.
+    /// Decodes the metadata. Fails if a value is corrupt or was written by a newer version.
     pub fn read(map: &Map, epoch: u64) -> io::Result<Self> {
         let mut state = Self { epoch, ..Self::default() };
-        // First: of a newer level nothing else may be as it is here.
+        // Check the level first: at a newer level, every other value may have a different format.
         if let Some(level) = map.get(LEVEL) {
             let [number] = level[..] else { return Err(damaged(LEVEL)) };
             let unknown = |why| io::Error::new(io::ErrorKind::Unsupported, format!("the cluster {why}"));
@@ -190,10 +184,7 @@ impl ClusterState {
         Ok(state)
     }
 
-    /// The values that make a new cluster.
-    ///
-    /// # Errors
-    /// When a record cannot be encoded.
+    /// Returns the changes that create a new cluster with this state.
     pub fn creation(&self) -> io::Result<Changes> {
         let id = self.id.ok_or_else(|| io::Error::other("the cluster has no ID"))?;
         let mut changes = self.changes_since(&Self::default())?;
@@ -203,10 +194,8 @@ impl ClusterState {
         Ok(changes)
     }
 
-    /// The changes that give `before` the nodes, shards, ring, claims, moves and jobs of this state.
-    ///
-    /// # Errors
-    /// When a record cannot be encoded.
+    /// Returns the changes that turn `before` into this state. Covers the nodes, shards, ring, claims, moves, jobs and
+    /// related flags, but not the level, settings, keyspaces, import or restore.
     pub fn changes_since(&self, before: &Self) -> io::Result<Changes> {
         let mut changes = changed_records(NODE, &before.nodes, &self.nodes)?;
         changes.extend(changed_records(DETAILS, &before.details, &self.details)?);
@@ -232,80 +221,83 @@ impl ClusterState {
             changes.push((PAUSED.to_owned(), self.is_paused.then(Vec::new)));
         }
         if !changes.is_empty() {
-            // An older build has not written it, and after a move the shards may no longer tell.
+            // Always store the replication factor. An older build may not have written it, and after a move it cannot
+            // be derived from the shards.
             changes.push((REPLICAS.to_owned(), Some(crate::codec::encode(&self.replication_factor)?)));
         }
         Ok(changes)
     }
 
-    /// The coordinator's knowledge of a node.
+    /// Returns a node's details, or the default if none are recorded.
     pub fn details(&self, node: NodeId) -> &NodeDetails {
         static NOTHING: LazyLock<NodeDetails> = LazyLock::new(NodeDetails::default);
         self.details.get(&node).unwrap_or(&NOTHING)
     }
 
-    /// The nodes that keep a replica of a shard, with the one that is getting it. All members of its group are among them.
+    /// Returns the nodes that hold a replica of a shard, including the target of a move. This covers every member of
+    /// the shard's group.
     pub fn holders(&self, shard: ShardId) -> Vec<NodeId> {
         let replicas = self.shards.get(&shard).into_iter().flat_map(|record| record.replicas.iter().copied());
         replicas.chain(self.moves.get(&shard).and_then(|record| record.planned.to)).collect()
     }
 
-    /// The shards of which a node is a holder.
+    /// Returns the shards that a node holds or is receiving.
     pub fn held_by(&self, node: NodeId) -> impl Iterator<Item = ShardId> {
         let kept = self.shards.iter().filter(move |(_, record)| record.replicas.contains(&node)).map(|(id, _)| *id);
         kept.chain(self.moves.iter().filter(move |(_, record)| record.planned.to == Some(node)).map(|(id, _)| *id))
     }
 
-    /// The shards that may own slots: all but the new ones that are not in the ring yet.
+    /// Returns the shards that may own slots: all except new ones that are not in the ring yet.
     pub fn shards_in_use(&self) -> impl Iterator<Item = ShardId> {
         self.shards.keys().copied().filter(|id| !self.sharding.coming.contains(id))
     }
 
-    /// The number of shards that are not being retired.
+    /// Returns the number of shards that are not being retired.
     pub fn staying_shards(&self) -> usize {
         self.shards.len() - self.sharding.going.len()
     }
 
-    /// Whether a shard was deleted permanently. Stale metadata may miss a deletion, but never reports a false one.
+    /// Returns whether a shard was deleted permanently. Stale metadata may miss a deletion, but never reports a false
+    /// one.
     pub fn is_retired(&self, shard: ShardId) -> bool {
         (1..=self.sharding.last).contains(&shard.0) && !self.shards.contains_key(&shard)
     }
 
-    /// Sets the rule for the number of shards.
     pub fn set_shard_count(&mut self, count: ShardCount) {
         self.sharding.count = count;
         self.sharding.last = self.shards.keys().map(|id| id.0).fold(self.sharding.last, u32::max);
     }
 
-    /// The running job that changes the number of shards.
+    /// Returns the number of the running resharding job, if any.
     pub fn resharding_job(&self) -> Option<u64> {
         self.running_job(None, |kind| kind == JobKind::Reshard)
     }
 
-    /// Whether the number of shards is changing. Nothing else changes the ring meanwhile.
+    /// Returns whether a resharding job is running. Nothing else changes the ring meanwhile.
     pub fn is_resharding(&self) -> bool {
         self.resharding_job().is_some()
     }
 
-    /// Whether more shards leave each node less data. Such a split may take a node beyond `maxmemory` for a moment.
+    /// Returns whether more shards would leave each node with less data. Such a split may briefly take a node over
+    /// `maxmemory`.
     pub fn split_frees_memory(&self) -> bool {
         let staying = self.nodes.keys().filter(|&&node| !self.is_leaving(node) && !self.details(node).is_lost);
         self.level >= Level::GROWTH && self.sharding.going.is_empty() && staying.count() > self.replication_factor
     }
 
-    /// Whether a running job of the given kind cannot finish before the current resharding.
+    /// Returns whether a running job of this kind must wait for the current resharding to finish.
     pub fn waits_for_resharding(&self, kind: JobKind) -> bool {
         let follows_nodes = self.sharding.count.is_automatic();
         self.is_resharding()
             && (kind == JobKind::Reshard || (follows_nodes && matches!(kind, JobKind::AddNode | JobKind::RemoveNode)))
     }
 
-    /// The jobs that run, with their numbers.
+    /// Returns the running jobs with their numbers.
     pub fn running_jobs(&self) -> impl Iterator<Item = (u64, &Job)> {
         self.jobs.iter().filter(|(_, job)| job.state == JobState::Running).map(|(number, job)| (*number, job))
     }
 
-    /// The number of a running job of some kind about a node, or about none.
+    /// Returns the number of a running job that has a matching kind and exactly this `node`.
     pub fn running_job(&self, node: Option<NodeId>, is_kind: impl Fn(JobKind) -> bool) -> Option<u64> {
         self.running_jobs().find(|(_, job)| job.node == node && is_kind(job.kind)).map(|(number, _)| number)
     }
@@ -318,12 +310,11 @@ impl ClusterState {
         number
     }
 
-    /// Whether a node is being removed or replaced.
     pub fn is_leaving(&self, node: NodeId) -> bool {
         self.running_job(Some(node), JobKind::is_departure).is_some()
     }
 
-    /// Whether leadership may be handed to a node. An election can make any voter a leader.
+    /// Returns whether leadership may be transferred to a node. An election can still make any voter the leader.
     pub fn may_lead(&self, node: NodeId) -> bool {
         let details = self.details(node);
         details.suspect_since_ms.is_none()
@@ -331,7 +322,7 @@ impl ClusterState {
             && self.running_job(Some(node), |kind| kind.is_departure() || kind.is_drain()).is_none()
     }
 
-    /// The planner's view, without what only reports tell.
+    /// Returns the planner's view, without the figures that come from reports.
     pub fn view(&self) -> View {
         let node = |id: &NodeId| {
             let details = self.details(*id);
@@ -366,50 +357,49 @@ impl ClusterState {
         }
     }
 
-    /// The record that a node should have which tells this endpoint.
+    /// Returns the record that a node should have, given the endpoint that it reports.
     pub fn record_at(&self, node: NodeId, endpoint: &Endpoint) -> Option<NodeRecord> {
         Some(self.nodes.get(&node)?.at(self.details(node).endpoint.as_ref().unwrap_or(endpoint), endpoint))
     }
 
-    /// A node's port for clients with or without TLS, if it has reported one.
+    /// Returns a node's plain or TLS client port, if it has reported one.
     pub fn client_port(&self, node: NodeId, is_tls: bool) -> Option<u16> {
         self.details(node).endpoint.as_ref()?.client_port(self.nodes.get(&node)?.port, is_tls)
     }
 
-    /// The same with its host.
+    /// Like `client_port`, but returns `host:port`.
     pub fn client_address(&self, node: NodeId, is_tls: bool) -> Option<String> {
         Some(super::records::address(&self.nodes.get(&node)?.host, self.client_port(node, is_tls)?))
     }
 
-    /// A node's record as a client with or without TLS is told it.
+    /// Returns a node's record with the port to advertise to a plain or TLS client.
     pub fn record_for(&self, node: NodeId, is_tls: bool) -> Option<NodeRecord> {
         let record = self.nodes.get(&node)?;
         Some(NodeRecord { port: self.client_port(node, is_tls).unwrap_or(record.port), ..record.clone() })
     }
 
-    /// A node's address for clients; its number if it has no record.
+    /// Returns a node's client address, or its number if it has no record.
     pub fn address(&self, node: NodeId) -> String {
         self.nodes.get(&node).map_or_else(|| format!("node {:016x}", node.0), NodeRecord::client_address)
     }
 
-    /// A node's address and the beginning of its name, as `kvorum cluster status` shows them.
+    /// Returns a node's address and short name, as `kvorum cluster status` shows them.
     pub fn label(&self, node: NodeId) -> String {
         let known = |record: &NodeRecord| format!("{} ({})", record.client_address(), record.short_name());
         self.nodes.get(&node).map_or_else(|| format!("{:016x}", node.0), known)
     }
 
-    /// The node with a name.
     pub fn node_by_name(&self, name: &str) -> Option<(NodeId, &NodeRecord)> {
         self.nodes.iter().find(|(_, record)| record.name == name).map(|(node, record)| (*node, record))
     }
 }
 
-/// The value that says which feature level is in force.
+/// Returns the metadata entry that stores the active feature level.
 pub fn level_value(level: Level) -> (String, Vec<u8>) {
     (LEVEL.to_owned(), vec![level.0])
 }
 
-/// The number in the name of a record.
+/// The number in a record's name.
 trait Key: Copy + Ord {
     fn name(self, prefix: &str) -> String;
     fn parse(digits: &str) -> Option<Self>;
@@ -471,12 +461,12 @@ fn changed_records<K: Key, V: Encode + PartialEq>(
     gone.chain(changed.map(|(key, value)| Ok((key.name(prefix), Some(crate::codec::encode(value)?))))).collect()
 }
 
-/// Under which name it is kept that a shard was founded.
+/// Returns the metadata name that marks a shard as founded.
 pub fn founded_name(shard: ShardId) -> String {
     shard.name(FOUNDED)
 }
 
-/// Under which name the value of a setting is kept.
+/// Returns the metadata name of a setting.
 pub fn setting_name(setting: &str) -> String {
     format!("{SETTING}{setting}")
 }
@@ -485,33 +475,28 @@ fn prefixed<'m>(map: &'m Map, prefix: &'m str) -> impl Iterator<Item = (&'m Stri
     map.range(prefix.to_owned()..).take_while(move |(name, _)| name.starts_with(prefix))
 }
 
-/// The number of the node with this name: its first 16 digits.
+/// Parses a node's number from the first 16 digits of its name.
 pub fn node_number(name: &str) -> Option<NodeId> {
-    // 0 means nobody.
+    // 0 is reserved for "no node".
     u64::from_str_radix(name.get(..16)?, 16).ok().filter(|&number| number > 0).map(NodeId)
 }
 
 /// Why a cluster cannot be laid out.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum LayoutError {
-    /// There is nothing to lay it out on.
     #[error("a cluster needs at least one node")]
     NoNodes,
-    /// No replicas are asked for.
     #[error("a shard needs at least one replica")]
     NoReplicas,
-    /// A number of shards that the slots cannot be divided over.
     #[error("the number of shards must be between 1 and {}", SHARDS_MAX)]
     BadShards,
 }
 
-/// Lays out a new cluster: `shards` shards over the nodes in their order, each with `replicas` replicas
-/// on different nodes, as far as there are nodes. Leaders and replicas are spread evenly: shard i begins at node i, and
-/// its other replicas follow at a distance that changes from round to round, so that the load of a
-/// failed node falls on many.
+/// Lays out a new cluster of `shards` shards, each with `replicas` replicas on different nodes, or fewer if nodes are
+/// lacking.
 ///
-/// # Errors
-/// See [`LayoutError`].
+/// Leaders and replicas are spread evenly. Shard i starts at node i, and its other replicas follow at a stride that
+/// changes on each pass over the nodes, so that a failed node's load falls on many others.
 pub fn lay_out(id: u128, nodes: Vec<NodeRecord>, shards: usize, replicas: usize) -> Result<ClusterState, LayoutError> {
     if nodes.is_empty() {
         return Err(LayoutError::NoNodes);
@@ -532,7 +517,7 @@ pub fn lay_out(id: u128, nodes: Vec<NodeRecord>, shards: usize, replicas: usize)
     let count = numbers.len();
     for index in 0..shards {
         let number = ShardId(index as u32 + 1);
-        // With three nodes the rounds alternate 1,2 and 2,1.
+        // With three nodes, the stride alternates between 1 and 2.
         let stride = if count > 2 { 1 + (index / count) % (count - 1) } else { 1 };
         let mut chosen = Vec::new();
         let mut at = index % count;
@@ -549,7 +534,7 @@ pub fn lay_out(id: u128, nodes: Vec<NodeRecord>, shards: usize, replicas: usize)
     state.ring = Ring::even(&state.shards.keys().copied().into_set());
     state.first_ring = state.ring.clone();
     state.owners = Owners::new(&state.ring, &state.claims);
-    // Else the new cluster would begin with moves.
+    // Apply the planner's corrections now, or the new cluster would start with moves.
     let mut view = state.view();
     view.nodes.values_mut().for_each(|node| node.takes_replicas = true);
     for planned in plan_moves(&view) {
@@ -561,7 +546,7 @@ pub fn lay_out(id: u128, nodes: Vec<NodeRecord>, shards: usize, replicas: usize)
     Ok(state)
 }
 
-/// A shard's name: 40 hexadecimal digits that depend on the cluster and the number only.
+/// Returns a shard's name: 40 hexadecimal digits derived only from the cluster ID and the shard number.
 pub(in crate::cluster) fn shard_hex(cluster: u128, shard: ShardId) -> String {
     let digits = |salt: u8| {
         let bytes: Vec<u8> = cluster.to_le_bytes().into_iter().chain(shard.0.to_le_bytes()).chain([salt]).collect();

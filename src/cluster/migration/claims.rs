@@ -1,8 +1,8 @@
-//! Keeps a shard's holdings and the claims in the metadata in step.
+//! Keeps a shard's holdings and its claims in the metadata in sync.
 //!
-//! A shard claims a slot once its `Take` is on the disks of a majority. The source keeps the slot's keys until it sees that claim.
-//! So the metadata is always sufficient for a shard that has lost its log: the shard adopts the slots assigned to it, and releases
-//! those that another has claimed since.
+//! A shard claims a slot once its `Take` is durable on a majority, and the source keeps the slot's keys until it sees
+//! that claim. So a shard that has lost its log can always recover its ownership from the metadata: it adopts the slots
+//! assigned to it, and releases those that another shard has claimed since.
 
 use bytes::Bytes;
 
@@ -31,7 +31,7 @@ pub(super) async fn claim_forever(leader: &Leader) {
 
 async fn reconcile(leader: &Leader, state: &ClusterState) -> Result<bool, MigrationError> {
     let Leader { node, shard, .. } = leader;
-    // Read after the metadata, so that every claim of this shard in it comes from older holdings.
+    // Read the holdings after the metadata, so that they are at least as new as this shard's claims in it.
     let holdings = shard.slots.holdings();
     let mut news: VecMap<Claim, SlotSet> = VecMap::new();
     for (slot, claim) in state.owners.iter().filter(|(slot, claim)| holdings.is_news(*slot, *claim)) {
@@ -65,15 +65,16 @@ async fn reconcile(leader: &Leader, state: &ClusterState) -> Result<bool, Migrat
         return Err(MigrationError::MetadataLeaderChanged);
     }
     FailPoint::OwnerCommitted.reach();
-    // It is done when this node's metadata shows it.
+    // Not done until the local metadata shows the claims.
     Ok(false)
 }
 
-/// Adds a shard's claims to the metadata, if this node is its leader, and drops those that newer claims supersede.
+/// Adds a shard's claims to the metadata, and drops its superseded ones. Returns `Reply::NotLeader` unless this node
+/// leads the metadata group.
 pub(super) async fn record(node: &ClusterNode, shard: ShardId, claims: Claims) -> Result<Reply, MigrationError> {
     let metadata = node.metadata().ok_or(NodeError::NoMetadata)?;
     let recording = async {
-        // Transactions for one epoch would refuse one another.
+        // Serialize the updates, because concurrent transactions for the same epoch would conflict.
         let _turn = node.migration.claiming.lock().await;
         loop {
             let state = metadata.state();

@@ -1,4 +1,4 @@
-//! Removes what migrations leave behind, on either side.
+//! Cleans up after migrations, on both the source and the target.
 
 use std::time::Duration;
 
@@ -13,15 +13,16 @@ use crate::ordered::VecMap;
 use crate::runtime::block_in_place;
 use crate::shard::slots::{MigrationId, Step};
 
-/// An arrival is declined when no part of it has come for this long.
+/// An incoming migration is declined if no part arrives for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
-/// The same where the ring does not want its slots here.
+/// Replaces `SILENCE_MAX` if the ring does not assign all of the migration's slots to this shard.
 const UNWANTED_SILENCE_MAX: Duration = Duration::from_secs(2);
 
-/// Since when each arrival has had its number of parts.
+/// When each incoming migration was first seen with its current number of parts.
 type Seen = VecMap<(MigrationId, u64), Instant>;
 
-/// Declines the arrivals whose source has gone silent. A source that is only slow learns of it, and begins again.
+/// Declines incoming migrations whose source has gone silent. A source that is merely slow sees the refusal and starts
+/// over.
 pub(super) async fn decline_forever(leader: &Leader) {
     let mut seen = Seen::new();
     let mut rounds = Rounds::new(leader, "rejection of an incoming migration");
@@ -48,7 +49,8 @@ async fn decline(leader: &Leader, state: &ClusterState, seen: &mut Seen) -> Resu
     Ok(seen.is_empty())
 }
 
-/// Removes the keys of leftover slots. After each step clients have the shard for as long as the step took.
+/// Deletes the keys of leftover slots. After each step it pauses for as long as the step took, to leave time for
+/// clients.
 pub(super) async fn clear_forever(leader: &Leader) {
     let mut rounds = Rounds::new(leader, "cleanup of leftover slots");
     loop {

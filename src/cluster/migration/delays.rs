@@ -1,7 +1,7 @@
-//! Migrations that are held up: their sources say why, and withdraw the balancer's wishes that keep failing.
+//! Reports why migrations are delayed, and withdraws the balancer's migrations that keep failing.
 //!
-//! A withdrawal only changes the ring, on which no safety rests. It concerns slots that the source owns, and the source
-//! makes it between two attempts. Slots that are given stay wanted at their target until the migration is settled.
+//! A withdrawal changes only the ring, on which safety does not depend. The source makes it between attempts, and only
+//! for slots that it still owns. Slots that it has given stay assigned to the target until the migration is settled.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -25,10 +25,9 @@ use crate::runtime::join_all;
 use crate::settings::Setting;
 use crate::types::{ShardId, SlotSet, human};
 
-/// How long a node's delays are waited for.
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A source's word on a migration that is held up.
+/// A source's report on a delayed migration.
 #[derive(Encode, Decode)]
 struct Delay {
     source: ShardId,
@@ -38,19 +37,19 @@ struct Delay {
 }
 
 impl Leader {
-    /// Notes that an attempt to migrate slots to a target, or to settle a migration, has failed.
+    /// Records a failed attempt to migrate slots to a target, or to settle a migration.
     pub(super) fn note_failure(&self, target: ShardId, why: &impl Display) {
         let (mut failures, pair) = (self.node.migration.failures.lock(), (self.shard.id(), target));
         let since = failures.get(&pair).map_or_else(clock::instant, |(since, _)| *since);
         failures.insert(pair, (since, why.to_string()));
     }
 
-    /// Ends a series of failures with a target.
+    /// Resets the failure streak for a target.
     pub(super) fn clear_failure(&self, target: ShardId) {
         self.node.migration.failures.lock().remove(&(self.shard.id(), target));
     }
 
-    /// Forgets the failures of this shard, except with the targets to which it still has to migrate slots.
+    /// Drops this shard's failure records, except for targets to which it still has slots to migrate.
     pub(super) fn forget_failures(&self, is_pending: impl Fn(ShardId) -> bool) {
         self.node
             .migration
@@ -59,7 +58,8 @@ impl Leader {
             .retain(|&(source, target), _| source != self.shard.id() || is_pending(target));
     }
 
-    /// Has the ring want those slots here again whose migration has failed for too long, unless a job waits for them.
+    /// Reassigns slots to this shard in the ring if their migration has kept failing for too long. A no-op during
+    /// resharding.
     pub(super) async fn withdraw_overdue(&self) -> Result<(), MigrationError> {
         let (node, source) = (&self.node, self.shard.id());
         let Some(state) = node.state().filter(|state| !state.is_resharding()) else { return Ok(()) };
@@ -67,7 +67,8 @@ impl Leader {
         let overdue = node.migration.failures.lock().iter().find_map(|(&(from, target), (since, why))| {
             let is_overdue = from == source && since.elapsed() / WITHDRAWAL_AGE >= half_life;
             let slots = is_overdue.then(|| self.wanted_at(&state, target)).filter(|slots| !slots.is_empty())?;
-            // The ring cannot lose a shard's last slots. That wish stays, and the status goes on naming it.
+            // The ring refuses to take a shard's last slots. The migration then stays pending, and the status keeps
+            // reporting it.
             let mut ring = state.ring.clone();
             ring.assign(&slots, source).ok()?;
             Some((target, slots, ring, why.clone()))
@@ -83,7 +84,7 @@ impl Leader {
         Ok(())
     }
 
-    /// The slots that this shard owns and that the ring wants at a target.
+    /// Returns the slots that this shard owns and that the ring assigns to `target`.
     pub(super) fn wanted_at(&self, state: &ClusterState, target: ShardId) -> SlotSet {
         self.shard.slots.owned().iter().filter(|slot| state.ring.owner(*slot) == Some(target)).collect()
     }
@@ -100,12 +101,12 @@ fn delays(node: &ClusterNode) -> Vec<Delay> {
     delays.collect()
 }
 
-/// Answers the nodes that show a status.
+/// Serves this node's delays to the node that builds a status.
 pub(super) fn serve(node: &Arc<ClusterNode>) {
     node.bus.serve(services::DELAYS, node.handler(|node, _, ()| async move { Ok(delays(&node)) }));
 }
 
-/// One line for each migration that is held up, with the reason. It asks the leaders of the sources.
+/// Queries the leaders of the source shards, and returns one line for each delayed migration, with the reason.
 pub(in crate::cluster) async fn describe_delays(
     node: &ClusterNode,
     state: &ClusterState,

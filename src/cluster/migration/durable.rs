@@ -1,7 +1,7 @@
-//! Has a majority of a shard's voters sync their logs.
+//! Makes a majority of a shard's voters fsync their logs.
 //!
-//! With `appendfsync everysec`, a shard may lose its last second of writes in a power loss. That second must not contain a step
-//! which another shard has acted on: a slot would have two owners, or none.
+//! With `appendfsync everysec`, a shard may lose its last second of writes in a power loss. That second must not
+//! contain a step that another shard has acted on, or a slot would have two owners or none.
 
 use std::time::Duration;
 
@@ -18,12 +18,12 @@ use crate::shard::Shard;
 use crate::shard::slots::Answer;
 use crate::types::NodeId;
 
-/// Pause between two looks at what a voter has.
+/// The polling interval for the group's status.
 const LOOK: Duration = Duration::from_millis(1);
 
-/// Returns when all that this leader has applied is on the disks of a majority.
+/// Returns once every entry that this leader has applied is durable on a majority.
 pub(in crate::cluster) async fn sync_majority(node: &ClusterNode, shard: &Shard) -> Result<(), MigrationError> {
-    // Under the store's lock, an entry is applied whole or not at all.
+    // Take the store's lock, so that no entry is partly applied.
     let index = {
         let _store = shard.replica();
         shard.applied_index().0
@@ -49,7 +49,7 @@ async fn sync(node: &ClusterNode, shard: &Shard, voter: NodeId, index: u64) -> b
     if voter == node.number {
         return sync_here(node, shard, index).await.is_ok();
     }
-    // Only the leader knows that the voter's entries are its own.
+    // Wait for the match index first: only the leader can tell that the voter's entries match its own.
     while shard.status().matched.get(&voter).copied().flatten() < Some(index) {
         tokio::time::sleep(LOOK).await;
     }
@@ -57,7 +57,7 @@ async fn sync(node: &ClusterNode, shard: &Shard, voter: NodeId, index: u64) -> b
     matches!(reply, Ok(Reply::Answer(Answer::Done)))
 }
 
-/// Syncs this node's log, which has to reach an entry of the shard.
+/// Fsyncs this node's log. Fails unless the log has the shard's entries up to `index`.
 pub(super) async fn sync_here(node: &ClusterNode, shard: &Shard, index: u64) -> Result<(), MigrationError> {
     if shard.status().untrusted || node.log.view(shard.id()).last_index().is_none_or(|last| last.0 < index) {
         return Err(MigrationError::EntryMayBeLost);

@@ -1,4 +1,4 @@
-//! The errors of migrations.
+//! Migration errors.
 
 use std::io;
 
@@ -10,27 +10,22 @@ use crate::codec::DecodeError;
 use crate::level::Level;
 use crate::storage::StorageError;
 
-/// Why the ring does not assign slots to a shard.
+/// Why slots could not be assigned to a shard.
 #[derive(Debug, thiserror::Error)]
 pub enum AssignError {
-    /// The feature level is too low.
     #[error("slot migration needs feature level {0}")]
     NeedsLevel(Level),
-    /// The change kept conflicting with others.
     #[error("the metadata keeps changing concurrently")]
     Contended,
-    /// A request to the metadata or to another node failed.
     #[error(transparent)]
     Node(#[from] NodeError),
-    /// The ring refused the assignment.
     #[error(transparent)]
     Ring(#[from] RingError),
-    /// Encoding, decoding or a file operation failed.
     #[error(transparent)]
     Io(#[from] io::Error),
 }
 
-/// Why a step of a migration has failed, at its source or at its target.
+/// Why a migration step failed, on the source or the target.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::cluster) enum MigrationError {
     #[error("the metadata leader has changed")]

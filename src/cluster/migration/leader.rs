@@ -1,4 +1,4 @@
-//! A shard's leader for one term, and the rounds in which it does its work.
+//! A shard's leader for one term, and the loop in which it runs each migration job.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -12,10 +12,9 @@ use crate::cluster::node::ClusterNode;
 use crate::shard::Shard;
 use crate::shard::slots::{Answer, Step};
 
-/// Pause after a round that has failed, and between two rounds of work that is not done.
+/// The delay after a failed round, and the longest delay after one that left work to do.
 const RETRY: Duration = Duration::from_millis(250);
 
-/// A shard's leader in one term.
 pub(super) struct Leader {
     pub(super) node: Arc<ClusterNode>,
     pub(super) shard: Arc<Shard>,
@@ -23,7 +22,7 @@ pub(super) struct Leader {
 }
 
 impl Leader {
-    /// Proposes a step to the shard, and waits for its answer.
+    /// Proposes a step to the shard, and waits for its result.
     pub(super) async fn take_step(&self, step: Step) -> Result<Answer, MigrationError> {
         let answer = self.shard.take_step(self.term, &step, &[]).await;
         answer.ok_or(MigrationError::StepOutcomeUnknown)
@@ -34,12 +33,12 @@ impl Drop for Leader {
     fn drop(&mut self) {
         self.forget_failures(|_| false);
         self.node.migration.migrating.lock().remove(&self.shard.id());
-        // It may lead again already.
+        // Wake the controller, because this node may already lead the shard again.
         self.node.closed.changed.notify_one();
     }
 }
 
-/// The rounds of one kind of work. There is another whenever the holdings or the metadata change.
+/// Schedules the rounds of one job. A new round starts whenever the holdings or the metadata change.
 pub(super) struct Rounds<'a> {
     leader: &'a Leader,
     what: &'static str,
@@ -49,15 +48,15 @@ pub(super) struct Rounds<'a> {
 }
 
 impl<'a> Rounds<'a> {
-    /// `what` names the work in the log.
+    /// `what` names the job in log messages.
     pub(super) fn new(leader: &'a Leader, what: &'static str) -> Self {
         let metadata = leader.node.metadata().expect("the metadata have named the shard").watch();
         Self { leader, what, metadata, holdings: leader.shard.slots.holdings_changed(), last_trouble: None }
     }
 
-    /// Begins a round, and returns the metadata for it.
+    /// Starts a round, and returns the metadata to use for it.
     pub(super) async fn begin(&mut self) -> Arc<ClusterState> {
-        // With its lease a leader has applied all that its predecessors have written.
+        // Wait for the lease, which implies that this leader has applied all entries of its predecessors.
         while !self.leader.shard.leads() {
             tokio::time::sleep(crate::limits::FORWARD_RETRY).await;
         }
@@ -65,7 +64,7 @@ impl<'a> Rounds<'a> {
         Arc::clone(&self.metadata.borrow_and_update())
     }
 
-    /// Ends a round, which says whether the work is done for now, and waits until the next is due.
+    /// Ends a round and waits until the next is due. `Ok(true)` means that no work is left for now.
     pub(super) async fn end(&mut self, outcome: Result<bool, impl Display>) {
         let outcome = outcome.map_err(|why| why.to_string());
         let Self { leader, what, metadata, holdings, last_trouble } = self;

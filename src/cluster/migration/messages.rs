@@ -1,8 +1,8 @@
-//! The messages of migrations on the bus. The frame's group is the shard that a message concerns.
+//! The bus messages of migrations. The frame's group is the shard that a message concerns.
 //!
 //! ```text
-//! request = length varint | a `Message`, encoded by `codec` | data
-//! answer  = a `Reply`, encoded by `codec`
+//! request  = length varint | a `Message`, encoded by `codec` | data
+//! response = a `Reply`, encoded by `codec`
 //! ```
 
 use std::time::Duration;
@@ -21,41 +21,44 @@ use crate::shard::slots::{Answer, MigrationId, Step};
 use crate::storage::digest::Digest;
 use crate::types::{NodeId, ShardId, SlotSet};
 
-/// How long an answer may take. Clients wait meanwhile if the slots are frozen for the hand-over.
+/// The response timeout. It is short because clients wait while the slots are frozen for the hand-over.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
-/// The same for a part of the copy, for which no client waits. By then the target has declined a migration that sends nothing.
+/// The timeout for a part of the copy, for which no client waits. After this long without a part, the target declines
+/// the migration anyway.
 const COPY_TIMEOUT: Duration = Duration::from_secs(30);
-/// A second more is allowed for so many bytes of a request.
+/// The timeout grows by one second for this many bytes of data.
 const SLOWEST_BYTES_PER_SECOND: u64 = 4 << 20;
-/// The most nodes through which a message is relayed, one after the other.
+/// The most nodes that are tried as relays for a message.
 const RELAYS_MAX: usize = 2;
 
-/// What is asked. Times are Unix times in milliseconds.
+/// A request. Times are Unix times in milliseconds.
 #[derive(Clone, Debug, Encode, Decode)]
 pub(super) enum Message {
-    /// To the target's leader: take this step with the request's data, once your time has reached that of the source.
+    /// To the target's leader: apply this step with the request's data, once the target's time has reached
+    /// `not_before_ms`.
     Step { step: Step, not_before_ms: i64 },
-    /// To the target's leader: the hand-over begins at this time of the source.
+    /// To the target's leader: the hand-over is starting, and the source's time is `now_ms`.
     Announce { id: MigrationId, now_ms: i64 },
-    /// To the target's leader: what is the digest of these slots at this time?
+    /// To the target's leader: return the digest of these slots as of `now_ms`.
     Digest { slots: SlotSet, now_ms: i64 },
-    /// To a replica: have your log on disk up to this entry.
+    /// To a replica: fsync the log up to this entry.
     Sync { index: u64 },
-    /// To the metadata's leader: the shard owns these slots.
+    /// To the metadata leader: record that the shard owns these slots.
     Claim(Claims),
-    /// To any node: the data are a request for this other node, which the sender cannot reach. Needs feature level 5.
+    /// To any node: forward the request in the data to this node, which the sender cannot reach. Requires feature level
+    /// 5.
     Relay(NodeId),
-    /// To a replica of the target: a question about room. Needs feature level 5.
+    /// To a replica of the target: a request about space. Requires feature level 5.
     Room(Question),
 }
 
 impl Message {
-    /// A step for which the time does not matter.
+    /// Wraps a step that has no time constraint.
     pub(super) fn step(step: Step) -> Self {
         Self::Step { step, not_before_ms: i64::MIN }
     }
 
-    /// Reads a request: the message and its data.
+    /// Decodes a request into its message and data.
     pub(super) fn read(request: &[u8]) -> Result<(Self, &[u8]), MigrationError> {
         let mut reader = Reader::new(request, "migration message");
         let message = reader.sized()?;
@@ -63,20 +66,19 @@ impl Message {
     }
 }
 
-/// What is answered.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(super) enum Reply {
     Answer(Answer),
     Digest(Digest),
-    /// Nothing was done. The leader, if it is known.
+    /// Nothing was executed. Holds the leader, if known.
     NotLeader(Option<NodeId>),
-    /// To a [`Message::Relay`]: the request was not sent.
+    /// The request, or a [`Message::Relay`] of it, could not be sent.
     Unreachable,
     Admission(Admission),
 }
 
-/// Sends a message to another node, through a third one if the link is cut. Otherwise slots that are given would have no owner
-/// until the link is repaired, although both shards have a majority.
+/// Sends a message to another node, through a third node if the link is broken. Without relaying, given slots would
+/// have no owner until the link is repaired, even though both shards have a quorum.
 pub(super) async fn send(
     node: &ClusterNode,
     (to, shard): (NodeId, ShardId),
@@ -97,13 +99,13 @@ pub(super) async fn send(
     Ok(Reply::NotLeader(None))
 }
 
-/// Passes the request of a [`Message::Relay`] on.
+/// Forwards the request in a [`Message::Relay`].
 pub(super) async fn relay(node: &ClusterNode, to: (NodeId, ShardId), request: &[u8]) -> Result<Reply, MigrationError> {
     call(node, to, Class::Forward, Vec::new(), Bytes::copy_from_slice(request)).await
 }
 
-/// The nodes to which a message for `to` is sent, until one is sent on. A link that drops everything fails no call at once, but
-/// `to` then misses its signs of life.
+/// Returns the nodes to try, in order, to get a message to `to`. Relays come first if `to` has stopped responding to
+/// polls, because calls over a link that drops all packets do not fail quickly.
 fn first_hops(node: &ClusterNode, to: NodeId) -> Vec<NodeId> {
     let Some(state) = node.state().filter(|_| Level::INTEGRITY.is_in_force()) else { return vec![to] };
     let away = node.peers.away();

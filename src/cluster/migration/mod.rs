@@ -1,16 +1,15 @@
 //! Migrates slots between shards while clients keep working. See `docs/internals/migration.md`.
 //!
-//! The leader of each shard does three things for as long as its term lasts. It remembers nothing that its successor would need.
+//! For as long as its term lasts, each shard's leader runs three jobs. It keeps no state that a successor would need.
 //!
-//! | file | what it does |
-//! |---|---|
-//! | `source` | migrates the slots that the ring wants elsewhere; `settling` closes migrations, also those of an earlier leader |
-//! | `claims` | writes the shard's claims into the metadata |
-//! | `cleanup` | declines arrivals that stand still, and removes the keys of leftover slots |
+//! - `source` migrates the slots that the ring assigns elsewhere. `reservation` limits each migration to the space on
+//!   the target's nodes, `pace` sizes the parts of the catch-up, and `settling` closes migrations, including those of
+//!   earlier leaders.
+//! - `claims` writes the shard's claims to the metadata.
+//! - `cleanup` declines stalled incoming migrations, and deletes the keys of leftover slots.
 //!
-//! `leader` has what they share. `target` answers the `messages` of sources. `durable` has a majority sync a step.
-//! `delays` tells why a migration is held up, and withdraws it. `pace` sizes the parts of a catch-up.
-//! `reservation` sizes a migration by the room on the target's nodes. `source::planted` has the faulty hand-overs of tests.
+//! On the receiving side, `target` handles the sources' `messages`. `durable` syncs a step on a majority before the
+//! other shard acts on it. `delays` reports migrations that keep failing, and withdraws them.
 
 mod claims;
 mod cleanup;
@@ -42,10 +41,8 @@ use crate::runtime;
 use crate::types::{ShardId, SlotSet};
 
 impl ClusterNode {
-    /// Has the ring want slots with a shard. They migrate afterwards, or are withdrawn as the balancer's wishes are.
-    ///
-    /// # Errors
-    /// When the ring refuses, or the metadata cannot be changed.
+    /// Assigns slots to a shard in the ring. They then migrate, or are withdrawn after repeated failures, like the
+    /// balancer's migrations.
     pub async fn want_slots(&self, slots: &SlotSet, shard: ShardId) -> Result<(), AssignError> {
         let deadline = tokio::time::Instant::now() + messages::TIMEOUT;
         while tokio::time::Instant::now() < deadline {
@@ -64,15 +61,14 @@ impl ClusterNode {
     }
 }
 
-/// Answers the other nodes.
 pub(super) fn serve(node: &Arc<ClusterNode>) {
     target::serve(node);
     delays::serve(node);
 }
 
-/// Starts the work of the leader for each shard that this node has begun to lead.
+/// Starts the migration jobs for each shard that this node has begun to lead.
 pub(super) fn follow(node: &Arc<ClusterNode>, state: &ClusterState) {
-    // Until the ring changes every slot is with its first owner.
+    // There is nothing to do until the ring first changes.
     if !Level::SLOTS.is_in_force() || (state.ring == state.first_ring && state.claims.is_empty() && is_quiet(node)) {
         return;
     }

@@ -1,10 +1,11 @@
-//! The size of parts during a catch-up, and its end.
+//! Sizes the parts of a catch-up, and decides when it ends.
 //!
-//! The *lag* is the captured writes that are not sent yet. Parts go one at a time, so small ones cost round trips. The target executes
-//! a part under its lock, so large ones hold up its clients. Parts are as small as they can be while the lag shrinks well.
+//! The *lag* is the size of the captured writes that have not been sent yet. Parts are sent one at a time, so small
+//! parts cost round trips. The target executes a part under its lock, so large parts delay its clients. Parts are
+//! therefore kept as small as possible while the lag still shrinks at a good rate.
 //!
-//! A period in which the largest parts hardly shrink the lag is a *stall*. With each stall the hand-over may begin with more lag,
-//! which makes its freeze longer. Many stalls without a new lowest lag end the attempt.
+//! A *stall* is a period in which full-size parts barely reduce the lag. Each stall raises the lag at which the
+//! hand-over may start, which lengthens its freeze. Too many stalls without a new minimum lag abort the attempt.
 
 use std::time::Duration;
 
@@ -13,22 +14,23 @@ use tokio::time::Instant;
 use crate::limits::{HANDOVER_LAG_BYTES, HANDOVER_LAG_MAX_BYTES, MIGRATION_PART_ARGS, MIGRATION_SMALL_PART_ARGS};
 
 const PERIOD: Duration = Duration::from_secs(1);
-/// The lag shrinks well if it does so by this share of what a period has sent.
+/// A period makes good progress if the lag shrinks by at least this percentage of the bytes sent.
 const GOOD_GAIN_PERCENT: usize = 20;
-/// With less it hardly shrinks.
+/// Below this percentage, a period counts as making almost no progress.
 const LEAST_GAIN_PERCENT: usize = 5;
-/// Parts grow to twice their size and shrink to this share of it. So they are too small in few periods.
+/// Parts grow by doubling, but shrink only to this percentage of their size, so that few periods use parts that are too
+/// small.
 const SMALLER_PART_PERCENT: usize = 88;
 const STALLS_MAX: u32 = 20;
 
-/// What follows a part.
+/// What to do after a part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Progress {
-    /// The hand-over.
+    /// Start the hand-over.
     CaughtUp,
-    /// Another part.
+    /// Send another part.
     Behind,
-    /// The end of the attempt.
+    /// Abort the attempt.
     Hopeless,
 }
 
@@ -38,14 +40,13 @@ struct Period {
     sent_bytes: usize,
 }
 
-/// The pace of one catch-up.
 pub(super) struct Pace {
     part_args: usize,
     part_args_min: usize,
-    /// The first part begins the first.
+    /// `None` until the first part is sent.
     period: Option<Period>,
     lowest_lag_bytes: usize,
-    /// Since the lowest lag.
+    /// The stalls since the lag last reached a new minimum.
     stalls: u32,
 }
 
@@ -55,14 +56,15 @@ impl Pace {
         Self { part_args, part_args_min: part_args, period: None, lowest_lag_bytes: usize::MAX, stalls: 0 }
     }
 
-    /// The arguments at which the next part is closed.
+    /// Returns the number of arguments at which the next part is closed.
     pub(super) fn part_args(&self) -> usize {
         self.part_args
     }
 
-    /// Notes a part that is about to be sent, and the lag that it leaves.
+    /// Records a part of `bytes` that is about to be sent, and the lag that remains after it.
     pub(super) fn note_part(&mut self, bytes: usize, lag_bytes: usize, now: Instant) -> Progress {
-        // A slot that is written as fast as a shard can execute has no other chance than its first small lag.
+        // Accept a small initial lag at once. It is the only chance for a slot that is written as fast as a shard can
+        // execute.
         if lag_bytes == 0 || (self.period.is_none() && lag_bytes <= HANDOVER_LAG_BYTES) {
             return Progress::CaughtUp;
         }
@@ -106,7 +108,7 @@ mod tests {
 
     const ARG_BYTES: usize = 12;
     const EXECUTION_OF_ARG: Duration = Duration::from_micros(2);
-    /// Arguments a second: of 30,000 HSETs, and the most that a target takes if a round trip lasts a millisecond.
+    /// Arguments per second: the rate of 30,000 HSETs, and the most that a target can take with a round trip of 1 ms.
     const USUAL: u32 = 120_000;
     const CAPACITY: u32 = 489_000;
 
@@ -116,7 +118,7 @@ mod tests {
         part_args: Vec<usize>,
     }
 
-    /// Plays a catch-up. `rate` gives the arguments that clients write in each of its seconds.
+    /// Simulates a catch-up. `rate` returns the number of arguments that clients write in a given second.
     fn catch_up(mut pace: Pace, mut lag_bytes: usize, round_trip_ms: u64, rate: impl Fn(u64) -> u32) -> Outcome {
         let (begun, mut passed, mut part_args) = (Instant::now(), Duration::ZERO, Vec::new());
         while passed < Duration::from_secs(1000) {
@@ -148,7 +150,7 @@ mod tests {
         for round_trip_ms in [6, 11, 30, 60] {
             let outcome = catch_up(Pace::new(true), 100 << 20, round_trip_ms, |_| USUAL);
             assert_eq!(outcome.end, (Progress::CaughtUp, 0), "{round_trip_ms} ms");
-            // The lag is 73 s of writes. A good gain clears it in four times as long.
+            // The lag is 73 s of writes. At a good rate of progress, it clears in at most four times as long.
             assert!(outcome.seconds <= 4 * 73, "{round_trip_ms} ms: {} s", outcome.seconds);
         }
     }

@@ -1,4 +1,4 @@
-//! A source reserves room on every replica of its target, and migrates as many slots as fit in it.
+//! Reserves space on every replica of a migration's target, and limits the migration to the slots that fit.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,14 +22,14 @@ use crate::raft::FsyncPolicy;
 use crate::runtime::{join_all, spawn_on};
 use crate::types::{NodeId, ShardId, Slot, SlotSet};
 
-/// The nodes are asked again when this fraction of the least spare room has been sent.
+/// The nodes are checked again after sending the smallest spare space divided by this.
 const CHECK_DIVISOR: u64 = 8;
-/// Or after this many bytes, if that is less: clients use room too.
+/// The most bytes sent between checks, because clients use up space too.
 const CHECK_MAX_BYTES: u64 = 16 << 20;
-/// How long a node is waited for that has missed its last sign of life.
+/// The timeout for a node that has missed its last poll.
 const AWAY_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The reason why a migration cannot begin or go on.
+/// Why a migration cannot start or continue.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum NoRoom {
     #[error("waiting for other migrations to release their reserved space")]
@@ -40,39 +40,40 @@ pub(super) enum NoRoom {
     Unanswered { node: String, why: MigrationError },
 }
 
-/// Room for one migration. It is released when it is dropped.
+/// The space reserved for one migration. Released on drop.
 pub(super) struct Reservation {
     node: Arc<ClusterNode>,
     target: ShardId,
     ticket: u64,
-    /// The nodes that have granted it, or may have.
+    /// The nodes that have granted the reservation, or may have.
     holders: Vec<NodeId>,
     space: Space,
-    /// The size of the slots, as the engines estimate it.
+    /// The engines' estimate of the slots' size.
     estimated_bytes: u64,
     sent_bytes: u64,
     next_check_bytes: u64,
 }
 
-/// The first slots of a migration.
+/// The size of a migration's slots up to and including `last`.
 struct Prefix {
     last: Slot,
     estimated_bytes: u64,
-    /// What each replica of the target needs for them.
+    /// The space that each replica of the target needs for them.
     needed: Space,
 }
 
-/// All prefixes of some slots, whose sizes are taken to be `error_factor` times the estimate.
+/// Returns every prefix of `slots`. The space needed is multiplied by `error_factor`.
 fn prefixes(leader: &Leader, slots: &SlotSet, error_factor: u64) -> Vec<Prefix> {
-    // The data pass through the target's log. Those of the hash engine then go into a snapshot; rows go into the engine, which
-    // needs as much again to rewrite its files.
+    // The data passes through the target's log. Hash data then goes into a snapshot. Rows go into the engine, which
+    // needs as much space again to rewrite its files.
     let hash_copies = if leader.node.log.policy() == FsyncPolicy::Memory { 0 } else { 2 };
     let (store, mut hash_bytes, mut all_bytes) = (leader.shard.replica(), 0, 0);
     let index_bytes = leader.shard.search.summary().bytes / store.owned().len().max(1) as u64;
     let prefix = |(index, last): (usize, Slot)| {
         let (memory_bytes, mut bytes) = (store.slot_memory_bytes(last), store.slot_usage(last).bytes);
-        // The estimate divides the files among the keys that are left, so a source's last slot would seem as large as all were
-        // together. Too high an estimate only shortens a migration, except that of its first slot.
+        // Sample the first slot. The estimate divides the engine's files among the remaining keys, so a source's last
+        // slot would seem as large as all its former slots together. An overestimate of a later slot only shortens the
+        // migration, but one of the first slot blocks it.
         if index == 0 && bytes > memory_bytes {
             let sampled = crate::runtime::block_in_place(|| store.sample_slot_row_bytes(last));
             bytes = sampled.map_or(bytes, |row_bytes| bytes.min(memory_bytes + row_bytes));
@@ -87,7 +88,8 @@ fn prefixes(leader: &Leader, slots: &SlotSet, error_factor: u64) -> Vec<Prefix> 
 }
 
 impl Reservation {
-    /// Reserves room for a prefix of `slots`, and returns the slots that fit. Until all nodes support reservations, all slots fit.
+    /// Reserves space for a prefix of `slots`, and returns the slots that fit. Until all nodes support reservations,
+    /// all slots are assumed to fit.
     pub(super) async fn make(
         leader: &Leader,
         state: &ClusterState,
@@ -108,7 +110,7 @@ impl Reservation {
         let Some(first) = prefixes.first().filter(|_| Level::INTEGRITY.is_in_force()) else {
             return Ok((reservation, slots));
         };
-        // All sources ask in the same order, so that no two wait for each other.
+        // All sources ask the nodes in the same order, to avoid deadlock.
         let mut holders = state.holders(target);
         holders.cold_sort();
         holders.retain(|holder| state.details(*holder).suspect_since_ms.is_none());
@@ -140,7 +142,7 @@ impl Reservation {
         Ok((reservation, fitting.iter().map(|prefix| prefix.last).collect()))
     }
 
-    /// Notes data that are about to be sent, and asks now and then whether the nodes still have room.
+    /// Accounts for data that is about to be sent, and periodically checks that the nodes still have space.
     pub(super) async fn spend(&mut self, bytes: usize) -> Result<(), NoRoom> {
         self.sent_bytes += bytes as u64;
         if self.sent_bytes < self.next_check_bytes {
@@ -149,7 +151,7 @@ impl Reservation {
         let asking = self.holders.iter().map(|it| ask(&self.node, (*it, self.target), Question::Check(self.space)));
         let answers = join_all(asking).await;
         self.next_check_bytes = self.sent_bytes + CHECK_MAX_BYTES;
-        // The estimate knows nothing of a key that is much larger than the others.
+        // The estimate misses keys that are much larger than the rest, so take the bytes sent into account.
         let needed = self.space.zip(Space::disk(self.disk_copies() * self.sent_bytes), u64::max);
         for (holder, answer) in self.holders.clone().into_iter().zip(answers) {
             match answer {
@@ -157,7 +159,7 @@ impl Reservation {
                 Ok(Some((_, spare))) => {
                     return Err(NoRoom::Lacks { node: address(&self.node, holder), needed, spare });
                 }
-                // A node that has failed meanwhile does not stop a migration.
+                // A node that has failed in the meantime does not stop the migration.
                 Ok(None) | Err(NoRoom::Unanswered { .. }) => {}
                 Err(NoRoom::Lacks { node, spare, .. }) => return Err(NoRoom::Lacks { node, needed, spare }),
                 Err(busy) => return Err(busy),
@@ -166,12 +168,12 @@ impl Reservation {
         Ok(())
     }
 
-    /// How many times the estimated size has been sent, once at least.
+    /// Returns the ratio of the bytes sent to the estimate, rounded down but at least 1.
     pub(super) fn error_factor(&self) -> u64 {
         self.sent_bytes.checked_div(self.estimated_bytes).unwrap_or(0).max(1)
     }
 
-    /// A part is in the log at once, and soon also in a snapshot or an engine.
+    /// Returns the number of copies of a part on disk: one in the log, and soon another in a snapshot or an engine.
     fn disk_copies(&self) -> u64 {
         if self.space.disk_bytes > 0 { 2 } else { 0 }
     }
@@ -187,7 +189,7 @@ impl Drop for Reservation {
     fn drop(&mut self) {
         for &holder in &self.holders {
             let (node, to, release) = (Arc::clone(&self.node), (holder, self.target), Question::Release(self.ticket));
-            // A release that is lost is made up for by the source's next request, or by time.
+            // If the release is lost, the source's next request or a timeout frees the reservation.
             spawn_on(&self.node.workers, async move { drop(ask(&node, to, release).await) });
         }
     }
@@ -197,7 +199,8 @@ fn address(node: &ClusterNode, holder: NodeId) -> String {
     node.state().map(|state| state.address(holder)).unwrap_or_default()
 }
 
-/// Returns the granted room and the node's spare room; `None` if the node is down, which must not hold migrations up.
+/// Returns the granted space and the node's spare space. Returns `None` if the node is down, which must not delay
+/// migrations.
 async fn ask(
     node: &Arc<ClusterNode>,
     (holder, target): (NodeId, ShardId),

@@ -1,4 +1,4 @@
-//! Closes a migration at its source: the slots are released permanently, or the source owns them again.
+//! Closes a migration on its source: the source either releases the slots permanently or owns them again.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::level::Level;
 use crate::shard::slots::{Answer, Claim, Migration, Step};
 use crate::types::{ShardId, SlotSet};
 
-/// Asks the target for its final decision on a migration, and closes the migration if the slots were given.
+/// Asks the target for its final decision on a migration, and closes the migration accordingly.
 pub(super) async fn settle(leader: &Leader, target: ShardId, migration: &Migration) -> Result<(), MigrationError> {
     settle_with(leader, target, migration, ask_target(leader, target, migration)).await
 }
@@ -31,7 +31,7 @@ pub(super) async fn ask_target(
     send_to_leader(&leader.node, target, Class::Forward, &settle, Bytes::new()).await
 }
 
-/// Settles a migration by the reply that `asking` yields. It is not polled if the target is retired.
+/// Settles a migration based on the reply from `asking`, which is not polled if the target is retired.
 pub(super) async fn settle_with(
     leader: &Leader,
     target: ShardId,
@@ -44,7 +44,7 @@ pub(super) async fn settle_with(
         && let state = node.current_state().await?
         && is_gone(&state)
     {
-        // A shard is retired only when the slots that it has passed on are claimed.
+        // A shard is retired only after the slots that it passed on are claimed, so the claims give the answer.
         is_claimed(&state, migration)
     } else {
         match asking.await? {
@@ -60,8 +60,9 @@ pub(super) async fn settle_with(
     }
 }
 
-/// Closes a migration of which the target knows nothing. After an accepted loss of its log, the target may have forgotten that it
-/// took the slots and passed some on. Those stay with their new owner, which has acknowledged writes to them.
+/// Closes a migration that the target says it did not take. After an accepted loss of its log, the target may have
+/// forgotten that it took the slots and passed some on. Those stay with their new owner, which has acknowledged writes
+/// to them.
 async fn take_back(leader: &Leader, target: ShardId, migration: &Migration) -> Result<(), MigrationError> {
     let id = migration.id;
     let mut step = Step::Close { target, id, is_taken: false };
@@ -82,7 +83,7 @@ async fn take_back(leader: &Leader, target: ShardId, migration: &Migration) -> R
             step = if Level::INTEGRITY.is_in_force() {
                 Step::Reclaim { target, id, passed_on }
             } else {
-                // Older builds close a migration as a whole. The target adopts the other slots empty.
+                // Older builds can only close a migration as a whole. The target then adopts the other slots empty.
                 Step::Close { target, id, is_taken: is_claimed(&state, migration) }
             };
         }
@@ -90,12 +91,13 @@ async fn take_back(leader: &Leader, target: ShardId, migration: &Migration) -> R
     leader.take_step(step).await.map(drop)
 }
 
-/// Whether the metadata knows that the slots were taken.
+/// Returns whether the metadata records that the slots were taken.
 fn is_claimed(state: &ClusterState, migration: &Migration) -> bool {
     migration.slots.iter().all(|slot| state.owners.claim(slot).is_some_and(|it| it.generation >= migration.generation))
 }
 
-/// Closes a migration that was taken. Until the metadata records that, the target could lose its `Take` unnoticed.
+/// Closes a migration that the target has taken, once the metadata records the claim. Until then, the target could lose
+/// its `Take` unnoticed.
 pub(super) async fn close_when_claimed(
     leader: &Leader,
     target: ShardId,

@@ -1,7 +1,7 @@
-//! The driver: the leader of a source migrates the slots that the ring wants elsewhere, some at a time.
+//! The source side: a shard's leader migrates the slots that the ring assigns elsewhere, some at a time.
 //!
-//! No part is sent twice. A reply that is lost before `Give` ends the attempt, and the next one starts from the beginning. After
-//! `Give` only the target's reply to `Settle` brings the slots back, however long that takes.
+//! No part is sent twice. A reply that is lost before `Give` aborts the attempt, and the next attempt starts over.
+//! After `Give`, only the target's reply to `Settle` can return the slots to the source, however long that takes.
 
 mod planted;
 
@@ -43,16 +43,16 @@ pub(super) async fn migrate_forever(leader: &Leader) {
 
 struct Driver<'a> {
     leader: &'a Leader,
-    /// The most slots of the next migration.
+    /// The most slots in the next migration.
     slots_max: usize,
-    /// Slots are taken to be so many times their estimated size. Compressed rows are larger in the target's log.
+    /// Multiplies the slots' estimated size. Compressed rows take more space in the target's log.
     error_factor: u64,
-    /// Targets have their turns, so that one which cannot be reached holds up no other.
+    /// Targets are served round-robin, so that an unreachable one does not block the others.
     last_target: ShardId,
 }
 
 impl Driver<'_> {
-    /// Closes open migrations and migrates some slots. Returns whether no work is left.
+    /// Closes open migrations and migrates some slots. Returns `true` if no work is left.
     async fn work(&mut self, state: &ClusterState) -> Result<bool, RoundError> {
         let Leader { node, shard, .. } = self.leader;
         let mut settled = Ok(());
@@ -77,13 +77,13 @@ impl Driver<'_> {
             self.leader.note_failure(target, &MigrationError::SourceChangesKeyspaces);
             return Ok(false);
         };
-        // An old ring would send slots back to where they have come from.
+        // Use the current metadata: a stale ring would send slots back to where they came from.
         let state = node.current_state().await.map_err(MigrationError::from)?;
         let Some((target, slots)) = self.choose(&state) else { return Ok(false) };
         self.last_target = target;
         let outcome = match Reservation::make(self.leader, &state, (target, slots), self.error_factor).await {
             Ok((reservation, slots)) => self.attempt(target, slots, keyspaces, reservation).await,
-            // Taking turns is no failure.
+            // Waiting for other migrations does not count as a failure.
             Err(NoRoom::Busy) => {
                 self.leader.clear_failure(target);
                 return Ok(false);
@@ -105,7 +105,7 @@ impl Driver<'_> {
         }
     }
 
-    /// Migrates slots, and learns from the outcome how many the next attempt should have.
+    /// Migrates slots, and adjusts the size of the next attempt based on the outcome.
     async fn attempt(
         &mut self,
         target: ShardId,
@@ -133,7 +133,7 @@ impl Driver<'_> {
         outcome
     }
 
-    /// The next target, and some of the slots that the ring wants there.
+    /// Returns the next target, and some of the slots that the ring assigns to it.
     fn choose(&self, state: &ClusterState) -> Option<(ShardId, SlotSet)> {
         let shard = &self.leader.shard;
         if is_halted(state) {
@@ -155,12 +155,11 @@ impl Driver<'_> {
     }
 }
 
-/// Whether no migration may begin. An import holds the time of all shards.
+/// Returns whether new migrations are blocked. An import blocks them because it freezes the time of all shards.
 fn is_halted(state: &ClusterState) -> bool {
     state.is_paused || state.import.is_some()
 }
 
-/// The reason why an attempt has failed.
 #[derive(Debug, thiserror::Error)]
 enum Failure {
     #[error(transparent)]
@@ -171,7 +170,6 @@ enum Failure {
     Step(#[from] MigrationError),
 }
 
-/// The reason why a round has failed.
 #[derive(Debug, thiserror::Error)]
 enum RoundError {
     #[error("to shard {}: {failure}", target.0)]
@@ -203,10 +201,11 @@ async fn migrate(
     }
 }
 
-/// Has the target expect slots.
+/// Opens a migration by sending `Expect` to the target.
 async fn open(leader: &Leader, target: ShardId, slots: SlotSet, keyspaces: &[u8]) -> Result<Migration, MigrationError> {
     let Leader { node, shard, .. } = leader;
-    // The generation in between is left to an earlier source that takes the slots back, so that its claim loses to this one.
+    // Skip one generation. An earlier source that takes the slots back uses the skipped one, so that its claim loses to
+    // this one.
     let skipped = u64::from(Level::INTEGRITY.is_in_force());
     let (source, generation) = (shard.id(), shard.slots.holdings().next_generation(&slots) + skipped);
     let expect = Message::step(Step::Expect { source, slots: slots.clone(), generation });
@@ -241,12 +240,12 @@ struct Attempt<'a> {
     migration: &'a Migration,
     reservation: &'a mut Reservation,
     copy: SlotCopy,
-    /// The parts that the target has executed.
+    /// The number of parts that the target has executed.
     parts: u64,
 }
 
 impl<'a> Attempt<'a> {
-    /// Begins the copy, unless the shard's keyspaces differ from those that the target was told.
+    /// Starts the copy. Fails if the shard's keyspaces differ from those sent to the target.
     fn begin(
         leader: &'a Leader,
         target: ShardId,
@@ -273,9 +272,9 @@ impl<'a> Attempt<'a> {
         Ok(())
     }
 
-    /// Sends captured writes until the [`Pace`] lets the hand-over begin.
+    /// Sends captured writes until the [`Pace`] allows the hand-over to start.
     async fn catch_up(&mut self) -> Result<(), Failure> {
-        // The sync during the hand-over then has little to write.
+        // Sync now, so that the sync during the hand-over has little to write.
         durable::sync_majority(&self.leader.node, &self.leader.shard).await?;
         let mut pace = Pace::new(self.leader.shard.keyspaces.has_row_engines());
         loop {
@@ -292,7 +291,7 @@ impl<'a> Attempt<'a> {
         }
     }
 
-    /// Announces the hand-over, and sends the writes that were captured until then.
+    /// Announces the hand-over, and sends the writes captured so far.
     async fn announce(&mut self) -> Result<(), Failure> {
         let shard = &self.leader.shard;
         let announce = Message::Announce { id: self.migration.id, now_ms: shard.time.of_entry(clock::now()).0 };
@@ -308,7 +307,7 @@ impl<'a> Attempt<'a> {
         self.leader.take_step(Step::Give { target: self.target, migration: self.migration.clone() }).await
     }
 
-    /// Gives the slots and has the target take them. Nobody serves them in between.
+    /// Gives up the slots and makes the target take them. No shard serves them in between.
     async fn hand_over(&mut self) -> Result<(), Failure> {
         let Leader { node, shard, .. } = self.leader;
         self.announce().await?;
@@ -345,7 +344,7 @@ impl<'a> Attempt<'a> {
         let Leader { node, shard, .. } = self.leader;
         let (slots, stats) = (&self.migration.slots, &node.factory.counters.migrations);
         let theirs = self.ask(&Message::Digest { slots: slots.clone(), now_ms: now.0 }).await?;
-        // A target that has declined the migration meanwhile may have removed keys.
+        // Check that the migration is still open: a target that has declined it may have deleted keys.
         if self.ask(&Message::Announce { id: self.migration.id, now_ms: now.0 }).await? != Reply::Answer(Answer::Done) {
             return Err(MigrationError::Declined);
         }

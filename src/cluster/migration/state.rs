@@ -1,4 +1,4 @@
-//! What a node remembers about the migrations from its shards. Nothing of it outlives the process.
+//! A node's state for the migrations from its shards. None of it is persisted.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -8,14 +8,13 @@ use parking_lot::Mutex;
 use crate::ordered::VecMap;
 use crate::types::ShardId;
 
-/// By source and target, the migrations whose last attempt failed: the time of the first failure in a row, and the reason of
-/// the last.
+/// The migrations whose last attempt failed, by source and target: the time of the first consecutive failure, and the
+/// latest error.
 type Failures = VecMap<(ShardId, ShardId), (Instant, String)>;
 
-/// A node's part in migrations.
 #[derive(Default)]
 pub(in crate::cluster) struct MigrationState {
-    /// The shards for which a task of this node does the leader's part.
+    /// The shards whose migration jobs are running on this node.
     pub(super) migrating: Mutex<BTreeSet<ShardId>>,
     pub(super) failures: Mutex<Failures>,
     /// Held while a shard's claims are written to the metadata.
@@ -23,7 +22,7 @@ pub(in crate::cluster) struct MigrationState {
 }
 
 impl MigrationState {
-    /// A line for the status if migrations have kept failing for `limit`.
+    /// Returns a status line if some migration has kept failing for at least `limit`.
     pub(in crate::cluster) fn describe_overdue(&self, limit: Duration) -> Option<String> {
         let failures = self.failures.lock();
         let overdue: Vec<_> = failures.iter().filter(|(_, (since, _))| since.elapsed() >= limit).collect();

@@ -1,4 +1,4 @@
-//! Answers the messages of migrations, and finds the leader who does.
+//! Handles migration messages, and routes them to the target shard's leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,13 +20,12 @@ use crate::shard::Shard;
 use crate::shard::slots::{Answer, Step, is_of_image};
 use crate::types::{ShardId, UnixMs};
 
-/// How long a shard's leader is looked for.
+/// The timeout for finding a shard's leader.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
-/// How far the source's time may be ahead when a hand-over begins. Clients wait until the target's time has caught up.
-/// Clocks that slew after a step of the wall clocks keep any smaller distance, for ten times the length of the step.
+/// How far the source's time may be ahead when a hand-over starts. Clients wait until the target's time has caught up.
+/// After a wall clock step, the clocks slew, and can differ by less than this for ten times the length of the step.
 const TIME_AHEAD_MAX_MS: i64 = clock::SKEW_MAX_MS;
 
-/// Answers the other nodes.
 pub(super) fn serve(node: &Arc<ClusterNode>) {
     node.bus.serve(
         services::MIGRATION,
@@ -64,7 +63,7 @@ async fn answer(node: &Arc<ClusterNode>, id: ShardId, message: Message, data: &[
             digest.map(Reply::Digest).map_err(MigrationError::from)
         }
         (Message::Step { step, not_before_ms }, Some(shard)) => {
-            // A key that has expired for the source's clients must not live again here.
+            // Wait for the source's time, so that a key that has expired on the source does not reappear here.
             let waiting = async {
                 while let behind_ms @ 1.. = time_behind_ms(shard, not_before_ms) {
                     tokio::time::sleep(Duration::from_millis(behind_ms.unsigned_abs())).await;
@@ -90,10 +89,10 @@ async fn take_step(node: &ClusterNode, shard: &Shard, step: &Step, data: &[u8]) 
         _ => return Err(MigrationError::NotTargetStep),
     };
     if !Level::SLOTS.is_in_force() {
-        // Its entries would have no guards.
+        // Below this level, the shard's log entries have no guards.
         return Err(MigrationError::TargetLevelTooLow);
     }
-    // The reservation bounds what such a split takes.
+    // A split that frees memory may exceed the limits, because its reservation bounds the excess.
     let is_relief = || node.state().is_some_and(|state| state.is_resharding() && state.split_frees_memory());
     if matches!(reached, FailPoint::Expected | FailPoint::LoadApplied)
         && (node.factory.counters.budget.is_full() || shard.space.is_full())
@@ -115,7 +114,7 @@ async fn take_step(node: &ClusterNode, shard: &Shard, step: &Step, data: &[u8]) 
     Ok(answer)
 }
 
-/// Sends a message to the leader of a shard. It is sent again only if it surely had no effect.
+/// Sends a message to a shard's leader. Resends it only if it certainly had no effect.
 pub(super) async fn send_to_leader(
     node: &Arc<ClusterNode>,
     shard: ShardId,

@@ -1,4 +1,4 @@
-//! What a node shows to other nodes, and demands of them, before they talk.
+//! Loads the credentials with which nodes authenticate each other.
 
 use std::net::{SocketAddr, ToSocketAddrs};
 
@@ -7,22 +7,22 @@ use anyhow::Context as _;
 use crate::bus::{Secrets, Tls};
 use crate::settings::{Setting, Settings, cluster_secret};
 
-/// The file in the data directory that has the secret where no setting gives one.
+/// The file in the data directory that holds the secret if no setting provides one.
 const SECRET_FILE: &str = "cluster-secret";
 
-/// What is needed to be let in.
+/// The credentials for the bus.
 pub struct Access {
-    /// Certificates; `None` where nodes do not encrypt.
+    /// `None` if the bus is not encrypted.
     pub tls: Option<Tls>,
-    /// Secrets of the cluster; empty where it has none.
+    /// Empty if the cluster has no secret.
     pub secrets: Secrets,
 }
 
 impl Access {
-    /// Reads the settings and the files that they name.
+    /// Loads the credentials from the settings and the files that they name.
     ///
     /// # Errors
-    /// When a file cannot be used, or when the node would be open to other machines.
+    /// Fails if a file is unusable, or if other machines could use the bus without authentication.
     pub fn load(settings: &Settings) -> anyhow::Result<Self> {
         let access = Self { tls: load_tls(settings)?, secrets: load_secrets(settings)? };
         if settings.bool(Setting::ClusterEnabled) {
@@ -31,10 +31,12 @@ impl Access {
         Ok(access)
     }
 
-    /// Reloads the secrets for a standalone server that becomes a node. `tls` is the configuration that it loaded at startup.
+    /// Reloads the secrets for a standalone server that becomes a node. `tls` is the configuration that it loaded at
+    /// startup.
     ///
     /// # Errors
-    /// When a file cannot be used, or when the bus would be open to other machines or a way around the clients' passwords.
+    /// Fails if a file is unusable, or if an unauthenticated bus would be reachable from other machines or bypass the
+    /// clients' passwords.
     pub fn load_for_conversion(settings: &Settings, tls: Option<Tls>, has_users: bool) -> anyhow::Result<Self> {
         let access = Self { tls, secrets: load_secrets(settings)? };
         anyhow::ensure!(
@@ -50,7 +52,7 @@ impl Access {
         self.tls.is_some() || !self.secrets.is_empty()
     }
 
-    /// Refuses a bus that anybody on another machine could use.
+    /// Fails if the bus is unauthenticated and reachable from other machines.
     fn check_closed(&self, settings: &Settings) -> anyhow::Result<()> {
         if !self.is_guarded() {
             let host = bus_host(settings);
@@ -75,7 +77,7 @@ fn open_to_the_world(host: &str) -> String {
     )
 }
 
-/// The address on which other nodes reach this one: the first one for clients.
+/// Returns the host on which the bus listens: the first `bind` address.
 pub fn bus_host(settings: &Settings) -> String {
     settings.bind_addresses().into_iter().next().map_or_else(|| "0.0.0.0".to_owned(), |address| address.host)
 }
@@ -98,7 +100,7 @@ fn load_secrets(settings: &Settings) -> anyhow::Result<Secrets> {
     Ok(Secrets::new(text.split_whitespace()))
 }
 
-/// How nodes encrypt what they send each other; `None` when they do not.
+/// Loads the bus's TLS configuration, or returns `None` if `tls-cluster` is off.
 pub(crate) fn load_tls(settings: &Settings) -> anyhow::Result<Option<Tls>> {
     if !settings.bool(Setting::TlsCluster) {
         return Ok(None);

@@ -1,8 +1,9 @@
-//! Nodes find each other again after their addresses have changed.
+//! Lets nodes find each other again after their addresses have changed.
 //!
-//! The coordinator writes a new address into the metadata. But the metadata has no leader while a majority cannot be
-//! dialled. So a node also announces its endpoint to the others, and they answer with the addresses at which they reach
-//! everybody else. A wrong address does no harm: the bus checks who answers there.
+//! The coordinator writes new addresses to the metadata, but the metadata group has no leader while a majority is
+//! unreachable. So each node also announces its endpoint to its peers, which respond with the addresses at which they
+//! reach the other nodes. A wrong address is harmless, because the bus checks the identity of the node that responds
+//! there.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, UdpSocket};
@@ -19,19 +20,18 @@ use crate::runtime::join_all;
 use crate::settings::Setting;
 use crate::types::NodeId;
 
-/// The time between two announcements, and the longest wait for an answer.
+/// The interval between announcements, and the timeout for each.
 const ROUND: Duration = Duration::from_secs(1);
 
-/// The answer to an announcement.
+/// The response to an announcement.
 #[derive(Encode, Decode)]
 struct Directory {
-    /// The node that asked was removed from the cluster.
+    /// Whether the announcing node was removed from the cluster.
     is_removed: bool,
-    /// The nodes that the answering one reaches, with the addresses of their buses.
+    /// The nodes that the responder is connected to, with their bus addresses.
     addresses: Vec<(NodeId, String)>,
 }
 
-/// This node's endpoint.
 pub(in crate::cluster) fn endpoint(node: &ClusterNode) -> Endpoint {
     let settings = &node.factory.settings;
     let port = |setting| settings.port(setting);
@@ -48,7 +48,8 @@ pub(in crate::cluster) fn endpoint(node: &ClusterNode) -> Endpoint {
     }
 }
 
-/// The address on which the bus listens. If it listens on all, the one that has taken the recorded one's place.
+/// Returns the IP address on which the bus listens. For a wildcard bind, returns the recorded address if it is still
+/// local, or else the local address that routes to it.
 fn own_ip(node: &ClusterNode) -> Option<IpAddr> {
     let bound = node.bus.local_address().ip();
     if !bound.is_unspecified() {
@@ -58,18 +59,19 @@ fn own_ip(node: &ClusterNode) -> Option<IpAddr> {
     if UdpSocket::bind((recorded.ip(), 0)).is_ok() {
         return Some(recorded.ip());
     }
-    // The kernel chooses the interface for that network. No packet is sent.
+    // Connecting a UDP socket makes the kernel choose the interface for that network. No packet is sent.
     let socket = UdpSocket::bind((bound, 0)).ok()?;
     socket.connect(recorded).ok()?;
     socket.local_addr().ok().map(|address| address.ip().to_canonical())
 }
 
-/// Takes the announcements of other nodes.
+/// Serves the announcements of other nodes.
 pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
     let answer = |node: Arc<ClusterNode>, other: NodeId, endpoint: Endpoint| async move {
         let state = node.state().filter(|_| !node.is_removed()).ok_or(NodeError::NoMetadata)?;
         if let Some(mut record) = state.record_at(other, &endpoint) {
-            // A restarted node's metadata may predate the other's first report, without which no change can be seen.
+            // After a restart, the local metadata may predate the peer's first report, and then has no old endpoint to
+            // compare with. Use the recorded address instead.
             let is_unreported = !node.shared.has_current_settings() && state.details(other).endpoint.is_none();
             if is_unreported && record.host.parse::<IpAddr>().is_ok() {
                 let before = Endpoint { ip: record.host.clone(), bus_port: record.bus_port, ..endpoint.clone() };
@@ -85,8 +87,8 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
     node.bus.serve(services::ANNOUNCE, node.try_handler(answer));
 }
 
-/// Announces this node to every peer once, and then to one in each round. While the metadata has an outdated address
-/// for it, it announces itself to all peers in each round.
+/// Announces this node to every peer once, and then to one peer per round. While the metadata has an outdated address
+/// for this node, announces it to all peers in each round.
 pub(in crate::cluster) async fn announce_forever(node: Weak<ClusterNode>) {
     let mut told = BTreeSet::new();
     for round in 0.. {
@@ -96,7 +98,7 @@ pub(in crate::cluster) async fn announce_forever(node: Weak<ClusterNode>) {
             if state.is_some_and(|state| state.record_at(node.number, &own).as_ref() != state.nodes.get(&node.number)) {
                 told.clear();
             }
-            // A clone must not draw the node's traffic to itself.
+            // Skip unverified peers, so that a clone of a node cannot attract that node's traffic.
             let (mut peers, screen) = (node.bus.known_nodes(), Screen::of(&node.bus));
             peers.retain(|peer| screen.admits(*peer));
             let in_turn = peers.get(round % peers.len().max(1));
@@ -109,7 +111,7 @@ pub(in crate::cluster) async fn announce_forever(node: Weak<ClusterNode>) {
     }
 }
 
-/// Announces this node to a peer, and returns the peer if it has heard.
+/// Announces this node to a peer. Returns the peer if it responded.
 async fn announce(node: &ClusterNode, peer: NodeId, own: &Endpoint) -> Option<NodeId> {
     let asked = tokio::time::timeout(ROUND, node.call(peer, services::ANNOUNCE, own));
     let Directory { is_removed, addresses } = asked.await.ok()?.ok()?;

@@ -4,21 +4,21 @@ use tikv_jemalloc_ctl::{epoch, stats};
 
 use crate::storage::hash;
 
-/// Bytes, by the allocator's statistics.
+/// The allocator's statistics, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct AllocatorUsage {
-    /// Asked for by the program: `used_memory`.
+    /// Requested by the program. Reported as `used_memory`.
     pub allocated: u64,
-    /// In pages with something allocated in them.
+    /// In pages that contain an allocation.
     pub active: u64,
-    /// In pages that are backed by memory.
+    /// In pages that are backed by physical memory.
     pub resident: u64,
-    /// Kept from the operating system for later.
+    /// Address space kept for reuse instead of being returned to the operating system.
     pub retained: u64,
 }
 
-/// The allocator's statistics now; all zero when another allocator is in use. What the hash engine keeps
-/// for records to come does not count as asked for, nor what its snapshots have not written yet.
+/// Returns the allocator's current statistics, or all zeros if another allocator is in use. `allocated` excludes the
+/// hash engine's spare capacity, and the data that its snapshots have yet to write.
 pub fn allocator() -> AllocatorUsage {
     let _ = epoch::advance();
     let allocated = stats::allocated::read().unwrap_or_default();

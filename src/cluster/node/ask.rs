@@ -1,7 +1,8 @@
-//! Small questions between nodes: how the replicas are, and what concerns whole shards. Changes of the metadata come to their leader in
-//! this way too.
+//! Small RPCs between nodes: replica status, operations on whole shards, and metadata transactions for the metadata
+//! leader. Also has the helpers for defining and calling bus services.
 //!
-//! An answer takes only what the node has: itself, its replicas, its metadata. The tasks that ask stand above this file.
+//! The handlers use only the node, its replicas and its metadata. The tasks that send these requests are in higher
+//! layers.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -28,9 +29,7 @@ use crate::storage::Address;
 use crate::storage::digest::digest_slots;
 use crate::types::{Db, NodeId, ShardId};
 
-/// How long an answer may take.
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pause between two attempts to commit a transaction.
 const COMMIT_RETRY: Duration = Duration::from_millis(100);
 
 fn keyspace_status(node: &ClusterNode) -> KeyspaceStatus {
@@ -45,7 +44,7 @@ fn keyspace_status(node: &ClusterNode) -> KeyspaceStatus {
     status
 }
 
-/// How this node's replicas are.
+/// Returns the status of this node's replicas, keyed by group.
 pub(in crate::cluster) fn replicas(node: &ClusterNode) -> BTreeMap<u32, ReplicaStatus> {
     let mut all = BTreeMap::new();
     if let Some(metadata) = node.metadata() {
@@ -63,10 +62,7 @@ pub(in crate::cluster) fn replicas(node: &ClusterNode) -> BTreeMap<u32, ReplicaS
 }
 
 impl ClusterNode {
-    /// Asks another node, or this one.
-    ///
-    /// # Errors
-    /// When the node cannot be reached, or cannot answer.
+    /// Sends a request to a node, which may be this one.
     pub async fn ask(&self, node: NodeId, question: &Question) -> Result<Reply, NodeError> {
         if node == self.number {
             return answer(self, question.clone()).await;
@@ -74,7 +70,7 @@ impl ClusterNode {
         self.call(node, services::ASK, question).await
     }
 
-    /// Asks a service of another node that a [`handler`](Self::handler) answers.
+    /// Calls a service that another node has registered with a [`handler`](Self::handler).
     pub(in crate::cluster) async fn call<Q: Encode, A: Decode<()>>(
         &self,
         peer: impl Into<Target>,
@@ -84,7 +80,7 @@ impl ClusterNode {
         self.call_on(Class::Forward, peer, service, question).await
     }
 
-    /// The same on another connection.
+    /// Like `call`, but on the connection for `class`.
     pub(in crate::cluster) async fn call_on<Q: Encode, A: Decode<()>>(
         &self,
         class: Class,
@@ -97,7 +93,8 @@ impl ClusterNode {
         crate::codec::decode(&answer?).map_err(NodeError::from)
     }
 
-    /// Makes a service of a function that is given this node, the one that asks, and its question. It runs on the workers.
+    /// Wraps a function as a bus service that runs on the worker threads. The function receives this node, the caller's
+    /// ID and the decoded request.
     pub(in crate::cluster) fn handler<Q, A, F>(self: &Arc<Self>, answer: fn(Arc<Self>, NodeId, Q) -> F) -> Handler
     where
         Q: Decode<()> + Send + 'static,
@@ -129,7 +126,8 @@ impl ClusterNode {
         })
     }
 
-    /// Makes a service of a function that is given this node and a frame. It runs on the bus, and does not keep the node alive.
+    /// Wraps a function as a bus service that runs on the bus's threads and receives the raw frame. The service does
+    /// not keep the node alive.
     pub(in crate::cluster) fn frame_handler<F>(
         self: &Arc<Self>,
         answer: impl Fn(Arc<Self>, Incoming) -> F + Send + Sync + 'static,
@@ -144,14 +142,15 @@ impl ClusterNode {
         })
     }
 
-    /// Whether an import forbids the writes that another node sends. That node's metadata may not show the import yet.
+    /// Returns whether a live import forbids writes from `sender`, whose metadata may not show the import yet.
     pub(in crate::cluster) fn import_excludes(&self, sender: NodeId) -> bool {
         self.factory.counters.import.is_held()
             && self.state().is_some_and(|state| state.import.as_ref().is_some_and(|import| import.node != sender))
     }
 
-    /// Commits a transaction, wherever the leader of the metadata is. A transaction for an epoch is safe to repeat: it
-    /// is accepted once. Returns `false` if the epoch is over; an earlier attempt may have ended it.
+    /// Commits a transaction through the metadata leader, retrying until `deadline`. Retrying a transaction with an
+    /// expected epoch is safe, because it is accepted at most once. Returns `false` if the epoch has changed, possibly
+    /// because of an earlier attempt of this same transaction.
     pub(in crate::cluster) async fn commit(
         &self,
         transaction: Transaction,
@@ -181,12 +180,11 @@ impl ClusterNode {
     }
 }
 
-/// Answers the questions of other nodes.
 pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
     node.bus.serve(services::ASK, node.try_handler(|node, _, question| async move { answer(&node, question).await }));
 }
 
-/// Answers a question, unless it makes no sense here or fails.
+/// Executes a request locally.
 async fn answer(node: &ClusterNode, question: Question) -> Result<Reply, NodeError> {
     let number = match &question {
         Question::Replicas => return Ok(Reply::Replicas(replicas(node))),
@@ -194,7 +192,7 @@ async fn answer(node: &ClusterNode, question: Question) -> Result<Reply, NodeErr
         Question::Keyspaces => return Ok(Reply::Keyspaces(keyspace_status(node))),
         Question::Transact(transaction) => {
             let Some(metadata) = node.metadata() else { return Err(NodeError::NoCluster) };
-            // A leader without a majority would wait until it has one again.
+            // Without a timeout, a leader that has lost its quorum would wait until it regains it.
             let outcome = tokio::time::timeout(ASK_TIMEOUT, metadata.transact(transaction.clone())).await;
             return match outcome.or(Err(NodeError::NoMajority))? {
                 Ok(()) => Ok(Reply::Done),
@@ -203,7 +201,8 @@ async fn answer(node: &ClusterNode, question: Question) -> Result<Reply, NodeErr
                 Err(error) => Err(error.into()),
             };
         }
-        // The start may yet fail for lack of memory (`server/process/upgrade.rs`).
+        // Keep the level from rising while this node is starting: the start may still fail for lack of memory
+        // (`server/process/upgrade.rs`).
         Question::RequireLevel(_)
             if node.lifecycle.is_loading() && node.state().is_some_and(|state| state.level == Level::SEARCH) =>
         {
@@ -220,7 +219,7 @@ async fn answer(node: &ClusterNode, question: Question) -> Result<Reply, NodeErr
                 Some(metadata) if id == METADATA_GROUP => Some(metadata.group().status()),
                 _ => node.shard(id).map(|shard| shard.status()),
             };
-            // A node that was removed knows the voters of long ago.
+            // A removed node's list of voters is stale.
             let status = status.filter(|_| !node.is_removed());
             let voters = status.into_iter().flat_map(|status| status.voters).map(|voter| voter.0).into_set();
             return Ok(Reply::Promise { promise, voters });
@@ -243,10 +242,7 @@ fn not_leader(leader: Option<NodeId>) -> Result<Reply, NodeError> {
     Ok(Reply::NotLeader(leader.map_or(0, |node| node.0)))
 }
 
-/// Answers a question about a shard of which there is a replica here.
-///
-/// # Errors
-/// When the question is about no shard, or the replica fails.
+/// Executes a request about a shard on its local replica. Fails if the request does not apply to a shard.
 pub async fn answer_for(shard: &Arc<Shard>, question: &Question) -> Result<Reply, NodeError> {
     match question {
         Question::HasIndexes { count, .. } => Ok(Reply::HasIndexes(shard.search.built_count() >= *count)),
@@ -296,7 +292,7 @@ pub async fn answer_for(shard: &Arc<Shard>, question: &Question) -> Result<Reply
             let to = to.map(|(origin, number)| WatchId { origin, number });
             match shard.watch(Db(*db), &keys, to, Some(REMOTE_WATCH_LASTS)).await {
                 Watched::Yes(watch) => Ok(Reply::Watch(watch.origin, watch.number)),
-                // The client learns it at EXEC.
+                // The client finds out at EXEC.
                 Watched::Gone | Watched::TooMany => Ok(Reply::WatchIsGone),
                 Watched::NotLeader(leader) => not_leader(leader),
                 Watched::Moved(sent_to) => Ok(Reply::Moved(sent_to)),

@@ -1,4 +1,5 @@
-//! The replicas that this node should have but has not opened, each with the reason and its next retry.
+//! Tracks the attempts to open, close and delete this node's replicas, with the reason for each failure and the next
+//! retry.
 
 use std::time::{Duration, Instant};
 
@@ -13,33 +14,33 @@ use crate::types::ShardId;
 
 /// The delay before the first retry. It doubles with each failure.
 const RETRY_MIN: Duration = Duration::from_secs(1);
-/// The longest time between two attempts.
+/// The longest delay between retries.
 const RETRY_MAX: Duration = Duration::from_secs(60);
-/// For how long a replica has to serve before its failures are forgotten.
+/// How long a replica must stay open before its failure counts are reset.
 const SOUND_AFTER: Duration = Duration::from_secs(60);
-/// For how long a replica that is to be closed stays open when the others cannot do without it, before they are asked again.
+/// The delay before rechecking a replica that should close, but that the others still need.
 const KEPT_FOR: Duration = Duration::from_secs(3);
-/// So often a replica may stop soon after it was opened before it is copied from its leader.
+/// A replica that stops this many times soon after opening is rebuilt from its leader.
 const STOPS_MAX: u32 = 2;
 
-/// The replicas that are to be here and are not open.
+/// The retry state of every replica that may have files on this node.
 pub(in crate::cluster) struct Closed {
     replicas: Mutex<VecMap<ShardId, Attempts>>,
-    /// Taken while files are read, and not while other nodes are waited for.
+    /// Limits concurrent opens. Held while files are read, but not while waiting for other nodes.
     pub(in crate::cluster) turns: Semaphore,
-    /// Signalled when a replica was opened or closed.
+    /// Wakes the controller when a replica was opened or closed.
     pub(in crate::cluster) changed: Notify,
 }
 
-/// What was tried with one of them.
+/// The retry state of one replica.
 struct Attempts {
     is_busy: bool,
     failures: u32,
-    /// How often it has stopped soon after it was opened.
+    /// How many times the replica has stopped soon after opening.
     stops: u32,
-    /// The attempt before has found damage.
+    /// Whether the previous attempt found corruption.
     was_damaged: bool,
-    /// The time of the next retry, or the time when it was opened.
+    /// The time of the next retry, or when the replica was opened.
     at: Instant,
     why: Option<String>,
 }
@@ -50,12 +51,11 @@ impl Default for Attempts {
     }
 }
 
-/// Why a replica has stopped.
 #[derive(Clone, Copy)]
 pub(in crate::cluster) enum Stop {
-    /// It is of another history than its leader: opening it again is of no use.
+    /// The replica has diverged from its leader, so reopening it is useless.
     Foreign,
-    /// After an error, against which this helps.
+    /// The replica stopped with an error that has this remedy.
     Failed(Remedy),
 }
 
@@ -66,7 +66,8 @@ impl Default for Closed {
 }
 
 impl Closed {
-    /// Whether a replica is due to be opened, closed or deleted. Returns true once for each attempt.
+    /// Starts an attempt to open, close or delete a replica. Returns `false` if one is in progress or the next is not
+    /// due yet.
     pub(in crate::cluster) fn begin(&self, id: ShardId) -> bool {
         let mut replicas = self.replicas.lock();
         let attempts = replicas.entry(id).or_default();
@@ -74,23 +75,23 @@ impl Closed {
         !attempts.is_busy && attempts.at <= now && !std::mem::replace(&mut attempts.is_busy, true)
     }
 
-    /// Notes that there are files of a replica.
+    /// Records that a replica has files on this node.
     pub(in crate::cluster) fn note(&self, id: ShardId) {
         self.replicas.lock().entry(id).or_default();
     }
 
-    /// All replicas that may have files here, open or not.
+    /// Returns all replicas that may have files on this node, open or not.
     pub(in crate::cluster) fn known(&self) -> Vec<ShardId> {
         self.replicas.lock().keys().copied().collect()
     }
 
-    /// Notes that a replica is deleted.
+    /// Records that a replica was deleted.
     pub(in crate::cluster) fn forget(&self, id: ShardId) {
         self.replicas.lock().remove(&id);
         self.changed.notify_one();
     }
 
-    /// Notes that a replica is open.
+    /// Records that a replica was opened.
     pub(in crate::cluster) fn opened(&self, id: ShardId) {
         if let Some(attempts) = self.replicas.lock().get_mut(&id) {
             (attempts.is_busy, attempts.at, attempts.why) = (false, clock::instant(), None);
@@ -99,14 +100,14 @@ impl Closed {
         self.changed.notify_one();
     }
 
-    /// Notes that a replica which is to be closed stays open for now.
+    /// Ends an attempt to close or delete a replica without doing so, and schedules another.
     pub(in crate::cluster) fn keep(&self, id: ShardId) {
         if let Some(attempts) = self.replicas.lock().get_mut(&id) {
             (attempts.is_busy, attempts.at) = (false, clock::instant() + KEPT_FOR);
         }
     }
 
-    /// Notes that a replica has stopped by itself.
+    /// Records that a replica has stopped on its own.
     pub(in crate::cluster) fn stopped(&self, id: ShardId, why: Stop) {
         if let Some(attempts) = self.replicas.lock().get_mut(&id) {
             let is_soon = attempts.at.elapsed() < SOUND_AFTER;
@@ -124,14 +125,14 @@ impl Closed {
         }
     }
 
-    /// Records that a replica's files seem damaged. Returns whether they did at the last attempt too, since a disk error
-    /// may be transient.
+    /// Records that a replica's files seem corrupt. Returns whether they did at the last attempt too, since a disk
+    /// error may be transient.
     pub(in crate::cluster) fn is_damaged_again(&self, id: ShardId) -> bool {
         let mut replicas = self.replicas.lock();
         replicas.get_mut(&id).is_some_and(|attempts| std::mem::replace(&mut attempts.was_damaged, true))
     }
 
-    /// Whether a replica keeps stopping. Returns true once for each series of stops.
+    /// Returns whether a replica keeps stopping. If so, resets its count of stops.
     pub(in crate::cluster) fn is_spoilt(&self, id: ShardId) -> bool {
         let mut replicas = self.replicas.lock();
         let Some(attempts) = replicas.get_mut(&id).filter(|attempts| attempts.stops >= STOPS_MAX) else { return false };
@@ -139,7 +140,7 @@ impl Closed {
         true
     }
 
-    /// Records why a replica is closed, and schedules a retry. Returns whether the reason is new.
+    /// Records why a replica is closed, and schedules a retry. Returns whether the reason changed.
     pub(in crate::cluster) fn failed(&self, id: ShardId, why: &str) -> bool {
         let mut replicas = self.replicas.lock();
         let Some(attempts) = replicas.get_mut(&id) else { return false };
@@ -154,7 +155,7 @@ impl Closed {
         is_news
     }
 
-    /// Tries at once what waits for its next attempt.
+    /// Makes all retries of failed replicas due immediately.
     pub(in crate::cluster) fn hurry(&self) {
         let mut replicas = self.replicas.lock();
         replicas.values_mut().filter(|attempts| attempts.why.is_some()).for_each(|it| it.at = clock::instant());
@@ -162,7 +163,7 @@ impl Closed {
         self.changed.notify_one();
     }
 
-    /// Why replicas are closed that could not be opened.
+    /// Returns the latest error of each replica that is closed after a failure.
     pub(super) fn reasons(&self) -> VecMap<ShardId, String> {
         let replicas = self.replicas.lock();
         replicas.iter().filter_map(|(id, attempts)| Some((*id, attempts.why.clone()?))).collect()

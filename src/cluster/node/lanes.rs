@@ -1,4 +1,5 @@
-//! Gives IDs to the writes that this node sends to one shard, and tracks those that it has given up on.
+//! Assigns IDs to the writes that this node sends to one shard, and tracks the abandoned ones. See
+//! `docs/internals/failover.md`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
@@ -9,26 +10,28 @@ use crate::clock;
 use crate::shard::log_entry::RequestId;
 use crate::shard::outcomes::{Attempt, Position};
 
-/// The lanes for one shard.
+/// This node's lanes for one shard. A lane is a random ID that is used for one request at a time.
 #[derive(Default)]
 pub struct Lanes {
-    /// The last ID of each lane that is not in use. The latest is reused first, so that replicas can drop the others.
+    /// The last ID of each idle lane. The most recently used lane is reused first, so that replicas can drop the
+    /// others.
     free: Mutex<Vec<RequestId>>,
-    /// What the leader has last said of itself.
+    /// The leader's last reported term and applied index.
     position: Mutex<Position>,
-    /// Attempts whose clients got an error, and that may still be logged.
+    /// The number of attempts whose clients got an error, but which may still be logged.
     unfenced: AtomicUsize,
-    /// Held while one of them looks for a leader, so that an outage costs one search.
+    /// Write-locked while one of those attempts searches for a leader, so that an outage costs only one search.
     pub(in crate::cluster) fencing: tokio::sync::RwLock<()>,
 }
 
-/// A lane in use. Replicas keep the outcome of its last attempt at least until it is dropped or the outcome is old.
+/// A lane in use. Replicas keep the outcome of its last attempt at least until the lane is dropped or the outcome
+/// expires.
 pub struct Lane {
     lanes: Arc<Lanes>,
     last: RequestId,
 }
 
-/// While it lives, this node sends the shard no request.
+/// A guard for an abandoned write. While it exists, this node sends the shard no client requests.
 pub(in crate::cluster) struct Unfenced(Arc<Lanes>);
 
 impl Lanes {
@@ -53,7 +56,7 @@ impl Lanes {
         Unfenced(Arc::clone(self))
     }
 
-    /// Whether no write that has failed can still take effect.
+    /// Returns whether all abandoned writes are fenced, so that none can still take effect.
     #[inline]
     pub(in crate::cluster) fn are_fenced(&self) -> bool {
         self.unfenced.load(SeqCst) == 0
@@ -61,7 +64,7 @@ impl Lanes {
 }
 
 impl Lane {
-    /// Begins the next attempt.
+    /// Starts the next attempt.
     pub fn attempt(&mut self, sent_at: Position, is_forwarded: bool) -> Attempt {
         self.last.sequence += 1;
         Attempt { id: self.last, sent_at, is_forwarded }
@@ -70,7 +73,8 @@ impl Lane {
 
 impl Drop for Lane {
     fn drop(&mut self) {
-        // A leader tracks one running attempt of a lane, and a fence has to find its own.
+        // Do not reuse the lane while a fence is pending. A leader tracks only one running attempt per lane, and the
+        // fence must find the right one.
         if self.lanes.are_fenced() {
             self.lanes.free.lock().push(self.last);
         }

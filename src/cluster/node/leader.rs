@@ -1,4 +1,4 @@
-//! Finds a shard's leader for a request. All requests share these rules on whom to ask next, and when.
+//! Finds a shard's leader for a request. All kinds of requests share these rules for which node to try next, and when.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -13,72 +13,69 @@ use crate::shard::Shard;
 use crate::shard::outcomes::{Attempt, Position};
 use crate::types::NodeId;
 
-/// The first pause between two attempts. A hand-over takes a few of them.
+/// The initial backoff. A leadership transfer takes a few of these.
 const FIRST_RETRY: Duration = Duration::from_millis(1);
-/// Beyond [`FORWARD_RETRY`], a pause is this part of the time that the search has taken.
+/// The backoff grows up to [`FORWARD_RETRY`], and then is at least the total backoff so far divided by this.
 const PAUSE_DIVISOR: u32 = 32;
 const PAUSE_MAX: Duration = Duration::from_millis(100);
-/// An attempt that has taken longer than a quorum round has probably waited in a queue, for a lock or for an index.
+/// An attempt that took longer than this, which exceeds a quorum round, was probably waiting in a queue, for a lock or
+/// for an index.
 const LEADERLESS_ANSWER_MAX: Duration = Duration::from_millis(2500);
 
-/// A replica of a shard.
+/// The location of a shard's replica.
 #[derive(Clone)]
 pub enum Replica {
-    /// The one in this process.
     Here(Arc<Shard>),
-    /// That of another node.
     At(NodeId),
 }
 
-/// Why a search has ended without an answer.
+/// Why a search ended without a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NoLeader {
-    /// Its time is over.
     TimedOut,
-    /// The shard is retired, or the request belongs to another by now.
+    /// The shard is retired, or the request now belongs to another shard.
     Moved,
 }
 
-/// The attempts of one request.
+/// The state of one request's search for a leader.
 pub struct LeaderSearch<'a> {
     /// `None` on a standalone server.
     node: Option<&'a ClusterNode>,
     target: Cow<'a, Target>,
-    /// No attempt but the first begins after this.
+    /// The deadline for retries. The first attempt is always made.
     pub until: Instant,
     waits_for_fences: bool,
-    /// The node that has failed last, and the one that it has named.
+    /// The node whose attempt failed last, and the leader that it named.
     missed: (Option<NodeId>, Option<NodeId>),
-    /// The time spent in pauses; `None` before the first attempt.
+    /// The total backoff so far; `None` before the first attempt.
     paused: Option<Duration>,
-    /// When the last attempt began, as long as a slow one may still restart the search.
+    /// When the last attempt began. `None` if a slow attempt may no longer restart the timeout.
     asked_at: Option<Instant>,
 }
 
 impl<'a> LeaderSearch<'a> {
-    /// Begins a search. It finds nobody while a failed write of this node could still overtake the request.
+    /// Starts a search. It finds no leader while an abandoned write of this node could still take effect after the
+    /// request.
     pub fn new(node: Option<&'a ClusterNode>, target: &'a Target, until: Instant) -> Self {
         let target = Cow::Borrowed(target);
         Self { node, target, until, waits_for_fences: true, missed: (None, None), paused: None, asked_at: None }
     }
 
-    /// A search of [`FORWARD_TIMEOUT`] for a request that may work or wait for long at a replica. If such an attempt fails, the
-    /// time starts again, but only once: a leader without a majority can also hold a read that long.
+    /// Starts a search with [`FORWARD_TIMEOUT`], for a request that may run or wait for a long time on a replica. If
+    /// such a slow attempt fails, the timeout restarts, but only once: a leader without a quorum can also hold a read
+    /// that long.
     pub(crate) fn for_client(node: Option<&'a ClusterNode>, target: &'a Target) -> Self {
         let now = clock::instant();
         Self { asked_at: Some(now), ..Self::new(node, target, now + FORWARD_TIMEOUT) }
     }
 
-    /// A search for the request that sets a fence, or one that no client has sent.
+    /// Starts a search that does not wait for fences. For the request that sets a fence, and for internal requests.
     pub(in crate::cluster) fn past_fences(node: &'a ClusterNode, target: &'a Target, until: Instant) -> Self {
         Self { waits_for_fences: false, ..Self::new(Some(node), target, until) }
     }
 
-    /// Calls likely leaders until one answers. `call` returns an error, with the leader if it has learnt of one, only if it is safe
-    /// to repeat. A request that changes between attempts takes the same steps itself.
-    ///
-    /// # Errors
-    /// When nobody has answered.
+    /// Calls likely leaders until one responds. `call` must return an error only if a retry is safe, with the leader's
+    /// ID if it has learned it. A caller whose request changes between attempts uses `next` and `missed` directly.
     pub async fn call_leader<T, F>(mut self, mut call: impl FnMut(Replica) -> F) -> Result<T, NoLeader>
     where
         F: Future<Output = Result<T, Option<NodeId>>>,
@@ -92,10 +89,8 @@ impl<'a> LeaderSearch<'a> {
         }
     }
 
-    /// The replica to ask next. `has_moved` is asked once the search takes longer than a hand-over.
-    ///
-    /// # Errors
-    /// When the search is over.
+    /// Returns the next replica to try, after a backoff. Once the search has taken longer than a leadership transfer,
+    /// `has_moved` is checked, and ends the search if it returns `true`.
     pub async fn next(&mut self, has_moved: impl Fn() -> bool) -> Result<Replica, NoLeader> {
         loop {
             match self.paused {
@@ -129,7 +124,7 @@ impl<'a> LeaderSearch<'a> {
             tokio::time::sleep(pause).await;
         }
         self.paused = Some(paused + pause.max(FIRST_RETRY));
-        // Replicas may have moved, also to this node.
+        // Refresh the target, because replicas may have moved, possibly to this node.
         if let Some(target) = self.node.and_then(|node| node.newest_target(id)) {
             self.target = Cow::Owned(target);
         }
@@ -148,7 +143,7 @@ impl<'a> LeaderSearch<'a> {
         named.filter(|&named| named != own).or_else(|| self.target.leader(own, avoid)).map(Replica::At)
     }
 
-    /// Notes that a replica has not answered as the leader, and whom it has named.
+    /// Records that a replica did not respond as the leader. `leader` is the leader that it named, if any.
     pub fn missed(&mut self, replica: &Replica, leader: Option<NodeId>) {
         if self.asked_at.take_if(|at| at.elapsed() > LEADERLESS_ANSWER_MAX).is_some() {
             self.until = clock::instant() + FORWARD_TIMEOUT;
@@ -161,7 +156,7 @@ impl<'a> LeaderSearch<'a> {
         leader.inspect(|&leader| self.target.heard().note(leader));
     }
 
-    /// Begins an attempt of a write at a replica.
+    /// Starts an attempt of a write on a replica, with the leader's latest known term and index.
     pub fn attempt(&self, lane: &mut Lane, replica: &Replica) -> Attempt {
         let leader = match replica {
             Replica::Here(shard) => return lane.attempt(Position::of(shard), false),

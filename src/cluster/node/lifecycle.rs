@@ -1,9 +1,8 @@
-//! Whether a node is starting, ending, or removed from its cluster.
+//! Tracks whether a node is starting, shutting down, or removed from its cluster.
 
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// The phase of a node's process.
 #[derive(Default)]
 pub struct Lifecycle {
     is_loading: AtomicBool,
@@ -12,7 +11,7 @@ pub struct Lifecycle {
 }
 
 impl Lifecycle {
-    /// Notes whether clients are answered with LOADING.
+    /// Records whether clients get LOADING errors.
     pub fn set_loading(&self, is_loading: bool) {
         self.is_loading.store(is_loading, Relaxed);
     }
@@ -21,7 +20,7 @@ impl Lifecycle {
         self.is_loading.load(Relaxed)
     }
 
-    /// From now on no replica is opened.
+    /// Marks the node as shutting down. No replica is opened afterwards.
     pub(in crate::cluster) fn end(&self) {
         self.is_ending.store(true, Relaxed);
     }
@@ -30,7 +29,7 @@ impl Lifecycle {
         self.is_ending.load(Relaxed)
     }
 
-    /// Notes that another node has reported this one's removal, and returns whether that is news.
+    /// Records that another node has reported this node's removal. Returns `true` the first time.
     pub(super) fn note_removal(&self) -> bool {
         !self.has_heard_of_removal.swap(true, Relaxed)
     }

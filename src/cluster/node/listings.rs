@@ -1,7 +1,8 @@
-//! What each node wants its clients to be told about it, beyond its record in the metadata. Since feature level 5.
+//! The host name and member ports that each node advertises to clients, in addition to its metadata record. Requires
+//! feature level 5.
 //!
-//! Listings travel with the probes, not through the metadata: a port may differ after each start, and clients must learn it
-//! even while the metadata has no leader.
+//! Listings travel with the probes, not through the metadata: a port may change on each start, and clients must learn
+//! it even while the metadata group has no leader.
 
 use std::time::{Duration, Instant};
 
@@ -12,35 +13,32 @@ use crate::codec::{Decode, Encode};
 use crate::ordered::VecMap;
 use crate::types::NodeId;
 
-/// How long replies wait for the first listing of a running node. Clients cache what they are told.
+/// How long replies wait for a running node's first listing. Clients cache the topology, so it should be complete.
 const AWAITED_MAX: Duration = Duration::from_secs(3);
 
-/// A node's ports on which it behaves as a member of a Redis Cluster.
+/// The ports on which a node behaves as a member of a Redis Cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct MemberPorts {
-    /// Without TLS.
     pub plain: Option<u16>,
-    /// With TLS.
     pub tls: Option<u16>,
 }
 
 impl MemberPorts {
-    /// The port of one kind.
     pub fn get(self, is_tls: bool) -> Option<u16> {
         if is_tls { self.tls } else { self.plain }
     }
 }
 
-/// What one node announces.
+/// The information that one node advertises.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Listing {
     /// `cluster-announce-hostname`; may be empty.
     pub hostname: String,
-    /// Its member ports, as clients reach them.
+    /// The node's member ports, as clients reach them.
     pub member_ports: MemberPorts,
 }
 
-/// The listings of all nodes that this one has heard from, and its own.
+/// This node's listing, and those received from other nodes.
 #[derive(Default)]
 pub struct Listings {
     nodes: RwLock<VecMap<NodeId, Listing>>,
@@ -49,17 +47,16 @@ pub struct Listings {
 }
 
 impl Listings {
-    /// A node's listing.
     pub fn of(&self, node: NodeId) -> Option<Listing> {
         self.nodes.read().get(&node).cloned()
     }
 
-    /// Only its member ports.
     pub fn member_ports(&self, node: NodeId) -> Option<MemberPorts> {
         self.nodes.read().get(&node).map(|listing| listing.member_ports)
     }
 
-    /// Whether the listing of a node that runs is missing, and still worth waiting for.
+    /// Returns whether a node's listing is missing and the wait for it has not timed out. The first such call starts
+    /// the wait.
     pub fn is_awaited(&self, node: NodeId) -> bool {
         self.member_ports(node).is_none()
             && self.awaited_since.lock().entry(node).or_insert_with(clock::instant).elapsed() < AWAITED_MAX
@@ -69,12 +66,12 @@ impl Listings {
         self.nodes.write().insert(node, listing);
     }
 
-    /// The member ports on which this process listens, or did last: connections outlive their listener.
+    /// Returns the member ports on which this process listens or last listened. Connections can outlive their listener.
     pub fn bound(&self) -> MemberPorts {
         *self.bound.read()
     }
 
-    /// To be called before the first connection is accepted.
+    /// Must be called before the first connection is accepted.
     pub fn set_bound(&self, ports: MemberPorts) {
         *self.bound.write() = ports;
     }

@@ -1,4 +1,4 @@
-//! One reply out of the replies of several shards.
+//! Merges the replies of several shards into one.
 
 use smallvec::SmallVec;
 
@@ -6,30 +6,29 @@ use super::errors::says_executed;
 use crate::command::{Combine, KeyRangeOptions};
 use crate::resp::{Protocol, Reply, ReplyReader};
 
-/// How replies are put together. If one is an error, so is the whole; of writes see [`error_of_write`].
+/// How to merge replies. If any part is an error, so is the result; for writes, see [`error_of_write`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Merge {
-    /// All are `+OK`.
+    /// Every part is `+OK`.
     Ok,
-    /// Numbers are added up.
+    /// Sums integers.
     Sum,
-    /// Each has the values of some keys: they are put in the order of the request's keys.
+    /// Each part has the values of some keys. They are put in the order of the request's keys.
     Values,
-    /// Arrays, one behind the other.
+    /// Concatenates arrays.
     Concatenated,
-    /// Arrays of keys, each in order, that become one in order (KEYRANGE).
+    /// Merges sorted arrays of keys into one sorted array (KEYRANGE).
     Range {
-        /// Most keys of the whole.
+        /// The most keys in the result.
         limit: usize,
-        /// The order is from the last key to the first.
+        /// Whether to sort in descending order.
         reverse: bool,
-        /// Each key has its value with it.
+        /// Whether each key is followed by its value.
         with_values: bool,
     },
 }
 
 impl Merge {
-    /// How the replies to a request are put together.
     pub fn of(combine: Combine, args: &[&[u8]]) -> Self {
         match combine {
             Combine::Ok => Self::Ok,
@@ -40,14 +39,14 @@ impl Merge {
         }
     }
 
-    /// How replies to a KEYRANGE are put together; its options are checked by the shards.
+    /// Returns the merge for a KEYRANGE request. The shards validate its options.
     pub fn range(args: &[&[u8]]) -> Self {
         let KeyRangeOptions { limit, reverse, with_values } = KeyRangeOptions::parse(args).unwrap_or_default();
         Self::Range { limit, reverse, with_values }
     }
 }
 
-/// A shard, by whatever number, and its reply.
+/// A number that identifies a shard within the request, and that shard's reply.
 pub type Part<'a> = (u16, &'a [u8]);
 
 /// Appends the merged reply, and returns whether it is an error. `routes` maps each key to its part.
@@ -79,7 +78,7 @@ pub fn merge(how: Merge, routes: &[u16], parts: &[Part<'_>], protocol: Protocol,
             }
         }
         Merge::Range { limit, reverse, with_values } => {
-            // With RESP3 a key and its value are an array.
+            // In RESP3, each key and its value form a nested array.
             let nested = with_values && protocol == Protocol::Resp3;
             let mut keys: Vec<(&[u8], &[u8])> = Vec::new();
             for (_, part) in parts {
@@ -108,8 +107,8 @@ pub fn merge(how: Merge, routes: &[u16], parts: &[Part<'_>], protocol: Protocol,
     false
 }
 
-/// The reply to a write if a part of it is an error. Other parts may have been executed, so it must not be the error of one
-/// part that says what became of that part.
+/// Returns the error for a split write if any part failed. Other parts may have been executed, so one part's error
+/// cannot be passed on if it says whether the command was executed.
 pub fn error_of_write(parts: &[Part<'_>]) -> Option<String> {
     let errors = || parts.iter().filter_map(|(_, reply)| ReplyReader::new(reply).error()).map(String::from_utf8_lossy);
     let first = errors().next()?;
@@ -118,12 +117,12 @@ pub fn error_of_write(parts: &[Part<'_>]) -> Option<String> {
         let cause = cause.strip_prefix("ERR outcome unknown: ").unwrap_or(cause);
         return Some(format!("ERR outcome unknown: some shards may have executed the command, others not: {cause}"));
     }
-    // A part that was rerouted may itself have been divided.
+    // A rerouted part may itself have been split.
     if let Some(in_part) = errors().find(|error| error.starts_with(IN_PART)) {
         return Some(in_part.trim_end().to_owned());
     }
     let Some(refused) = errors().find(|error| !says_executed(error)) else {
-        // All have executed it, and some replies are too long.
+        // Every shard executed the command, but some replies were too long.
         return Some(first.trim_end().to_owned());
     };
     if errors().filter(|error| !says_executed(error)).count() == parts.len() {
@@ -132,18 +131,18 @@ pub fn error_of_write(parts: &[Part<'_>]) -> Option<String> {
     Some(format!("{IN_PART}: some shards have executed the command, others have not: {}", cause(&refused)))
 }
 
-/// An error's code and cause, without what it says behind them of the command, which was a part of one only.
+/// Returns an error's code and cause, without the text after `;`, which describes the outcome of only one part.
 fn cause(error: &str) -> &str {
     error.split(';').next().unwrap_or_default()
 }
 
-/// Begins the error of a write that some shards have executed and others have not.
+/// The prefix of the error for a write that only some shards executed.
 const IN_PART: &str = "ERR executed in part";
 
-/// Stands in the errors of commands that may or may not have been executed, and in no others.
+/// A word that occurs only in the errors of commands whose outcome is unknown.
 const OUTCOME: &str = "outcome";
 
-/// A reader at the first element of an array.
+/// Returns a reader positioned at the first element of an array.
 fn elements(array: &[u8]) -> ReplyReader<'_> {
     let mut reader = ReplyReader::new(array);
     reader.array();

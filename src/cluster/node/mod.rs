@@ -1,8 +1,8 @@
-//! This node's part in a cluster: its end of the bus, its replica of the metadata, its replicas of shards.
+//! `ClusterNode`, which holds this node's bus, its replica of the metadata and its replicas of shards.
 //!
 //! # Invariants
-//! - What a node has to do follows from the metadata alone; what it has done is repeated without harm.
-//! - A node is in one cluster for the life of its data directory.
+//! - A node's work follows from the metadata alone, and every step is idempotent.
+//! - A node belongs to one cluster for the lifetime of its data directory.
 
 pub mod access;
 pub(super) mod addresses;
@@ -65,50 +65,45 @@ use crate::shard::Shard;
 use crate::stats::problems::{Code, Problem};
 use crate::types::{NodeId, ShardId, Slot};
 
-/// A node whose connections are still open is down when it has been silent for this long.
+/// A node whose connections are still open counts as down after being silent for this long.
 const DOWN_AFTER_MS: i64 = 3000;
 
-/// What a node needs to be one of a cluster.
+/// This process's cluster node. Holds the state of each part of `cluster`.
 pub struct ClusterNode {
-    /// Its name: 40 hexadecimal digits.
+    /// 40 hexadecimal digits.
     pub name: String,
-    /// Its number, which is the beginning of its name.
+    /// The first 16 digits of `name`.
     pub number: NodeId,
-    /// A number that differs after each start.
+    /// A random number that differs on each start.
     pub(super) process: u64,
-    /// The port for clients.
+    /// The client port.
     pub port: u16,
-    /// The port of the bus.
     pub bus_port: u16,
-    /// Its end of the bus.
     pub bus: Arc<Bus>,
-    /// Where commands are executed; the bus has a runtime of its own.
+    /// The runtime on which commands execute. The bus has its own.
     pub(crate) workers: Handle,
-    /// How it opens shards.
     pub(crate) factory: ShardFactory,
     pub(super) log: Arc<SharedLog>,
     pub(super) metadata: OnceLock<Arc<Metadata>>,
-    /// Set when it begins to serve other nodes.
+    /// Set when the node starts serving other nodes.
     pub(super) server: OnceLock<Weak<dyn subscriber::Subscriber>>,
-    /// Signalled when there are metadata.
+    /// Notified when the metadata has been opened.
     pub(super) joined: Notify,
-    /// Whether it is starting, ending or removed.
     pub lifecycle: Lifecycle,
-    /// The replicas that it has open.
+    /// The open replicas.
     pub shards: OpenReplicas,
-    /// The replicas that it should have open and has not.
+    /// The replicas that should be open but are not.
     pub(super) closed: Closed,
     pub(super) peers: Peers,
     slow_peers: SlowPeers,
     /// The host names and member ports of all nodes.
     pub listings: Listings,
     pub(super) reachability: Mutex<Reachability>,
-    /// Its reply limit and counters for forwarded batches.
     pub forwarding: ForwardingState,
     pub(super) pauses: pause::Pauses,
     pub(super) shared: SharedState,
     pub(super) capacity: CapacityState,
-    /// Whether its data directory is the one that the other nodes know.
+    /// Checks that this node's data directory has the history that the other nodes expect.
     pub(super) verifier: Verifier,
     pub(super) migration: MigrationState,
     pub(super) backups: OnceLock<Weak<Backups>>,
@@ -116,17 +111,17 @@ pub struct ClusterNode {
     pub(super) coordinator: CoordinatorState,
 }
 
-/// The node of a process, if it is one. A standalone server may become one; all copies have it then.
+/// The process's node, or `None` on a standalone server. If the server is converted, all handles see the new node.
 #[derive(Default)]
 pub struct OptionalNode(Arc<OnceLock<Option<Arc<ClusterNode>>>>);
 
 impl OptionalNode {
-    /// Sets the node, unless there is one.
+    /// Sets the node. A no-op if it is already set.
     pub fn set(&self, node: Arc<ClusterNode>) {
         self.0.get_or_init(|| Some(node));
     }
 
-    /// Another handle to the same.
+    /// Returns another handle to the same node.
     pub fn share(&self) -> Self {
         Self(Arc::clone(&self.0))
     }
@@ -142,7 +137,7 @@ impl std::ops::Deref for OptionalNode {
 }
 
 impl ClusterNode {
-    /// A node that has opened nothing yet.
+    /// Creates a node without opening the metadata or any shard.
     pub(super) fn new(name: String, number: NodeId, port: u16, bus: Arc<Bus>, factory: ShardFactory) -> Self {
         bus.forward_on(Handle::current());
         Self {
@@ -177,7 +172,7 @@ impl ClusterNode {
         }
     }
 
-    /// Opens this node's replica of the metadata, unless it is open.
+    /// Opens this node's replica of the metadata. A no-op if it is already open.
     pub(super) async fn open_metadata(&self) -> Result<(), MetadataError> {
         if self.metadata.get().is_some() {
             return Ok(());
@@ -195,32 +190,31 @@ impl ClusterNode {
         Ok(())
     }
 
-    /// How this node's groups take part.
     pub(super) fn raft_options(&self) -> ClusterOptions {
         ClusterOptions::new(Arc::clone(&self.bus))
     }
 
-    /// Computes an answer on the worker threads, so that slow work does not block the bus.
+    /// Computes a response on the worker threads, so that slow work does not block the bus.
     pub(super) async fn on_workers(&self, answering: impl Future<Output = Answer> + Send + 'static) -> Answer {
         match spawn_on(&self.workers, answering).await {
             Ok(answer) => answer,
-            // As if it had been executed here.
+            // Propagate the panic as if the work had run on this task.
             Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
             Err(error) => Err(error.to_string()),
         }
     }
 
-    /// The metadata, if the node is in a cluster.
+    /// Returns the metadata replica, or `None` until it is open.
     pub fn metadata(&self) -> Option<&Arc<Metadata>> {
         self.metadata.get()
     }
 
-    /// What the cluster looks like to this node; `None` before it was created.
+    /// Returns this node's copy of the cluster state, which may be stale. `None` before the cluster is created.
     pub fn state(&self) -> Option<Arc<ClusterState>> {
         self.metadata().map(|metadata| metadata.state()).filter(|state| state.id.is_some())
     }
 
-    /// The metadata with every change that was committed before the call.
+    /// Returns the cluster state after a linearizable read: it includes every change committed before the call.
     pub(super) async fn current_state(&self) -> Result<Arc<ClusterState>, NodeError> {
         let metadata = self.metadata().ok_or(NodeError::NoMetadataYet)?;
         let current = metadata.group().follower_read_index().await;
@@ -228,57 +222,59 @@ impl ClusterNode {
         Ok(metadata.state())
     }
 
-    /// Whether this node was removed from its cluster.
+    /// Returns whether this node was removed from its cluster.
     pub(super) fn is_removed(&self) -> bool {
         self.lifecycle.has_heard_of_removal() || self.state().is_some_and(|state| state.removed.contains(&self.number))
     }
 
-    /// Whether this node is to have a replica of a shard.
+    /// Returns whether this node should hold a replica of a shard.
     pub(super) fn keeps(&self, state: &ClusterState, shard: ShardId) -> bool {
         state.holders(shard).contains(&self.number) && !self.lifecycle.has_heard_of_removal()
     }
 
-    /// Whether a replica with files here is still to be opened, or has not replayed its log. One that has failed does not count.
+    /// Returns whether a stored replica has yet to be opened or to replay its log. Replicas that have failed do not
+    /// count.
     pub fn is_starting(&self) -> bool {
         let (state, failed) = (self.state(), self.closed.reasons());
         let is_due = |id| !failed.contains_key(&id) && state.as_ref().is_none_or(|state| self.keeps(state, id));
         self.closed.known().into_iter().any(|id| self.shard(id).map_or_else(|| is_due(id), |it| !it.has_replayed()))
     }
 
-    /// A replica that this node has open.
+    /// Returns the local replica of a shard, if it is open.
     pub fn shard(&self, shard: ShardId) -> Option<Arc<Shard>> {
         self.shards.get(shard)
     }
 
-    /// Where the commands of a shard are executed.
+    /// Returns the routing target for a shard.
     pub fn target(&self, state: &ClusterState, shard: ShardId) -> Target {
         Target::replicated(shard, self.shard(shard), state.holders(shard), self.heard_of(shard))
     }
 
-    /// A shard according to the newest metadata, even if it is in no routing table yet. `None` if there is no such shard.
+    /// Returns a shard's routing target from the local metadata, even if no routing table has it yet. `None` if there
+    /// is no such shard.
     pub fn newest_target(&self, id: ShardId) -> Option<Target> {
         let state = self.state().filter(|state| state.shards.contains_key(&id))?;
         Some(self.target(&state, id))
     }
 
-    /// Whether a shard that this node has known is deleted.
+    /// Returns whether a previously known shard has been deleted from the metadata.
     pub fn is_deleted(&self, id: ShardId) -> bool {
         self.state().is_some_and(|state| !state.shards.contains_key(&id))
     }
 
-    /// The shard that this node leads and that owns a slot or is about to, if there is one.
+    /// Returns the shard led by this node that owns a slot or is about to take it, if any.
     pub fn leads_owner_of(&self, slot: Slot) -> Option<ShardId> {
         let has_slot =
             |shard: &Shard| shard.is_leader() && (shard.slots.owns(slot) || shard.slots.is_about_to_take(slot));
         self.shards.find(has_slot)
     }
 
-    /// What is heard of the leader of a shard.
+    /// Returns this node's cached information about a shard's leader.
     pub(super) fn heard_of(&self, shard: ShardId) -> Arc<Heard> {
         self.peers.heard_of(shard)
     }
 
-    /// What this node cannot do, in words for an operator.
+    /// Describes this node's controller, replica and scrub failures for an operator.
     pub(super) fn troubles(&self) -> Vec<String> {
         let closed = self.closed.reasons().into_iter();
         let closed = closed.map(|(shard, why)| format!("its replica of shard {} is closed: {why}", shard.0));
@@ -287,7 +283,7 @@ impl ClusterNode {
         self.controller.troubles().into_iter().chain(closed).chain(found).collect()
     }
 
-    /// The problems that only this node can know of.
+    /// Returns the problems that only this node can detect.
     pub fn own_problems(&self) -> Vec<Problem> {
         let node_timeout = Duration::from_millis(self.factory.settings.unsigned(Setting::NodeTimeout));
         let mut found = Vec::from_iter(self.troubles().iter().map(|text| Code::ReplicaFailed.with(text)));
@@ -313,7 +309,7 @@ impl ClusterNode {
         )))
     }
 
-    /// Whether another node's process answers probes, however busy its workers are.
+    /// Returns whether another node responds to probes, however busy its workers are.
     pub(in crate::cluster) fn is_running(&self, node: NodeId) -> bool {
         self.reachability.lock().is_heard(node, crate::clock::instant()) && self.bus.is_connected(node)
     }
@@ -322,23 +318,22 @@ impl ClusterNode {
         self.lifecycle.is_ending()
     }
 
-    /// Whether there is a connection to a node, or it is this one.
     pub fn is_connected(&self, node: NodeId) -> bool {
         node == self.number || self.bus.is_connected(node)
     }
 
-    /// Whether clients are told that a node has failed.
+    /// Returns whether a node is reported to clients as failed.
     pub fn is_down(&self, node: NodeId) -> bool {
         let is_silent = || self.last_heard_ms(node).is_none_or(|at| crate::clock::now().0 - at >= DOWN_AFTER_MS);
         node != self.number && self.peers.is_away(node) && (is_silent() || !self.bus.is_connected(node))
     }
 
-    /// When another node last answered or called, in ms since the Unix epoch.
+    /// Returns when another node last responded or called, in ms since the Unix epoch.
     pub fn last_heard_ms(&self, node: NodeId) -> Option<i64> {
         self.peers.last_heard_ms(node)
     }
 
-    /// Tells the bus the recorded addresses that have changed.
+    /// Passes the bus the recorded addresses that have changed.
     pub(super) fn place(&self, nodes: impl Iterator<Item = (NodeId, String)>) {
         for (node, address) in nodes {
             if self.peers.record(node, &address) && node != self.number {
@@ -347,7 +342,7 @@ impl ClusterNode {
         }
     }
 
-    /// Keeps builds that do not know a level from opening this node's data directory, from now on.
+    /// Marks the data directory so that builds that do not support `level` refuse to open it.
     pub(super) async fn require_level(&self, level: Level) -> Result<(), NodeError> {
         let level = level.known().map_err(NodeError::UnknownLevel)?;
         let dir = self.factory.dir.clone();
@@ -355,7 +350,7 @@ impl ClusterNode {
         written.await?.map_err(NodeError::from)
     }
 
-    /// Stops the bus and the metadata; the shards are stopped before.
+    /// Stops the metadata group and the bus. The shards must be stopped first.
     pub async fn shutdown(&self) {
         if let Some(metadata) = self.metadata() {
             metadata.shutdown().await;
@@ -363,7 +358,7 @@ impl ClusterNode {
         self.bus.shutdown();
     }
 
-    /// Ends when a node takes longer than `cluster-slow-node-ms` to answer, and at once if it has just done so.
+    /// Returns once a peer takes longer than `cluster-slow-node-ms` to respond, or immediately if it recently did.
     pub(in crate::cluster) async fn until_slow(&self, peer: NodeId) {
         let limit = Duration::from_millis(self.factory.settings.unsigned(Setting::ClusterSlowNodeMs));
         self.slow_peers.until_slow(&self.bus, peer, limit).await;

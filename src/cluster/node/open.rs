@@ -8,22 +8,21 @@ use crate::ordered::VecMap;
 use crate::shard::Shard;
 use crate::types::ShardId;
 
-/// The open replicas, by shard.
 #[derive(Default)]
 pub struct OpenReplicas(RwLock<VecMap<ShardId, Arc<Shard>>>);
 
 impl OpenReplicas {
-    /// All of them, in the order of their numbers.
+    /// Returns all open replicas, in shard order.
     pub fn all(&self) -> Vec<Arc<Shard>> {
         self.0.read().values().cloned().collect()
     }
 
-    /// The same with their numbers.
+    /// Returns all open replicas, keyed by shard.
     pub(in crate::cluster) fn by_id(&self) -> VecMap<ShardId, Arc<Shard>> {
         self.0.read().clone()
     }
 
-    /// The first one that meets a condition. It does not allocate: every redirect asks.
+    /// Returns the first shard whose replica meets `condition`. Does not allocate, because it runs for every redirect.
     pub(super) fn find(&self, condition: impl Fn(&Shard) -> bool) -> Option<ShardId> {
         self.0.read().values().find(|shard| condition(shard)).map(|shard| shard.id())
     }

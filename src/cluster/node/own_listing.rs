@@ -1,4 +1,4 @@
-//! This node's own listing, made from its settings and its open member ports.
+//! Builds this node's listing from its settings and its open member ports.
 
 use std::net::{IpAddr, UdpSocket};
 
@@ -9,7 +9,7 @@ use crate::level::Level;
 use crate::settings::Setting;
 
 impl ClusterNode {
-    /// Whether this node is to listen on member ports.
+    /// Returns whether this node should listen on member ports.
     pub fn wants_member_ports(&self, state: &ClusterState) -> bool {
         match self.factory.settings.word(Setting::ClusterUseMemberPorts) {
             "auto" => state.began_with_member_ports,
@@ -17,7 +17,8 @@ impl ClusterNode {
         }
     }
 
-    /// Updates this node's listing. Returns the setting that is missing if clients may not reach a port that is `open`.
+    /// Updates this node's listing. If clients may be unable to reach an `open` port because of NAT or port mapping,
+    /// returns the setting that would announce it.
     pub fn list_itself(&self, state: &ClusterState, open: MemberPorts) -> Option<Setting> {
         let (settings, endpoint) = (&self.factory.settings, addresses::endpoint(self));
         let record = state.record_at(self.number, &endpoint)?;

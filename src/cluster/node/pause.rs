@@ -1,4 +1,4 @@
-//! What this node knows of CLIENT PAUSE and UNPAUSE for the whole cluster.
+//! This node's record of the cluster-wide CLIENT PAUSE and UNPAUSE commands.
 
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 
@@ -8,35 +8,35 @@ use crate::clock;
 use crate::codec::{Decode, Encode};
 use crate::types::NodeId;
 
-/// Transactions may still prepare for so long after a pause has begun. Holding them would keep their slots locked.
+/// Cross-shard transactions may still prepare for this long after a pause begins. Blocking them would keep their slots
+/// locked.
 pub(in crate::cluster) const IN_FLIGHT_MS: i64 = 1000;
 
-/// A `CLIENT PAUSE`.
 #[derive(Clone, Copy, Encode, Decode)]
 pub struct ClientPause {
-    /// Its end, by the cluster's time.
+    /// When the pause ends, in the cluster's time.
     pub until_ms: i64,
     /// Whether reads wait too.
     pub holds_reads: bool,
 }
 
-/// A pause, or with `None` its end.
+/// A pause, or an unpause if `pause` is `None`.
 #[derive(Clone, Copy, Encode, Decode)]
 pub(in crate::cluster) struct PauseOrder {
-    /// Its time, raised above that of all orders which its node knew of.
+    /// The order's timestamp, raised above those of all orders known to the issuing node.
     stamp_ms: i64,
     pub(in crate::cluster) pause: Option<ClientPause>,
 }
 
 #[derive(Default)]
 struct Orders {
-    /// The stamp of the newest UNPAUSE.
+    /// The timestamp of the newest UNPAUSE.
     ended_ms: i64,
-    /// The pauses since then, with their stamps and the nodes that took the orders.
+    /// The pauses since then, each with its timestamp and issuing node.
     pauses: Vec<(i64, ClientPause, NodeId)>,
 }
 
-/// Orders can arrive late, twice and out of order.
+/// The active pauses. Tolerates orders that arrive late, twice or out of order.
 #[derive(Default)]
 pub(in crate::cluster) struct Pauses {
     orders: Mutex<Orders>,
@@ -45,19 +45,20 @@ pub(in crate::cluster) struct Pauses {
 }
 
 impl Pauses {
-    /// An order that overrules all known ones.
+    /// Creates an order with a higher timestamp than all known ones.
     pub(in crate::cluster) fn order(&self, pause: Option<ClientPause>) -> PauseOrder {
         let orders = self.orders.lock();
         let newest_ms = orders.pauses.iter().map(|it| it.0).fold(orders.ended_ms, i64::max);
         PauseOrder { stamp_ms: clock::now().0.max(newest_ms + 1), pause }
     }
 
-    /// Whether an UNPAUSE is newer.
+    /// Returns whether a newer UNPAUSE overrides the order.
     pub(in crate::cluster) fn overrule(&self, order: PauseOrder) -> bool {
         self.orders.lock().ended_ms > order.stamp_ms
     }
 
-    /// Calls `apply`, unless the order is overruled. After a late UNPAUSE, it does so again for each newer pause.
+    /// Records an order and calls `apply` with it. Returns `None` if a newer UNPAUSE overrides it. After a late
+    /// UNPAUSE, calls `apply` again for each newer pause.
     pub(in crate::cluster) fn accept<T>(
         &self,
         (origin, order): (NodeId, PauseOrder),
@@ -86,7 +87,7 @@ impl Pauses {
         Some(applied)
     }
 
-    /// Ends the pauses that a node took before an order of its own. If there are any, calls `apply` as for a late UNPAUSE.
+    /// Ends the pauses that `origin` issued before `order`. If there were any, calls `apply` as for a late UNPAUSE.
     pub(in crate::cluster) fn withdraw(
         &self,
         (origin, order): (NodeId, PauseOrder),
@@ -100,12 +101,12 @@ impl Pauses {
         }
     }
 
-    /// The end of the last pause; 0 if it was ended by an order.
+    /// Returns when the last pause ends, or 0 if an order has ended it.
     pub(in crate::cluster) fn until_ms(&self) -> i64 {
         self.until_ms.load(Relaxed)
     }
 
-    /// For how long the cluster has been paused, if it is.
+    /// Returns how long the cluster has been paused, or `None` if it is not.
     #[inline]
     pub(in crate::cluster) fn lasted_ms(&self) -> Option<i64> {
         let now_ms = (self.until_ms() > 0).then(|| clock::now().0)?;

@@ -1,4 +1,4 @@
-//! What a node knows of the others without asking the metadata.
+//! A node's local information about other nodes, kept outside the metadata.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use super::router::Heard;
 use crate::ordered::VecMap;
 use crate::types::{NodeId, ShardId};
 
-/// The addresses of the other nodes, which of them are silent, and who leads each shard.
+/// The other nodes' addresses and liveness, and each shard's last known leader.
 #[derive(Default)]
 pub(in crate::cluster) struct Peers {
     saved: Mutex<Vec<(NodeId, String)>>,
@@ -20,7 +20,7 @@ pub(in crate::cluster) struct Peers {
 }
 
 impl Peers {
-    /// The bus addresses that were last written to the data directory.
+    /// Returns the bus addresses that were last written to the data directory.
     pub(in crate::cluster) fn saved(&self) -> Vec<(NodeId, String)> {
         self.saved.lock().clone()
     }
@@ -29,17 +29,17 @@ impl Peers {
         *self.saved.lock() = peers;
     }
 
-    /// A node's bus address as the metadata had it last. The bus may know a newer one.
+    /// Returns a node's bus address as last seen in the metadata. The bus may have a newer one.
     pub(super) fn recorded(&self, node: NodeId) -> Option<String> {
         self.recorded.lock().get(&node).cloned()
     }
 
-    /// Notes a node's address from the metadata, and returns whether it has changed.
+    /// Records a node's address from the metadata, and returns whether it changed.
     pub(super) fn record(&self, node: NodeId, address: &str) -> bool {
         self.recorded.lock().insert(node, address.to_owned()).is_none_or(|before| before != address)
     }
 
-    /// The nodes that missed the last liveness check.
+    /// Returns the nodes that missed the last liveness poll.
     pub(in crate::cluster) fn away(&self) -> BTreeSet<NodeId> {
         self.away.lock().clone()
     }
@@ -52,7 +52,7 @@ impl Peers {
         self.away.lock().contains(&node)
     }
 
-    /// Notes a sign of life.
+    /// Records that a node has just responded or called.
     pub(in crate::cluster) fn note_heard(&self, node: NodeId) {
         self.heard_ms.lock().insert(node, crate::clock::now().0);
     }
@@ -61,18 +61,18 @@ impl Peers {
         self.heard_ms.lock().get(&node).copied()
     }
 
-    /// What other nodes say about the leader of a shard.
+    /// Returns the cached leader information for a shard, creating it if necessary.
     pub(super) fn heard_of(&self, shard: ShardId) -> Arc<Heard> {
         Arc::clone(self.leaders.lock().entry(shard).or_default())
     }
 
-    /// The same for all shards.
+    /// Returns the cached leader information for all shards.
     pub(in crate::cluster) fn leaders(&self) -> VecMap<ShardId, Arc<Heard>> {
         self.leaders.lock().clone()
     }
 
     /// Records each shard's leader and term, and whether the leader is over its memory limit. A shard that no node
-    /// reports has no known leader.
+    /// reports gets term 0, and keeps its last known leader.
     pub(in crate::cluster) fn note_leaders(&self, led: &VecMap<ShardId, (u64, NodeId, bool)>) {
         for (shard, heard) in &self.leaders() {
             let leader = led.get(shard);
@@ -84,7 +84,6 @@ impl Peers {
         }
     }
 
-    /// Forgets the leaders of shards that are gone.
     pub(in crate::cluster) fn forget_leaders(&self, is_gone: impl Fn(ShardId) -> bool) {
         self.leaders.lock().retain(|shard, _| !is_gone(*shard));
     }

@@ -10,173 +10,145 @@ use crate::raft::{GroupStatus, Role};
 use crate::shard::SentTo;
 use crate::types::SlotSet;
 
-/// What a node can be asked.
+/// A request to a node.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Question {
-    /// How are your replicas?
+    /// Returns the status of the node's replicas.
     Replicas,
-    /// How many keys has the shard in a database? To its leader.
+    /// To a shard's leader: returns the number of keys in a database.
     Keys {
-        /// The shard.
         shard: u32,
-        /// The database.
         db: u16,
     },
-    /// What is the digest of your replica, applied up to where?
+    /// Returns a replica's digest and applied index.
     Digest {
-        /// The shard.
         shard: u32,
-        /// Only if it leads, and with everything that was acknowledged.
+        /// If set, only the leader responds, and the digest includes all acknowledged writes.
         of_leader: bool,
     },
-    /// Below level 8: change an encoding setting. To the shard's leader.
+    /// To a shard's leader, below level 8: changes an encoding setting.
     Setting {
-        /// The shard.
         shard: u32,
-        /// The setting.
         name: String,
-        /// Its value.
         value: String,
     },
-    /// Change the metadata. To its leader.
+    /// To the metadata leader: commits a transaction.
     Transact(Transaction),
-    /// Watch keys for a client of this node. To the shard's leader.
+    /// To a shard's leader: watches keys for a client of the sender.
     Watch {
-        /// The shard.
         shard: u32,
-        /// The database.
         db: u16,
-        /// The keys.
         keys: Vec<Vec<u8>>,
-        /// The watch that they are to be added to: its origin and number.
+        /// The origin and number of an existing watch to add the keys to.
         to: Option<(u64, u64)>,
     },
-    /// End a watch. To the shard's leader.
+    /// To a shard's leader: ends a watch.
     Unwatch {
-        /// The shard.
         shard: u32,
-        /// Its origin and number.
+        /// The watch's origin and number.
         watch: (u64, u64),
     },
-    /// Hand the shard's leadership over to a node.
+    /// Transfers a shard's leadership to a node.
     Transfer {
-        /// The shard.
         shard: u32,
-        /// To whom.
         to: u64,
     },
-    /// What is your wall-clock time, and your estimate of the cluster's time?
+    /// Returns the node's wall-clock time and its estimate of the cluster's time.
     TimeOfDay,
-    /// Which keyspaces are you configured with, and how far are your replicas with carrying out those of the cluster?
+    /// Returns the node's configured keyspaces, and its shards' progress in applying the cluster's.
     Keyspaces,
-    /// What have you promised in a raft group, and who votes there?
+    /// Returns the node's vote in a raft group, and the group's voters.
     Promise {
-        /// The group.
         group: u32,
     },
-    /// Let no build open your data directory that does not know this feature level.
+    /// Marks the node's data directory, so that builds without this feature level refuse to open it.
     RequireLevel(u8),
-    /// How much memory does a key take? To the shard's leader.
+    /// To a shard's leader: returns a key's memory usage.
     MemoryUsage {
-        /// The shard.
         shard: u32,
-        /// The database.
         db: u16,
-        /// The key.
         key: Vec<u8>,
-        /// Elements of a collection to judge by.
+        /// The number of a collection's elements to sample.
         samples: u64,
     },
-    /// What is the digest of these slots? To the shard's leader; since level 4.
+    /// To a shard's leader: returns the digest of some slots. Since level 4.
     DigestOfSlots {
-        /// The shard.
         shard: u32,
-        /// The slots.
         slots: SlotSet,
     },
-    /// Since level 6: whether a replica has so many search indexes, all built.
+    /// Returns whether a replica has at least `count` fully built search indexes. Since level 6.
     HasIndexes {
-        /// The shard.
         shard: u32,
-        /// Their number.
         count: usize,
     },
 }
 
-/// What it answers.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Reply {
-    /// By shard; 0 is the metadata group.
+    /// Keyed by shard; 0 is the metadata group.
     Replicas(BTreeMap<u32, ReplicaStatus>),
-    /// Keys, and those among them that expire.
+    /// The number of keys, and of keys with a TTL.
     Keys(u64, u64),
-    /// The last applied entry, and the digest.
+    /// The applied index and the digest.
     Digest(u64, [u8; 20]),
-    /// The watch: its origin and number.
+    /// The watch's origin and number.
     Watch(u64, u64),
-    /// The watch that keys should be added to is not known.
+    /// The watch to add keys to no longer exists, or there are too many watches.
     WatchIsGone,
-    /// It is done.
     Done,
-    /// Ask the leader, which is this node if it is known (0 if not). Nothing was done.
+    /// Nothing was executed. Holds the leader's ID, or 0 if it is unknown.
     NotLeader(u64),
-    /// Another change of the metadata came first. Nothing was done.
+    /// Another metadata change came first. Nothing was changed.
     Conflict,
     /// The wall-clock time and, if known, the cluster's time, in microseconds since the Unix epoch.
     TimeOfDay(i64, Option<i64>),
-    /// The node's own list of keyspaces.
     Keyspaces(KeyspaceStatus),
-    /// For whom this node has voted, and the voters that it knows.
+    /// The node's vote, and the voters that it knows.
     Promise {
-        /// The vote.
         promise: Promise,
-        /// The voters, if the group is open here.
+        /// Empty unless the group is open on the node.
         voters: BTreeSet<u64>,
     },
-    /// Bytes that a key takes, if it is there.
+    /// The key's size in bytes, or `None` if it does not exist.
     MemoryUsage(Option<u64>),
-    /// The shard does not own the slot of the key. Nothing was done.
+    /// The shard does not own the slot. Nothing was executed.
     Moved(SentTo),
-    /// The answer to [`Question::HasIndexes`].
     HasIndexes(bool),
 }
 
-/// What a node says of keyspaces.
+/// A node's report on keyspaces.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct KeyspaceStatus {
-    /// The list in its configuration.
+    /// The encoded keyspace rules in the node's configuration.
     pub configured: Vec<u8>,
-    /// How much of the cluster's list the shards that it leads have carried out, in thousandths, if not all.
+    /// For each shard that the node leads and that is still applying the cluster's rules: its progress in thousandths.
     pub moving: BTreeMap<u32, u16>,
-    /// Why one of them is stalled.
+    /// Why one of those shards is stalled.
     pub trouble: Option<String>,
 }
 
-/// How a replica is.
+/// A replica's raft status.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct ReplicaStatus {
-    /// Its term.
     pub term: u64,
-    /// Who leads, or 0.
+    /// The leader's ID, or 0 if it is unknown.
     pub leader: u64,
-    /// Whether it leads, and may answer reads.
+    /// Whether the replica is the leader and may serve reads.
     pub leads: bool,
-    /// The last entry of its log.
     pub last_log: u64,
-    /// The last entry it has applied.
     pub applied: u64,
-    /// It may have lost entries and has not caught up.
+    /// Whether the replica may have lost entries and has not caught up.
     pub untrusted: bool,
-    /// It has ended after an error, or cannot be opened.
+    /// Whether the replica stopped with an error, or cannot be opened.
     pub stopped: bool,
-    /// Keys of database 0 in it.
+    /// The approximate number of keys in database 0.
     pub keys: u64,
-    /// If it leads: what the others have, by node.
+    /// On the leader: each member's match index, by node.
     pub matched: BTreeMap<u64, u64>,
 }
 
 impl ReplicaStatus {
-    /// Whether it is open and lacks nothing that it once had.
+    /// Returns whether the replica is open and has lost no entries.
     pub(in crate::cluster) fn is_sound(&self) -> bool {
         !self.stopped && !self.untrusted
     }

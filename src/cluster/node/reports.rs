@@ -1,4 +1,5 @@
-//! Reports: each node's own word on how it is. The coordinator decides by them, and the status shows them.
+//! Each node's report on its own state. The coordinator bases its decisions on the reports, and the status displays
+//! them.
 
 mod health;
 #[cfg(test)]
@@ -24,51 +25,49 @@ use crate::stats::problems::{Code, Problem};
 use crate::types::{NodeId, ShardId};
 pub(in crate::cluster) use health::{Disk, Health, Memory, ReplicaHealth, StuckLocks, WriteRefusal};
 
-/// How long a node is waited for.
 const TIMEOUT: Duration = Duration::from_secs(1);
-/// Entries that a healthy replica may have applied less than its leader.
+/// The most entries by which a healthy replica's applied index may trail its leader's.
 pub(in crate::cluster) const LAG_MAX_ENTRIES: u64 = 1000;
 
-/// The report of one node.
 #[derive(Clone, Debug, Default, Encode, Decode)]
 pub(in crate::cluster) struct Report {
-    /// A number that differs after each start.
+    /// A random number that differs on each start.
     pub(in crate::cluster) process: u64,
     pub(in crate::cluster) zone: String,
     pub(in crate::cluster) endpoint: Endpoint,
-    /// Its replicas, by group.
+    /// The node's replicas, by group.
     pub(in crate::cluster) replicas: BTreeMap<u32, ReplicaStatus>,
-    /// The sizes of its replicas of shards.
+    /// The size of each shard replica.
     pub(in crate::cluster) bytes: VecMap<ShardId, u64>,
-    /// It has files of replicas, be they open or not.
+    /// Whether the node has files of any replica, open or not.
     pub(in crate::cluster) has_files: bool,
-    /// The open groups whose last membership here is not a joint one.
+    /// The open groups whose latest local membership is not a joint one.
     pub(in crate::cluster) uniform: BTreeSet<ShardId>,
-    /// The groups that it leads.
+    /// The groups that the node leads.
     pub(in crate::cluster) led: VecMap<ShardId, LedGroup>,
-    /// The moves that it has brought to their end as a leader, with the voters after each.
+    /// The moves that the node has completed as leader, with the voters after each.
     pub(in crate::cluster) finished: VecMap<ShardId, (MoveRecord, BTreeSet<NodeId>)>,
-    /// The nodes that do not answer it.
+    /// The nodes that missed its last liveness poll.
     pub(in crate::cluster) away: BTreeSet<NodeId>,
     pub(in crate::cluster) is_over_memory: bool,
-    /// Its log cannot grow, so none of its replicas confirms an entry.
+    /// Whether the log cannot grow, so that none of the node's replicas acknowledges entries.
     pub(in crate::cluster) is_disk_full: bool,
     /// How far the cluster's time is ahead of the node's wall clock.
     pub(in crate::cluster) clock_ahead_ms: i64,
-    /// The texts of its critical problems whose codes are newer than the level in force.
+    /// The texts of critical problems whose codes are newer than the active feature level.
     pub(in crate::cluster) troubles: Vec<String>,
-    /// Since level 5. It must stay the last field.
+    /// Since level 5. Must remain the last field.
     pub(in crate::cluster) health: Health,
 }
 
-/// A leader's report of its group.
+/// A leader's report on its group.
 #[derive(Clone, Debug, Default, Encode, Decode)]
 pub(in crate::cluster) struct LedGroup {
-    /// The voters, those of both sides while they change.
+    /// During joint consensus, the union of the old and new voters.
     pub(in crate::cluster) voters: BTreeSet<NodeId>,
-    /// The members that have not answered it lately.
+    /// The members that have not responded recently.
     pub(in crate::cluster) unheard: BTreeSet<NodeId>,
-    /// A counter of the replica's work. Only coordinators of older builds read it.
+    /// The replica's operation count. Only coordinators of older builds read it.
     pub(in crate::cluster) operations: u64,
     /// The snapshots in flight, by receiver.
     pub(in crate::cluster) copies: BTreeMap<NodeId, CopyProgress>,
@@ -110,17 +109,17 @@ impl Report {
         }
     }
 
-    /// The problems that only its node can know of.
+    /// Returns the problems that the node has detected about itself.
     pub(in crate::cluster) fn problems(&self) -> impl Iterator<Item = Problem> {
         self.troubles.iter().map(|text| Code::Unclassified.with(text)).chain(self.health.problems.iter().cloned())
     }
 
-    /// Whether its log confirms no entry, because the disk is full or hangs.
+    /// Returns whether the node cannot log entries, because its disk is full or stalled.
     pub(in crate::cluster) fn cannot_log(&self) -> bool {
         self.is_disk_full || self.health.problems.iter().any(|problem| problem.code == Code::DiskStalled)
     }
 
-    /// This report with only the fields of a feature level.
+    /// Strips the fields that `level` does not have.
     fn at_level(mut self, level: Level) -> Self {
         let too_new = self.health.problems.extract_if(.., |problem| level < problem.code.level());
         self.troubles.extend(too_new.filter(Problem::is_critical).map(|it| it.text));
@@ -133,18 +132,19 @@ impl Report {
     }
 }
 
-/// The reports of all nodes that answered at one time.
+/// The reports of all nodes that responded to one poll.
 #[derive(Clone, Debug, Default)]
 pub(in crate::cluster) struct Reports {
     pub(in crate::cluster) nodes: VecMap<NodeId, Report>,
-    /// By group, the term and the node of the newest leader that serves.
+    /// For each group, the term and ID of the newest serving leader.
     leaders: VecMap<ShardId, (u64, NodeId)>,
-    /// By shard, the size of its largest replica.
+    /// For each shard, the size of its largest replica.
     bytes: VecMap<ShardId, u64>,
 }
 
 impl Reports {
-    /// A shard that `kvorum cluster recover` may have to revive. Empty nodes must then stay outside the cluster.
+    /// Returns a leaderless shard with only a minority of its replicas up. `kvorum cluster recover` may have to revive
+    /// it, so empty nodes must not join meanwhile.
     pub(in crate::cluster) fn shard_without_majority(&self, state: &ClusterState) -> Option<ShardId> {
         let is_minority =
             |nodes: &[NodeId]| (1..=nodes.len() / 2).contains(&nodes.iter().filter(|it| self.has(**it)).count());
@@ -169,12 +169,12 @@ impl Reports {
         Self { nodes, leaders, bytes }
     }
 
-    /// Asks all nodes.
+    /// Collects the reports of all nodes that respond within `TIMEOUT`.
     pub(in crate::cluster) async fn gather(node: &ClusterNode, state: &ClusterState) -> Self {
         Self::gather_within(node, state, TIMEOUT).await
     }
 
-    /// The same, but a node that answers probes gets up to `patience` for its report.
+    /// Like `gather`, but waits up to `patience` for a node that still responds to probes.
     pub(in crate::cluster) async fn gather_within(
         node: &ClusterNode,
         state: &ClusterState,
@@ -219,7 +219,7 @@ impl Reports {
         self.nodes.get(&node)?.replicas.get(&group.0)
     }
 
-    /// `None` unless the replica is open and its node reports at level 5.
+    /// Returns `None` unless the replica is open and its node reports at level 5 or higher.
     pub(in crate::cluster) fn replica_health(&self, shard: ShardId, node: NodeId) -> Option<&ReplicaHealth> {
         self.nodes.get(&node)?.health.replicas.get(&shard)
     }
@@ -236,7 +236,7 @@ impl Reports {
         self.nodes.get(&self.leader(group)?)?.led.get(&group)
     }
 
-    /// The stuck locks of each shard that has any, according to its leader.
+    /// Returns the stuck locks of each shard that has any, according to its leader.
     pub(in crate::cluster) fn stuck_locks(&self) -> impl Iterator<Item = (ShardId, &StuckLocks)> {
         self.leaders.iter().filter_map(|(shard, (_, node))| {
             Some((*shard, self.nodes.get(node)?.health.slots.get(shard)?.stuck.as_ref()?))
@@ -251,12 +251,12 @@ impl Reports {
         self.bytes.get(&shard).copied().unwrap_or(0)
     }
 
-    /// The snapshot that is being sent to a replica.
+    /// Returns the progress of the snapshot being sent to a replica, if any.
     pub(in crate::cluster) fn copy(&self, group: ShardId, node: NodeId) -> Option<CopyProgress> {
         self.led(group)?.copies.get(&node).copied()
     }
 
-    /// Whether a replica is open, is trusted, answers its leader, and has nearly everything.
+    /// Returns whether a replica is open, trusted, responding to its leader and nearly caught up.
     pub(in crate::cluster) fn is_current(&self, group: ShardId, node: NodeId) -> bool {
         let applied = self.leading_replica(group).map_or(0, |leader| leader.applied);
         let is_close = |replica: &ReplicaStatus| replica.is_sound() && replica.applied + LAG_MAX_ENTRIES >= applied;
@@ -264,7 +264,7 @@ impl Reports {
             && self.led(group).is_none_or(|led| !led.unheard.contains(&node) && !led.copies.contains_key(&node))
     }
 
-    /// Whether it can write too.
+    /// Returns whether a replica is current and can also accept writes.
     pub(in crate::cluster) fn is_healthy(&self, group: ShardId, node: NodeId) -> bool {
         self.is_current(group, node)
             && !self.nodes[&node].cannot_log()
@@ -272,7 +272,6 @@ impl Reports {
     }
 }
 
-/// Reports to the nodes that ask.
 pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
     node.bus.serve(
         services::REPORT,

@@ -1,8 +1,8 @@
-//! The roles in which Redis Cluster clients see the nodes.
+//! The roles that Redis Cluster clients see for the nodes.
 //!
-//! A node leads some shards and follows others, but clients give each address one role. So a node is the *primary* of the
-//! shards that it leads, and nothing else. A node that leads none is the *replica* of one primary, if it has all that
-//! primary's shards.
+//! A node leads some shards and follows others, but clients allow one role per address. So a node is listed only as the
+//! *primary* of the shards that it leads. A node that leads none is listed as the *replica* of one primary, if it holds
+//! all of that primary's shards.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,21 +11,21 @@ use crate::cluster::metadata::state::ClusterState;
 use crate::ordered::{ColdSort, IntoTree};
 use crate::types::{NodeId, ShardId};
 
-/// One shard, as this node knows it.
+/// A shard's leader and replicas, as known to this node.
 pub struct Placement {
-    /// Its leader, unless that is unknown or down.
+    /// `None` if the leader is unknown or down.
     pub leader: Option<NodeId>,
-    /// The nodes that have it. The first is its primary: the leader, or else one that can wait for the next.
+    /// The nodes that hold the shard. The first is listed as its primary: the leader, or else a replica at which
+    /// requests can wait for the next leader.
     pub replicas: Vec<NodeId>,
 }
 
-/// The roles of all nodes.
 pub struct Roles {
     /// The shards that own slots.
     pub shards: BTreeMap<ShardId, Placement>,
-    /// By primary, the other nodes that have all its shards.
+    /// For each primary, the other nodes that hold all its shards.
     pub copies: BTreeMap<NodeId, BTreeSet<NodeId>>,
-    /// By replica, its primary.
+    /// Maps each replica to its primary.
     pub follows: BTreeMap<NodeId, NodeId>,
 }
 
@@ -49,19 +49,17 @@ impl Roles {
         Self { shards, copies, follows }
     }
 
-    /// The primary of a shard.
     pub fn primary(&self, shard: ShardId) -> Option<NodeId> {
         self.shards.get(&shard)?.replicas.first().copied()
     }
 
-    /// The replicas of a primary.
     pub fn replicas(&self, primary: NodeId) -> impl Iterator<Item = NodeId> {
         self.follows.iter().filter(move |(_, followed)| **followed == primary).map(|(node, _)| *node)
     }
 }
 
 impl ClusterNode {
-    /// The roles that follow from the leaders of the shards that own slots.
+    /// Derives the roles from the leaders of `shards`, which are the shards that own slots.
     pub fn roles(&self, state: &ClusterState, shards: impl Iterator<Item = ShardId>) -> Roles {
         let down: BTreeSet<NodeId> = state.nodes.keys().copied().filter(|node| self.is_down(*node)).into_set();
         let place = |shard: ShardId| {
@@ -85,7 +83,7 @@ impl ClusterNode {
 mod tests {
     use super::*;
 
-    /// Pairs of a replica and its primary, for shards whose first node leads.
+    /// Returns the `(replica, primary)` pairs for shards whose first node is the leader.
     fn follows(shards: &[&[u64]]) -> Vec<(u64, u64)> {
         let place = |nodes: &&[u64]| Placement { leader: None, replicas: nodes.iter().copied().map(NodeId).collect() };
         let roles = Roles::new((1..).map(ShardId).zip(shards.iter().map(place)).collect());

@@ -1,12 +1,13 @@
-//! Which shard executes which command.
+//! Routes commands to shards.
 //!
-//! A key belongs to a slot, and the slot to a shard. With one shard nothing is computed: it executes every
-//! command. With several,
+//! A key belongs to a slot, and the slot to a shard. With one shard, nothing is computed: that shard executes every
+//! command. With several:
 //!
 //! - a command whose keys are in one slot goes to the slot's shard;
-//! - MGET, MSET, DEL, UNLINK, EXISTS and TOUCH are split by shard, and their replies put together;
-//! - commands about the whole keyspace go to all shards;
-//! - any other command with keys in different slots has no route here. The caller runs it as a transaction, or refuses it.
+//! - MGET, MSET, DEL, UNLINK, EXISTS and TOUCH are split by shard, and their replies are merged;
+//! - commands on the whole keyspace go to all shards;
+//! - any other command with keys in different slots has no route here. The caller runs it as a transaction, or rejects
+//!   it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
@@ -24,34 +25,35 @@ use crate::shard::Shard;
 use crate::types::slot::slot_of;
 use crate::types::{NodeId, ReadPolicy, SLOT_COUNT, ShardId, Slot, SlotSet};
 
-/// A shard, and where its commands are executed.
+/// A shard, with the information needed to route commands to it.
 #[derive(Clone)]
 pub struct Target {
     id: ShardId,
     /// The replica in this process, if there is one.
     local: Option<Arc<Shard>>,
-    /// Who has replicas; empty if the only one is in this process.
+    /// The nodes that hold replicas. Empty on a standalone server.
     replicas: Vec<NodeId>,
-    /// Who led when somebody last said so, for a shard without an open replica here.
+    /// The leader as reported by other nodes. Used when there is no informed local replica.
     heard: Arc<Heard>,
 }
 
-/// What is heard of a shard's leader from other nodes.
+/// Cached information about a shard's leader, mostly from other nodes. Shared by all routing tables.
 #[derive(Default)]
 pub struct Heard {
-    /// Who leads, or 0.
+    /// The leader's ID, or 0 if it is unknown.
     leader: AtomicU64,
-    /// The newest term known here when a node last said that it leads; 0 if none says so.
+    /// The newest term known here when a node last reported itself as leader. 0 if no node does.
     term: AtomicU64,
-    /// Counts who could not say: another replica is asked next.
+    /// The number of failed attempts to find the leader. Rotates the replica that is tried next.
     in_vain: AtomicUsize,
-    /// The leader uses more memory than it may.
+    /// Whether the leader is over its memory limit.
     is_over_memory: AtomicBool,
-    /// The replica in this process is coming or going. It may be empty, and may hear of no leader.
+    /// Whether the local replica is being moved to or from this node. It may then be empty, and may not know the
+    /// leader.
     is_in_transit: AtomicBool,
-    /// When a request last lost its answer or found no leader, by `clock::steady_us`.
+    /// When a request last lost its response or found no leader, in `clock::steady_us` time.
     failed_us: AtomicI64,
-    /// For the writes that this node sends there.
+    /// The lanes for the writes that this node sends to the shard.
     pub(crate) lanes: Arc<Lanes>,
 }
 
@@ -64,37 +66,32 @@ impl Heard {
         self.failed_us.load(Ordering::Relaxed)
     }
 
-    /// Who leads.
     pub fn leader(&self) -> Option<NodeId> {
         Some(NodeId(self.leader.load(Ordering::Relaxed))).filter(|node| node.0 != 0)
     }
 
-    /// The leader says whether it uses more memory than it may.
     pub fn note_memory(&self, is_over: bool) {
         self.is_over_memory.store(is_over, Ordering::Relaxed);
     }
 
-    /// The metadata says whether the replica in this process is coming or going.
     pub fn note_transit(&self, is_in_transit: bool) {
         self.is_in_transit.store(is_in_transit, Ordering::Relaxed);
     }
 
-    /// Whether the replica in this process is coming or going.
+    /// Returns whether the local replica is being moved to or from this node.
     pub fn is_in_transit(&self) -> bool {
         self.is_in_transit.load(Ordering::Relaxed)
     }
 
-    /// The leader tells its term.
     pub fn note_term(&self, term: u64) {
         self.term.store(term, Ordering::Relaxed);
     }
 
-    /// Somebody says who leads.
     pub fn note(&self, leader: NodeId) {
         self.leader.store(leader.0, Ordering::Relaxed);
     }
 
-    /// A node does not answer, or does not know who leads: it does not lead itself.
+    /// Records that a node did not respond or is not the leader, so that another is tried next.
     pub fn note_in_vain(&self, node: NodeId) {
         let _ = self.leader.compare_exchange(node.0, 0, Ordering::Relaxed, Ordering::Relaxed);
         self.in_vain.fetch_add(1, Ordering::Relaxed);
@@ -102,45 +99,44 @@ impl Heard {
 }
 
 impl Target {
-    /// A shard with one replica, in this process.
+    /// Creates the target for a standalone server's shard.
     pub fn single(shard: Arc<Shard>) -> Self {
         Self { id: shard.id(), local: Some(shard), replicas: Vec::new(), heard: Arc::default() }
     }
 
-    /// A shard with replicas on nodes, one of them perhaps in this process.
+    /// Creates the target for a replicated shard, with or without a local replica.
     pub fn replicated(id: ShardId, local: Option<Arc<Shard>>, replicas: Vec<NodeId>, heard: Arc<Heard>) -> Self {
         Self { id, local, replicas, heard }
     }
 
-    /// The shard's number.
     pub fn id(&self) -> ShardId {
         self.id
     }
 
-    /// The replica in this process.
     #[inline]
     pub fn local(&self) -> Option<&Arc<Shard>> {
         self.local.as_ref()
     }
 
-    /// The replica in this process, if it may execute commands now, without asking anybody.
+    /// Returns the local replica if it may execute commands right now, without contacting another node.
     #[inline]
     pub fn serving(&self) -> Option<&Arc<Shard>> {
         self.local.as_ref().filter(|shard| self.replicas.is_empty() || (shard.leads() && self.heard.lanes.are_fenced()))
     }
 
-    /// A lane for the attempts of a write, if the shard can keep their outcomes.
+    /// Takes a lane for a write's attempts. Returns `None` on a standalone server, or if the feature level does not
+    /// keep outcomes.
     #[inline]
     pub fn lane(&self) -> Option<Lane> {
         (!self.replicas.is_empty() && Level::FAILOVER.is_in_force()).then(|| self.heard.lanes.take())
     }
 
-    /// Whether this node, `own`, should have a complete replica.
+    /// Returns whether this node, `own`, should have a complete replica.
     pub fn is_kept_by(&self, own: NodeId) -> bool {
         self.replicas.contains(&own) && (!self.heard.is_in_transit() || self.serving().is_some())
     }
 
-    /// Whether the replica in this process may answer a read although it does not lead.
+    /// Returns whether the local replica may serve a read even if it is not the leader.
     pub fn may_read_here(&self, policy: ReadPolicy) -> bool {
         let can_catch_up = || self.local.as_ref().is_none_or(|shard| !shard.log.is_disk_stalled());
         policy.any_replica()
@@ -148,35 +144,36 @@ impl Target {
             && (policy == ReadPolicy::Stale || (self.heard.lanes.are_fenced() && can_catch_up()))
     }
 
-    /// Who leads, as far as is known here.
+    /// Returns the leader, as far as this node knows.
     pub fn known_leader(&self) -> Option<NodeId> {
         self.leader_by_raft().unwrap_or_else(|| self.heard.leader())
     }
 
-    /// Who leads as the replica in this process has it; `None` without an open replica that would know.
+    /// Returns the leader according to the local replica. The outer `None` means that there is no open replica with
+    /// current information.
     fn leader_by_raft(&self) -> Option<Option<NodeId>> {
         let shard = self.local.as_ref()?;
         let now = *shard.leadership().borrow();
-        // It may have been taken out of its group without this node's knowledge.
+        // Compare terms, because the replica may have been removed from its group without this node's knowledge.
         let heard_term = self.heard.term.load(Ordering::Relaxed);
-        // A replica that accepts no connections learns a new term from its own pre-votes, but never its leader.
+        // A replica that accepts no connections learns a new term from its own pre-votes, but never learns the leader.
         let misses_leader = now.leader.is_none() && heard_term > 0 && heard_term == now.term;
         let is_informed = !self.heard.is_in_transit() && now.term >= heard_term && !misses_leader;
         (now.role == Role::Leader || (now.role != Role::Stopped && is_informed)).then_some(now.leader)
     }
 
-    /// Whether another node leads, which refuses commands that may need memory.
+    /// Returns whether the leader is on another node and over its memory limit, so that it rejects commands that may
+    /// allocate.
     pub fn is_over_memory_elsewhere(&self) -> bool {
         self.heard.is_over_memory.load(Ordering::Relaxed) && self.local.as_ref().is_none_or(|shard| !shard.is_leader())
     }
 
-    /// What is heard of the leader.
     pub fn heard(&self) -> &Heard {
         &self.heard
     }
 
-    /// Whom to send commands to, other than this node and `avoid`: the leader if it is known; otherwise, without an open
-    /// replica here, somebody who has one and may know.
+    /// Returns the node to send commands to, other than `own` and `avoid`. That is the leader if it is known.
+    /// Otherwise, if there is no informed local replica, it is another replica, which may know the leader.
     pub fn leader(&self, own: NodeId, avoid: Option<NodeId>) -> Option<NodeId> {
         let possible = |node: &NodeId| *node != own && Some(*node) != avoid;
         if let Some(leader) = self.leader_by_raft() {
@@ -188,49 +185,48 @@ impl Target {
     }
 }
 
-/// The shards and their slots, as they are known at one time. Shards are named by their position in the list.
+/// An immutable routing table. Its methods identify shards by their position in `targets`.
 pub struct Router {
     epoch: u64,
     targets: Vec<Target>,
-    /// By slot, the position of its shard.
+    /// The position of each slot's shard, indexed by slot.
     slots: Box<[u16]>,
-    /// By shard, its first slot and how many it has; the shards are in the order of their first slots.
+    /// Each shard's first slot and number of slots. Shards are ordered by first slot.
     extents: Vec<(Slot, usize)>,
-    /// By shard, its slots.
+    /// Each shard's slots, computed on first use.
     sets: std::sync::OnceLock<Vec<SlotSet>>,
-    /// One shard has all slots and is to keep them.
+    /// Whether one shard owns all slots and no second shard is about to get any.
     is_undivided: bool,
 }
 
 /// Where a command is executed.
 pub enum Route<'a> {
-    /// On one shard.
+    /// On the shard at this position.
     One(usize),
-    /// On several, each with arguments of its own.
+    /// On several shards, each with its own arguments.
     Split(Box<Split<'a>>),
-    /// Nowhere: its keys are in different slots.
+    /// No route: the keys are in different slots.
     CrossSlot,
-    /// Nowhere: there are no shards yet.
+    /// No route: there are no shards yet.
     NoShards,
 }
 
-/// A command that is divided over shards.
+/// A command that is split across shards.
 pub struct Split<'a> {
-    /// Position of each part's shard, and its arguments.
+    /// Each part's shard position and arguments.
     pub parts: Parts<'a, usize>,
-    /// By key, the position of its shard.
+    /// The shard position of each key.
     pub routes: SmallVec<[u16; 16]>,
-    /// How the replies are put together.
     pub how: Merge,
 }
 
-/// Arguments of a request.
 pub type Args<'a> = SmallVec<[&'a [u8]; 8]>;
 
 /// The parts of a command, each with the owner of its keys.
 pub type Parts<'a, Owner> = SmallVec<[(Owner, Args<'a>); 4]>;
 
-/// Divides a command among the owners of its keys. Each item is a key with its arguments. Also returns each key's part.
+/// Splits a command by the owners of its keys. Each item of `keys` is a key followed by its arguments. Returns the
+/// parts, and the index of each key's part.
 pub fn split_by_key<'a: 'k, 'k, Owner: PartialEq>(
     name: &'a [u8],
     keys: impl Iterator<Item = &'k [&'a [u8]]>,
@@ -250,14 +246,14 @@ pub fn split_by_key<'a: 'k, 'k, Owner: PartialEq>(
     (parts, routes)
 }
 
-/// Divides the slots among shards: to each a range, all as equal as can be.
+/// Divides the slots into one contiguous range per shard, as evenly as possible. Returns each slot's shard position.
 pub fn equal_ranges(shards: usize) -> Box<[u16]> {
     assert!((1..=usize::from(SLOT_COUNT)).contains(&shards), "there are as many slots as shards, or more");
     (0..usize::from(SLOT_COUNT)).map(|slot| (slot * shards / usize::from(SLOT_COUNT)) as u16).collect()
 }
 
 impl Router {
-    /// The table of a node that is in no cluster yet.
+    /// Returns the table of a node that is not in a cluster yet.
     pub fn empty() -> Self {
         Self {
             epoch: 0,
@@ -269,10 +265,10 @@ impl Router {
         }
     }
 
-    /// A table of `targets`, of which each has the slots that `slots` gives its position to.
+    /// Creates a table. `slots` maps each slot to a position in `targets`.
     ///
     /// # Panics
-    /// When a slot has no shard, a shard no slot, or the shards are not in the order of their first slots.
+    /// If a slot has no shard, a shard has no slot, or the shards are not ordered by first slot.
     pub fn new(epoch: u64, targets: Vec<Target>, slots: Box<[u16]>) -> Self {
         assert_eq!(slots.len(), usize::from(SLOT_COUNT), "every slot has a shard");
         let mut extents = vec![None; targets.len()];
@@ -285,68 +281,66 @@ impl Router {
         Self { epoch, is_undivided: targets.len() == 1, targets, slots, extents, sets: Default::default() }
     }
 
-    /// The same table with the rules of several shards, which there are about to be. A command over several slots would end
-    /// every copy of some of them.
+    /// Applies the multi-shard rules even though one shard still owns all slots. Used when more shards are about to get
+    /// slots, because a multi-slot command would abort any migration that covers only some of its slots.
     #[must_use]
     pub fn divided(self) -> Self {
         Self { is_undivided: false, ..self }
     }
 
-    /// Whether one shard has all slots and is to keep them. Only then may a command use keys of several slots at once.
+    /// Returns whether one shard owns all slots and will keep them. Only then may a shard execute a command with keys
+    /// in several slots.
     #[inline]
     pub fn is_undivided(&self) -> bool {
         self.is_undivided
     }
 
-    /// Grows with every change of the table.
+    /// Returns a number that increases with every new table.
     pub fn epoch(&self) -> u64 {
         self.epoch
     }
 
-    /// Number of shards.
     #[inline]
     pub fn len(&self) -> usize {
         self.targets.len()
     }
 
-    /// Whether there are no shards: the node is in no cluster yet.
+    /// Returns whether there are no shards, because the node is not in a cluster yet.
     pub fn is_empty(&self) -> bool {
         self.targets.is_empty()
     }
 
-    /// All shards.
     pub fn targets(&self) -> &[Target] {
         &self.targets
     }
 
-    /// The shard at a position.
     #[inline]
     pub fn target(&self, position: usize) -> &Target {
         &self.targets[position]
     }
 
-    /// The shard with a number, if it has slots in this table.
+    /// Looks up a shard by ID. Returns `None` if it has no slots in this table.
     pub fn find(&self, id: ShardId) -> Option<&Target> {
         self.targets.iter().find(|target| target.id == id)
     }
 
-    /// The shards of which this process has a replica.
+    /// Returns the local replicas.
     pub fn shards(&self) -> impl Iterator<Item = &Arc<Shard>> {
         self.targets.iter().filter_map(Target::local)
     }
 
-    /// The first slot of the shard at a position, and how many it has.
+    /// Returns the first slot and the number of slots of the shard at a position.
     pub fn extent(&self, position: usize) -> (Slot, usize) {
         self.extents[position]
     }
 
-    /// The position of a slot's shard.
+    /// Returns the position of a slot's shard.
     #[inline]
     pub fn position_of(&self, slot: Slot) -> usize {
         usize::from(self.slots[usize::from(slot.0)])
     }
 
-    /// The slots of the shard at a position.
+    /// Returns the slots of the shard at a position.
     pub fn slots_at(&self, position: usize) -> SlotSet {
         let all = self.sets.get_or_init(|| {
             let mut all = vec![SlotSet::new(); self.len()];
@@ -356,24 +350,24 @@ impl Router {
         all[position].clone()
     }
 
-    /// The position of a key's shard.
+    /// Returns the position of a key's shard.
     #[inline]
     pub fn position_of_key(&self, key: &[u8]) -> usize {
         if self.targets.len() == 1 { 0 } else { self.position_of(slot_of(key)) }
     }
 
-    /// This process's replica of the shard of a key.
+    /// Returns the local replica of a key's shard, if any.
     pub fn shard_of_key(&self, key: &[u8]) -> Option<&Arc<Shard>> {
         if self.is_empty() { None } else { self.target(self.position_of_key(key)).local() }
     }
 
-    /// Where a read or a write is executed. Its number of arguments was checked.
+    /// Routes a read or a write. The caller must have checked its arity.
     #[inline]
     pub fn route<'a>(&self, spec: &'static CommandSpec, args: &[&'a [u8]]) -> Route<'a> {
         self.route_noting(spec, args, &mut None)
     }
 
-    /// The same. If it is found on the way that all keys are in one slot, that is left in `only`.
+    /// Like `route`, but also stores the slot in `only` if routing finds that all keys share one.
     #[inline]
     pub fn route_noting<'a>(
         &self,
@@ -394,7 +388,7 @@ impl Router {
     }
 
     fn route_several<'a>(&self, spec: &'static CommandSpec, args: &[&'a [u8]], only: &mut Option<Slot>) -> Route<'a> {
-        // What is wrong with the arguments any shard can say.
+        // Any shard can report invalid arguments.
         let Ok(keys) = keys_of(spec, args) else { return Route::One(0) };
         let Some(&(first, _)) = keys.first() else { return self.route_without_keys(spec, args) };
         if spec.lacks_a_value(args.len()) {
@@ -410,7 +404,6 @@ impl Router {
         }
     }
 
-    /// Where a command is executed that names no key.
     fn route_without_keys<'a>(&self, spec: &'static CommandSpec, args: &[&'a [u8]]) -> Route<'a> {
         if !spec.subcommands.is_empty() {
             // A subcommand without a key, such as OBJECT HELP.
@@ -426,7 +419,7 @@ impl Router {
         Route::Split(Box::new(Split { parts, routes, how }))
     }
 
-    /// Divides a command whose arguments are keys, each with `width - 1` arguments that belong to it.
+    /// Splits a command whose arguments are keys, each followed by `width - 1` arguments of its own.
     fn split<'a>(&self, args: &[&'a [u8]], width: usize, how: Merge) -> Route<'a> {
         let (parts, mut routes) = split_by_key(args[0], args[1..].chunks(width), |slot| self.position_of(slot));
         routes.iter_mut().for_each(|route| *route = parts[usize::from(*route)].0 as u16);
@@ -438,7 +431,7 @@ impl Router {
     }
 }
 
-/// The answer to a command on a node that is in no cluster yet.
+/// The error for a command on a node that is not in a cluster yet.
 pub const NO_SHARDS: &str = "CLUSTERDOWN Hash slot not served";
 
 #[cfg(test)]

@@ -1,102 +1,103 @@
-//! The numbers of this layer's services on the bus. A number keeps its meaning for ever: nodes of two builds talk during an upgrade.
+//! The numbers of the cluster's bus services. A number must never change its meaning, because different builds
+//! communicate during an upgrade.
 
 use crate::bus::SERVICE_FIRST_FREE;
 
-/// Commands of a client for one shard.
+/// Executes a client's commands on one shard; see `forwarding`.
 pub(in crate::cluster) const FORWARD: u8 = SERVICE_FIRST_FREE;
-/// A question, see `ask`.
+/// Small RPCs; see `ask`.
 pub(super) const ASK: u8 = SERVICE_FIRST_FREE + 1;
-/// Come into this cluster.
+/// Invites a node into a cluster; see `join`.
 pub(in crate::cluster) const JOIN: u8 = SERVICE_FIRST_FREE + 2;
-/// A client's request that waits.
+/// Lets a blocked client wait at a leader; see `remote_wait`.
 pub(in crate::cluster) const REMOTE_WAIT: u8 = SERVICE_FIRST_FREE + 3;
-/// Such a client waits no more.
+/// Cancels a `REMOTE_WAIT`.
 pub(in crate::cluster) const CALL_OFF: u8 = SERVICE_FIRST_FREE + 4;
-/// Are you there?
+/// A liveness poll; see `observer`.
 pub(in crate::cluster) const PRESENCE: u8 = SERVICE_FIRST_FREE + 5;
-/// How are you? See `reports`.
+/// Returns a node's report; see `reports`.
 pub(in crate::cluster) const REPORT: u8 = SERVICE_FIRST_FREE + 6;
-/// Here I am; see `addresses`.
+/// Announces the sender's endpoint; see `addresses`.
 pub(super) const ANNOUNCE: u8 = SERVICE_FIRST_FREE + 7;
-/// Am I a member of this shard? See `membership`.
+/// Returns the sender's membership in a shard; see `membership`.
 pub(in crate::cluster) const MEMBERSHIP: u8 = SERVICE_FIRST_FREE + 8;
-/// Are you an empty node, and which? See `join`.
+/// Returns the name of an empty node; see `join`.
 pub(in crate::cluster) const IDENTIFY: u8 = SERVICE_FIRST_FREE + 9;
-/// Messages for subscribers; see `publishing`.
+/// Delivers published messages; see `publishing`.
 pub(in crate::cluster) const PUBLISH: u8 = SERVICE_FIRST_FREE + 10;
-/// How many subscribers have you? See `subscriptions`.
+/// Counts a node's subscribers; see `subscriptions`.
 pub(in crate::cluster) const COUNT_SUBSCRIBERS: u8 = SERVICE_FIRST_FREE + 20;
-/// In which slots have you subscribers? See `subscriptions`.
+/// Returns the slots in which a node has subscribers; see `subscriptions`.
 pub(in crate::cluster) const GRANT_SLOT_LEASE: u8 = SERVICE_FIRST_FREE + 21;
-/// I have subscribers in more slots now.
+/// Announces that the sender has subscribers in more slots.
 pub(in crate::cluster) const REVOKE_SLOT_LEASE: u8 = SERVICE_FIRST_FREE + 22;
-/// Which keys have changed? See `invalidations`.
+/// Returns the keys that have changed, for client-side caching; see `invalidations`.
 pub(in crate::cluster) const INVALIDATIONS: u8 = SERVICE_FIRST_FREE + 11;
-/// End a script that runs long; see `scripts`.
+/// Kills a long-running script; see `scripts`.
 pub(in crate::cluster) const KILL_SCRIPT: u8 = SERVICE_FIRST_FREE + 12;
-/// Apply the newest users; see `users`.
+/// Makes a node apply the newest users; see `users`.
 pub(in crate::cluster) const USERS: u8 = SERVICE_FIRST_FREE + 13;
-/// Offer keys, or evict them; see `evictor`.
+/// Returns eviction candidates, or evicts keys; see `evictor`.
 pub(in crate::cluster) const EVICTION: u8 = SERVICE_FIRST_FREE + 15;
-/// Hold for an import, or sync your log; see `replication`.
+/// Holds a node for an import, or syncs its log; see `replication`.
 pub(in crate::cluster) const REPLICATION: u8 = SERVICE_FIRST_FREE + 16;
-/// How many cores have you? See `census`.
+/// Returns a node's core count; see `census`.
 pub(in crate::cluster) const CORES: u8 = SERVICE_FIRST_FREE + 29;
-/// Retire these shards, and say which shards yours wait for; see `census`.
+/// Retires shards, and returns the open hand-overs of a node's shards; see `census`.
 pub(in crate::cluster) const RETIRE: u8 = SERVICE_FIRST_FREE + 30;
-/// What load have you had since I asked last? See `balancing`.
+/// Returns a node's load since the previous call; see `balancing`.
 pub(in crate::cluster) const LOAD: u8 = SERVICE_FIRST_FREE + 27;
-/// A question about the load, to the coordinator.
+/// A request about load, to the coordinator.
 pub(in crate::cluster) const BALANCE: u8 = SERVICE_FIRST_FREE + 28;
-/// Answer when you have the newest metadata; see `catch_up`.
+/// Returns once a node has the newest metadata; see `catch_up`.
 pub(in crate::cluster) const CATCH_UP: u8 = SERVICE_FIRST_FREE + 14;
-/// Which encoding settings have your replicas? See `old_encodings`.
+/// Returns the encoding settings of a node's replicas; see `old_encodings`.
 pub(in crate::cluster) const ENCODINGS: u8 = SERVICE_FIRST_FREE + 160;
-/// My disk is full; see `full_disks`.
+/// Announces that the sender's disk is full; see `full_disks`.
 pub(in crate::cluster) const DISK_FULL: u8 = SERVICE_FIRST_FREE + 41;
-/// Which migrations are held up? See `migration`.
+/// Returns the delayed migrations; see `migration`.
 pub(in crate::cluster) const DELAYS: u8 = SERVICE_FIRST_FREE + 24;
-/// A message of a migration of slots; see `migration`.
+/// A slot migration message; see `migration`.
 pub(in crate::cluster) const MIGRATION: u8 = SERVICE_FIRST_FREE + 23;
-/// Is my data directory the one that you know? See `restore`.
+/// Compares the histories of two nodes' data directories; see `restore`.
 pub(in crate::cluster) const VERIFY: u8 = SERVICE_FIRST_FREE + 40;
-/// Digests of slots, and what follows from them; see `scrub`.
+/// Compares the digests of slots, and acts on the result; see `scrub`.
 pub(in crate::cluster) const SCRUB: u8 = SERVICE_FIRST_FREE + 45;
-/// Can I reach you, and how are you? See `probes`.
+/// Checks reachability, and exchanges node conditions; see `probes`.
 pub(in crate::cluster) const PROBE: u8 = SERVICE_FIRST_FREE + 50;
-/// A copy of the metadata for a removed node; see `removed`.
+/// Returns a copy of the metadata to a removed node; see `removed`.
 pub(in crate::cluster) const METADATA_COPY: u8 = SERVICE_FIRST_FREE + 51;
-/// Answer when your messages have reached the other nodes; see `publishing`.
+/// Returns once a node's published messages have reached the other nodes; see `publishing`.
 pub(in crate::cluster) const FLUSH_MESSAGES: u8 = SERVICE_FIRST_FREE + 57;
-/// A call of a transaction across shards; see `participants`.
+/// A call of a cross-shard transaction; see `participants`.
 pub(in crate::cluster) const TRANSACT: u8 = SERVICE_FIRST_FREE + 60;
-/// How far have you archived? See `backup`.
+/// Returns a node's archiving progress; see `backup`.
 pub(in crate::cluster) const BACKUP_PROGRESS: u8 = SERVICE_FIRST_FREE + 80;
 /// An operator's request about backups, to the coordinator.
 pub(in crate::cluster) const BACKUP_ORDER: u8 = SERVICE_FIRST_FREE + 79;
-/// Has this key something for a blocked client? See `remote_probe`.
+/// Checks whether a key has an element for a blocked client; see `remote_probe`.
 pub(in crate::cluster) const KEY_PROBE: u8 = SERVICE_FIRST_FREE + 70;
-/// Where are the shards that you lead? Hold or resume them; see `marks`.
+/// Returns the log positions of the shards that a node leads, and holds or resumes them; see `marks`.
 pub(in crate::cluster) const BACKUP_HOLD: u8 = SERVICE_FIRST_FREE + 83;
-/// A mark before a flush, to the coordinator; see `marks`.
+/// Asks the coordinator for a mark before a flush; see `marks`.
 pub(in crate::cluster) const BACKUP_FLUSH: u8 = SERVICE_FIRST_FREE + 84;
-/// Upload the entries that my log lacks; see `archiver`.
+/// Asks a node to upload entries that the sender's log lacks; see `archiver`.
 pub(in crate::cluster) const BACKUP_SEGMENT: u8 = SERVICE_FIRST_FREE + 85;
-/// How far have you come in forming a cluster? See `forming`.
+/// Returns a node's progress in forming a cluster; see `forming`.
 pub(in crate::cluster) const STANDING: u8 = SERVICE_FIRST_FREE + 120;
-/// Add me to your cluster; see `forming`.
+/// Asks a member to add the sender to its cluster; see `forming`.
 pub(in crate::cluster) const ADMIT: u8 = SERVICE_FIRST_FREE + 121;
-/// Pause or resume your clients; see `pauses`.
+/// Pauses or resumes a node's clients; see `pauses`.
 pub(in crate::cluster) const PAUSE: u8 = SERVICE_FIRST_FREE + 122;
-/// How many requests have your clients sent? See `balancing`.
+/// Returns a node's client request counts; see `balancing`.
 pub(in crate::cluster) const REQUESTS: u8 = SERVICE_FIRST_FREE + 123;
-/// A question about your clients or cached scripts; see `clients`.
+/// A request about a node's clients or cached scripts; see `clients`.
 pub(in crate::cluster) const CLIENTS: u8 = SERVICE_FIRST_FREE + 124;
-/// Like [`KEY_PROBE`], with the client's place among those who wait.
+/// Like [`KEY_PROBE`], with the client's position in the wait queue.
 pub(in crate::cluster) const KEY_TURN: u8 = SERVICE_FIRST_FREE + 125;
-/// My clients wait for these keys; see `awaited`.
+/// Announces the keys that the sender's clients are blocked on; see `awaited`.
 pub(in crate::cluster) const AWAITED_KEYS: u8 = SERVICE_FIRST_FREE + 126;
-/// What became of this write? See `recovery`.
+/// Returns the outcome of a write whose reply was lost; see `recovery`.
 pub(in crate::cluster) const RESOLVE: u8 = SERVICE_FIRST_FREE + 140;
-/// The pauses that I took have ended with my process; see `pauses`.
+/// Withdraws the pauses that the sender's previous process issued; see `pauses`.
 pub(in crate::cluster) const WITHDRAW_PAUSES: u8 = SERVICE_FIRST_FREE + 141;

@@ -1,4 +1,4 @@
-//! How this process opens shards.
+//! Opens this process's shards, with options derived from the settings.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -18,36 +18,28 @@ use crate::storage::KeyspaceRules;
 use crate::storage::rows::RowOptions;
 use crate::types::{Db, NodeId, ShardId, SlotSet};
 
-/// Shards that are opened at the same time.
+/// The most shards that are opened concurrently.
 pub const OPENING_MAX: usize = 8;
-/// Address space for the files of all B+ tree engines together: half of what a process has.
+/// The address space for the memory maps of all B+ tree engines together: half of a process's address space.
 const BTREE_MAPS_MAX_BYTES: u64 = 1 << 46;
-/// Smallest write buffer of an LSM engine.
 const LSM_WRITE_BUFFER_MIN_BYTES: usize = 64 * 1024;
 
-/// What all shards of the process have in common.
+/// The resources that all shards of the process share.
 #[derive(Clone)]
 pub struct ShardFactory {
-    /// All settings.
     pub settings: Arc<Settings>,
-    /// The data directory.
+    /// The node's data directory.
     pub dir: PathBuf,
-    /// The write-ahead log.
     pub log: Arc<SharedLog>,
     /// The keyspaces in this node's configuration.
     pub rules: Arc<KeyspaceRules>,
-    /// Where commands are counted.
     pub counters: Arc<Counters>,
-    /// The subscribers of the process.
     pub pubsub: Arc<PubSub>,
 }
 
 impl ShardFactory {
-    /// Opens the shards of a server that is in no cluster, a few at a time; each replays its part of the log. `first` is the
-    /// list of keyspaces with which they began. If one cannot be opened, the others are closed again.
-    ///
-    /// # Errors
-    /// When files cannot be read or are damaged; the error names the shard.
+    /// Opens the shards of a standalone server, a few at a time. Each replays its part of the log. `first` holds their
+    /// initial keyspace rules. If one shard fails to open, the others are closed again, and the error names the shard.
     pub async fn open_all(
         &self,
         node: NodeId,
@@ -79,11 +71,9 @@ impl ShardFactory {
         Ok(opened)
     }
 
-    /// Opens this node's replica of a shard, which began with a list of keyspaces and some slots. File descriptors and address
-    /// space are divided by `count`, which is how many there will be.
-    ///
-    /// # Errors
-    /// See [`ShardError`]; nothing of it is left open then.
+    /// Opens this node's replica of a shard, given the shard's initial keyspace rules and slots. File descriptors and
+    /// address space are divided by `count`, the expected number of replicas on the node. On error, nothing is left
+    /// open.
     pub async fn open_replica(
         &self,
         node: NodeId,
@@ -95,20 +85,15 @@ impl ShardFactory {
         Shard::open(ShardOptions { first_slots, ..self.options(node, id, first, count, Some(cluster)) }).await
     }
 
-    /// The directory of a shard.
     pub fn dir_of(&self, id: ShardId) -> PathBuf {
         self.dir.join(format!("shard-{}", id.0))
     }
 
-    /// The directory of a shard or of the metadata.
     pub(in crate::cluster) fn dir_of_group(&self, group: ShardId) -> PathBuf {
         if group == METADATA_GROUP { self.dir.join("metadata") } else { self.dir_of(group) }
     }
 
-    /// The shards that have a directory, be it half deleted.
-    ///
-    /// # Errors
-    /// When the data directory cannot be read.
+    /// Returns the shards that have a directory, even a partly deleted one.
     pub fn stored(&self) -> std::io::Result<Vec<ShardId>> {
         let number = |path: PathBuf| crate::datadir::shard_of(path.file_name()?.to_str()?).filter(|_| path.is_dir());
         std::fs::read_dir(&self.dir)?.filter_map(|entry| entry.map(|entry| number(entry.path())).transpose()).collect()
@@ -141,7 +126,7 @@ impl ShardFactory {
     }
 }
 
-/// After how many entries of the log a shard takes a snapshot: 0 in the settings is never.
+/// Returns the number of log entries after which a shard takes a snapshot. A setting of 0 means never.
 pub fn snapshot_log_entries(settings: &Settings) -> u64 {
     match settings.unsigned(Setting::SnapshotLogEntries) {
         0 => u64::MAX,
@@ -149,10 +134,7 @@ pub fn snapshot_log_entries(settings: &Settings) -> u64 {
     }
 }
 
-/// Refuses to hide databases that have keys.
-///
-/// # Errors
-/// When a shard has keys in a database that the setting `databases` does not reach.
+/// Fails if a shard has keys in a database that the `databases` setting would hide.
 pub fn check_databases(settings: &Settings, shards: &[Arc<Shard>]) -> anyhow::Result<()> {
     let databases = shared(settings).databases;
     let highest = shards.iter().filter_map(|shard| {
@@ -170,7 +152,7 @@ pub fn check_databases(settings: &Settings, shards: &[Arc<Shard>]) -> anyhow::Re
     }
 }
 
-/// The settings that command handlers use.
+/// Returns the settings that command handlers use.
 pub fn shared(settings: &Settings) -> Shared {
     Shared {
         events: EventFilter::parse(&settings.string(Setting::NotifyKeyspaceEvents)),
@@ -180,11 +162,12 @@ pub fn shared(settings: &Settings) -> Shared {
     }
 }
 
-/// Memtables may take this part of the memory. With many shards and less, they are flushed small, and compactions rewrite more.
+/// Unless their size is configured, memtables may use at least the memory divided by this. With many shards and less
+/// space, they would be flushed while small, and compactions would rewrite more.
 const WRITE_BUFFER_DIVISOR: u64 = 32;
 
-/// The budgets of one shard's engines. All LSM engines of a process share one cache and one bound on write buffers.
-/// File descriptors and address space are divided.
+/// Returns the resource limits of one shard's engines. All LSM engines of a process share one block cache and one write
+/// buffer limit. File descriptors and address space are divided among the shards.
 fn row_options(settings: &Settings, shards: usize) -> RowOptions {
     let bytes = |setting| usize::try_from(settings.unsigned(setting)).unwrap_or(usize::MAX);
     let map_bytes_max = BTREE_MAPS_MAX_BYTES / shards as u64;

@@ -1,7 +1,7 @@
-//! Tells when to give up a wait for another node that only refines the order of messages or blocked clients.
+//! Decides when to stop waiting for a slow node, in waits that only serve to keep messages or blocked clients in order.
 //!
-//! Pings are timed, not the awaited work: that also waits for disks and locks, which would delay any other client as much.
-//! A node is pinged only while somebody waits for it.
+//! It times pings instead of the awaited work, because that work also waits for disks and locks, which would delay any
+//! other client as much. A node is pinged only while a task is waiting for it.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,14 +14,14 @@ use crate::ordered::VecMap;
 use crate::types::NodeId;
 use crate::{clock, runtime};
 
-/// The pause between two checks of a wait. Most waits are over sooner, and cost no ping.
+/// The interval between checks during a wait. Most waits end sooner, and so cost no ping.
 pub(in crate::cluster) const CHECK_INTERVAL: Duration = Duration::from_millis(4);
-/// How long a late answer counts, unless a prompt one follows.
+/// How long a node counts as slow after a late response, unless a prompt one follows.
 const LATE_ANSWER_LASTS: Duration = Duration::from_secs(1);
 const WARNING_PAUSE: Duration = Duration::from_secs(600);
 const PING_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The pings of one node.
+/// The ping state of one node.
 #[derive(Default)]
 struct Pings {
     /// When the ping in flight was sent.
@@ -41,11 +41,11 @@ impl Pings {
 pub(super) struct SlowPeers(Arc<Mutex<VecMap<NodeId, Pings>>>);
 
 impl SlowPeers {
-    /// Ends when a node takes longer than the limit to answer, and at once if it has just done so.
+    /// Returns once a peer takes longer than `limit` to respond, or immediately if it recently did.
     pub(super) async fn until_slow(&self, bus: &Arc<Bus>, peer: NodeId, limit: Duration) {
         let is_slow = || self.0.lock().get(&peer).is_some_and(|it| it.is_slow(clock::instant(), limit));
         if is_slow() {
-            // It may have recovered.
+            // Ping anyway, in case the peer has recovered.
             return self.ping(bus, peer, limit);
         }
         while !is_slow() {

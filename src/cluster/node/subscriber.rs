@@ -1,4 +1,4 @@
-//! Notifies this node's server of changes in the metadata, and of what other nodes want from it.
+//! The callbacks through which the cluster layer passes metadata changes and other nodes' requests to the server.
 
 use std::sync::Arc;
 
@@ -12,59 +12,58 @@ use crate::stats::problems::Problem;
 use crate::storage::KeyspaceRules;
 use crate::types::{NodeId, ShardId};
 
-/// What one node's server asks another's. It crosses the bus, so new variants go at the end.
+/// A request from one node's server to another's. It is sent over the bus, so new variants must go at the end.
 #[derive(Encode, Decode)]
 pub enum ClientQuestion {
-    /// A CLIENT command. The answer is its reply.
+    /// A CLIENT command. The response is its reply.
     Command(Vec<Vec<u8>>),
-    /// The SHA-1s of scripts, and the mark of the last SCRIPT FLUSH. The answer has the texts of those cached since then.
+    /// Script SHA-1s, and the marker of the last SCRIPT FLUSH. The response has the sources of those scripts that were
+    /// cached since that flush.
     Scripts(Vec<Vec<u8>>, Option<Vec<u8>>),
-    /// The asking node has its first MONITOR client.
+    /// The sender has got its first MONITOR client.
     BeginMonitor,
-    /// The answer has the lines for MONITOR since the last question.
+    /// Fetches the MONITOR lines since the previous request.
     MonitorLines,
     /// An encoded part of a search, or a request for one of its cursors.
     Search(Vec<u8>),
-    /// The answer is empty unless the node has the target.
+    /// The response is empty unless the target client is connected to the receiving node.
     Redirected(Redirected),
     /// An encoded request for a part of an RDB file, or for the changes after it.
     Export(Vec<u8>),
-    /// The answer has the numbers of keys in those of the shards that the node has.
+    /// Fetches the key counts of those listed shards that the node holds.
     KeyCounts(Vec<ShardId>),
 }
 
-/// Invalidations that a client has redirected to one of another node.
+/// Invalidations that a client has redirected to a client of another node.
 #[derive(Clone, Debug, Encode, Decode)]
 pub struct Redirected {
-    /// The ID of the receiver.
+    /// The receiving client's ID.
     pub target: u64,
-    /// Names the series of messages.
+    /// Identifies the stream of messages.
     pub relay: u64,
-    /// In RESP3; none in a heartbeat.
+    /// The push messages in RESP3. Empty in a heartbeat.
     pub pushes: Vec<u8>,
-    /// The redirection has ended.
+    /// Whether the redirection has ended.
     pub is_last: bool,
 }
 
 /// Applies the metadata to the server. The controller calls it from a single task.
 pub trait Subscriber: Send + Sync + 'static {
-    /// What the server finds wrong with itself.
+    /// Returns the problems that the server has detected in itself.
     fn problems(&self) -> Vec<Problem>;
-    /// The routing table in force.
+    /// Returns the current routing table.
     fn router(&self) -> Arc<Router>;
-    /// Puts another routing table in force.
+    /// Installs a new routing table.
     fn set_router(&self, router: Router);
-    /// Takes note of lists of keyspaces, before any key moves from one to the other.
+    /// Registers keyspace rules. Called before any key moves from one list's engine to another's.
     fn know_keyspaces(&self, lists: &[Arc<KeyspaceRules>]);
-    /// Closes the data to clients if the metadata has a restore.
+    /// Blocks clients' access to the data if the metadata shows a restore in progress.
     fn obey_restore(&self);
-    /// Begins a pause, or with `None` ends it. The future waits for the writes in flight, and tells whether they have ended.
+    /// Starts a pause, or ends it if `pause` is `None`. The future waits for the writes in flight, and returns whether
+    /// they finished.
     fn apply_pause(self: Arc<Self>, pause: Option<ClientPause>) -> BoxFuture<'static, bool>;
-    /// Answers another node.
+    /// Handles a request from another node.
     fn answer(self: Arc<Self>, node: NodeId, question: ClientQuestion) -> BoxFuture<'static, Vec<Vec<u8>>>;
-    /// Applies a cluster-wide setting.
-    ///
-    /// # Errors
-    /// When this node does not know the setting, or cannot apply it.
+    /// Applies a cluster-wide setting. Fails if this node does not know the setting or cannot apply it.
     fn obey(&self, setting: &str, value: &str) -> Result<(), SettingError>;
 }

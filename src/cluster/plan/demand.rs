@@ -1,6 +1,7 @@
-//! Plans by the clients' demand: which node should lead because the requests enter there.
+//! Decides whether one node should lead its shards because most requests enter there.
 //!
-//! A wish counts only when every round has had it for some time, and the thresholds for undoing one are lower.
+//! A change takes effect only after every round has called for it for some time, and the thresholds for undoing it are
+//! lower.
 
 #[cfg(test)]
 mod tests;
@@ -8,44 +9,44 @@ mod tests;
 use crate::ordered::VecMap;
 use crate::types::NodeId;
 
-/// Fewer requests a second say nothing about where the clients are.
+/// Below this many requests per second, the cluster counts as idle.
 pub(in crate::cluster) const REQUESTS_MIN: f64 = 100.0;
-/// A node gets the leaders with this share of all requests, and keeps them down to [`KEEPING_SHARE`].
+/// A node gets the leaders at this share of all requests, and keeps them down to [`KEEPING_SHARE`].
 const GAINING_SHARE: f64 = 0.8;
 const KEEPING_SHARE: f64 = 0.6;
-/// A node that needs others less often a second gains nothing by leading.
+/// A node with fewer remote requests per second than this gains nothing by leading.
 const REMOTE_MIN: f64 = 10.0;
 /// A node that uses this share of its cores is saturated.
 pub(in crate::cluster) const SATURATED: f64 = 0.85;
-/// After saturation, the leaders stay spread until the requests have fallen to this share.
+/// After saturation, the leaders stay spread until the node's requests have fallen to this fraction.
 const RELIEVED: f64 = 0.7;
 
-/// What a node has done lately. Counts are per second.
+/// A node's recent activity. Counts are per second.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::cluster) struct NodeDemand {
-    /// The requests of all its clients.
+    /// The requests of all the node's clients.
     pub(in crate::cluster) requests: f64,
-    /// Those of clients that are not redirected to the leaders.
+    /// The requests of clients that are not redirected to the leaders.
     pub(in crate::cluster) plain: f64,
-    /// Forwarded batches, and requests across shards.
+    /// Forwarded batches and cross-shard requests.
     pub(in crate::cluster) remote: f64,
-    /// Blocks, scripts, and commands on several keys.
+    /// MULTI blocks, scripts and multi-key commands.
     pub(in crate::cluster) compound: f64,
-    /// The share of its cores that it uses.
+    /// The fraction of its cores that the node uses.
     pub(in crate::cluster) cpu: f64,
     pub(in crate::cluster) leads: bool,
 }
 
-/// The facts of one round.
+/// The measurements of one round.
 #[derive(Clone, Debug, Default)]
 pub(in crate::cluster) struct Demand {
-    /// Its length in half-lives of the load average.
+    /// The round's length, in half-lives of the load average.
     pub(in crate::cluster) half_lives: f64,
     pub(in crate::cluster) nodes: VecMap<NodeId, NodeDemand>,
     pub(in crate::cluster) shards: usize,
 }
 
-/// A wish, and for how many half-lives it has been the same.
+/// A value, and the number of half-lives for which it has not changed.
 #[derive(Default)]
 pub(super) struct Lasting<T>(T, f64);
 
@@ -57,12 +58,12 @@ impl<T: PartialEq> Lasting<T> {
     }
 }
 
-/// The memory of earlier rounds.
+/// The state kept between rounds.
 #[derive(Default)]
 pub(in crate::cluster) struct DemandPlanner {
-    /// With whether the cluster is idle.
+    /// The desired client node, and whether the cluster is idle.
     client_node: Lasting<(Option<NodeId>, bool)>,
-    /// The node that the leaders have saturated, with its requests at that time.
+    /// The node that leading all shards has saturated, with its request rate at that time.
     saturated: Option<(NodeId, f64)>,
 }
 
@@ -73,9 +74,9 @@ impl Demand {
 }
 
 impl DemandPlanner {
-    /// The node that should lead all its shards, where `now` does so far.
+    /// Returns the node that should lead all shards that it holds. `now` is the current one.
     pub(in crate::cluster) fn client_node(&mut self, demand: &Demand, now: Option<NodeId>) -> Option<NodeId> {
-        /// Half-lives for which a wish has to last, and for which the leaders stay without requests.
+        /// The half-lives for which a change must be called for: normally, and while the cluster is idle.
         const AGE: f64 = 0.5;
         const IDLE_AGE: f64 = 10.0;
         let all = demand.total(|node| node.requests);

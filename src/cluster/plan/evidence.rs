@@ -1,6 +1,6 @@
-//! The coordinator's knowledge of the load: averages by slot, the busiest keys, and the nodes' CPU time.
+//! The coordinator's load history: averages by slot, the busiest keys, and the nodes' CPU usage.
 //!
-//! It is lost with the leadership of the metadata. The next coordinator gathers its own before it acts.
+//! It is lost when the metadata leader changes. The next coordinator collects its own before it acts.
 
 use std::collections::BTreeMap;
 
@@ -12,52 +12,50 @@ use crate::ordered::{ColdSort, IntoTree, VecMap};
 use crate::stats::load::Samples;
 use crate::types::{NodeId, SLOT_COUNT, ShardId, Slot};
 
-/// A node's word on its load since it was last asked. It has one entry for each slot at most.
+/// A node's load since the previous request. It has at most one entry per slot.
 #[derive(Clone, Debug, Default, Encode, Decode)]
 pub(in crate::cluster) struct LoadReport {
-    /// `None` in its first report.
+    /// `None` in the node's first report.
     pub(in crate::cluster) samples: Option<Samples>,
-    /// The shards that it leads.
+    /// The shards that the node leads.
     pub(in crate::cluster) led: Vec<ShardId>,
-    /// For those of them whose store was not busy, the slots with data: slot, keys, bytes.
+    /// `(slot, keys, bytes)` for the non-empty slots of each led shard whose store was not busy.
     pub(in crate::cluster) sizes: VecMap<ShardId, Vec<(u16, u64, u64)>>,
-    /// The CPU time of its process since the start.
+    /// The CPU time of the node's process since it started.
     pub(in crate::cluster) cpu_ms: u64,
-    /// Its free memory below `maxmemory`.
+    /// The node's free memory below `maxmemory`.
     pub(in crate::cluster) free_bytes: u64,
 }
 
 /// One of the busiest keys of a cluster.
 #[derive(Clone, Debug, Encode, Decode)]
 pub struct BusyKey {
-    /// The key, cut to [`crate::limits::HOT_KEY_MAX_BYTES`].
+    /// The key, truncated to [`crate::limits::HOT_KEY_MAX_BYTES`].
     pub key: Vec<u8>,
-    /// Its slot.
     pub slot: u16,
-    /// The slot's shard.
     pub shard: ShardId,
-    /// Commands a second.
+    /// Commands per second.
     pub operations: u64,
-    /// Its part of the load of all commands.
+    /// The key's fraction of the total load.
     pub share: f64,
-    /// It has a large part of a node's load, which no balance can divide.
+    /// Whether the key alone causes a large part of a node's load, which balancing cannot divide.
     pub is_hot: bool,
 }
 
-/// The averages.
 #[derive(Default)]
 pub(in crate::cluster) struct Evidence {
     pub(in crate::cluster) balancer: Balancer,
-    /// The least free memory of any node at the last reports.
+    /// The smallest free memory of any node in the last reports.
     pub(in crate::cluster) free_bytes: u64,
-    /// By slot and key, the load.
+    /// The average load of each tracked key, by slot and key.
     keys: BTreeMap<(u16, Vec<u8>), f64>,
-    /// By node, its last CPU time, and the average in cores.
+    /// For each node, its last reported CPU time in ms and its average usage in cores.
     cpus: VecMap<NodeId, (u64, Option<f64>)>,
 }
 
 impl Evidence {
-    /// Takes in the reports that came `interval_ms` after the last. Slots whose leader has not reported keep their averages.
+    /// Updates the averages from one round's reports. `interval_ms` is the time since the previous round. Slots whose
+    /// leader did not report keep their averages.
     pub(in crate::cluster) fn observe(
         &mut self,
         (view, owners): (&View, &[ShardId]),
@@ -120,12 +118,12 @@ impl Evidence {
         }
     }
 
-    /// The cores that a node's process uses.
+    /// Returns the average number of cores that a node's process uses.
     pub(in crate::cluster) fn cpu(&self, node: NodeId) -> Option<f64> {
         self.cpus.get(&node)?.1
     }
 
-    /// The busiest keys, in that order. Those with less than a command a second are left out.
+    /// Returns the busiest keys, busiest first. Omits keys with less than one command per second.
     pub(in crate::cluster) fn busy_keys(
         &self,
         view: &View,
@@ -136,7 +134,7 @@ impl Evidence {
         let followers = view.replication_factor.min(view.nodes.len()).saturating_sub(1) as f64;
         let mean =
             loads.iter().map(|load| load.leader + followers * load.follower).sum::<f64>() / view.nodes.len() as f64;
-        // With reads at followers the keys may have more load than the leaders.
+        // With follower reads, the keys' total load may exceed the leaders'.
         let all = loads.iter().map(|load| load.leader).sum::<f64>().max(self.keys.values().sum());
         let busy = self.keys.iter().filter_map(|((slot, key), &load)| {
             let of_slot = loads.get(usize::from(*slot))?;

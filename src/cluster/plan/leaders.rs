@@ -1,5 +1,5 @@
-//! Plans which replica of each shard leads: every node leads as many as the others, unless one has most of the clients.
-//! `balance` looks at their load.
+//! Chooses each shard's preferred leader. Every node leads about the same number of shards, unless one node has most of
+//! the clients. `balance` takes load into account.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use super::paths::{Shift, augmenting_path};
 use super::view::View;
 use crate::types::{NodeId, ShardId};
 
-/// The shards that another than their first replica should lead.
+/// Returns the shards whose preferred leader should change, with the new leader.
 pub fn plan_leaders(view: &View) -> Vec<(ShardId, NodeId)> {
     let may_lead: Vec<bool> = view.nodes.values().map(|node| node.may_lead).collect();
     let replicas = view.positions();
@@ -42,9 +42,9 @@ pub fn plan_leaders(view: &View) -> Vec<(ShardId, NodeId)> {
 }
 
 struct Leaders {
-    /// By shard, the nodes that may lead it.
+    /// For each shard, the nodes that may lead it.
     candidates: Vec<Vec<usize>>,
-    /// By node, the shards that it is to lead.
+    /// For each node, the shards that it should lead.
     led: Vec<BTreeSet<usize>>,
 }
 

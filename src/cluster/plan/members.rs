@@ -1,7 +1,8 @@
-//! The next step of one raft group towards its wanted voters: learner, joint change, leaver last.
+//! Picks one raft group's next step towards its desired voters: add a learner, swap voters by joint consensus, then
+//! remove the old member.
 //!
-//! A newcomer takes the place of a voter in one joint change, and only when it is healthy. So the number of healthy
-//! voters does not fall, unless fewer voters are wanted.
+//! A new member replaces a voter in a single joint change, and only once it is healthy. So the number of healthy voters
+//! never falls, unless fewer voters are wanted.
 
 use std::collections::BTreeSet;
 
@@ -12,22 +13,20 @@ use crate::types::NodeId;
 /// A step that a group's leader takes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// The node becomes a learner.
     AddLearner(NodeId),
-    /// These members become the voters, and the others learners.
+    /// Makes these members the voters, and the others learners.
     ChangeVoters(BTreeSet<NodeId>),
-    /// The leader is not to stay, and this voter takes over.
+    /// Transfers leadership to this voter, because the leader is to be removed.
     HandOver(NodeId),
-    /// The learner leaves.
     RemoveLearner(NodeId),
-    /// Nothing can be done before more members are healthy.
+    /// Nothing can be done until more members are healthy.
     Wait,
-    /// The members are as wanted.
+    /// The membership is as desired.
     Done,
 }
 
-/// The next step of `leader`. The earlier of the `wanted` voters are the better leaders. The nodes in `followers` are to
-/// be members whether they vote or not. A `healthy` member answers, is trusted and has nearly all entries.
+/// Returns the next step for `leader`. `wanted` lists the desired voters, better leaders first. The nodes in
+/// `followers` must be members, voting or not. A `healthy` member responds, is trusted and is nearly caught up.
 pub fn next_step(
     leader: NodeId,
     now: &Members,
@@ -42,7 +41,7 @@ pub fn next_step(
         }
         return wanted.iter().chain(voters).find(is_healthy_voter).map_or(Step::Wait, |node| Step::HandOver(*node));
     }
-    // Before any copy is sent: the next leader would begin it again.
+    // Transfer leadership before sending any copy, because the next leader would restart it.
     if !wanted.contains(&leader)
         && let Some(node) = wanted.iter().find(is_healthy_voter)
     {

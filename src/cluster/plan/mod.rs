@@ -1,23 +1,13 @@
-//! The planner: where replicas, leaders and the metadata's voters should be.
+//! The planner, which decides where replicas, leaders, slots and the metadata's voters should be.
 //!
 //! Everything here is a pure function of its arguments. So any node can show a plan, and a test can plan for a thousand
-//! nodes. Only the coordinator acts on one.
+//! nodes. Only the coordinator acts on a plan.
 //!
-//! | file | question |
-//! |---|---|
-//! | `space` | what data needs of memory and disk, and what a node has to spare |
-//! | `view` | what the planner is told |
-//! | `paths` | which chain of shifts evens two nodes out |
-//! | `replicas` | which replicas move where |
-//! | `shortfalls` | which moves do not fit |
-//! | `leaders` | which replica of each shard should lead |
-//! | `shards` | how many shards there should be, where new ones go, and which are retired |
-//! | [`balance`] | which leaders, replicas and slots move to even out the load |
-//! | `evidence` | what the load has been lately |
-//! | `demand` | where the clients are |
-//! | `sizing` | when to split and to merge shards |
-//! | `voters` | which nodes vote in the metadata group |
-//! | `members` | which step brings one raft group closer to its wanted voters |
+//! The input is a `View` of the nodes and shards, with their memory and disk (`space`). `replicas`, `leaders` and
+//! `voters` spread their roles evenly by count, and `shortfalls` finds the moves that do not fit. `members` picks the
+//! next step that brings one raft group closer to its desired voters. [`balance`] then evens out the load recorded in
+//! `evidence`, and `demand` moves the leaders to the node that has most of the clients. `sizing` and `shards` choose
+//! the number of shards, and place or retire them.
 
 pub mod balance;
 pub(super) mod demand;

@@ -1,11 +1,12 @@
-//! Augmenting paths: a full node may have nothing that an empty one can take, but a third node can pass something on.
+//! Augmenting paths. An overfull node may have nothing that an underfull one can take directly, but a chain of shifts
+//! through other nodes can still even them out.
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;
 
 use crate::ordered::ColdSort;
 
-/// A replica or a leader goes from one node to another. All three are positions in the view.
+/// Moves a replica or a leadership from one node to another. All three fields are positions in the view.
 #[derive(Clone, Copy)]
 pub(super) struct Shift {
     pub(super) shard: usize,
@@ -13,8 +14,8 @@ pub(super) struct Shift {
     pub(super) to: usize,
 }
 
-/// The shortest chain of shifts from a node to one that has at least two less. A node whose count is `None` takes no part.
-/// `shifts_from` lists the possible shifts from a node.
+/// Returns the shortest chain of shifts from a node to one whose count is at least two lower. Nodes whose count is
+/// `None` are skipped. `shifts_from` lists the possible shifts from a node.
 pub(super) fn augmenting_path(
     counts: &[Option<usize>],
     shifts_from: impl Fn(usize) -> Vec<Shift>,
@@ -22,7 +23,7 @@ pub(super) fn augmenting_path(
     let least = counts.iter().flatten().min()?;
     let mut sources: Vec<usize> = (0..counts.len()).filter(|&node| counts[node] >= Some(least + 2)).collect();
     sources.cold_sort_by_key(|&node| Reverse(counts[node]));
-    // A node that was of no use to a fuller source is of none to the next.
+    // The sources share one visited set: a node that led nowhere for a fuller source is of no use to the next.
     let mut is_seen: Vec<bool> = counts.iter().map(Option::is_none).collect();
     let mut reached_by: Vec<Option<Shift>> = vec![None; counts.len()];
     for source in sources {

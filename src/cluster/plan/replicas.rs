@@ -1,9 +1,9 @@
-//! Plans the moves of replicas: first those that must be, then zones, then equal counts, then equal sizes.
+//! Plans replica moves in four passes: required moves, zones, equal counts, then equal sizes.
 //!
-//! A later pass redirects a planned move rather than adding one. So no replica is planned to move twice.
+//! A later pass redirects a planned move instead of adding another, so no replica is planned to move twice.
 //!
-//! A move is planned only if it fits beside the others. The room that a move frees counts when the node reports it: a node
-//! keeps its replica until the move is done.
+//! A move is planned only if it fits together with the others. The space that a move frees counts only once the node
+//! reports it, because a node keeps its replica until the move is done.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -15,18 +15,18 @@ use crate::cluster::metadata::records::{Move, Reason};
 use crate::ordered::{ColdSort, IntoTree, VecMap};
 use crate::types::NodeId;
 
-/// Sizes count in these units, so that a few writes do not change a plan.
+/// Sizes are rounded down to this unit, so that a few writes do not change a plan.
 const UNIT_BYTES: u64 = 16 << 20;
-/// The least by which an exchange of replicas relieves the largest node, in units.
+/// An exchange of replicas must shrink the largest node by at least this many units.
 const RELIEF_MIN: u64 = 16;
-/// The same as a part of that node's size.
+/// It must also shrink that node by at least its size divided by this.
 const RELIEF_DIVISOR: u64 = 10;
 
-/// All moves that are wanted, those of the shards with the fewest healthy replicas first.
+/// Returns all desired moves, starting with the shards that have the fewest healthy replicas.
 pub fn plan_moves(view: &View) -> Vec<Move> {
     let mut layout = Layout::of(view);
     let staying = view.staying();
-    // The shards that are closest to losing their majority get the room first.
+    // The shards that are closest to losing their quorum get space first.
     let mut order: Vec<usize> = (0..layout.shards.len()).collect();
     order.cold_sort_by_key(|&shard| layout.shards[shard].healthy);
     for shard in order {
@@ -45,7 +45,7 @@ pub fn plan_moves(view: &View) -> Vec<Move> {
             |one: &Planned| (one.number, Move { shard, from: id(one.from), to: id(one.to), reason: one.reason });
         moves.extend(planned.iter().map(numbered));
     }
-    // Carried out in the order of planning, the rest of a plan stays as it is.
+    // Keep the planning order, so that executing the first moves leaves the rest of the plan unchanged.
     moves.cold_sort_by_key(|(number, planned)| (view.shards[&planned.shard].healthy, planned.reason, *number));
     moves.into_iter().map(|(_, planned)| planned).collect()
 }
@@ -55,30 +55,30 @@ struct Planned {
     from: Option<usize>,
     to: Option<usize>,
     reason: Reason,
-    /// The room that it takes on `to`.
+    /// The space that the move needs on `to`.
     needed: Space,
 }
 
-/// The replicas after all moves that are planned so far. Nodes and shards are positions in the view.
+/// The replica placement after all moves planned so far. Nodes and shards are positions in the view.
 struct Layout<'a> {
     ids: Vec<NodeId>,
     nodes: Vec<&'a NodeView>,
     shards: Vec<&'a ShardView>,
-    /// By node, the first node of its zone.
+    /// For each node, the first node of its zone, which serves as the zone's ID.
     zones: Vec<usize>,
-    /// By shard, its nodes.
+    /// For each shard, its nodes.
     replicas: Vec<Vec<usize>>,
-    /// By node, its shards.
+    /// For each node, its shards.
     held: Vec<BTreeSet<usize>>,
-    /// By node, the sum of their sizes.
+    /// For each node, the total size of its shards, in `UNIT_BYTES`.
     sizes: Vec<u64>,
-    /// By node, the room that the planned moves take.
+    /// For each node, the space that the planned moves need.
     incoming: Vec<Space>,
-    /// The nodes that take replicas, the emptiest first: count, size, node.
+    /// The nodes that accept replicas, emptiest first, as `(replica count, size, node)`.
     takers: BTreeSet<(usize, u64, usize)>,
-    /// By shard.
+    /// The planned moves of each shard.
     planned: Vec<Vec<Planned>>,
-    /// The number of moves that were planned or redirected.
+    /// The number of moves planned or redirected so far.
     steps: usize,
 }
 
@@ -137,7 +137,7 @@ impl<'a> Layout<'a> {
         }
     }
 
-    /// Plans a move, or redirects the one that was to bring the replica to `from`.
+    /// Plans a move, or redirects the planned move that would bring the replica to `from`.
     fn plan(&mut self, shard: usize, from: Option<usize>, to: Option<usize>, reason: Reason) {
         self.steps += 1;
         from.into_iter().for_each(|node| self.set(shard, node, false));
@@ -153,7 +153,7 @@ impl<'a> Layout<'a> {
         }
     }
 
-    /// Whether a node has room for a replica, beside those that are planned for it.
+    /// Returns whether a node has space for a replica in addition to those already planned for it.
     fn fits(&self, shard: usize, node: usize, purpose: Purpose) -> bool {
         let needed = self.incoming[node] + self.shards[shard].needs(purpose);
         let spare = self.nodes[node].room.spare(purpose);
@@ -162,14 +162,15 @@ impl<'a> Layout<'a> {
         has_memory && needed.disk_bytes <= spare.disk_bytes
     }
 
-    /// Whether a replica that is needed fits on a cache that evicts keys for it.
+    /// Returns whether a required replica fits on a node that can evict keys to make space.
     fn fits_by_evicting(&self, shard: usize, node: usize) -> bool {
         let needed = self.incoming[node] + self.shards[shard].needs(Purpose::Required);
         needed.fits_in(self.nodes[node].room.spare_by_evicting(Purpose::Required))
     }
 
-    /// Whether a node takes another's place or mirrors it, and would have as much free memory as a replica of the shard has now.
-    /// It then needs no margin. Otherwise a nearly full node could never be replaced by an equal one.
+    /// Returns whether a node replaces or mirrors one of the shard's nodes, and would have at least as much free memory
+    /// as that node has now. It then needs no margin. Otherwise a nearly full node could never be replaced by one of
+    /// the same size.
     fn matches_a_peer(&self, shard: usize, node: usize) -> bool {
         let peers = || self.replicas[shard].iter().copied();
         let is_successor = peers().any(|peer| self.nodes[peer].successor == Some(self.ids[node]));
@@ -185,44 +186,44 @@ impl<'a> Layout<'a> {
         self.planned[shard].iter().any(|planned| planned.to == Some(node))
     }
 
-    /// Whether a node has no replica of a shard, neither now nor as planned.
+    /// Returns whether a node has no replica of a shard, neither now nor in the plan.
     fn is_free(&self, shard: usize, node: usize) -> bool {
         !self.replicas[shard].contains(&node) && !self.planned[shard].iter().any(|planned| planned.from == Some(node))
     }
 
-    /// The number of a shard's replicas in the zone of a node, but for one of them.
+    /// Returns the number of a shard's replicas in a node's zone, not counting `without`.
     fn in_zone(&self, shard: usize, node: usize, without: Option<usize>) -> usize {
         let others = self.replicas[shard].iter().filter(|&&other| Some(other) != without);
         others.filter(|&&other| self.zones[other] == self.zones[node]).count()
     }
 
-    /// Whether a shift is possible and leaves the shard as well spread over zones.
+    /// Returns whether a shift fits and does not worsen the shard's spread over zones.
     fn allows(&self, &Shift { shard, from, to }: &Shift) -> bool {
         self.is_free(shard, to)
             && self.fits(shard, to, Purpose::Optional)
             && self.in_zone(shard, to, Some(from)) <= self.in_zone(shard, from, Some(from))
     }
 
-    /// The node for a replica that is needed: one with room, else a cache that evicts keys for it.
+    /// Picks the node for a required replica: one with space, or else one that can evict keys for it.
     fn best_target(&self, shard: usize, from: Option<usize>) -> Option<usize> {
         let with_room = self.best_among(shard, from, &|node| self.fits(shard, node, Purpose::Required));
         with_room.or_else(|| self.best_among(shard, from, &|node| self.fits_by_evicting(shard, node)))
     }
 
-    /// Among some nodes, the emptiest in the zone that has the fewest replicas of a shard.
+    /// Picks the emptiest eligible node in the zones that have the fewest replicas of a shard.
     fn best_among(&self, shard: usize, from: Option<usize>, is_eligible: &dyn Fn(usize) -> bool) -> Option<usize> {
         let free = || self.emptiest_first().filter(|&node| self.is_free(shard, node) && is_eligible(node));
         let crowd = |node: &usize| self.in_zone(shard, *node, from);
         free().find(|node| crowd(node) == 0).or_else(|| free().min_by_key(crowd))
     }
 
-    /// The reason for which a replica cannot stay.
+    /// Returns why a replica must leave its node, if it must.
     fn must_go(&self, shard: usize, node: usize) -> Option<Reason> {
         let is_broken = self.shards[shard].broken.contains(&self.ids[node]);
         self.nodes[node].evacuated.or(is_broken.then_some(Reason::Broken))
     }
 
-    /// Gives a shard the right number of replicas, on nodes where they can stay.
+    /// Gives a shard the right number of replicas, all on nodes where they can stay.
     fn complete(&mut self, shard: usize, wanted: usize, staying: usize) {
         while self.replicas[shard].len() > wanted {
             let worst = self.replicas[shard].iter().copied().max_by_key(|&node| {
@@ -236,11 +237,11 @@ impl<'a> Layout<'a> {
             let has_room = |next| self.fits(shard, next, Purpose::Required) || self.fits_by_evicting(shard, next);
             let to = match successor.filter(|&next| self.is_free(shard, next) && self.nodes[next].evacuated.is_none()) {
                 Some(next) if self.nodes[next].takes_replicas && has_room(next) => Some(next),
-                // The successor is waited for as long as a repair would wait.
+                // Wait for the successor until the old node is declared lost, as a repair would.
                 Some(_) if !self.nodes[node].is_lost => None,
                 _ => self.best_target(shard, Some(node)),
             };
-            // Without a place for it the replica stays, unless an operator has forced the cluster to be too small.
+            // A replica with nowhere to go stays, unless an operator has forced a removal that leaves too few nodes.
             if to.is_some() || (reason == Reason::Leaving && self.replicas[shard].len() > staying.max(1)) {
                 self.plan(shard, Some(node), to, reason);
             }
@@ -266,7 +267,7 @@ impl<'a> Layout<'a> {
         }
     }
 
-    /// Evens counts out with the replicas that move anyway.
+    /// Evens out the replica counts by redirecting replicas that have to move anyway.
     fn redirect_planned(&mut self) {
         loop {
             let count = |node: usize| self.nodes[node].takes_replicas.then(|| self.held[node].len());
@@ -305,17 +306,17 @@ impl<'a> Layout<'a> {
         self.held[from].iter().map(move |&shard| Shift { shard, from, to }).filter(|shift| self.allows(shift))
     }
 
-    /// The shifts that leave all leaders where they are, unless a shard has one replica. The balance has placed them.
+    /// Returns the shifts that move no leader, except a shard's only replica. The load balancer has placed the leaders.
     fn followers(&self, from: usize, to: usize) -> impl Iterator<Item = Shift> {
         self.shifts(from, to)
             .filter(move |shift| !matches!(self.replicas[shift.shard][..], [first, _, ..] if first == from))
     }
 
-    /// The replica that a node gives to one with fewer. Its size evens the two out.
+    /// Picks the replica to move to a node that has fewer, preferring the size that best evens the two out.
     fn best_shift(&self, from: usize, to: usize) -> Option<Shift> {
         let ideal =
             self.sizes[from].saturating_sub(self.sizes[to]) / (self.held[from].len() - self.held[to].len()) as u64;
-        // Nodes that have the same shards cannot stand in for each other.
+        // Prefer little overlap, because nodes that hold the same shards cannot take over each other's replicas.
         let mut shared = vec![0usize; self.nodes.len()];
         self.held[to].iter().flat_map(|&shard| &self.replicas[shard]).for_each(|&node| shared[node] += 1);
         self.shifts(from, to).min_by_key(|&Shift { shard, .. }| {
@@ -324,7 +325,7 @@ impl<'a> Layout<'a> {
         })
     }
 
-    /// Has the largest node exchange a replica for a smaller one, or give one to a node with fewer.
+    /// Makes the largest node exchange a replica for a smaller one, or give one to a node that has fewer.
     fn even_sizes(&mut self) {
         let mut nodes: Vec<usize> = self.emptiest_first().collect();
         nodes.cold_sort_by_key(|&node| self.sizes[node]);

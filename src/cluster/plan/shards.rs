@@ -1,8 +1,9 @@
-//! Plans the number of shards, the nodes of new ones, and which ones go.
+//! Plans the number of shards, where to place new ones, and which ones to retire.
 //!
-//! Each shard divides the batches further and makes more requests cross shards, so a cluster has as few as it needs. A shard
-//! applies its log on one thread, so the cores bound the number that is of use. A new shard costs every replica of its slots a
-//! copy, while a move costs one. So the number falls only when it is far too high.
+//! Each additional shard splits batches further and makes more requests cross shards, so a cluster has as few as it
+//! needs. A shard applies its log on one thread, so the number of cores bounds how many shards are useful. Resharding
+//! copies slots to every replica, whereas a move makes only one copy, so the number is reduced only when it is far too
+//! high.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -15,19 +16,20 @@ use crate::limits::SHARDS_MAX;
 use crate::ordered::{ColdSort, IntoTree};
 use crate::types::{NodeId, ShardId};
 
-/// Cores for each shard: one applies its log, and one serves its clients.
+/// The cores per shard: one applies its log, and one serves its clients.
 const SHARD_CORES: usize = 2;
 
-/// A node that stays in the cluster.
+/// A node that is not leaving the cluster.
 #[derive(Clone, Copy, Debug)]
 pub struct Capacity<'a> {
-    /// Its machine; `None` is the one with the loopback interface.
+    /// `None` for nodes on the loopback interface, which count as one machine here.
     pub machine: Option<&'a str>,
-    /// The cores that it uses; `None` while it does not answer.
+    /// The cores that the node uses; `None` while it does not respond.
     pub cores: Option<usize>,
 }
 
-/// The number of shards that keeps all cores of some nodes busy. Each node leads equally many, and one at least.
+/// Returns the number of shards that keeps all cores of `nodes` busy. It is rounded up to a multiple of the node count,
+/// so that every node leads equally many.
 pub fn ideal_shards(nodes: &[Capacity<'_>]) -> usize {
     let mut machines = BTreeMap::<Option<&str>, usize>::new();
     for node in nodes {
@@ -38,12 +40,13 @@ pub fn ideal_shards(nodes: &[Capacity<'_>]) -> usize {
     by_cores.max(1).next_multiple_of(nodes.len().max(1)).min(SHARDS_MAX)
 }
 
-/// The fewest shards with which every node holds data.
+/// Returns the fewest shards with which every node holds data.
 pub fn fewest_shards(nodes: usize, replicas: usize) -> usize {
     if nodes <= replicas { 1 } else { nodes.min(SHARDS_MAX) }
 }
 
-/// The number of shards that follows the cores, for a cluster with `now` of them. A silent node never makes it shrink.
+/// Returns the number of shards that the cores call for, in a cluster that has `now`. The number never shrinks while a
+/// node is silent.
 pub fn wanted_shards(now: usize, nodes: &[Capacity<'_>]) -> usize {
     let ideal = ideal_shards(nodes);
     let are_too_few = now < nodes.len().min(ideal) || now * 3 < ideal * 2;
@@ -51,10 +54,10 @@ pub fn wanted_shards(now: usize, nodes: &[Capacity<'_>]) -> usize {
     if are_too_few || are_too_many { ideal } else { now }
 }
 
-/// What each of `count` new shards needs on a node, and by node the room for them.
+/// Returns the space that each of `count` new shards needs on a node, and each node's space for them.
 ///
-/// A new shard gets an equal share of all data, and the node gets back what its other replicas give up. But the memory of the
-/// empty replicas has to be free now.
+/// A new shard gets an equal share of all data, and a node regains what its other replicas give up. But the memory for
+/// the empty replicas must be free now.
 pub fn room_for_new_shards(view: &View, count: usize, may_evict: bool) -> (Space, BTreeMap<NodeId, Space>) {
     let (count, all) = (count as u64, (view.shards.len() + count) as u64);
     let share = |of: fn(DataSize) -> Space, shard: &ShardView| of(shard.data).scaled(1, all);
@@ -73,7 +76,7 @@ pub fn room_for_new_shards(view: &View, count: usize, may_evict: bool) -> (Space
         room.memory_bytes = room.memory_bytes.min(each.scaled(empty_replicas, 1).memory_bytes);
         let usable = node.room.limit - node.room.margin(Purpose::Temporary);
         if spare.disk_bytes == 0 && occupied.disk_bytes > usable.disk_bytes && !may_borrow {
-            // No compaction would make room for the first slot.
+            // No compaction would free enough space for the first slot.
             room.disk_bytes = 0;
         }
         (*id, room)
@@ -81,8 +84,8 @@ pub fn room_for_new_shards(view: &View, count: usize, may_evict: bool) -> (Space
     (each, view.nodes.iter().map(room_of).into_map())
 }
 
-/// The replicas of shards that the view does not have yet, each with its leader first. `None` if too few nodes take replicas and
-/// have room for them: slots must not migrate to fewer copies than they have.
+/// Places new shards, and returns the replicas of each with the leader first. Returns `None` if too few nodes accept
+/// replicas and have space, because a migration must not reduce a slot's replica count.
 pub fn place_shards(view: View, new: &[ShardId]) -> Option<BTreeMap<ShardId, Vec<NodeId>>> {
     place(view.clone(), new, false).or_else(|| place(view, new, true))
 }
@@ -94,7 +97,8 @@ fn place(mut view: View, new: &[ShardId], may_evict: bool) -> Option<BTreeMap<Sh
         .values()
         .filter_map(|shard| shard.replicas.first())
         .for_each(|node| *led.entry(*node).or_default() += 1);
-    // The new shards are of one size, so a node's room is a number of them. The planner takes them for empty.
+    // All new shards have the same size, so express each node's space as a number of shards. The planner treats them as
+    // empty.
     let (each, rooms) = room_for_new_shards(&view, new.len(), may_evict);
     for (node, room) in view.nodes.values_mut().zip(rooms.into_values()) {
         if may_evict && node.room.overdraft_bytes > 0 {
@@ -105,7 +109,7 @@ fn place(mut view: View, new: &[ShardId], may_evict: bool) -> Option<BTreeMap<Sh
         let limited = Room::exactly(DataSize::default().to_copy().scaled(count, 1));
         node.room = if count < new.len() as u64 { limited } else { Room::default() };
     }
-    // Shards without a healthy replica are planned first, and only the new ones are to be among them.
+    // Shards with no healthy replica are planned first, so make sure that only the new ones have none.
     view.shards.values_mut().for_each(|shard| shard.healthy = shard.healthy.max(1));
     view.shards.extend(new.iter().map(|id| (*id, ShardView::default())));
     for planned in plan_moves(&view) {
@@ -121,7 +125,7 @@ fn place(mut view: View, new: &[ShardId], may_evict: bool) -> Option<BTreeMap<Sh
     Some(placed)
 }
 
-/// So many shards to retire. First come those whose replicas would have to leave their nodes, then the newest.
+/// Picks `count` shards to retire: first those with the most replicas on leaving nodes, then the newest.
 pub fn choose_retiring(view: &View, count: usize) -> Vec<ShardId> {
     let is_leaving = |node: &&NodeId| view.nodes.get(node).is_some_and(|it| it.evacuated == Some(Reason::Leaving));
     let mut shards: Vec<ShardId> = view.shards.keys().copied().collect();

@@ -1,4 +1,4 @@
-//! The moves that a plan leaves out because they do not fit.
+//! Finds the moves that a plan omits because they do not fit.
 
 use super::replicas::plan_moves;
 use super::space::{Room, Space};
@@ -7,18 +7,17 @@ use crate::cluster::metadata::records::{Move, Reason};
 use crate::ordered::VecMap;
 use crate::types::NodeId;
 
-/// A move that would be planned if its receiver had more room.
+/// A move that would be planned if its receiver had more space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UnmetMove {
-    /// The move.
     pub planned: Move,
-    /// What it needs on the receiver.
+    /// The space that the move needs on the receiver.
     pub needed: Space,
-    /// What the receiver has to spare after the moves before this one.
+    /// The receiver's spare space after the preceding moves.
     pub spare: Space,
 }
 
-/// The moves that are still wanted after `plan`, for which no node has room.
+/// Returns the moves that are still wanted after `plan`, but for which no node has space.
 pub fn unmet_moves(view: &View, plan: &[Move]) -> Vec<UnmetMove> {
     let mut unlimited = view.clone();
     for node in unlimited.nodes.values_mut() {
@@ -39,7 +38,7 @@ pub fn unmet_moves(view: &View, plan: &[Move]) -> Vec<UnmetMove> {
     for planned in plan {
         account(*planned);
     }
-    // Nobody misses an exchange for size, and there is always another.
+    // Skip exchanges for size: they are not needed, and there is always another candidate.
     let wanted = plan_moves(&unlimited).into_iter().filter(|planned| planned.reason != Reason::Size);
     wanted.filter_map(account).collect()
 }

@@ -1,8 +1,8 @@
-//! Chooses the number of shards from present facts.
+//! Chooses the number of shards from current measurements. See `docs/internals/resharding.md`.
 //!
-//! A split spreads data and load, and makes each request with several slots cost several times as much. So only a lack of room
-//! splits the shards of such traffic. A merge needs every figure below half of its threshold, and waits longer each time that a
-//! change turns out to have followed a cycle of the load.
+//! A split spreads data and load, but makes each multi-slot request several times as expensive. So with much multi-slot
+//! traffic, only a lack of space causes a split. A merge requires every figure to be below half of its threshold, and
+//! waits longer each time a change turns out to have followed a cycle in the load.
 
 #[cfg(test)]
 mod tests;
@@ -13,36 +13,36 @@ use super::shards::fewest_shards;
 use crate::cluster::metadata::records::{Choice, Split, SplitCause};
 use crate::limits::SHARDS_MAX;
 
-/// With a larger share of requests that cross slots, a split costs more than it gains.
+/// If a larger share of the requests cross slots, a split costs more than it gains.
 pub(in crate::cluster) const CROSSING_MAX: f64 = 0.1;
-/// A node that uses more of its memory or disk needs relief.
+/// A node that uses a larger fraction of its memory or disk needs relief.
 pub(in crate::cluster) const FULLNESS_MAX: f64 = 0.6;
-/// A merge on nodes that all hold everything may fill them up to this share.
+/// If every node holds all data, a merge may fill the nodes up to this fraction.
 const MERGED_FULLNESS_MAX: f64 = 0.9;
-/// The cores that one shard's writes may take.
+/// The most cores that one shard's writes may use.
 const WRITES_MAX: f64 = 0.5;
-/// Half-lives of the load average for which the wish for a merge has to last at first.
+/// The default number of load-average half-lives for which the condition for a merge must last.
 const MERGE_AGE: u32 = 10;
-/// A change that has lasted so many half-lives, two weeks by default, has followed no cycle.
+/// A change that lasts this many half-lives, two weeks by default, is not considered part of a cycle.
 const CYCLE_MAX: u32 = 14 * 24 * 60;
 
-/// What the balancer has measured.
+/// The balancer's measurements.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::cluster) struct Load {
     pub(in crate::cluster) machines: usize,
-    /// The most shards for which there are cores.
+    /// The most shards that the cores can support.
     pub(in crate::cluster) shards_by_cores: usize,
-    /// The fewest shards that are small enough.
+    /// The fewest shards that keep the mean size within `cluster-shard-max-bytes`.
     pub(in crate::cluster) shards_by_size: usize,
-    /// The cores that the busiest shard's writes take, without those to its busiest slot, which no split divides.
+    /// The cores that the busiest shard's writes use, excluding its busiest slot, which no split can divide.
     pub(in crate::cluster) writes: f64,
-    /// Clients keep a leader's node busy.
+    /// Whether clients saturate the CPU of a node that leads a shard.
     pub(in crate::cluster) is_leader_saturated: bool,
-    /// The sum of the shares of their cores that the nodes use.
+    /// The sum over all nodes of the fraction of their cores in use.
     pub(in crate::cluster) cpu: f64,
 }
 
-/// All that a choice depends on.
+/// The inputs of a sizing decision.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::cluster) struct Facts {
     pub(in crate::cluster) nodes: usize,
@@ -50,19 +50,19 @@ pub(in crate::cluster) struct Facts {
     pub(in crate::cluster) shards: usize,
     /// The share of recent requests that cross slots; `None` without traffic.
     pub(in crate::cluster) crossing: Option<f64>,
-    /// The largest share of a node's memory or disk that is in use.
+    /// The largest fraction of any node's memory or disk that is in use.
     pub(in crate::cluster) fullness: f64,
-    /// As much of that as the data explain. The rest may be gone in a moment.
+    /// The part of `fullness` that the data accounts for. The rest may be transient.
     pub(in crate::cluster) data_fullness: f64,
-    /// Every node is a cache.
+    /// Whether every node is a cache that evicts keys.
     pub(in crate::cluster) evicts: bool,
-    /// The largest share of the shards that one node holds.
+    /// The largest fraction of the shards that one node holds.
     pub(in crate::cluster) held: f64,
-    /// The size of all data, in units of `cluster-shard-max-bytes`.
+    /// The total data size, in units of `cluster-shard-max-bytes`.
     pub(in crate::cluster) size: f64,
-    /// `None` unless the balancer runs.
+    /// `None` unless the balancer is running.
     pub(in crate::cluster) load: Option<Load>,
-    /// The cluster's time, and the half-life of the load average.
+    /// The cluster's time.
     pub(in crate::cluster) now_ms: i64,
     pub(in crate::cluster) half_life_ms: i64,
 }
@@ -76,12 +76,12 @@ impl Facts {
         self.crossing.is_some_and(|share| share > CROSSING_MAX)
     }
 
-    /// Whether all nodes can hold equally many of so many shards.
+    /// Returns whether the replicas of this many shards divide evenly among the nodes.
     fn is_even(&self, shards: usize) -> bool {
         self.nodes <= self.replicas || (shards * self.replicas).is_multiple_of(self.nodes)
     }
 
-    /// The fewest shards that give the fullest node all the relief that the others can offer.
+    /// If `fullness` is too high, returns a split into the fewest shards that give all nodes equal shares.
     fn split_for_room(&self, fullness: f64) -> Option<Split> {
         let shards = (self.shards..=SHARDS_MAX).find(|&shards| self.is_even(shards))?;
         (fullness > FULLNESS_MAX && shards > self.shards).then(|| split(shards, SplitCause::Room))
@@ -107,7 +107,8 @@ impl Facts {
         (wanted.shards > self.shards).then_some(wanted)
     }
 
-    /// Whether the nodes have room for a merge into so many shards. Until their replicas are balanced, one node may hold them all.
+    /// Returns whether the nodes have space for a merge into this many shards. Allows for one node holding more than
+    /// its share until the replicas are rebalanced.
     fn has_room_for(&self, shards: usize) -> bool {
         if self.nodes <= self.replicas {
             return self.evicts || self.fullness <= self.held * MERGED_FULLNESS_MAX;
@@ -116,12 +117,12 @@ impl Facts {
         self.fullness * held.max(0.5) <= self.held * FULLNESS_MAX / 2.0
     }
 
-    /// The fewest shards that keep every figure below half of its threshold, with the figure that needs the most.
+    /// Returns the fewest shards that keep every figure below half of its threshold, and the cause that needs the most.
     fn needed(&self, cause: Option<SplitCause>) -> (usize, Option<SplitCause>) {
         let nodes = self.nodes.max(1);
         let for_all_leaders =
             |shards: f64| if shards > 1.0 { (shards.ceil() as usize).next_multiple_of(nodes) } else { 1 };
-        // Without measurements, a split for load stays.
+        // Without load measurements, keep a split that was made for load.
         let by_load = |kind, shards: &dyn Fn(Load) -> usize| {
             (self.load.map_or(if cause == Some(kind) { self.shards } else { 1 }, shards), kind)
         };
@@ -137,7 +138,7 @@ impl Facts {
         most.filter(|need| need.0 > 1).map_or((1, None), |(shards, cause)| (shards, Some(cause)))
     }
 
-    /// The decisions that do not wait: when nodes have been added or removed, and when a node runs out of room.
+    /// Makes the immediate decisions: after nodes were added or removed, and when a node runs out of space.
     pub(in crate::cluster) fn decide_now(&self, before: Choice) -> Choice {
         let mut choice = Choice { shards: self.shards, nodes: self.nodes, ..before };
         let spread = self.split_for_nodes().filter(|_| self.nodes > before.nodes);
@@ -156,8 +157,9 @@ impl Facts {
         if self.nodes == before.nodes { self.learn(before, choice) } else { Choice { last_change: None, ..choice } }
     }
 
-    /// Notes a change that no operator has caused. If it undoes the last one, the wish for that must last twice as long as it did
-    /// before it is followed again. Of two opposite changes, the one that can wait does: merging, or spreading over idle nodes.
+    /// Records an automatic change. If it undoes the previous one, it lengthens the wait before the cycle can repeat,
+    /// to twice the cycle's duration. Of two opposite changes, only the one that can wait is delayed: merging, or
+    /// spreading over idle nodes.
     fn learn(&self, before: Choice, mut choice: Choice) -> Choice {
         if choice.shards == before.shards {
             return choice;
@@ -177,30 +179,30 @@ impl Facts {
     }
 }
 
-/// What the facts of one round call for.
+/// The change that one round's facts call for.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 enum Wish {
     #[default]
     Stay,
     Split(Split),
-    /// The traffic stands against a split.
+    /// A split is called for, but too many requests would cross shards.
     Withhold(Split),
     Merge,
 }
 
-/// The decisions that need lasting evidence.
+/// Makes the decisions whose conditions must persist over several rounds.
 #[derive(Default)]
 pub(in crate::cluster) struct Sizer {
     wish: Lasting<Wish>,
-    /// The most shards that any round of the current wish to merge has needed.
+    /// The most shards needed in any round since a merge was first called for.
     needed: (usize, Option<SplitCause>),
 }
 
 impl Sizer {
-    /// Takes in a round of so many half-lives, and returns the choice from now on.
+    /// Processes a round that lasted `half_lives`, and returns the updated choice.
     pub(in crate::cluster) fn decide(&mut self, facts: &Facts, before: Choice, half_lives: f64) -> Choice {
         let needed = facts.needed(before.cause);
-        // Spares stay spares while there is no traffic to judge.
+        // Do not spread onto spare nodes while there is no traffic to judge by.
         let is_simple = facts.crossing.is_some_and(|share| share < CROSSING_MAX / 2.0);
         let wish = match (facts.split_for_load(), facts.split_for_nodes()) {
             _ if let Some(split) = facts.split_for_room(facts.fullness) => Wish::Split(split),

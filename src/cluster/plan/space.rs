@@ -1,4 +1,4 @@
-//! Memory and disk: what data needs, and what a node has to spare.
+//! Memory and disk accounting: what data needs, and what a node has to spare.
 
 use std::iter::Sum;
 use std::ops::{Add, Sub};
@@ -6,39 +6,36 @@ use std::ops::{Add, Sub};
 use crate::codec::{Decode, Encode};
 use crate::types::human;
 
-/// Memory of a replica without keys: its raft group, its slot tables and the cached end of its log.
+/// The memory of a replica without keys: its raft group, its slot tables and the cached tail of its log.
 pub(super) const EMPTY_REPLICA_MEMORY_BYTES: u64 = 3 << 20;
-/// Memory of the rows that an engine on disk has not written yet: a B+ tree's batch in flight, and as many rows that gather meanwhile.
+/// The memory for rows that a disk engine has not written yet: a B+ tree's batch in flight, and as many rows again that
+/// accumulate meanwhile.
 const UNWRITTEN_ROWS_BYTES: u64 = 16 << 20;
-/// The hash engine's count of its bytes may be too low by this fraction.
+/// The hash engine may underestimate its size by the size divided by this.
 const ESTIMATE_ERROR_DIVISOR: u64 = 16;
 /// Margins are a percentage of a node's limit, or of this size if that is less.
 const MARGIN_BASE_MAX_BYTES: u64 = 20 << 30;
 
-/// An amount of memory and of disk. Arithmetic saturates.
+/// An amount of memory and disk space. Arithmetic saturates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Space {
-    /// Memory.
     pub memory_bytes: u64,
-    /// Disk.
     pub disk_bytes: u64,
 }
 
 impl Space {
-    /// More than any node has.
     pub const UNLIMITED: Self = Self { memory_bytes: u64::MAX, disk_bytes: u64::MAX };
 
-    /// Disk alone.
     pub fn disk(disk_bytes: u64) -> Self {
         Self { memory_bytes: 0, disk_bytes }
     }
 
-    /// Whether neither resource exceeds that of `room`.
+    /// Returns whether neither resource exceeds that of `room`.
     pub fn fits_in(self, room: Self) -> bool {
         self.memory_bytes <= room.memory_bytes && self.disk_bytes <= room.disk_bytes
     }
 
-    /// Combines each resource with the same one of `other`.
+    /// Combines two amounts resource by resource.
     pub fn zip(self, other: Self, combine: impl Fn(u64, u64) -> u64) -> Self {
         Self {
             memory_bytes: combine(self.memory_bytes, other.memory_bytes),
@@ -46,17 +43,18 @@ impl Space {
         }
     }
 
-    /// This amount times a fraction.
+    /// Multiplies this amount by a fraction.
     pub fn scaled(self, numerator: u64, denominator: u64) -> Self {
         self.zip(self, |bytes, _| scale(bytes, numerator, denominator))
     }
 
-    /// Says what a node lacks that has only `room` for this amount, and what to do about it. The text follows the node's name.
+    /// Describes what a node with only `room` lacks for this amount, and the remedy. The text is meant to follow the
+    /// node's name.
     pub fn describe_lack(self, room: Self) -> String {
         self.describe_lack_or(room, "add a node")
     }
 
-    /// The same with another last resort.
+    /// Like `describe_lack`, with a different final remedy.
     pub fn describe_lack_or(self, room: Self, last_resort: &str) -> String {
         let (what, needed, spare, remedy) = if self.memory_bytes > room.memory_bytes {
             ("memory", self.memory_bytes, room.memory_bytes, "raise maxmemory or add memory")
@@ -97,38 +95,39 @@ impl Sum for Space {
 /// The size of a replica's data, by engine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DataSize {
-    /// Memory of the hash engine.
+    /// The hash engine's memory.
     pub hash_bytes: u64,
-    /// Files of the LSM engine.
+    /// The size of the LSM engine's files.
     pub lsm_bytes: u64,
-    /// The file of the B+ tree engine.
+    /// The size of the B+ tree engine's file.
     pub btree_bytes: u64,
-    /// What compression saves of the files. A copy of the replica is not compressed.
+    /// The bytes that compression saves in the files. A copy of the replica is not compressed.
     pub compression_saved_bytes: u64,
 }
 
 impl DataSize {
-    /// The part that is kept on disk.
     pub fn row_bytes(self) -> u64 {
         self.lsm_bytes + self.btree_bytes
     }
 
-    /// Whether most of it gives back its disk space slot by slot, as it migrates away.
+    /// Returns whether most of the data is in the LSM engine, which frees disk space slot by slot as they migrate away.
     pub(in crate::cluster) fn is_mostly_lsm(self) -> bool {
         self.lsm_bytes > self.hash_bytes + self.btree_bytes
     }
 
-    /// What the data occupy in the long run. The hash engine needs disk for a snapshot, and for as much log.
+    /// Returns the space that the data occupies in the long run. Hash data needs disk space for a snapshot, and as much
+    /// again for the log.
     pub fn occupied(self) -> Space {
         Space { memory_bytes: self.hash_bytes, disk_bytes: 2 * self.hash_bytes + self.row_bytes() }
     }
 
-    /// What a node gets back when the data migrate away. The file of a B+ tree keeps its size.
+    /// Returns the space that a node regains when the data migrates away. A B+ tree's file does not shrink.
     pub fn released(self) -> Space {
         Self { btree_bytes: 0, ..self }.occupied()
     }
 
-    /// What a node needs to receive a replica. Rows are on its disk twice: in the copy that arrives, and in the engine.
+    /// Returns the space that a node needs to receive a replica. Rows are on its disk twice: in the incoming copy and
+    /// in the engine.
     pub fn to_copy(self) -> Space {
         Space {
             memory_bytes: EMPTY_REPLICA_MEMORY_BYTES + memory_to_load(self.hash_bytes, self.row_bytes()),
@@ -136,41 +135,41 @@ impl DataSize {
         }
     }
 
-    /// What the leader needs to send a replica. With an engine on disk it first writes all data to a file.
+    /// Returns the space that a leader needs to send a replica. With a disk engine, it first writes all data to a file.
     pub fn to_send(self) -> Space {
         let file_bytes = self.hash_bytes + self.row_bytes() + self.compression_saved_bytes;
         Space::disk(if self.row_bytes() > 0 { file_bytes } else { 0 })
     }
 }
 
-/// The memory that a replica needs to take in so much data for the hash engine and for the engines on disk.
+/// Returns the memory that a replica needs to load this much data into the hash engine and the disk engines.
 pub fn memory_to_load(hash_bytes: u64, row_bytes: u64) -> u64 {
     hash_bytes + hash_bytes / ESTIMATE_ERROR_DIVISOR + row_bytes.min(UNWRITTEN_ROWS_BYTES)
 }
 
-/// What room is wanted for. It decides how much is left to clients.
+/// What space is needed for. Determines the margin that is left for clients' writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
-    /// A migration between two shards on the same node, which gets the memory back.
+    /// A migration between two shards on the same node, which then regains the memory.
     Temporary,
-    /// A repair, or something that an operator has ordered.
+    /// A repair, or a change that an operator has ordered.
     Required,
-    /// A better balance. It also leaves room for the planned migrations.
+    /// Rebalancing. It must also leave space for pending slot migrations.
     Optional,
 }
 
-/// The memory and disk of a node. The default has no limits, and stands for a node whose figures are unknown.
+/// A node's memory and disk capacity. The default is unlimited, and stands for a node whose figures are unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Room {
-    /// What is free, less what moves and migrations in flight will take.
+    /// The free space, minus what the moves and migrations in flight will use.
     pub free: Space,
     /// The memory limit, and the size of the disk.
     pub limit: Space,
-    /// By how much the node grows when all slots are where the ring wants them.
+    /// How much the node will grow once slot ownership matches the ring.
     pub growth: Space,
-    /// The memory that a cache can take in by evicting keys; 0 on other nodes. Only the machine bounds it.
+    /// The memory that a cache can absorb by evicting keys, limited only by the machine's memory. 0 on other nodes.
     pub cache_intake_bytes: u64,
-    /// The memory beyond its limit that it may use for a split that frees more than that; 0 if no split would.
+    /// The memory beyond the limit that a split may use, if it frees more than that in the end. 0 if no split would.
     pub overdraft_bytes: u64,
 }
 
@@ -181,12 +180,12 @@ impl Default for Room {
 }
 
 impl Room {
-    /// So much for any purpose.
+    /// Returns a capacity of exactly `free`, with no margins.
     pub fn exactly(free: Space) -> Self {
         Self { free, limit: Space::default(), growth: Space::default(), cache_intake_bytes: 0, overdraft_bytes: 0 }
     }
 
-    /// What has to stay free.
+    /// Returns the space that must stay free.
     pub fn margin(&self, purpose: Purpose) -> Space {
         let percent = match purpose {
             Purpose::Temporary => Space { memory_bytes: 2, disk_bytes: 5 },
@@ -196,19 +195,19 @@ impl Room {
         self.limit.zip(percent, |limit, percent| scale(limit.min(MARGIN_BASE_MAX_BYTES), percent, 100))
     }
 
-    /// What new shards may use if nothing fits otherwise.
+    /// Returns the space that new shards may use as a last resort, by evicting keys or using the overdraft.
     pub fn spare_for_split(&self) -> Space {
         let spare = self.spare_by_evicting(Purpose::Temporary);
         Space { memory_bytes: spare.memory_bytes.max(self.overdraft_bytes), ..spare }
     }
 
-    /// What may be used if nothing fits otherwise, at the price of evicted keys.
+    /// Returns the space that may be used as a last resort, at the cost of evicting keys.
     pub fn spare_by_evicting(&self, purpose: Purpose) -> Space {
         let spare = self.spare(purpose);
         Space { memory_bytes: spare.memory_bytes.max(self.cache_intake_bytes), ..spare }
     }
 
-    /// What may be used.
+    /// Returns the space that may be used for `purpose`.
     pub fn spare(&self, purpose: Purpose) -> Space {
         let spare = self.free - self.margin(purpose);
         if purpose == Purpose::Optional { spare - self.growth } else { spare }

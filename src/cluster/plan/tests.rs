@@ -1,4 +1,4 @@
-//! Tests of the planner: plans are carried out on a view, and the result is judged.
+//! Planner tests. Each applies plans to a view, and checks the result.
 
 use std::collections::BTreeSet;
 
@@ -27,7 +27,7 @@ fn cluster(nodes: u64, shards: u32, zones: u64) -> View {
     view
 }
 
-/// Executes this many moves of each plan, until a plan is empty. Returns the moves.
+/// Executes up to `at_a_time` moves of each plan, until a plan is empty. Returns the executed moves.
 fn settle(view: &mut View, at_a_time: usize) -> Vec<Move> {
     let mut done = Vec::new();
     for _ in 0..1000 {
@@ -53,7 +53,7 @@ fn held(view: &View, number: u64) -> usize {
     view.shards.values().filter(|shard| shard.replicas.contains(&NodeId(number))).count()
 }
 
-/// The difference between the largest and the smallest sum over the shards, among the nodes that take replicas.
+/// Sums `of` over all shards for each node that accepts replicas, and returns the largest sum minus the smallest.
 fn spread(view: &View, of: impl Fn(&ShardView, NodeId) -> u64) -> u64 {
     let takers = view.nodes.iter().filter(|(_, node)| node.takes_replicas);
     let sums: Vec<u64> = takers.map(|(id, _)| view.shards.values().map(|shard| of(shard, *id)).sum()).collect();
@@ -85,7 +85,8 @@ fn a_leaver_costs_its_own_replicas() {
             let mut view = cluster(nodes, shards, 0);
             let share = held(&view, leaver);
             evacuate(&mut view, leaver, Reason::Leaving);
-            // A node that is short, and has the leaver's shards already, needs replicas of others.
+            // A node that is short of replicas and already holds the leaving node's shards needs extra moves from other
+            // nodes.
             let at_most = |node| {
                 let is_of_either = |id: &NodeId| [node, leaver].contains(&id.0);
                 view.shards.values().filter(|shard| shard.replicas.iter().any(is_of_either)).count()
@@ -178,7 +179,7 @@ fn sizes_are_evened_out_where_they_differ_much() {
     assert_even(&view);
 }
 
-/// The subset of five nodes that the bits name.
+/// Returns the subset of five nodes that the bits select.
 fn subset(bits: u32) -> BTreeSet<NodeId> {
     (0..5).filter(|bit| bits >> bit & 1 == 1).map(NodeId).collect()
 }

@@ -1,4 +1,4 @@
-//! The cluster as the planner sees it.
+//! The planner's input: the nodes and shards of a cluster.
 
 use std::collections::BTreeMap;
 
@@ -6,79 +6,73 @@ use super::space::{DataSize, Purpose, Room, Space};
 use crate::cluster::metadata::records::Reason;
 use crate::types::{NodeId, ShardId};
 
-/// All that a plan depends on.
 #[derive(Clone, Debug, Default)]
 pub struct View {
-    /// The nodes.
     pub nodes: BTreeMap<NodeId, NodeView>,
-    /// The shards. Their replicas are on these nodes.
+    /// Every replica is on one of `nodes`.
     pub shards: BTreeMap<ShardId, ShardView>,
-    /// Replicas that each shard should have.
+    /// The number of replicas that each shard should have.
     pub replication_factor: usize,
 }
 
-/// A node.
 #[derive(Clone, Debug, Default)]
 pub struct NodeView {
-    /// Its zone. A node without one shares a zone with no other.
+    /// If empty, the node shares a zone with no other.
     pub zone: String,
-    /// It may get replicas.
+    /// Whether the node may receive replicas.
     pub takes_replicas: bool,
-    /// It lacks memory or disk. It takes no replicas, but gives some to nodes that have fewer.
+    /// Whether the node lacks memory or disk space. It then receives no replicas, and gives some to nodes that have
+    /// fewer.
     pub is_full: bool,
-    /// It may lead.
     pub may_lead: bool,
-    /// Most requests enter at it, so it should lead all its shards.
+    /// Whether most requests enter at this node, so that it should lead all its shards.
     pub has_clients: bool,
-    /// The reason for which all its replicas have to go.
+    /// Why all replicas must leave the node, if they must.
     pub evacuated: Option<Reason>,
-    /// It is lost, whether it leaves or not.
+    /// Whether the node is lost, regardless of whether it is also leaving.
     pub is_lost: bool,
-    /// The node that is to get its replicas.
+    /// The node that replaces this one.
     pub successor: Option<NodeId>,
-    /// Its memory and disk.
     pub room: Room,
 }
 
-/// A shard.
 #[derive(Clone, Debug, Default)]
 pub struct ShardView {
-    /// Its replicas, counting a move in progress as done. The first should lead.
+    /// The replicas, counting a move in progress as done. The first is the preferred leader.
     pub replicas: Vec<NodeId>,
-    /// A move is in progress.
     pub is_moving: bool,
-    /// Replicas that have been broken for too long.
+    /// The replicas that have been broken for long enough to be replaced.
     pub broken: Vec<NodeId>,
-    /// The number of its healthy voters.
+    /// The number of healthy voters.
     pub healthy: usize,
     /// The size of one replica.
     pub bytes: u64,
-    /// The same by engine; zero where it is unknown.
+    /// The size of one replica by engine; zero if unknown.
     pub data: DataSize,
-    /// By how much a replica grows when all slots are where the ring wants them.
+    /// How much a replica will grow once slot ownership matches the ring.
     pub growth: Space,
 }
 
 impl ShardView {
-    /// What a node needs to get a replica.
+    /// Returns the space that a node needs to receive a replica.
     pub fn needs(&self, purpose: Purpose) -> Space {
         let copy = self.data.to_copy();
         if purpose == Purpose::Optional { copy + self.growth } else { copy }
     }
 }
 
-/// The purpose for which a move takes room.
+/// Returns the purpose that determines a move's margin.
 pub(super) fn purpose_of(reason: Reason) -> Purpose {
     if reason <= Reason::Zone { Purpose::Required } else { Purpose::Optional }
 }
 
 impl View {
-    /// The number of nodes that do not leave.
+    /// Returns the number of nodes that are not leaving.
     pub fn staying(&self) -> usize {
         self.nodes.values().filter(|node| node.evacuated != Some(Reason::Leaving)).count()
     }
 
-    /// The replicas of each shard, as positions in [`View::nodes`].
+    /// Returns each shard's replicas as positions in [`View::nodes`].
     pub(super) fn positions(&self) -> Vec<Vec<usize>> {
         let ids: Vec<NodeId> = self.nodes.keys().copied().collect();
         let of = |shard: &ShardView| shard.replicas.iter().filter_map(|node| ids.binary_search(node).ok()).collect();

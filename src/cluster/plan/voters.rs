@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use super::view::View;
 use crate::types::NodeId;
 
-/// Nodes that vote in the metadata group, at most; the others follow it.
+/// The most voters in the metadata group. The other nodes are learners.
 pub const METADATA_VOTERS_MAX: usize = 5;
-/// A voter that should go stays rather than leave fewer than these: it may come back.
+/// A voter that should be evacuated is kept if fewer than this many would remain, because it may come back.
 const VOTERS_KEPT: usize = 3;
 
-/// The voters that the metadata should have: spread over the zones, and as far as possible those of `now`.
+/// Returns the desired voters of the metadata group: spread over the zones, and keeping those in `now` where possible.
 pub fn plan_voters(view: &View, now: &BTreeSet<NodeId>) -> Vec<NodeId> {
     let mut voters: Vec<NodeId> = Vec::new();
     while voters.len() < METADATA_VOTERS_MAX {

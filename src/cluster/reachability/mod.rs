@@ -1,7 +1,8 @@
-//! Which nodes can connect to which, and which replicas refuse writes, as this node has learned it from `probes`.
+//! This node's view of which nodes can connect to which, and which replicas reject writes. Fed by `probes`.
 //!
-//! A link is *broken* when one node cannot connect to another although both run. A node that is down breaks no link:
-//! elections deal with that. Nothing here reads a clock or is persisted, and no safety property depends on it.
+//! A link is *broken* if one node cannot connect to another although both are running. A node that is down breaks no
+//! link, because elections handle that case. Nothing here reads a clock or is persisted, and no safety property depends
+//! on it.
 
 #[cfg(test)]
 mod tests;
@@ -16,33 +17,33 @@ use crate::types::{NodeId, ShardId};
 
 /// The probe interval of a small cluster.
 const INTERVAL_MIN: Duration = Duration::from_millis(250);
-/// In a large cluster each node adds this much, up to [`INTERVAL_MAX`].
+/// In a large cluster, the interval is this much per node, up to [`INTERVAL_MAX`].
 const INTERVAL_PER_NODE: Duration = Duration::from_millis(10);
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// A link must stay broken this long before a leader acts on it. A node that has just started is briefly unreachable.
 const CONFIRMATION: Duration = Duration::from_millis(500);
-/// A repaired link still counts against a successor for this long: nodes notice a repair at different times.
+/// A repaired link still counts against a successor for this long, because nodes notice a repair at different times.
 const LINGER: Duration = Duration::from_millis(1500);
 /// The shortest time for which leadership stays away from a node after its problem has ended.
 const HOLD_MIN: Duration = Duration::from_secs(5);
-/// A process is forgotten when it has not called for this long.
+/// A peer's process is dropped from the table if it has not called for this long.
 const PROCESS_SILENCE_MAX: Duration = Duration::from_secs(3);
-/// Two processes of one node run together when their calls overlap by this much.
+/// Two processes of one node count as duplicates if their calls overlap for this long.
 const OVERLAP_MIN: Duration = Duration::from_secs(1);
 
-/// With longer round trips a lease ends before the answer to the next heartbeat renews it.
+/// With longer round trips, a lease expires before the response to the next heartbeat renews it.
 const ROUND_TRIP_MAX: Duration = Duration::from_millis(270);
-/// A link is slow after so many slow probes in a row.
+/// A link is slow after this many consecutive slow probes.
 const SLOW_PROBES_MIN: u32 = 4;
 
-/// The time limits that follow from `node-timeout` and the number of nodes.
+/// The time limits derived from `node-timeout` and the number of nodes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Timing {
-    /// The time between two probes of a peer.
+    /// The interval between probes of a peer.
     pub(super) interval: Duration,
-    /// A peer is unreachable when its last probe failed and none has succeeded for this long.
+    /// A peer is unreachable if its last probe failed and none has succeeded for this long.
     unreachable_after: Duration,
-    /// Leadership returns to a node when it has been free of problems for this long.
+    /// Leadership returns to a node once it has been free of problems for this long.
     hold: Duration,
 }
 
@@ -53,8 +54,8 @@ impl Timing {
         Self { interval, unreachable_after, hold: node_timeout.max(HOLD_MIN) }
     }
 
-    /// How long a condition proves that its node runs. It is shorter than `unreachable_after`, so a node that has died
-    /// counts as down before anyone calls it unreachable.
+    /// Returns how long a received condition counts as proof that its node is running. This is shorter than
+    /// `unreachable_after`, so a dead node counts as down before any node reports it as unreachable.
     fn lifetime(&self) -> Duration {
         self.interval * 3
     }
@@ -66,54 +67,54 @@ impl Default for Timing {
     }
 }
 
-/// What a node says about itself in each probe and each answer.
+/// A node's report on itself, sent in each probe and each response.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(super) struct Condition {
     /// The nodes that it cannot connect to.
     pub(super) unreachable: BTreeSet<NodeId>,
-    /// The groups whose replica there takes no writes, because the disk is full or stalled.
+    /// The groups whose replica on the node rejects writes, because the disk is full or stalled.
     pub(super) refusing: BTreeSet<ShardId>,
-    /// Its disk is so full, or so slow, that a replica may soon take no writes.
+    /// Whether the disk is so full or slow that a replica may soon reject writes.
     pub(super) is_low_on_disk: bool,
 }
 
-/// The content of a probe or its answer.
+/// The content of a probe or its response.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(super) struct Gossip {
     pub(super) own: Condition,
-    /// The conditions of the nodes that cannot connect to the receiver, and so may be unable to tell it.
+    /// The conditions of nodes that cannot connect to the receiver, and so may be unable to report to it directly.
     pub(super) relayed: Vec<(NodeId, Condition)>,
 }
 
-/// How badly a node would serve a group as its leader. Less is better; the default means no problem.
+/// How badly a node would serve as a group's leader. Lower is better, and the default means no problem.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Impairment {
     pub(super) refuses_writes: bool,
-    /// The nodes that cannot forward their clients' commands to it.
+    /// The number of nodes that cannot forward their clients' commands to it.
     pub(super) unserved_nodes: usize,
-    /// The members of the group to which it cannot replicate.
+    /// The number of group members to which it cannot replicate.
     pub(super) unreached_members: usize,
 }
 
 /// Which observations count towards an [`Impairment`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Evidence {
-    /// Only current and confirmed problems: for a leader that considers stepping down.
+    /// Only current, confirmed problems. Used for a leader that considers stepping down.
     Confirmed,
-    /// Also those that have just begun or ended: for its successor.
+    /// Also problems that have just begun or ended. Used for a potential successor.
     Suspected,
-    /// Also those within the hold time, and a nearly full disk: for a transfer that only balances the leaders.
+    /// Also problems within the hold time, and a nearly full disk. Used for a transfer that only balances the leaders.
     Recent,
 }
 
-/// The part of this knowledge that goes into the node's report.
+/// The results that go into the node's report.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(super) struct Findings {
-    /// Pairs of running nodes of which the first cannot connect to the second.
+    /// The `(from, to)` pairs of running nodes where `from` cannot connect to `to`.
     pub(super) broken_links: BTreeSet<(NodeId, NodeId)>,
-    /// The nodes that run more than once, with the client address of each process.
+    /// The nodes that run in more than one process, with the client address of each process.
     pub(super) duplicates: VecMap<NodeId, Vec<String>>,
-    /// The addresses of nodes that take this node for a peer, and are not in its metadata.
+    /// The addresses of nodes that treat this node as a peer, but are not in its metadata.
     pub(super) unknown_peers: Vec<String>,
 }
 
@@ -132,10 +133,10 @@ impl Span {
 
 #[derive(Default)]
 struct Peer {
-    /// The last successful probe, or else the first failed one.
+    /// The time of the last successful probe, or else of the first failed one.
     reached_at: Option<Instant>,
     has_failed: bool,
-    /// The number of slow probes in a row, and the round trip of the last.
+    /// The number of consecutive slow probes, and the latest round-trip time.
     slow: (u32, Duration),
     direct: Option<(Instant, Condition)>,
     relayed: Option<(Instant, Condition)>,
@@ -144,29 +145,30 @@ struct Peer {
 struct BrokenLink {
     span: Span,
     is_confirmed: bool,
-    /// The last update at which it was broken and confirmed.
+    /// The last update at which the link was confirmed broken.
     confirmed_at: Option<Instant>,
 }
 
-/// This node's knowledge. [`update`](Self::update) draws the conclusions from what was noted before.
+/// The observations from probes. The `note_*` methods record them, and [`update`](Self::update) derives the
+/// conclusions.
 #[derive(Default)]
 pub(super) struct Reachability {
     timing: Timing,
     peers: VecMap<NodeId, Peer>,
-    /// The processes that call this node, by node and client address. The address outlasts their restarts.
+    /// The processes that call this node, by node and client address. The address stays the same across restarts.
     processes: VecMap<(NodeId, SocketAddr), Span>,
     own: Condition,
     updated_at: Option<Instant>,
-    /// The members that were running at the last update, this node included.
+    /// The members that were running at the last update, including this node.
     running: VecMap<NodeId, Condition>,
     /// The links that are broken, or were within the hold time.
     links: VecMap<(NodeId, NodeId), BrokenLink>,
-    /// The nodes that were short of disk space within the hold time, and when last.
+    /// The nodes that were short of disk space or had a slow disk within the hold time, and when they last were.
     short_of_space: VecMap<NodeId, Instant>,
 }
 
 impl Reachability {
-    /// Notes the outcome of this node's probe of a peer.
+    /// Records the outcome of this node's probe of a peer.
     pub(super) fn note_probe(&mut self, peer: NodeId, has_succeeded: bool, now: Instant) {
         let peer = self.peers.entry(peer).or_default();
         peer.has_failed = !has_succeeded;
@@ -175,24 +177,22 @@ impl Reachability {
         }
     }
 
-    /// Notes how long the answer to a probe has taken.
     pub(super) fn note_round_trip(&mut self, peer: NodeId, round_trip: Duration) {
         let slow = &mut self.peers.entry(peer).or_default().slow;
         *slow = (if round_trip > ROUND_TRIP_MAX { slow.0.saturating_add(1) } else { 0 }, round_trip);
     }
 
-    /// The peers that answer, but too slowly for leases, with their round trips.
+    /// Returns the peers that respond too slowly for leases, with their round-trip times.
     pub(super) fn slow_links(&self) -> Vec<(NodeId, Duration)> {
         let slow = self.peers.iter().filter(|(_, peer)| peer.slow.0 >= SLOW_PROBES_MIN && !peer.has_failed);
         slow.map(|(node, peer)| (*node, peer.slow.1)).collect()
     }
 
-    /// Whether a peer itself has just sent a probe or an answer.
+    /// Returns whether a probe or response has recently arrived directly from a peer.
     pub(super) fn is_heard(&self, peer: NodeId, now: Instant) -> bool {
         self.peers.get(&peer).is_some_and(|peer| self.fresh(&peer.direct, now).is_some())
     }
 
-    /// Notes what a peer has said in a probe or an answer.
     pub(super) fn note_gossip(&mut self, from: NodeId, gossip: Gossip, now: Instant) {
         self.peers.entry(from).or_default().direct = Some((now, gossip.own));
         for (node, condition) in gossip.relayed {
@@ -200,12 +200,12 @@ impl Reachability {
         }
     }
 
-    /// Notes a call from a peer's process at `ip`, which serves clients at `port`.
+    /// Records a call from a peer's process at `ip`, whose client port is `port`.
     pub(super) fn note_process(&mut self, peer: NodeId, ip: IpAddr, port: u16, now: Instant) {
         self.processes.entry((peer, SocketAddr::new(ip.to_canonical(), port))).or_insert(Span::at(now)).last = now;
     }
 
-    /// What this node tells a peer.
+    /// Returns the gossip to send to a peer.
     pub(super) fn gossip_for(&self, receiver: NodeId, now: Instant) -> Gossip {
         // Only first-hand conditions are relayed, so none can circulate after its node has died.
         let direct = self.peers.iter().filter_map(|(node, peer)| Some((*node, self.fresh(&peer.direct, now)?)));
@@ -218,7 +218,7 @@ impl Reachability {
         heard.map(|(_, condition)| condition)
     }
 
-    /// Concludes which links are broken. This fills in `unreachable` of this node's own condition.
+    /// Recomputes which links are broken, and fills in `unreachable` in this node's own condition.
     pub(super) fn update(
         &mut self,
         (own_id, mut own): (NodeId, Condition),
@@ -269,7 +269,7 @@ impl Reachability {
         self.links.iter().filter(move |(_, link)| counts(link)).map(|(pair, _)| *pair)
     }
 
-    /// How badly a node would lead a group with these members.
+    /// Returns how badly a node would serve as the leader of a group with these members.
     pub(super) fn impairment(
         &self,
         node: NodeId,
@@ -286,18 +286,18 @@ impl Reachability {
         }
     }
 
-    /// Whether a node has a confirmed problem that may impair some group.
+    /// Returns whether a node has a confirmed problem that may impair some group.
     pub(super) fn is_impaired(&self, node: NodeId) -> bool {
         self.running.get(&node).is_some_and(|condition| !condition.refusing.is_empty())
             || self.broken_links(Evidence::Confirmed).any(|(from, to)| from == node || to == node)
     }
 
-    /// Whether this node has a current condition of another.
+    /// Returns whether this node had a fresh condition for `node` at the last update.
     pub(super) fn is_running(&self, node: NodeId) -> bool {
         self.running.contains_key(&node)
     }
 
-    /// What the status is to know. `is_known` tells the members and former members.
+    /// Returns the results for the status. `is_known` returns whether a node is a current or former member.
     pub(super) fn findings(&self, is_known: impl Fn(NodeId) -> bool) -> Findings {
         let current = self.links.iter().filter(|(_, link)| Some(link.span.last) == self.updated_at);
         let mut findings = Findings { broken_links: current.map(|(pair, _)| *pair).into_set(), ..Findings::default() };

@@ -7,7 +7,7 @@ const ALL: [NodeId; 3] = [NodeId(0), NodeId(1), NodeId(2)];
 struct World {
     nodes: [Reachability; 3],
     now: Instant,
-    /// Pairs of which the first cannot connect to the second.
+    /// The `(from, to)` pairs where `from` cannot connect to `to`.
     cut: Vec<(usize, usize)>,
     down: Option<usize>,
     full: Option<usize>,
@@ -42,7 +42,7 @@ impl World {
         }
     }
 
-    /// The nodes to which a leader would step down.
+    /// Returns the nodes to which a leader would transfer leadership.
     fn better_than(&self, leader: usize) -> Vec<usize> {
         let of = |node: usize, evidence| self.nodes[leader].impairment(ALL[node], SHARD, &ALL, evidence);
         (0..3).filter(|other| of(*other, Evidence::Suspected) < of(leader, Evidence::Confirmed)).collect()

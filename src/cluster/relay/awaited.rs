@@ -1,4 +1,4 @@
-//! Tells all nodes the [awaited keys](crate::stats::awaited).
+//! Broadcasts the [awaited keys](crate::stats::awaited) to all nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,10 +8,9 @@ use crate::runtime::join_all;
 use crate::stats::awaited::KeyHash;
 use crate::{clock, runtime};
 
-/// The keys of this period share a message.
+/// Keys announced within this window are batched into one message.
 const GATHERING: Duration = Duration::from_millis(1);
 
-/// Answers the other nodes.
 pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
     let note = node.handler(|node, _, keys: Vec<KeyHash>| async move {
         keys.into_iter().for_each(|key| node.factory.counters.awaited.note(key, clock::now()));
@@ -20,7 +19,7 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
     node.bus.serve(services::AWAITED_KEYS, note);
 }
 
-/// Announces a key in the background. A node that misses it gets the next renewal.
+/// Announces a key in the background. A node that misses the announcement gets the next renewal.
 pub fn announce(node: &Arc<ClusterNode>, key: KeyHash) {
     let mut unsent = node.factory.counters.awaited.unsent.lock();
     unsent.push(key);

@@ -1,4 +1,4 @@
-//! Carries questions about clients, cached scripts, searches and exports to the other nodes. Only sent from level 6 on.
+//! Carries requests about clients, cached scripts, searches and exports to the other nodes. Requires feature level 6.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -10,10 +10,9 @@ use crate::codec;
 use crate::runtime::join_all;
 use crate::types::NodeId;
 
-/// How long [`ask`] waits.
+/// The timeout of [`ask`].
 pub const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Answers the other nodes.
 pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>, server: Weak<dyn Subscriber>) {
     let handler = node.frame_handler(move |node, incoming| {
         let server = server.upgrade();
@@ -27,18 +26,18 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>, server: Weak<dyn Subscr
     node.bus.serve(services::CLIENTS, handler);
 }
 
-/// The other nodes, without those that are down.
+/// Returns the other nodes that are not down.
 pub fn live_peers(node: &ClusterNode) -> Vec<NodeId> {
     let state = node.state().unwrap_or_default();
     state.nodes.keys().copied().filter(|&peer| peer != node.number && !node.is_down(peer)).collect()
 }
 
-/// `None` if the node does not answer.
+/// Sends a request to a peer. Returns `None` if the call fails or times out.
 pub async fn ask(node: &ClusterNode, peer: NodeId, question: &ClientQuestion) -> Option<Vec<Vec<u8>>> {
     ask_within(node, peer, question, Class::Publish, TIMEOUT).await
 }
 
-/// The same on a class of connections, and with a timeout.
+/// Like `ask`, with a given connection class and timeout.
 pub async fn ask_within(
     node: &ClusterNode,
     peer: NodeId,
@@ -50,7 +49,7 @@ pub async fn ask_within(
     codec::decode_large(&answer.ok()?).ok()
 }
 
-/// The answers of all other nodes that answer.
+/// Sends a request to all live peers, and concatenates the responses that arrive.
 pub async fn ask_all(node: &ClusterNode, question: &ClientQuestion) -> Vec<Vec<u8>> {
     let asking = Vec::from_iter(live_peers(node).into_iter().map(|peer| ask(node, peer, question)));
     join_all(asking).await.into_iter().flatten().flatten().collect()

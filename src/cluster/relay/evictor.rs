@@ -1,12 +1,14 @@
-//! The task that keeps a node below its limits of memory, with or without a cluster.
+//! The task that keeps a node below its memory limits, with or without a cluster.
 //!
-//! A round has two steps. The evictor asks the leader of each shard that has a replica here for an offer of keys. Then it has
-//! the keys of the highest ranks evicted. So a shard with cold keys gives up more than one with hot keys, and a node that only
-//! follows gets relief too.
+//! A round has two steps. First the evictor asks the leader of each shard with a local replica for an offer of
+//! candidate keys. Then it asks the leaders to evict the highest-ranked ones. So a shard with cold keys loses more than
+//! one with hot keys, and a node that has only followers frees memory too.
 //!
-//! The excess follows from the leaders' figures. A follower that lags would otherwise have the same excess evicted again.
+//! The excess is computed from the leaders' figures. Otherwise a lagging follower would have the same excess evicted
+//! again.
 //!
-//! A leader refuses a node whose policies or keyspaces differ from its own: a mistake on one node must not delete data.
+//! A leader rejects requests from a node whose policies or keyspaces differ from its own, so that a misconfiguration on
+//! one node cannot delete data.
 
 use std::cmp::Reverse;
 use std::sync::{Arc, Weak};
@@ -32,20 +34,21 @@ use crate::types::eviction::{Amount, Order};
 use crate::types::rng::Rng;
 use crate::{clock, codec};
 
-/// How long a leader may take for a step.
+/// The timeout for each of a round's two steps.
 const STEP_TIMEOUT: Duration = Duration::from_secs(2);
-/// The pause after a round that has freed nothing.
+/// The delay after a round that freed nothing.
 const RETRY: Duration = Duration::from_millis(5);
-/// A round evicts at most this part of the keys. Several nodes may each evict the same excess at once.
+/// A round evicts at most the evictable bytes divided by this, because several nodes may evict the same excess
+/// concurrently.
 const ROUND_DIVISOR: u64 = 16;
-/// A follower has the leaders' writers held up when it is this part of its limit above it.
+/// A follower asks the leaders to hold back writes when it exceeds its limit by the limit divided by this.
 const BEHIND_DIVISOR: u64 = 8;
-/// Fewest keys that a round compares.
+/// The fewest keys that a round samples.
 const SAMPLES_MIN: u64 = 64;
-/// Keys compared for each victim, for each unit of `maxmemory-samples`. Redis remembers good candidates instead.
+/// The keys sampled per victim, as a multiple of `maxmemory-samples`. Redis keeps a pool of good candidates instead.
 const SAMPLES_FACTOR: u64 = 2;
 
-/// A step of a round. On the bus it follows the [`fingerprint`] of its sender.
+/// A step of a round. On the bus it is preceded by the sender's [`fingerprint`].
 #[derive(Encode, Decode)]
 enum Request {
     Offer(Inquiry),
@@ -56,7 +59,7 @@ enum Request {
 enum Response {
     Offer(Offer),
     Evicted,
-    /// The replica does not lead, or cannot write now.
+    /// The replica is not the leader, or cannot write now.
     Unable,
 }
 
@@ -68,13 +71,13 @@ async fn respond(shard: &Shard, rules: &KeyspaceRules, request: Request) -> Resp
     }
 }
 
-/// A hash of the settings that decide which keys may be evicted.
+/// Returns a hash of the settings that decide which keys may be evicted.
 fn fingerprint(budget: &Budget) -> u64 {
     let keyspaces: Vec<_> = budget.keyspaces().iter().map(|keyspace| (keyspace.db.0, &keyspace.prefix)).collect();
     XxHash3_64::oneshot(&codec::encode(&(keyspaces, budget.policies())).expect("lists of numbers can be encoded"))
 }
 
-/// Answers the evictors of other nodes.
+/// Serves the requests of other nodes' evictors.
 pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
     node.bus.serve(
         services::EVICTION,
@@ -98,7 +101,6 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
     );
 }
 
-/// The evictor of a node.
 pub struct Evictor {
     settings: Arc<Settings>,
     rules: KeyspaceRules,
@@ -108,23 +110,22 @@ pub struct Evictor {
 }
 
 impl Evictor {
-    /// An evictor for the budget in `counters`.
     pub fn new(settings: Arc<Settings>, counters: Arc<Counters>, cluster: OptionalNode) -> Self {
         Self { rules: settings.keyspace_rules(), settings, counters, cluster, refusals: Seldom::default() }
     }
 
-    /// Evicts whenever the budget demands it, until the server is gone.
+    /// Evicts keys whenever the memory budget demands it, until the server shuts down.
     pub async fn run(self, server: Weak<dyn Subscriber>) {
         let budget = &self.counters.budget;
         loop {
             budget.demanded.notified().await;
             if self.cluster.as_ref().is_some_and(|node| !node.shared.has_current_settings()) {
-                // The next sample of the memory repeats the demand.
+                // Wait for the cluster's current settings. The next memory sample repeats the demand.
                 continue;
             }
             let Some(router) = server.upgrade().map(|server| server.router()) else { return };
             let mut freed = None;
-            // The node comes last: the keyspaces' evictions may be enough for it.
+            // Handle the node-wide limit last, because the keyspaces' evictions may already satisfy it.
             for scope in 0..=budget.keyspaces().len() {
                 let Some(demand) = budget.demand(scope) else { continue };
                 let freed_bytes = self.round(&router, &demand).await;
@@ -138,7 +139,7 @@ impl Evictor {
         }
     }
 
-    /// Evicts some keys, and returns their bytes.
+    /// Evicts some keys, and returns their size in bytes.
     async fn round(&self, router: &Router, demand: &Demand) -> u64 {
         let Some((inquiry, round_max_bytes)) = self.plan(demand) else { return 0 };
         let replicas: Vec<_> = router.targets().iter().filter_map(|it| Some((it, &**it.local()?))).collect();
@@ -156,7 +157,7 @@ impl Evictor {
                 bytes += own_bytes;
             }
         }
-        // The limit may have been raised meanwhile.
+        // The limit may have been raised in the meantime.
         let Some(Demand { target_bytes, ceiling_bytes, .. }) = self.counters.budget.demand(demand.scope) else {
             return 0;
         };
@@ -182,7 +183,8 @@ impl Evictor {
         join_all(evicting).await.into_iter().sum()
     }
 
-    /// The bytes of the replicas that are not in the routing table. Their keys are arriving or left over, and cannot be evicted.
+    /// Returns the size of the replicas that are not in the routing table. Their keys are incoming or left over from a
+    /// migration, and cannot be evicted.
     fn bytes_without_slots(&self, router: &Router, demand: &Demand) -> u64 {
         let Some(node) = self.cluster.as_ref() else { return 0 };
         let mut replicas = node.shards.by_id();
@@ -190,11 +192,12 @@ impl Evictor {
         replicas.values().map(|shard| shard.space.reported_bytes(demand.scope)).sum()
     }
 
-    /// The inquiry of the next round, and the most bytes that the round evicts.
+    /// Returns the next round's inquiry, and the most bytes that the round may evict.
     fn plan(&self, demand: &Demand) -> Option<(Inquiry, u64)> {
         let keyspaces = demand.usage.iter().zip(&demand.policies);
         let keyspaces = keyspaces.filter_map(|(&amounts, &policy)| Some((policy.order()?, evictable(amounts, policy))));
-        // Ranks of two orders cannot be compared. So a round has one order, drawn by the bytes that it may evict.
+        // Ranks under different orders are not comparable, so each round uses one order, chosen at random and weighted
+        // by evictable bytes.
         let all_bytes: u64 = keyspaces.clone().map(|(_, amount)| amount.bytes).sum();
         let (drawn, mut passed) = (Rng::new(self.counters.next_read_seed()).below(all_bytes.max(1)), 0);
         let (order, _) = keyspaces.clone().find(|(_, amount)| {
@@ -216,7 +219,7 @@ impl Evictor {
         Some((Inquiry { scope: demand.scope, order, stride, keys_max: victims as usize }, round_max_bytes))
     }
 
-    /// Asks the leader of a shard, here or on another node.
+    /// Sends a request to a shard's leader, local or remote.
     async fn ask(&self, (target, shard): (&Target, &Shard), request: Request) -> Option<Response> {
         if shard.is_leader() {
             return tokio::time::timeout(STEP_TIMEOUT, respond(shard, &self.rules, request)).await.ok();
@@ -224,7 +227,7 @@ impl Evictor {
         let node = self.cluster.as_ref()?;
         let leader = target.leader(node.number, None)?.into();
         let payload = codec::encode(&(fingerprint(&self.counters.budget), request)).ok()?;
-        // Not with forwarded commands: those may wait for this very request.
+        // Avoid the forwarding connection: forwarded commands may be waiting for this very request.
         match node.bus.call(&leader, Class::Raft, services::EVICTION, target.id().0, payload, STEP_TIMEOUT).await {
             Ok(answer) => codec::decode(&answer).ok(),
             Err(error) => {

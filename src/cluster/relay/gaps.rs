@@ -1,4 +1,5 @@
-//! Gaps (`pubsub::gaps`) that no queue notices: messages that were never sent, or that cannot reach this node.
+//! Reports the gaps (`pubsub::gaps`) that no queue can detect: messages that were never sent, or that cannot reach this
+//! node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,11 +11,13 @@ use crate::pubsub::{Channels, Gap, Missed};
 use crate::settings::Setting;
 
 const ROUND: Duration = Duration::from_millis(500);
-/// Rounds without a majority after which subscribers are closed. A pause of this process counts as one round.
+/// Subscribers are closed after this many rounds without reaching a majority of the nodes. A pause of this process
+/// counts as one round.
 const CUT_OFF_ROUNDS: u32 = 20;
 
 impl ClusterNode {
-    /// Makes all nodes disconnect the subscribers that a failed leader may have owed a message or a keyspace notification.
+    /// Makes all nodes disconnect the subscribers that may have missed a message or keyspace notification from a failed
+    /// leader.
     pub fn report_unsent(&self, channels: &Channels) {
         let (pubsub, gap) = (&self.factory.pubsub, Gap::until_now(Missed::Events));
         if !channels.0.is_empty() {

@@ -1,16 +1,16 @@
-//! Brings invalidations from the leaders of shards to the nodes whose clients cache keys.
+//! Delivers invalidations from shard leaders to the nodes whose clients cache keys.
 //!
-//! A node with such clients keeps one request open at each other node. The other node gathers the keys that change in its
-//! shards in a *feed*, and answers with them. Each answer also names the shards that it leads.
+//! A node with such clients keeps one long poll open at each other node. That node collects the keys that change in its
+//! shards in a *feed*, and responds with them. Each response also lists the shards that it leads.
 //!
 //! ```text
-//! request  number of the feed u64, or 0 for a new feed
-//! answer   number of the feed u64 | shards: varint | for each: shard u32, term u64 | records, see `pubsub::tracking`
+//! request  feed number u64, or 0 for a new feed
+//! response feed number u64 | shards: varint | for each: shard u32, term u64 | records, see `pubsub::tracking`
 //! ```
 //!
-//! A node has missed no change of a shard while it hears of the shard in the same term and through the same feed. A feed
-//! that overflows or loses an answer gets a new number. In every other case the node empties the caches of its clients:
-//! when the term or the feed changes, and again and again while no leader is heard.
+//! A node has missed no change to a shard as long as that shard keeps being reported in the same term and through the
+//! same feed. A feed that overflows or loses a response gets a new number. In every other case the node flushes its
+//! clients' caches: when the term or the feed changes, and repeatedly while no leader reports the shard.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -30,14 +30,14 @@ use crate::pubsub::{PeerQueue, Tracking};
 use crate::runtime;
 use crate::types::{NodeId, ShardId};
 
-/// A request is answered after this time although no key has changed.
+/// A poll is answered after this time even if no key has changed.
 const HEARTBEAT: Duration = Duration::from_millis(250);
-/// The pause after a request that failed.
+/// The delay after a failed poll.
 const RETRY: Duration = Duration::from_millis(100);
-/// A feed ends after this time without a request, and requests end after this time without a tracker.
+/// A feed is dropped after this time without a poll, and polling stops after this time without a tracking client.
 const LINGER: Duration = Duration::from_secs(10);
 
-/// The changed keys that wait for one other node.
+/// The changed keys that are queued for one other node.
 struct Feed {
     number: u64,
     queue: Arc<PeerQueue>,
@@ -47,12 +47,13 @@ struct Feed {
 /// The feeds that this node fills.
 struct Feeds {
     by_node: VecMap<NodeId, Feed>,
-    /// Begins at random, so that a restart gives other numbers.
+    /// Starts at a random value, so that feed numbers differ after a restart.
     last_number: u64,
 }
 
 impl Feeds {
-    /// The feed of a node. It is a new one unless the node names the current one, and that has lost nothing.
+    /// Returns a peer's feed. Creates a new one unless the peer names its current feed and that feed has dropped
+    /// nothing.
     fn open(&mut self, tracking: &Tracking, peer: NodeId, number: u64) -> (u64, Arc<PeerQueue>) {
         let asked_at = clock::instant();
         match self.by_node.get_mut(&peer).filter(|feed| feed.number == number && !feed.queue.take_dropped()) {
@@ -67,14 +68,14 @@ impl Feeds {
         (feed.number, Arc::clone(&feed.queue))
     }
 
-    /// Lets the shards fill the feeds that are still asked for.
+    /// Drops the feeds that are no longer polled, and registers the rest with `tracking`.
     fn install(&mut self, tracking: &Tracking) {
         self.by_node.retain(|_, feed| feed.asked_at.elapsed() < LINGER);
         tracking.set_feeds(self.by_node.values().map(|feed| Arc::clone(&feed.queue)).collect());
     }
 }
 
-/// Fills the feeds of other nodes, and reads this node's while it has trackers.
+/// Serves feeds to other nodes, and polls theirs while this node has tracking clients.
 pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
     let feeds = Arc::new(Mutex::new(Feeds { by_node: VecMap::new(), last_number: node.process / 2 }));
     let served = Arc::clone(&feeds);
@@ -110,7 +111,7 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
     });
 }
 
-/// The shards whose lease this node holds, with their terms.
+/// Returns the shards whose lease this node holds, with their terms.
 fn led_shards(node: &ClusterNode) -> Vec<(ShardId, u64)> {
     let shards = node.shards.all();
     let terms = shards.iter().map(|shard| (shard, shard.leadership().borrow().term));
@@ -129,22 +130,22 @@ fn answer(feed: u64, led: &[(ShardId, u64)], records: Bytes) -> Body {
     body
 }
 
-/// The way by which this node hears of a shard.
+/// The term and feed through which this node receives a shard's invalidations.
 struct Source {
     term: u64,
-    /// 0 if this node leads.
+    /// 0 if this node leads the shard.
     feed: u64,
     heard_at: Instant,
 }
 
-/// A node while it has trackers.
+/// The receiving side. Exists while this node has tracking clients.
 struct Listener {
     node: Arc<ClusterNode>,
     sources: Mutex<VecMap<ShardId, Source>>,
 }
 
 impl Listener {
-    /// Notes the shards that a feed covers.
+    /// Records the shards that a feed covers, and flushes the clients' caches if any has a new term or feed.
     fn hear(&self, feed: u64, led: &[(ShardId, u64)]) {
         let (tracking, heard_at) = (&self.node.factory.pubsub.tracking, clock::instant());
         let mut sources = self.sources.lock();
@@ -162,7 +163,7 @@ impl Listener {
         }
     }
 
-    /// Returns true if the leaders of all shards were heard lately.
+    /// Returns whether every shard's leader has reported recently.
     fn hears_all(&self) -> bool {
         let (sources, now) = (self.sources.lock(), clock::instant());
         let is_heard = |shard: &ShardId| {
@@ -171,7 +172,7 @@ impl Listener {
         self.node.state().is_some_and(|state| state.shards_in_use().all(|shard| is_heard(&shard)))
     }
 
-    /// Takes in an answer, and returns the number of its feed.
+    /// Processes a response, and returns its feed number.
     fn receive(&self, answer: &[u8]) -> Result<u64, DecodeError> {
         let mut reader = Reader::new(answer, "invalidations");
         let feed = reader.u64()?;
@@ -195,7 +196,7 @@ impl Listener {
     }
 }
 
-/// Reads the feeds of all other nodes until this node has had no tracker for a while.
+/// Polls the feeds of all other nodes until this node has had no tracking client for `LINGER`.
 async fn listen(node: &Arc<ClusterNode>) {
     let tracking = &node.factory.pubsub.tracking;
     let listener = Arc::new(Listener { node: Arc::clone(node), sources: Mutex::default() });
@@ -219,7 +220,7 @@ async fn listen(node: &Arc<ClusterNode>) {
                 emptied_at = clock::instant();
                 tracking.invalidate_all_here();
             }
-            // A shard without a leader must not hold up every new client.
+            // A shard without a leader must not block every new tracking client.
             tracking.is_listening.send_replace(true);
         }
         sleep(HEARTBEAT).await;

@@ -1,16 +1,16 @@
-//! Traffic between nodes that is not a command for one shard.
+//! Traffic between nodes other than commands for a shard.
 //!
 //! | file | what it carries |
 //! |---|---|
-//! | `publishing` | messages for subscribers; `subscriptions` knows on which nodes they are |
-//! | `gaps` | the news that subscribers have missed messages |
-//! | `invalidations` | changed keys that clients may have cached |
-//! | `scripts` | SCRIPT KILL |
+//! | `publishing` | pub/sub messages; `subscriptions` finds the nodes that have subscribers |
+//! | `gaps` | notices that subscribers have missed messages |
+//! | `invalidations` | changed keys, for client-side caching |
+//! | `scripts` | SCRIPT KILL and FUNCTION KILL |
 //! | `clients` | CLIENT LIST, KILL and UNBLOCK, MONITOR, cached scripts, searches, exports, key counts |
 //! | `awaited` | the keys of clients that block on several slots |
 //! | `pauses` | CLIENT PAUSE and UNPAUSE |
-//! | `replication` | the hold of a live import, and the counts of WAIT |
-//! | `evictor` | offers of keys to evict |
+//! | `replication` | the hold of a live import, and the replica counts for WAIT |
+//! | `evictor` | eviction candidates, and requests to evict them |
 
 pub mod awaited;
 pub mod clients;

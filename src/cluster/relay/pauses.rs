@@ -1,9 +1,10 @@
 //! CLIENT PAUSE and UNPAUSE across nodes.
 //!
-//! A write waits on its client's node. An order is repeated until each node has confirmed it, and meanwhile the leaders hold
-//! that node's writes.
+//! A write waits on its client's node. An order is resent until every node has confirmed it, and meanwhile the leaders
+//! hold back the writes of a node that has missed it.
 //!
-//! As in Redis, a pause ends with the process that took the order. A node says so when it stops and, in case it crashed, when it starts.
+//! As in Redis, a pause ends with the process that received the command. A node withdraws its pauses when it stops and,
+//! in case it crashed, when it starts.
 
 use std::convert::Infallible;
 use std::sync::{Arc, Weak};
@@ -21,9 +22,9 @@ use crate::types::NodeId;
 use crate::{clock, codec, runtime};
 
 const RETRY: Duration = Duration::from_millis(200);
-/// UNPAUSE is repeated at least so long, because a restarted node does not know when the pause ends.
+/// UNPAUSE is retried for at least this long, because a restarted node does not know when the pause ends.
 const UNPAUSE_MIN_MS: i64 = 60_000;
-/// How long a node tries to tell the others that its pauses have ended.
+/// How long a node keeps trying to withdraw its pauses from the other nodes.
 const WITHDRAW_AT_START: Duration = Duration::from_secs(60);
 const WITHDRAW_AT_STOP: Duration = Duration::from_secs(1);
 
@@ -31,7 +32,6 @@ fn apply(node: &ClusterNode, server: &Arc<dyn Subscriber>, order: (NodeId, Pause
     node.pauses.accept(order, |pause| Arc::clone(server).apply_pause(pause)).unwrap_or_else(|| Box::pin(async { true }))
 }
 
-/// Answers the other nodes.
 pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>, server: Weak<dyn Subscriber>) {
     let handler = node.frame_handler(move |node, incoming| {
         let server = server.upgrade();
@@ -55,7 +55,7 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>, server: Weak<dyn Subscr
     }
 }
 
-/// Ends the pauses that this node took, because it stops.
+/// Ends the pauses that this node issued. Called at shutdown.
 pub async fn withdraw_pauses(node: &Arc<ClusterNode>) {
     if is_cluster_paused(node) && Level::PROBLEMS.is_in_force() {
         withdraw(Arc::clone(node), node.pauses.order(None), WITHDRAW_AT_STOP).await;
@@ -77,11 +77,12 @@ async fn withdraw(node: Arc<ClusterNode>, order: PauseOrder, timeout: Duration) 
             }
         }
     };
-    // A pause that is left shows in the status.
+    // Ignore a timeout: a pause that remains is shown in the status.
     let _ = tokio::time::timeout(timeout, tell_all).await;
 }
 
-/// Begins or ends a pause on all nodes. The future tells whether each has confirmed it at once, with no write left in flight.
+/// Starts or ends a pause on all nodes. The future returns whether every node confirmed it on the first attempt, with
+/// no write left in flight.
 pub fn pause_cluster(
     node: &Arc<ClusterNode>,
     server: &Arc<dyn Subscriber>,
@@ -108,14 +109,14 @@ pub fn pause_cluster(
     Box::pin(async move {
         let answers = others.await;
         if pause.is_some() && answers.contains(&Ok(None)) {
-            // Until then, the leaders accept the transactions of a node that has missed the order.
+            // Wait out the window in which leaders still accept transactions from a node that has missed the order.
             tokio::time::sleep(Duration::from_millis(IN_FLIGHT_MS.unsigned_abs()) + RETRY).await;
         }
         answers.iter().all(|answer| *answer == Ok(Some(true))) & here.await
     })
 }
 
-/// Whether a pause of all nodes is in force.
+/// Returns whether a cluster-wide pause is active.
 pub fn is_cluster_paused(node: &ClusterNode) -> bool {
     node.pauses.lasted_ms().is_some()
 }

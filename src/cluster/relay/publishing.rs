@@ -1,12 +1,12 @@
-//! Carries published messages to the other nodes.
+//! Delivers published messages to the other nodes.
 //!
 //! Each peer has its own queue and task, so a slow peer blocks no other. The task keeps one chunk in flight while the
-//! next accumulates. It resends a chunk whose reply was lost, and the peer detects the duplicate by its number. If
-//! messages were dropped, the next chunk begins with the gap, so no subscriber gets a later message first.
+//! next accumulates. It resends a chunk whose response was lost, and the peer detects the duplicate by its number. If
+//! messages were dropped, the next chunk begins with a gap record, so no subscriber receives a later message first.
 //!
 //! ```text
-//! request  the sender's process u64 | number of the chunk u64 | records, see `pubsub::channels`
-//! answer   empty; since level 6, one byte if the peer needs all counts of subscribers
+//! request  the sender's process u64 | chunk number u64 | records, see `pubsub::channels`
+//! response empty; since level 6, one byte if the peer needs all of the sender's subscriber counts
 //! ```
 
 use std::collections::BTreeMap;
@@ -27,21 +27,21 @@ use crate::pubsub::{Peer, PubSub};
 use crate::runtime::{self, join_all, spawn_on};
 use crate::types::NodeId;
 
-/// The pause before a chunk is repeated.
+/// The delay before a chunk is resent.
 const RETRY: Duration = Duration::from_millis(50);
-/// How often a node that has subscribers shows that it is alive.
+/// The heartbeat interval of a node that has subscribers.
 const HEARTBEAT: Duration = Duration::from_secs(1);
-/// The warning about one peer is logged at most once in this time.
+/// The minimum interval between warnings about one peer.
 const WARNING_PAUSE: Duration = Duration::from_secs(60);
-/// How long a client waits for a stalled peer to keep the order of its messages.
+/// How long a client waits for a stalled peer, to keep its messages in order.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long a node that stops waits for its messages to arrive.
+/// How long a stopping node waits for its messages to be delivered.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// By sender, the process and the number of the last chunk that was delivered.
+/// For each sender, the process and number of the last delivered chunk.
 type Delivered = Mutex<BTreeMap<NodeId, (u64, u64)>>;
 
-/// Delivers the messages of other nodes, and sends them this node's.
+/// Registers the handlers for other nodes' messages, and starts the tasks that send this node's.
 pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
     let delivered = Arc::<Delivered>::default();
     let handler = node.frame_handler(move |node, incoming| {
@@ -68,8 +68,8 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
 }
 
 impl ClusterNode {
-    /// Waits until the messages that this node has published have reached the subscribers of other nodes. The wait only
-    /// refines the order of messages, so slow nodes are skipped.
+    /// Waits until the messages that this node has published have reached the subscribers on other nodes. The wait only
+    /// serves to keep messages in order, so slow nodes are skipped.
     pub async fn flush_messages(&self) {
         let (pubsub, deadline) = (&self.factory.pubsub, tokio::time::Instant::now() + FLUSH_TIMEOUT);
         let mut peers = pubsub.peers();
@@ -78,7 +78,7 @@ impl ClusterNode {
             .await;
     }
 
-    /// Waits until the connected nodes have all records that are queued for them.
+    /// Waits until the connected nodes have received all records queued for them, or until a timeout.
     pub(super) async fn flush_queues(&self) {
         let deadline = tokio::time::Instant::now() + FLUSH_TIMEOUT;
         for (id, peer) in self.factory.pubsub.peers() {
@@ -88,8 +88,8 @@ impl ClusterNode {
         }
     }
 
-    /// Sends the queued messages to the connected nodes before this one stops. A node that does not get them in time learns of
-    /// the gap from the others.
+    /// Sends the queued messages to the connected nodes before this node stops. A node that does not receive them in
+    /// time learns of the gap from the others.
     pub async fn drain_messages(&self) {
         let (peers, deadline) = (self.factory.pubsub.peers(), tokio::time::Instant::now() + DRAIN_TIMEOUT);
         let connected = peers.iter().filter(|(id, _)| self.is_connected(**id));
@@ -98,7 +98,7 @@ impl ClusterNode {
         self.flush_queues().await;
     }
 
-    /// Has the other nodes call [`flush_messages`](Self::flush_messages), except the slow ones.
+    /// Makes the other nodes call [`flush_messages`](Self::flush_messages). Does not wait for slow nodes.
     pub async fn flush_messages_of_peers(&self) {
         let mut peers = self.factory.pubsub.peers();
         peers.retain(|&id, _| Level::REDIS_8.is_in_force() && self.is_connected(id));
@@ -119,7 +119,7 @@ impl ClusterNode {
 fn deliver(pubsub: &PubSub, delivered: &Delivered, incoming: &Incoming) -> Result<bool, DecodeError> {
     let mut reader = Reader::new(&incoming.payload, "published messages");
     let (process, number) = (reader.u64()?, reader.u64()?);
-    // Held to the end: the answer to a repetition must not let the next chunk overtake the original.
+    // Hold the lock throughout, so that the response to a duplicate cannot let the next chunk overtake the original.
     let mut delivered = delivered.lock();
     if delivered.get(&incoming.node).is_some_and(|last| last.0 == process && last.1 >= number) {
         return Ok(true);
@@ -128,7 +128,7 @@ fn deliver(pubsub: &PubSub, delivered: &Delivered, incoming: &Incoming) -> Resul
     pubsub.receive((incoming.node, process), reader.take_rest())
 }
 
-/// Keeps a queue and a task for each other node of the metadata.
+/// Maintains a queue and a sending task for each other node in the metadata.
 async fn follow_peers(node: Arc<ClusterNode>) {
     let mut states = loop {
         let joined = node.joined.notified();
@@ -179,7 +179,7 @@ async fn send_forever(node: Arc<ClusterNode>, id: NodeId, peer: Arc<Peer>) {
                 bus.call(&id.into(), Class::Publish, services::PUBLISH, 0, body, PUBLISH_RETRY_MAX).await
             {
                 lacks_counts |= !answer.is_empty();
-                // Behind a backlog they would be asked for again and again.
+                // Rate-limit this: while the counts wait behind a backlog, the peer keeps asking for them.
                 if tells_counts && begun >= counts_due && std::mem::take(&mut lacks_counts) {
                     pubsub.send_all_counts(&peer);
                     counts_due = begun + HEARTBEAT;

@@ -1,4 +1,5 @@
-//! The cluster's part in Redis's replication commands: the hold of a live import, and the counts of WAIT and WAITAOF.
+//! The cluster's part of Redis's replication commands: the hold of a live import, and the replica counts for WAIT and
+//! WAITAOF.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,49 +20,44 @@ use crate::raft::FsyncPolicy;
 use crate::runtime::{block_in_place, join_all};
 use crate::types::{NodeId, ShardId};
 
-/// How long a change of the metadata may take.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Encode, Decode)]
 enum Request {
-    /// Apply the newest metadata, and let the time of an import go on to this Unix time in ms.
+    /// Apply the newest metadata, and advance the import's time to this Unix time in ms.
     ImportTime(i64),
-    /// Tell how your replicas are, and have that much on disk.
+    /// Return the status of the node's replicas, after making everything up to that status durable.
     Sync,
 }
 
 /// A node's replicas, by group.
 type Replicas = BTreeMap<u32, ReplicaStatus>;
 
-/// By shard, an entry at or behind all writes that were acknowledged at some moment.
+/// For each shard, a log index that covers all writes acknowledged at some moment.
 pub type Marks = BTreeMap<ShardId, u64>;
 
-/// Why the hold of an import cannot begin or end.
+/// Why the hold of an import could not be started or ended.
 #[derive(Debug, thiserror::Error)]
 pub enum ImportError {
-    /// The node at this address runs an import.
     #[error("node {0} is running an import")]
     Running(String),
-    /// The change may or may not have been committed.
     #[error("outcome unknown: {0}")]
     OutcomeUnknown(NodeError),
-    /// A request to the metadata or to another node failed.
     #[error(transparent)]
     Node(#[from] NodeError),
-    /// Encoding, decoding or a file operation failed.
     #[error(transparent)]
     Io(#[from] io::Error),
 }
 
 impl ClusterNode {
-    /// Begins or ends the hold of an import on all nodes. A node that is away learns of it from the metadata.
+    /// Starts or ends the hold of an import on all nodes. An unreachable node learns of it from the metadata.
     ///
     /// # Errors
-    /// When another node runs an import, or the metadata cannot be changed.
+    /// Fails if another node is running an import, or the metadata cannot be changed.
     pub async fn set_import(&self, record: Option<ImportRecord>) -> Result<(), ImportError> {
         let deadline = Instant::now() + COMMIT_TIMEOUT;
         let value = record.as_ref().map(crate::codec::encode).transpose()?;
-        // After a power loss, the import must not appear finished while its last writes are missing.
+        // Sync first: after a power loss, the import must not appear finished while its last writes are missing.
         self.replicas_of_all(Some(Request::Sync), Duration::MAX).await;
         loop {
             let state = self.current_state().await?;
@@ -79,20 +75,21 @@ impl ClusterNode {
         Ok(())
     }
 
-    /// Lets the time of all nodes that answer go on to the moment that the import has reached.
+    /// Advances the time on all responding nodes to the point that the import has reached.
     pub async fn tell_import_time(&self, time_ms: i64) {
         self.replicas_of_all(Some(Request::ImportTime(time_ms)), Duration::MAX).await;
     }
 
-    /// Counts the leaders and the followers that have reached the marks, each in the shard with the fewest. A shard without
-    /// a mark gets its leader's last entry. A node that does not answer in time is not counted.
+    /// Returns the numbers of leaders and of followers that have reached `marks`, each as the minimum over all shards.
+    /// A shard without a mark is given its leader's last log index. Nodes that do not respond in time are not counted.
     pub async fn count_copies(&self, marks: &mut Marks, on_disk: bool, timeout: Duration) -> (usize, usize) {
         let answers = self.replicas_of_all(on_disk.then_some(Request::Sync), timeout).await;
         let Some(state) = self.state() else { return (0, 0) };
         let counts = state.shards_in_use().map(|shard| {
             let replicas = || answers.iter().filter_map(|replicas| replicas.get(&shard.0)).filter(|it| it.is_sound());
             let Some(leader) = replicas().find(|replica| replica.leads) else { return (0, 0) };
-            // Raft may report an entry as applied only after its clients were answered; it is in the log before.
+            // Use the last log index, because raft may report an entry as applied only after its clients have been
+            // answered.
             let mark = leader.last_log.min(*marks.entry(shard).or_insert(leader.last_log));
             let followers = replicas().filter(|replica| !replica.leads && replica.applied >= mark).count();
             (usize::from(leader.applied >= mark), followers)
@@ -100,7 +97,8 @@ impl ClusterNode {
         counts.reduce(|one, other| (one.0.min(other.0), one.1.min(other.1))).unwrap_or_default()
     }
 
-    /// The answers of the nodes that give one in time. Without a request they only tell how their replicas are.
+    /// Sends a request to all nodes, and returns the responses that arrive in time. Without a request, only fetches
+    /// their replica status.
     async fn replicas_of_all(&self, request: Option<Request>, timeout: Duration) -> Vec<Replicas> {
         let nodes: Vec<NodeId> = self.state().map(|state| state.nodes.keys().copied().collect()).unwrap_or_default();
         let asking = nodes.into_iter().map(|node| tokio::time::timeout(timeout, self.replicas_of_one(node, request)));
@@ -138,15 +136,14 @@ async fn answer(node: &ClusterNode, request: Request) -> Result<Replicas, NodeEr
     }
 }
 
-/// Holds this node's shards while the metadata has an import.
+/// Holds this node's shards while the metadata shows an import.
 pub(in crate::cluster) fn follow(node: &ClusterNode) {
-    /// The caller who sets the hold last has read the metadata last.
+    /// Ensures that the last caller to set the hold is also the last to have read the metadata.
     static IN_TURN: Mutex<()> = Mutex::new(());
     let _turn = IN_TURN.lock();
     node.factory.counters.import.set(node.state().and_then(|state| Some(state.import.as_ref()?.since_ms)));
 }
 
-/// Answers the other nodes.
 pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
     node.bus
         .serve(services::REPLICATION, node.try_handler(|node, _, request| async move { answer(&node, request).await }));

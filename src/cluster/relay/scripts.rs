@@ -5,14 +5,13 @@ use std::sync::Arc;
 use crate::cluster::node::{ClusterNode, services};
 use crate::stats::scripts::Kill;
 
-/// Answers the other nodes.
 pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
     let kill = node.handler(|node, _, is_function| async move { Ok(node.factory.counters.scripts.kill(is_function)) });
     node.bus.serve(services::KILL_SCRIPT, kill);
 }
 
 impl ClusterNode {
-    /// Asks one node after the other until one ends a script: a script runs where its shard is, not where its client is.
+    /// Asks the other nodes in turn until one kills a script. A script runs on its shard's node, not on its client's.
     pub async fn kill_script_elsewhere(&self, is_function: bool) -> Kill {
         let mut outcome = Kill::NotBusy;
         let Some(state) = self.state() else { return outcome };

@@ -1,4 +1,4 @@
-//! Questions between nodes about the subscriptions of their clients: those of PUBSUB, and slot leases
+//! Requests between nodes about their clients' subscriptions: the counts for PUBSUB, and slot leases
 //! (`pubsub::slot_leases`).
 
 use std::sync::Arc;
@@ -15,10 +15,9 @@ use crate::pubsub::{Selection, SlotBits, SubscriberCounts, Subscription, Unannou
 use crate::runtime::join_all;
 use crate::types::NodeId;
 
-/// How long SPUBLISH waits for a node's number of subscribers.
+/// How long SPUBLISH waits for a node's subscriber count.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Answers the questions of other nodes.
 pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
     let count = node.handler(|node, _, (kind, selection): (Subscription, Selection)| async move {
         Ok(node.factory.pubsub.subscribers(kind, &selection))
@@ -34,7 +33,7 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
 }
 
 impl ClusterNode {
-    /// Counts the subscribers of all nodes that answer. Messages would not reach those of the others either.
+    /// Counts the subscribers on all responding nodes. Messages would not reach the subscribers on the others anyway.
     pub async fn subscribers(&self, kind: Subscription, selection: &Selection) -> SubscriberCounts {
         let mut counts = self.factory.pubsub.subscribers(kind, selection);
         let Some(state) = self.state().filter(|_| Level::PROGRAMS.is_in_force()) else { return counts };
@@ -51,7 +50,8 @@ impl ClusterNode {
         counts
     }
 
-    /// The known subscribers of a shard channel on other nodes. If some nodes have not sent their counts, the future asks them.
+    /// Returns the known number of a shard channel's subscribers on other nodes. If some nodes have not sent their
+    /// counts, also returns a future that queries them.
     pub fn count_remote_subscribers(
         self: &Arc<Self>,
         channel: &[u8],
@@ -92,7 +92,7 @@ impl ClusterNode {
         self.call_on(Class::Publish, peer, services::GRANT_SLOT_LEASE, &()).await.ok()
     }
 
-    /// Waits until the other nodes count this node's subscribers, and send the messages of its new shard channels.
+    /// Waits until the other nodes count this node's subscribers, and send it the messages of its new shard channels.
     pub async fn announce_subscriptions(&self, change: Unannounced) {
         if change == Unannounced::ShardChannels {
             self.revoke_outdated_slot_leases().await;

@@ -1,11 +1,11 @@
-//! The errors of comparing histories and of rebuilding replicas.
+//! Errors from comparing histories and rebuilding replicas.
 
 use std::io;
 
 use crate::cluster::node::errors::NodeError;
 use crate::level::Level;
 
-/// Why a peer's history is not compared.
+/// Why a request to compare histories was rejected.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ClaimError {
     #[error("feature level {0} is not active")]
@@ -31,13 +31,13 @@ pub(in crate::cluster) enum NoSource {
     Io(#[from] io::Error),
 }
 
-/// Why a replica is still needed.
+/// Why the other replicas still need this one.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 pub(in crate::cluster) enum Lack {
-    /// Nobody leads without it.
+    /// No other replica is the leader.
     #[error("no other replica is the leader, so none is known to be up to date")]
     Leader,
-    /// What it has confirmed is on too few other disks.
+    /// The entries that this replica acknowledged are on too few other disks.
     #[error("the other replicas do not yet form an up-to-date majority")]
     Entries,
 }

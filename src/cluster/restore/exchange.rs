@@ -20,24 +20,24 @@ use crate::runtime::{self, join_all};
 use crate::types::{NodeId, ShardId};
 use crate::{clock, codec, datadir};
 
-/// How long a peer is waited for. It may have to call back before it replies.
+/// The timeout for a request. The peer may have to call back before it responds.
 const TIMEOUT: Duration = Duration::from_millis(1500);
-/// How long it waits for the reply to that call.
+/// The timeout for that callback.
 const CALLBACK_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// One node's side of a comparison.
+/// One node's side of a history comparison.
 #[derive(Debug, Encode, Decode)]
 struct Claim {
     process: u64,
     history: History,
-    /// The newest position of the receiver that the sender knows.
+    /// The newest position of the receiver that the sender has seen.
     remembered: Option<Position>,
 }
 
 #[derive(Debug, Encode, Decode)]
 enum Request {
     Compare(Claim, Endpoint),
-    /// Asks which process runs at an address.
+    /// Asks which process is running at an address.
     Identify,
     Replica(ShardId),
 }
@@ -45,31 +45,30 @@ enum Request {
 #[derive(Debug, Encode, Decode)]
 enum Reply {
     Compared(Claim),
-    /// Another process of the sender's node answers at this address.
+    /// Another process of the sender's node responds at this address.
     Duplicate(String),
-    /// The sender was removed, and runs at the address of the member that replaced it.
+    /// The sender was removed, and is running at the address of the member that replaced it.
     Replaced,
     Process(u64),
     Replica(PeerReplica),
 }
 
-/// What a peer says about its replica of a group, open or not.
+/// A peer's report on its replica of a group, open or not.
 #[derive(Debug, Default, Encode, Decode)]
 pub(super) struct PeerReplica {
     pub(super) log_end: LogEnd,
-    /// The replica may lack what it has acknowledged.
+    /// Whether the replica may lack entries that it has acknowledged.
     pub(super) is_untrusted: bool,
-    /// The nodes that the peer reaches, with their bus addresses.
+    /// The nodes that the peer is connected to, with their bus addresses.
     pub(super) addresses: BTreeMap<NodeId, String>,
 }
 
-/// Answers other nodes.
 pub(super) fn serve(node: &Arc<ClusterNode>) {
     let handler = node.frame_handler(|node, incoming| async move {
         let request = codec::decode(&incoming.payload).map_err(|error| error.to_string())?;
         let reply = match request {
             Request::Compare(claim, endpoint) => {
-                // A process without metadata sends no probes.
+                // Record the process here too, because a process without metadata sends no probes.
                 let (ip, now) = (incoming.address.ip(), crate::clock::instant());
                 node.reachability.lock().note_process(incoming.node, ip, endpoint.port, now);
                 let address = bus_address(&endpoint, ip);
@@ -83,7 +82,7 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
     node.bus.serve(services::VERIFY, handler);
 }
 
-/// Compares histories with a peer. Returns whether it answered.
+/// Compares histories with a peer. Returns whether it responded.
 pub(super) async fn compare(node: &ClusterNode, peer: NodeId) -> bool {
     let request = Request::Compare(own_claim(node, peer), addresses::endpoint(node));
     match call(node, &peer.into(), &request, TIMEOUT).await {
@@ -95,10 +94,11 @@ pub(super) async fn compare(node: &ClusterNode, peer: NodeId) -> bool {
     true
 }
 
-/// Like [`compare`], for a node that does not know the feature level yet: the peer's greeting says whether its build has it.
+/// Like [`compare`], for a node that does not know the feature level yet. The peer's handshake shows whether its build
+/// supports comparisons.
 pub(super) async fn compare_if_supported(node: &ClusterNode, peer: NodeId) {
     if !node.verifier.has_histories() {
-        // Any call makes the connection.
+        // Make a dummy call to open the connection.
         drop(node.bus.call(&peer.into(), Class::Raft, services::PRESENCE, 0, Vec::new(), TIMEOUT).await);
         if !is_supported_by(node, peer) {
             return;
@@ -107,7 +107,7 @@ pub(super) async fn compare_if_supported(node: &ClusterNode, peer: NodeId) {
     compare(node, peer).await;
 }
 
-/// Asks a connected peer about its replica of a group. One of an older build counts as trusted.
+/// Asks a connected peer about its replica of a group. The replica of an older build counts as trusted.
 pub(super) async fn ask_replica(node: &ClusterNode, peer: NodeId, group: ShardId) -> Option<PeerReplica> {
     if node.bus.newest_level_of(peer)?.min(Level::newest()) < Level::INTEGRITY {
         return Some(PeerReplica::default());
@@ -118,7 +118,7 @@ pub(super) async fn ask_replica(node: &ClusterNode, peer: NodeId, group: ShardId
     }
 }
 
-/// Cuts raft off from all peers and has the process end.
+/// Disconnects raft from all peers, and requests that the process stop.
 pub(super) fn stop(node: &ClusterNode, why: Stop) {
     node.verifier.stop(why, || Screen::of(&node.bus).close());
 }
@@ -170,7 +170,7 @@ async fn answer_claim(node: &ClusterNode, peer: NodeId, address: &str, claim: &C
             Err(BusError::Timeout) if node.bus.dialled().contains_key(&peer) => {
                 return Err(ClaimError::MayRunTwice);
             }
-            // The original may be unreachable, and still be calling.
+            // The original process may be unreachable, but still calling this node.
             Err(_) if node.verifier.is_calling_from_elsewhere(peer, address, clock::instant()) => {
                 return Err(ClaimError::MayRunTwice);
             }
@@ -192,7 +192,7 @@ async fn answer_claim(node: &ClusterNode, peer: NodeId, address: &str, claim: &C
     Ok(Reply::Compared(own_claim(node, peer)))
 }
 
-/// Whether a removed node answers at the address of a member that has gone silent.
+/// Returns whether `peer` is a removed node whose process responds at the address of a silent member.
 async fn has_displaced_successor(node: &ClusterNode, peer: NodeId, process: u64) -> bool {
     let Some(state) = node.state().filter(|state| state.removed.contains(&peer) && !state.is_paused) else {
         return false;
@@ -205,8 +205,8 @@ async fn has_displaced_successor(node: &ClusterNode, peer: NodeId, process: u64)
     node.replaces_wiped_nodes() && join_all(asking).await.contains(&true)
 }
 
-/// Has the node restart as an empty one, which the coordinator then puts in the silent member's place. It waits until the
-/// leaders of all its shards have agreed to the deletion of its replicas.
+/// Restarts this node as an empty one, which the coordinator then puts in the silent member's place. A no-op until all
+/// local replicas are deleted, which requires the consent of their shards' leaders.
 async fn rejoin(node: &ClusterNode) {
     if !node.closed.known().is_empty() || !node.replaces_wiped_nodes() || node.must_stop().is_some() {
         return;

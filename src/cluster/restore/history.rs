@@ -1,8 +1,8 @@
-//! The file `history`: how far this data directory has come, and how far those of the other nodes had.
+//! The file `history`, which records this data directory's progress and the last seen progress of the other nodes.
 //!
 //! ```text
 //! kvorum history 1
-//! file INODE BIRTH-TIME-NS              of this very file; 0 where the file system has no birth times
+//! file INODE BIRTH-TIME-NS              of this file itself; the time is 0 if the file system has no birth times
 //! era ERA
 //! run TOKEN COUNTER                     one line for each recent start, oldest first
 //! peer NODE ERA COUNTER TOKEN           one line for each other node
@@ -23,7 +23,7 @@ use crate::ordered::VecMap;
 use crate::types::NodeId;
 
 const HEADER: &str = "kvorum history 1";
-/// Starts that a history remembers.
+/// The number of process starts that a history keeps.
 const RUNS_MAX: usize = 32;
 
 /// A point in the history of a data directory.
@@ -31,11 +31,11 @@ const RUNS_MAX: usize = 32;
 pub(super) struct Position {
     pub(super) era: u64,
     counter: u64,
-    /// Identifies the start of the process.
+    /// Identifies one run of the process.
     pub(super) token: u64,
 }
 
-/// One start of the process, and the last value that the counter had in it.
+/// One run of the process, and the counter's last value in it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 struct Run {
     token: u64,
@@ -45,13 +45,13 @@ struct Run {
 /// The positions that a data directory has passed through.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(super) struct History {
-    /// Raised when a restore has been dealt with, which voids what peers remember from before.
+    /// Raised once a restore has been handled, which invalidates the positions that peers recorded before.
     era: u64,
     runs: Vec<Run>,
 }
 
 impl History {
-    /// The newest position.
+    /// Returns the newest position.
     pub(super) fn position(&self) -> Option<Position> {
         self.runs.last().map(|run| Position { era: self.era, counter: run.counter, token: run.token })
     }
@@ -60,8 +60,8 @@ impl History {
         self.era
     }
 
-    /// Whether this directory has passed through a position. If it has not, it is an older copy of the one that has, or a
-    /// fork of it.
+    /// Returns whether this directory has passed through a position. If not, it is an older copy or a fork of the
+    /// directory that has.
     pub(super) fn covers(&self, position: Position) -> bool {
         if position.era != self.era {
             return position.era < self.era;
@@ -70,7 +70,7 @@ impl History {
         is_forgotten || self.runs.iter().any(|run| run.token == position.token && position.counter <= run.counter)
     }
 
-    /// The history one step later, in the process with this token and in at least this era.
+    /// Returns the history advanced by one step, in the run with this token and in at least this era.
     pub(super) fn advanced(&self, token: u64, era: u64) -> Self {
         let counter = self.runs.last().map_or(0, |run| run.counter) + 1;
         let earlier = self.runs.iter().filter(|run| era <= self.era && run.token != token);
@@ -80,27 +80,26 @@ impl History {
     }
 }
 
-/// The content of the file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Record {
     pub(super) own: History,
     pub(super) peers: VecMap<NodeId, Position>,
 }
 
-/// What was found in a data directory.
+/// The result of loading the file.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Found {
-    /// No file: the directory is new, or older than the feature level.
+    /// No file: the directory is new, or predates the feature level.
     Nothing,
     /// The file that the node wrote.
     Original(Record),
-    /// A copy of it.
+    /// A copy of the file that the node wrote.
     Copy(Record),
-    /// A file that fails its check.
+    /// The file is corrupt.
     Damaged,
 }
 
-/// What no program can carry over when it copies a file.
+/// The attributes that no program can preserve when it copies a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct FileIdentity {
     inode: u64,
@@ -113,7 +112,8 @@ impl FileIdentity {
         Self { inode: metadata.ino(), birth_ns: birth.and_then(|age| age.as_nanos().try_into().ok()).unwrap_or(0) }
     }
 
-    /// Birth times decide where there are any: inode numbers are reused, and some file systems change them at each mount.
+    /// Compares birth times if both are known, because inode numbers are reused and some file systems change them on
+    /// each mount.
     fn is_same(self, other: Self) -> bool {
         if self.birth_ns != 0 && other.birth_ns != 0 {
             self.birth_ns == other.birth_ns
@@ -124,7 +124,7 @@ impl FileIdentity {
 }
 
 impl Record {
-    /// Reads the file in a data directory. Blocking.
+    /// Reads the file from a data directory. Blocking.
     pub(super) fn load(dir: &Path) -> io::Result<Found> {
         let path = dir.join(HISTORY);
         let bytes = match fs::read(&path) {
@@ -139,7 +139,7 @@ impl Record {
         })
     }
 
-    /// Replaces the file in a data directory, durably. Blocking.
+    /// Durably replaces the file in a data directory. Blocking.
     pub(super) fn save(&self, dir: &Path) -> io::Result<()> {
         let path = dir.join(HISTORY);
         let temporary = path.with_extension("tmp");

@@ -1,29 +1,26 @@
 //! Detects a data directory that was restored, rolled back or cloned, before it can harm the other replicas.
 //!
-//! Raft assumes that a node never forgets. An older copy of a directory breaks that: its votes can elect a leader that lacks
-//! acknowledged writes, and a copy from the time when it was the only voter elects itself.
+//! Raft assumes that a node never loses its state. An older copy of a directory breaks that assumption: its votes can
+//! elect a leader that lacks acknowledged writes, and a copy from when it was the only voter elects itself.
 //!
-//! | evidence | catches |
+//! | evidence | detects |
 //! |---|---|
 //! | the file `history` is not the one that the node wrote | any file-level copy, even while all peers are down |
-//! | a peer remembers a position that the history lacks | volume and machine snapshots, of stopped and of running nodes |
-//! | a peer reaches another process of the node | a clone beside its original |
-//! | `kvorum repair --restored` | what only the operator knows |
+//! | a peer has seen a position that the history lacks | volume and machine snapshots, of stopped and of running nodes |
+//! | a peer reaches another process of the same node | a clone that runs beside its original |
+//! | `kvorum repair --restored` | restores that only the operator knows about |
 //!
-//! | file | what it is |
-//! |---|---|
-//! | `history` | the positions of this directory and of its peers, and their file |
-//! | `verifier` | what this process concludes from them |
-//! | `exchange` | the messages |
-//! | `tasks` | compares and saves while the node runs |
-//! | `recover` | rebuilds or keeps a restored replica |
+//! `history` stores the positions of this directory and of its peers. Nodes compare them through `exchange`, at startup
+//! and then periodically (`tasks`), and `verifier` holds the verdict. `recover` then rebuilds or keeps each restored
+//! replica.
 //!
-//! The same messages tell a node that was replaced during a start without its volume to join again.
+//! The same messages make a node rejoin if it was replaced because it once started without its volume.
 //!
 //! # Invariants
-//! - Raft talks to a peer only after the two have compared ([`Screen`]), unless the directory had no history at startup.
-//! - A position is on disk before a peer hears of it.
-//! - Every replica is marked before the history begins a new era.
+//! - Raft communicates with a peer only after the two have compared histories ([`Screen`]), unless the directory had no
+//!   history at startup.
+//! - A position is on disk before it is sent to a peer.
+//! - Every replica is marked as restored before the history begins a new era.
 
 mod error;
 mod exchange;
@@ -52,13 +49,13 @@ use crate::{clock, datadir};
 use history::{Found, Record};
 use verifier::Evidence;
 
-/// How long a node that knows no peers waits for one to call. Peers redial at least once a second.
+/// How long a node that knows no peers waits for one to connect. Peers redial at least once a second.
 const ALONE_WAIT: Duration = Duration::from_secs(2);
-/// The same if its directory is known to be a copy.
+/// Replaces `ALONE_WAIT` if the directory is known to be a copy.
 const ALONE_WAIT_OF_COPY: Duration = Duration::from_secs(5);
 const ALONE_POLL: Duration = Duration::from_millis(20);
 
-/// Checks the directory of a cluster member before any replica is opened. Returns whether the metadata has to be recovered.
+/// Checks a cluster member's directory before any replica is opened. Returns whether the metadata must be recovered.
 pub(super) async fn check_at_start(node: &Arc<ClusterNode>) -> anyhow::Result<bool> {
     let dir = &node.factory.dir;
     let found = Record::load(dir).with_context(|| format!("cannot read {}", dir.join(datadir::HISTORY).display()))?;
@@ -81,7 +78,8 @@ pub(super) async fn check_at_start(node: &Arc<ClusterNode>) -> anyhow::Result<bo
     if Level::newest() >= Level::INTEGRITY {
         exchange::serve(node);
         let deadline = Instant::now() + wait;
-        // The first caller may be a newcomer that remembers nothing, so only a finding ends the wait.
+        // The first caller may be a new node with no record of this one, so only evidence of a restore ends the wait
+        // early.
         let is_decided = || !node.bus.known_nodes().is_empty() && node.verifier.has_evidence();
         while is_alone && !groups.is_empty() && !is_decided() && Instant::now() < deadline {
             tokio::time::sleep(ALONE_POLL).await;
@@ -99,13 +97,13 @@ pub(super) async fn check_at_start(node: &Arc<ClusterNode>) -> anyhow::Result<bo
              connected"
         );
     }
-    // Without a log the node relearns its votes and data anyway (`recovery`).
+    // A node without a log recovers its votes and data from its peers anyway (see `recovery`).
     let evidence = node.verifier.conclude(u64::try_from(clock::now().0).unwrap_or(0), !groups.is_empty());
     if let Some(evidence) = evidence {
         block_in_place(|| mark_replicas(node, &groups, &evidence))?;
     }
     if node.verifier.has_histories() {
-        // A full disk must not prevent the start. The task that saves retries, and logs the error.
+        // A full disk must not prevent the start. The background task retries the save, and logs the error.
         drop(tasks::save(node, false).await);
     }
     Ok(restored::is_marked(&node.factory.dir_of_group(METADATA_GROUP))?)
@@ -125,7 +123,7 @@ fn mark_replicas(node: &ClusterNode, groups: &[ShardId], evidence: &Evidence) ->
     Ok(datadir::note_restored(&node.factory.dir, false)?)
 }
 
-/// Answers peers, and keeps comparing and saving until the node ends.
+/// Serves peers' requests, and starts the tasks that compare and save histories.
 pub(super) fn serve(node: &Arc<ClusterNode>) {
     if Level::newest() >= Level::INTEGRITY {
         exchange::serve(node);
@@ -140,7 +138,7 @@ impl ClusterNode {
         exchange::stop(self, Stop::Adopted);
     }
 
-    /// Why this process must not go on as this node, if that is so.
+    /// Returns why this process must stop running as this node, if it must.
     pub fn must_stop(&self) -> Option<Stop> {
         self.verifier.stop_reason()
     }

@@ -1,4 +1,4 @@
-//! Decides what becomes of a restored replica: it is rebuilt from the others, kept, or left closed for now.
+//! Decides whether a restored replica is rebuilt from the others, kept, or left closed for now.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -37,12 +37,12 @@ pub(in crate::cluster) enum RecoverError {
     Unreadable(io::Error),
 }
 
-/// What the other nodes say about a group.
+/// The other nodes' reports on a group.
 struct Answers {
     replicas: VecMap<NodeId, PeerReplica>,
     greatest_vote: Promise,
     voters: BTreeSet<NodeId>,
-    /// Another member has the group open.
+    /// Whether another member has the group open.
     is_open_elsewhere: bool,
 }
 
@@ -61,16 +61,17 @@ impl Answers {
         }
         let is_open_elsewhere = !voters.is_empty();
         match node.state().as_ref().and_then(|state| state.shards.get(&group)) {
-            // The target of a move is a holder, but votes only if the others say so.
+            // The target of a move holds a replica, but counts as a voter only if the others report it as one.
             Some(record) => voters.extend(&record.replicas),
-            // Only nodes that have the metadata open know which nodes vote there.
+            // Only nodes that have the metadata group open know its voters.
             None if is_open_elsewhere => {}
             None => voters.extend(holders.iter().chain([&node.number])),
         }
         Self { replicas, greatest_vote, voters, is_open_elsewhere }
     }
 
-    /// Tells the bus of nodes that the restored directory does not know, or not at their address. Returns whether any is new.
+    /// Passes the bus the addresses of nodes that the restored directory lacks or has outdated addresses for. Returns
+    /// whether any node was unknown.
     fn learn_addresses(&self, node: &ClusterNode) -> bool {
         let (dialled, mut has_new) = (node.bus.dialled(), false);
         for (other, address) in self.replicas.values().flat_map(|replica| &replica.addresses) {
@@ -83,12 +84,13 @@ impl Answers {
     }
 }
 
-/// Whether so many trusted replicas can provide a group's data without the restored one. Either of two voters has everything.
+/// Returns whether `trusted` replicas can provide a group's data without the restored one. With two voters, either has
+/// all data.
 fn suffice(trusted: usize, voters: usize) -> bool {
     trusted * 2 > voters || (voters, trusted) == (2, 1)
 }
 
-/// Makes this node's replica of a group ready to be opened, if it is marked as restored.
+/// Prepares this node's replica of a group for opening, if it is marked as restored.
 pub(in crate::cluster) async fn recover_if_restored(node: &ClusterNode, group: ShardId) -> Result<(), RecoverError> {
     if !restored::is_marked(&node.factory.dir_of_group(group)).map_err(RecoverError::Unreadable)? {
         return Ok(());
@@ -122,7 +124,7 @@ async fn recover(node: &ClusterNode, group: ShardId, holders: &[NodeId], is_foun
     let (present, absent): (Vec<NodeId>, Vec<NodeId>) = others.partition(|voter| answers.replicas.contains_key(voter));
     let trusted = present.iter().filter(|voter| !answers.replicas[*voter].is_untrusted).count();
     let is_overruled = node.controller.accepts_losses() && !absent.iter().any(|voter| node.is_connected(*voter));
-    // A majority of the others includes a voter of every leader that this replica has helped to elect.
+    // A majority of other voters overlaps the quorum of every leader that this replica has helped to elect.
     if is_founded && suffice(trusted, answers.voters.len()) {
         restored::raise_vote(&node.log, group, answers.greatest_vote).await?;
         match node.empty_replica(group, &dir, holders).await {
@@ -134,7 +136,7 @@ async fn recover(node: &ClusterNode, group: ShardId, holders: &[NodeId], is_foun
     let vote = match absent.first() {
         None => answers.greatest_vote,
         Some(_) if is_overruled => {
-            // If the absent voters come back, nobody follows what they began.
+            // Skip ahead in terms, so that no replica follows the absent voters' history if they return.
             Promise { term: answers.greatest_vote.term.saturating_add(UNHEARD_TERMS), node: node.number.0 }
         }
         Some(voter) => {

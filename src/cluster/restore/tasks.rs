@@ -15,11 +15,12 @@ use crate::raft::restored;
 use crate::runtime;
 use crate::types::NodeId;
 
-/// The time between two comparisons with a peer, and between two positions while the log grows.
+/// The interval between comparisons with a peer, and between new positions while the log grows.
 const ROUND: Duration = Duration::from_secs(1);
-/// The pause before a peer that did not answer is asked again.
+/// The delay before retrying a peer that did not respond.
 const RETRY: Duration = Duration::from_millis(250);
-/// The first comparisons follow each other quickly: meeting a peer makes a new position, which the peer has to learn.
+/// The first comparisons run in quick succession, because meeting a peer creates a new position that the peer has to
+/// learn.
 const QUICK_ROUNDS: u64 = 4;
 
 fn is_enabled(node: &ClusterNode) -> bool {
@@ -51,8 +52,8 @@ async fn compare_with(weak: Weak<ClusterNode>, peer: NodeId) {
     }
 }
 
-/// Advances this directory's position while its log grows, so that a snapshot of the running node falls behind what peers
-/// remember. An idle node writes nothing.
+/// Advances this directory's position while its log grows, so that a snapshot of the running node falls behind the
+/// position that peers have seen. An idle node writes nothing.
 pub(super) async fn save_forever(weak: Weak<ClusterNode>) {
     let (mut saved_progress, mut has_failed) = (0, false);
     while let Some(node) = weak.upgrade().filter(|node| !node.is_ending()) {
@@ -72,13 +73,13 @@ pub(super) async fn save_forever(weak: Weak<ClusterNode>) {
     }
 }
 
-/// A number that changes when any group's log grows.
+/// Returns a number that changes whenever any group's log grows.
 fn log_progress(node: &ClusterNode) -> u64 {
     let groups: Vec<_> = node.shards.all().iter().map(|shard| shard.id()).chain([METADATA_GROUP]).collect();
     groups.into_iter().filter_map(|group| node.log.view(group).last_index()).map(|index| index.0).sum()
 }
 
-/// Saves the history if anything is new. `advances` asks for a new position.
+/// Saves the history if it has changed. `advances` requests a new position.
 pub(super) async fn save(node: &ClusterNode, advances: bool) -> std::io::Result<()> {
     let Some(record) = node.verifier.next_record(node.process, advances) else { return Ok(()) };
     let dir = node.factory.dir.clone();
@@ -88,8 +89,8 @@ pub(super) async fn save(node: &ClusterNode, advances: bool) -> std::io::Result<
     saved.map(drop)
 }
 
-/// When the voters of the metadata are restored, another node may have newer metadata than they do. It must restart to
-/// rebuild its replica, which cannot be closed while the process runs. An intact voter never discards its metadata.
+/// After the metadata's voters are restored, another node may have newer metadata than they do. That node must restart
+/// to rebuild its replica, which cannot be closed while the process runs. An intact voter never discards its metadata.
 async fn restart_if_metadata_diverged(node: &ClusterNode) {
     let Some(status) = node.metadata().map(|metadata| metadata.group().status()) else { return };
     let was_restored = status.untrusted && !node.verifier.is_trusted();

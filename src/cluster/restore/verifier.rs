@@ -1,4 +1,4 @@
-//! What this process has concluded about its data directory. It does no I/O.
+//! Tracks whether this process can trust its data directory. Does no I/O.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,7 @@ use crate::types::NodeId;
 /// How long a process counts as running after its last call.
 const CALLER_ALIVE_FOR: Duration = Duration::from_millis(2500);
 
-/// Why a data directory is taken for an older copy.
+/// Why a data directory is considered an older copy.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Evidence {
     #[error("it is marked as restored")]
@@ -25,41 +25,39 @@ pub(super) enum Evidence {
     Peer(NodeId),
 }
 
-/// Why this process must not go on.
+/// Why this process must stop.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Stop {
-    /// The node runs twice.
     #[error(
         "another process is already running as this node, with its bus at {0}: this data directory is a clone. To add a \
          node, start it with an empty directory; to move this one, stop the other process first"
     )]
     Duplicate(String),
-    /// The replicas were opened before a peer could tell.
+    /// A peer revealed the restore after the replicas had been opened.
     #[error("this data directory was restored from an older copy: the node restarts and rebuilds its replicas")]
     RolledBack,
-    /// An empty node took this one's place at its address, and is gone.
+    /// An empty node replaced this one at its address, and has since disappeared.
     #[error("this node was replaced while its data directory was missing: it restarts and joins again as a new node")]
     Replaced,
-    /// An operator has given this empty node the identity of a lost one.
     #[error("this node takes the place of a lost one: it restarts with that identity")]
     Adopted,
 }
 
 impl Stop {
-    /// Whether the next start of the process resolves it.
+    /// Returns whether restarting the process resolves the condition.
     pub fn needs_restart(&self) -> bool {
         !matches!(self, Self::Duplicate(_))
     }
 }
 
-/// What follows when a peer remembers a position that this directory has not reached.
+/// Determines what happens if a peer has seen a position that this directory has not reached.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 enum Phase {
-    /// No replica is open yet, so the finding is only collected.
+    /// No replica is open yet, so the evidence is only recorded.
     Starting(Option<Evidence>),
-    /// The replicas were opened as they are, so the process has to stop.
+    /// The replicas were opened unchanged, so the process must stop.
     Trusted,
-    /// Nothing from before this start is trusted anyway: the directory was empty or is being recovered.
+    /// The directory was empty or is being recovered, so positions from before this start are ignored.
     #[default]
     Distrusted,
 }
@@ -67,94 +65,97 @@ enum Phase {
 #[derive(Default)]
 struct State {
     phase: Phase,
-    /// The own history as it is on disk, and the newest known positions of peers.
+    /// This directory's history as saved on disk, and the newest known positions of its peers.
     record: Record,
-    /// The era that the next save has to reach.
+    /// The era that the next save must reach.
     wanted_era: u64,
     has_unsaved_peers: bool,
-    /// A peer was met since the last position. A copy from before must not look current to it.
+    /// Whether a new peer was met since the last position. The position must then advance, so that an earlier copy does
+    /// not look current to that peer.
     has_met_peer: bool,
     /// For each peer, the bus address and time of its last accepted call.
     calls: VecMap<NodeId, (String, Instant)>,
-    /// What each peer remembered of this node when the two first compared.
+    /// The position of this node that each peer reported at their first comparison.
     first_heard: VecMap<NodeId, Option<Position>>,
-    /// For each peer, the process that is known to be its only one.
+    /// For each peer, the process that was verified to be its only one.
     processes: VecMap<NodeId, u64>,
     stop: Option<Stop>,
 }
 
-/// Compares this directory's history with what peers remember of it, and remembers theirs.
+/// Compares this directory's history with the positions that peers have seen, and records the peers' positions.
 #[derive(Default)]
 pub(in crate::cluster) struct Verifier {
     state: Mutex<State>,
-    /// Signalled when something should be saved without delay.
+    /// Notified when the history should be saved without delay.
     pub(super) urgent: Notify,
 }
 
 impl Verifier {
-    /// Begins the check of a directory that has data.
+    /// Starts the startup check, with the evidence found on disk.
     pub(super) fn begin(&self, record: Record, evidence: Option<Evidence>) {
         let mut state = self.state.lock();
         (state.record, state.phase) = (record, Phase::Starting(evidence));
     }
 
-    /// Whether the check has found anything so far.
+    /// Returns whether the startup check has found evidence so far.
     pub(super) fn has_evidence(&self) -> bool {
         matches!(self.state.lock().phase, Phase::Starting(Some(_)))
     }
 
-    /// Drops the evidence that the files are copies. A peer can still find the directory restored, now or later.
+    /// Discards and returns the evidence if it only shows that `history` is a copy or corrupt. A peer can still detect
+    /// a restore, now or later.
     pub(super) fn tolerate_copy(&self) -> Option<Evidence> {
         let Phase::Starting(evidence) = &mut self.state.lock().phase else { return None };
         evidence.take_if(|evidence| matches!(evidence, Evidence::Copied | Evidence::Damaged))
     }
 
-    /// Ends that check, and returns the evidence of a restore if there is any.
+    /// Ends the startup check, and returns the evidence of a restore, if any.
     pub(super) fn conclude(&self, now_ms: u64, has_replicas: bool) -> Option<Evidence> {
         let mut state = self.state.lock();
         let Phase::Starting(evidence) = state.phase.clone() else { return None };
         if evidence.is_some() {
-            // The clock makes it later than eras that only absent peers remember.
+            // Use the clock, so that the new era also exceeds any that only absent peers have seen.
             state.wanted_era = state.wanted_era.max(now_ms).max(state.record.own.era() + 1);
         }
         state.phase = if evidence.is_some() || !has_replicas { Phase::Distrusted } else { Phase::Trusted };
         evidence
     }
 
-    /// Whether the replicas were opened as they were found.
+    /// Returns whether the replicas were opened unchanged.
     pub(super) fn is_trusted(&self) -> bool {
         self.state.lock().phase == Phase::Trusted
     }
 
-    /// Whether this node or a peer keeps a history, which proves that the feature level is in force.
+    /// Returns whether this node or a peer keeps a history, which proves that the feature level is active.
     pub(super) fn has_histories(&self) -> bool {
         let state = self.state.lock();
         state.record.own.position().is_some() || !state.record.peers.is_empty()
     }
 
-    /// This directory's history, and what this node remembers of a peer's.
+    /// Returns this directory's history, and the last position seen of a peer's.
     pub(super) fn tell(&self, peer: NodeId) -> (History, Option<Position>) {
         let state = self.state.lock();
         (state.record.own.clone(), state.record.peers.get(&peer).copied())
     }
 
-    /// Whether a process is known to be the only one of a peer.
+    /// Returns whether `process` was verified to be the peer's only one.
     pub(super) fn knows(&self, peer: NodeId, process: u64) -> bool {
         self.state.lock().processes.get(&peer) == Some(&process)
     }
 
-    /// Notes an accepted call of a peer whose bus is at `address`.
+    /// Records an accepted call from a peer whose bus is at `address`.
     pub(super) fn note_call(&self, peer: NodeId, address: &str, now: Instant) {
         self.state.lock().calls.insert(peer, (address.to_owned(), now));
     }
 
-    /// Whether a process of a peer at another address has called just now.
+    /// Returns whether a process of this peer has recently called from a different address.
     pub(super) fn is_calling_from_elsewhere(&self, peer: NodeId, address: &str, now: Instant) -> bool {
         let state = self.state.lock();
         state.calls.get(&peer).is_some_and(|(from, at)| from != address && now.duration_since(*at) < CALLER_ALIVE_FOR)
     }
 
-    /// Notes a peer's history. One that has lost its remembered position is not noted: the peer has yet to learn that.
+    /// Records a peer's position. Keeps the old one if the peer's history does not cover it, because the peer has yet
+    /// to learn that it was restored.
     pub(super) fn note_peer(&self, peer: NodeId, process: u64, history: &History) {
         let mut state = self.state.lock();
         if state.processes.insert(peer, process).is_none() {
@@ -172,8 +173,8 @@ impl Verifier {
         }
     }
 
-    /// Judges what a peer remembers of this directory, and calls `admit` if raft may talk to that peer. Returns `false` if the
-    /// process has to stop.
+    /// Checks the position that a peer has seen of this directory, and calls `admit` if raft may communicate with that
+    /// peer. Returns `false` if the process must stop.
     pub(super) fn judge(&self, peer: NodeId, remembered: Option<Position>, admit: impl FnOnce()) -> bool {
         let mut state = self.state.lock();
         let is_from_before = *state.first_heard.entry(peer).or_insert(remembered) == remembered;
@@ -192,7 +193,7 @@ impl Verifier {
         true
     }
 
-    /// The record to save next, if there is anything new. `advances` asks for a new position of this directory.
+    /// Returns the record to save next, or `None` if nothing has changed. `advances` requests a new position.
     pub(super) fn next_record(&self, process: u64, advances: bool) -> Option<Record> {
         let mut state = self.state.lock();
         let advances = std::mem::take(&mut state.has_met_peer) || advances;
@@ -203,7 +204,8 @@ impl Verifier {
         (is_due && state.stop.is_none()).then(|| Record { own, peers: state.record.peers.clone() })
     }
 
-    /// Notes the outcome of a save. Peers are told only positions that are on disk, so a crash never looks like a restore.
+    /// Records the outcome of a save, where `None` means failure. Peers are sent only saved positions, so a crash never
+    /// looks like a restore.
     pub(super) fn note_saved(&self, saved: Option<History>) {
         let mut state = self.state.lock();
         match saved {
@@ -212,14 +214,13 @@ impl Verifier {
         }
     }
 
-    /// Notes why the process has to stop, and calls `fence`. No peer is admitted afterwards.
+    /// Records why the process must stop, and calls `fence`. No peer is admitted afterwards.
     pub(super) fn stop(&self, why: Stop, fence: impl FnOnce()) {
         let mut state = self.state.lock();
         state.stop.get_or_insert(why);
         fence();
     }
 
-    /// Why the process has to stop, if it has to.
     pub(super) fn stop_reason(&self) -> Option<Stop> {
         self.state.lock().stop.clone()
     }
@@ -232,7 +233,7 @@ mod tests {
     const PEER: NodeId = NodeId(2);
     const PROCESS: u64 = 9;
 
-    /// A verifier of an old copy, and the position that the original reached later.
+    /// Returns the verifier of an old copy, and a position that the original reached later.
     fn of_old_copy() -> (Verifier, Option<Position>) {
         let own = History::default().advanced(1, 0);
         let later = own.advanced(2, 0).position();

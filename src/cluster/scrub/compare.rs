@@ -1,7 +1,7 @@
-//! A shard's leader compares the replicas, one range of slots at a time.
+//! Compares a shard's replicas from its leader, one range of slots at a time.
 //!
-//! Each range is digested at a log entry of its own (`shard/recovery/scrub.rs`). Ranges are small because a replica has to keep the old
-//! state of a range while it reads it, and a B+ tree's file grows meanwhile.
+//! Each range is digested at its own log entry (`shard/recovery/scrub.rs`). Ranges are small because a replica must
+//! keep a range's old state while reading it, and a B+ tree's file grows meanwhile.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
@@ -17,21 +17,20 @@ use crate::shard::{DigestState, Shard};
 use crate::storage::digest::Digest;
 use crate::types::{NodeId, SLOT_COUNT, ShardId, Slot};
 
-/// The amount of data that a range should have.
+/// The target size of a range.
 const RANGE_BYTES: u64 = 2 << 20;
-/// By this factor a range may have more slots than the one before it.
+/// A range has at most this many times as many slots as the previous one.
 const GROWTH_MAX: u64 = 16;
-/// A replica that takes longer to apply the entry is left out of the comparison.
+/// A replica that takes longer than this to apply the entry is left out of the comparison.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What the digests of one range mean.
+/// The result of comparing the digests of one range.
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
-    /// All digests are equal.
     Equal,
-    /// A majority of the voters agrees, and these do not.
+    /// A majority of the voters agrees, and these differ from it.
     Outvoted(Vec<NodeId>),
-    /// Digests differ, and none is that of a majority of the voters.
+    /// The digests differ, and no majority of the voters agrees.
     Conflict,
 }
 
@@ -68,17 +67,17 @@ struct Comparison<'c> {
     voters: BTreeSet<NodeId>,
     /// The voters that have delivered every digest so far, and were not outvoted.
     present: BTreeSet<NodeId>,
-    /// No voter has failed to deliver a digest.
+    /// Whether every voter has delivered every digest.
     is_complete: bool,
-    /// No range has had a conflict.
+    /// Whether no range has had a conflict.
     agrees: bool,
 }
 
 impl Comparison<'_> {
-    /// Returns whether it came to the last slot.
+    /// Returns whether the comparison reached the last slot.
     async fn run(&mut self) -> bool {
         let owned: Vec<Slot> = self.shard.replica().owned().iter().collect();
-        // Judged by the size of the files at first, then by what the last range has cost.
+        // Size the first range by the size of the files, and each later one by the bytes in the previous range.
         let mut count = (owned.len() as u64 * RANGE_BYTES / self.shard.bytes_about().max(1) / GROWTH_MAX).max(1);
         let mut rest = owned.as_slice();
         while !rest.is_empty() {
@@ -91,7 +90,7 @@ impl Comparison<'_> {
         true
     }
 
-    /// Returns the bytes that the range has, or `None` if the comparison cannot go on.
+    /// Returns the range's size in bytes, or `None` if the comparison cannot continue.
     async fn compare_range(&mut self, first: Slot, last: Slot) -> Option<u64> {
         if self.present.len() < 2 || self.shard.status().voters != self.voters {
             return None;
@@ -130,7 +129,7 @@ impl Comparison<'_> {
         bytes
     }
 
-    /// All replicas remember a conflict, so that it outlasts a change of leader.
+    /// Sets or clears the conflict on all voters, so that the report survives a leader change.
     async fn tell_conflict(&self, text: Option<String>) {
         let request = Request::Conflict(self.shard.id(), text);
         join_all(self.voters.iter().map(|&voter| send(self.node, voter, request.clone()))).await;

@@ -1,4 +1,4 @@
-//! What the scrubs of two nodes tell each other. Since feature level 5.
+//! The scrub's messages between nodes. Requires feature level 5.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
@@ -13,25 +13,25 @@ use crate::shard::DigestState;
 use crate::stats::scrub::Topic;
 use crate::types::{NodeId, ShardId};
 
-/// How long a question about a digest waits for the result.
+/// How long a request for a digest waits for the result.
 const DIGEST_WAIT: Duration = Duration::from_secs(1);
 const DIGEST_LOOK: Duration = Duration::from_millis(10);
 
 #[derive(Clone, Debug, Encode, Decode)]
 pub(super) enum Request {
-    /// Begin a pass.
+    /// Starts a pass.
     Start,
-    /// How far is the digest with this id?
+    /// Returns the state of the digest with this ID.
     Digest(ShardId, u64),
-    /// A majority has another digest than this one; the text says where.
+    /// The receiver's digest with this ID differs from the majority's. The text says where.
     Outvoted(ShardId, u64, String),
-    /// The replicas differ without a majority, or no longer do.
+    /// Reports that the replicas differ without a majority, or with `None` that they no longer do.
     Conflict(ShardId, Option<String>),
-    /// To the leader: write an entry without effect, so that a new snapshot can be taken.
+    /// To the leader: write a no-op entry, so that a new snapshot can be taken.
     Advance(ShardId),
 }
 
-/// Sends a request to another node or to this one. Only [`Request::Digest`] has a meaningful answer.
+/// Sends a request to a node, which may be this one. Only [`Request::Digest`] has a meaningful response.
 pub(super) async fn send(node: &ClusterNode, to: NodeId, request: Request) -> Option<DigestState> {
     if to == node.number {
         return Some(answer(node, request).await);
@@ -42,7 +42,7 @@ pub(super) async fn send(node: &ClusterNode, to: NodeId, request: Request) -> Op
     node.call(to, services::SCRUB, &request).await.ok()
 }
 
-/// Asks all nodes for a pass, and returns the addresses of those that did not answer.
+/// Requests a pass on all nodes, and returns the addresses of those that did not respond.
 pub async fn start_everywhere(node: &ClusterNode) -> Vec<String> {
     let state = node.state().unwrap_or_default();
     let nodes: Vec<NodeId> = state.nodes.keys().copied().collect();
@@ -55,7 +55,6 @@ pub async fn start_everywhere(node: &ClusterNode) -> Vec<String> {
         .collect()
 }
 
-/// Answers the scrubs of other nodes.
 pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
     node.bus.serve(services::SCRUB, node.handler(|node, _, request| async move { Ok(answer(&node, request).await) }));
 }
@@ -66,7 +65,7 @@ async fn answer(node: &ClusterNode, request: Request) -> DigestState {
         Request::Start => stats.is_requested.store(true, SeqCst),
         Request::Digest(shard, id) => return wait_for_digest(node, shard, id).await,
         Request::Outvoted(shard, id, reason) => {
-            // A replica that was rebuilt meanwhile does not know the digest.
+            // Ignore this if the replica was rebuilt in the meantime, in which case it no longer has the digest.
             if let Some(shard) =
                 node.shard(shard).filter(|it| matches!(it.recovery.digest_state(id), DigestState::Done(..)))
             {

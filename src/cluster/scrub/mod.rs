@@ -1,15 +1,15 @@
-//! The background scrub: finds damage that no client has met yet, and has it repaired.
+//! The background scrub, which finds corruption before a client does, and triggers its repair.
 //!
-//! In a pass, a node reads the engines' files and the newest snapshot of each of its replicas (`snapshots`), and compares the
-//! replicas of each shard that it leads (`compare`). A standalone server does the same without the comparison. The engines' files
-//! are also read once after a replica is opened. All reading on a node shares one rate limit.
+//! In a pass, a node reads the engine files and the newest snapshot of each of its replicas (`snapshots`), and compares
+//! the replicas of each shard that it leads (`compare`). A standalone server does the same without the comparison. The
+//! engine files are also read once after a replica is opened. All scrub reads on a node share one rate limit.
 //!
 //! | finding | repair |
 //! |---|---|
-//! | damaged engine files | the replica is rebuilt from another, if there is one |
-//! | a damaged snapshot | a new snapshot replaces it |
-//! | a replica differs from a majority | it is rebuilt |
-//! | replicas differ, and no majority agrees | none: it is reported, and the comparison is repeated |
+//! | corrupt engine files | the replica is rebuilt from another, if there is one |
+//! | a corrupt snapshot | a new snapshot replaces it |
+//! | a replica differs from a majority | the replica is rebuilt |
+//! | replicas differ, and no majority agrees | none: the conflict is reported, and the comparison is repeated |
 
 mod compare;
 mod messages;
@@ -31,22 +31,22 @@ pub(super) use messages::serve;
 pub use messages::start_everywhere;
 use snapshots::{DamagedSnapshots, Owner};
 
-/// How often the scrub looks for work.
+/// How often the scrub checks for work.
 const LOOK: Duration = Duration::from_millis(200);
-/// How often damaged snapshots are replaced.
+/// How often the scrub tries to replace corrupt snapshots.
 const REPAIR_LOOK: Duration = Duration::from_secs(1);
-/// The first pass comes no later than this after the start, so that a server which restarts often is scrubbed too.
+/// The first pass starts no later than this after startup, so that a server that restarts often is still scrubbed.
 const FIRST_PASS_AFTER: Duration = Duration::from_secs(3600);
-/// The pause before replicas without a majority are compared again.
+/// The delay before replicas with a conflict are compared again.
 const CONFLICT_RETRY: Duration = Duration::from_secs(10);
 
-/// The rate at which a pass takes a day at most, as far as that leaves the disk to the clients. A pass reads the data up to three times.
+/// Returns the read rate at which a pass takes a day, capped to leave disk bandwidth for clients. A pass reads the data
+/// up to three times.
 fn rate_for(data_bytes: u64) -> u64 {
     const MAX_BYTES_PER_SECOND: u64 = 64 << 20;
     (data_bytes / (86_400 / 3)).min(MAX_BYTES_PER_SECOND)
 }
 
-/// The scrub of a node or a standalone server.
 pub struct Scrubber {
     settings: Arc<Settings>,
     counters: Arc<Counters>,
@@ -58,7 +58,7 @@ pub struct Scrubber {
 }
 
 impl Scrubber {
-    /// A scrubber for the replicas of `server`. `alone` is the metadata of a standalone server.
+    /// Creates a scrubber for the replicas of `server`. `alone` is the metadata of a standalone server.
     pub fn new(
         (settings, counters): (Arc<Settings>, Arc<Counters>),
         cluster: OptionalNode,
@@ -69,7 +69,7 @@ impl Scrubber {
         Self { settings, counters, cluster, alone, server, damaged_snapshots: DamagedSnapshots::default() }
     }
 
-    /// Scrubs until the server is gone.
+    /// Scrubs until the server shuts down.
     pub async fn run(self) {
         tokio::select! {
             biased;
@@ -90,7 +90,7 @@ impl Scrubber {
         }
     }
 
-    /// The replicas, without keeping them alive during a long pass.
+    /// Iterates over the replicas without keeping them alive during a long pass.
     fn each_replica(&self) -> impl Iterator<Item = Arc<Shard>> + use<> {
         let replicas: Vec<_> = self.replicas().iter().map(Arc::downgrade).collect();
         replicas.into_iter().flat_map(|shard| shard.upgrade())
@@ -123,7 +123,7 @@ impl Scrubber {
             let interval = Duration::from_secs(self.settings.unsigned(Setting::ScrubInterval));
             let pause = if stats.passes.load(Relaxed) == 0 { interval.min(FIRST_PASS_AFTER) } else { interval };
             if stats.is_requested.load(SeqCst) || (!interval.is_zero() && passed_at.elapsed() >= pause) {
-                // In this order, so that INFO shows no gap between the request and the pass.
+                // Set `is_running` first, so that INFO shows no gap between the request and the pass.
                 stats.is_running.store(true, SeqCst);
                 stats.is_requested.store(false, SeqCst);
                 self.pass().await;
@@ -149,7 +149,7 @@ impl Scrubber {
     }
 
     async fn pass(&self) {
-        // Without a log on disk no restart reads a snapshot.
+        // Without persistence, no restart reads a snapshot.
         let needs_snapshots = self.settings.is_durable();
         if let Some(metadata) = self.metadata().filter(|_| needs_snapshots) {
             self.damaged_snapshots.verify(&metadata, &self.counters).await;

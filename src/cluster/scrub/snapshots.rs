@@ -1,4 +1,4 @@
-//! Verifies the snapshot files that a restart would read, and replaces damaged ones while the state is still in memory.
+//! Verifies the snapshot files that a restart would read, and replaces corrupt ones while the state is still in memory.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,10 +18,9 @@ use crate::stats::Counters;
 use crate::stats::scrub::Topic;
 use crate::types::ShardId;
 
-/// How long an entry without effect may take.
+/// The timeout for committing a no-op entry.
 const ADVANCE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Why a damaged snapshot was not replaced.
 #[derive(Debug, thiserror::Error)]
 enum ReplaceError {
     #[error(transparent)]
@@ -60,7 +59,7 @@ impl Owner {
         self.group().status().snapshot_index
     }
 
-    /// Has an entry without effect written. A group takes no second snapshot at the same entry.
+    /// Commits a no-op entry, because a group cannot take a second snapshot at the same index.
     async fn advance(&self, node: Option<&ClusterNode>) {
         let nothing = || Transaction::new(None, Vec::new());
         match (self, node) {
@@ -70,7 +69,7 @@ impl Owner {
                     send(node, leader, Request::Advance(shard.id())).await;
                 }
             }
-            // The next attempt repeats what fails here.
+            // Ignore failures: the next repair attempt retries.
             (Self::Metadata(metadata, _), None) => drop(metadata.transact(nothing()).await),
             (Self::Metadata(..), Some(node)) => drop(node.commit(nothing(), Instant::now() + ADVANCE_TIMEOUT).await),
         }
@@ -84,17 +83,17 @@ impl Owner {
     }
 }
 
-/// The index of each group's snapshot, if that is damaged.
+/// The index of each group's corrupt snapshot, if it has one.
 #[derive(Default)]
 pub(super) struct DamagedSnapshots(Mutex<VecMap<ShardId, u64>>);
 
 impl DamagedSnapshots {
-    /// Reads a group's newest snapshot at the scrub's rate.
+    /// Verifies a group's newest snapshot, at the scrub's rate limit.
     pub(super) async fn verify(&self, owner: &Owner, counters: &Arc<Counters>) {
         let Some(index) = owner.snapshot_index() else { return };
         let (read, paced) = (owner.clone(), Arc::clone(counters));
         let verify = move || {
-            // Reading on would keep a replaced file on the disk.
+            // Stop if the snapshot is replaced, because reading it would keep the deleted file on disk.
             let is_cancelled = || read.is_stopped() || read.snapshot_index() != Some(index);
             snapshot::verify_paced(read.dir(), index, &mut |bytes| paced.scrub.pace(bytes, is_cancelled))
         };
@@ -118,7 +117,7 @@ impl DamagedSnapshots {
         self.0.lock().retain(|id, _| is_here(*id));
     }
 
-    /// Makes one attempt to replace a group's snapshot, if that is damaged.
+    /// Makes one attempt to replace a group's snapshot, if it is corrupt.
     pub(super) async fn repair(&self, owner: &Owner, node: Option<&ClusterNode>, counters: &Counters) {
         let id = owner.group().id();
         let Some(damaged) = self.0.lock().get(&id).copied() else { return };

@@ -1,4 +1,4 @@
-//! Changes of the metadata that every node has before their client is answered: settings, scripts and libraries.
+//! Metadata changes that all reachable nodes apply before the client gets its reply: settings, scripts and libraries.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -17,10 +17,10 @@ use crate::runtime::join_all;
 
 /// How long a change waits for another node.
 const SPREAD_TIMEOUT: Duration = Duration::from_secs(1);
-/// Pause between two attempts.
 const RETRY: Duration = Duration::from_millis(20);
 
-/// Answers when this node has all that was committed, and applies the feature level and the settings in it.
+/// Serves requests to catch up. Responds once this node has all committed metadata, and has applied its feature level
+/// and settings.
 pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>, server: Weak<dyn Subscriber>) {
     let weak = Arc::downgrade(node);
     let handler: Handler = Arc::new(move |_| {
@@ -40,18 +40,16 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>, server: Weak<dyn Subscr
 }
 
 impl ClusterNode {
-    /// Waits until this node has every change that was committed before the call.
-    ///
-    /// # Errors
-    /// When no leader of the metadata is reached.
+    /// Waits until this node has every change committed before the call, and returns the epoch. Fails if no metadata
+    /// leader is reachable.
     pub async fn current_epoch(&self) -> Result<u64, NodeError> {
         Ok(self.current_state().await?.epoch)
     }
 
-    /// Commits a transaction, and waits until the nodes that answer have it. Returns false after a conflict.
+    /// Commits a transaction, and waits until all responding nodes have applied it. Returns `false` after a conflict.
     ///
     /// # Errors
-    /// When the deadline passes; the outcome is unknown then.
+    /// Fails if the deadline passes. The outcome is then unknown.
     pub async fn commit_everywhere(&self, transaction: Transaction, deadline: Instant) -> Result<bool, NodeError> {
         if !self.commit(transaction, deadline).await? {
             return Ok(false);
@@ -66,7 +64,7 @@ impl ClusterNode {
         Ok(true)
     }
 
-    /// Waits until the other nodes that answer have all that was committed.
+    /// Waits until the other responding nodes have applied all committed changes.
     pub(in crate::cluster) async fn let_others_catch_up(&self, state: &ClusterState) {
         if state.level < Level::PROGRAMS {
             return;
@@ -74,7 +72,7 @@ impl ClusterNode {
         let others = state.nodes.keys().copied().filter(|&other| other != self.number && self.is_connected(other));
         let asking: Vec<_> =
             others.map(|other| timeout(SPREAD_TIMEOUT, self.call::<(), ()>(other, services::CATCH_UP, &()))).collect();
-        // The others get it when they are back.
+        // Ignore failures: an unreachable node catches up when it returns.
         join_all(asking).await;
     }
 }

@@ -1,7 +1,6 @@
 //! The cluster's time. Nodes compare their clocks, so that one wrong clock does no harm.
 //!
-//! Every node asks the voters of the metadata now and then. [`clock`](crate::clock) decides what to make of the
-//! answers.
+//! Every node periodically polls the voters of the metadata group, and [`clock`](crate::clock) evaluates the responses.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -12,36 +11,35 @@ use crate::cluster::node::ask::{Question, Reply};
 use crate::runtime::{self, join_all};
 use crate::types::NodeId;
 
-/// The interval between two comparisons. A machine that was paused has the wrong time for up to this long, and should
-/// not lead until then.
+/// The interval between polls. A machine that was paused has the wrong time for up to this long, and should not lead
+/// until then.
 const PERIOD: Duration = Duration::from_secs(1);
-/// How often as long as they have not agreed.
+/// The interval while no majority has agreed.
 const HURRY: Duration = Duration::from_millis(200);
-/// How long an answer may take: half of it is how wrong it may be.
+/// The response timeout. Half of it bounds the error of a reading.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a node that nobody answers waits for the others' clocks.
+/// How long a node waits for responses before it falls back to its own clock.
 const SILENCE: Duration = Duration::from_secs(3);
 
-/// Asks the others until the node ends.
+/// Starts the task that polls the clocks.
 pub(in crate::cluster) fn follow(node: &Arc<ClusterNode>) {
     runtime::spawn(ask_forever(Arc::downgrade(node)));
 }
 
-/// What the nodes say together.
+/// The result of one poll.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verdict {
-    /// A majority agrees.
     Agreed,
-    /// A majority has answered, and does not agree.
+    /// A majority has responded, but does not agree.
     Differ,
-    /// Too few have answered.
+    /// Too few voters have responded.
     Silent,
 }
 
 async fn ask_forever(node: Weak<ClusterNode>) {
     let (mut was_wrong, mut differed) = (false, false);
-    // Since when there are others to ask, and none answers.
+    // Since when there have been other nodes to poll, but too few responses.
     let mut silent_since = None;
     loop {
         let (verdict, has_others) = match node.upgrade() {
@@ -72,7 +70,7 @@ async fn ask_forever(node: Weak<ClusterNode>) {
     }
 }
 
-/// Asks all voters of the metadata once. These are all nodes where there are few.
+/// Polls all voters of the metadata group once. In a small cluster, that is every node.
 async fn ask(node: &Arc<ClusterNode>) -> Verdict {
     let Some(metadata) = node.metadata() else { return Verdict::Silent };
     clock::ask_others();
@@ -91,7 +89,7 @@ async fn ask(node: &Arc<ClusterNode>) -> Verdict {
     }
 }
 
-/// The offsets of a node's wall clock and of its cluster time from this machine's monotonic clock, in microseconds.
+/// Returns the offsets of a node's wall clock and cluster time from this machine's monotonic clock, in microseconds.
 async fn ask_one(node: &ClusterNode, other: NodeId) -> Option<(i64, Option<i64>)> {
     let asked_us = clock::steady_us();
     match tokio::time::timeout(TIMEOUT, node.ask(other, &Question::TimeOfDay)).await {
@@ -100,12 +98,13 @@ async fn ask_one(node: &ClusterNode, other: NodeId) -> Option<(i64, Option<i64>)
     }
 }
 
-/// What an answer says, by when the question was asked and answered on this machine's steady clock. `None` if that took too
-/// long: a process that was stopped meanwhile finds the answer waiting, and its time-out not yet over.
+/// Converts a response to offsets, given when the request was sent and answered on this machine's monotonic clock.
+/// Returns `None` if it took too long: a process that was suspended meanwhile can see the response before its timeout
+/// fires.
 fn reading(asked_us: i64, answered_us: i64, (day, clock): (i64, Option<i64>)) -> Option<(i64, Option<i64>)> {
     let is_in_time = (0..=TIMEOUT.as_micros() as i64).contains(&(answered_us - asked_us));
-    // The other looked at its clocks at some time between the two. Where that fits what is known, nothing is to be changed: a slow
-    // network makes no clock wrong.
+    // The peer read its clocks at some point between the two times. Keep the known offset if it is consistent with
+    // that, so that a slow network does not skew the clock.
     let ahead = |there: i64, known: Option<i64>| {
         known.map_or(there - asked_us.midpoint(answered_us), |known| known.clamp(there - answered_us, there - asked_us))
     };

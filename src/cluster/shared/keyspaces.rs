@@ -1,9 +1,9 @@
-//! One list of keyspaces for the whole cluster.
+//! The cluster-wide list of keyspaces.
 //!
-//! The metadata holds the list, and every shard applies it (`shard::moving`), regardless of the nodes' configuration. To
-//! change it, restart the nodes one by one with the new list. Once all nodes are configured with the same new list, the
-//! leader of the metadata commits it. So a single node with a different list changes nothing; `kvorum cluster status` names
-//! it.
+//! The metadata holds the list, and every shard applies it (`shard::moving`), regardless of the nodes' configuration.
+//! To change it, restart the nodes one by one with the new list. Once all nodes are configured with the same new list,
+//! the metadata leader commits it. So a single node with a different list changes nothing, and `kvorum cluster status`
+//! names that node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,13 +19,14 @@ use crate::shard::Shard;
 use crate::storage::KeyspaceRules;
 use crate::types::NodeId;
 
-/// How long a node is waited for. Confirming the metadata can take two round trips.
+/// The timeout for a request. Confirming the metadata can take two round trips.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Has the replicas of this node carry out the cluster's list. The leader of the metadata looks whether there is another.
+/// Makes this node's replicas apply the cluster's list. On the metadata leader, also commits a new list once all nodes
+/// are configured with it.
 pub(in crate::cluster) async fn follow(server: &dyn Subscriber, node: &Arc<ClusterNode>, state: &Arc<ClusterState>) {
     let Some((first, wanted)) = &state.keyspaces else { return };
-    // Connections know of a list before any key moves.
+    // Connections must know a list before any key moves.
     server.know_keyspaces(&[Arc::clone(first), Arc::clone(wanted)]);
     let shards = node.shards.all();
     let differs = |shard: &Shard| !shard.keyspaces.lists().iter().all(|list| list.places_as(wanted));
@@ -53,13 +54,13 @@ pub(in crate::cluster) async fn follow(server: &dyn Subscriber, node: &Arc<Clust
     }
 }
 
-/// Whether the leader of the metadata confirms that this is the cluster's list.
+/// Returns whether the current metadata confirms that `list` is the cluster's list.
 async fn is_current(node: &ClusterNode, list: &KeyspaceRules) -> bool {
     let Ok(Ok(state)) = tokio::time::timeout(TIMEOUT, node.current_state()).await else { return false };
     state.keyspaces.as_ref().is_some_and(|(_, wanted)| wanted.places_as(list))
 }
 
-/// What all nodes say of their keyspaces; `None` of those that do not answer.
+/// Returns every node's keyspace status, or `None` for a node that does not respond.
 async fn ask_all(node: &ClusterNode, state: &ClusterState) -> VecMap<NodeId, Option<ask::KeyspaceStatus>> {
     let asking = state.nodes.keys().map(|&number| async move {
         match tokio::time::timeout(TIMEOUT, node.ask(number, &ask::Question::Keyspaces)).await {
@@ -70,22 +71,22 @@ async fn ask_all(node: &ClusterNode, state: &ClusterState) -> VecMap<NodeId, Opt
     join_all(asking).await.into_iter().collect()
 }
 
-/// The list in a node's configuration.
+/// Decodes the list in a node's configuration.
 fn list_of(status: Option<&ask::KeyspaceStatus>) -> Option<KeyspaceRules> {
     KeyspaceRules::decode(&status?.configured).ok()
 }
 
-/// What there is to say to operators.
+/// The keyspace information for the cluster status.
 pub(in crate::cluster) struct Summary {
-    /// Nodes that are configured with another list than the cluster carries out.
+    /// The nodes whose configured list differs from the cluster's.
     pub(in crate::cluster) differing: Vec<NodeId>,
-    /// How much of a changed list the slowest shard has carried out, in thousandths; `None` when all have.
+    /// The slowest shard's progress in applying a changed list, in thousandths. `None` once all have finished.
     pub(in crate::cluster) moved: Option<u16>,
     /// Why the change is stalled.
     pub(in crate::cluster) trouble: Option<String>,
 }
 
-/// Asks all nodes.
+/// Builds the summary by querying all nodes.
 pub(in crate::cluster) async fn summary(node: &ClusterNode) -> Summary {
     let mut summary = Summary { differing: Vec::new(), moved: None, trouble: None };
     let Some(state) = node.state() else { return summary };

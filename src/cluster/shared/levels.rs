@@ -1,12 +1,12 @@
-//! One feature level for all nodes; `crate::level` says what that is.
+//! The cluster-wide feature level; see `crate::level`.
 //!
-//! The leader of the metadata raises the level when the builds of all nodes know a higher one, as they say in the greeting of the
-//! bus. Two steps keep a build that does not know it from ever meeting what came with it:
+//! The metadata leader raises the level once all nodes support a higher one, which they announce in the bus handshake.
+//! Two steps ensure that an older build never sees the new level's formats:
 //!
-//! 1. Every node notes the new level in its data directory, which an older build refuses to open from then on.
-//! 2. The new level is committed to the metadata, and each node enforces it when it learns of that.
+//! 1. Every node records the new level in its data directory, which older builds then refuse to open.
+//! 2. The new level is committed to the metadata, and each node activates it when it sees the change.
 //!
-//! So as long as one node runs the old build, every node can go back to that.
+//! So as long as one node runs the old build, every node can be rolled back to it.
 
 use super::error::SharedError;
 use super::old_encodings;
@@ -18,18 +18,19 @@ use crate::runtime::join_all;
 use crate::types::NodeId;
 
 impl ClusterNode {
-    /// The newest feature level that a node's build knows; `None` while there is no connection to it.
+    /// Returns the highest feature level that a node supports, or `None` while it is not connected.
     pub(in crate::cluster) fn newest_level_of(&self, node: NodeId) -> Option<Level> {
         if node == self.number { Some(Level::newest()) } else { self.bus.newest_level_of(node) }
     }
 
-    /// The newest level that all nodes know, if it is not in force yet.
+    /// Returns the highest level that all nodes support, if it is not active yet.
     pub(in crate::cluster) fn next_level(&self, state: &ClusterState) -> Option<Level> {
         let common = state.nodes.keys().map(|&node| self.newest_level_of(node)).min().flatten();
         common.filter(|&common| common > state.level)
     }
 
-    /// The nodes because of which the newest level that this build knows is not in force, and the newest that they know.
+    /// Returns the nodes that keep this build's highest level from becoming active, each with the highest level that it
+    /// supports.
     pub fn held_back_by(&self, state: &ClusterState) -> Vec<(NodeId, Option<Level>)> {
         if state.level >= Level::newest() {
             return Vec::new();
@@ -39,21 +40,22 @@ impl ClusterNode {
     }
 }
 
-/// Enforces the level of the metadata here.
+/// Activates the metadata's feature level on this node.
 pub(in crate::cluster) async fn follow(node: &ClusterNode, state: &ClusterState) -> Result<(), SharedError> {
     if !state.level.is_in_force() {
-        // It was not asked to before if it has lost its directory since, or came later.
+        // Record the level here too, in case this node joined later or has lost its directory since.
         node.require_level(state.level).await?;
         state.level.enforce();
     }
     Ok(())
 }
 
-/// Where this node leads the metadata, raises the level when all nodes know a higher one.
+/// On the metadata leader, raises the level if all nodes support a higher one.
 pub(in crate::cluster) async fn raise(node: &ClusterNode, state: &ClusterState) -> Result<(), SharedError> {
     let leading = node.metadata().filter(|metadata| metadata.group().read_gate());
     let Some((metadata, level)) = leading.zip(node.next_level(state)) else { return Ok(()) };
-    // A node with data of 0.6.0 refuses even the present level until its memory check has passed. The others must stay able to roll back.
+    // A node with data from 0.6.0 refuses even the current level until its memory check has passed. Until then, the
+    // other nodes must remain able to roll back.
     if state.level == Level::SEARCH && require_everywhere(node, state, state.level).await.is_err() {
         return Ok(());
     }
@@ -61,7 +63,7 @@ pub(in crate::cluster) async fn raise(node: &ClusterNode, state: &ClusterState) 
     require_everywhere(node, state, level).await?;
     let (name, value) = level_value(level);
     changes.push((name, Some(value)));
-    // Not if a node was added or a setting was changed meanwhile.
+    // The epoch check fails if a node was added or a setting changed in the meantime.
     match metadata.transact_with_timeout(Transaction::new(Some(state.epoch), changes)).await {
         Ok(()) => tracing::info!(%level, "feature level raised: all nodes support it"),
         Err(MetadataError::Conflict | MetadataError::NotLeader { .. }) => {}

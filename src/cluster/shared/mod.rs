@@ -1,4 +1,4 @@
-//! What is the same on all nodes: settings, users, keyspaces, the feature level and the time.
+//! State that is the same on all nodes: settings, users, keyspaces, the feature level and the time.
 //!
 //! `catch_up` lets the node that made a change wait until the others have applied it.
 

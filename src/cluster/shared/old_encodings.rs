@@ -1,8 +1,8 @@
 //! The encoding settings of a cluster below level 8, and their move into the metadata.
 //!
-//! Older builds keep these settings only in the shards' logs: a leader repeats the values of the last entry, and ignores the
-//! metadata. A mixed cluster has to do the same. The transaction that raises the level adopts the shards' values, and nothing in
-//! this file runs afterwards.
+//! Older builds keep these settings only in the shards' logs: a leader repeats the values of the previous entry, and
+//! ignores the metadata. A mixed cluster must do the same. The transaction that raises the level adopts the shards'
+//! values, and this file has no effect afterwards.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +28,7 @@ use crate::shard::encoding;
 use crate::storage::EncodingSettings;
 use crate::types::{NodeId, SLOT_COUNT, ShardId, Slot};
 
-/// How long a replica that opens looks for its shard's leader.
+/// How long an opening replica keeps trying to reach its shard's leader.
 const REPEAT_TIMEOUT: Duration = Duration::from_secs(10);
 const REPEAT_RETRY: Duration = Duration::from_millis(100);
 
@@ -42,20 +42,21 @@ fn values_of(encoding: &EncodingSettings) -> Values {
 /// A node's encoding settings.
 #[derive(Encode, Decode)]
 struct Report {
-    /// From its file and flags.
+    /// From the node's configuration file and flags.
     configured: Values,
-    /// The node's answer to CONFIG GET.
+    /// The values that CONFIG GET returns on the node.
     shown: Values,
     /// The shard, the applied index and the values of each replica.
     replicas: Vec<(ShardId, u64, Values)>,
 }
 
-/// Whether a feature level keeps a setting in the shards' logs.
+/// Returns whether a cluster-wide setting is kept in the shards' logs at `level`.
 pub(super) fn covers(setting: Setting, level: Level) -> bool {
     setting.spec().cluster_wide && !setting.spec().is_shared_at(level)
 }
 
-/// Changes settings in every shard's log. Returns false if the level has risen meanwhile, perhaps without the change.
+/// Changes settings in every shard's log. Returns `false` if the level rose in the meantime, in which case the change
+/// may have been missed.
 pub(super) async fn set(
     node: &ClusterNode,
     state: &ClusterState,
@@ -79,20 +80,20 @@ pub(super) async fn set(
             }
         }
     }
-    // The new epoch fails an adoption that has read the shards before this change.
+    // Bump the epoch, so that an adoption that read the shards before this change fails.
     node.commit(Transaction::new(None, Vec::new()), Instant::now() + FORWARD_TIMEOUT).await?;
     Ok(node.current_state().await?.level < Level::SHARED_ENCODINGS)
 }
 
-/// Has a shard's leader log its values again, for a replica that opens here. Snapshots lack them, so the restarts of an upgrade
-/// would otherwise lose those of an idle shard.
+/// Asks a shard's leader to log its values again, for a replica that is opening here. Snapshots do not contain them, so
+/// an idle shard would otherwise lose them during the restarts of an upgrade.
 pub(in crate::cluster) fn repeat(node: &Arc<ClusterNode>, state: &ClusterState, id: ShardId) {
     if state.level >= Level::SHARED_ENCODINGS || !state.founded.contains(&id) {
         return;
     }
     let (node, mut others) = (Arc::clone(node), state.holders(id));
     others.retain(|other| *other != node.number);
-    // An unknown name changes nothing.
+    // An unknown setting name changes nothing.
     let question = Question::Setting { shard: id.0, name: String::new(), value: String::new() };
     runtime::spawn(timeout(REPEAT_TIMEOUT, async move {
         let leads = || node.shard(id).is_some_and(|shard| shard.is_leader());
@@ -110,7 +111,7 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
     node.bus.serve(services::ENCODINGS, node.handler(|node, _, (): ()| async move { Ok(report(&node)) }));
 }
 
-/// `None` until the replicas have replayed their logs.
+/// Returns `None` until the replicas have replayed their logs.
 fn report(node: &ClusterNode) -> Option<Report> {
     if node.is_starting() {
         return None;
@@ -125,7 +126,7 @@ fn report(node: &ClusterNode) -> Option<Report> {
     Some(Report { configured: values_of(&configured), shown: values_of(&shown), replicas })
 }
 
-/// The changes of the metadata that keep the shards' values in force at `level`; `None` while a node is starting.
+/// Returns the metadata changes that preserve the shards' values at `level`, or `None` while a node is starting.
 pub(super) async fn adoption(
     node: &ClusterNode,
     state: &ClusterState,
@@ -151,10 +152,11 @@ pub(super) async fn adoption(
     }))
 }
 
-/// The value of one setting for the metadata; `None` if all nodes have it anyway, so that their configuration stays in charge.
+/// Returns one setting's value for the metadata. Returns `None` if all nodes are configured with it anyway, so that
+/// their configuration keeps control of it.
 ///
-/// Shards differ if some have lost a CONFIG SET in a split or a restart. Those have a default or a configured value, so any other
-/// value wins. The oldest shard breaks a tie.
+/// Shards differ if some have lost a CONFIG SET in a split or a restart. Those have the default or a configured value,
+/// so any other value wins. The oldest shard breaks a tie.
 fn adopted_value(reports: &[Report], position: usize, default: i64) -> Option<i64> {
     let replicas = || reports.iter().flat_map(|report| &report.replicas);
     let mut newest = VecMap::new();

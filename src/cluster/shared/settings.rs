@@ -22,11 +22,10 @@ use crate::runtime::join_all;
 use crate::settings::{Group, Setting};
 use crate::shard::encoding;
 
-/// How long a change may take.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// The pause between two attempts to get current metadata after a start.
+/// The delay between attempts to get the current metadata after a start.
 const CONFIRM_RETRY: Duration = Duration::from_millis(50);
-/// The settings that nodes share before [`Level::PROGRAMS`].
+/// The settings that can be shared below [`Level::PROGRAMS`].
 const BEFORE_PROGRAMS: [Setting; 3] = [Setting::ClusterRouting, Setting::ReadPolicy, Setting::SnapshotBytesPerSecond];
 /// The settings that need [`Level::SLOTS`].
 const WITH_SLOTS: [Setting; 3] =
@@ -42,17 +41,14 @@ const WITH_DEMAND: [Setting; 4] =
     [Setting::ClusterDataScope, Setting::ClusterShardMaxBytes, Setting::OrderedPipelines, Setting::ClusterIdentity];
 /// The highest `cross-shard-max-ms` that nodes of level 5 accept.
 const LEVEL_5_CROSS_SHARD_MAX_MS: u64 = 600_000;
-/// The letters of `notify-keyspace-events` that nodes of level 5 refuse.
+/// The letters of `notify-keyspace-events` that level 5 nodes reject.
 const LEVEL_6_EVENT_FLAGS: [char; 7] = ['a', 'o', 'c', 'S', 'T', 'I', 'V'];
 
 impl ClusterNode {
-    /// Checks that all nodes can share a setting with the value that it has here.
-    ///
-    /// # Errors
-    /// When the feature level is too low.
+    /// Checks that the feature level allows sharing a setting with its current local value.
     pub fn check_cluster_wide(&self, setting: Setting) -> Result<(), SharedError> {
         if setting.spec().group == Group::Encodings {
-            // Every level has a way to share these.
+            // Encoding settings can be shared at every level; see `old_encodings`.
             return Ok(());
         }
         if self.state().is_none_or(|state| state.level < Level::LARGE_INDEXES)
@@ -84,16 +80,17 @@ impl ClusterNode {
         Ok(())
     }
 
-    /// Remembers the value of a setting before its first change. A later value may be one that the cluster refuses.
+    /// Saves a setting's value before its first change. A later value may be one that the cluster rejects.
     pub fn note_configured(&self, setting: Setting) {
         self.shared.configured.lock().entry(setting.spec().name).or_insert_with(|| self.factory.settings.get(setting));
     }
 
-    /// Changes settings on all nodes, and returns when the reachable ones have applied them. The server has the new
-    /// values already. It gets the configured ones back if the cluster has none.
+    /// Changes settings on all nodes, and returns once the reachable ones have applied them. The caller has already
+    /// applied the new values locally. If the cluster ends up with no value for a setting, the configured one is
+    /// restored.
     ///
     /// # Errors
-    /// When the commit fails or this node refuses a value; whether the change was made is unknown then.
+    /// Fails if the commit fails or this node rejects a value. It is then unknown whether the change was made.
     pub async fn set_cluster_wide(
         &self,
         server: &dyn Subscriber,
@@ -119,7 +116,7 @@ impl ClusterNode {
         {
             let (mut obeyed, configured) = (self.shared.applied.lock(), self.shared.configured.lock());
             for name in values.iter().map(|(setting, _)| setting.spec().name) {
-                // The cluster may still or again have the value that was applied before.
+                // Force the cluster's value to be reapplied, even if it equals the one applied before.
                 obeyed.remove(name);
                 let is_unset = self.state().is_none_or(|state| !state.settings.contains_key(name));
                 if let Some(value) = configured.get(name).filter(|_| is_unset) {
@@ -130,17 +127,14 @@ impl ClusterNode {
         match committed {
             Ok(_) => self.apply_change(server).await,
             Err(error) => {
-                // The controller reports a setting that this node refuses.
+                // Ignore the result: the controller reports a setting that this node rejects.
                 drop(self.obey_settings(server));
                 Err(error.into())
             }
         }
     }
 
-    /// Removes the cluster's value of a setting. Each node returns to the one that it was started with.
-    ///
-    /// # Errors
-    /// When the feature level is too low, or the commit fails.
+    /// Removes a setting's cluster-wide value. Each node reverts to the value that it was started with.
     pub async fn unset_cluster_wide(&self, server: &dyn Subscriber, setting: Setting) -> Result<(), SharedError> {
         let needed =
             if setting.spec().group == Group::Encodings { Level::SHARED_ENCODINGS } else { Level::RECOVERY_COMMANDS };
@@ -152,14 +146,14 @@ impl ClusterNode {
         self.apply_change(server).await
     }
 
-    /// Applies the settings of metadata that is known to be current, and waits until reads see them.
+    /// Applies the settings from metadata that is known to be current, and waits until reads see them.
     pub(super) async fn apply_change(&self, server: &dyn Subscriber) -> Result<(), SharedError> {
         self.apply_settings(server, true)?;
         join_all(self.shards.all().iter().map(|shard| encoding::log_change(shard))).await;
         Ok(())
     }
 
-    /// Warns if the cluster's value replaces one from this node's file or flags.
+    /// Warns if the cluster's value overrides one from this node's configuration file or flags.
     fn note_override(&self, setting: Setting, value: &str) {
         self.note_configured(setting);
         let name = setting.spec().name;
@@ -172,16 +166,16 @@ impl ClusterNode {
         }
     }
 
-    /// Applies changes of the cluster-wide settings to this node, and closes it during a restore.
+    /// Applies changes of the cluster-wide settings to this node, and blocks data access during a restore.
     pub(in crate::cluster) fn obey_settings(&self, server: &dyn Subscriber) -> Result<(), SharedError> {
         self.apply_settings(server, self.shared.has_current_settings())
     }
 
-    /// `is_current` says that the metadata has caught up since the node's start.
+    /// `is_current` means that the metadata has caught up since the node started.
     fn apply_settings(&self, server: &dyn Subscriber, is_current: bool) -> Result<(), SharedError> {
         server.obey_restore();
         let mut obeyed = self.shared.applied.lock();
-        // Read under the lock, so that an older value never follows a newer one.
+        // Read under the lock, so that an older value is never applied after a newer one.
         let Some(state) = self.state() else { return Ok(()) };
         for (name, _) in obeyed.extract_if(.., |name, _| !state.settings.contains_key(name)) {
             let configured = self.shared.configured.lock().get(name.as_str()).cloned();
@@ -206,12 +200,12 @@ impl ClusterNode {
     }
 }
 
-/// Applies current settings once after a start, and then lets the node evict. Until then its `maxmemory-policy` may be one
-/// that the cluster has replaced.
+/// Applies the current settings once after a start, and then allows eviction. Until then, the node's `maxmemory-policy`
+/// may be one that the cluster has replaced.
 pub(in crate::cluster) async fn confirm(node: Weak<ClusterNode>, server: Weak<dyn Subscriber>) {
     while let Some((node, server)) = node.upgrade().zip(server.upgrade()) {
         if node.current_state().await.is_ok_and(|state| state.id.is_some()) {
-            // The controller reports a setting that this node refuses.
+            // Ignore the result: the controller reports a setting that this node rejects.
             drop(node.apply_settings(&*server, true));
             return node.shared.has_current_settings.store(true, Release);
         }

@@ -1,4 +1,4 @@
-//! Which of the cluster's settings this node has applied.
+//! Tracks which cluster-wide settings this node has applied.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
@@ -6,18 +6,17 @@ use std::sync::atomic::Ordering::Acquire;
 
 use parking_lot::Mutex;
 
-/// A node's copy of the shared settings.
 #[derive(Default)]
 pub(in crate::cluster) struct SharedState {
-    /// The cluster's values that are in force here.
+    /// The cluster's values that this node has applied.
     pub(super) applied: Mutex<BTreeMap<String, String>>,
-    /// The values that shared settings had here before a client first changed them.
+    /// The local values of the settings before they were first changed or overridden.
     pub(super) configured: Mutex<BTreeMap<&'static str, String>>,
     pub(super) has_current_settings: AtomicBool,
 }
 
 impl SharedState {
-    /// Whether the node has applied the cluster's current settings since its start.
+    /// Returns whether the node has applied the cluster's current settings since it started.
     pub(in crate::cluster) fn has_current_settings(&self) -> bool {
         self.has_current_settings.load(Acquire)
     }

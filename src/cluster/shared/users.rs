@@ -1,13 +1,16 @@
-//! One list of users for all nodes.
+//! The cluster-wide list of ACL users.
 //!
-//! The list is one value of the metadata. It exists from the first change of users on; until then each node has those of its
-//! configuration. A change is a transaction for one epoch, so two nodes that change users at once lose nothing.
+//! The list is a single metadata value. It is created by the first change to the users; until then, each node uses
+//! those in its configuration. Each change is a transaction conditional on the epoch, so concurrent changes from two
+//! nodes are never lost.
 //!
-//! A node that starts or joins has stale metadata at first. Two things keep it from authenticating clients against that:
+//! A node that starts or joins has stale metadata at first. Two measures keep it from authenticating clients against a
+//! stale list:
 //!
-//! - The node keeps a copy of the list in its data directory, and applies it before it serves a client.
-//! - Commands wait until the metadata's leader has confirmed that the list is current. They do not wait if no leader can be
-//!   elected, because an operator must be able to connect and fix that. A joining node serves no data until then.
+//! - The node keeps a copy of the list in its data directory, and applies it before serving any client.
+//! - Commands wait until the metadata leader has confirmed that the list is current. They do not wait if no leader can
+//!   be elected, because an operator must be able to connect and fix that. A joining node serves no data until the list
+//!   is confirmed.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -30,25 +33,24 @@ use crate::{clock, codec};
 
 /// The name of the list in the metadata.
 const USERS: &str = "acl/users";
-/// The name of its copy in the data directory.
+/// The file name of the copy in the data directory.
 const COPY: &str = "cluster-users";
-/// How long a change may take.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a change waits for the other nodes to apply it.
 const SPREAD_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long commands wait for the metadata's leader to confirm the list.
+/// How long commands wait for the metadata leader to confirm the list.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pause between two attempts.
 const RETRY: Duration = Duration::from_millis(20);
 
-/// The value in the metadata, and the content of the copy.
+/// The list as stored in the metadata and in the local copy.
 #[derive(Default, PartialEq, Encode, Decode)]
 struct List {
-    /// Counts the changes.
+    /// Incremented by each change.
     version: u64,
-    /// A random number for each of the last changes. A node that has missed the leader's answer finds its own here.
+    /// A random ID for each recent change, so that a node that lost the leader's response can tell whether its change
+    /// was committed.
     changes: Vec<u64>,
-    /// An ACL file.
+    /// The users, in ACL file format.
     text: Vec<u8>,
 }
 
@@ -58,26 +60,25 @@ impl List {
     }
 }
 
-/// Puts users in force. The flag says that the node is catching up: the cluster may have had them for long.
+/// A callback that applies users. The flag means that the node is catching up, so the users may not be new to the
+/// cluster.
 pub type Obey = Box<dyn Fn(Users, bool) + Send + Sync>;
 
-/// This node's part in the list.
+/// Keeps this node's users in sync with the cluster's list.
 pub struct SharedUsers {
     node: Arc<ClusterNode>,
     obey: Obey,
     obeyed: tokio::sync::Mutex<List>,
     is_confirmed: AtomicBool,
-    /// The node began without metadata and without a copy.
+    /// Whether the node started with neither metadata nor a copy of the list.
     is_newcomer: bool,
     /// When the first command began to wait for the confirmation.
     awaited_since: OnceLock<Instant>,
 }
 
 impl SharedUsers {
-    /// Applies the copy in the data directory, and from now on the metadata.
-    ///
-    /// # Errors
-    /// When there is a copy that cannot be read.
+    /// Applies the copy in the data directory, and starts following the metadata. Fails if the copy exists but cannot
+    /// be read.
     pub fn start(node: &Arc<ClusterNode>, obey: Obey) -> Result<Arc<Self>, SharedError> {
         let path = copy_path(node);
         let list = match std::fs::read(&path).and_then(|bytes| codec::decode::<List>(&bytes)) {
@@ -113,19 +114,19 @@ impl SharedUsers {
         Ok(shared)
     }
 
-    /// Whether the node has had a current list since its start.
+    /// Returns whether the node has had a current list since it started.
     pub fn is_confirmed(&self) -> bool {
         self.is_confirmed.load(Ordering::Acquire)
     }
 
-    /// Waits until it has.
+    /// Waits until `is_confirmed` is true.
     pub async fn confirmed(&self) {
         while !self.is_confirmed() {
             sleep(RETRY).await;
         }
     }
 
-    /// Whether commands have to wait, because the list may be old and a current one is within reach.
+    /// Returns whether commands must wait, because the list may be stale and the metadata leader should be reachable.
     pub fn is_awaited(&self) -> bool {
         let node = &self.node;
         let Some(metadata) = node.metadata().filter(|_| !self.is_confirmed()) else { return false };
@@ -137,12 +138,12 @@ impl SharedUsers {
             && self.awaited_since.get_or_init(Instant::now).elapsed() < CONFIRM_TIMEOUT
     }
 
-    /// Whether the node has never known the cluster's users.
+    /// Returns whether the node has never had the cluster's users.
     pub fn is_unknown(&self) -> bool {
         self.is_newcomer && !self.is_confirmed()
     }
 
-    /// Whether the node is in a cluster, so that a change concerns all nodes.
+    /// Returns whether the node is in a cluster, so that a change affects all nodes.
     pub fn is_member(&self) -> bool {
         self.node.bus.cluster() != 0
     }
@@ -171,7 +172,7 @@ impl SharedUsers {
         tokio::join!(confirming, following);
     }
 
-    /// Applies every change that was committed before the call. Returns an epoch that has them all.
+    /// Applies every change committed before the call. Returns an epoch that includes them all.
     async fn catch_up(&self) -> Result<u64, SharedError> {
         let epoch = self.node.current_state().await?.epoch;
         self.follow(true).await?;
@@ -179,13 +180,14 @@ impl SharedUsers {
         Ok(epoch)
     }
 
-    /// The list in this node's metadata.
+    /// Returns the list in this node's metadata.
     fn list(&self) -> Result<Option<List>, SharedError> {
         let value = self.node.metadata().and_then(|metadata| metadata.get(USERS));
         value.map(|value| codec::decode(&value)).transpose().map_err(SharedError::UndecodableUsers)
     }
 
-    /// Applies the list in this node's metadata. If that may be stale, it is applied only if it is newer than the copy.
+    /// Applies the list in this node's metadata. Unless `is_current` is set, does so only if it is newer than the
+    /// applied list.
     async fn follow(&self, is_current: bool) -> Result<(), SharedError> {
         let mut obeyed = self.obeyed.lock().await;
         let is_new = |list: &List| list.version > obeyed.version || (is_current && *list != *obeyed);
@@ -204,11 +206,12 @@ impl SharedUsers {
         Ok(())
     }
 
-    /// Changes the users of all nodes, and returns when the reachable ones have applied the change. `edit` may be called
-    /// several times. It gets `own` if the cluster has no list yet.
+    /// Changes the users on all nodes, and returns once the reachable ones have applied the change. `edit` may be
+    /// called several times, and starts from `own` if the cluster has no list yet.
     ///
     /// # Errors
-    /// The inner error is that of `edit`. Nothing has changed, except perhaps after [`SharedError::OutcomeUnknown`].
+    /// The inner error comes from `edit`. On any error nothing has changed, except possibly after
+    /// [`SharedError::OutcomeUnknown`].
     pub async fn change<T, E>(
         &self,
         own: &Users,
@@ -228,7 +231,7 @@ impl SharedUsers {
                     continue;
                 }
             };
-            // If it is of a later epoch, the transaction is refused.
+            // If this list is newer than `epoch`, the transaction below is rejected and retried.
             let mut list = self.list()?.unwrap_or_default();
             match proposed.take() {
                 Some((answer, _)) if list.changes.contains(&ticket) => break answer,
@@ -266,13 +269,14 @@ impl SharedUsers {
         Ok(Ok(answer))
     }
 
-    /// Waits for the other nodes, so that a client may use a new user anywhere at once.
+    /// Waits until the other nodes have applied the change, so that a client can use a new user on any node
+    /// immediately.
     async fn spread(&self) {
         let node = &self.node;
         let Some(state) = node.state() else { return };
         let others = state.nodes.keys().copied().filter(|&other| other != node.number && node.is_connected(other));
         let asking = others.map(|other| async move {
-            // A node that does not answer applies the change when its metadata has it.
+            // A node that does not respond applies the change when its metadata catches up.
             let _ = node
                 .bus
                 .call(&Target::from(other), Class::Forward, services::USERS, 0, Vec::new(), SPREAD_TIMEOUT)
@@ -283,7 +287,7 @@ impl SharedUsers {
     }
 }
 
-/// The change that gives a new cluster these users, or no list.
+/// Returns the metadata change that gives a new cluster these users, or no list.
 pub(in crate::cluster) fn first_list(users: Option<&Users>) -> Result<(String, Option<Vec<u8>>), SharedError> {
     let list = users.map(|users| List { version: 1, changes: Vec::new(), text: users.text() });
     if list.as_ref().is_some_and(|list| list.text.len() > ACL_USERS_MAX_BYTES) {
@@ -296,7 +300,7 @@ fn copy_path(node: &ClusterNode) -> PathBuf {
     node.factory.dir.join(COPY)
 }
 
-/// Whether anybody has set a password or a user, on this node or for the cluster.
+/// Returns whether a password or user is set, on this node or for the cluster.
 pub(in crate::cluster) fn has_users(node: &ClusterNode) -> bool {
     let is_set = |setting| !node.factory.settings.string(setting).is_empty();
     [Setting::Requirepass, Setting::Aclfile, Setting::Users].into_iter().any(is_set)

@@ -26,10 +26,10 @@ use crate::ordered::{IntoTree, VecMap};
 use crate::settings::Setting;
 use crate::types::{NodeId, ShardId};
 
-/// An estimate of the requests from MULTI to EXEC.
+/// The estimated number of requests from MULTI to EXEC.
 const REQUESTS_PER_BLOCK: u64 = 10;
 
-/// A node's totals since its start; see [`NodeDemand`].
+/// A node's counters since it started; see [`NodeDemand`].
 #[derive(Clone, Copy, Encode, Decode)]
 struct Requests {
     plain: u64,
@@ -64,7 +64,7 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
     node.bus.serve(services::REQUESTS, node.handler(|node, _, ()| async move { Ok(requests(&node)) }));
 }
 
-/// What a coordinator remembers between rounds.
+/// The state that the coordinator keeps between rounds.
 #[derive(Default)]
 pub(super) struct DemandRounds {
     last: VecMap<NodeId, Requests>,
@@ -73,7 +73,7 @@ pub(super) struct DemandRounds {
 }
 
 impl DemandRounds {
-    /// Runs a round, `interval` after the last.
+    /// Runs a round. `interval` is the time since the previous one.
     pub(super) async fn follow(&mut self, node: &ClusterNode, interval: Duration) -> Result<(), BalanceError> {
         let state = node.state().ok_or(BalanceError::NoCluster)?;
         let before = std::mem::replace(&mut self.last, gather(node, &state, services::REQUESTS, requests).await);
@@ -111,17 +111,18 @@ impl DemandRounds {
         Ok(())
     }
 
-    /// The rule for the number of shards after this round.
+    /// Returns the rule for the number of shards after this round.
     fn shard_count(&mut self, state: &ClusterState, survey: &Survey, demand: &Demand) -> ShardCount {
         let (count, facts) = (state.sharding.count, sizing::facts(state, survey));
-        // Without transactions, a second shard would make requests with several slots fail.
+        // Without cross-shard transactions, a second shard would make multi-slot requests fail.
         if !sizing::is_calm(state, survey) || (facts.shards == 1 && !survey.has_transactions) {
             self.sizer = Sizer::default();
             return count;
         }
         match count {
             ShardCount::Chosen(choice) => ShardCount::Chosen(self.sizer.decide(&facts, choice, demand.half_lives)),
-            // The rule of level 6 only splits, by size or load. For load it judges the traffic by its commands.
+            // The rule of level 6 never merges, and splits only by size or load. For load, it estimates the cross-slot
+            // share from the command counts.
             ShardCount::OnDemand(_) => {
                 let crossing = Some(demand.total(|it| it.compound) / demand.total(|it| it.requests).max(1.0));
                 let crossing = crossing.filter(|_| facts.load.is_none_or(|load| load.shards_by_size <= facts.shards));
@@ -158,14 +159,15 @@ impl DemandRounds {
         };
         let mut writes = VecMap::<ShardId, (f64, f64)>::new();
         for ((_, claim), load) in state.owners.iter().zip(evidence.balancer.loads()) {
-            // A follower's load is that of the writes, and of any reads that it serves instead of the leader.
+            // Estimate the write load. A follower's load consists of the writes plus any reads that it serves in place
+            // of the leader.
             let (load, (sum, most)) = (load.follower.min(load.leader), writes.entry(claim.owner).or_default());
             (*sum, *most) = (*sum + load, most.max(load));
         }
         let census = Census { cores: self.last.iter().map(|(id, it)| (*id, it.cores)).collect(), ..Census::default() };
         let (capacities, settings) = (census.capacities(state), &node.factory.settings);
         let sizes = || evidence.balancer.sizes.iter().map(|size| size.bytes);
-        // No split divides a slot.
+        // Exclude the largest slot, which no split can divide.
         let bytes = sizes().sum::<u64>() - sizes().max().unwrap_or(0);
         let demand = Demand {
             half_lives: interval.as_millis() as f64 / policy(settings).half_life_ms as f64,

@@ -1,7 +1,8 @@
-//! The balance of load in a running cluster: the coordinator gathers samples, and writes the planner's decisions into the metadata.
+//! Load balancing: the coordinator collects load samples, and writes the balancer's decisions to the metadata.
 //!
-//! A decision is a wish like any other: the first replica of a shard, a move, or the ring. The leaders carry it out. An operator's
-//! questions go to the coordinator, because only it has the evidence.
+//! A decision only changes the desired state: a shard's preferred leader, a move or the ring. The shard leaders carry
+//! it out. Operator requests are forwarded to the coordinator, because only it has the load history. See
+//! `docs/internals/balancing.md`.
 
 mod demand;
 mod text;
@@ -33,19 +34,19 @@ use crate::shard::Shard;
 use crate::stats::cpu::CpuTimes;
 use crate::types::{NodeId, ShardId, Slot, SlotSet};
 
-/// How often a node looks whether it coordinates.
+/// How often a node checks whether it is the coordinator.
 const LOOK: Duration = Duration::from_millis(250);
-/// Loads are gathered so many times in a half-life, and at least once in [`ROUND_MAX`].
+/// Load is collected this many times per half-life, and at least once per [`ROUND_MAX`].
 const ROUNDS_PER_HALF_LIFE: u32 = 6;
 const ROUND_MAX: Duration = Duration::from_secs(10);
-/// How long a node's report is waited for.
+/// The timeout for a node's report, and for committing a decision.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// One plan sends a node as much as the rate limit of snapshots lets through in this time.
+/// One plan sends a node at most this many seconds' worth of `snapshot-bytes-per-second`.
 const BUDGET_SECONDS: u64 = 60;
-/// Slots whose sizes are read under one hold of the store's lock.
+/// The number of slot sizes to read per acquisition of the store's lock.
 const SLOTS_PER_HOLD: usize = 256;
 
-/// A question to the coordinator.
+/// A request to the coordinator.
 #[derive(Clone, Copy, Encode, Decode)]
 enum Question {
     BusyKeys,
@@ -80,18 +81,18 @@ pub(super) fn is_automatic(node: &ClusterNode) -> bool {
     mode(node) == "auto"
 }
 
-/// By slot, the shard that should own it.
+/// Returns the ring's owner of each slot, indexed by slot.
 fn wanted_owners(state: &ClusterState) -> Vec<ShardId> {
     (0..=u16::MAX).map_while(|slot| state.ring.owner(Slot(slot))).collect()
 }
 
-/// The metadata, if this node is to gather loads.
+/// Returns the metadata if this node is the coordinator and should collect load samples.
 fn coordinated(node: &ClusterNode) -> Option<Arc<ClusterState>> {
     node.metadata().filter(|metadata| metadata.group().read_gate() && mode(node) != "off")?;
     node.state().filter(|state| state.level >= Level::SLOTS)
 }
 
-/// Answers the coordinator's questions, and those to the coordinator.
+/// Registers the bus services for load reports and for requests to the coordinator.
 pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
     demand::serve(node);
     node.bus.serve(services::LOAD, node.handler(|node, _, ()| async move { Ok(report(&node)) }));
@@ -114,7 +115,7 @@ fn report(node: &ClusterNode) -> LoadReport {
     report
 }
 
-/// Keys and bytes of a shard's slots that have any; `None` while its store is busy.
+/// Returns `(slot, keys, bytes)` for each non-empty slot of a shard, or `None` if its store is busy.
 fn sizes(shard: &Shard) -> Option<Vec<(u16, u64, u64)>> {
     let owned: Vec<Slot> = shard.replica_unless_busy()?.owned().iter().collect();
     let mut sizes = Vec::new();
@@ -126,7 +127,7 @@ fn sizes(shard: &Shard) -> Option<Vec<(u16, u64, u64)>> {
     Some(sizes)
 }
 
-/// The answers of all nodes to a service, which `report` gives here.
+/// Calls `service` on all nodes and returns the responses that arrive in time. `report` produces this node's response.
 async fn gather<R: Send + Decode<()>>(
     node: &ClusterNode,
     state: &ClusterState,
@@ -142,7 +143,7 @@ async fn gather<R: Send + Decode<()>>(
     join_all(state.nodes.keys().map(|&other| report_of(other))).await.into_iter().flatten().collect()
 }
 
-/// Gathers loads and acts on them whenever this node leads the metadata, until the node ends.
+/// Collects load samples and acts on them whenever this node leads the metadata group, until the node shuts down.
 pub(in crate::cluster) async fn balance_forever(node: Weak<ClusterNode>) {
     let mut last_round: Option<Instant> = None;
     let mut demand = demand::DemandRounds::default();
@@ -153,7 +154,7 @@ pub(in crate::cluster) async fn balance_forever(node: Weak<ClusterNode>) {
             node.factory.counters.load.stop();
         }
         let Some(state) = coordinated(&node) else {
-            // A leader whose lease has lapsed for a moment keeps its evidence.
+            // Keep the load history if this node is still the leader and its lease has only lapsed briefly.
             let leader = node.metadata().and_then(|metadata| metadata.group().leadership().borrow().leader);
             if leader != Some(node.number) || mode(&node) == "off" {
                 (last_round, *node.coordinator.evidence.lock(), demand) = Default::default();
@@ -172,7 +173,7 @@ pub(in crate::cluster) async fn balance_forever(node: Weak<ClusterNode>) {
         let is_due = {
             let (view, owners, mut evidence) = (state.view(), wanted_owners(&state), node.coordinator.evidence.lock());
             let evidence = evidence.get_or_insert_default();
-            // The first reports only open the windows.
+            // The first round only starts the sampling windows.
             let Some(interval) = interval else { continue };
             evidence.observe((&view, &owners), &policy, &reports, interval.as_millis() as u64);
             evidence.balancer.is_due((&view, &owners), &policy)
@@ -192,16 +193,16 @@ pub(in crate::cluster) async fn balance_forever(node: Weak<ClusterNode>) {
     }
 }
 
-/// Has the balancer look whether its last plan was withdrawn.
+/// Lets the balancer check whether its last plan was withdrawn.
 fn note_withdrawal(node: &ClusterNode, policy: &Policy) {
-    // The metadata is read under the lock, because an older copy may predate that plan.
+    // Read the metadata under the lock, because an earlier copy may predate the last plan.
     let mut evidence = node.coordinator.evidence.lock();
     if let Some((evidence, state)) = evidence.as_mut().zip(node.state()) {
         evidence.balancer.note_withdrawal(&wanted_owners(&state), policy);
     }
 }
 
-/// The occasion of a plan.
+/// The trigger for a plan.
 #[derive(Clone, Copy, PartialEq)]
 enum Urge {
     Due,
@@ -209,7 +210,7 @@ enum Urge {
     DryRun,
 }
 
-/// The reason for which nothing may be moved for the balance now.
+/// Returns why balancing must wait, if it must.
 fn obstacle(state: &ClusterState, survey: &Survey, view: &View) -> Option<String> {
     if state.is_paused {
         return Some("the cluster is paused".to_owned());
@@ -235,7 +236,7 @@ fn obstacle(state: &ClusterState, survey: &Survey, view: &View) -> Option<String
     (are_moving || !is_settled(view)).then(|| "replicas or leaders are moving".to_owned())
 }
 
-/// Plans, carries the plan out unless it is a dry run, and describes it.
+/// Makes a plan, commits it unless this is a dry run, and returns its description.
 async fn balance(node: &ClusterNode, urge: Urge) -> Result<String, BalanceError> {
     let state = coordinated(node).ok_or(BalanceError::CoordinatorChanged)?;
     let survey = Survey::new(Reports::gather(node, &state).await, node);
@@ -249,7 +250,8 @@ async fn balance(node: &ClusterNode, urge: Urge) -> Result<String, BalanceError>
         let evidence = node.coordinator.evidence.lock();
         let evidence = evidence.as_ref().filter(|evidence| evidence.balancer.observed_ms() > 0);
         let evidence = evidence.ok_or(BalanceError::LoadUnknown)?;
-        // A node keeps what it gives away until the other has it. Nobody's writes are to be refused for the balance.
+        // Data exists twice until a transfer completes. Limit the transfers so that balancing never causes writes to be
+        // rejected.
         let policy = Policy { budget_bytes: policy.budget_bytes.min(evidence.free_bytes / 2), ..policy };
         let plan = match urge {
             Urge::Due => evidence.balancer.plan_due(&view, &owners, &policy),
@@ -277,7 +279,7 @@ async fn balance(node: &ClusterNode, urge: Urge) -> Result<String, BalanceError>
     Ok(description)
 }
 
-/// The metadata with the wishes of a plan.
+/// Returns a copy of the metadata with a plan's decisions applied.
 fn decided(state: &ClusterState, plan: &Plan) -> Result<ClusterState, BalanceError> {
     let (mut next, mut targets) = (state.clone(), VecMap::<ShardId, Vec<u16>>::new());
     for Decision { action, .. } in &plan.decisions {
@@ -322,7 +324,7 @@ async fn answer(node: &ClusterNode, question: Question) -> Answer {
 }
 
 fn load_map(node: &ClusterNode) -> Result<Vec<f64>, BalanceError> {
-    // A leader without a majority measures nothing, so its figures are old.
+    // A leader without a quorum collects no samples, so its figures are stale.
     node.metadata().filter(|metadata| metadata.group().read_gate()).ok_or(BalanceError::LoadUnknown)?;
     let evidence = node.coordinator.evidence.lock();
     let evidence = evidence.as_ref().filter(|evidence| evidence.balancer.observed_ms() > 0);
@@ -347,10 +349,8 @@ impl ClusterNode {
         }
     }
 
-    /// The busiest keys of the cluster, in that order.
-    ///
-    /// # Errors
-    /// When no load is measured or the coordinator does not answer.
+    /// Returns the cluster's busiest keys, busiest first. Fails if load is not measured or the coordinator does not
+    /// respond.
     pub async fn busy_keys(&self) -> Result<Vec<BusyKey>, BalanceError> {
         match self.ask_coordinator(Question::BusyKeys).await? {
             Answer::Keys(keys) => Ok(keys),
@@ -359,10 +359,8 @@ impl ClusterNode {
         }
     }
 
-    /// The cluster's commands a second, for each run of [`LOAD_MAP_CELL_SLOTS`] slots.
-    ///
-    /// # Errors
-    /// When no load is measured or the coordinator does not answer.
+    /// Returns the cluster's commands per second for each range of [`LOAD_MAP_CELL_SLOTS`] slots. Fails if load is not
+    /// measured or the coordinator does not respond.
     pub async fn load_map(&self) -> Result<Vec<f64>, BalanceError> {
         match self.ask_coordinator(Question::LoadMap).await? {
             Answer::LoadMap(cells) => Ok(cells),
@@ -371,10 +369,11 @@ impl ClusterNode {
         }
     }
 
-    /// Describes the load and the plan for it. Unless it is a dry run, the plan is carried out, however young the evidence.
+    /// Describes the load and a plan to balance it. Unless this is a dry run, also executes the plan, however briefly
+    /// the load has been observed.
     ///
     /// # Errors
-    /// When no load is measured, or the coordinator refuses or does not answer.
+    /// Fails if load is not measured, or the coordinator refuses or does not respond.
     pub async fn balance(&self, is_dry_run: bool) -> Result<String, BalanceError> {
         match self.ask_coordinator(Question::Balance { is_dry_run }).await? {
             Answer::Text(description) => Ok(description),

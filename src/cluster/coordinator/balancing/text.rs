@@ -1,4 +1,4 @@
-//! Loads and plans for people.
+//! Formats loads and balancing plans for operators.
 
 use crate::cluster::coordinator::progress::describe_move;
 use crate::cluster::metadata::state::ClusterState;
@@ -11,12 +11,12 @@ use crate::shard::Claim;
 use crate::types::human::{self, table};
 use crate::types::{NodeId, ShardId, Slot};
 
-/// Ranges of slots that a decision names.
+/// The most slot ranges listed for one decision.
 const RANGES_MAX: usize = 4;
-/// The busiest slots that are shown.
+/// The number of busiest slots shown.
 const SLOTS_MAX: usize = 5;
 
-/// The figures of some slots.
+/// Totals over a set of slots.
 #[derive(Clone, Copy, Default)]
 struct Sums {
     slots: u64,
@@ -45,7 +45,6 @@ fn over_mean(plan: &Plan, node: NodeId, when: usize) -> f64 {
     plan.loads.get(&node).filter(|_| plan.mean > 0.0).map_or(1.0, |loads| loads[when] / plan.mean)
 }
 
-/// One line for a decision.
 pub(super) fn decision(state: &ClusterState, plan: &Plan, Decision { action, why, bytes }: &Decision) -> String {
     let what = match action {
         Action::Lead { shard, to } => format!("shard {}: {} becomes its leader", shard.0, state.address(*to)),
@@ -72,7 +71,7 @@ pub(super) fn decision(state: &ClusterState, plan: &Plan, Decision { action, why
     }
 }
 
-/// Tables of nodes, shards and the busiest slots; then hot keys, and the decisions.
+/// Formats tables of the nodes, shards and busiest slots, followed by the hot keys and the decisions.
 pub(super) fn describe(state: &ClusterState, evidence: &Evidence, plan: &Plan, policy: &Policy) -> String {
     let of_slot = |((slot, claim), (load, size)): ((Slot, Claim), (&SlotLoad, &SlotSize))| {
         (slot.0, claim.owner, Sums { slots: 1, keys: size.keys, bytes: size.bytes, load: *load })
@@ -144,7 +143,7 @@ pub(super) fn describe(state: &ClusterState, evidence: &Evidence, plan: &Plan, p
     lines.join("\n") + "\n"
 }
 
-/// The last line of a dry run: what the cluster will do by itself.
+/// Returns the last line of a dry run, which says what the cluster will do automatically.
 pub(super) fn outlook(evidence: &Evidence, plan: &Plan, policy: &Policy, mode: &str, obstacle: Option<&str>) -> String {
     let time = |ms: u64| human::duration(ms as f64 / 1e3);
     let outlook = match (obstacle, evidence.balancer.overloaded_ms()) {

@@ -1,15 +1,15 @@
-//! What a node without metadata does, given the answers of its peers. Pure.
+//! Decides what a node without metadata does, given its peers' responses. Pure.
 
 use crate::codec::{Decode, Encode};
 
-/// How far a node has come. Each stage but the first carries the cluster's ID.
+/// A node's progress towards cluster membership. Each stage but the first carries the cluster ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(super) enum Stage {
-    /// Its data directory has never been in a cluster.
+    /// The node's data directory has never been in a cluster.
     Empty,
-    /// It has taken the cluster's ID, and nothing else.
+    /// The node has stored the cluster ID, and nothing else.
     Invited(u128),
-    /// Its metadata group has voters, but no layout yet.
+    /// The node's metadata group has voters, but no layout yet.
     Voting(u128),
     /// The cluster exists, and may hold data.
     Member(u128),
@@ -31,15 +31,15 @@ pub(super) enum Decision {
     Create,
     /// The cluster exists, and these peers can admit this node.
     Join(Vec<usize>),
-    /// These peers have not answered, and may hold a cluster's data.
+    /// These peers have not responded, and may hold a cluster's data.
     AwaitAnswers(Vec<usize>),
-    /// This peer creates the cluster.
+    /// Wait for this peer to create the cluster.
     AwaitCreator(usize),
     /// These two peers are in different clusters.
     Conflict(usize, usize),
 }
 
-/// `stages` has `None` for a peer that has not answered. `own` is this node's position, if it is listed.
+/// `stages` holds `None` for a peer that has not responded. `own` is this node's position, if it is listed.
 pub(super) fn decide(stages: &[Option<Stage>], own: Option<usize>) -> Decision {
     let positions = |is_wanted: fn(Option<Stage>) -> bool| -> Vec<usize> {
         (0..stages.len()).filter(|at| is_wanted(stages[*at])).collect()
@@ -59,7 +59,7 @@ pub(super) fn decide(stages: &[Option<Stage>], own: Option<usize>) -> Decision {
     if !silent.is_empty() {
         return Decision::AwaitAnswers(silent);
     }
-    // Whoever has come furthest goes on, so that an interrupted creation gets neither a second ID nor other voters.
+    // The peer with the most progress continues, so that an interrupted creation keeps its cluster ID and voters.
     let voting = positions(|stage| matches!(stage, Some(Stage::Voting(_))));
     let creator = voting.first().copied().or(begun.map(|(at, _)| at)).unwrap_or(0);
     if own == Some(creator) { Decision::Create } else { Decision::AwaitCreator(creator) }

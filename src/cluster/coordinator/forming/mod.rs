@@ -1,15 +1,18 @@
-//! Nodes with `cluster-peers` create or join their cluster without an operator.
+//! Lets nodes with `cluster-peers` create or join their cluster without an operator.
 //!
-//! A node without metadata asks the listed peers how far they have come. If one is a member, that one adds the node, as
-//! `add-node` would. If all answer, have the same list, and none is a member, one of them does what `cluster create` would.
+//! A node without metadata asks the listed peers for their `Stage`. If one is a member, it adds the node, as `add-node`
+//! would. If all respond, all have the same list and none is a member, one of them creates the cluster, as `cluster
+//! create` would.
 //!
 //! # Invariants
-//! - A cluster is created only if *every* listed peer has said that it is not a member of one. A majority would not do: two
-//!   of three nodes that lost their disks would create an empty cluster beside the data of the third.
-//! - Nor is one created while a listed name may lead to several nodes, or an unlisted member looks for the creator.
-//! - An empty node at a member's address is not added. The coordinator replaces the member, if `replace-wiped-nodes` allows it.
-//! - Only nodes without metadata send these messages, and a build that does not know them counts as silent. So they need no
-//!   feature level.
+//! - A cluster is created only if *every* listed peer has said that it is not a member of one. A majority is not
+//!   enough: two of three nodes that lost their disks would create an empty cluster beside the third node's data.
+//! - No cluster is created while a listed name may resolve to several nodes, or while an unlisted member of an existing
+//!   cluster is trying to connect to the creator.
+//! - An empty node at a member's address is not added. The coordinator replaces the member, if `replace-wiped-nodes`
+//!   allows it.
+//! - These messages need no feature level: only nodes without metadata send them, and a build that lacks them counts as
+//!   silent.
 
 mod decision;
 mod peers;
@@ -35,11 +38,12 @@ use crate::runtime::{self, join_all};
 use crate::settings::Setting;
 use crate::types::text::one_line;
 
-/// Pause between two attempts.
+/// The delay between attempts.
 const ROUND: Duration = Duration::from_millis(250);
-/// With fewer peers than replicas there may be unlisted members. The creator listens for them for so many rounds.
+/// With fewer peers than replicas, there may be unlisted members. The creator waits this many rounds for one to
+/// connect.
 const LISTEN_ROUNDS: usize = 12;
-/// How long the call of such a member keeps it from creating a cluster.
+/// How long a connection attempt by such a member blocks the creation of a cluster.
 const MISSED_FOR: Duration = Duration::from_secs(30);
 /// The reason for waiting is logged at most this often.
 const LOG_PAUSE: Duration = Duration::from_secs(10);
@@ -96,7 +100,7 @@ enum Waiting {
     Node(#[from] NodeError),
 }
 
-/// Answers peers, and brings this node into its cluster. Does nothing without `cluster-peers`.
+/// Serves peers' requests, and starts the task that creates or joins the cluster. A no-op without `cluster-peers`.
 pub(in crate::cluster) fn start(node: &Arc<ClusterNode>) {
     if PeerList::of(node).len() == 0 {
         return;
@@ -125,8 +129,9 @@ pub(in crate::cluster) fn start(node: &Arc<ClusterNode>) {
 }
 
 impl ClusterNode {
-    /// With `cluster-peers`, why this node does not count towards its shards' majorities yet. Once it has caught up after its
-    /// start, only its removal is a reason: the failure of one shard must not make all nodes unready.
+    /// With `cluster-peers`, returns why this node does not yet count towards its shards' quorums. Once it has caught
+    /// up after starting, only its removal is reported, so that the failure of one shard does not make all nodes
+    /// unready.
     pub fn why_not_caught_up(&self) -> Option<String> {
         if self.is_removed() && !self.factory.settings.string(Setting::ClusterPeers).is_empty() {
             return Some("this node was removed from its cluster; empty its data directory to add it again".to_owned());
@@ -135,12 +140,12 @@ impl ClusterNode {
     }
 }
 
-/// An unguarded bus must not open a way around the clients' password.
+/// An unauthenticated bus must not offer a way around the clients' passwords.
 fn check_guarded(node: &ClusterNode) -> Result<(), Waiting> {
     if node.bus.is_guarded() || !has_users(node) { Ok(()) } else { Err(Waiting::Unguarded) }
 }
 
-/// Adds a node that asks for it from the IP address `source`.
+/// Adds a node that requests to join. `source` is the IP address that the request came from.
 async fn admit(node: &ClusterNode, newcomer: Introduction, source: &str) -> Result<(), Waiting> {
     check_guarded(node)?;
     let (state, record) = (node.current_state().await?, newcomer.record(source));
@@ -180,14 +185,15 @@ async fn form(node: Weak<ClusterNode>) {
     }
 }
 
-/// Asks the peers, and creates or joins the cluster if their answers allow it.
+/// Queries the peers, and creates or joins the cluster if their responses allow it.
 async fn take_step(node: &ClusterNode, round: usize) -> Result<(), Waiting> {
     check_guarded(node)?;
     let list = PeerList::of(node);
     let position = list.own_position(node).await;
-    // Before the others are asked: whoever has invited this node must not be seen as empty.
+    // Read this node's stage before querying the peers, so that a peer that has invited it is not seen as empty.
     let own = Standing::of(node, &list);
-    // A bus has few places for guests, so a node that cannot be the creator asks one peer in each round.
+    // A bus accepts only a few connections from non-members, so a node that cannot be the creator queries one peer per
+    // round.
     let may_create = position == Some(0) || (position.is_some() && own.stage != Stage::Empty);
     let in_turn = round.wrapping_add(node.number.0 as usize) % list.len();
     let asking = (0..list.len()).map(|at| {
@@ -211,7 +217,7 @@ async fn take_step(node: &ClusterNode, round: usize) -> Result<(), Waiting> {
             }
             create(node, &list, answers.into_iter().flatten().flatten().collect()).await
         }
-        // This node itself has become a member meanwhile.
+        // This node has become a member in the meantime.
         Decision::Join(_) if matches!(own.stage, Stage::Member(_)) => Ok(()),
         Decision::Join(members) => {
             let member = list.address(members[round % members.len()]);
@@ -232,13 +238,13 @@ async fn take_step(node: &ClusterNode, round: usize) -> Result<(), Waiting> {
     }
 }
 
-/// Fails if another node could take itself for the first of the list too, or a cluster exists outside of the list.
+/// Fails if another node could also consider itself first in the list, or if a cluster may exist outside the list.
 async fn check_only_creator(node: &ClusterNode, list: &PeerList, round: usize) -> Result<(), Waiting> {
     let (settings, first) = (&node.factory.settings, list.host(0));
     if list.first_leads_elsewhere(node).await {
         return Err(Waiting::SharedName(first.to_owned()));
     }
-    // A headless service may show each node only its own address at first.
+    // A Kubernetes headless service may at first resolve to only the querying node's own address.
     let is_announced = Introduction::of(node).host.is_some_and(|own| own.eq_ignore_ascii_case(first));
     let is_own_name = is_announced || first == "localhost" || first.parse::<std::net::IpAddr>().is_ok();
     if list.len() == 1 && !is_own_name && !settings.is_configured(Setting::ClusterInitialReplicas) {
@@ -251,7 +257,7 @@ async fn check_only_creator(node: &ClusterNode, list: &PeerList, round: usize) -
     if is_short && round < LISTEN_ROUNDS { Err(Waiting::Listening) } else { Ok(()) }
 }
 
-/// `peers` has the answer of each listed peer.
+/// Creates the cluster. `peers` holds the response of each listed peer, in list order.
 async fn create(node: &ClusterNode, list: &PeerList, peers: Vec<Standing>) -> Result<(), Waiting> {
     let digest = list.digest();
     if let Some(at) = peers.iter().position(|peer| peer.list_digest != digest) {
@@ -259,7 +265,7 @@ async fn create(node: &ClusterNode, list: &PeerList, peers: Vec<Standing>) -> Re
     }
     let count = |setting| node.factory.settings.unsigned(setting) as usize;
     let records = peers.into_iter().enumerate().map(|(at, mut peer)| {
-        // It has answered there, whatever maps that port to its own.
+        // Use the listed port: the peer responded there, even if that port is mapped to a different one.
         peer.node.bus_port = list.bus_port(at);
         peer.node.record(list.host(at))
     });
@@ -273,7 +279,7 @@ async fn create(node: &ClusterNode, list: &PeerList, peers: Vec<Standing>) -> Re
     Ok(())
 }
 
-/// Succeeds if the leader of each group with a replica here counts that replica as healthy.
+/// Succeeds if every group with a replica on this node has a leader, and that replica is healthy.
 async fn check_caught_up(node: &ClusterNode) -> Result<(), Waiting> {
     if node.log.is_disk_full() || node.shards.all().iter().any(|shard| shard.space.is_full()) {
         return Err(Waiting::DiskFull);

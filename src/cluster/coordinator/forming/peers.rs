@@ -1,4 +1,4 @@
-//! The list in `cluster-peers`, this node's place in it, and what peers tell each other.
+//! The `cluster-peers` list, this node's position in it, and the messages that peers exchange.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, UdpSocket};
@@ -42,19 +42,20 @@ impl PeerList {
         (0..self.len()).any(|at| self.address(at) == wanted)
     }
 
-    /// Whether it has a node's client port instead of its bus port.
+    /// Returns whether the list contains a node's client port instead of its bus port.
     pub(super) fn mistakes_port_of(&self, node: &Introduction) -> bool {
         let has = |wanted| self.0.iter().any(|(_, port)| *port == wanted);
         has(node.port) && !has(node.bus_port)
     }
 
-    /// Equal for equal lists. A guest's frame is too small for the list itself.
+    /// Returns a hash for comparing lists. The list itself could exceed the frame size allowed for non-members.
     pub(super) fn digest(&self) -> [u8; 32] {
         let addresses: Vec<String> = (0..self.len()).map(|at| self.address(at)).collect();
         Sha256::digest(addresses.join(" ")).into()
     }
 
-    /// The entry that this node announces, or else the first that resolves to its bus.
+    /// Returns the position of the address that this node announces, or else of the first entry that resolves to its
+    /// bus.
     pub(super) async fn own_position(&self, node: &ClusterNode) -> Option<usize> {
         let own = Introduction::of(node);
         let is_announced = |(host, port): &(String, u16)| {
@@ -72,7 +73,7 @@ impl PeerList {
         join_all(resolving).await.into_iter().position(|is_own| is_own)
     }
 
-    /// Whether the first entry has several addresses of one family, and not all of them are this node's.
+    /// Returns whether the first entry resolves to several addresses of one family, not all of which are this node's.
     pub(super) async fn first_leads_elsewhere(&self, node: &ClusterNode) -> bool {
         let found = tokio::net::lookup_host((self.host(0), self.bus_port(0))).await;
         let (v4, v6): (BTreeSet<IpAddr>, _) = found.into_iter().flatten().map(|it| it.ip()).partition(IpAddr::is_ipv4);
@@ -81,17 +82,17 @@ impl PeerList {
     }
 }
 
-/// Whether this node's bus listens at an address.
+/// Returns whether this node's bus listens on `ip`.
 fn is_local(node: &ClusterNode, ip: IpAddr) -> bool {
     let bound = node.bus.local_address().ip();
     if bound.is_unspecified() { UdpSocket::bind((ip, 0)).is_ok() } else { ip == bound }
 }
 
-/// A node as it describes itself.
+/// A node's description of itself.
 #[derive(Clone, Debug, Encode, Decode)]
 pub(super) struct Introduction {
     pub(super) name: String,
-    /// `None` if it announces no host.
+    /// `None` if the node announces no host.
     pub(super) host: Option<String>,
     port: u16,
     pub(super) bus_port: u16,
@@ -108,14 +109,14 @@ impl Introduction {
         }
     }
 
-    /// Its record in the metadata. `host` is used if it announces none.
+    /// Converts this to a metadata record. `host` is used if the node announces none.
     pub(super) fn record(self, host: &str) -> NodeRecord {
         let host = self.host.unwrap_or_else(|| host.to_owned());
         NodeRecord { name: self.name, host, port: self.port, bus_port: self.bus_port }
     }
 }
 
-/// A peer's answer to a node that has no metadata.
+/// A peer's response to a node that has no metadata.
 #[derive(Clone, Debug, Encode, Decode)]
 pub(super) struct Standing {
     pub(super) node: Introduction,
@@ -133,7 +134,8 @@ pub(super) fn stage(node: &ClusterNode) -> Stage {
     let cluster = node.bus.cluster();
     match node.metadata() {
         _ if cluster == 0 => Stage::Empty,
-        // A member has no state while it replays its log, and no metadata while it recovers it.
+        // Missing state does not rule out membership: a member has no state while it replays its log, and no metadata
+        // while it recovers it. Saved peers identify the first case.
         Some(metadata) if node.state().is_none() && node.peers.saved().is_empty() => {
             let has_voters = !metadata.group().status().voters.is_empty();
             if has_voters { Stage::Voting(cluster) } else { Stage::Invited(cluster) }

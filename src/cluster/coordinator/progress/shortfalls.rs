@@ -1,4 +1,4 @@
-//! Says what does not fit on which node, for the status, the progress of jobs and dry runs.
+//! Describes which moves and shards do not fit on which node, for the status, job progress and dry runs.
 
 use super::describe_move;
 use crate::cluster::capacity::forecast;
@@ -7,18 +7,19 @@ use crate::cluster::metadata::records::{Move, Reason};
 use crate::cluster::metadata::state::ClusterState;
 use crate::cluster::plan::{Purpose, View, room_for_new_shards, unmet_moves};
 
-/// The most moves that the status names as problems, and as notes.
+/// The most moves that the status lists as problems, and the most that it lists as notes.
 const SHOWN_MAX: usize = 4;
 
-/// A move that waits for room.
+/// A move that is waiting for space.
 pub(super) struct Shortfall {
     pub(super) planned: Move,
-    /// The move, the node that lacks room, and the remedy.
+    /// Describes the move, the node that lacks space, and the remedy.
     pub(super) text: String,
 }
 
 impl Shortfall {
-    /// The moves that are left out of `plan` for lack of room, and those in it that their sender has no room to copy.
+    /// Returns the moves omitted from `plan` for lack of space, and the moves in `plan` whose sender lacks the space to
+    /// send a copy.
     pub(super) fn all(state: &ClusterState, survey: &Survey, plan: &[Move]) -> Vec<Self> {
         let view = survey.view(state);
         let unmet =
@@ -38,7 +39,7 @@ impl Shortfall {
     }
 }
 
-/// The problems and the notes for the status. It is a problem if a shard lacks a replica until there is room.
+/// Returns the problems and the notes for the status. A shortfall is a problem if it leaves a shard short of a replica.
 pub(in crate::cluster) fn describe_shortfalls(
     state: &ClusterState,
     survey: &Survey,
@@ -54,7 +55,7 @@ pub(in crate::cluster) fn describe_shortfalls(
     (lines(problems), lines(notes))
 }
 
-/// Names a node that has no room for `count` new shards, if there is one.
+/// Describes a node that has no space for its share of `count` new shards, if there is one.
 pub(super) fn of_new_shards(state: &ClusterState, survey: &Survey, count: usize) -> Option<String> {
     let mut view = survey.view(state);
     view.shards.retain(|id, _| !state.sharding.going.contains(id));
@@ -70,7 +71,7 @@ pub(super) fn of_new_shards(state: &ClusterState, survey: &Survey, count: usize)
     ))
 }
 
-/// One line for each node that has no room for the slots that the ring wants there.
+/// Returns one line for each node that has no space for the slots that the ring assigns to its shards.
 pub(super) fn of_migrations(state: &ClusterState, view: &View) -> String {
     let lines = view.nodes.iter().filter_map(|(id, node)| {
         let (needed, spare) = (node.room.growth, node.room.spare(Purpose::Required));

@@ -1,6 +1,6 @@
-//! One round of the coordinator's decisions: moves end and begin, leaders are chosen, jobs end.
+//! One round of the coordinator's decisions: ends and starts moves, chooses leaders, and ends jobs.
 //!
-//! The scheduler changes a copy of the metadata and does nothing else. The coordinator commits the difference.
+//! The scheduler only changes a copy of the metadata. The coordinator commits the difference.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,7 @@ use crate::types::NodeId;
 #[cfg(test)]
 mod tests;
 
-/// Makes `state` what the metadata should be after this round.
+/// Updates `state` with this round's decisions.
 pub(super) fn schedule(state: &mut ClusterState, survey: &Survey) {
     end_moves(state, survey);
     abort_moves(state, survey);
@@ -27,7 +27,7 @@ pub(super) fn schedule(state: &mut ClusterState, survey: &Survey) {
     if !state.is_paused {
         begin_moves(state, survey, &view, &plan);
     }
-    // A repair is not done while a replica waits for room.
+    // A repair job stays open while one of its replicas is waiting for space.
     if state.running_jobs().any(|(_, job)| job.kind == JobKind::Repair) {
         let unmet = unmet_moves(&view, &plan).into_iter().map(|unmet| unmet.planned);
         plan.extend(unmet.filter(|planned| planned.reason <= Reason::Broken));
@@ -36,7 +36,7 @@ pub(super) fn schedule(state: &mut ClusterState, survey: &Survey) {
     end_jobs(state, survey, &plan);
 }
 
-/// Records the voters of the shards whose leaders have brought a move to its end.
+/// Ends the moves that shard leaders report as finished, and records the resulting voters.
 fn end_moves(state: &mut ClusterState, survey: &Survey) {
     for (id, (finished, voters)) in survey.reports.nodes.values().flat_map(|report| &report.finished) {
         let Some(shard) = state.shards.get_mut(id).filter(|_| state.moves.get(id) == Some(finished)) else { continue };
@@ -50,8 +50,8 @@ fn end_moves(state: &mut ClusterState, survey: &Survey) {
     }
 }
 
-/// Gives up moves whose target has failed, leaves or has run out of room, repairs of replicas that are healthy again, and
-/// moves that keep a repair of their shard waiting.
+/// Aborts moves whose target has failed, is leaving or is full, repairs of replicas that are healthy again, and moves
+/// that block a repair of their shard.
 fn abort_moves(state: &mut ClusterState, survey: &Survey) {
     let plan = std::cell::LazyCell::new(|| plan_moves(&survey.view(state)));
     let is_in_vain = |under_way: &Move| match under_way.to {
@@ -60,11 +60,12 @@ fn abort_moves(state: &mut ClusterState, survey: &Survey) {
             let broken_since = details.broken_since_ms.get(&under_way.shard);
             let is_broken = broken_since.is_some_and(|since_ms| survey.replaced_in_ms(*since_ms) == 0);
             let is_back = |from| survey.reports.is_healthy(under_way.shard, from) && !state.is_leaving(from);
-            // The last step of a repair is not worth stopping.
+            // Let a repair finish if the new replica is already healthy.
             let is_needless = under_way.reason <= Reason::Broken
                 && under_way.from.is_some_and(is_back)
                 && !survey.reports.is_healthy(under_way.shard, to);
-            // Deleting the copy lets the node accept writes again. Without the node's figures, the move would only be restarted.
+            // Deleting the copy lets the node accept writes again. If the node reports no figures, the planner would
+            // only restart the move, so keep it.
             let is_full = survey
                 .reports
                 .nodes
@@ -72,7 +73,7 @@ fn abort_moves(state: &mut ClusterState, survey: &Survey) {
                 .is_some_and(|it| it.health.memory.is_some() && (it.is_over_memory || it.is_disk_full));
             details.suspect_since_ms.is_some() || is_broken || state.is_leaving(to) || is_needless || is_full
         }
-        // The voters that are to stay may be no healthy majority before that.
+        // This removal may be stuck: the remaining voters may not form a healthy majority until the shard is repaired.
         None => plan.iter().any(|planned| planned.shard == under_way.shard && planned.reason <= Reason::Broken),
     };
     let in_vain: Vec<Move> = state.moves.values().map(|record| record.planned).filter(is_in_vain).collect();
@@ -82,11 +83,12 @@ fn abort_moves(state: &mut ClusterState, survey: &Survey) {
     }
 }
 
-/// Begins the first moves of the plan for which shard, sender and receiver are free.
+/// Starts the planned moves, in order, whose shard has no other move and whose sender and receiver are below their
+/// limits.
 fn begin_moves(state: &mut ClusterState, survey: &Survey, view: &View, plan: &[Move]) {
     let reports = &survey.reports;
     let (mut sending, mut receiving) = (VecMap::<NodeId, usize>::new(), VecMap::<NodeId, usize>::new());
-    // A move without a leader stands still, and must not hold up others.
+    // A move whose shard has no leader is stalled, and must not block others.
     for Move { shard, to, .. } in state.moves.values().map(|record| record.planned) {
         if let Some((leader, to)) = reports.leader(shard).zip(to) {
             *sending.entry(leader).or_default() += 1;
@@ -94,7 +96,7 @@ fn begin_moves(state: &mut ClusterState, survey: &Survey, view: &View, plan: &[M
         }
     }
     let only_on_request = survey.too_many_are_silent(state);
-    // The two moves of an exchange have to begin together.
+    // The two moves of an exchange must start together.
     let all_are_led = state.shards.keys().all(|shard| reports.led(*shard).is_some());
     for planned in plan {
         let is_free = state.founded.contains(&planned.shard) && !state.moves.contains_key(&planned.shard);
@@ -106,7 +108,7 @@ fn begin_moves(state: &mut ClusterState, survey: &Survey, view: &View, plan: &[M
             let (sent, received) = (sending.entry(leader).or_default(), receiving.entry(to).or_default());
             let can_send = forecast::sender(view, reports, planned)
                 .is_none_or(|(_, needed, spare)| needed.scaled(*sent as u64 + 1, 1).fits_in(spare));
-            // A new node reports its room only once it has learned the feature level.
+            // A new node reports its capacity only after it has learned the feature level.
             let is_known =
                 reports.nodes.get(&to).is_some_and(|it| it.health.memory.is_some() || state.level < Level::INTEGRITY);
             if !is_known || (*sent).max(*received) >= NODE_MOVES_MAX || !can_send {
@@ -119,7 +121,7 @@ fn begin_moves(state: &mut ClusterState, survey: &Survey, view: &View, plan: &[M
     }
 }
 
-/// Puts the replica that should lead first in the record of each shard.
+/// Sorts each shard's preferred leader first in its record.
 fn choose_leaders(state: &mut ClusterState, mut view: View) {
     for (id, shard) in &mut view.shards {
         let is_sound = |node: &NodeId| !state.details(*node).broken_since_ms.contains_key(id);
@@ -127,7 +129,7 @@ fn choose_leaders(state: &mut ClusterState, mut view: View) {
     }
     let unchanged = view.shards.iter().filter_map(|(id, shard)| Some((*id, *shard.replicas.first()?)));
     for (id, leader) in unchanged.chain(plan_leaders(&view)) {
-        // The first replica of a new shard founds its group.
+        // Do not reorder a new shard: its first replica bootstraps the group.
         if let Some(shard) = state.shards.get_mut(&id).filter(|_| state.founded.contains(&id)) {
             shard.replicas.cold_sort_by_key(|node| *node != leader);
         }

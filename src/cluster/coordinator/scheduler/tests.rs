@@ -1,4 +1,4 @@
-//! The detector, the scheduler and the orders over simulated nodes. A round is a second, and a move takes one.
+//! Tests the detector, scheduler and orders on simulated nodes. A round is one second, and a move takes one round.
 
 use super::*;
 use crate::cluster::coordinator::census::Census;
@@ -25,7 +25,7 @@ struct Cluster {
     detector: Detector,
     now_ms: i64,
     silent: BTreeSet<NodeId>,
-    /// Only the coordinator gets no answer from the silent nodes.
+    /// Whether the silent nodes are cut off only from the coordinator.
     others_reach_all: bool,
     closed: BTreeSet<(ShardId, NodeId)>,
     over_memory: BTreeSet<NodeId>,
@@ -274,7 +274,7 @@ fn a_repair_is_given_up_when_its_node_returns() {
     let mut cluster = Cluster::new(4);
     cluster.silent.insert(node(1));
     cluster.run(TIMEOUT_S + DELAY_S);
-    // The copies take their time.
+    // Keep the new replicas closed, to simulate slow copies.
     cluster.closed = cluster.state.moves.iter().filter_map(|(id, it)| Some((*id, it.planned.to?))).collect();
     assert!(!cluster.closed.is_empty());
     cluster.silent.clear();

@@ -1,4 +1,4 @@
-//! The facts of a status, and the judgements on them.
+//! Collects the data for a status, and derives conclusions from it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -30,15 +30,15 @@ use crate::types::{NodeId, ShardId, human};
 
 /// The timeout for reading current metadata. After it, the node shows its local copy.
 const METADATA_TIMEOUT: Duration = Duration::from_millis(300);
-/// The most migrations of which the notes say why they are held up.
+/// The most delayed migrations that the notes explain individually.
 const DELAYS_SHOWN_MAX: usize = 8;
 
 /// Why a machine must not be rebooted.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum StayReason {
-    /// A problem with this code.
+    /// The node reports a problem with this code.
     Problem(&'static str),
-    /// Without it, this group has no majority of healthy voters that one of them reaches.
+    /// Without the machine, no voter of this group could reach a majority of healthy voters.
     Majority(ShardId),
 }
 
@@ -47,35 +47,35 @@ pub(super) struct Facts {
     pub(super) survey: Survey,
     pub(super) routing: String,
     pub(super) keyspaces: keyspaces::Summary,
-    /// Nodes that keep the cluster from the newest feature level, and what they know.
+    /// The nodes that keep the cluster below the newest feature level, each with the highest level that it supports.
     pub(super) held_back_by: Vec<(NodeId, Option<Level>)>,
     pub(super) jobs: Vec<JobProgress>,
     /// `None` if no node has a `backup-url`.
     pub(super) backup: Option<BackupStatus>,
-    /// By shard, the number of its slots.
+    /// The number of slots of each shard.
     pub(super) slots: VecMap<ShardId, u16>,
-    /// By group, the metadata's too.
+    /// The voters of each group, including the metadata group.
     pub(super) voters: VecMap<ShardId, BTreeSet<NodeId>>,
     busy_keys: Vec<BusyKey>,
-    /// The migrations that are held up, in words.
+    /// Descriptions of the delayed migrations.
     delays: Vec<String>,
-    /// The moves that have not begun.
+    /// The planned moves that have not started.
     pub(super) plan: Vec<Move>,
-    /// The node that has gathered these facts.
+    /// The node that collected these facts.
     pub(super) asked: NodeId,
     pub(super) unowned: Option<Unowned>,
-    /// By node, another node that answers at its address.
+    /// Maps a node to a different node that responds at its address.
     pub(super) found_instead: VecMap<NodeId, NodeId>,
-    /// By node, why the handshake fails, unless another node runs at its address.
+    /// The handshake error for each node, unless a different node runs at its address.
     pub(super) handshake_errors: VecMap<NodeId, String>,
-    /// The nodes that answer probes, but have sent no report in time.
+    /// The nodes that respond to probes, but sent no report in time.
     pub(super) busy: BTreeSet<NodeId>,
-    /// Whether a node may take the place of a silent one without an operator.
+    /// Whether an empty node may replace a silent one without an operator.
     pub(super) replaces_wiped_nodes: bool,
 }
 
 impl Facts {
-    /// Asks all nodes; `None` at a node that is no member of a cluster.
+    /// Queries all nodes. Returns `None` if this node is not a cluster member.
     pub(super) async fn gather(node: &ClusterNode) -> Option<Self> {
         let _ = tokio::time::timeout(METADATA_TIMEOUT, node.current_state()).await;
         let state = node.state().filter(|_| !node.is_removed())?;
@@ -106,7 +106,7 @@ impl Facts {
             handshake_errors: state.nodes.keys().filter_map(handshake_error).collect(),
             routing: node.factory.settings.word(Setting::ClusterRouting).to_owned(),
             keyspaces,
-            // The answers have made sure that there are connections.
+            // The peers' levels are known by now, because collecting the reports opened connections.
             held_back_by: node.held_back_by(&state),
             jobs: JobProgress::all(&state, &survey, &plan, &delays),
             backup,
@@ -129,35 +129,34 @@ impl Facts {
         &self.survey.reports
     }
 
-    /// The nodes with a replica of a shard. The reports can show a voter that the metadata, which is older, does not.
+    /// Returns the nodes with a replica of a shard, including reported voters that the metadata does not list yet.
     pub(super) fn replicas(&self, shard: ShardId) -> Vec<NodeId> {
         let holders = self.state.holders(shard);
         let newer = self.voters[&shard].iter().filter(|it| !holders.contains(it) && self.state.nodes.contains_key(it));
         holders.iter().chain(newer).copied().collect()
     }
 
-    /// The voters by group, without the new shards: they have no data yet, and are not expected to have a leader.
+    /// Returns the voters of each group, except new shards, which have no data yet and need not have a leader.
     pub(super) fn groups_in_use(&self) -> impl Iterator<Item = (&ShardId, &BTreeSet<NodeId>)> {
         self.voters.iter().filter(|(group, _)| !self.state.sharding.coming.contains(group))
     }
 
-    /// The slots that the ring wants with another shard than their owner.
+    /// Returns the number of slots that the ring assigns to a shard other than their owner.
     pub(super) fn slots_to_migrate(&self) -> usize {
         self.state.owners.misplaced(&self.state.ring).len()
     }
 
-    /// The slots that have no owner, or whose shard has no leader.
+    /// Returns the number of slots that have no owner or whose shard has no leader.
     pub(super) fn unserved_slots(&self) -> usize {
         let leaderless = self.slots.iter().filter(|(shard, _)| self.reports().leader(**shard).is_none());
         leaderless.map(|(_, slots)| usize::from(*slots)).chain(self.unowned.as_ref().map(|it| it.slots)).sum()
     }
 
-    /// Whether the number of shards follows the nodes.
     pub(super) fn has_automatic_shards(&self) -> bool {
         self.state.sharding.count.is_automatic()
     }
 
-    /// Why a cluster that chooses its number of shards has several.
+    /// Explains an automatically chosen number of shards, if there is anything to explain.
     fn reason_for_shards(&self) -> Option<String> {
         let state = &self.state;
         let (shards, all_hold_all) = (state.staying_shards(), state.nodes.len() <= state.replication_factor);
@@ -180,7 +179,6 @@ impl Facts {
         })
     }
 
-    /// One word for a shard's place in the cluster.
     pub(super) fn shard_state(&self, shard: ShardId) -> &'static str {
         match &self.state.sharding {
             sharding if sharding.coming.contains(&shard) => "new",
@@ -197,7 +195,8 @@ impl Facts {
         self.state.running_job(Some(node), JobKind::is_drain).is_some()
     }
 
-    /// The nodes whose machines must not be rebooted, each with its weightiest reason. A drained node is about to go down, so it stands in for no other.
+    /// Returns the nodes whose machines must not be rebooted, each with its most serious reason. A drained node is
+    /// about to go down, so it does not count towards a majority.
     pub(super) fn must_stay(&self) -> VecMap<NodeId, StayReason> {
         let machine = |node: NodeId| self.state.nodes.get(&node).and_then(NodeRecord::machine).ok_or(node);
         let (links, mut needed) = (BrokenLinks::new(&self.state, self.reports()), VecMap::new());
@@ -227,7 +226,7 @@ impl Facts {
         self.reports().nodes.keys().filter_map(|node| Some((*node, *needed.get(&machine(*node))?))).collect()
     }
 
-    /// Whether the coordinator and the leaders have nothing left to do.
+    /// Returns whether the coordinator and the leaders have nothing left to do.
     pub(super) fn is_settled(&self) -> bool {
         let (state, voters) = (&self.state, &self.voters[&METADATA_GROUP]);
         self.plan.is_empty()
@@ -237,14 +236,14 @@ impl Facts {
             && plan_voters(&state.view(), voters).into_set() == *voters
     }
 
-    /// Entries that a replica has applied less than its leader's log has; `None` unless it is open and answers.
+    /// Returns how many entries of the leader's log a replica has yet to apply. `None` if the replica is closed or has
+    /// not reported.
     pub(super) fn lag(&self, shard: ShardId, node: NodeId) -> Option<u64> {
         let last = self.reports().leading_replica(shard).map_or(0, |leader| leader.last_log);
         let open = self.reports().replica(shard, node).filter(|replica| !replica.stopped);
         open.map(|replica| last.saturating_sub(replica.applied))
     }
 
-    /// One word for the state of a node.
     pub(super) fn node_state(&self, node: NodeId) -> &'static str {
         let details = self.state.details(node);
         let states = [
@@ -259,7 +258,7 @@ impl Facts {
         states.into_iter().find(|(holds, _)| *holds).map_or("up", |(_, word)| word)
     }
 
-    /// Things that an operator should know although they make no cluster unhealthy.
+    /// Returns conditions that an operator should know about, but that do not make the cluster unhealthy.
     pub(super) fn notes(&self) -> Vec<String> {
         let state = &self.state;
         let mut notes = Vec::new();
@@ -339,7 +338,7 @@ impl Facts {
                 Vec::from_iter(prefixes).join(" ")
             ));
         }
-        // Whoever may see the status may not have the right to see keys.
+        // Omit the key's name: a user who may see the status may lack permission to see keys.
         notes.extend(self.busy_keys.iter().filter(|key| key.is_hot).map(|key| {
             format!(
                 "a hot key in slot {} of shard {} has {:.0} % of all load; KEYSPACE HOT names it. Balancing \
@@ -377,7 +376,7 @@ impl Facts {
     }
 }
 
-/// A group in words.
+/// Returns a group's display name.
 pub(super) fn name(group: ShardId) -> String {
     if group == METADATA_GROUP { "the metadata group".to_owned() } else { format!("shard {}", group.0) }
 }

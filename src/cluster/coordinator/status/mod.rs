@@ -1,6 +1,8 @@
-//! `kvorum cluster status` and `kvorum cluster jobs`: first whether a machine may be rebooted, then what is not well and
-//! what is being done about it, then the tables. `sample` and `facts` gather, `problems` and `network` judge, `text` and `json`
-//! only show.
+//! `kvorum cluster status` and `kvorum cluster jobs`.
+//!
+//! The status first says whether a machine may be rebooted, then lists the problems and what is being done about them,
+//! then shows the tables. `sample` and `facts` collect the data, `problems` and `network` diagnose, and `text` and
+//! `json` only format.
 
 mod facts;
 mod json;
@@ -17,7 +19,7 @@ use crate::types::text::one_line;
 use facts::Facts;
 pub use problems::restoring;
 
-/// The state of the cluster, gathered from all nodes that answer.
+/// Returns the cluster status, collected from all nodes that respond.
 pub async fn status(node: &ClusterNode, as_json: bool) -> String {
     match Facts::gather(node).await {
         Some(facts) if as_json => format!("{}\n", json::status(&facts, node)),
@@ -26,7 +28,7 @@ pub async fn status(node: &ClusterNode, as_json: bool) -> String {
     }
 }
 
-/// The jobs that run, and the last that have ended.
+/// Lists the running and recently ended jobs.
 pub async fn jobs(node: &ClusterNode, as_json: bool) -> String {
     match Facts::gather(node).await {
         Some(facts) if as_json => {
@@ -37,12 +39,12 @@ pub async fn jobs(node: &ClusterNode, as_json: bool) -> String {
     }
 }
 
-/// The problems that the status would show.
+/// Returns the problems that the status would show.
 pub async fn problems(node: &ClusterNode) -> Problems {
     Facts::gather(node).await.map_or_else(|| problems_outside(node), |facts| problems::of(&facts))
 }
 
-/// The answer of a node that cannot speak for a cluster.
+/// Returns the status of a node that is not a cluster member or has no metadata.
 fn outside(node: &ClusterNode, as_json: bool) -> String {
     let problems = problems_outside(node);
     if as_json {

@@ -1,4 +1,4 @@
-//! What the nodes' probes say about the network and about who runs where, in words.
+//! Describes the broken links and identity conflicts that the nodes' probes report.
 
 use std::collections::BTreeSet;
 
@@ -7,10 +7,10 @@ use crate::cluster::node::reports::Reports;
 use crate::ordered::{IntoTree, VecMap};
 use crate::types::NodeId;
 
-/// The most broken links that get a line of their own.
+/// The most broken links that are listed individually.
 const LINKS_SHOWN_MAX: usize = 8;
 
-/// The pairs of running members of which the first cannot connect to the second.
+/// The `(from, to)` pairs of running members where `from` cannot connect to `to`.
 pub(super) struct BrokenLinks(BTreeSet<(NodeId, NodeId)>);
 
 impl BrokenLinks {
@@ -24,12 +24,13 @@ impl BrokenLinks {
         self.0.is_empty()
     }
 
-    /// Whether `to` runs, and `from` cannot connect to it.
+    /// Returns whether `to` is running and `from` cannot connect to it.
     pub(super) fn contains(&self, from: NodeId, to: NodeId) -> bool {
         self.0.contains(&(from, to))
     }
 
-    /// One line for each node that is cut off in one direction, and one for each other pair.
+    /// Returns one line for each node that is cut off from all others in one direction, and one for each remaining
+    /// pair.
     pub(super) fn describe(&self, state: &ClusterState, reports: &Reports) -> Vec<String> {
         let ends = self.0.iter().flat_map(|(from, to)| [*from, *to]);
         let running: BTreeSet<NodeId> = reports.nodes.keys().copied().chain(ends).into_set();
@@ -76,7 +77,8 @@ impl BrokenLinks {
     }
 }
 
-/// One line for each node that runs more than once, and for each that does not know all of its peers.
+/// Returns one line for each node that runs in more than one process, and for each node whose metadata lacks some of
+/// its peers.
 pub(super) fn describe_identities(state: &ClusterState, reports: &Reports) -> Vec<String> {
     let mut lines = Vec::new();
     let mut duplicates = VecMap::<NodeId, Vec<String>>::new();

@@ -1,4 +1,4 @@
-//! The problems of a cluster: one for each cause, with the next step.
+//! Diagnoses a cluster's problems. Reports one problem per cause, with the operator's next step.
 
 use std::collections::BTreeSet;
 
@@ -64,14 +64,14 @@ pub(super) fn of(facts: &Facts) -> Problems {
     all.into_iter().chain(facts.backup.iter().flat_map(|backup| backup.coded_problems())).collect()
 }
 
-/// The problem while a backup is restored.
+/// Returns the problem that is reported while a backup is being restored.
 pub fn restoring(source: &str) -> Problem {
     Code::Restoring.with(format_args!(
         "clients get LOADING while {source} is restored; if that was interrupted, repeat 'kvorum restore' or add --abort"
     ))
 }
 
-/// A group without a leader, or with several.
+/// Reports a group that has no leader, or several.
 fn leadership(facts: &Facts, links: &BrokenLinks, group: ShardId) -> Option<Problem> {
     let (voters, name) = (&facts.voters[&group], name(group));
     let is_followed = |leader: &NodeId| {
@@ -80,7 +80,7 @@ fn leadership(facts: &Facts, links: &BrokenLinks, group: ShardId) -> Option<Prob
     };
     match leaders_of(facts.reports(), group).as_slice() {
         [_] => None,
-        // A leader that is too busy for a report has a line of its own.
+        // A leader that is too busy to report is listed as a separate problem.
         [] if facts.busy.intersection(voters).any(is_followed) => None,
         [] if voters.iter().any(|voter| links.contains(facts.asked, *voter)) => {
             Some(Code::NoLeader.with(format_args!("{name} has no leader that this node can reach; repair the network")))
@@ -132,7 +132,7 @@ fn unowned_slots(facts: &Facts) -> Option<String> {
     Some(format!("{} slots are not served by any shard: {cause}", unowned.slots))
 }
 
-/// Slots that transactions across shards keep locked, and what those wait for.
+/// Describes the slots that stuck cross-shard transactions keep locked, and what the transactions are waiting for.
 fn stuck_locks(facts: &Facts, shard: ShardId, stuck: &StuckLocks) -> String {
     let named: Vec<String> = stuck.slots.iter().take(SLOTS_NAMED_MAX).map(|slot| slot.0.to_string()).collect();
     let slots = match stuck.slots.len().saturating_sub(SLOTS_NAMED_MAX) {
@@ -152,7 +152,7 @@ fn stuck_locks(facts: &Facts, shard: ShardId, stuck: &StuckLocks) -> String {
     format!("{} has slots that stuck transactions have locked for {age} ({slots}): {cause}", name(shard))
 }
 
-/// What a node reports about itself.
+/// Returns the problems in a node's own report.
 fn of_node(facts: &Facts, node: NodeId, report: &Report) -> Vec<Problem> {
     let (label, mut lines) = (facts.state.label(node), Vec::new());
     let refusing = report.health.replicas.iter().filter(|(_, replica)| replica.refusal.is_some());
@@ -187,7 +187,7 @@ fn of_node(facts: &Facts, node: NodeId, report: &Report) -> Vec<Problem> {
     lines
 }
 
-/// Why a node has sent no report, and what happens to its replicas.
+/// Describes why a node sent no report, and what will happen to its replicas.
 fn silence(facts: &Facts, links: &BrokenLinks, node: NodeId) -> Option<String> {
     let (state, label) = (&facts.state, facts.state.label(node));
     match facts.found_instead.get(&node) {
@@ -205,7 +205,7 @@ fn silence(facts: &Facts, links: &BrokenLinks, node: NodeId) -> Option<String> {
              or name each new address with 'kvorum cluster add-node'",
             state.address(*other)
         )),
-        // The broken link has a line of its own.
+        // The broken link is listed as a separate problem.
         _ if links.contains(facts.asked, node) => {
             let is_suspect = state.details(node).suspect_since_ms.is_some();
             is_suspect
@@ -215,8 +215,8 @@ fn silence(facts: &Facts, links: &BrokenLinks, node: NodeId) -> Option<String> {
     }
 }
 
-/// The next step when a removed node runs at the address of `member`. It rejoins by itself under the conditions of
-/// `restore::exchange::has_displaced_successor`.
+/// Returns the remedy for a removed node that runs at the address of `member`. The node rejoins automatically under the
+/// conditions in `restore::exchange::has_displaced_successor`.
 fn earlier_node_remedy(state: &ClusterState, member: NodeId, replaces_wiped_nodes: bool) -> &'static str {
     if replaces_wiped_nodes && state.level >= Level::INTEGRITY && !state.is_paused && !state.is_leaving(member) {
         "it will delete its outdated replicas and rejoin as a new node; if it does not, see its log"
@@ -225,7 +225,8 @@ fn earlier_node_remedy(state: &ClusterState, member: NodeId, replaces_wiped_node
     }
 }
 
-/// The groups with fewer voters than their record names, or than the cluster has nodes for.
+/// Describes the groups that have fewer voters than the metadata lists, or than the replication factor and node count
+/// allow.
 fn missing_voters(facts: &Facts) -> Vec<String> {
     let state = &facts.state;
     let possible = state.replication_factor.min(state.nodes.keys().filter(|node| !state.is_leaving(**node)).count());
@@ -262,12 +263,12 @@ fn missing_voters(facts: &Facts) -> Vec<String> {
     lines.collect()
 }
 
-/// The replicas on answering nodes that are not healthy, unless a full or stalled disk explains it.
+/// Describes the unhealthy replicas on responding nodes, except those explained by a full or stalled disk.
 fn unhealthy_replicas(facts: &Facts) -> Vec<String> {
     let (state, reports) = (&facts.state, facts.reports());
     let (mut lines, mut behind) = (Vec::new(), VecMap::<NodeId, usize>::new());
     for (group, voters) in facts.groups_in_use() {
-        // Every node takes its users and routes from the metadata, unless it is still joining.
+        // All nodes need the metadata for users and routes, so check its learners too, unless they are still joining.
         let has_joined = |node: &NodeId| reports.replica(*group, *node).is_some_and(|replica| replica.applied > 0);
         let learners = state.nodes.keys().copied().filter(|node| *group == METADATA_GROUP && has_joined(node));
         let needed: BTreeSet<NodeId> = voters.iter().copied().chain(learners).into_set();
@@ -296,7 +297,7 @@ fn unhealthy_replicas(facts: &Facts) -> Vec<String> {
     lines
 }
 
-/// The cluster's answer to a silent node.
+/// Describes what the cluster or the operator will do about a silent node.
 fn remedy(facts: &Facts, node: NodeId) -> String {
     let (state, survey) = (&facts.state, &facts.survey);
     if state.is_leaving(node) {
@@ -309,7 +310,7 @@ fn remedy(facts: &Facts, node: NodeId) -> String {
     rebuilding(facts, node, state.details(node).suspect_since_ms.unwrap_or(survey.now_ms + survey.node_timeout_ms))
 }
 
-/// The time at which the failed replicas of a node are built elsewhere, or the reason why they are not.
+/// Describes when a node's failed replicas will be rebuilt elsewhere, or why they will not.
 fn rebuilding(facts: &Facts, node: NodeId, since_ms: i64) -> String {
     let state = &facts.state;
     let is_planned =
@@ -328,7 +329,6 @@ fn rebuilding(facts: &Facts, node: NodeId, since_ms: i64) -> String {
     .to_owned()
 }
 
-/// Some groups in words.
 fn names(groups: &[ShardId]) -> String {
     let named: Vec<String> = groups.iter().take(GROUPS_NAMED_MAX).map(|group| name(*group)).collect();
     match groups.len().saturating_sub(GROUPS_NAMED_MAX) {

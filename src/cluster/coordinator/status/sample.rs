@@ -1,5 +1,7 @@
-//! The reports for a status. Nodes answer at slightly different moments, and a hand-over of leadership or slots looks like a
-//! fault while it lasts. So they are asked again for a short time while something looks wrong.
+//! Collects the reports for a status.
+//!
+//! Nodes respond at slightly different moments, and a transfer of leadership or slots looks like a fault while it
+//! lasts. So if something looks wrong, the nodes are polled again for a short time.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,18 +15,18 @@ use crate::cluster::node::reports::Reports;
 use crate::shard::slots::MigrationId;
 use crate::types::{NodeId, SLOT_COUNT, ShardId};
 
-/// How long the nodes are asked again.
+/// How long to keep polling.
 const HAND_OVER_MAX: Duration = Duration::from_millis(400);
-/// The pause before they are.
+/// The delay between polls.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
-/// How long a node that is busy or distant gets for its report. The HTTP port waits three seconds for a status.
+/// The timeout for a busy or distant node's report. The HTTP port waits three seconds for a status.
 const REPORT_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Slots that no shard owns, although all shards have a leader.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Unowned {
     pub(super) slots: usize,
-    /// The hand-overs that are open: source, target and migration. Without any, the slots were lost.
+    /// The open hand-overs, as source, target and migration. If there are none, the slots have been lost.
     pub(super) hand_overs: BTreeSet<(ShardId, ShardId, MigrationId)>,
 }
 
@@ -44,7 +46,8 @@ impl Unowned {
         (unowned.slots > 0).then_some(unowned)
     }
 
-    /// What is left of this in a later sample.
+    /// Returns `later` if the same cause persists in it: one of the same hand-overs is still open, or neither sample
+    /// has any.
     fn and(self, mut later: Self) -> Option<Self> {
         let were_lost = self.hand_overs.is_empty() && later.hand_overs.is_empty();
         later.hand_overs.retain(|hand_over| self.hand_overs.contains(hand_over));
@@ -52,13 +55,13 @@ impl Unowned {
     }
 }
 
-/// The nodes that lead a group and hold a lease for it.
+/// Returns the nodes that lead a group and hold its lease.
 pub(super) fn leaders_of(reports: &Reports, group: ShardId) -> Vec<NodeId> {
     let leads = |node: &NodeId| reports.replica(group, *node).is_some_and(|replica| replica.leads);
     reports.nodes.keys().copied().filter(leads).collect()
 }
 
-/// The last reports, and the slots that had no owner in all of them.
+/// Returns the latest reports, and the unowned slots if every sample had some for the same cause.
 pub(super) async fn gather(node: &ClusterNode, state: &ClusterState) -> (Reports, Option<Unowned>) {
     let mut reports = Reports::gather_within(node, state, REPORT_WAIT_MAX).await;
     let mut unowned = Unowned::of(state, &reports);
@@ -71,7 +74,7 @@ pub(super) async fn gather(node: &ClusterNode, state: &ClusterState) -> (Reports
     (reports, unowned)
 }
 
-/// Whether something looks wrong with the leaders or the links that a later sample may not show.
+/// Returns whether the leaders or links show an anomaly that may be gone in a later sample.
 fn may_be_in_transition(state: &ClusterState, reports: &Reports) -> bool {
     let shards = state.shards.keys().copied().filter(|shard| !state.sharding.coming.contains(shard));
     let groups: Vec<ShardId> = shards.chain([METADATA_GROUP]).collect();
@@ -79,7 +82,7 @@ fn may_be_in_transition(state: &ClusterState, reports: &Reports) -> bool {
         Some(led) if *group == METADATA_GROUP => led.unheard.is_empty(),
         led => led.is_some_and(|led| led.unheard.is_disjoint(&led.voters)),
     };
-    // A silent node makes each sample take a second, and explains a missing leader or follower.
+    // A silent node makes each sample take a second, and already explains a missing leader or follower.
     let all_answer = reports.nodes.len() == state.nodes.len();
     groups.iter().any(|group| leaders_of(reports, *group).len() > 1)
         || (all_answer && !(groups.iter().all(is_led) && BrokenLinks::new(state, reports).is_empty()))

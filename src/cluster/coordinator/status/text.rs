@@ -1,4 +1,4 @@
-//! The status for people.
+//! Formats the status as text.
 
 use super::facts::{Facts, StayReason, name};
 use super::problems;
@@ -11,7 +11,7 @@ use crate::types::human::{self, table};
 use crate::types::text::one_line;
 use crate::types::{NodeId, SLOT_COUNT, ShardId};
 
-/// Nodes that the first line names, at most.
+/// The most nodes that the first line names.
 const NAMED_MAX: usize = 4;
 const PAUSED: &str = "paused: no moves start and nothing is repaired until you run 'kvorum cluster resume'";
 

@@ -1,6 +1,7 @@
-//! Removes several shards at once, and leaves the others as even as their slots can make them.
+//! Removes several shards at once, and uses their slots to even out the remaining shards.
 //!
-//! Giving slots to neighbours only would not do: in a ring with few tokens, as a new cluster has, one neighbour would get all.
+//! Giving the slots to neighbouring shards would not work: in a ring with few tokens, such as a new cluster's, one
+//! neighbour would get them all.
 
 use std::collections::BTreeSet;
 
@@ -17,12 +18,12 @@ impl Ring {
             return;
         }
         let (slots, total_weight) = (slots_of(&self.members, &self.tokens), total_weight(&members));
-        // Shares are rounded up, so there is a taker for every slot.
+        // Shares are rounded up, so every slot finds a new owner.
         let takers = members.iter().flat_map(|(&shard, member)| {
             let share = (u64::from(SLOT_COUNT) * u64::from(member.weight)).div_ceil(total_weight);
             (slots[&shard]..share).map(move |_| shard)
         });
-        // Shard by shard, so that each has few takers: every pair of shards costs a migration.
+        // Sort by old owner, so that each gives to few shards. Every pair of source and target costs a migration.
         let mut given: Vec<usize> = (0..self.owners.len()).filter(|&slot| going.contains(&self.owners[slot])).collect();
         given.cold_sort_by_key(|&slot| self.owners[slot]);
         let mut owners = self.owners.to_vec();

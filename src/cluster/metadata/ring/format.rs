@@ -1,12 +1,12 @@
-//! The ring as bytes, for the metadata group.
+//! The ring's encoding in the metadata.
 //!
 //! ```text
 //! ring  = version u8 | number of shards u16 | shard* | number of tokens u16 | token*
 //! shard = id u32 | weight u32 | virtual nodes u16          ascending by id
-//! token = slot u16 | position of its shard above u16       ascending by slot
+//! token = slot u16 | index of its shard in the list u16    ascending by slot
 //! ```
 //!
-//! Numbers are little-endian. A ring of 64 shards with 64 virtual nodes is about 17 KB.
+//! Numbers are little-endian. A ring of 64 shards with 64 virtual nodes takes about 17 KB.
 
 use super::{Member, Members, Ring, RingError, Token};
 use crate::types::{SLOT_COUNT, ShardId};
@@ -14,7 +14,6 @@ use crate::types::{SLOT_COUNT, ShardId};
 const VERSION: u8 = 1;
 
 impl Ring {
-    /// The ring as bytes.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(5 + 10 * self.members.len() + 4 * self.tokens.len());
         bytes.push(VERSION);
@@ -34,10 +33,7 @@ impl Ring {
         bytes
     }
 
-    /// The ring that [`Ring::encode`] gave these bytes for.
-    ///
-    /// # Errors
-    /// When the bytes are no ring of this version, to the last byte.
+    /// Decodes the output of [`Ring::encode`]. Rejects other versions, invalid rings and trailing bytes.
     pub fn decode(bytes: &[u8]) -> Result<Self, RingError> {
         let mut input = Input(bytes);
         if input.take::<1>()? != [VERSION] {
@@ -80,12 +76,12 @@ impl Ring {
     }
 }
 
-/// Shards and tokens are at most as many as slots.
+/// Cannot overflow, because there are at most as many shards and tokens as slots.
 fn count(number: usize) -> u16 {
     super::narrow(number as u64)
 }
 
-/// What is left to read.
+/// The unread input.
 struct Input<'a>(&'a [u8]);
 
 impl Input<'_> {

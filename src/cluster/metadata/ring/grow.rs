@@ -1,7 +1,8 @@
 //! Adds several shards at once, with few migrations.
 //!
-//! Each pair of a donor and a new shard costs a migration, however few slots it has. So the donors' slots are lined up donor by donor,
-//! and each new shard takes one stretch of that line: there are fewer pairs than donors and new shards together.
+//! Each pair of a donor and a new shard costs a migration, however few slots it moves. So the donated slots are lined
+//! up donor by donor, and each new shard takes one contiguous stretch. This gives fewer pairs than donors plus new
+//! shards.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
@@ -11,10 +12,11 @@ use crate::ordered::ColdSort;
 use crate::types::ShardId;
 
 impl Ring {
-    /// Adds shards of one weight. They take slots from the shards that own most for their weight, and no other slot moves.
+    /// Adds shards of equal weight. They take slots from the shards that own the most for their weight, and no other
+    /// slot moves.
     ///
     /// # Errors
-    /// When one is a member already, they have no weight, or there is no slot for each.
+    /// Fails if a shard is already a member, `weight` is 0, or there are too few slots to give each shard one.
     pub fn grow(&mut self, coming: &BTreeSet<ShardId>, weight: u32) -> Result<(), RingError> {
         if let Some(&shard) = coming.iter().find(|shard| self.members.contains_key(shard)) {
             return Err(RingError::AlreadyMember(shard));
@@ -63,8 +65,8 @@ impl Ring {
         }));
     }
 
-    /// How many slots each member keeps beside `count` new shards. The most loaded gives one slot after the other, as long as that
-    /// leaves it no less loaded than the taker.
+    /// Returns how many slots each member keeps when `count` shards are added. The most loaded member donates one slot
+    /// at a time, as long as that leaves it at least as loaded as the receiver.
     fn kept_beside(&self, count: u64, weight: u32) -> Slots {
         let load = |slots: u64, weight: u32| (slots << u32::BITS) / u64::from(weight);
         let mut kept = slots_of(&self.members, &self.tokens);
@@ -72,7 +74,7 @@ impl Ring {
         let mut donors: BinaryHeap<_> = kept.iter().map(|(&shard, &slots)| after_giving(shard, slots)).collect();
         for given in 0u64.. {
             let Some((left, Reverse(donor))) = donors.pop() else { break };
-            // Every shard keeps a slot, and gets one whatever its weight.
+            // Every member keeps at least one slot, and every new shard gets one whatever its weight.
             if left == 0 || (given >= count && left < load(given / count + 1, weight)) {
                 break;
             }
@@ -98,7 +100,7 @@ mod tests {
         moves(old, new).iter().map(|it| (it.from, it.to)).collect::<BTreeSet<_>>().len()
     }
 
-    /// A ring in which neighbouring slots have different owners.
+    /// Returns a ring in which adjacent slots have different owners.
     fn scattered(count: u32) -> Ring {
         Ring::new().with_owners((0..u32::from(SLOT_COUNT)).map(|slot| ShardId(slot % count + 1)))
     }

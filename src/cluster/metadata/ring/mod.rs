@@ -1,26 +1,22 @@
-//! The ring: which shard owns which slot.
+//! The ring, which says which shard should own each slot. It moves no data and does not track migrations.
 //!
-//! The 16384 slots are the circle. Every shard has virtual nodes, each at a *token*, which is a slot
-//! number; a token owns the slots from itself up to the next token, its *arc*. There is always a token
-//! at slot 0, so that no arc goes round the end, and the ranges that `CLUSTER SLOTS` lists are at most as many
-//! as the tokens.
+//! The 16384 slots form a circle. Every shard has virtual nodes, each at a *token*, which is a slot number. A token
+//! owns its *arc*: the slots from itself up to the next token. There is always a token at slot 0, so no arc wraps
+//! around, and `CLUSTER SLOTS` lists at most one range per token.
 //!
-//! Tokens are chosen once, when their shard is added, with a view of the ring as it is (module `grow`; below
-//! feature level 5, module `place`), and are kept from then on. A ring is therefore a function of the additions, removals
-//! and assignments that made it, not of the set of its shards, and all nodes must take it from the
-//! metadata (module `format`) rather than compute it.
+//! Tokens are chosen once, when their shard is added, based on the ring at that time (module `grow`; below feature
+//! level 5, module `place`). A ring therefore depends on its history of additions, removals and assignments, not only
+//! on its set of shards. Nodes must read it from the metadata (module `format`) and never recompute it.
 //!
-//! What holds, and `tests.rs` checks:
+//! Invariants, checked by `tests.rs`:
 //!
-//! - Every slot of a ring with shards has exactly one owner, and every shard owns at least one slot.
-//! - Adding a shard moves slots to it and between no others.
-//! - Removing a shard moves its slots and no others (module `dissolve`).
-//! - With equal weights and 64 virtual nodes, up to 64 shards, no shard owns more than 1.05 times the mean.
+//! - If the ring has shards, every slot has exactly one owner, and every shard owns at least one slot.
+//! - Adding a shard moves slots only to that shard.
+//! - Removing a shard moves only that shard's slots (module `dissolve`).
+//! - With equal weights, 64 virtual nodes and up to 64 shards, no shard owns more than 1.05 times the mean.
 //!
-//! The weight of a shard says how large a share it should have beside the others: twice the weight, twice
-//! the slots. Its virtual nodes say in how many pieces it takes them, and so from how many shards.
-//!
-//! A ring says which shard should own a slot. It moves no data and does not track migrations.
+//! A shard's weight sets its relative share: twice the weight, twice the slots. Its number of virtual nodes sets how
+//! many ranges it takes, and so from how many shards.
 
 mod dissolve;
 mod format;
@@ -34,92 +30,76 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::ordered::IntoTree;
 use crate::types::{SLOT_COUNT, ShardId, Slot, SlotSet};
 
-/// Virtual nodes of an added shard of average weight, unless the operator says otherwise.
+/// The default number of virtual nodes for an added shard of average weight.
 ///
-/// With fewer, a new shard cannot take a little from each of many; with more, `CLUSTER SLOTS` grows.
+/// With fewer, a new shard cannot take a little from each of many shards. With more, the reply to `CLUSTER SLOTS`
+/// grows.
 pub const DEFAULT_VIRTUAL_NODES: u16 = 64;
 
-/// Weight of a shard, unless the operator says otherwise. It leaves room for smaller ones.
+/// The default weight of a shard. It is large enough to allow smaller weights.
 pub const DEFAULT_WEIGHT: u32 = 100;
 
-/// Why a ring refuses a change, or cannot be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RingError {
-    /// The shard to add is there already.
     #[error("shard {} is already in the ring", .0.0)]
     AlreadyMember(ShardId),
-    /// The shard is not there.
     #[error("shard {} is not in the ring", .0.0)]
     NotMember(ShardId),
-    /// A shard without weight would own nothing.
     #[error("the weight of a shard must be at least 1")]
     NoWeight,
-    /// A shard without tokens would own nothing.
     #[error("a shard must have at least 1 virtual node")]
     NoVirtualNodes,
-    /// Every shard owns a single slot.
     #[error("every shard owns only one slot, so none is left for a new shard")]
     Full,
-    /// The change would take the last slot from a shard.
     #[error("shard {} would have no slot left", .0.0)]
     LastSlot(ShardId),
-    /// The bytes are not a ring.
     #[error("damaged ring: {0}")]
     Damaged(&'static str),
 }
 
-/// Consecutive slots of one owner, both ends included, as `CLUSTER SLOTS` lists them.
+/// An inclusive range of slots with one owner, as `CLUSTER SLOTS` lists them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SlotRange {
-    /// The first slot.
     pub start: Slot,
-    /// The last slot.
     pub end: Slot,
-    /// Who owns them.
     pub shard: ShardId,
 }
 
-/// Consecutive slots that change their owner in the same way, both ends included.
+/// An inclusive range of slots that have the same old and new owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SlotMove {
-    /// The first slot.
     pub start: Slot,
-    /// The last slot.
     pub end: Slot,
-    /// Who owned them; nobody when the old ring was empty.
+    /// `None` if the old ring was empty.
     pub from: Option<ShardId>,
-    /// Who is to own them; nobody when the new ring is empty.
+    /// `None` if the new ring is empty.
     pub to: Option<ShardId>,
 }
 
 impl SlotMove {
-    /// Number of slots.
     pub fn slots(&self) -> u16 {
         self.end.0 - self.start.0 + 1
     }
 }
 
-/// What a shard owns beside what it should.
+/// A shard's actual and ideal share of the ring.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Share {
-    /// The shard.
     pub shard: ShardId,
-    /// Number of slots that it owns.
+    /// The number of slots that the shard owns.
     pub slots: u16,
-    /// Number of its tokens.
     pub tokens: u16,
-    /// Number of slots that its weight asks for.
+    /// The number of slots that its weight entitles it to.
     pub target: f64,
 }
 
 impl Share {
-    /// What it owns as a multiple of what it should: 1 is exact, 1.05 is 5 % too much.
+    /// Returns the ratio of owned to ideal slots: 1 is exact, 1.05 is 5% too many.
     pub fn load(&self) -> f64 {
         f64::from(self.slots) / self.target
     }
 }
 
-/// A shard as the ring knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Member {
     weight: u32,
@@ -135,7 +115,7 @@ struct Token {
 
 type Members = BTreeMap<ShardId, Member>;
 
-/// Slots of a shard while a change is computed; wide enough for products with weights.
+/// The number of slots per shard, as `u64` so that products with weights cannot overflow.
 type Slots = BTreeMap<ShardId, u64>;
 
 /// The assignment of slots to shards.
@@ -149,15 +129,11 @@ pub struct Ring {
 }
 
 impl Ring {
-    /// A ring without shards.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// A ring of shards of equal weight, added in this order.
-    ///
-    /// # Errors
-    /// As [`Ring::add`].
+    /// Creates a ring by adding shards of equal weight in the given order. Fails like [`Ring::add`].
     pub fn with_shards(shards: impl IntoIterator<Item = ShardId>, virtual_nodes: u16) -> Result<Self, RingError> {
         let mut ring = Self::new();
         for shard in shards {
@@ -166,10 +142,11 @@ impl Ring {
         Ok(ring)
     }
 
-    /// The ring of a new cluster: shards of equal weight with one virtual node each, whose shares differ by a slot at most.
+    /// Creates the ring of a new cluster: shards of equal weight with one virtual node each, whose shares differ by at
+    /// most one slot.
     ///
     /// # Panics
-    /// When there are more shards than slots.
+    /// If there are more shards than slots.
     pub fn even(shards: &BTreeSet<ShardId>) -> Self {
         let members = shards.iter().map(|shard| (*shard, Member { weight: DEFAULT_WEIGHT, virtual_nodes: 1 }));
         let token =
@@ -177,10 +154,11 @@ impl Ring {
         Self::from_parts(members.into_map(), (0u64..).zip(shards).map(token).collect())
     }
 
-    /// The ring of a standalone server: [`Ring::even`], with the borders rounded up as its router has them.
+    /// Creates the ring of a standalone server: like [`Ring::even`], but with boundaries rounded up to match its
+    /// router.
     ///
     /// # Panics
-    /// When there are more shards than slots.
+    /// If there are more shards than slots.
     pub fn of_standalone(shards: &BTreeSet<ShardId>) -> Self {
         let Self { members, mut tokens, .. } = Self::even(shards);
         for (index, token) in (0u64..).zip(&mut tokens) {
@@ -189,13 +167,10 @@ impl Ring {
         Self::from_parts(members, tokens)
     }
 
-    /// Adds a shard, which takes slots from the most loaded.
+    /// Adds a shard, which takes slots from the most loaded shards.
     ///
-    /// It gets `virtual_nodes` tokens. It gets more where its weight is above the mean, in that
-    /// proportion, because no arc would be long enough otherwise, and fewer where its share is fewer slots.
-    ///
-    /// # Errors
-    /// When it is a member already, has no weight or no virtual nodes, or no slot can be spared.
+    /// The shard normally gets `virtual_nodes` tokens. If its weight is above the mean it gets proportionally more,
+    /// because no arc would be long enough otherwise. It gets fewer if its share has fewer slots than that.
     pub fn add(&mut self, shard: ShardId, weight: u32, virtual_nodes: u16) -> Result<(), RingError> {
         if self.members.contains_key(&shard) {
             return Err(RingError::AlreadyMember(shard));
@@ -213,10 +188,11 @@ impl Ring {
         Ok(())
     }
 
-    /// Gives slots to a shard: each of their ranges becomes a virtual node of it. Neighbouring arcs of one shard become one.
+    /// Assigns slots to a shard. Each of their ranges becomes a virtual node, and adjacent arcs of the same shard are
+    /// merged.
     ///
     /// # Errors
-    /// When it is not a member, or another shard would have no slot left.
+    /// Fails if the shard is not a member, or another shard would have no slot left.
     pub fn assign(&mut self, slots: &SlotSet, shard: ShardId) -> Result<(), RingError> {
         if !self.members.contains_key(&shard) {
             return Err(RingError::NotMember(shard));
@@ -231,7 +207,7 @@ impl Ring {
         Ok(())
     }
 
-    /// The ring in which the slots have these owners, in ascending order. Only those are its members.
+    /// Returns a ring with the given owners, listed in slot order. Shards that own no slot are dropped.
     pub fn with_owners(&self, owners: impl Iterator<Item = ShardId>) -> Self {
         let mut tokens: Vec<Token> = owners.zip(0..SLOT_COUNT).map(|(shard, slot)| Token { slot, shard }).collect();
         tokens.dedup_by_key(|token| token.shard);
@@ -240,32 +216,30 @@ impl Ring {
         Self::from_parts(tokens.iter().map(member).into_map(), tokens)
     }
 
-    /// The slots of a shard.
     pub fn slots_of(&self, shard: ShardId) -> SlotSet {
         arcs(&self.tokens).filter(|arc| arc.shard == shard).flat_map(|arc| arc.start..arc.end).map(Slot).collect()
     }
 
-    /// The owner of a slot; none when there are no shards.
+    /// Returns the owner of a slot, or `None` if the ring is empty.
     pub fn owner(&self, slot: Slot) -> Option<ShardId> {
         self.owners.get(usize::from(slot.0)).copied()
     }
 
-    /// The shards, in ascending order.
+    /// Returns the shards in ascending order.
     pub fn shards(&self) -> impl Iterator<Item = ShardId> + '_ {
         self.members.keys().copied()
     }
 
-    /// The weight of a shard, if it is a member.
     pub fn weight(&self, shard: ShardId) -> Option<u32> {
         self.members.get(&shard).map(|member| member.weight)
     }
 
-    /// Number of tokens of all shards; [`Ring::ranges`] are never more.
+    /// Returns the total number of tokens, an upper bound on the number of [`Ring::ranges`].
     pub fn token_count(&self) -> usize {
         self.tokens.len()
     }
 
-    /// The slots in ascending order, with neighbouring arcs of one shard as one range.
+    /// Returns the slot ranges in ascending order, merging adjacent arcs of the same shard.
     pub fn ranges(&self) -> Vec<SlotRange> {
         let mut ranges: Vec<SlotRange> = Vec::with_capacity(self.tokens.len());
         for arc in arcs(&self.tokens) {
@@ -277,7 +251,7 @@ impl Ring {
         ranges
     }
 
-    /// What every shard owns, in ascending order of shards.
+    /// Returns each shard's share, in shard order.
     pub fn shares(&self) -> Vec<Share> {
         let slots = slots_of(&self.members, &self.tokens);
         let total_weight = total_weight(&self.members);
@@ -290,7 +264,7 @@ impl Ring {
         self.members.iter().map(share).collect()
     }
 
-    /// The largest [`Share::load`]; 1 when there are no shards.
+    /// Returns the largest [`Share::load`], or 1 if the ring is empty.
     pub fn max_load(&self) -> f64 {
         self.shares().iter().map(Share::load).reduce(f64::max).unwrap_or(1.0)
     }
@@ -305,7 +279,7 @@ impl Ring {
     }
 }
 
-/// What changes its owner between two rings, in ascending order of slots.
+/// Returns the slot ranges whose owner differs between two rings, in ascending order.
 pub fn moves(old: &Ring, new: &Ring) -> Vec<SlotMove> {
     let mut moves: Vec<SlotMove> = Vec::new();
     for slot in (0..SLOT_COUNT).map(Slot) {
@@ -321,10 +295,10 @@ pub fn moves(old: &Ring, new: &Ring) -> Vec<SlotMove> {
     moves
 }
 
-/// The slots that one token owns: `start` is the token, `end` the next one, or the end of the circle.
+/// The slots that one token owns, from `start` up to but excluding `end`.
 #[derive(Clone, Copy, Debug)]
 struct Arc {
-    /// Position of the token in the list.
+    /// The token's index in the token list.
     index: usize,
     start: u16,
     end: u16,
@@ -343,7 +317,7 @@ fn arcs(tokens: &[Token]) -> impl Iterator<Item = Arc> + '_ {
     with_ends.map(|(index, (token, end))| Arc { index, start: token.slot, end, shard: token.shard })
 }
 
-/// The number of slots of every member, 0 included.
+/// Returns the number of slots of every member, including members with none.
 fn slots_of(members: &Members, tokens: &[Token]) -> Slots {
     let mut slots: Slots = members.keys().map(|&shard| (shard, 0)).into_map();
     for arc in arcs(tokens) {
@@ -356,7 +330,7 @@ fn total_weight(members: &Members) -> u64 {
     members.values().map(|member| u64::from(member.weight)).sum()
 }
 
-/// For numbers of slots and tokens, which are at most [`SLOT_COUNT`].
+/// Converts a count of slots or tokens, which is at most [`SLOT_COUNT`].
 fn narrow(number: u64) -> u16 {
     u16::try_from(number).expect("there are no more slots, and so no more tokens, than 16384")
 }

@@ -1,17 +1,17 @@
-//! Where the tokens of a new shard go: best of several candidates.
+//! Chooses the tokens of a new shard, each as the best of several candidates.
 //!
-//! The shards that own more than their weight says, once the new one counts, are the donors. For each virtual
-//! node of the new shard the donor with the largest load gives one piece: of [`CANDIDATES`] of
-//! its slots, drawn by XXH3 from shard, virtual node and candidate, the new token takes the one that
-//! cuts off closest to what is wanted. What is wanted is an equal part of what the new
-//! shard still lacks, but not so much that the donor would end below its own share.
+//! The *donors* are the shards that own more than their weighted share once the new shard is counted. For each virtual
+//! node of the new shard, the most loaded donor gives up one range. [`CANDIDATES`] of the donor's slots are drawn by
+//! XXH3 from the shard, virtual node and candidate numbers, and the new token goes to the one that cuts off a range
+//! closest to the desired size. That size is an equal part of what the new shard still lacks, limited so that the donor
+//! does not fall much below its own share.
 //!
-//! Plain consistent hashing, one hash per virtual node, leaves the largest of 8 shards with 64 virtual nodes at
-//! about 1.2 times the mean. Choosing keeps what makes it worth having, few moves and short tables, and
-//! repairs the shares: the power of several choices (Byers, Considine, Mitzenmacher: "Simple load
-//! balancing for distributed hash tables", 2003), with the donor chosen by its load.
+//! Plain consistent hashing, with one hash per virtual node, leaves the largest of 8 shards with 64 virtual nodes at
+//! about 1.2 times the mean. Choosing among candidates evens out the shares, and keeps the benefits of few moves and
+//! short tables. This is the power of multiple choices (Byers, Considine, Mitzenmacher: "Simple load balancing for
+//! distributed hash tables", 2003), with the donor chosen by load.
 //!
-//! All is computed in whole numbers, so that every machine gets the same.
+//! Only integer arithmetic is used, so that every machine gets the same result.
 
 use twox_hash::XxHash3_64;
 
@@ -19,14 +19,15 @@ use super::{Arc, Members, Slots, Token, arcs, narrow, slots_of, total_weight};
 use crate::ordered::ColdSort;
 use crate::types::{SLOT_COUNT, ShardId};
 
-/// Slots that each virtual node chooses from.
+/// The number of candidate slots for each virtual node.
 const CANDIDATES: u32 = 32;
 
-/// A donor may end this part of its share below it, 1/32. More donors than tokens would
-/// leave the new shard short otherwise.
+/// A donor may end up below its share by the share divided by this. Otherwise the new shard would fall short when there
+/// are more donors than tokens.
 const DONOR_SLACK_DIVISOR: i64 = 32;
 
-/// The tokens with those of `shard`, which is a member and has none yet; none if no slot can be spared.
+/// Returns `tokens` plus new ones for `shard`, which must be a member without tokens. Returns `None` if no slot can be
+/// spared.
 pub(super) fn place(members: &Members, tokens: &[Token], shard: ShardId) -> Option<Vec<Token>> {
     let mut placing = Placing {
         members,
@@ -43,7 +44,7 @@ pub(super) fn place(members: &Members, tokens: &[Token], shard: ShardId) -> Opti
     placing.tokens.iter().any(|token| token.shard == shard).then_some(placing.tokens)
 }
 
-/// The candidate's draw.
+/// Returns a deterministic pseudo-random number for a candidate.
 fn draw(shard: ShardId, node: u32, candidate: u32) -> u64 {
     let mut bytes = [0; 12];
     bytes[..4].copy_from_slice(&shard.0.to_le_bytes());
@@ -52,16 +53,16 @@ fn draw(shard: ShardId, node: u32, candidate: u32) -> u64 {
     XxHash3_64::oneshot(&bytes)
 }
 
-/// Where weights differ, many tokens may go into relieving small donors of few slots each. A new shard
-/// that still lacks over 1/32 of its share gets up to this many times its tokens.
+/// When weights differ, many tokens may be spent on small donors that give few slots each. A new shard that still lacks
+/// over 1/32 of its share gets up to this multiple of its usual number of tokens.
 const EXTRA_FACTOR: u32 = 3;
 const EXTRA_LACK_DIVISOR: i64 = 32;
 
-/// Of candidates equally close to what is wanted, to this part of it, 1/8, the longest arc is cut. That keeps arcs
-/// even, which removals need: the slots of a long arc have only two neighbours to go to.
+/// Candidates are ranked by their distance from the desired size, in steps of that size divided by this. Ties cut the
+/// longest arc, which keeps the arcs even.
 const CLOSENESS: u64 = 8;
 
-/// A ring while a shard is added to it.
+/// A ring to which a shard is being added.
 struct Placing<'a> {
     members: &'a Members,
     total_weight: u64,
@@ -71,8 +72,8 @@ struct Placing<'a> {
 }
 
 impl Placing<'_> {
-    /// Places the first shard of the ring: each token but the one at slot 0 halves an arc as well as one
-    /// of the candidates can, so that later shards find arcs of even lengths.
+    /// Places the ring's first shard. Each token except the one at slot 0 goes to the candidate that best halves an
+    /// arc, so that later shards find arcs of similar length.
     fn found(&mut self) {
         let nodes = self.node_count();
         self.tokens.push(Token { slot: 0, shard: self.shard });
@@ -91,7 +92,7 @@ impl Placing<'_> {
         }
     }
 
-    /// Places a shard beside others.
+    /// Places a shard in a ring that already has others.
     fn join(&mut self) {
         let target = self.target(self.shard).max(1);
         let nodes = self.node_count();
@@ -106,14 +107,14 @@ impl Placing<'_> {
             }
             let nodes_left = i64::from(if node < nodes { nodes - node } else { nodes_max - node });
             let piece = ((lacking + nodes_left / 2) / nodes_left).max(1);
-            // A donor of single slots only cannot give; then the next one does.
+            // A donor that has only single-slot arcs may be unable to give, so fall back to the next.
             if !self.donors().into_iter().any(|donor| self.take(donor, node, piece)) {
                 break;
             }
         }
     }
 
-    /// Number of tokens the new shard gets.
+    /// Returns the number of tokens for the new shard.
     fn node_count(&self) -> u32 {
         let member = &self.members[&self.shard];
         let by_weight = u64::from(member.virtual_nodes) * u64::from(member.weight) * self.members.len() as u64;
@@ -122,20 +123,20 @@ impl Placing<'_> {
         u32::from(narrow(wanted.min(at_most)))
     }
 
-    /// The slots that a shard's weight asks for, rounded to the nearest.
+    /// Returns a shard's weighted share of the slots, rounded to the nearest integer.
     fn target(&self, shard: ShardId) -> i64 {
         let weighted = u64::from(self.members[&shard].weight) * u64::from(SLOT_COUNT);
         ((weighted + self.total_weight / 2) / self.total_weight).cast_signed()
     }
 
-    /// What a shard owns above its target, times the total weight.
+    /// Returns how many slots a shard owns above its share, multiplied by the total weight.
     fn excess(&self, shard: ShardId) -> i64 {
         let weighted = u64::from(self.members[&shard].weight) * u64::from(SLOT_COUNT);
         (self.slots[&shard] * self.total_weight).cast_signed() - weighted.cast_signed()
     }
 
-    /// The other shards that have more than one slot, those that should give first: shards with at least a slot too much, the
-    /// largest load first; then the rest, the largest excess first.
+    /// Returns the other shards that have more than one slot, in the order in which they should donate. Shards with at
+    /// least one excess slot come first, by descending load, then the rest by descending excess.
     fn donors(&self) -> Vec<ShardId> {
         let may_give = |&shard: &ShardId| shard != self.shard && self.slots[&shard] > 1;
         let mut donors: Vec<_> = self.members.keys().copied().filter(may_give).collect();
@@ -153,14 +154,15 @@ impl Placing<'_> {
         donors
     }
 
-    /// Gives the new shard a token that takes about `piece` slots from the donor; false if it has none to spare.
+    /// Gives the new shard a token that takes about `piece` slots from the donor. Returns `false` if the donor has none
+    /// to spare.
     fn take(&mut self, donor: ShardId, node: u32, piece: i64) -> bool {
         let arcs: Vec<Arc> = arcs(&self.tokens).filter(|arc| arc.shard == donor).collect();
-        // Where a donor has more tokens than it should have slots, or no arc to cut, tokens change hands whole.
+        // Take over a whole arc if the donor has more tokens than its share of slots, or no arc long enough to cut.
         let token_count = arcs.len() as u64;
         let too_many = token_count.cast_signed() > self.target(donor) || token_count == self.slots[&donor];
         let may_take_whole = token_count > 1 && too_many;
-        // A cut leaves the donor as many arcs as before, so each must lose its part of the excess.
+        // A cut does not reduce the donor's number of arcs, so each arc must lose its part of the excess.
         let excess = self.excess(donor) / self.total_weight.cast_signed();
         let at_most = (excess + self.target(donor) / DONOR_SLACK_DIVISOR).max(1);
         let wanted = piece.max(excess / token_count.cast_signed()).min(at_most);

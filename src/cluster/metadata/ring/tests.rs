@@ -2,7 +2,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// The figures that are asked of a ring of equal shards with 64 virtual nodes.
+/// The bounds that a ring of equal shards with 64 virtual nodes must meet.
 const MAX_LOAD: f64 = 1.05;
 const MAX_MOVED: f64 = 1.1;
 
@@ -14,7 +14,7 @@ fn moved_slots(old: &Ring, new: &Ring) -> u32 {
     moves(old, new).iter().map(|moved| u32::from(moved.slots())).sum()
 }
 
-/// What holds of every ring.
+/// Checks the invariants of a ring.
 fn check(ring: &Ring) {
     let shares = ring.shares();
     let owned: u32 = shares.iter().map(|share| u32::from(share.slots)).sum();
@@ -57,8 +57,8 @@ fn wrong_changes_are_refused_and_change_nothing() {
     assert_eq!(ring, before);
 }
 
-/// Nodes of different builds must agree on what `add` does. A change here is a change of the algorithm: rings in the
-/// metadata stay as they are, but builds from before and after it must not add shards side by side.
+/// Nodes of different builds must agree on what `add` does. A change here means that the algorithm changed: stored
+/// rings stay valid, but builds from before and after the change must not add shards in the same cluster.
 #[test]
 fn tokens_are_these() {
     let ring = ring_of(3, 4);
@@ -147,7 +147,7 @@ fn damaged_rings_are_refused() {
         bytes[at] = value;
         Ring::decode(&bytes).unwrap_err()
     };
-    // Version, then two shards of ten bytes after their number, then four tokens of four bytes after theirs.
+    // Layout: the version, a count and two shards of ten bytes each, a count and four tokens of four bytes each.
     assert_eq!(damaged(0, 2), RingError::Damaged("unknown version"));
     assert_eq!(damaged(3, 9), RingError::Damaged("shards are not in ascending order"));
     assert_eq!(damaged(7, 0), RingError::Damaged("a shard without weight or virtual nodes"));
@@ -158,7 +158,7 @@ fn damaged_rings_are_refused() {
     assert_eq!(Ring::decode(&longer), Err(RingError::Damaged("trailing bytes")));
 }
 
-/// A change of a ring; the number picks the shard where one must exist.
+/// A change to a ring. The number in `Remove` selects one of the existing shards.
 #[derive(Clone, Debug)]
 enum Change {
     Add { weight: u32, virtual_nodes: u16 },
@@ -172,8 +172,8 @@ fn change() -> impl Strategy<Value = Change> {
     ]
 }
 
-// Without optimisation a ring of 64 shards takes half a second. What the algorithm does is pinned by `tokens_are_these`; who
-// changes it runs these tests optimised.
+// Large rings are slow to build in debug mode. `tokens_are_these` pins the algorithm; if you change it, run these tests
+// in release mode.
 const CASES: u32 = if cfg!(debug_assertions) { 8 } else { 64 };
 
 proptest! {

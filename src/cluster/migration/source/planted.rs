@@ -1,4 +1,5 @@
-//! Faulty variants of the hand-over, which tests plant to show that they would find them. Only `DEBUG PLANT` gets here.
+//! Deliberately faulty hand-overs, with which tests prove that they detect such bugs. Reachable only through `DEBUG
+//! PLANT`.
 
 use std::time::Duration;
 
@@ -12,16 +13,16 @@ use crate::shard::slots::{Answer, Migration, Step};
 use crate::stats::planted::Bug;
 use crate::types::{ShardId, SlotSet, UnixMs};
 
-/// How long a planted mistake lets things go wrong.
+/// The length of the window in which a planted bug can do harm.
 const MISTAKE_LASTS: Duration = Duration::from_millis(300);
 
-/// The mistake that a test has planted, if any.
+/// Returns the bug that a test has planted, if any.
 pub(super) fn mistake(leader: &Leader) -> Option<Bug> {
     let planted = &leader.node.factory.counters.planted;
     [Bug::TakeEarly, Bug::TakeBackOnTimeout, Bug::TakeBackOnNo].into_iter().find(|bug| planted.has(*bug))
 }
 
-/// [`super::migrate`] with a mistake.
+/// [`super::migrate`] with a planted bug.
 pub(super) async fn migrate(
     mistake: Bug,
     leader: &Leader,
@@ -47,7 +48,7 @@ pub(super) async fn migrate(
     Err(failure)
 }
 
-/// Has the target take the slots while the source still serves them.
+/// Makes the target take the slots while the source still serves them.
 async fn take_early(attempt: &mut Attempt<'_>) -> Result<(), Failure> {
     attempt.announce().await?;
     attempt.have_taken(UnixMs(0)).await?;
@@ -56,7 +57,7 @@ async fn take_early(attempt: &mut Attempt<'_>) -> Result<(), Failure> {
     Ok(())
 }
 
-/// [`settling::settle`] with a mistake.
+/// [`settling::settle`] with a planted bug.
 pub(super) async fn settle(
     mistake: Bug,
     leader: &Leader,

@@ -1,7 +1,7 @@
-//! The part of a report that came with feature level 5: memory, disk space, refused writes, links and slots.
+//! The part of a report that requires feature level 5: memory, disk space, rejected writes, links and slots.
 //!
-//! It is the last field of a report. Older builds ignore the bytes after the fields that they know, and their own reports
-//! end before it.
+//! It is the last field of a report. Older builds ignore any bytes after the fields that they know, and their own
+//! reports end before it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,48 +22,49 @@ use crate::stats::machine;
 use crate::stats::problems::Problem;
 use crate::types::{ShardId, Slot};
 
-/// A node's resources and findings. The default means that they are unknown, and is encoded as no bytes.
+/// A node's resources and diagnostics. The default means unknown, and is encoded as zero bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::cluster) struct Health {
     pub(in crate::cluster) memory: Option<Memory>,
     pub(in crate::cluster) disk: Option<Disk>,
-    /// The open replicas of shards.
+    /// The open shard replicas.
     pub(in crate::cluster) replicas: VecMap<ShardId, ReplicaHealth>,
-    /// The free memory and disk that are promised to migrations.
+    /// The part of the free memory and disk that is reserved for migrations.
     pub(in crate::cluster) reserved: Space,
     pub(in crate::cluster) network: Findings,
-    /// The slots of the shards that it leads.
+    /// The slots of the shards that the node leads.
     pub(in crate::cluster) slots: VecMap<ShardId, Slots>,
-    /// The names of its planted bugs, from level 6 on. The fields from here on are encoded only from that level on.
+    /// The names of the bugs planted with `DEBUG PLANT`. This and the following fields are encoded only from level 6
+    /// on.
     pub(in crate::cluster) planted_bugs: String,
     /// `total_error_replies`, from level 6 on.
     pub(in crate::cluster) error_replies: Option<u64>,
-    /// What its traffic suggests for `hash-tag-prefixes`.
+    /// The value for `hash-tag-prefixes` that the node's traffic suggests.
     pub(in crate::cluster) common_prefixes: String,
-    /// Its clients' recent requests, from level 7 on.
+    /// The recent requests of the node's clients, from level 7 on.
     pub(in crate::cluster) requests: Option<Requests>,
     /// From level 7 on.
     pub(in crate::cluster) problems: Vec<Problem>,
 }
 
-/// The slots of a shard, according to its log.
+/// A shard's slots, according to its log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(in crate::cluster) struct Slots {
-    /// The number of slots that it serves.
+    /// The number of slots that the shard serves.
     pub(in crate::cluster) owned: usize,
-    /// Its open hand-overs, with their targets.
+    /// The shard's open hand-overs, with their targets.
     pub(in crate::cluster) given: Vec<(ShardId, MigrationId)>,
     pub(in crate::cluster) stuck: Option<StuckLocks>,
 }
 
-/// The transactions across shards that hold slots of a shard and have not been settled in time.
+/// The cross-shard transactions that hold locks in a shard and have not been settled in time.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(in crate::cluster) struct StuckLocks {
     pub(in crate::cluster) transactions: usize,
     pub(in crate::cluster) slots: BTreeSet<Slot>,
-    /// The other shards whose votes decide them.
+    /// The other shards whose votes decide these transactions.
     pub(in crate::cluster) waits_for: BTreeSet<ShardId>,
-    /// The longest time for which one of them has not advanced.
+    /// The longest time for which one of them has made no progress.
     pub(in crate::cluster) age_ms: u64,
 }
 
@@ -89,25 +90,24 @@ impl Slots {
     }
 }
 
-/// The memory of a node's process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(in crate::cluster) struct Memory {
-    /// `used_memory`. Without `maxmemory` also what raft allocates in advance, for the kernel counts that too.
+    /// `used_memory`.
     pub(in crate::cluster) used_bytes: u64,
-    /// `maxmemory` if it is set, otherwise the memory of the control group or the machine.
+    /// `maxmemory` if it is set, otherwise the memory of the cgroup or the machine.
     pub(in crate::cluster) limit_bytes: u64,
-    /// What the machine can still give to any process.
+    /// The memory that the machine still has available for any process.
     pub(in crate::cluster) available_bytes: Option<u64>,
-    /// The limit is `maxmemory`. Beyond any other limit the kernel kills the process.
+    /// Whether the limit is `maxmemory`. Beyond any other limit, the kernel kills the process.
     pub(in crate::cluster) is_maxmemory: bool,
-    /// At the limit the node may evict any key, so it keeps taking writes.
+    /// Whether the node may evict any key at the limit, and so keeps accepting writes.
     pub(in crate::cluster) evicts: bool,
 }
 
 /// The file system of a node's data directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(in crate::cluster) struct Disk {
-    /// Space that an unprivileged process may use.
+    /// The space available to an unprivileged process.
     pub(in crate::cluster) free_bytes: u64,
     pub(in crate::cluster) total_bytes: u64,
 }
@@ -115,27 +115,27 @@ pub(in crate::cluster) struct Disk {
 /// The size of a replica, and whether it accepts writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(in crate::cluster) struct ReplicaHealth {
-    /// Memory of its engines, including their buffers and caches.
+    /// The memory of the replica's engines, including their buffers and caches.
     pub(in crate::cluster) memory_bytes: u64,
-    /// The files of its engines, its snapshot, and its part of the log.
+    /// The engines' files, the snapshot, and the replica's part of the log.
     pub(in crate::cluster) disk_bytes: u64,
-    /// The memory of its hash engine.
+    /// The memory of the hash engine.
     pub(in crate::cluster) hash_bytes: u64,
-    /// The files of its LSM engine.
+    /// The size of the LSM engine's files.
     pub(in crate::cluster) lsm_bytes: u64,
-    /// The file of its B+ tree engine.
+    /// The size of the B+ tree engine's file.
     pub(in crate::cluster) btree_bytes: u64,
-    /// About how much larger the files would be without compression.
+    /// Roughly how much larger the files would be without compression.
     pub(in crate::cluster) compression_saved_bytes: u64,
     pub(in crate::cluster) refusal: Option<WriteRefusal>,
 }
 
-/// Why a replica refuses writes.
+/// Why a replica rejects writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(in crate::cluster) enum WriteRefusal {
     /// The node's log cannot grow.
     LogFull,
-    /// The log can grow, but there is no room for the replica's data.
+    /// The log can grow, but there is no space for the replica's data.
     EngineFull,
 }
 
@@ -148,7 +148,7 @@ impl Health {
         Self {
             replicas: shards.iter().map(|shard| (shard.id(), ReplicaHealth::of(node, shard))).collect(),
             reserved: node.capacity.reserved(&shards),
-            // Measured after the replicas, so that data which has arrived never counts as free room.
+            // Measure after the replicas, so that data that has already arrived never counts as free space.
             memory: Some(Memory::of(node)),
             disk: Disk::of(node),
             network: node.reachability.lock().findings(is_known),

@@ -1,7 +1,7 @@
 use super::*;
 use crate::codec::{decode, encode};
 
-/// The report as builds of level 4 define it.
+/// The report as level 4 builds define it.
 #[derive(Debug, Default, PartialEq, Encode, Decode)]
 struct Level4Report {
     process: u64,

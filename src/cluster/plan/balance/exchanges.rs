@@ -1,4 +1,5 @@
-//! Two nodes exchange leaders, or replicas. Each keeps its count, so the planners of counts see nothing to undo.
+//! Exchanges leaders or replicas between two nodes. The counts stay even, so the count-based planners have nothing to
+//! undo.
 
 use super::layout::{Layout, SLACK_BYTES};
 use super::model::{Action, Decision, Why};
@@ -7,27 +8,29 @@ use crate::cluster::plan::space::Purpose;
 use crate::ordered::ColdSort;
 use crate::types::ShardId;
 
-/// The least part of a node's load for which an exchange is made.
+/// The smallest fraction of a node's load for which an exchange is made.
 const RELIEF_MIN: f64 = 0.04;
-/// The coolest nodes that are tried as partners for an exchange of replicas.
+/// How many of the least loaded nodes are tried as partners for a replica exchange.
 const PARTNERS: usize = 8;
-/// Replicas are exchanged unless that copies this many times as much as slots would. It leaves the ring as it is.
+/// Replicas are exchanged unless that copies more than this multiple of what migrating slots would. An exchange leaves
+/// the ring unchanged.
 const REPLICAS_PREFERENCE: u64 = 2;
-/// The sizes of exchanged replicas differ by less than this part of the node's data. The planner of sizes undoes more.
+/// The sizes of exchanged replicas must differ by less than the node's data divided by this. The size planner would
+/// undo a larger difference.
 const SIZE_DIVISOR: u64 = 20;
 
-/// The busy node gives `there` to its partner, and gets `back`.
+/// The busy node gives shard `there` to its partner, and gets shard `back` in return.
 #[derive(Clone, Copy)]
 struct Exchange {
     partner: usize,
     there: usize,
     back: Option<usize>,
-    /// The load that goes to the partner.
+    /// The net load that goes to the partner.
     load: f64,
 }
 
 impl Layout<'_> {
-    /// The amount by which an exchange lowers the higher load of its two nodes.
+    /// Returns how much an exchange lowers the higher of its two nodes' loads.
     fn relief(&self, busy: usize, exchange: &Exchange) -> f64 {
         exchange.load.min(self.nodes[busy].load - self.nodes[exchange.partner].load - exchange.load)
     }
@@ -37,7 +40,7 @@ impl Layout<'_> {
         worthwhile.max_by(|one, other| self.relief(busy, one).total_cmp(&self.relief(busy, other)))
     }
 
-    /// Changes the leaders of shards that are free to have another, each once at most.
+    /// Changes the leaders of shards for which `is_free` holds, at most once per shard.
     pub(super) fn exchange_leaders(&mut self, is_free: &dyn Fn(ShardId) -> bool) {
         let mut is_free: Vec<bool> = self.shards.iter().map(|shard| !shard.is_moving && is_free(shard.id)).collect();
         self.relieve_all(|layout, busy| {
@@ -75,7 +78,7 @@ impl Layout<'_> {
         exchanges
     }
 
-    /// Exchanges replicas of shards that are free to move, one pair for a node at most.
+    /// Exchanges replicas of shards for which `is_free` holds, at most one pair per node.
     pub(super) fn exchange_replicas(
         &mut self,
         is_free: &dyn Fn(ShardId) -> bool,
@@ -118,7 +121,8 @@ impl Layout<'_> {
         alike.map(|(there, back)| Exchange { partner, there, back, load: moved(there, back) }).collect()
     }
 
-    /// A leader's replica moves only if it is the only one: else another than the new replica would lead afterwards.
+    /// Returns whether a replica may move. A leader's replica moves only if it is the only one, because otherwise a
+    /// different replica than the new one would become leader.
     fn may_move(&self, shard: usize, from: usize, to: usize) -> bool {
         let shard = &self.shards[shard];
         let crowd = |node: usize| {

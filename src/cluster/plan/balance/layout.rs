@@ -1,4 +1,5 @@
-//! Nodes and shards with their loads, after all decisions so far. Both are named by their positions in the view.
+//! The nodes and shards with their loads, after all decisions so far. Both are identified by their positions in the
+//! view.
 
 use std::collections::BTreeSet;
 
@@ -8,41 +9,41 @@ use crate::cluster::plan::view::{NodeView, ShardView, View};
 use crate::ordered::IntoTree;
 use crate::types::{NodeId, ShardId};
 
-/// The least part of a node's load for which data are moved. Less is within the noise of the samples.
+/// The smallest fraction of a node's load for which data is moved. Anything less is within the sampling noise.
 pub(super) const RELIEF_MIN: f64 = 0.02;
-/// Differences in size below this are of no concern.
+/// Size differences below this are ignored.
 pub(super) const SLACK_BYTES: u64 = 256 << 20;
 
 #[derive(Clone)]
 pub(super) struct Node<'a> {
     pub(super) id: NodeId,
     pub(super) view: &'a NodeView,
-    /// The shards of which it has a replica.
+    /// The shards of which the node has a replica.
     pub(super) held: Vec<usize>,
     pub(super) load: f64,
     load_before: f64,
-    /// Bytes that it may still be sent.
+    /// The bytes that this plan may still send to the node.
     pub(super) budget_bytes: u64,
 }
 
 #[derive(Clone)]
 pub(super) struct Shard {
     pub(super) id: ShardId,
-    /// Its nodes, the leader first.
+    /// The shard's nodes, leader first.
     pub(super) replicas: Vec<usize>,
-    /// The slots that it had before the plan, ascending.
+    /// The shard's slots before the plan, in ascending order.
     pub(super) slots: Vec<usize>,
     pub(super) busiest_slot: Option<usize>,
     pub(super) load: SlotLoad,
     pub(super) bytes: u64,
-    /// What a node needs to get a replica.
+    /// The space that a node needs to receive a replica.
     pub(super) needs: Space,
-    /// One of its replicas moves, or is planned to. Nothing else of it changes then.
+    /// Whether a replica is moving or planned to move. The plan then makes no other change to the shard.
     pub(super) is_moving: bool,
 }
 
 impl Shard {
-    /// The part of a load in this shard that falls on one of its nodes.
+    /// Returns the part of a load in this shard that falls on one of its nodes.
     pub(super) fn share(&self, load: SlotLoad, node: usize) -> f64 {
         if self.is_led_by(node) { load.leader } else { load.follower }
     }
@@ -62,7 +63,7 @@ pub(super) struct Layout<'a> {
     /// The mean size of the shards that own slots.
     pub(super) mean_bytes: u64,
     pub(super) decisions: Vec<Decision>,
-    /// The nodes that may lead, by the bits of their loads. Floats that are not negative sort as their bits do.
+    /// The nodes that hold replicas and may lead, sorted by load. Non-negative floats sort like their bit patterns.
     ranks: BTreeSet<(u64, usize)>,
     load_min: f64,
 }
@@ -95,7 +96,7 @@ impl<'a> Layout<'a> {
             }
         }
         let node = |(&id, view): (_, &'a NodeView)| {
-            // What arrives is on the disk twice for a while: in the log or a copy, and in a snapshot or an engine.
+            // Incoming data is on disk twice for a while: in the log or a copy, and in a snapshot or an engine.
             let budget_bytes = policy.budget_bytes.min(view.room.spare(Purpose::Optional).disk_bytes / 2);
             Node { id, view, held: Vec::new(), load: 0.0, load_before: 0.0, budget_bytes }
         };
@@ -112,7 +113,7 @@ impl<'a> Layout<'a> {
         let mean = ranks.iter().map(|&(_, node)| nodes[node].load).sum::<f64>() / ranks.len().max(1) as f64;
         let owning = shards.iter().filter(|shard| !shard.slots.is_empty()).count().max(1) as u64;
         let mean_bytes = shards.iter().map(|shard| shard.bytes).sum::<u64>() / owning;
-        // While the leaders are where the clients are, the load is meant to be uneven.
+        // While the leaders follow the clients, the load is meant to be uneven.
         let load_min = if view.nodes.values().any(|node| node.has_clients) { f64::INFINITY } else { policy.load_min };
         Self { nodes, shards, loads, sizes, mean, mean_bytes, decisions: Vec::new(), ranks, load_min }
     }
@@ -134,7 +135,8 @@ impl<'a> Layout<'a> {
         self.nodes[node].held.iter().copied().filter(move |&shard| self.shards[shard].is_led_by(node))
     }
 
-    /// The least load that a node can be asked to have: the mean, or that of a single slot on it.
+    /// Returns the lowest load that a node can be expected to reach: the mean, or the load of its busiest slot if that
+    /// is higher.
     fn fair_load(&self, node: usize) -> f64 {
         let held = self.nodes[node].held.iter().map(|&shard| &self.shards[shard]);
         held.filter_map(|shard| Some(shard.share(self.loads[shard.busiest_slot?], node))).fold(self.mean, f64::max)
@@ -144,7 +146,7 @@ impl<'a> Layout<'a> {
         self.nodes[node].load > AIM * self.fair_load(node)
     }
 
-    /// The most load that a node may be given without becoming the next to be relieved.
+    /// Returns the most load that a node may be given without needing relief itself.
     pub(super) fn ceiling(&self) -> f64 {
         (AIM * self.mean).max(self.load_min / OVERLOAD)
     }
@@ -154,7 +156,8 @@ impl<'a> Layout<'a> {
         self.coolest_first().filter(move |&node| self.nodes[node].load > limit(node)).map(|node| self.nodes[node].id)
     }
 
-    /// Offers the busiest node above the aim to `relieve`, again and again. A node is left out after its first `false`.
+    /// Repeatedly calls `relieve` for the busiest node above `AIM`. A node is skipped once `relieve` has returned
+    /// `false` for it.
     pub(super) fn relieve_all(&mut self, mut relieve: impl FnMut(&mut Self, usize) -> bool) {
         let mut is_done = vec![false; self.nodes.len()];
         loop {
@@ -166,7 +169,7 @@ impl<'a> Layout<'a> {
         }
     }
 
-    /// Returns true if one of some nodes has notably less load here than in another layout.
+    /// Returns whether any of `nodes` has significantly less load here than in `other`.
     pub(super) fn relieves(&self, nodes: &BTreeSet<NodeId>, other: &Self) -> bool {
         let mut pairs = self.nodes.iter().zip(&other.nodes);
         pairs.any(|(now, before)| nodes.contains(&now.id) && now.load <= (1.0 - RELIEF_MIN) * before.load)

@@ -1,20 +1,14 @@
-//! Evens out the load of the nodes: by leaders first, then by replicas, then by slots.
+//! Evens out the nodes' load: first by exchanging leaders, then replicas, then by migrating slots. See
+//! `docs/internals/balancing.md`.
 //!
-//! The [`Balancer`] keeps a moving average of the load of each slot. The load of a node is computed from those and the
-//! layout. So a decision counts as carried out at once, and an average survives the change that it has caused.
+//! The [`Balancer`] keeps a moving average of each slot's load, and derives a node's load from these and the layout. So
+//! a decision is reflected in the loads immediately, and the averages stay valid across the changes that they cause.
 //!
 //! # Invariants
-//! - Every decision leaves the nodes that gain load below the former load of the node that it relieves. So under a
-//!   steady load no layout comes back.
+//! - After each decision, the nodes that gain load stay below the former load of the relieved node. So under a steady
+//!   load, no layout repeats.
 //! - No decision changes the numbers of leaders and replicas in a way that the other planners would undo.
-//! - The busiest slot of a shard stays there if it is hot. It would only heat the next node.
-//!
-//! | file | what it is |
-//! |---|---|
-//! | `model` | loads, the policy, decisions |
-//! | `layout` | nodes and shards with their loads while a plan is made |
-//! | `exchanges` | two nodes exchange leaders or replicas |
-//! | `slots` | slots go to other shards |
+//! - A shard's busiest slot is not moved if it is hot, because it would only overload the next node.
 
 mod exchanges;
 mod layout;
@@ -34,23 +28,23 @@ use crate::types::{NodeId, SLOT_COUNT, ShardId};
 use layout::Layout;
 pub use model::{AIM, Action, Decision, HOT, OVERLOAD, Plan, Policy, SlotLoad, SlotSize, Why};
 
-/// Half-lives for which a node is overloaded before leaders change.
+/// The half-lives for which a node must be overloaded before leaders change.
 pub const LEADERS_AGE: u64 = 2;
-/// The same before data move.
+/// The half-lives for which a node must be overloaded before data moves.
 pub const DATA_AGE: u64 = 5;
-/// Half-lives for which a migration fails before its source withdraws it.
+/// The half-lives for which a migration must keep failing before its source withdraws it.
 pub const WITHDRAWAL_AGE: u32 = 5;
-/// Half-lives for which a shard keeps a leader that it got for the balance.
+/// The cooldown in half-lives after the balancer changes a shard's leader.
 const LEADERS_REST: u64 = 5;
-/// Half-lives for which replicas and slots stay where they were put. After a withdrawal all slots stay for so long.
+/// The cooldown in half-lives after replicas or slots move. After a withdrawal, it applies to all slots.
 const DATA_REST: u64 = 10;
-/// A load that has fallen below this part of its average is over, and is no reason to act.
+/// If the latest total load is below this fraction of the average, the burst is over and no node counts as overloaded.
 const FADED: f64 = 0.25;
 
-/// The evidence for decisions, and the memory of the last ones. Its time is the sum of the observed intervals.
+/// The load averages and the cooldowns of recent decisions. Its clock is the sum of the observed intervals.
 #[derive(Clone, Debug)]
 pub struct Balancer {
-    /// By slot, its last known size.
+    /// The last known size of each slot.
     pub sizes: Vec<SlotSize>,
     loads: Vec<SlotLoad>,
     /// The sum of the weights in the averages. It approaches 1.
@@ -64,7 +58,7 @@ pub struct Balancer {
     migrating: Vec<(u16, ShardId)>,
     /// No slots migrate before this time, because a migration was withdrawn.
     pause_until_ms: u64,
-    /// No data move before this time.
+    /// No data moves before this time.
     next_budget_ms: u64,
 }
 
@@ -88,23 +82,23 @@ impl Default for Balancer {
 }
 
 impl Balancer {
-    /// By slot, its average load.
+    /// Returns the average load of each slot.
     pub fn loads(&self) -> &[SlotLoad] {
         &self.loads
     }
 
-    /// The time that was observed.
+    /// Returns the total observed time.
     pub fn observed_ms(&self) -> u64 {
         self.now_ms
     }
 
-    /// The longest time for which a node has been overloaded, if one is.
+    /// Returns the longest time for which a node has been overloaded, or `None` if no node is.
     pub fn overloaded_ms(&self) -> Option<u64> {
         self.overloaded_since_ms.values().min().map(|since_ms| self.now_ms - since_ms)
     }
 
-    /// Takes in the loads of the slots in an interval; `None` stands for one that was not measured. `owners` has the
-    /// shard of each slot. Returns the weight of the interval in the averages.
+    /// Updates the averages with one interval's load per slot, where `None` means not measured. `owners` holds each
+    /// slot's shard. Returns the interval's weight in the averages.
     pub fn observe(
         &mut self,
         (view, owners): (&View, &[ShardId]),
@@ -129,13 +123,13 @@ impl Balancer {
         weight
     }
 
-    /// Returns true if [`Self::plan_due`] has a reason to decide anything.
+    /// Returns whether [`Self::plan_due`] has any reason to act.
     pub fn is_due(&self, (view, owners): (&View, &[ShardId]), policy: &Policy) -> bool {
         self.overloaded_ms().is_some_and(|ms| ms >= LEADERS_AGE * policy.half_life_ms)
             || Layout::new(view, owners, (&self.loads, &self.sizes), policy).has_oversized_shard()
     }
 
-    /// The decisions whose evidence is old enough.
+    /// Plans for the overloads that have lasted long enough.
     pub fn plan_due(&self, view: &View, owners: &[ShardId], policy: &Policy) -> Plan {
         let overloaded_for = |half_lives: u64| {
             let is_old = |since_ms: u64| self.now_ms - since_ms >= half_lives * policy.half_life_ms;
@@ -147,15 +141,15 @@ impl Balancer {
         self.plan(view, layout, &overloaded_for(LEADERS_AGE), for_data.as_ref())
     }
 
-    /// The decisions for the load as it is known now, however young the evidence.
+    /// Plans for the current load, however briefly it has been observed.
     pub fn plan_now(&self, view: &View, owners: &[ShardId], policy: &Policy) -> Plan {
         let layout = Layout::new(view, owners, (&self.loads, &self.sizes), policy);
         let overloaded = layout.overloaded().into_set();
         self.plan(view, layout, &overloaded, Some(&overloaded))
     }
 
-    /// Only a plan that relieves one of the named nodes is carried out. It relieves all others above [`AIM`] too, so
-    /// that none is left at the threshold.
+    /// Returns a plan for load only if it relieves one of the given nodes. Such a plan also relieves all other nodes
+    /// above [`AIM`], so that none is left just below the threshold.
     fn plan(
         &self,
         view: &View,
@@ -175,7 +169,7 @@ impl Balancer {
             layout = unchanged;
         }
         let Some(for_data) = for_data else { return layout.into_plan() };
-        // Leaders may have been enough.
+        // The leader exchanges may have been enough for some nodes.
         let for_data = layout.overloaded().filter(|node| for_data.contains(node)).into_set();
         let mut with_data = layout.clone();
         with_data.exchange_replicas(&|shard| is_free(&self.replicas_rest_until_ms, shard), &slot_is_free);
@@ -187,7 +181,8 @@ impl Balancer {
         layout.into_plan()
     }
 
-    /// Begins a pause if slots of the last plan are wanted at their source again. Other slots would fail as these have.
+    /// Pauses slot migrations if the ring has reassigned slots of the last plan to their source. Other slots would fail
+    /// in the same way.
     pub fn note_withdrawal(&mut self, owners: &[ShardId], policy: &Policy) {
         if self.migrating.iter().any(|(slot, source)| owners.get(usize::from(*slot)) == Some(source)) {
             self.migrating.clear();
@@ -195,12 +190,12 @@ impl Balancer {
         }
     }
 
-    /// The rest of the pause after a withdrawal, if there is one.
+    /// Returns the remaining time of the pause after a withdrawal, if any.
     pub fn pause_left_ms(&self) -> Option<u64> {
         self.pause_until_ms.checked_sub(self.now_ms).filter(|left_ms| *left_ms > 0)
     }
 
-    /// Notes that a plan is being carried out.
+    /// Records that a plan is being executed, and starts its cooldowns.
     pub fn note(&mut self, plan: &Plan, policy: &Policy) {
         let now_ms = self.now_ms;
         let after = |half_lives: u64| now_ms + half_lives * policy.half_life_ms;
@@ -228,8 +223,8 @@ impl Balancer {
     }
 }
 
-/// Returns true if the other planners want nothing that comes before the balance. Exchanges for size may go on for
-/// hours in a large cluster, so they go on beside it.
+/// Returns whether the other planners have no work that takes priority over balancing. Exchanges for size can take
+/// hours in a large cluster, so they may run concurrently.
 pub fn is_settled(view: &View) -> bool {
     plan_moves(view).iter().all(|planned| planned.reason == Reason::Size) && plan_leaders(view).is_empty()
 }

@@ -1,4 +1,4 @@
-//! The balancer's terms: loads, the policy, and decisions. Loads are in cores: 0.5 is half of a processor core's time.
+//! The balancer's types: loads, the policy and decisions. Loads are in cores: 0.5 is half of one core's time.
 
 use std::collections::BTreeMap;
 use std::ops::{Add, Mul, RangeInclusive};
@@ -10,13 +10,13 @@ use crate::types::{NodeId, ShardId};
 pub const OVERLOAD: f64 = 1.10;
 /// A plan relieves nodes down to this multiple of the mean load. The gap to [`OVERLOAD`] is the hysteresis.
 pub const AIM: f64 = 1.05;
-/// A key or a slot is hot with this part of the mean load of a node.
+/// A key or slot is hot if it causes this fraction of the mean node load.
 pub const HOT: f64 = 0.25;
 
 /// The load of a slot, or of several.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct SlotLoad {
-    /// Commands a second.
+    /// Commands per second.
     pub operations: f64,
     /// The load on the shard's leader.
     pub leader: f64,
@@ -44,50 +44,42 @@ impl Mul<f64> for SlotLoad {
     }
 }
 
-/// The data of a slot in one replica.
+/// The size of a slot in one replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SlotSize {
-    /// The number of keys.
     pub keys: u64,
-    /// An estimate of their size.
+    /// An estimate.
     pub bytes: u64,
 }
 
-/// The settings of the balance.
 #[derive(Clone, Copy, Debug)]
 pub struct Policy {
-    /// The half-life of the averages, and the unit of all waiting times. It is not 0.
+    /// The half-life of the averages, and the unit of all waiting times. Must not be 0.
     pub half_life_ms: u64,
     /// A node with less load is never overloaded.
     pub load_min: f64,
-    /// Most bytes that one plan sends to a node.
+    /// The most bytes that one plan sends to a node.
     pub budget_bytes: u64,
 }
 
-/// A change of the layout.
+/// A change to the layout.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Another replica leads a shard.
+    /// Makes another replica the shard's preferred leader.
     Lead {
-        /// The shard.
         shard: ShardId,
-        /// Its new leader.
         to: NodeId,
     },
-    /// A replica moves.
     Move(Move),
-    /// Slots become virtual nodes of another shard.
+    /// Migrates slots, which become virtual nodes of the target.
     Migrate {
-        /// The shard that owns them.
         source: ShardId,
-        /// The shard that gets them.
         target: ShardId,
-        /// The slots, ascending.
+        /// In ascending order.
         slots: Vec<RangeInclusive<u16>>,
     },
 }
 
-/// The reason for an action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Why {
     /// This node has too much load.
@@ -96,30 +88,28 @@ pub enum Why {
     Size,
 }
 
-/// An action with its reason and its price.
+/// An action with its reason and cost.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Decision {
-    /// The action.
     pub action: Action,
-    /// Its reason.
     pub why: Why,
-    /// The bytes that it copies, to all replicas together.
+    /// The total bytes that the action copies to all replicas.
     pub bytes: u64,
 }
 
-/// Decisions, and their effect.
+/// A list of decisions and their effect on the load.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Plan {
     /// The decisions, in the order in which they are applied to the layout.
     pub decisions: Vec<Decision>,
-    /// By node, its load before and after them.
+    /// Each node's load before and after the decisions.
     pub loads: BTreeMap<NodeId, [f64; 2]>,
     /// The mean load of the nodes that have replicas and may lead.
     pub mean: f64,
 }
 
 impl Plan {
-    /// The load of the busiest node before and after, as multiples of the mean.
+    /// Returns the highest node load before and after the plan, as multiples of the mean.
     pub fn busiest(&self) -> [f64; 2] {
         let most = |when: usize| self.loads.values().map(|loads| loads[when]).fold(0.0, f64::max);
         [0, 1].map(|when| if self.mean > 0.0 { most(when) / self.mean } else { 1.0 })

@@ -1,7 +1,7 @@
-//! Slots go to other shards: busy ones away from an overloaded node, quiet ones out of an oversized shard.
+//! Plans slot migrations: busy slots away from an overloaded node, and quiet slots out of an oversized shard.
 //!
-//! Slots move in *pieces*, and each becomes a virtual node of its target. A piece is a busy slot alone, or a block of
-//! neighbours. Blocks keep the ring short, and their loads are less noisy than those of single slots.
+//! Slots move in *pieces*, each of which becomes a virtual node of its target. A piece is a single busy slot, or a
+//! block of adjacent slots. Blocks keep the ring short, and their loads are less noisy than those of single slots.
 
 use std::collections::BTreeSet;
 use std::ops::{Range, RangeInclusive};
@@ -10,16 +10,17 @@ use super::layout::{Layout, RELIEF_MIN, SLACK_BYTES};
 use super::model::{AIM, Action, Decision, HOT, SlotLoad, Why};
 use crate::ordered::{ColdSort, VecMap};
 
-/// Blocks in a shard with the mean number of slots, about.
+/// The approximate number of blocks in a shard with the mean number of slots.
 const BLOCKS_PER_SHARD: usize = 32;
-/// A slot is a piece of its own with this multiple of the mean load of a slot, and this part of that of a node.
+/// A slot is a piece by itself if its load exceeds both this multiple of the mean slot load and `BUSY_PART_OF_NODE` of
+/// a node's load.
 const BUSY_AMONG_SLOTS: f64 = 3.0;
 const BUSY_PART_OF_NODE: f64 = 0.001;
-/// A piece counts as so much larger than it is, for the cost of a migration that has little to copy.
+/// Added to each piece's size, to account for the fixed cost of a migration.
 const PIECE_OVERHEAD_BYTES: u64 = 1 << 20;
-/// A piece with less than this part of the cluster's load per byte is not worth its migration.
+/// A piece whose load per byte is below this fraction of the cluster's is not worth migrating.
 const DENSITY_MIN: f64 = 0.1;
-/// The shards that are tried as the target of a piece.
+/// The most shards that are tried as the target of a piece.
 const TARGETS: usize = 32;
 /// A target may grow to this multiple of the mean size of a shard.
 const GROWTH_MAX: f64 = 1.25;
@@ -42,14 +43,14 @@ impl Piece {
 }
 
 impl Layout<'_> {
-    /// The slots of a shard that may migrate.
+    /// Divides the movable slots of a shard into pieces.
     fn pieces(&self, source: usize, is_free: &dyn Fn(usize) -> bool) -> Vec<Piece> {
         let shard = &self.shards[source];
         let block = (self.loads.len() / (self.shards.len() * BLOCKS_PER_SHARD)).next_power_of_two();
         let slot_mean = self.mean * self.nodes.len() as f64 / self.loads.len() as f64;
         let busy_load = (BUSY_AMONG_SLOTS * slot_mean).max(BUSY_PART_OF_NODE * self.ceiling());
         let is_busy = |slot: usize| self.loads[slot].leader > busy_load;
-        // Every shard keeps a slot.
+        // Every shard keeps one slot: its hot slot, or else its first.
         let hot = shard.busiest_slot.filter(|&slot| self.loads[slot].leader >= HOT * self.mean);
         let kept = hot.or(shard.slots.first().copied());
         let may_go = |slot: &usize| !shard.is_moving && Some(*slot) != kept && is_free(*slot);
@@ -71,7 +72,7 @@ impl Layout<'_> {
         pieces
     }
 
-    /// The pieces that are worth taking from a node, those with the most load per byte first.
+    /// Returns the pieces worth taking from a node, by descending load per byte.
     fn densest_first(&self, node: usize, is_free: &dyn Fn(usize) -> bool) -> Vec<Piece> {
         let load = |piece: &Piece| self.shards[piece.source].share(piece.load, node);
         let bytes_per_node = self.mean_bytes as f64 * self.shards.len() as f64 / self.nodes.len() as f64;
@@ -84,7 +85,8 @@ impl Layout<'_> {
         pieces
     }
 
-    /// The bytes that migrations copy to take some load from a node; `None` if its slots do not have so much.
+    /// Returns the bytes that migrations would copy to take `load` off a node, or `None` if its movable slots have less
+    /// load.
     pub(super) fn bytes_to_shed(&self, node: usize, load: f64, is_free: &dyn Fn(usize) -> bool) -> Option<u64> {
         let (mut left, mut bytes) = (load, 0);
         self.densest_first(node, is_free).into_iter().find_map(|piece| {
@@ -95,7 +97,7 @@ impl Layout<'_> {
         })
     }
 
-    /// The change of a node's load when a piece goes to a shard.
+    /// Returns the change in a node's load if a piece moves to `target`.
     fn change(&self, piece: &Piece, target: usize, node: usize) -> f64 {
         let share = |shard: usize| {
             let shard = &self.shards[shard];
@@ -108,7 +110,7 @@ impl Layout<'_> {
         ((self.mean_bytes as f64 * multiple) as u64).max(self.mean_bytes + slack_bytes)
     }
 
-    /// Returns true if a shard has room for a piece. One without slots is being added or retired.
+    /// Returns whether a shard can accept a piece. A shard without slots cannot, because it is being added or retired.
     fn has_room(&self, target: usize, piece: &Piece) -> bool {
         let shard = &self.shards[target];
         let takes =
@@ -120,7 +122,7 @@ impl Layout<'_> {
             && shard.replicas.iter().all(takes)
     }
 
-    /// Returns true if a piece takes no node of a shard above a load.
+    /// Returns whether moving a piece to `target` raises none of that shard's nodes above `ceiling`.
     fn stays_below(&self, target: usize, piece: &Piece, ceiling: f64) -> bool {
         self.shards[target].replicas.iter().all(|&node| {
             let change = self.change(piece, target, node);
@@ -128,7 +130,7 @@ impl Layout<'_> {
         })
     }
 
-    /// Gives a piece to a shard, or with `is_undone` takes it back.
+    /// Moves a piece to a shard, or reverts that if `is_undone` is set.
     fn transfer(&mut self, piece: &Piece, target: usize, is_undone: bool) {
         let (from, to) = if is_undone { (target, piece.source) } else { (piece.source, target) };
         for (shard, load) in [(to, piece.load), (from, piece.load * -1.0)] {
@@ -145,14 +147,14 @@ impl Layout<'_> {
         }
     }
 
-    /// Takes pieces from the nodes above the aim, and gives them to shards that the coolest nodes lead.
+    /// Moves pieces from the nodes above `AIM` to shards led by the least loaded nodes.
     pub(super) fn migrate_for_load(&mut self, is_free: &dyn Fn(usize) -> bool) {
         let mut gone = BTreeSet::new();
         self.relieve_all(|layout, busy| {
             let before = layout.nodes[busy].load;
             let mut pieces = layout.densest_first(busy, &|slot| is_free(slot) && !gone.contains(&slot));
             let mut placed = Vec::new();
-            // A piece that fits below the aim nowhere may still be better elsewhere.
+            // Second pass: a piece that fits nowhere below `AIM` may still be better off on another node.
             for may_exceed_aim in [false, true] {
                 pieces.retain(|piece| {
                     let Some(target) = layout.target_for_load(piece, busy, may_exceed_aim) else { return true };
@@ -192,7 +194,7 @@ impl Layout<'_> {
         self.shards.iter().any(|shard| shard.bytes > self.size_limit(OVERSIZE, 2 * SLACK_BYTES))
     }
 
-    /// Takes the quietest pieces from oversized shards, and gives them to the smallest.
+    /// Moves the quietest pieces of oversized shards to the smallest shards.
     pub(super) fn migrate_for_size(&mut self, is_free: &dyn Fn(usize) -> bool) {
         let (oversize, aim) = (self.size_limit(OVERSIZE, 2 * SLACK_BYTES), self.size_limit(GROWTH_MAX, SLACK_BYTES));
         for source in 0..self.shards.len() {
@@ -217,7 +219,7 @@ impl Layout<'_> {
         }
     }
 
-    /// Makes one decision for each pair of source and target.
+    /// Records one decision for each pair of source and target.
     fn decide(&mut self, mut placed: Vec<(Piece, usize)>, why: Why) {
         placed.cold_sort_by_key(|(piece, _)| piece.slots.start);
         let mut pairs = VecMap::<(usize, usize), (Vec<RangeInclusive<u16>>, u64)>::new();

@@ -1,4 +1,4 @@
-//! Tests of the balancer: plans are carried out on a view, and the result is judged. `examples/balance` has long runs.
+//! Balancer tests. Each applies plans to a view, and checks the result. `examples/balance` has longer simulations.
 
 use super::*;
 use crate::cluster::plan::view::{NodeView, ShardView};
@@ -40,7 +40,7 @@ impl Cluster {
         cluster
     }
 
-    /// Spreads a load over the slots of each shard: that of the leader, and that of each follower.
+    /// Spreads each shard's load evenly over its slots. `load` returns the load on the leader and on each follower.
     fn load_shards(&mut self, load: impl Fn(&ShardView) -> (f64, f64)) {
         let part = self.view.shards.len() as f64 / SLOTS as f64;
         for (slot, owner) in self.owners.iter().enumerate() {

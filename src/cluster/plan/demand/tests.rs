@@ -1,6 +1,6 @@
 use super::*;
 
-/// Three machines whose plain clients send so many requests a second. The first leads.
+/// Returns a round in which the plain clients of three nodes send this many requests per second. The first node leads.
 fn demand(shards: usize, requests: [f64; 3]) -> Demand {
     let node = |(number, plain)| {
         (
@@ -17,7 +17,7 @@ fn with_first(mut demand: Demand, change: impl FnOnce(&mut NodeDemand)) -> Deman
     demand
 }
 
-/// The client node after each demand has lasted so many rounds.
+/// Runs each demand for `rounds` rounds, and returns the client node after each.
 fn client_nodes<const N: usize>(rounds: usize, demands: [Demand; N]) -> [Option<u64>; N] {
     let (mut planner, mut now) = (DemandPlanner::default(), None);
     demands.map(|demand| {

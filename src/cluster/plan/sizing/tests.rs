@@ -5,7 +5,7 @@ use SplitCause::{LeaderCpu, Nodes, Room, Size, Writes};
 const IDLE: Load =
     Load { machines: 3, shards_by_cores: 12, shards_by_size: 1, writes: 0.0, is_leader_saturated: false, cpu: 0.0 };
 
-/// Nodes with three replicas of each shard.
+/// Returns the facts for a cluster with three replicas per shard.
 fn cluster(nodes: usize, shards: usize, crossing: Option<f64>, fullness: f64) -> Facts {
     let held = (shards * 3).div_ceil(nodes).min(shards) as f64 / shards as f64;
     Facts {
@@ -59,7 +59,7 @@ fn a_change_of_nodes_or_a_lack_of_room_decides_at_once() {
     assert_eq!(large.decide_now(Choice { nodes: 6, ..choice_of(&large) }).shards, 6, "a removal respects the size");
 }
 
-/// The choice after the same facts have lasted so many half-lives.
+/// Returns the choice after the same facts have persisted for `half_lives`.
 fn after(half_lives: u32, facts: Facts) -> Choice {
     let (mut sizer, before) = (Sizer::default(), choice_of(&facts));
     (1..half_lives).for_each(|_| assert_eq!(sizer.decide(&facts, before, 1.0), before));
@@ -108,7 +108,7 @@ fn shards_merge_below_half_of_every_threshold() {
     assert_eq!([None, Some(0.1)].map(|crossing| merged(cluster(6, 6, crossing, 0.0))), [6, 6]);
 }
 
-/// The days on which the number of shards changes, in four weeks of rounds of one minute.
+/// Simulates four weeks of one-minute rounds, and returns the days on which the number of shards changes.
 fn days_of_changes(nodes: usize, facts_at: impl Fn(usize, bool, &mut Rng) -> Facts) -> Vec<u32> {
     const DAY: u32 = 24 * 60;
     let (mut sizer, mut rng, mut changes) = (Sizer::default(), Rng::new(4), Vec::new());

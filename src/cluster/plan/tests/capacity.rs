@@ -1,4 +1,4 @@
-//! Plans for nodes with limited memory and disk.
+//! Planner tests with nodes that have limited memory and disk.
 
 use super::*;
 
@@ -9,7 +9,7 @@ const IN_BTREE: DataSize = DataSize { hash_bytes: 0, btree_bytes: 100 * MIB, ..I
 const COMPRESSED: DataSize =
     DataSize { hash_bytes: 0, lsm_bytes: 10 * MIB, compression_saved_bytes: 200 * MIB, ..IN_MEMORY };
 
-/// Nodes with 1,000 MiB of memory and of disk, of which so much is free.
+/// Returns a cluster whose nodes have 1,000 MiB each of memory and disk, of which `free_mib` is free.
 fn limited(nodes: u64, shards: u32, data: DataSize, free_mib: (u64, u64)) -> View {
     let mut view = cluster(nodes, shards, 0);
     view.shards.values_mut().for_each(|shard| shard.data = data);

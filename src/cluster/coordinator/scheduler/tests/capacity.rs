@@ -1,4 +1,4 @@
-//! Nodes that report their memory.
+//! Scheduler tests with nodes that report their memory.
 
 use super::*;
 use crate::cluster::coordinator::progress::describe_shortfalls;
@@ -9,7 +9,7 @@ const MIB: u64 = 1 << 20;
 const SHARD_BYTES: u64 = 100 * MIB;
 
 impl Cluster {
-    /// Runs rounds in which each node has so much memory. A replica takes its memory when its move ends.
+    /// Runs rounds in which each node has `limit_mib` of memory. A replica starts to use memory when its move ends.
     fn run_with_memory(&mut self, limit_mib: u64, seconds: usize) {
         for _ in 0..seconds {
             for id in self.state.nodes.keys() {
@@ -26,7 +26,7 @@ impl Cluster {
         }
     }
 
-    /// Four nodes with nine replicas each, of which one node has just been found lost.
+    /// Returns four nodes with nine replicas each, just after one node has been declared lost.
     fn with_lost_node(limit_mib: u64) -> Self {
         let mut cluster = Self::new(4);
         cluster.silent.insert(node(1));

@@ -1,4 +1,5 @@
-//! Shards come and go. The simulated shards are founded, migrate their slots and retire only when a test lets them.
+//! Tests adding and retiring shards. A simulated shard is founded, migrates its slots or retires only when the test
+//! says so.
 
 use super::*;
 use crate::cluster::metadata::records::ShardCount;
@@ -6,7 +7,7 @@ use crate::cluster::metadata::state::level_value;
 use crate::level::Level;
 
 impl Cluster {
-    /// Twelve shards at the level that lets their number change.
+    /// Returns a cluster of twelve shards, at the feature level that allows resharding.
     fn elastic(nodes: u64) -> Self {
         let mut cluster = Self::new(nodes);
         let (name, value) = level_value(Level::SLOTS);
@@ -35,7 +36,7 @@ impl Cluster {
         self.commit(next.changes_since(&self.state).unwrap());
     }
 
-    /// Lets the shards do their part until the coordinator has nothing left to do.
+    /// Simulates the shards' side of resharding until the coordinator has nothing left to do.
     fn finish(&mut self) {
         self.run(1);
         self.found();
