@@ -1,4 +1,4 @@
-//! The coordinator asks all nodes for their progress and problems, and sends the sum with its next question.
+//! The coordinator polls all nodes for their progress and problems, and sends the merged result with its next request.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -16,13 +16,13 @@ use crate::ordered::VecMap;
 use crate::runtime::join_all;
 use crate::types::NodeId;
 
-/// The time between two rounds, and the same while a full backup runs or somebody waits for a mark.
+/// The interval between rounds. `BUSY_ROUND` applies during a full backup, or while a request waits for a mark.
 const ROUND: Duration = Duration::from_secs(1);
 const BUSY_ROUND: Duration = Duration::from_millis(100);
-/// A silent node delays a round by no more than this.
+/// An unresponsive node delays a round by at most this long.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// What the coordinator tells all nodes.
+/// The coordinator's request to all nodes.
 #[derive(Clone, Debug, Default, Encode, Decode)]
 pub(super) struct Overview {
     progress: Progress,
@@ -30,7 +30,7 @@ pub(super) struct Overview {
     pub(super) summary: Summary,
 }
 
-/// What a node with a `backup-url` says about itself.
+/// The response of a node with a `backup-url`.
 #[derive(Clone, Debug, Encode, Decode)]
 pub(super) struct Report {
     pub(super) url: String,
@@ -40,7 +40,7 @@ pub(super) struct Report {
     image_bytes: u64,
 }
 
-/// The reports of the nodes that have answered; `None` from one without a `backup-url`.
+/// The reports of the nodes that responded; `None` from a node without a `backup-url`.
 pub(super) type Reports = VecMap<NodeId, Option<Report>>;
 
 impl Backups {
@@ -59,7 +59,7 @@ impl Backups {
         self.advance(progress.chain, |own, _| own.merge(progress));
     }
 
-    /// The reports of all nodes that answer, this one included.
+    /// Collects the reports of all nodes that respond, including this one.
     pub(super) async fn reports(&self, overview: Option<Overview>) -> Reports {
         match self.node().and_then(|node| Some((node, node.state()?))) {
             Some((node, state)) => gather(node, &state, overview).await,
@@ -81,7 +81,7 @@ impl Backups {
     }
 }
 
-/// The first problem in the reports, and how many other nodes have one.
+/// Describes the first problem in the reports, and how many other nodes have one.
 pub(super) fn describe(reports: &Reports, state: Option<&ClusterState>) -> Option<String> {
     let mut problems = reports.iter().filter_map(|(node, report)| match report {
         Some(report) => Some((*node, report.problem.as_deref()?)),
@@ -95,7 +95,7 @@ pub(super) fn describe(reports: &Reports, state: Option<&ClusterState>) -> Optio
     })
 }
 
-/// Asks all nodes. The feature level of backups must be in force.
+/// Polls all nodes. The feature level of backups must be in force.
 pub(super) async fn gather(node: &ClusterNode, state: &ClusterState, overview: Option<Overview>) -> Reports {
     let overview = &overview;
     let ask = |other: NodeId| async move {
@@ -109,7 +109,7 @@ pub(super) async fn gather(node: &ClusterNode, state: &ClusterState, overview: O
     join_all(present.map(ask)).await.into_iter().flatten().collect()
 }
 
-/// Answers the coordinator, also without a `backup-url`.
+/// Registers the service that responds to the coordinator, even without a `backup-url`.
 pub(super) fn serve(node: &Arc<ClusterNode>) {
     let answer = |node: Arc<ClusterNode>, _, overview: Option<Overview>| async move {
         let Some(backups) = node.backups() else { return Ok::<_, Infallible>(None) };

@@ -1,6 +1,7 @@
-//! The coordinator's jobs: full backups, the ends of broken chains, and retention.
+//! The coordinator's jobs: full backups, recording the ends of broken chains, and retention.
 //!
-//! A full backup waits for the leaders' images, takes a mark, waits until the segments reach that, and writes the manifest.
+//! A full backup waits for the leaders' images, takes a mark, waits until the segments reach it, and writes the
+//! manifest.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +21,7 @@ use crate::ordered::IntoTree;
 use crate::runtime;
 use crate::types::human;
 
-/// The time between two steps: while a full backup runs, and otherwise.
+/// The interval between steps while a full backup runs.
 const BUSY_STEP: Duration = Duration::from_millis(50);
 const IDLE_STEP: Duration = Duration::from_millis(500);
 /// A step that keeps failing for this long is reported.
@@ -29,17 +30,17 @@ const PATIENCE: Duration = Duration::from_secs(5);
 const RETENTION_INTERVAL: Duration = Duration::from_secs(3600);
 const RETENTION_RETRY: Duration = Duration::from_secs(300);
 
-/// The last full backup is looked for once in so many checks of the archive.
+/// The last full backup is verified to exist once in this many check intervals.
 const CHECKS_PER_LOOK: u32 = 30;
 
-/// What a coordinator remembers between steps. Its successor does without.
+/// The coordinator's state between steps. A new coordinator does not need it.
 #[derive(Default)]
 struct Jobs {
     /// The manifest of the running full backup, which waits for the segments.
     manifest: Option<Manifest>,
-    /// The broken chain whose end has been written.
+    /// The broken chain whose `break` object has been written.
     ended: Option<ChainId>,
-    /// The last full backup that retention has seen, and when it is due again.
+    /// The last full backup as of the last retention run, and when retention is due again.
     retained: Option<(FullJob, Instant)>,
     /// When the last full backup was last found in the archive.
     checked: Option<Instant>,
@@ -113,7 +114,7 @@ impl Jobs {
             backups.hurry();
             return Ok(());
         }
-        // The manifest gives the chain its place in the order.
+        // Confirm the lease first, because the manifest fixes the chain's position among the archive's chains.
         backups.confirm_writer().await?;
         match backups.archive.put_manifest(job.chain, manifest).await {
             Ok(()) => finish(backups, job, manifest).await,
@@ -122,7 +123,7 @@ impl Jobs {
         }
     }
 
-    /// Starts a run of retention if one is due. It has a task of its own, since it may have many objects to delete.
+    /// Starts retention if it is due, in its own task, because it may have many objects to delete.
     async fn retain(&mut self, backups: &Arc<Backups>, record: &Record) {
         if let Some(task) = self.retaining.take_if(|task| task.is_finished())
             && let Ok(Err(error)) = task.await
@@ -152,7 +153,8 @@ impl Jobs {
     }
 }
 
-/// Begins a new chain if an expiry rule or a person has deleted the last full backup, or its key is gone.
+/// Begins a new chain if a lifecycle rule or an operator has deleted the last full backup, or its encryption key is
+/// gone.
 pub(super) async fn check_last_full(backups: &Backups) -> Result<(), BackupError> {
     let idle = backups.record().filter(|it| it.running.is_none() && it.requested.is_none() && it.gap.is_none());
     let Some((job, chain)) = idle.and_then(|it| Some((it.last_full?.job, it.chain_id()))) else { return Ok(()) };
@@ -167,20 +169,20 @@ pub(super) async fn check_last_full(backups: &Backups) -> Result<(), BackupError
     }
 }
 
-/// The manifest, once all shards have an image.
+/// Takes the mark and returns the manifest, once all shards have an image.
 async fn prepare(backups: &Arc<Backups>, job: FullJob) -> Result<Option<Manifest>, BackupError> {
     if !backups.shard_ids().into_iter().all(|shard| backups.has_image(&job, shard)) {
         return Ok(None);
     }
     if backups.record().is_some_and(|record| record.is_sealed) {
-        // The last coordinator may have failed between the manifest and the record.
+        // The previous coordinator may have failed between writing the manifest and updating the record.
         let written = backups.archive.manifests(job.chain).await?;
         if let Some(manifest) = written.iter().find(|manifest| manifest.started == job.started) {
             return finish(backups, job, manifest).await.map(|()| None);
         }
     }
     backups.change(|record| record.is_sealed |= record.running == Some(job)).await?;
-    // Read before the mark, so that none of them is later than it.
+    // Read the images before taking the mark, so that none is later than the mark.
     let done = backups.progress().images.clone();
     let mark = take_mark(backups, None).await?;
     let images: Option<Vec<_>> = mark.shards.keys().map(|shard| Some((*shard, *done.get(shard)?))).collect();

@@ -1,6 +1,7 @@
-//! Which encryption keys the nodes write with, and have written with. The metadata holds only their IDs.
+//! Tracks which encryption keys the nodes use and have used. The metadata holds only the keys' IDs.
 //!
-//! A node records its key before it uploads anything. So the keys that the newest point needs are known without reading the archive.
+//! A node records its key before it uploads anything. So the keys that the newest restorable point needs are known
+//! without reading the archive.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,11 +19,11 @@ const NAME: &str = "backup/keys";
 /// The keys of one archive.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(super) struct KeyUse {
-    /// That of the archive's record.
+    /// The `since` of the archive's record.
     since: UnixMs,
-    /// By node, the key with which it encrypts.
+    /// Each node's current encryption key.
     current: BTreeMap<NodeId, String>,
-    /// By key, the ID of the last full backup that had begun when a node stopped using it.
+    /// For each former key, the ID of the last full backup that had begun when a node stopped using the key.
     retired: BTreeMap<String, UnixMs>,
 }
 
@@ -31,7 +32,7 @@ impl KeyUse {
         !self.current.is_empty()
     }
 
-    /// The keys of the last full backup and of all that was written since.
+    /// Returns the keys used by the last full backup and by everything written since.
     pub(super) fn needed(&self, record: &Record) -> BTreeSet<String> {
         let base = record.last_full.map(|full| full.job.started);
         let retired = self.retired.iter().filter(|(_, until)| base.is_some_and(|base| **until >= base));
@@ -45,7 +46,7 @@ impl Backups {
         stored.filter(|it| it.since == record.since).unwrap_or_default()
     }
 
-    /// Whether a node has announced a key for the archive at this node's `backup-url`.
+    /// Returns whether any node has announced a key for the archive at this node's `backup-url`.
     pub(super) fn is_encrypted(&self) -> bool {
         self.record().is_some_and(|record| record.url == self.options.url && self.key_use(&record).is_encrypted())
     }
@@ -57,7 +58,7 @@ impl Backups {
         };
         let this = self.node().map_or(NodeId::STANDALONE, |node| node.number);
         let edit = |stored: &mut Option<KeyUse>| {
-            // The edit takes effect only if the metadata is still as it is read here.
+            // Safe to read here: the edit takes effect only if the metadata has not changed since.
             let Some(record) = self.record().filter(|now| now.since == record.since) else { return };
             let state = self.node().and_then(|node| node.state()).unwrap_or_default();
             let newest =
@@ -73,7 +74,7 @@ impl Backups {
         self.edit_value(NAME, edit).await
     }
 
-    /// The keys that the newest point needs, and this node lacks.
+    /// Returns the keys that the newest restorable point needs and this node lacks.
     fn missing_keys(&self, record: &Record) -> Vec<String> {
         let own = self.archive.key_ids();
         self.key_use(record).needed(record).into_iter().filter(|id| !own.contains(id)).collect()
@@ -87,7 +88,7 @@ impl Backups {
         ))
     }
 
-    /// Begins a new chain if the newest point needs a key that was removed. No full backup helps while a node writes with that key.
+    /// Begins a new chain if the newest point needs a removed key, unless a node still writes with that key.
     pub(super) async fn replace_unreadable_backup(&self, record: &Record) -> Result<(), BackupError> {
         let missing = self.missing_keys(record);
         let is_in_use = self.key_use(record).current.values().any(|id| missing.contains(id));

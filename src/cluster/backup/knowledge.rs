@@ -1,4 +1,4 @@
-//! What a node has learned from the storage (`storage`) and from the coordinator (`exchange`).
+//! A node's in-memory view of the storage (from `storage`) and of the other nodes (from `exchange`).
 
 use std::time::Duration;
 
@@ -13,29 +13,28 @@ use crate::types::UnixMs;
 /// How long uploads stay urgent after the last request.
 const URGENT: Duration = Duration::from_millis(400);
 
-/// What the `id` object said when it was last read.
+/// The result of the last read of the archive's `id` object.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Found {
     Own,
     Missing,
     Foreign(ArchiveId),
-    /// The ID is right, but another copy may hold the lease.
+    /// The ID matches, but another copy of this server or cluster may hold the lease.
     Leased,
-    /// Another copy was seen to hold it.
+    /// Another copy was seen to hold the lease.
     Superseded,
     /// The archive is encrypted, and this node has no key.
     Encrypted,
 }
 
-/// What this node knows about the storage.
 #[derive(Default)]
 pub(super) struct StorageState {
-    /// With the `since` of the record for which it was read.
+    /// Includes the `since` of the record for which `id` was read.
     pub(super) found: Mutex<Option<(UnixMs, Found)>>,
     pub(super) check_error: Mutex<Option<String>>,
     /// Why the segments or the image of some shard that this node leads cannot be uploaded.
     pub(super) shard_error: Mutex<Option<String>>,
-    /// The error of the last upload of marks, and when that was.
+    /// The error of the last upload of marks, and its time.
     pub(super) call_error: Mutex<Option<(String, Instant)>>,
 }
 
@@ -57,18 +56,17 @@ impl StorageState {
     }
 }
 
-/// The sum of the nodes' reports.
+/// The combined reports of all nodes.
 #[derive(Clone, Debug, Default, Encode, Decode)]
 pub(super) struct Summary {
-    /// What has been uploaded for the running full backup.
+    /// Bytes uploaded for the running full backup.
     pub(super) image_bytes: u64,
     /// The first node that cannot use the archive, and why.
     pub(super) storage_problem: Option<String>,
-    /// Why the coordinator's last step has failed.
+    /// Why the coordinator's last step failed.
     pub(super) job_problem: Option<String>,
 }
 
-/// What this node has heard.
 #[derive(Default)]
 pub(super) struct ExchangeState {
     pub(super) summary: Mutex<Summary>,
@@ -81,7 +79,7 @@ impl ExchangeState {
         self.summary.lock().clone()
     }
 
-    /// Returns whether that is news.
+    /// Returns whether the problem changed.
     pub(super) fn note_job_problem(&self, problem: Option<String>) -> bool {
         let mut known = self.job_problem.lock();
         std::mem::replace(&mut *known, problem) != *known
@@ -91,7 +89,7 @@ impl ExchangeState {
         self.urgent_until.lock().is_some_and(|until| Instant::now() < until)
     }
 
-    /// Returns whether uploads were urgent already.
+    /// Makes uploads urgent, and returns whether they already were.
     pub(super) fn hurry(&self) -> bool {
         let now = Instant::now();
         self.urgent_until.lock().replace(now + URGENT).is_some_and(|until| now < until)

@@ -1,11 +1,13 @@
-//! Who may write to an archive, when copies of a data directory carry the same archive ID. Pure.
+//! Pure rules for who may write to an archive, when copies of a data directory carry the same archive ID.
 //!
-//! The coordinator keeps renewing a [`Writer`] in the archive, with the newest token of its metadata. A node writes only while
-//! it finds a token of its metadata there. A node that may be a copy adds a new token, and waits for that. If its coordinator is
-//! the writer, the token arrives with the next renewal. Otherwise the coordinator watches the archive: silence for a whole lease
-//! lets it take over, and renewals by somebody else make it give up until an operator steps in.
+//! The coordinator keeps renewing a [`Writer`] in the archive, with the newest token of its metadata. A node writes
+//! only while it finds one of its metadata's tokens there. A node that may be a copy adds a new token, and waits until
+//! it appears in the archive. If its coordinator is the writer, that happens at the next renewal. Otherwise the
+//! coordinator watches the archive: it takes over if nothing changes for a whole lease, and stops until an operator
+//! intervenes if it sees foreign renewals.
 //!
-//! No step needs a conditional write. If two take over together, the last write stays, and the other reads a foreign token.
+//! No step needs a conditional write. If two take over at once, the last write wins, and the other reads a foreign
+//! token.
 
 use std::time::Duration;
 
@@ -18,10 +20,10 @@ use crate::types::UnixMs;
 /// The name of [`Tokens`] in the metadata.
 pub(super) const NAME: &str = "backup/writer";
 const TOKENS_MAX: usize = 2048;
-/// One renewal may be the last of this cluster's previous coordinator.
+/// The renewals that prove another writer is live. One alone may be the last of this cluster's previous coordinator.
 const FOREIGN_RENEWALS: u32 = 2;
 
-/// What the metadata holds.
+/// The lease state in the metadata.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(super) struct Tokens {
     /// The token that was last seen in the archive, and all later ones.
@@ -38,19 +40,20 @@ impl Tokens {
         }
     }
 
-    /// Forgets the tokens before one that is in the archive. A copy or the original may still use them.
+    /// Drops the tokens older than one that is in the archive, because a copy or the original may still use them.
     pub(super) fn forget_before(&mut self, token: u64) {
         self.known.drain(..self.known.iter().position(|it| *it == token).unwrap_or(0));
     }
 
-    /// Whether the archive's token is this cluster's. `awaited` is the token of a node that may be a copy.
+    /// Returns whether the archive's token belongs to this cluster. A node that may be a copy passes its own token as
+    /// `awaited`, and accepts only that one or a later one.
     pub(super) fn admit(&self, token: u64, awaited: Option<u64>) -> bool {
         let later = self.known.iter().position(|it| *it == token).map(|at| &self.known[at + 1..]);
         later.is_some_and(|later| awaited.is_none_or(|own| !later.contains(&own)))
     }
 }
 
-/// What a coordinator that is not the writer concludes.
+/// What a coordinator that is not the writer concludes about the lease.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Undecided,
@@ -58,12 +61,12 @@ pub(super) enum Verdict {
     Live,
 }
 
-/// The last writer that was read, since when it is unchanged, and how often it has changed.
+/// The last writer that was read, since when it has been unchanged, and how often it has changed.
 #[derive(Default)]
 pub(super) struct Watch(Option<(Writer, Instant, u32)>);
 
 impl Watch {
-    /// Takes in what a read between two instants has found.
+    /// Records the result of a read that started at `asked` and ended at `answered`.
     pub(super) fn observe(&mut self, writer: Writer, asked: Instant, answered: Instant) -> Verdict {
         let (last, since, changes) = self.0.get_or_insert((writer, answered, 0));
         if *last != writer {

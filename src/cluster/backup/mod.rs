@@ -1,28 +1,22 @@
-//! Backups of a running server or cluster into an archive ([`crate::backup`]).
+//! Backs up a running server or cluster into an archive ([`crate::backup`]). See `docs/internals/backup.md`.
 //!
-//! A standalone server has no [`ClusterNode`](super::ClusterNode), so everything here works on [`Backups`], which hides the
-//! difference. It exists only where `backup-url` is set. The *coordinator* is the leader of the metadata, or the standalone server.
+//! A standalone server has no [`ClusterNode`](super::ClusterNode), so everything here works on [`Backups`], which hides
+//! the difference. It exists only where `backup-url` is set. The *coordinator* is the metadata's leader, or the
+//! standalone server.
 //!
-//! | file | job |
-//! |---|---|
-//! | `options` | the `backup-*` settings |
-//! | `record`, `schedule` | what the metadata holds, and when a full backup is due |
-//! | `progress`, `exchange` | how far the archive has got, and how all nodes learn that |
-//! | `knowledge` | what this node has learned from the storage and the coordinator |
-//! | `state` | what the tasks of one process share |
-//! | `storage` | claims the archive, and checks on each node that it is the right one |
-//! | `lease`, `writer` | only one copy of a server or cluster writes to it |
-//! | `archiver` | holds the logs, and uploads segments and images |
-//! | `marks` | the instants that can be restored |
-//! | `jobs`, `orders` | full backups and retention; an operator's requests |
-//! | `status` | the state for operators |
+//! Shard leaders upload images and log segments (`archiver`). The coordinator takes marks, the instants that can be
+//! restored (`marks`), and runs full backups and retention (`jobs`). The durable state is a `Record` in the metadata.
+//! Upload progress is only in memory, and is shared in periodic rounds (`exchange`). Every node keeps checking that it
+//! sees the right archive (`storage`), and a lease ensures that only one copy of a server or cluster writes to it
+//! (`lease`, `writer`).
 //!
 //! # Invariants
-//! - No write of a client waits for the storage, and neither does the start of a server.
-//! - A node writes to an archive only for one lease after it has read the record's ID and its cluster's token there.
-//! - Times never go back within a chain: a new one begins instead.
+//! - Neither a client's write nor the start of a server waits for the storage.
+//! - A node writes to an archive only for one lease period after it has read the record's ID and its cluster's token
+//!   there.
+//! - Times never go back within a chain: a new chain begins instead.
 //! - The manifest of a full backup is written after everything that it needs.
-//! - Each step of a job can be repeated, so the next coordinator continues from the record.
+//! - Each step of a job is idempotent, so the next coordinator continues from the record.
 
 mod archiver;
 mod error;

@@ -1,23 +1,20 @@
-//! The `backup-*` settings, checked together. Nothing here contacts the storage.
+//! Reads and validates the `backup-*` settings. Nothing here contacts the storage.
 
 use std::time::Duration;
 
 use crate::backup::{Access, Archive, ArchiveError, Credentials, Keys};
 use crate::settings::{Setting, Settings, minute_of_day};
 
-/// The settings that the tasks use.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The archive's URL.
     pub url: String,
     /// Whether the log is archived between full backups.
     pub is_continuous: bool,
-    /// The time between two marks.
     pub mark_interval: Duration,
-    /// The time between two uploads of segments and marks.
+    /// The interval between uploads of segments and marks.
     pub upload_interval: Duration,
     pub(super) full_interval_ms: Option<i64>,
-    /// Since midnight UTC.
+    /// In ms since midnight UTC.
     pub(super) full_at_ms: Option<i64>,
     pub(super) retention: Option<Duration>,
 }
@@ -31,44 +28,33 @@ pub struct Configured {
 /// Why the settings cannot be used. No message contains a secret.
 #[derive(Debug, thiserror::Error)]
 pub enum OptionsError {
-    /// There is no log to archive.
     #[error("backup-url requires 'appendonly yes'")]
     NotDurable,
-    /// A start time is set, but no schedule.
     #[error("backup-full-at requires a backup-full-interval above 0")]
     NoSchedule,
-    /// A value and a file for one key.
     #[error("{0} and {0}-file are both set: set only one of them")]
     Twice(&'static str),
-    /// A key is missing.
     #[error("an s3:// backup-url requires {0} or {0}-file, or another value of backup-s3-credentials")]
     NoKey(&'static str),
-    /// The same in the environment.
     #[error("'backup-s3-credentials environment' requires the environment variable {0}")]
     NoVariable(&'static str),
-    /// Keys that would be ignored.
     #[error("{0} is used only with 'backup-s3-credentials explicit'")]
     Unused(&'static str),
-    /// A key's file cannot be read.
     #[error("cannot read {path} (setting {name}-file): {why}")]
     File {
-        /// The key's setting.
         name: &'static str,
-        /// The file.
         path: String,
-        /// The cause.
         why: std::io::Error,
     },
-    /// A key that cannot be sent in a header.
+    /// The key could not be sent in an HTTP header.
     #[error("{0} must be one word of printable ASCII characters")]
     BadKey(&'static str),
-    /// The URL or the endpoint is wrong.
     #[error("cannot use backup-url: {0}")]
     Archive(ArchiveError),
 }
 
 impl Configured {
-    /// Reads the settings; `None` without a `backup-url`.
+    /// Reads the settings. Returns `None` without a `backup-url`.
     ///
     /// # Errors
     /// See [`OptionsError`].
@@ -144,7 +130,7 @@ fn credentials(settings: &Settings) -> Result<Credentials, OptionsError> {
     }
 }
 
-/// A key from its setting or from its file.
+/// Reads an S3 key from its setting or from its file.
 fn key(settings: &Settings, value: Setting, file: Setting) -> Result<Option<String>, OptionsError> {
     let (name, text) = (value.spec().name, settings.string(value));
     if settings.string(file).is_empty() {
@@ -159,7 +145,7 @@ fn key(settings: &Settings, value: Setting, file: Setting) -> Result<Option<Stri
     key.map(Some).ok_or_else(|| unreadable(std::io::Error::other("the file is empty")))
 }
 
-/// A key without a byte order mark and line end; `None` if nothing is left.
+/// Strips a byte order mark and surrounding whitespace from a key. Returns `None` if nothing is left.
 fn word(name: &'static str, text: &str) -> Result<Option<String>, OptionsError> {
     let word = text.trim_start_matches('\u{feff}').trim();
     if !word.bytes().all(|byte| byte.is_ascii_graphic()) {

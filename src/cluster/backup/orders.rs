@@ -1,4 +1,4 @@
-//! An operator's requests. Any node takes them, and the coordinator carries them out.
+//! An operator's requests. Any node accepts them, and the coordinator executes them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,26 +17,25 @@ use crate::codec::{Decode, Encode};
 use crate::level::Level;
 use crate::types::UnixMs;
 
-/// How long a request waits for what follows a start: a coordinator, the claim of the archive, the first full backup.
+/// How long a request waits for a startup step: a coordinator, the claim of the archive, or the first full backup.
 const READY_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a mark may take to become restorable.
 const MARK_TIMEOUT: Duration = Duration::from_secs(30);
 const LEASE_TIMEOUT: Duration = Duration::from_secs(45);
 const POLL: Duration = Duration::from_millis(25);
 
-/// What an operator can ask for.
 #[derive(Clone, Debug, Encode, Decode)]
 pub enum Order {
-    /// A full backup. The answer is its ID.
+    /// Starts a full backup, and returns its ID.
     Full,
-    /// A mark with a name. The answer is its time.
+    /// Takes a named mark, and returns its time.
     Mark(String),
 }
 
 #[derive(Clone, Encode, Decode)]
 enum Request {
     Order(Order),
-    /// Has this mark become restorable? Uploads are urgent until it has.
+    /// Asks whether this mark has become restorable. Uploads are urgent until it has.
     IsReached(ChainId, UnixMs),
 }
 
@@ -45,12 +44,12 @@ enum Answer {
     Done(UnixMs),
     Pending(ChainId, UnixMs),
     Refused(String),
-    /// The request is to be repeated.
+    /// The request must be retried.
     NotYet,
 }
 
 impl Backups {
-    /// Carries out a request.
+    /// Executes a request at the coordinator.
     ///
     /// # Errors
     /// See [`BackupError`].
@@ -97,10 +96,10 @@ impl Backups {
         Ok(time)
     }
 
-    /// Leaves a kept mark to retention.
+    /// Makes a kept mark subject to retention again.
     ///
     /// # Errors
-    /// When there is none of this name, or this node may not write to the archive.
+    /// If there is no kept mark with this name, or this node may not write to the archive.
     pub async fn release(&self, name: &str) -> Result<(), BackupError> {
         self.wait_for_archive().await?;
         Ok(self.archive.release(name).await?)
@@ -161,7 +160,7 @@ impl Backups {
         Ok(if has_new_shard { Answer::NotYet } else { Answer::Pending(chain, mark.time) })
     }
 
-    /// After a reboot or an upgrade, the first check of the archive takes a lease.
+    /// Waits for the first check of the archive, which takes a whole lease period after a reboot or an upgrade.
     async fn outwait_lease(&self) {
         let (found, deadline) =
             (|| self.record().and_then(|record| self.storage.found(&record)), Instant::now() + LEASE_TIMEOUT);
@@ -180,7 +179,7 @@ impl Backups {
     }
 }
 
-/// Whether the condition came true in time.
+/// Returns whether the condition became true within `READY_TIMEOUT`.
 async fn wait_until(condition: impl Fn() -> bool) -> bool {
     let deadline = Instant::now() + READY_TIMEOUT;
     while !condition() {
@@ -192,7 +191,7 @@ async fn wait_until(condition: impl Fn() -> bool) -> bool {
     true
 }
 
-/// Takes the requests that other nodes pass on.
+/// Registers the service for requests that other nodes forward.
 pub(super) fn serve(node: &Arc<ClusterNode>) {
     let answer = |node: Arc<ClusterNode>, _, request: Request| async move {
         let answer = match node.backups() {

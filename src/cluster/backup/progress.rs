@@ -1,7 +1,7 @@
-//! How far the archive has got. Nodes merge what they know, so none of it needs the metadata. Pure.
+//! The upload progress of the archive, as pure data. Nodes merge their copies, so none of it is in the metadata.
 //!
-//! Every value states a fact about objects that are in the archive, and only grows. What a restart forgets is found again by
-//! listing, or uploaded again.
+//! Every value is a fact about objects in the archive, and only grows. After a restart it is recovered by listing, or
+//! the objects are uploaded again.
 
 use std::collections::VecDeque;
 
@@ -11,15 +11,14 @@ use crate::codec::{Decode, Encode};
 use crate::ordered::VecMap;
 use crate::types::{LogIndex, ShardId, UnixMs};
 
-/// The most marks that wait for their segments. Beyond that every second one is forgotten.
+/// Limit on the marks that wait for their segments. At the limit, every second one is dropped.
 const PENDING_MAX: usize = 256;
 
 /// An image that is in the archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct ImageDone {
-    /// The last entry that it contains.
+    /// The last entry that the image contains.
     pub index: LogIndex,
-    /// Its size.
     pub bytes: u64,
 }
 
@@ -27,7 +26,7 @@ pub struct ImageDone {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(super) struct Progress {
     pub(super) chain: Option<ChainId>,
-    /// By shard, the last entry to which it can be restored.
+    /// For each shard, the last entry to which it can be restored.
     pub(super) archived: VecMap<ShardId, LogIndex>,
     /// The time of the newest mark that all segments reach.
     pub(super) reached: Option<UnixMs>,
@@ -36,7 +35,7 @@ pub(super) struct Progress {
     pub(super) images: VecMap<ShardId, ImageDone>,
 }
 
-/// A mark, as far as progress is concerned.
+/// A mark's time and log indexes.
 pub(super) struct Point {
     pub(super) time: UnixMs,
     pub(super) indexes: Vec<(ShardId, LogIndex)>,
@@ -53,7 +52,7 @@ impl Point {
 }
 
 impl Progress {
-    /// Forgets what belongs to another chain or full backup than the record's.
+    /// Resets the progress of a chain or full backup that is no longer the record's.
     pub(super) fn follow(&mut self, record: Option<&Record>) {
         let (chain, full) = (record.and_then(Record::chain_id), record.and_then(|it| Some(it.running?.started)));
         if self.chain != chain {
@@ -68,12 +67,12 @@ impl Progress {
         self.archived.entry(shard).and_modify(|known| *known = index.max(*known)).or_insert(index);
     }
 
-    /// Of two images by successive leaders the later one counts, since the segments may begin only there.
+    /// Of two images by successive leaders the later one wins, since the segments may begin only there.
     pub(super) fn note_image(&mut self, shard: ShardId, image: ImageDone) {
         self.images.entry(shard).and_modify(|known| *known = image.max(*known)).or_insert(image);
     }
 
-    /// Adds what another node knows about the same chain.
+    /// Merges another node's progress, if it is for the same chain.
     pub(super) fn merge(&mut self, other: &Self) {
         if self.chain != other.chain {
             return;
@@ -85,7 +84,7 @@ impl Progress {
         }
     }
 
-    /// Whether the segments of all shards reach a mark.
+    /// Returns whether the segments of all shards reach a mark.
     pub(super) fn reaches(&self, point: &Point) -> bool {
         point.indexes.iter().all(|(shard, index)| self.archived.get(shard).is_some_and(|archived| archived >= index))
     }
@@ -99,7 +98,7 @@ impl Pending {
         self.0.push_back(point);
     }
 
-    /// Moves the marks that are reached into `progress`.
+    /// Removes the marks that the segments reach, and advances `progress.reached`.
     pub(super) fn settle(&mut self, progress: &mut Progress) {
         if let Some(newest) = self.0.iter().rposition(|point| progress.reaches(point)) {
             progress.reached = progress.reached.max(self.0.drain(..=newest).next_back().map(|point| point.time));

@@ -1,11 +1,10 @@
-//! What all nodes agree on about backups: the metadata value `backup/record`, and its transitions. Pure.
+//! The replicated state of backups: the metadata value `backup/record`, and its pure transitions.
 
 use crate::backup::{ArchiveId, ChainId};
 use crate::clock::SKEW_MAX_MS;
 use crate::codec::{Decode, Encode};
 use crate::types::UnixMs;
 
-/// The record's name in the metadata.
 pub(super) const NAME: &str = "backup/record";
 /// A chain that has lasted this long ends a series of breaks.
 const LASTING_MS: i64 = 3_600_000;
@@ -15,11 +14,10 @@ const LASTING_MS: i64 = 3_600_000;
 pub struct Record {
     /// The content of the archive's `id` object. It stays the same when the URL changes.
     pub archive: ArchiveId,
-    /// The `backup-url` in use.
     pub url: String,
     /// When that URL came into use.
     pub since: UnixMs,
-    /// The `id` object has been written.
+    /// The archive's `id` object has been written.
     pub is_claimed: bool,
     /// The chain that is being written, and when it began.
     pub chain: Option<(ChainId, UnixMs)>,
@@ -27,57 +25,48 @@ pub struct Record {
     pub gap: Option<Gap>,
     /// The newest restorable point of the chains that broke.
     pub restorable_before_gap: Option<UnixMs>,
-    /// The number of chains in a row that broke soon after they began.
+    /// The number of consecutive chains that broke soon after they began.
     pub breaks: u32,
     /// The ID of a full backup that an operator has requested and that has not started.
     pub requested: Option<UnixMs>,
-    /// The full backup that is running.
     pub running: Option<FullJob>,
-    /// The running backup may have its mark already, so it cannot serve a new request.
+    /// The running backup may already have taken its mark, so it cannot serve a new request.
     pub is_sealed: bool,
-    /// The last complete full backup.
     pub last_full: Option<FullDone>,
     /// The ID of the last full backup that failed, and why.
     pub last_failure: Option<(UnixMs, String)>,
 }
 
-/// A running full backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct FullJob {
-    /// The chain to which it belongs.
     pub chain: ChainId,
-    /// When it started. This is also its ID, and grows from one to the next.
+    /// The start time, which is also the backup's ID. IDs are strictly increasing.
     pub started: UnixMs,
 }
 
 /// A full backup whose manifest is in the archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct FullDone {
-    /// Its chain and ID.
     pub job: FullJob,
-    /// The time of its mark.
+    /// The time of the backup's mark.
     pub mark: UnixMs,
-    /// When it finished.
     pub finished: UnixMs,
-    /// The size of its images.
+    /// The size of the backup's images.
     pub bytes: u64,
     /// The feature level that was in force.
     pub level: u8,
 }
 
-/// The break of a chain.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Gap {
-    /// The chain.
     pub chain: ChainId,
-    /// When it was noticed.
+    /// When the break was noticed.
     pub at: UnixMs,
-    /// Its cause.
     pub reason: String,
 }
 
 impl Record {
-    /// The record of an archive that has yet to be claimed.
+    /// Creates the record of an archive that has yet to be claimed.
     pub(super) fn new(archive: ArchiveId, url: String, now: UnixMs) -> Self {
         Self {
             archive,
@@ -96,30 +85,30 @@ impl Record {
         }
     }
 
-    /// The chain that is being written.
     pub fn chain_id(&self) -> Option<ChainId> {
         self.chain.map(|(id, _)| id)
     }
 
-    /// Whether the current chain has a full backup, without which none of its marks can be restored.
+    /// Returns whether the current chain has a full backup, without which none of its marks can be restored.
     pub fn has_base(&self) -> bool {
         self.last_full.is_some_and(|full| Some(full.job.chain) == self.chain_id())
     }
 
-    /// A time of the last full backup or break that the clock has not reached, unless a new full backup is in progress.
+    /// Returns the time of the last full backup or break if that is in the future, so the clock has been set back.
+    /// Returns `None` while a new full backup is requested or running.
     pub(super) fn time_after(&self, now: UnixMs) -> Option<UnixMs> {
         let times = self.last_full.map(|full| full.mark.max(full.finished)).max(self.gap.as_ref().map(|gap| gap.at));
         times.filter(|time| time.0 - now.0 > SKEW_MAX_MS && self.requested.is_none() && self.running.is_none())
     }
 
-    /// Starts over with an archive that has none of the backups that this record knows.
+    /// Resets the record for an archive that has none of the recorded backups.
     pub(super) fn start_over(&mut self, url: String, now: UnixMs) {
         let unfinished = self.requested.or(self.running.map(|job| job.started));
         let last_failure = unfinished.map(|id| (id, "the archive was replaced".to_owned()));
         *self = Self { last_failure, ..Self::new(self.archive, url, now.max(UnixMs(self.since.0 + 1))) };
     }
 
-    /// Asks for a full backup that includes all writes up to now, and returns its ID.
+    /// Requests a full backup that includes all writes up to now, and returns its ID.
     pub(super) fn request(&mut self, now: UnixMs) -> UnixMs {
         match self.running {
             Some(job) if !self.is_sealed => job.started,
@@ -127,7 +116,7 @@ impl Record {
         }
     }
 
-    /// Starts a full backup unless one is running. Without a current chain, `fresh` becomes that.
+    /// Starts a full backup unless one is running. If there is no current chain, `fresh` becomes its ID.
     pub(super) fn begin(&mut self, fresh: ChainId, now: UnixMs) {
         if self.running.is_none() {
             let started = self.requested.take().unwrap_or(self.next_id(now));
@@ -136,7 +125,7 @@ impl Record {
         }
     }
 
-    /// Ends the running backup, if it is this one. Without continuous archiving its chain ends too.
+    /// Ends the running backup, if it is this one. Without continuous archiving, its chain ends too.
     pub(super) fn finish(&mut self, done: FullDone, is_continuous: bool) {
         if self.running == Some(done.job) {
             (self.running, self.gap, self.last_full) = (None, None, Some(done));
@@ -163,7 +152,7 @@ impl Record {
         }
     }
 
-    /// An ID above all earlier ones, even if the clock has gone back.
+    /// Returns an ID above all earlier ones, even if the clock has gone back.
     fn next_id(&self, now: UnixMs) -> UnixMs {
         let jobs = [self.running, self.last_full.map(|full| full.job)].into_iter().flatten();
         let earlier = jobs.map(|job| job.started).chain(self.last_failure.as_ref().map(|(id, _)| *id));

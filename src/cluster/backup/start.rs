@@ -9,7 +9,7 @@ use crate::cluster::node::ClusterNode;
 use crate::runtime;
 
 impl Backups {
-    /// Starts backups on a server whose shards are loaded. It does not wait for the storage.
+    /// Starts backups on a server whose shards are loaded. Does not wait for the storage.
     pub fn start(Configured { archive, options }: Configured, parts: Parts) -> Arc<Self> {
         let backups = Arc::new(Self::new(archive, options, parts));
         let weak = Arc::downgrade(&backups);
@@ -22,14 +22,14 @@ impl Backups {
         backups
     }
 
-    /// Attaches them to the server's node, at startup or at a conversion, before the node serves.
+    /// Attaches the backups to the server's node, at startup or at a conversion, before the node serves clients.
     pub fn attach(self: &Arc<Self>, node: &Arc<ClusterNode>) {
         node.backups.get_or_init(|| Arc::downgrade(self));
         self.forget_standalone();
     }
 }
 
-/// The services that a node has with or without a `backup-url`.
+/// Registers the bus services, which a node has with or without a `backup-url`.
 pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
     exchange::serve(node);
     orders::serve(node);
@@ -38,7 +38,7 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
 }
 
 impl ClusterNode {
-    /// This node's part in backups, if it has a `backup-url`.
+    /// Returns this node's backup state, if it has a `backup-url`.
     pub fn backups(&self) -> Option<Arc<Backups>> {
         self.backups.get()?.upgrade()
     }

@@ -1,4 +1,4 @@
-//! What the backup tasks of one process share.
+//! The state that the backup tasks of one process share.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -34,13 +34,9 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The parts of a server that backups use.
 pub struct Parts {
-    /// The data directory.
     pub dir: PathBuf,
-    /// All settings.
     pub settings: Arc<Settings>,
-    /// The counters of the process.
     pub counters: Arc<Counters>,
-    /// The write-ahead log.
     pub log: Arc<SharedLog>,
     /// The node, if the server is one or becomes one.
     pub cluster: OptionalNode,
@@ -48,10 +44,10 @@ pub struct Parts {
     pub standalone: Option<Standalone>,
 }
 
-/// Segments that a node has in memory at a time.
+/// Maximum number of segments that a node has in memory.
 const SEGMENTS_AT_ONCE: usize = 2;
 
-/// The bounds that the shards of a node share.
+/// Limits the concurrent uploads of a node's shards.
 pub(super) struct Turns {
     pub(super) segments: Semaphore,
     pub(super) image: Semaphore,
@@ -63,26 +59,20 @@ impl Default for Turns {
     }
 }
 
-/// The metadata and shards of a standalone server.
 type Standalone = (Arc<Metadata>, Vec<Arc<Shard>>);
 
-/// This process's part in backups.
+/// This process's backup state.
 pub struct Backups {
-    /// Where they go.
     pub archive: Arc<Archive>,
-    /// The `backup-*` settings.
     pub options: Options,
-    /// All settings.
     pub settings: Arc<Settings>,
-    /// The counters of the process.
     pub counters: Arc<Counters>,
-    /// The write-ahead log.
     pub log: Arc<SharedLog>,
     pub(super) dir: PathBuf,
     cluster: OptionalNode,
-    /// Given up at a conversion, after which replicas may leave this node.
+    /// Cleared at the conversion to a cluster, after which replicas may leave this node.
     standalone: Mutex<Option<Standalone>>,
-    /// The record, and the epoch at which it was read.
+    /// The record, and the metadata epoch at which it was read.
     cached: Mutex<(u64, Option<Arc<Record>>)>,
     progress: Mutex<(Progress, Pending)>,
     changed: Notify,
@@ -97,7 +87,6 @@ pub struct Backups {
     pub(super) held_bytes: AtomicU64,
 }
 
-/// The server.
 impl Backups {
     pub(super) fn new(archive: Archive, options: Options, parts: Parts) -> Self {
         let Parts { dir, settings, counters, log, cluster, standalone } = parts;
@@ -124,12 +113,12 @@ impl Backups {
         }
     }
 
-    /// The node; `None` on a standalone server.
+    /// Returns `None` on a standalone server.
     pub fn node(&self) -> Option<&Arc<ClusterNode>> {
         self.cluster.as_ref()
     }
 
-    /// The metadata; `None` on a node that is in no cluster yet.
+    /// Returns `None` on a node that is not in a cluster yet.
     pub fn metadata(&self) -> Option<Arc<Metadata>> {
         match self.node() {
             Some(node) => node.state().and(node.metadata().cloned()),
@@ -137,7 +126,6 @@ impl Backups {
         }
     }
 
-    /// The replicas in this process.
     pub fn replicas(&self) -> Vec<Arc<Shard>> {
         match self.node() {
             Some(node) => node.shards.all(),
@@ -145,7 +133,7 @@ impl Backups {
         }
     }
 
-    /// All shards of the server or cluster.
+    /// Returns all shards of the server or cluster.
     pub fn shard_ids(&self) -> Vec<ShardId> {
         match self.node() {
             Some(node) => node.state().map(|state| state.shards.keys().copied().collect()).unwrap_or_default(),
@@ -153,18 +141,17 @@ impl Backups {
         }
     }
 
-    /// Whether this process takes marks and runs the jobs.
+    /// Returns whether this process takes marks and runs the jobs.
     pub fn is_coordinator(&self) -> bool {
         let leads = || self.metadata().is_some_and(|metadata| metadata.group().read_gate());
         Level::BACKUP.is_in_force() && !self.is_ending() && (self.node().is_none() || leads())
     }
 
-    /// Whether the process is shutting down.
     pub fn is_ending(&self) -> bool {
         self.is_ending.load(Relaxed) || self.node().is_some_and(|node| node.is_ending())
     }
 
-    /// Tells the tasks that the process is shutting down.
+    /// Notifies the tasks that the process is shutting down.
     pub fn end(&self) {
         self.is_ending.store(true, Relaxed);
         self.wake();
@@ -174,12 +161,12 @@ impl Backups {
         *self.standalone.lock() = None;
     }
 
-    /// Waits for the next change of the record or the progress. One that came before the call is missed, so use a timeout.
+    /// Waits for the next change of the record or the progress. An earlier change is missed, so use a timeout.
     pub async fn changed(&self) {
         self.changed.notified().await;
     }
 
-    /// [`changed`](Self::changed), for at most this long.
+    /// Like [`changed`](Self::changed), with a timeout.
     pub(super) async fn changed_within(&self, timeout: Duration) {
         let _ = tokio::time::timeout(timeout, self.changed()).await;
     }
@@ -189,49 +176,48 @@ impl Backups {
     }
 }
 
-/// The record.
 impl Backups {
-    /// The record as this node has it.
+    /// Returns this node's copy of the record.
     pub fn record(&self) -> Option<Arc<Record>> {
         let metadata = self.metadata()?;
         let (epoch, mut cached) = (metadata.epoch(), self.cached.lock());
         if cached.0 != epoch {
-            // The coordinator reports a damaged record when it tries to change it.
+            // The coordinator reports a corrupt record when it tries to change it.
             *cached = (epoch, read(&metadata, record::NAME).ok().flatten().map(Arc::new));
         }
         cached.1.clone()
     }
 
-    /// The record, if this node may write to the archive.
+    /// Returns the record, if this node may write to the archive.
     fn active(&self) -> Option<Arc<Record>> {
         self.record().filter(|record| Level::BACKUP.is_in_force() && self.storage.is_verified(record))
     }
 
-    /// The chain to write to now.
+    /// Returns the current chain, if this node may write to the archive.
     pub fn chain(&self) -> Option<ChainId> {
         self.active()?.chain_id()
     }
 
-    /// The current chain, even if this node cannot reach the storage.
+    /// Returns the current chain, even if this node cannot reach the storage.
     pub(super) fn recorded_chain(&self) -> Option<ChainId> {
         self.record().filter(|_| Level::BACKUP.is_in_force())?.chain_id()
     }
 
-    /// The full backup for which leaders are to write images.
+    /// Returns the full backup for which leaders must upload images.
     pub fn running_full(&self) -> Option<FullJob> {
         self.active()?.running
     }
 
-    /// Whether replicas must keep the entries that are not archived. That includes times when the storage is unreachable.
+    /// Returns whether replicas must keep unarchived entries, which they do even while the storage is unreachable.
     pub fn wants_log(&self) -> bool {
         let is_wanted = |record: Arc<Record>| record.chain.is_some();
         self.metadata().is_none() || self.record().is_some_and(is_wanted)
     }
 
-    /// Ends a chain, unless it has ended. The coordinator then begins a new one.
+    /// Ends a chain, unless it has already ended. The coordinator then begins a new one.
     ///
     /// # Errors
-    /// When the metadata cannot be changed. The caller must not archive past the break, and should retry.
+    /// If the metadata cannot be changed. The caller must not archive past the break, and should retry.
     pub async fn break_chain(&self, chain: ChainId, why: String) -> Result<(), BackupError> {
         let current = self.record().filter(|record| record.chain_id() == Some(chain));
         let restorable = current.as_ref().and_then(|record| self.restorable(record));
@@ -242,7 +228,7 @@ impl Backups {
         Ok(())
     }
 
-    /// Ends the chain `old`, if that is still the current one, and has the next begin without delay. Its marks up to `end` stay
+    /// Ends the chain `old` if it is still current, and starts the next without backoff. Marks up to `end` stay
     /// restorable.
     pub(super) async fn begin_chain(&self, old: Option<ChainId>, why: &str, end: UnixMs) -> Result<(), BackupError> {
         let restart = |record: &mut Record| {
@@ -256,7 +242,7 @@ impl Backups {
         Ok(())
     }
 
-    /// Begins a new chain because the clock is before `seen`, a time that the old one has reached.
+    /// Begins a new chain because the clock is behind `seen`, a time that the old chain has reached.
     pub(super) async fn follow_clock_back(&self, old: Option<ChainId>, seen: UnixMs) -> Result<(), BackupError> {
         let last = match old {
             Some(chain) => self.archive.last_mark_from(chain, seen).await?,
@@ -266,17 +252,17 @@ impl Backups {
         self.begin_chain(old, &format!("the clock was set back from {}", crate::backup::utc(end)), end).await
     }
 
-    /// Changes the record, if there is one. `edit` may be called again on a record that has its change already.
+    /// Changes the record, if there is one. `edit` must be idempotent: it may be called again on its own result.
     pub(super) async fn change<T>(&self, edit: impl Fn(&mut Record) -> T) -> Result<Option<T>, BackupError> {
         self.replace(|record| record.as_mut().map(&edit)).await
     }
 
-    /// The same for a record that may not exist yet. Returns when this node has the change.
+    /// Like `change`, for a record that may not exist yet. Returns once this node has applied the change.
     pub(super) async fn replace<T>(&self, edit: impl Fn(&mut Option<Record>) -> T) -> Result<T, BackupError> {
         self.edit_value(record::NAME, edit).await
     }
 
-    /// The same for any value of the metadata.
+    /// Like `replace`, for any metadata value.
     pub(super) async fn edit_value<V, T>(
         &self,
         name: &str,
@@ -315,7 +301,7 @@ impl Backups {
             Err(MetadataError::Conflict) => return Ok(false),
             Err(error) => return Err(error.into()),
         }
-        // With `appendfsync everysec`, a power loss must not take back the archive's ID or a break.
+        // With `appendfsync everysec`, a power loss must not undo the archive's ID or a break.
         let log = Arc::clone(&self.log);
         let synced = runtime::run_blocking(move || log.sync().map_err(|error| error.to_string())).await;
         synced.map_err(|error| error.to_string()).flatten().map_err(MetadataError::Raft)?;
@@ -327,7 +313,7 @@ fn read<V: Decode<()>>(metadata: &Metadata, name: &str) -> std::io::Result<Optio
     metadata.get(name).map(|value| crate::codec::decode(&value)).transpose()
 }
 
-/// The progress. Notes about another chain or full backup than the current one are ignored.
+/// Upload progress. Updates for a chain or full backup other than the current one are ignored.
 impl Backups {
     pub(super) fn progress(&self) -> MappedMutexGuard<'_, Progress> {
         MutexGuard::map(self.progress_and_marks(), |(progress, _)| progress)
@@ -335,7 +321,7 @@ impl Backups {
 
     fn progress_and_marks(&self) -> MutexGuard<'_, (Progress, Pending)> {
         let mut guard = self.progress.lock();
-        // Read under the lock, so that an older record never follows a newer one.
+        // Read under the lock, so that an older record never replaces a newer one.
         let (record, chain) = (self.record(), guard.0.chain);
         guard.0.follow(record.as_deref());
         if guard.0.chain != chain {
@@ -353,24 +339,24 @@ impl Backups {
         }
     }
 
-    /// Notes that the archive can restore a shard up to an entry.
+    /// Records that the archive can restore a shard up to an entry.
     pub fn note_archived(&self, chain: ChainId, shard: ShardId, index: LogIndex) {
         self.advance(Some(chain), |progress, _| progress.note_archived(shard, index));
     }
 
-    /// The entry up to which any node has archived a shard; `None` until this node has heard of one.
+    /// Returns the entry up to which any node has archived a shard, or `None` if this node does not know yet.
     pub fn archived(&self, chain: ChainId, shard: ShardId) -> Option<LogIndex> {
         let progress = self.progress();
         progress.archived.get(&shard).copied().filter(|_| progress.chain == Some(chain))
     }
 
-    /// Whether any node has uploaded a shard's image for a full backup, or that backup has ended.
+    /// Returns whether any node has uploaded a shard's image for a full backup, or that backup has ended.
     pub fn has_image(&self, job: &FullJob, shard: ShardId) -> bool {
         let progress = self.progress();
         progress.full != Some(job.started) || progress.images.contains_key(&shard)
     }
 
-    /// Notes an image that is in the archive.
+    /// Records an uploaded image.
     pub fn note_image(&self, job: &FullJob, shard: ShardId, image: ImageDone) {
         self.advance(Some(job.chain), |progress, _| {
             if progress.full == Some(job.started) {
@@ -385,22 +371,22 @@ impl Backups {
         *uploaded = (job, bytes + if uploaded.0 == job { uploaded.1 } else { 0 });
     }
 
-    /// Notes marks that are in the archive with their `meta` objects, oldest first.
+    /// Records marks, oldest first, that have been uploaded together with their `meta` objects.
     pub fn note_marks(&self, chain: ChainId, marks: &[Mark]) {
         self.advance(Some(chain), |_, pending| marks.iter().for_each(|mark| pending.push(Point::of(mark))));
     }
 
-    /// Notes how much log this node keeps only because it is not archived.
+    /// Records how much log this node keeps only because it is not archived.
     pub fn note_held_bytes(&self, bytes: u64) {
         self.held_bytes.store(bytes, Relaxed);
     }
 
-    /// Whether somebody waits for the segments to reach a mark, so that they should be uploaded now.
+    /// Returns whether a request is waiting for the segments to reach a mark, so that they should be uploaded now.
     pub fn is_urgent(&self) -> bool {
         self.exchange.is_urgent()
     }
 
-    /// Makes [`is_urgent`](Self::is_urgent) true on all nodes for a moment. For the coordinator.
+    /// Makes [`is_urgent`](Self::is_urgent) true on all nodes for a short time. Called on the coordinator.
     pub fn hurry(&self) {
         if !self.exchange.hurry() {
             self.wake();

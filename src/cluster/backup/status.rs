@@ -15,21 +15,18 @@ use crate::stats::problems::{Code, Problem};
 use crate::types::{UnixMs, human};
 use crate::{clock, codec};
 
-/// The value of the metadata that has [`BackupStatus::retention_error`].
+/// The metadata key of [`BackupStatus::retention_error`].
 const RETENTION_ERROR: &str = "backup/retention-error";
 
-/// The state of backups as one node knows it. Times are in ms since the Unix epoch, and 0 stands for none.
+/// One node's view of the backups. Times are in ms since the Unix epoch, and 0 means none.
 #[derive(Clone, Debug, Default)]
 pub struct BackupStatus {
     /// The node has a `backup-url`.
     pub is_enabled: bool,
-    /// The time of the newest point that can be restored.
+    /// The time of the newest restorable point.
     pub restorable_ms: i64,
-    /// When the last full backup finished.
     pub last_full_finished_ms: i64,
-    /// The size of its images.
     pub last_full_bytes: u64,
-    /// The ID of the running full backup.
     pub running_id: i64,
     /// Why some node cannot use the archive.
     pub storage_error: Option<String>,
@@ -37,13 +34,13 @@ pub struct BackupStatus {
     pub gap: Option<String>,
     /// The newest restorable point or the last full backup is much older than the settings intend.
     pub is_stale: bool,
-    /// The log that this node keeps only because it is not archived.
+    /// The size of the log that this node keeps only because it is not archived.
     pub held_log_bytes: u64,
-    /// Everything that needs attention, in words.
+    /// Descriptions of everything that needs attention.
     pub problems: Vec<String>,
-    /// Why the last run of retention has failed. New backups are not affected.
+    /// Why the last retention run failed. New backups are not affected.
     retention_error: String,
-    /// The IDs of this node's keys, of which the first encrypts, and of those that the newest point needs.
+    /// The IDs of this node's keys. The first one encrypts.
     key_ids: Vec<String>,
     needed_key_ids: Vec<String>,
     mark_pause_us: u64,
@@ -60,7 +57,7 @@ pub struct BackupStatus {
 }
 
 impl Backups {
-    /// The state now. It asks nobody.
+    /// Returns the current status, without contacting other nodes.
     pub fn status(&self) -> BackupStatus {
         self.status_with(self.exchange.summary().storage_problem)
     }
@@ -70,7 +67,7 @@ impl Backups {
         codec::decode(&self.metadata()?.get(RETENTION_ERROR)?).ok()
     }
 
-    /// Tells all nodes how a run of retention has ended.
+    /// Stores the result of a retention run in the metadata, for all nodes.
     pub(super) async fn note_retention(&self, error: Option<String>) -> Result<(), BackupError> {
         let error = error.unwrap_or_default();
         if !Level::PROBLEMS.is_in_force() || self.retention_error().unwrap_or_default() == error {
@@ -79,7 +76,7 @@ impl Backups {
         self.edit_value(RETENTION_ERROR, |stored| *stored = Some(error.clone())).await
     }
 
-    /// The time of the newest point that can be restored.
+    /// Returns the time of the newest restorable point.
     pub(super) fn restorable(&self, record: &Record) -> Option<UnixMs> {
         let reached = self.progress().reached.filter(|_| record.has_base());
         let before_gap = record.restorable_before_gap.filter(|_| record.gap.is_some());
@@ -100,7 +97,7 @@ impl Backups {
             ..BackupStatus::default()
         };
         let grace_ms = schedule::point_age_max_ms(&self.options);
-        // After a start it takes a round of uploads to learn the newest point.
+        // After a start, it takes a round of uploads to find the newest point.
         let has_settled = self.started.elapsed().as_millis() as i64 > grace_ms;
         match self.record() {
             Some(record) => {
@@ -156,7 +153,8 @@ impl Backups {
     }
 }
 
-/// The state for `kvorum cluster status`, with fresh reports of all nodes; `None` if none has a `backup-url`.
+/// Returns the status for `kvorum cluster status`, with fresh reports from all nodes; `None` if none has a
+/// `backup-url`.
 pub(in crate::cluster) async fn of_cluster(node: &ClusterNode, state: &ClusterState) -> Option<BackupStatus> {
     if !Level::BACKUP.is_in_force() {
         return node.backups().map(|backups| backups.status());
@@ -178,7 +176,7 @@ fn age(time_ms: i64) -> String {
 }
 
 impl BackupStatus {
-    /// One word: `failing`, `off`, `starting` until the first full backup is complete, or `ok`.
+    /// Returns `failing`, `off`, `starting` (until the first full backup is complete) or `ok`.
     pub fn state(&self) -> &'static str {
         match self {
             _ if !self.problems.is_empty() => "failing",
@@ -219,7 +217,7 @@ impl BackupStatus {
         ]
     }
 
-    /// Names and values, with 1 and 0 for yes and no.
+    /// Returns names and values as text, with booleans as 1 and 0.
     pub fn fields(&self) -> Vec<(&'static str, String)> {
         let text = |value| match value {
             Value::String(text) => text,
@@ -229,12 +227,12 @@ impl BackupStatus {
         self.values().into_iter().map(|(name, value)| (name, text(value))).collect()
     }
 
-    /// The same with the problems, for programs.
+    /// Returns the fields and the problems as JSON.
     pub fn to_json(&self) -> Value {
         self.values().into_iter().chain([("problems", json!(self.problems))]).collect()
     }
 
-    /// Its entries in the list of all problems.
+    /// Returns the entries for the list of all problems.
     pub fn coded_problems(&self) -> Vec<Problem> {
         let retention = Some(&self.retention_error).filter(|error| !error.is_empty()).map(|error| {
             Code::RetentionFailing.with(format_args!(
@@ -248,12 +246,12 @@ impl BackupStatus {
             .collect()
     }
 
-    /// The state for people, with the problems.
+    /// Formats the status for people, including the problems.
     pub fn lines(&self) -> Vec<String> {
         self.summary_lines().into_iter().chain(self.coded_problems().into_iter().map(|problem| problem.text)).collect()
     }
 
-    /// The same without the problems.
+    /// Like `lines`, without the problems.
     pub fn summary_lines(&self) -> Vec<String> {
         let summary = match self.restorable_ms {
             _ if !self.is_enabled => "not configured on this node".to_owned(),

@@ -1,6 +1,7 @@
 //! The coordinator claims the archive, and every node keeps checking that it finds that archive at its `backup-url`.
 //!
-//! A missing `id` is never written again without an operator: the directory may be an empty mount point, or not shared.
+//! Only an operator can have a missing `id` rewritten, because the directory may be an empty mount point, or not
+//! shared.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,20 +18,20 @@ use crate::backup::{ArchiveError, ArchiveId};
 use crate::level::Level;
 use crate::{clock, datadir};
 
-/// How long the error of an upload is shown, beyond two upload intervals.
+/// How long an upload error is shown, in addition to two upload intervals.
 const ERROR_LASTS: Duration = Duration::from_secs(60);
-/// A check that takes longer has failed, whatever retries are left.
+/// A check that takes longer counts as failed, even if retries are left.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(200);
 
 impl Backups {
-    /// Whether this node has found the cluster's archive, and can reach it.
+    /// Returns whether this node has found the cluster's archive, and can reach it.
     pub(super) fn may_write(&self) -> bool {
         self.record().is_some_and(|record| self.storage.is_verified(&record))
             && self.storage.check_error.lock().is_none()
     }
 
-    /// Why this node cannot use the archive.
+    /// Returns why this node cannot use the archive.
     pub(super) fn storage_problem(&self) -> Option<String> {
         let (record, url) = (self.record()?, &self.options.url);
         if record.url != *url {
@@ -39,7 +40,7 @@ impl Backups {
                 record.url
             ));
         }
-        // Failed calls are retried, so an old error is that of work which another node has taken over.
+        // Failed calls are retried, so an old error must belong to work that another node has taken over.
         let lasts = ERROR_LASTS + 2 * self.options.upload_interval;
         let call_error = self.storage.call_error.lock().clone().filter(|(_, at)| at.elapsed() < lasts);
         let check_error = self.storage.check_error.lock().clone();
@@ -75,7 +76,8 @@ pub(super) async fn check_forever(backups: Arc<Backups>) {
     let mut claim = Claim::of(&backups.dir);
     while !backups.is_ending() {
         let record = backups.record().filter(|record| record.url == backups.options.url);
-        // After a restart the record may be known before the level is, and a check at a lower level announces no key.
+        // Includes the level: after a restart the record may be known first, and a check at a lower level announces no
+        // key.
         let version = record.as_ref().map(|record| {
             (record.since, record.is_claimed, backups.tokens().ok(), backups.key_use(record), Level::in_force())
         });
@@ -97,7 +99,7 @@ pub(super) async fn check_forever(backups: Arc<Backups>) {
     }
 }
 
-/// Returns why the check has failed.
+/// Runs a check with a timeout, and returns its error.
 async fn check_in_time(backups: &Backups, record: &Record, claim: &mut Claim) -> Option<String> {
     let mut checking = std::pin::pin!(check(backups, record, claim));
     if let Ok(result) = tokio::time::timeout(CHECK_TIMEOUT, &mut checking).await {
@@ -107,13 +109,14 @@ async fn check_in_time(backups: &Backups, record: &Record, claim: &mut Claim) ->
     if is_s3(&record.url) {
         return Some(problem);
     }
-    // A call to a hung mount cannot be cancelled. Each further one would take a thread of the pool that the log and snapshots need.
+    // A call to a hung mount cannot be cancelled, so wait for it. Each further call would take a thread from the pool
+    // that the log and snapshots need.
     tracing::warn!("cannot use the backup archive: {problem}");
     *backups.storage.check_error.lock() = Some(problem);
     checking.await.err().map(|error| error.to_string())
 }
 
-/// Gives a copy with a new identity an archive ID of its own, once. Returns whether that was still to do.
+/// Gives a copy with a new identity its own archive ID, once. Returns whether this call did so.
 async fn leave_original_archive(backups: &Backups) -> Result<bool, BackupError> {
     let renewed = datadir::renewed_identity(&backups.dir).map_err(|error| BackupError::NotReady(error.to_string()))?;
     let Some(id) = renewed.map(|(id, _)| ArchiveId(id as u64)) else { return Ok(false) };
@@ -175,7 +178,7 @@ async fn check(backups: &Backups, record: &Record, claim: &mut Claim) -> Result<
     Ok(())
 }
 
-/// Makes the coordinator's `backup-url` the one in use, unless a node that answers has another or none.
+/// Switches to the coordinator's `backup-url`, unless a responding node has a different one or none.
 pub(super) async fn adopt_url(backups: &Backups) -> Result<(), BackupError> {
     let url = &backups.options.url;
     let reports = backups.reports(None).await;

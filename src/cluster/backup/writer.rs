@@ -1,7 +1,7 @@
-//! Keeps, checks and takes over the archive's [lease](super::lease).
+//! Renews, checks and takes over the archive's [lease](super::lease).
 //!
-//! The file `kvorum-backup-place` has the data directory's inode and birth time, its device, and the boot ID, as they were when this
-//! node last wrote. If one of them differs, the directory may be a copy.
+//! The file `kvorum-backup-place` records the data directory's *place* when this node last wrote: its inode, birth time
+//! and device, and the boot ID. If any of them differs, the directory may be a copy.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -19,25 +19,25 @@ use crate::level::Level;
 use crate::{clock, datadir};
 
 const NO_TOKEN: u64 = 0;
-/// That of a take-over, which any node may write.
+/// The renewal value of a takeover, which any node may write.
 const FIRST_RENEWAL: u64 = 0;
-/// A renewal that has failed may still arrive, so several are remembered.
+/// A failed renewal may still arrive, so several are remembered.
 const RENEWALS_MAX: usize = 16;
 const PLACE: &str = "kvorum-backup-place";
 /// The archive is checked at the upload interval, within these bounds.
 pub(super) const CHECK_MIN: Duration = Duration::from_secs(1);
 const CHECK_MAX: Duration = Duration::from_secs(10);
-/// A lease lasts two checks and this long.
+/// A lease lasts two check intervals plus this long.
 const LEASE_SLACK: Duration = Duration::from_secs(10);
 
-/// What a node knows about its right to write.
+/// A node's state for deciding whether it may write.
 pub(super) struct Claim {
-    /// The present place, until the file has it.
+    /// The current place, until it has been written to the file.
     unsaved_place: Option<String>,
     may_be_copy: bool,
-    /// Not just rebooted.
+    /// The directory itself differs, not just the boot ID or device.
     is_moved: bool,
-    /// The token that it has added to the metadata because it may be a copy.
+    /// The token that this node has added to the metadata because it may be a copy.
     awaited: Option<u64>,
     watch: Watch,
     has_place: bool,
@@ -68,7 +68,7 @@ impl Claim {
         }
     }
 
-    /// Decides whether this node may write, given the writer that a read begun at `asked` has found under the record's ID.
+    /// Decides whether this node may write. `writer` is the result of a read of the archive that started at `asked`.
     pub(super) async fn check(
         &mut self,
         backups: &Backups,
@@ -81,7 +81,7 @@ impl Claim {
             return Ok(Found::Own);
         }
         let is_coordinator = backups.is_coordinator();
-        // A node that has just joined has no such file either.
+        // A missing file suggests a copy only on a standalone server: a node that has just joined has none either.
         self.may_be_copy |= !self.has_place && !self.has_written && writer.is_some() && backups.node().is_none();
         if self.may_be_copy && self.awaited.is_none() {
             self.awaited = Some(backups.add_token().await?);
@@ -92,7 +92,7 @@ impl Claim {
             return Ok(Found::Superseded);
         }
         let other = match (writer, record.chain_id()) {
-            // A writer of feature level 5 holds no lease. Only its marks show that it runs.
+            // A writer at feature level 5 holds no lease. Only its marks show that it is running.
             (None, Some(chain)) if !self.has_written => {
                 let from = record.last_full.map(|full| full.mark).unwrap_or_default();
                 let renewal =
@@ -116,7 +116,8 @@ impl Claim {
         }
         self.watch = Watch::default();
         if let Some(place) = &self.unsaved_place {
-            // Without the file, a copy would pass for the original. On a full disk, uploads must still free the log.
+            // Without the file, a copy would pass for the original. But ignore errors: on a full disk, uploads must
+            // still free the log.
             let saved = std::fs::write(backups.dir.join(PLACE), place);
             self.unsaved_place.take_if(|_| saved.is_ok());
         }
@@ -128,7 +129,7 @@ impl Claim {
         Ok(Found::Own)
     }
 
-    /// `found` is the writer in the archive, with the newest token of the metadata.
+    /// Renews the lease. `found` is the writer in the archive, with the newest token of the metadata.
     async fn renew(
         &mut self,
         backups: &Backups,
@@ -138,7 +139,8 @@ impl Claim {
     ) -> Result<(), BackupError> {
         let own = &mut self.renewals.1;
         let token = match found {
-            // Its first renewal may have crossed the last one of the previous coordinator.
+            // A renewal that this coordinator did not send is from a clone, except at first: it may be the previous
+            // coordinator's.
             Some((writer, _)) if own.len() > 2 && writer.renewal != FIRST_RENEWAL && !own.contains(&writer.renewal) => {
                 backups
                     .begin_chain(record.chain_id(), "a clone of this machine has written to the archive", clock::wall())
@@ -146,7 +148,7 @@ impl Claim {
                 backups.add_token().await?
             }
             Some((writer, newest)) => {
-                // It stays known for as long as renewals fail.
+                // Move it to the end, so that it stays remembered for as long as later renewals fail.
                 own.retain(|it| *it != writer.renewal);
                 own.push(writer.renewal);
                 backups.edit_tokens(|it| it.forget_before(writer.token)).await?;
@@ -212,7 +214,7 @@ impl Backups {
         Ok(self.archive.put_owner(archive, writer).await?)
     }
 
-    /// Reads the archive's writer now, and fails unless that is this server or cluster.
+    /// Reads the archive's writer now, and fails if it is another server or cluster.
     pub(super) async fn confirm_writer(&self) -> Result<(), BackupError> {
         match self.archive.owner().await? {
             Some((_, Some(writer))) if !self.tokens()?.admit(writer.token, None) => Err(BackupError::NotReady(
@@ -222,10 +224,11 @@ impl Backups {
         }
     }
 
-    /// Makes this server or cluster the writer of the archive at its `backup-url`, in a new chain. The old history stays.
+    /// Makes this server or cluster the writer of the archive at its `backup-url`, in a new chain. The old history
+    /// stays.
     ///
     /// # Errors
-    /// When the storage or the metadata cannot be changed, or the other writer's renewal has crossed this one.
+    /// If the storage or the metadata cannot be changed, or the other writer's renewal has overwritten this one.
     pub async fn take_over(&self) -> Result<(), BackupError> {
         require_level()?;
         let record = self.record().ok_or(BackupError::NoCoordinator)?;

@@ -1,7 +1,7 @@
 //! Uploads a shard's whole state, one shard at a time on each node, within `snapshot-bytes-per-second`.
 //!
-//! While a state is frozen, writes keep the old values in memory and the B+ tree cannot reuse its pages. So an image is first written
-//! to a temporary file at the speed of the disk. Only where the disk lacks room for that does it go straight to the storage.
+//! While a state is frozen, writes keep the old values in memory and the B+ tree cannot reuse its pages. So an image is
+//! first spooled to a temporary file at disk speed. It goes straight to the storage only if the disk lacks room.
 
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Seek, Write};
@@ -18,11 +18,10 @@ use crate::shard::offline::Origin;
 use crate::shard::{Frozen, Shard};
 use crate::{clock, disk};
 
-/// The pieces in which an image passes through memory.
 const CHUNK_BYTES: usize = 256 << 10;
-/// An image goes through a file if this many times the shard's data is free.
+/// An image is spooled if the free disk space exceeds this many times the shard's data.
 const ROOM_FACTOR: u64 = 4;
-/// Bytes between two syncs of that file, so that no sync of the log waits for all of it.
+/// Bytes between fsyncs of the spool file, so that an fsync of the log never waits for the whole file.
 const SYNC_EVERY_BYTES: u64 = 16 << 20;
 
 impl Archiver {
@@ -45,7 +44,7 @@ impl Archiver {
         let last = entry_id(frozen.last);
         self.sync().await?;
         let bytes = self.transfer(frozen).await?;
-        // Otherwise a successor may have missed this image, and begun the segments after a later one.
+        // Without this check, a successor may have missed this image and begun the segments after a later one.
         self.confirm_office().await?;
         if matches!(self.end(), End::Nothing) {
             self.move_end(last);
@@ -57,7 +56,7 @@ impl Archiver {
         Ok(())
     }
 
-    /// Returns the size of the object.
+    /// Uploads the image, and returns the size of the object.
     async fn transfer(&self, frozen: Frozen) -> Result<u64, Setback> {
         let Origin { id, first_slots, one_shard, in_cluster, databases } = frozen.origin.clone();
         let (last, tag_prefixes) = (entry_id(frozen.last), crate::types::tag_prefixes::TagPrefixes::text_of_process());
@@ -70,13 +69,13 @@ impl Archiver {
         Ok(self.backups.archive.put_image(self.chain, header, body, progress).await?)
     }
 
-    /// Shows a local failure in the status.
+    /// Wraps a local failure so that it is shown in the status.
     fn failed(&self, error: &io::Error) -> Setback {
         Setback::Storage(format!("cannot take an image of shard {}: {error}", self.shard.id().0))
     }
 }
 
-/// Writes a frozen state at the allowed rate. `upload` ends when nobody waits for the image. Blocking.
+/// Writes a frozen state at the allowed rate. `upload` is dropped when the upload is abandoned. Blocks the thread.
 fn write(backups: &Backups, shard: &Shard, frozen: Frozen, upload: Weak<()>, out: &mut dyn Write) -> io::Result<()> {
     let dir = backups.settings.dir();
     let free_bytes = move || disk::free_bytes(&dir).unwrap_or(0);
@@ -100,11 +99,11 @@ fn write(backups: &Backups, shard: &Shard, frozen: Frozen, upload: Weak<()>, out
     out.flush()
 }
 
-/// Keeps to `snapshot-bytes-per-second`.
+/// Limits writes to `snapshot-bytes-per-second`.
 struct Paced<'a> {
     out: &'a mut dyn Write,
     backups: &'a Backups,
-    /// When the next chunk may go.
+    /// When the next chunk may be written.
     due: Instant,
 }
 
@@ -122,7 +121,7 @@ impl Write for Paced<'_> {
     }
 }
 
-/// A file without a name.
+/// An unnamed temporary file.
 struct Spool<'a> {
     file: File,
     unsynced_bytes: u64,

@@ -1,15 +1,13 @@
-//! Copies the shards that this node leads into the archive: their logs in segments, and their images.
+//! Uploads the log segments and images of the shards that this node leads. See `docs/internals/archiving.md`.
 //!
-//! | file | job |
-//! |---|---|
-//! | `segments` | finds the archive's end, and uploads the applied entries after it |
-//! | `peers` | another replica uploads what the leader's log lacks |
-//! | `images` | a shard's whole state, for a full backup and as a shard's first object in a chain |
+//! `segments` finds the archive's end and uploads the applied entries after it. If the leader's log lacks some, another
+//! replica uploads them (`peers`). `images` uploads a shard's whole state, for a full backup and as its first object in
+//! a chain.
 //!
 //! # Invariants
 //! - An archived entry is applied, and on the disks of a majority.
-//! - A segment continues the archive's end, whose log id the uploader has in its own log.
-//! - No segment passes a [`Departure`](crate::shard::Departure) or a missing entry: the chain breaks instead.
+//! - A segment continues the archive's end, whose log ID the uploader has in its own log.
+//! - No segment spans a [`Departure`](crate::shard::Departure) or a missing entry: the chain breaks instead.
 //! - Every replica keeps the entries that the archive lacks, while its disk has room.
 
 mod images;
@@ -34,29 +32,27 @@ use crate::shard::Shard;
 use crate::types::{LogIndex, ShardId};
 pub(super) use peers::serve;
 
-/// A segment is uploaded before its interval has passed when it has so many bytes. Only a single entry makes it larger.
+/// A segment of this size is uploaded before its interval has passed. Only a single large entry can exceed it.
 const SEGMENT_BYTES: u64 = 16 << 20;
-/// The pause between two looks at the shards, which wake none of them.
+/// How often the shards are polled. Polling does not wake a quiescent shard.
 const TICK: Duration = Duration::from_millis(50);
-/// The pause after a failure.
 const RETRY: Duration = Duration::from_secs(1);
-/// An attempt at an image may read the whole shard, so the pause grows up to this.
+/// The maximum backoff for images, because each attempt may read the whole shard.
 const IMAGE_RETRY_MAX: Duration = Duration::from_secs(60);
-/// The longest upload interval of a shard that is about to lose a replica with its log.
+/// The maximum upload interval of a shard that is about to lose a replica with its log.
 const TRANSIT_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a retired shard waits for the storage before the chain breaks, so that the resharding can end.
 const RETIRED_WAIT: Duration = Duration::from_secs(600);
 
-/// Why a step has not succeeded.
 #[derive(Clone, Debug, thiserror::Error)]
 enum Setback {
-    /// It may succeed later.
+    /// A retry may succeed.
     #[error("{0}")]
     Transient(String),
-    /// The same, and the status shows it.
+    /// Like `Transient`, but shown in the status.
     #[error("{0}")]
     Storage(String),
-    /// The shard's state does not follow from the archive any more.
+    /// Replaying the archive no longer yields the shard's state.
     #[error("{0}")]
     Broken(String),
 }
@@ -79,16 +75,16 @@ struct Failure {
     storage_error: Option<String>,
 }
 
-/// What a leader knows about its shard's objects in a chain.
+/// The end of a shard's objects in a chain, as its leader knows it.
 #[derive(Clone)]
 enum End {
-    /// They are not listed yet.
+    /// The objects have not been listed yet.
     Unknown,
-    /// There are none, so an image comes first.
+    /// There are no objects, so an image must come first.
     Nothing,
-    /// They reach this entry.
+    /// The objects reach this entry.
     At(EntryId),
-    /// They cannot be continued, for this reason.
+    /// The chain cannot be continued, for this reason.
     Broken(String),
 }
 
@@ -108,7 +104,8 @@ struct Running {
     archiver: Arc<Archiver>,
     segments: Option<JoinHandle<()>>,
     image: Option<JoinHandle<()>>,
-    /// When the last round of segments began. A new leader begins at once: its predecessor may be about to leave.
+    /// When the last round of segments began. A new leader begins at once, because its predecessor may be about to
+    /// leave.
     begun: Option<Instant>,
 }
 
@@ -118,12 +115,11 @@ impl Drop for Running {
     }
 }
 
-/// Keeps the shards' whole logs until the archiver has started. To be called before any shard opens.
+/// Keeps the shards' whole logs until the archiver has started. Must be called before any shard opens.
 pub fn hold_from_start(log: &SharedLog) {
     log.hold_for_archive(Arc::new(|shard| (shard != METADATA_GROUP).then_some(LogIndex(0))));
 }
 
-/// Starts archiving.
 pub(super) fn start(backups: &Arc<Backups>) {
     let weak = Arc::downgrade(backups);
     backups.log.hold_for_archive(Arc::new(move |shard| {
@@ -152,7 +148,7 @@ async fn archive_forever(backups: Arc<Backups>) {
     }
 }
 
-/// Breaks the chain for a retired shard that has waited too long. Its archiver may hang in the storage, or may not have started.
+/// Breaks the chain for a retired shard that has waited too long. Its archiver may be hung, or may not have started.
 async fn give_up_on_retired(backups: &Backups, replicas: &[Arc<Shard>], since: &mut VecMap<ShardId, Instant>) {
     let Some((chain, state)) = backups.recorded_chain().zip(backups.node().and_then(|node| node.state())) else {
         return since.clear();
@@ -165,7 +161,7 @@ async fn give_up_on_retired(backups: &Backups, replicas: &[Arc<Shard>], since: &
     }
 }
 
-/// Pauses after a failure, and so delays the next attempt.
+/// Breaks the chain. Sleeps after a failure, to delay the next attempt.
 async fn record_gap(backups: &Backups, chain: ChainId, ShardId(shard): ShardId, reason: &str) {
     if let Err(error) = backups.break_chain(chain, format!("shard {shard}: {reason}")).await {
         tracing::warn!(shard, %error, "cannot record a gap in the backup; will retry");
@@ -222,7 +218,7 @@ impl Archiver {
         self.shard.is_leader() && !self.shard.has_failed() && self.shard.leadership().borrow().term == self.term
     }
 
-    /// Succeeds if no later leader exists yet.
+    /// Confirms that this node still leads the shard in the same term.
     async fn confirm_office(&self) -> Result<(), Setback> {
         let leads = self.shard.read_barrier().await && self.is_in_office();
         if leads { Ok(()) } else { Err(Setback::transient("this node may not lead the shard any more")) }
@@ -245,13 +241,13 @@ impl Archiver {
                     || backups.log.view(self.shard.id()).bytes_from(next) >= SEGMENT_BYTES))
     }
 
-    /// Whether a replica of the shard is moving, or the shard is being retired.
+    /// Returns whether a replica of the shard is moving, or the shard is being retired.
     fn is_in_transit(&self) -> bool {
         let (id, state) = (self.shard.id(), self.backups.node().and_then(|node| node.state()));
         state.is_some_and(|state| state.moves.contains_key(&id) || state.sharding.going.contains(&id))
     }
 
-    /// Draws the consequences of a step's outcome. After a failure it pauses, and so delays the next attempt.
+    /// Handles a step's outcome. Backs off after a failure, to delay the next attempt.
     async fn settle(&self, outcome: Result<(), Setback>, failure: &Mutex<Option<Failure>>, pause_max: Duration) {
         let error = match outcome {
             Ok(()) => return *failure.lock() = None,
@@ -280,7 +276,7 @@ fn entry_id(id: LogId) -> EntryId {
     EntryId { term: id.leader_id.term, node: id.leader_id.node_id, index: LogIndex(id.index) }
 }
 
-/// Fails if the entries after `end` that a replica has applied so far may not lead to its state.
+/// Fails if replaying the replica's applied entries after `end` may not yield its state.
 fn check_continuity(backups: &Backups, shard: &Shard, end: LogIndex) -> Result<(), Setback> {
     if backups.log.policy() == FsyncPolicy::Memory {
         return Err(Setback::Broken("the log is not written to disk (appendonly no)".to_owned()));

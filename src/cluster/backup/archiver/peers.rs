@@ -1,6 +1,6 @@
-//! Another replica uploads the entries that the leader's log lacks.
+//! Has another replica upload the entries that the leader's log lacks.
 //!
-//! A replica that was filled from a snapshot has no entries before it, and may lead before those are archived.
+//! A replica that was filled from a snapshot has no earlier entries, and may become leader before those are archived.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,10 +15,10 @@ use crate::types::{LogIndex, NodeId, ShardId};
 
 /// How long a replica may take for one segment.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long a silent replica is waited for when no other has the entries.
+/// How long to wait for an unresponsive replica when no other has the entries.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
-/// Upload a segment after `end`. A majority has the entries up to `last` on disk.
+/// A request to upload a segment after `end`. A majority has the entries up to `last` on disk.
 #[derive(Encode, Decode)]
 struct Request {
     chain: ChainId,
@@ -30,14 +30,14 @@ struct Request {
 #[derive(Encode, Decode)]
 enum Answer {
     Uploaded(EntryId),
-    /// This node has no sound replica with those entries.
+    /// This node has no healthy replica with those entries.
     Lacks,
     Failed(String),
     Broken(String),
 }
 
 impl Archiver {
-    /// Has another replica upload a segment, and returns the new end.
+    /// Asks the other replicas to upload a segment, and returns the new end.
     pub(super) async fn ask_peers(&self, end: EntryId, last: LogIndex) -> Result<EntryId, Setback> {
         let request = Request { chain: self.chain, shard: self.shard.id(), end, last };
         let is_patient = self.segments_failure.lock().as_ref().is_none_or(|it| it.since.elapsed() < SILENCE_MAX);
@@ -58,7 +58,7 @@ impl Archiver {
         if let Some(error) = hope {
             return Err(Setback::Storage(error));
         }
-        // A successor may have archived them.
+        // Confirm leadership before breaking the chain, because a successor may have archived the entries.
         self.confirm_office().await?;
         let entry = end.index.0 + 1;
         Err(Setback::Broken(format!("log entry {entry} was deleted before it was archived; is the disk full?")))
@@ -90,7 +90,7 @@ async fn answer(node: &ClusterNode, Request { chain, shard, end, last }: Request
     }
 }
 
-/// Answers the leaders of other nodes.
+/// Registers the service for the leaders on other nodes.
 pub(in crate::cluster::backup) fn serve(node: &Arc<ClusterNode>) {
     let handler = node.handler(|node, _, request| async move { Ok(answer(&node, request).await) });
     node.bus.serve(services::BACKUP_SEGMENT, handler);

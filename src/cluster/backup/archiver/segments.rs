@@ -15,7 +15,7 @@ const OTHER_HISTORY: &str =
     "the archive has writes that the shard has lost, through a takeover, a repair or a restored data directory";
 
 impl Archiver {
-    /// Uploads everything that is applied now.
+    /// Uploads all entries applied so far.
     pub(super) async fn advance(&self) -> Result<(), Setback> {
         let mut end = match self.end() {
             End::Broken(reason) => return Err(Setback::Broken(reason)),
@@ -37,37 +37,37 @@ impl Archiver {
                 None => self.ask_peers(end, last).await?,
             };
             self.move_end(end);
-            // Catching up after an outage may take long.
+            // Clear the failure after each segment, because catching up after an outage may take long.
             *self.segments_failure.lock() = None;
         }
         Ok(())
     }
 
-    /// Lists the shard's objects. Called before this leader has uploaded any.
+    /// Finds the archive's end by listing the shard's objects. Called before this leader has uploaded any.
     async fn find_end(&self) -> Result<Option<EntryId>, Setback> {
         let found = match self.list().await {
             Err(error) if error.is_damage() => return Err(Setback::Broken(error.to_string())),
             listed => listed?,
         };
-        // What a successor has uploaded would look like another history.
+        // A successor's uploads would look like a diverged history.
         self.confirm_office().await?;
         let Some(end) = found else {
             *self.end.lock() = End::Nothing;
             return Ok(None);
         };
-        // A standalone server begins a term at each start, and an older copy of its directory uses the same terms again.
+        // A standalone server begins a term at each start, so an older copy of its directory reuses the same terms.
         let is_term_reused = !self.shard.is_replicated() && end.term >= self.term;
         if is_term_reused || self.shard.applied_index() < end.index {
             return Err(Setback::Broken(OTHER_HISTORY.to_owned()));
         }
         let (backups, shard) = (Arc::clone(&self.backups), Arc::clone(&self.shard));
-        // If the log begins later, the replica that uploads the next segment compares.
+        // If this log begins later, the replica that uploads the next segment compares the log ID instead.
         blocking(move || has_entry(&backups, &shard, end)).await??;
         self.move_end(end);
         Ok(Some(end))
     }
 
-    /// The end of the last segment. Without segments, they will have to begin at the oldest image.
+    /// Returns the end of the last segment. Without segments, returns that of the oldest image, where they must begin.
     async fn list(&self) -> Result<Option<EntryId>, ArchiveError> {
         let (archive, shard) = (&self.backups.archive, self.shard.id());
         if let Some(end) = archive.log_end(self.chain, shard).await? {
@@ -77,7 +77,7 @@ impl Archiver {
         Ok(Some(archive.image_header(image).await?.last))
     }
 
-    /// Brings everything that is applied to the disks of a majority.
+    /// Syncs all applied entries to the disks of a majority.
     pub(super) async fn sync(&self) -> Result<(), Setback> {
         match self.backups.node().filter(|_| self.shard.is_replicated()) {
             Some(node) => sync_majority(node, &self.shard).await.map_err(Setback::transient),
@@ -89,8 +89,8 @@ impl Archiver {
     }
 }
 
-/// Uploads one segment of the entries after `end`, up to `last` at most, which this replica has applied and a majority has on disk.
-/// Returns the new end, or `None` if this replica's log lacks the next entry.
+/// Uploads one segment of the entries after `end`, up to at most `last`, which must be applied here and on a majority's
+/// disks. Returns the new end, or `None` if this replica's log lacks the next entry.
 pub(super) async fn upload(
     backups: &Arc<Backups>,
     shard: &Arc<Shard>,
@@ -125,7 +125,8 @@ pub(super) async fn upload(
     Ok(Some(new_end))
 }
 
-/// Whether this replica's log has an applied entry, or begins right after it. Fails if it has another there. Blocking.
+/// Returns whether this replica's log has `entry`, or begins right after it. Fails if it has a different entry there.
+/// Blocks the thread.
 fn has_entry(backups: &Backups, shard: &Shard, entry: EntryId) -> Result<bool, Setback> {
     match readable(backups.log.view(shard.id()).id_of(entry.index))? {
         Some(own) if entry_id(own) != entry => Err(Setback::Broken(OTHER_HISTORY.to_owned())),
@@ -133,7 +134,7 @@ fn has_entry(backups: &Backups, shard: &Shard, entry: EntryId) -> Result<bool, S
     }
 }
 
-/// Takes a damaged part of the log for a missing one.
+/// Treats a corrupt part of the log as missing.
 fn readable<T: Default>(read: io::Result<T>) -> Result<T, Setback> {
     match read {
         Err(error) if is_damage(&error) => {

@@ -1,4 +1,4 @@
-//! When the leaders' answers prove an instant, and how long they may be held for it. Pure.
+//! Pure functions that decide whether the leaders' positions form a mark, and how long leaders may be held for one.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,26 +6,25 @@ use std::time::Duration;
 use crate::backup::EntryId;
 use crate::types::ShardId;
 
-/// The range of the time after which a held leader resumes by itself. A hold lasts a round trip, which may take 250 ms.
+/// Bounds on the time after which a held leader resumes by itself. A hold lasts a round trip, which may take 250 ms.
 const LIMIT_MIN: Duration = Duration::from_millis(20);
 const LIMIT_MAX: Duration = Duration::from_millis(320);
 
-/// By shard, the last entry that its leader has given to its state machine.
+/// For each shard, the last entry that its leader has passed to its state machine.
 pub(super) type Positions = BTreeMap<ShardId, EntryId>;
 
-/// Why there is no mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(in crate::cluster::backup) enum Spoiled {
-    /// Nothing was held.
+    /// No shard was held.
     #[error("shard {} has no leader that answers", .0.0)]
     NoLeader(ShardId),
-    /// Its leader was slow, or has changed.
+    /// The shard's leader was slow, or has changed.
     #[error("shard {} did not stand still long enough", .0.0)]
     Moved(ShardId),
 }
 
-/// The positions of all shards, if each was the same in two rounds of which the second began after the first had ended.
-/// Positions only grow, so all shards were there between the rounds.
+/// Returns the positions of all shards if they are the same in two rounds. The second round must have begun after the
+/// first ended. Positions only grow, so all shards were at these positions between the rounds.
 pub(super) fn agree(shards: &[ShardId], first: &Positions, second: &Positions) -> Result<Positions, Spoiled> {
     let unmoved = |shard: &ShardId| match first.get(shard) {
         Some(position) if second.get(shard) == Some(position) => Ok((*shard, *position)),
@@ -34,7 +33,7 @@ pub(super) fn agree(shards: &[ShardId], first: &Positions, second: &Positions) -
     shards.iter().map(unmoved).collect()
 }
 
-/// Longer holds for slow nodes, and rarer ones in proportion.
+/// Makes holds longer for slow nodes, and proportionally rarer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Backoff {
     limit: Duration,
@@ -47,12 +46,13 @@ impl Default for Backoff {
 }
 
 impl Backoff {
-    /// The longest that the next hold may last.
+    /// Returns the time limit of the next hold.
     pub(super) fn limit(self) -> Duration {
         self.limit
     }
 
-    /// The time until the next periodic mark. A long hold that succeeds costs no more than it takes, so only failures delay it.
+    /// Returns the time until the next periodic mark. A successful hold ends before its limit, so only failures delay
+    /// it.
     pub(super) fn interval(self, configured: Duration, has_failed: bool) -> Duration {
         if has_failed { configured.mul_f64(self.limit.div_duration_f64(LIMIT_MIN * 2).max(1.0)) } else { configured }
     }
@@ -61,7 +61,7 @@ impl Backoff {
         self.limit = (self.limit * 2).min(LIMIT_MAX);
     }
 
-    /// The limit shrinks only where half of it is ample, so that a distant node does not spoil every second mark.
+    /// Halves the limit only if half would still be ample, so that a distant node does not fail every second mark.
     pub(super) fn note_success(&mut self, took: Duration) {
         if took * 4 <= self.limit {
             self.limit = (self.limit / 2).max(LIMIT_MIN);

@@ -19,12 +19,12 @@ use crate::ordered::{IntoTree, VecMap};
 use crate::shard::Shard;
 use crate::types::{LogIndex, NodeId, ShardId};
 
-/// How long a round waits for answers while no shard is held for it.
+/// How long a round waits for responses while no shard is held for it.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(1);
-/// After a hold, writes run for this multiple of its length, however many clients ask for marks.
+/// After a hold, writes run for this multiple of its length, however many clients request marks.
 const RUN_PER_HOLD: u32 = 4;
 
-/// What the coordinator asks of a node. The answer has the positions of the shards that it leads.
+/// The coordinator's request to a node. The response has the positions of the shards that the node leads.
 #[derive(Clone, Copy, Debug, Encode, Decode)]
 enum Request {
     Look,
@@ -55,14 +55,15 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
     node.bus.serve(services::BACKUP_HOLD, handler);
 }
 
-/// The answers to one request.
+/// The responses to one request.
 #[derive(Default)]
 struct Round {
     positions: Positions,
     leaders: VecMap<ShardId, NodeId>,
 }
 
-/// Asks nodes until every shard has an answer, so a node that leads nothing delays nothing.
+/// Sends a request to nodes. A `Look` ends once every shard has a position, so a node that leads nothing delays
+/// nothing.
 async fn ask(
     backups: &Backups,
     (shards, nodes): (&[ShardId], &BTreeSet<NodeId>),
@@ -96,7 +97,7 @@ async fn ask(
     round
 }
 
-/// Why a mark is taken. Each kind paces its own holds, so that a slow periodic mark does not cost a flush its mark.
+/// Why a mark is taken. Each cause paces its own holds, so that a slow periodic mark cannot make a flush miss its mark.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Cause {
     Periodic,
@@ -104,7 +105,7 @@ pub(super) enum Cause {
 }
 
 impl Cutter {
-    /// The positions that all `shards` had at one instant during this call.
+    /// Returns the positions that all `shards` had at one instant during this call.
     pub(super) async fn cut(
         &mut self,
         backups: &Backups,
@@ -120,7 +121,7 @@ impl Cutter {
         if let Some(shard) = shards.iter().find(|shard| !look.positions.contains_key(shard)) {
             return Err(Spoiled::NoLeader(*shard));
         }
-        // A single shard needs no second answer. Idle shards have given their first one in the last round.
+        // A single shard needs no second round. For idle shards, the previous round serves as the first.
         let before = std::mem::replace(&mut self.seen, look.positions);
         if let Ok(positions) = agree(shards, if shards.len() == 1 { &self.seen } else { &before }, &self.seen) {
             return Ok(positions);

@@ -1,7 +1,7 @@
 //! Marks before FLUSHALL, FLUSHDB and SWAPDB.
 //!
-//! The client's node asks the coordinator for a mark, and holds the command back meanwhile. Only if the answer arrives in time does
-//! it ask for the label. So a labelled mark is complete before its flush begins, whatever is late.
+//! The client's node requests a mark from the coordinator, and delays the command meanwhile. It requests the label only
+//! if the mark arrives in time. So a labelled mark is always complete before its flush begins.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ enum Request {
 enum Answer {
     Taken(UnixMs),
     Failed(String),
-    /// There is nothing to do, or nothing more.
+    /// No further action is needed.
     Done,
 }
 
@@ -63,26 +63,26 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
     node.bus.serve(services::BACKUP_FLUSH, handler);
 }
 
-/// `None` stands for this process.
+/// Sends a request to the coordinator; `None` means this process.
 async fn ask(backups: Arc<Backups>, coordinator: Option<NodeId>, request: Request) -> Answer {
     let Some((node, other)) = backups.node().cloned().zip(coordinator) else { return answer(backups, request).await };
     node.call(other, services::BACKUP_FLUSH, &request).await.unwrap_or_else(|error| Answer::Failed(error.to_string()))
 }
 
 impl Backups {
-    /// Whether a flush should wait for [`mark_before_flush`](Self::mark_before_flush).
+    /// Returns whether a flush should wait for [`mark_before_flush`](Self::mark_before_flush).
     pub fn marks_flushes(&self) -> bool {
         self.options.is_continuous && self.recorded_chain().is_some()
     }
 
-    /// Takes a mark that has every write acknowledged so far, and labels it. It gives up after a moment, and does not wait for the
-    /// storage. `is_cluster_client` says that the client may send the command to every primary.
+    /// Takes and labels a mark that includes every write acknowledged so far. Times out after `FLUSH_WAIT`, and does
+    /// not wait for the storage. `is_cluster_client` means that the client may send the command to every primary.
     pub async fn mark_before_flush(self: &Arc<Self>, command: &str, user: String, is_cluster_client: bool) {
         let deadline = Instant::now() + FLUSH_WAIT;
         let own = self.node().map(|node| node.number);
         let leader = self.node().and_then(|node| node.metadata()?.group().leadership().borrow().leader);
         let coordinator = leader.filter(|_| leader != own);
-        // A task of its own, so that a hold is never abandoned halfway.
+        // Use a separate task, so that a timeout never abandons a hold halfway.
         let taking = runtime::spawn(ask(Arc::clone(self), coordinator, Request::Take));
         let why = match timeout_at(deadline, taking).await {
             Ok(Ok(Answer::Taken(time))) => {

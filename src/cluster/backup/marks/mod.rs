@@ -1,21 +1,13 @@
 //! Marks: the entry that each shard had reached at one real instant.
 //!
-//! 1. The coordinator asks all nodes for the positions of the shards that they lead under a lease (`Look`). That is a mark already
-//!    if there is one shard, or if no shard has moved since the last round.
-//! 2. Otherwise it tells the leaders to `Hold`: they give their state machines no further entry, and answer their positions.
-//! 3. With all answers in, it sends `Resume`, which they answer likewise.
-//! 4. The mark counts if the two answers are equal for every shard, and the list of shards is unchanged.
+//! 1. The coordinator asks all nodes for the positions of the shards that they lead under a lease (`Look`). That is
+//!    already a mark if there is one shard, or if no shard has advanced since the last round.
+//! 2. Otherwise it sends `Hold`: the leaders stop applying entries, and return their positions.
+//! 3. With all responses in, it sends `Resume`, and the leaders return their positions again.
+//! 4. The mark is valid if both positions are equal for every shard, and the list of shards is unchanged.
 //!
-//! Only the equal answers make a mark right. The hold makes them likely, so it may end early, and needs no state on the nodes.
-//!
-//! | file | job |
-//! |---|---|
-//! | `agreement` | compares the answers; the back-off |
-//! | `state` | what a process keeps between marks |
-//! | `cut` | the rounds, on both sides |
-//! | `taking` | periodic and named marks |
-//! | `flushes` | marks before FLUSHALL, FLUSHDB and SWAPDB |
-//! | `outbox`, `upload` | marks that wait, and their way into the archive |
+//! Only the equal positions make a mark correct. The hold merely makes them likely, so it may end early, and needs no
+//! state on the nodes. `cut` runs these rounds; finished marks wait in the `outbox` until `upload` writes them.
 
 mod agreement;
 mod cut;

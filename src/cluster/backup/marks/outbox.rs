@@ -1,4 +1,4 @@
-//! The marks that wait for their upload. Pure.
+//! The queue of marks that wait for their upload. Does no I/O.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -8,12 +8,12 @@ use crate::backup::{ChainId, Label};
 use crate::ordered::IntoTree;
 use crate::types::{NodeId, UnixMs};
 
-/// The most positions of shards in waiting marks, and the fewest marks that may wait regardless.
+/// Limit on the shard positions in waiting marks. `WAITING_MIN` marks may wait regardless.
 const WAITING_POSITIONS_MAX: usize = 32 * 1024;
 const WAITING_MIN: usize = 16;
-/// The most bytes of users, programs and settings in waiting marks.
+/// Limit on the size of the users, programs and settings in waiting marks.
 const WAITING_META_MAX_BYTES: usize = 32 << 20;
-/// The most marks that wait for a label.
+/// Limit on the marks that wait for a label.
 const OFFERS_MAX: usize = 64;
 /// How long a cluster client may take to send its flush to every primary.
 const FAN_OUT_MS: i64 = 5000;
@@ -51,7 +51,7 @@ pub(super) struct Outbox {
 }
 
 impl Outbox {
-    /// Adds a periodic mark, unless it repeats the last one. Returns true if the archive has its state already.
+    /// Adds a periodic mark, unless it repeats the last one. Returns true if the archive already has its state.
     pub(super) fn add_periodic(&mut self, mark: &Taken) -> bool {
         if !self.waiting.last().or(self.uploaded.as_ref()).is_some_and(|last| last.has_state_of(mark)) {
             self.add(mark.clone());
@@ -59,7 +59,7 @@ impl Outbox {
         self.waiting.is_empty()
     }
 
-    /// While the storage is down, marks become sparser. Labelled ones go last.
+    /// Adds a mark. If too many are waiting, drops every second one, sparing labelled marks as long as possible.
     fn add(&mut self, mark: Taken) {
         let most = (WAITING_POSITIONS_MAX / mark.shards.len().max(1)).max(WAITING_MIN);
         let has_new_meta = self.waiting.last().is_some_and(|last| !Arc::ptr_eq(&last.meta, &mark.meta));
@@ -89,8 +89,8 @@ impl Outbox {
         }
     }
 
-    /// Labels an offered mark. `primary` is the node of a cluster client, which sends its flush to every primary: only the first of
-    /// those marks is before all of them.
+    /// Labels an offered mark. `primary` is the node of a cluster client, which sends its flush to every primary. Only
+    /// the first of those marks precedes all the flushes, so only that one is labelled.
     pub(super) fn label(&mut self, time: UnixMs, label: Label, primary: Option<NodeId>) {
         let Some(mark) = self.offers.iter().find(|mark| mark.time == time).cloned() else { return };
         if let (Some(node), Some(series)) = (primary, &mut self.fan_out)
@@ -108,13 +108,13 @@ impl Outbox {
         self.waiting.iter().any(|mark| mark.label.is_some())
     }
 
-    /// The waiting marks of the current chain, oldest first. The others are dropped.
+    /// Returns the waiting marks of the current chain, oldest first, and drops the others.
     pub(super) fn batch(&mut self, chain: ChainId) -> Vec<Taken> {
         self.waiting.retain(|mark| mark.chain == chain);
         self.waiting.clone()
     }
 
-    /// Removes the marks of a batch, which is in the archive now.
+    /// Removes the marks of a batch that has been uploaded.
     pub(super) fn note_uploaded(&mut self, batch: &[Taken]) {
         self.waiting.retain(|mark| {
             let from = batch.partition_point(|other| other.time < mark.time);
@@ -124,7 +124,7 @@ impl Outbox {
         self.uploaded = newest.cloned().or(self.uploaded.take());
     }
 
-    /// Another coordinator may delete or supersede what this one has uploaded.
+    /// Forgets the last uploaded mark, which another coordinator may delete or supersede.
     pub(super) fn forget_uploaded(&mut self) {
         self.uploaded = None;
     }

@@ -14,7 +14,7 @@ use super::outbox::{Outbox, Taken};
 use crate::backup::{ChainId, MetaId};
 use crate::cluster::backup::record::FullJob;
 
-/// Encodes the [`Meta`](crate::backup::Meta) in force. It returns the same allocation until something changes.
+/// Encodes the current [`Meta`](crate::backup::Meta). Returns the same allocation until something changes.
 pub(super) type Describe = Box<dyn Fn() -> io::Result<Arc<Vec<u8>>> + Send + Sync>;
 
 #[derive(Default)]
@@ -24,7 +24,6 @@ pub(super) struct Taker {
     pub(super) last: Option<(Instant, Taken)>,
 }
 
-/// This process's part in marks.
 #[derive(Default)]
 pub(in crate::cluster::backup) struct Marks {
     pub(super) taker: tokio::sync::Mutex<Taker>,
@@ -35,16 +34,16 @@ pub(in crate::cluster::backup) struct Marks {
     pub(super) uploader: tokio::sync::Mutex<Uploader>,
 }
 
-/// What one cut leaves for the next.
+/// The state that carries over from one cut to the next.
 #[derive(Default)]
 pub(super) struct Cutter {
     pub(super) backoff: Backoff,
-    /// The answers of the last round.
+    /// The positions from the last round.
     pub(super) seen: Positions,
     pub(super) next_requested_hold: Option<Instant>,
-    /// The caller waits for this one, so that the cutter is free meanwhile.
+    /// The caller waits for this time, so that the cutter is not locked meanwhile.
     pub(super) next_periodic_hold: Option<Instant>,
-    /// How long the last hold took, as the coordinator saw it.
+    /// How long the last hold took, as measured by the coordinator.
     pub(super) pause: Duration,
 }
 
@@ -53,9 +52,9 @@ pub(super) struct Cutter {
 pub(super) struct Uploader(pub(super) Option<Stored>);
 
 pub(super) struct Stored {
-    /// The chain, and the term of the metadata. Another coordinator may have deleted the object.
+    /// The chain and the metadata's term. In a later term, another coordinator may have deleted the object.
     pub(super) place: (ChainId, u64),
-    /// The newest full backup. None may depend on an object that is older than itself.
+    /// The newest full backup. A full backup must not depend on an object that is older than itself.
     pub(super) full: Option<FullJob>,
     pub(super) content: Arc<Vec<u8>>,
     pub(super) id: MetaId,

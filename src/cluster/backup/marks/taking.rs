@@ -18,43 +18,36 @@ use crate::cluster::backup::state::Backups;
 use crate::cluster::metadata::state::RESTORE;
 use crate::types::UnixMs;
 
-/// How long a named mark, or that of a full backup, is tried.
+/// How long a named mark, or that of a full backup, is retried.
 const WANTED_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY: Duration = Duration::from_millis(20);
 
-/// Why a mark was not taken, or not uploaded.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::cluster::backup) enum MarkError {
-    /// See there.
     #[error(transparent)]
     Spoiled(#[from] Spoiled),
-    /// Another node is, or there is no chain to write to.
     #[error("this node is not the coordinator, or the chain has ended")]
     NotCoordinator,
-    /// A shard has come or gone.
     #[error("the list of shards has changed")]
     ShardsChanged,
-    /// The mark would be out of order.
     #[error("the clock was set back; try again after the next full backup")]
     ClockWentBack,
-    /// The data is incomplete.
     #[error("a restore is in progress")]
     Restoring,
-    /// The server is starting or ending.
+    /// The server is starting or shutting down.
     #[error("cannot read the users and settings: {0}")]
     Meta(#[from] io::Error),
-    /// The storage has failed.
     #[error(transparent)]
     Archive(#[from] ArchiveError),
 }
 
 impl Backups {
-    /// Says where marks get the users, functions and settings from. There is no mark before that.
+    /// Sets the source of the users, functions and settings for marks. No mark is taken before this call.
     pub fn describe_with(&self, describe: Describe) {
         self.marks.describe.get_or_init(|| describe);
     }
 
-    /// How long the last hold that this process coordinated took. No shard paused for longer.
+    /// Returns how long the last hold that this process coordinated took. No shard paused for longer.
     pub fn mark_pause_us(&self) -> u64 {
         self.marks.pause_us.load(Relaxed)
     }
@@ -65,7 +58,7 @@ fn check(backups: &Backups) -> Result<(), MarkError> {
     metadata.get(RESTORE).map_or(Ok(()), |_| Err(MarkError::Restoring))
 }
 
-/// A mark of an instant after `asked`. Those who ask at the same time share one.
+/// Returns a mark of an instant after `asked`. Concurrent callers share one mark.
 async fn attempt(backups: &Backups, asked: Instant, cause: Cause) -> Result<Taken, MarkError> {
     let mut taker = backups.marks.taker.lock().await;
     if let Some((_, mark)) = taker.last.as_ref().filter(|(began, _)| *began > asked) {
@@ -73,12 +66,12 @@ async fn attempt(backups: &Backups, asked: Instant, cause: Cause) -> Result<Take
     }
     check(backups)?;
     let chain = backups.recorded_chain().ok_or(MarkError::NotCoordinator)?;
-    // The time identifies a mark within its chain, and orders it.
+    // Times must increase, because they identify and order the marks of a chain.
     let own = taker.last.as_ref().filter(|(_, mark)| mark.chain == chain).map(|(_, mark)| mark.time);
     let full = backups.record().and_then(|record| record.last_full).filter(|full| full.job.chain == chain);
     let previous = own.max(full.map(|full| full.mark)).max(backups.progress().reached).unwrap_or(UnixMs(0));
     if previous.0 - clock::wall().0 > clock::SKEW_MAX_MS {
-        // The waiting marks would be dropped with their chain. A failure shows in the status.
+        // Upload the waiting marks first, or they would be dropped with their chain. A failure shows in the status.
         drop(upload(backups, None).await);
         drop(backups.follow_clock_back(Some(chain), previous).await);
         return Err(MarkError::ClockWentBack);
@@ -90,7 +83,7 @@ async fn attempt(backups: &Backups, asked: Instant, cause: Cause) -> Result<Take
     let cut = taker.cutter.cut(backups, &ids, cause).await;
     backups.marks.pause_us.store(taker.cutter.pause.as_micros() as u64, Relaxed);
     let (shards, time) = (cut?, clock::wall().max(UnixMs(previous.0 + 1)));
-    // Under the lease of the metadata, the list is current.
+    // Under the metadata's lease, the list of shards is current.
     check(backups)?;
     if backups.shard_ids() != ids {
         return Err(MarkError::ShardsChanged);
@@ -101,12 +94,12 @@ async fn attempt(backups: &Backups, asked: Instant, cause: Cause) -> Result<Take
     Ok(mark)
 }
 
-/// Tries until a deadline, unless the obstacle will last.
+/// Takes a mark, retrying transient errors until `deadline`.
 pub(super) async fn insist(backups: &Backups, deadline: Instant) -> Result<Taken, MarkError> {
     let asked = Instant::now();
     loop {
         match attempt(backups, asked, Cause::Requested).await {
-            // The lease of a busy coordinator may lapse for a moment.
+            // The lease of a busy coordinator may expire briefly.
             Err(MarkError::NotCoordinator | MarkError::Spoiled(_) | MarkError::ShardsChanged | MarkError::Meta(_))
                 if Instant::now() + RETRY < deadline && backups.recorded_chain().is_some() =>
             {
@@ -136,7 +129,7 @@ pub(super) async fn take_forever(backups: Arc<Backups>) {
         match result {
             Ok(mark) => {
                 if backups.marks.outbox.lock().add_periodic(&mark) {
-                    // Nothing has changed, so the last mark in the archive is as good as one of now.
+                    // Nothing has changed, so the last mark in the archive is equivalent to a new one.
                     let Taken { chain, time, shards, .. } = mark;
                     backups.note_marks(chain, &[Mark { time, label: None, shards, meta: Default::default() }]);
                 }

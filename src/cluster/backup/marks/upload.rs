@@ -13,7 +13,7 @@ use crate::cluster::backup::state::Backups;
 
 /// Labelled marks that follow each other within this time share an object.
 const SPACING: Duration = Duration::from_millis(50);
-/// The pause after a failed upload of labelled marks.
+/// The delay after a failed upload of labelled marks.
 const RETRY: Duration = Duration::from_secs(1);
 
 fn place_of(backups: &Backups, chain: ChainId) -> (ChainId, u64) {
@@ -21,7 +21,7 @@ fn place_of(backups: &Backups, chain: ChainId) -> (ChainId, u64) {
 }
 
 impl Uploader {
-    /// A new coordinator's clock may be behind that of the last one. Then the chain ends, because a later state would get an
+    /// Ends the chain if a new coordinator's clock is behind its predecessor's, since a later state would get an
     /// earlier time.
     async fn check_order(&self, backups: &Backups, chain: ChainId, batch: &[Taken]) -> Result<(), ArchiveError> {
         if self.0.as_ref().is_some_and(|stored| stored.place == place_of(backups, chain)) {
@@ -34,7 +34,7 @@ impl Uploader {
         if last.time <= clock::wall() && !batch.iter().any(|own| own.time <= last.time && is_later(own)) {
             return Ok(());
         }
-        // The next upload tries again.
+        // If this fails, the next upload retries it.
         drop(backups.follow_clock_back(Some(chain), last.time).await);
         Err(ArchiveError::Invalid("marks from a clock that was set back"))
     }
@@ -68,8 +68,8 @@ impl Uploader {
     }
 }
 
-/// Uploads the waiting marks together with `wanted`, and returns that one unless its chain has ended. After an error the waiting
-/// marks remain, and `wanted` is dropped.
+/// Uploads the waiting marks together with `wanted`, and returns the latter unless its chain has ended. After an error
+/// the waiting marks remain, and `wanted` is dropped.
 pub(super) async fn upload(backups: &Backups, wanted: Option<Taken>) -> Result<Option<Mark>, ArchiveError> {
     let mut uploader = backups.marks.uploader.lock().await;
     let Some(chain) = backups.chain() else { return Ok(None) };
@@ -110,7 +110,7 @@ pub(super) async fn upload_forever(backups: Arc<Backups>) {
         if is_urgent && backups.chain().is_some() {
             backups.hurry();
         }
-        // The error is in the status.
+        // Upload errors are shown in the status.
         let is_unverified = backups.chain() != backups.recorded_chain();
         if (upload(&backups, None).await.is_err() || is_unverified) && is_urgent {
             sleep(RETRY).await;

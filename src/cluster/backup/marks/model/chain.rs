@@ -1,12 +1,12 @@
-//! The way of one shard's log into the archive, with two replicas, full backups and one periodic mark.
+//! Models the archiving of one shard's log, with two replicas, full backups and one periodic mark.
 //!
-//! The rules of the archiver, the jobs and retention are restated here, since their code works on storage. A segment has one entry.
-//! The log can always be held, so no gap is allowed.
+//! The rules of the archiver, the jobs and retention are restated here, since their code needs storage. A segment has
+//! one entry. The log can always be kept, so no gap is allowed.
 
 use super::{Explored, Mistake, Violation, explore};
 
 const ENTRIES: usize = 3;
-/// Retention leaves so many full backups, whatever their age.
+/// Retention keeps this many full backups, whatever their age.
 const FULLS_KEPT: usize = 2;
 
 /// The events that may still happen.
@@ -47,13 +47,13 @@ pub(super) struct World {
     budget: Budget,
     term: u8,
     level: u8,
-    /// By index, from 1.
+    /// Indexed from 1.
     log: [Entry; ENTRIES + 1],
     applied: u8,
     /// The entries that are on the disks of a majority.
     synced: u8,
     leader: u8,
-    /// By replica: the last entry that it has purged, and the last that it knows to be archived.
+    /// For each replica, the last entry that it has purged. `heard` is the last that it knows to be archived.
     purged: [u8; 2],
     heard: [u8; 2],
     /// The last archived entry, once the chain has an image.
@@ -103,7 +103,7 @@ const EVENTS: [Event; 15] = [
     Event::Sweep,
 ];
 
-/// The effect of a command depends on the entry, and on the level that the handler goes by.
+/// The effect of a command depends on the entry, and on the feature level that the handler uses.
 fn execute(state: u16, entry: Entry, level: u8) -> u16 {
     state * 16 + u16::from(1 + entry.term * 2 + level)
 }
@@ -125,14 +125,14 @@ impl World {
         Point { index: self.applied, term: self.log[usize::from(self.applied)].term, state }
     }
 
-    /// A power loss may have taken a mark's entry, and another may have its index.
+    /// Compares terms too: a power loss may have lost a mark's entry, and another entry may have its index.
     fn reaches(&self, full: Full, mark: Point) -> bool {
         let is_in_segment = self.segments[usize::from(mark.index)].is_some_and(|entry| entry.term == mark.term);
         (mark.index, mark.term) == (full.image.index, full.image.term)
             || (mark.index > full.image.index && is_in_segment)
     }
 
-    /// The full backup from which a mark is restored, if it is listed.
+    /// Returns the full backup from which a mark is restored, if the mark is listed.
     fn base_of(&self, mark: Point) -> Option<Full> {
         let mut fulls = self.manifests.into_iter().flatten();
         fulls.find(|full| full.mark.is_some_and(|own| own.index <= mark.index)).filter(|full| self.reaches(*full, mark))

@@ -1,7 +1,7 @@
-//! One mark, while two shards apply their logs and change their leaders.
+//! Models one mark, while two shards apply their logs and change their leaders.
 //!
-//! A hold may end at any moment, which includes at once. So there is none here. A deposed leader stays where it was, and may be
-//! asked at any later time.
+//! A hold may end at any moment, even at once, so holds are not modelled. A deposed leader keeps its last position, and
+//! may be asked at any later time.
 
 use hashbrown::HashMap;
 
@@ -30,7 +30,7 @@ pub(super) struct World {
     /// The shard that has had an election, and the entries that its old leader had applied.
     deposed: Option<(u8, u8)>,
     stage: Stage,
-    /// The sets of writes that have existed since the mark was asked for, as bits.
+    /// A bit for each set of writes that has existed since the mark was requested.
     existed: u16,
 }
 
@@ -41,7 +41,7 @@ enum Event {
     Begin,
     Answer(usize),
     OldLeaderAnswers(usize),
-    /// With `is_reused` the mark is asked for only now, and the first round is one of an earlier mark.
+    /// With `is_reused`, the mark is requested only now, and the first round belongs to an earlier mark.
     SecondRound {
         is_reused: bool,
     },
@@ -91,7 +91,7 @@ impl World {
             (Event::Answer(side), _) => {
                 self.answer(side, (self.old_position(side).is_some().into(), self.applied[side]))?;
             }
-            // Its lease has ended before the election.
+            // Without the mistake it cannot respond, because its lease ended before the election.
             (Event::OldLeaderAnswers(side), _) if mistake == Some(Mistake::DeposedLeaderAnswers) => {
                 self.answer(side, self.old_position(side)?)?;
             }

@@ -1,10 +1,10 @@
-//! Backups in all orders of events. Every mark that is listed must restore to a state that existed.
+//! Model-checks backups over all orders of events. Every listed mark must restore to a state that existed.
 //!
-//! - `instants` takes a mark of two shards amid a `story`: writes, a transaction or a migration. It uses the real `Holdings`,
-//!   `Locks`, agreement and resolution.
-//! - `chain` follows one shard's log into the archive, through power losses, new leaders, purges, upgrades and retention.
+//! - `instants` takes a mark of two shards during a `story`: writes, a transaction or a migration. It uses the real
+//!   `Holdings`, `Locks`, agreement and resolution.
+//! - `chain` follows one shard's log into the archive, through power losses, elections, purges, upgrades and retention.
 //!
-//! The search is breadth first, so a violation is shown with a shortest way to it.
+//! The search is breadth-first, so a violation is reported with a shortest trace.
 
 mod chain;
 mod instants;
@@ -18,7 +18,7 @@ use hashbrown::HashSet;
 use chain::Budget;
 use story::Story;
 
-/// A mistake that the search has to find.
+/// A deliberate bug that the search must find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mistake {
     NoSecondAnswer,

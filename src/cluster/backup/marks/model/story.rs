@@ -1,6 +1,7 @@
-//! The logs of two shards, with what each entry waits for on the other shard, and the writes as clients see them.
+//! Scenarios: the logs of two shards, each entry's dependency on the other shard, and the writes as clients see them.
 //!
-//! The first shard owns the slots 0 and 1, the second all others. The models of migrations and transactions cover their faults.
+//! The first shard owns slots 0 and 1, the second all others. Faults in migrations and transactions have their own
+//! models.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +19,7 @@ const TRANSACTION_WRITER: u16 = 7;
 
 /// For the first three slots, their writers in order, as octal digits.
 pub(super) type Data = [u16; 3];
-/// By shard, a number of entries.
+/// A number of entries for each shard.
 pub(super) type Counts = [u8; 2];
 
 #[derive(Clone)]
@@ -30,9 +31,9 @@ enum Record {
 
 pub(super) struct Story {
     pub(super) name: &'static str,
-    /// By shard, each record with the entries that the other shard must have applied before it.
+    /// For each shard, its records, each with the number of entries that the other shard must have applied first.
     logs: [Vec<(u8, Record)>; 2],
-    /// In serial order: from when on a write counts, its slot and its writer.
+    /// In serial order, each write's applied counts from which it takes effect, its slot and its writer.
     writes: Vec<(Counts, usize, u16)>,
 }
 
@@ -67,7 +68,7 @@ fn close(is_taken: bool) -> Record {
 }
 
 impl Story {
-    /// Each write begins after the one before was acknowledged.
+    /// Each write begins after the previous one was acknowledged.
     pub(super) fn writes() -> Self {
         let logs = [vec![(0, write(0, 1)), (1, write(1, 3))], vec![(1, write(2, 2))]];
         Self { name: "successive writes", logs, writes: vec![([1, 0], 0, 1), ([0, 1], 2, 2), ([2, 0], 1, 3)] }
@@ -116,13 +117,13 @@ impl Story {
         self.logs[side].get(usize::from(applied[side])).is_some_and(|(waits, _)| applied[1 - side] >= *waits)
     }
 
-    /// The writes that count, as bits.
+    /// Returns a bit for each write that has taken effect.
     pub(super) fn written(&self, applied: Counts) -> u8 {
         let counts = |from: &Counts| applied[0] >= from[0] && applied[1] >= from[1];
         self.writes.iter().enumerate().map(|(bit, (from, ..))| u8::from(counts(from)) << bit).sum()
     }
 
-    /// The data as clients see it after those writes.
+    /// Returns the data as clients see it after the writes in `written`.
     pub(super) fn data(&self, written: u8) -> Data {
         let mut data = Data::default();
         for (_, (_, slot, writer)) in self.writes.iter().enumerate().filter(|(bit, _)| written >> bit & 1 == 1) {
