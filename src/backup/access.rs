@@ -1,4 +1,4 @@
-//! From a URL and credentials to a client of the storage.
+//! Builds a storage client from a URL and credentials.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -14,16 +14,16 @@ use reqwest::Url;
 use super::error::{ArchiveError, Result};
 use crate::certificates::{Authorities, Source};
 
-/// How long a request may make no progress. The client counts the upload of a request's body as no progress.
+/// Timeout for a request that makes no progress. The client does not count uploading a request's body as progress.
 const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
-/// How long a failing request is retried.
+/// The retry policy for failed requests.
 #[derive(Clone, Copy)]
 pub(super) enum Retries {
-    /// Enough for a throttled or dropped request. An outage is reported, and the caller tries again later.
+    /// Enough for a throttled or dropped request. An outage is reported, and the caller retries later.
     Few,
-    /// For at least a minute.
+    /// Retries for at least a minute.
     Many,
 }
 
@@ -35,14 +35,15 @@ impl Retries {
             Self::Many => RetryConfig {
                 backoff: BackoffConfig { init_backoff: Duration::from_secs(1), ..backoff },
                 max_retries: 60,
-                // It counts from the start of a download, and the default would keep one from being resumed after 3 minutes.
+                // This timeout counts from the start of a download, so the default would prevent resuming one after 3
+                // minutes.
                 retry_timeout: Duration::from_secs(24 * 3600),
             },
         }
     }
 }
 
-/// The variables with which ECS and EKS point a container to its role.
+/// The environment variables through which ECS and EKS tell a container how to obtain its role's credentials.
 const ROLE_VARIABLES: [(&str, AmazonS3ConfigKey); 6] = [
     ("AWS_WEB_IDENTITY_TOKEN_FILE", AmazonS3ConfigKey::WebIdentityTokenFile),
     ("AWS_ROLE_ARN", AmazonS3ConfigKey::RoleArn),
@@ -52,7 +53,7 @@ const ROLE_VARIABLES: [(&str, AmazonS3ConfigKey); 6] = [
     ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", AmazonS3ConfigKey::ContainerAuthorizationTokenFile),
 ];
 
-/// How to reach an archive. A directory needs only the keys.
+/// The settings for accessing an archive. A directory needs only `keys`.
 #[derive(Clone, Default)]
 pub struct Access {
     /// The server's `http://` or `https://` URL; `None` for Amazon S3.
@@ -61,25 +62,21 @@ pub struct Access {
     pub region: Option<String>,
     /// A PEM file with the CAs to trust instead of the system's.
     pub ca_file: Option<PathBuf>,
-    /// Who signs the requests.
     pub credentials: Credentials,
-    /// What encrypts and decrypts the objects.
+    /// The encryption keys for the objects.
     pub keys: super::keys::Keys,
 }
 
-/// The credentials for S3.
 #[derive(Clone, Default)]
 pub enum Credentials {
-    /// None were given, so S3 cannot be used.
+    /// No credentials were given, so S3 cannot be used.
     #[default]
     None,
     /// An access key.
     Keys {
-        /// The key's ID.
         access_key_id: String,
-        /// Its secret.
         secret_access_key: String,
-        /// The token of a temporary key.
+        /// The session token of a temporary key.
         session_token: Option<String>,
     },
     /// The role of the machine or container, from the cloud's metadata service.
@@ -88,7 +85,7 @@ pub enum Credentials {
 
 impl fmt::Debug for Access {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // An endpoint that has not been checked yet may contain a password.
+        // Omit the endpoint, which may contain a password if it has not been validated yet.
         f.debug_struct("Access").field("credentials", &self.credentials).finish_non_exhaustive()
     }
 }
@@ -110,13 +107,13 @@ impl Credentials {
     }
 }
 
-/// A client, and the archive's place in its storage.
+/// A storage client, and the archive's root within that storage.
 pub(super) struct Location {
     pub(super) client: Arc<dyn ObjectStore>,
-    /// For S3, the same with a checksum header on each upload.
+    /// For S3, a second client that sends a checksum header with each upload.
     pub(super) checksum_client: Option<Arc<dyn ObjectStore>>,
     pub(super) root: Path,
-    /// The same place, if it is a directory.
+    /// The root as a local path, if the archive is a directory.
     pub(super) directory: Option<PathBuf>,
 }
 
@@ -124,10 +121,10 @@ fn invalid(text: impl Into<String>) -> ArchiveError {
     ArchiveError::Configuration(text.into())
 }
 
-/// No error quotes the text, which may contain a password.
+/// Parses a URL. Errors never quote `text`, which may contain a password.
 fn parse(text: &str, what: &str, forms: &str) -> Result<Url> {
     let url = Url::parse(text).map_err(|error| invalid(format!("{what} must be {forms} ({error})")))?;
-    // A slash in a secret key ends the authority early, and leaves the `@` in the path.
+    // A slash in a secret key ends the URL's authority early, which leaves the `@` in the path.
     if !url.username().is_empty() || url.password().is_some() || (url.has_host() && text.contains('@')) {
         return Err(invalid(format!("{what} must not contain credentials; write an '@' in a path as %40")));
     }
@@ -137,7 +134,7 @@ fn parse(text: &str, what: &str, forms: &str) -> Result<Url> {
     Ok(url)
 }
 
-/// Sends no request and touches no directory.
+/// Builds the client for an archive's URL, without sending a request or touching the directory.
 pub(super) fn locate(text: &str, access: &Access, retries: Retries) -> Result<Location> {
     const FORMS: &str = "file:///ABSOLUTE/PATH or s3://BUCKET/PREFIX";
     let url = parse(text, "the backup URL", FORMS)?;
@@ -169,14 +166,15 @@ fn s3(bucket: &str, access: &Access, retries: Retries) -> Result<AmazonS3Builder
         .with_bucket_name(bucket)
         .with_region(region)
         .with_retry(retries.config());
-    // The default limit on a whole request would end the download of a large image.
+    // The default timeout for a whole request would abort the download of a large image.
     let mut options = ClientOptions::new().with_timeout_disabled().with_read_timeout(STALL_TIMEOUT);
     if let Some(endpoint) = &access.endpoint {
         const FORMS: &str = "https://HOST[:PORT] or http://HOST[:PORT]";
         let endpoint = parse(endpoint, "the S3 endpoint", FORMS)?;
         match endpoint.scheme() {
             "https" => {}
-            // Loading the system's CAs fails on a machine that has none. Only a role is fetched over TLS.
+            // Loading the system's CAs fails on a machine that has none. With an HTTP endpoint, only role credentials
+            // need TLS.
             "http" => {
                 let needs_tls = matches!(access.credentials, Credentials::Instance);
                 options = options.with_allow_http(true).with_no_system_certificates(!needs_tls);
@@ -193,7 +191,7 @@ fn s3(bucket: &str, access: &Access, retries: Retries) -> Result<AmazonS3Builder
                 options.with_root_certificate(Certificate::from_der(der).map_err(|why| invalid(why.to_string()))?);
         }
     }
-    // reqwest panics without a default provider. The call fails only if one is installed already.
+    // reqwest panics without a default crypto provider. This call fails only if one is already installed.
     let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
     Ok(builder.with_client_options(options))
 }
@@ -202,14 +200,14 @@ fn build(builder: AmazonS3Builder) -> Result<Arc<dyn ObjectStore>> {
     Ok(Arc::new(builder.build().map_err(|error| invalid(format!("cannot create the S3 client: {}", causes(&error))))?))
 }
 
-/// A builder without keys would ask the metadata service, so only `Instance` gets one.
+/// Adds the credentials. A builder without keys would query the metadata service, which is allowed only for `Instance`.
 fn with_credentials(builder: AmazonS3Builder, credentials: &Credentials) -> Result<AmazonS3Builder> {
     match credentials {
         Credentials::None => Err(invalid(
             "an s3:// URL needs credentials: an access key ID and a secret access key, or 'instance' for the machine's role",
         )),
         Credentials::Keys { access_key_id, secret_access_key, session_token } => {
-            // The ID and the token become headers.
+            // The key ID and the token are sent in HTTP headers.
             if credentials.secrets().iter().any(|it| it.is_empty() || !it.bytes().all(|b| b.is_ascii_graphic())) {
                 return Err(invalid("an S3 key or token is empty, or contains a space or a character outside ASCII"));
             }
@@ -223,7 +221,7 @@ fn with_credentials(builder: AmazonS3Builder, credentials: &Credentials) -> Resu
     }
 }
 
-/// An error with those of its causes that its text omits, such as a refused connection or an unknown CA.
+/// Formats an error with any causes that its own text omits, such as a refused connection or an unknown CA.
 pub(super) fn causes(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     for cause in std::iter::successors(error.source(), |error| error.source()).map(ToString::to_string) {

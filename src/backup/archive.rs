@@ -1,4 +1,4 @@
-//! The handle of an archive, and its small objects.
+//! The `Archive` handle, and its small objects: the ID, meta objects, manifests and breaks.
 
 use std::fmt;
 use std::sync::Arc;
@@ -18,14 +18,15 @@ use crate::codec::{Decode, Encode};
 use crate::level::Level;
 use crate::types::UnixMs;
 
-/// What a writer had uploaded before a batch of marks. It lets a reader notice that one of these objects is gone.
+/// The writer's previous batch of marks, and its newest pre-flush label. Each batch stores these, so that a reader can
+/// detect if one is lost.
 #[derive(Clone, Copy, Debug, Default, Encode, Decode)]
 pub(super) struct Trail {
     pub(super) batch: Option<BatchRef>,
     pub(super) flush: Option<LabelRef>,
 }
 
-/// An archive of backups. Clones share their connections.
+/// A handle to a backup archive. Clones share their connections.
 #[derive(Clone)]
 pub struct Archive {
     pub(super) store: Arc<Store>,
@@ -39,13 +40,13 @@ impl fmt::Debug for Archive {
 }
 
 impl Archive {
-    /// Checks a `file://` or `s3://` URL and the credentials' form, without any request to the storage.
+    /// Validates a `file://` or `s3://` URL and the form of the credentials, without sending any request.
     pub fn open(url: &str, access: &Access) -> Result<Self> {
         Ok(Self { store: Arc::new(Store::open(url, access, Retries::Few)?), trail: Arc::default() })
     }
 
-    /// Opens an archive for a reader that would have to start over after an error. A wrong address or key fails immediately, and
-    /// later requests outlast a short outage.
+    /// Opens an archive for a reader that would have to start over after an error. A wrong address or credential fails
+    /// immediately, while later requests are retried through a short outage.
     pub async fn connect(url: &str, access: &Access) -> Result<Self> {
         if let Err(error @ ArchiveError::Storage { .. }) = Self::open(url, access)?.id().await {
             return Err(error);
@@ -53,22 +54,23 @@ impl Archive {
         Ok(Self { store: Arc::new(Store::open(url, access, Retries::Many)?), trail: Arc::default() })
     }
 
-    /// The URL, which contains no credentials.
+    /// Returns the URL, which contains no credentials.
     pub fn url(&self) -> &str {
         &self.store.url
     }
 
-    /// The IDs of the keys that it was opened with. The first encrypts.
+    /// Returns the IDs of the configured encryption keys. The first key encrypts new objects.
     pub fn key_ids(&self) -> Vec<String> {
         self.store.keys.ids()
     }
 
-    /// The archive's ID; `None` if nobody has claimed the place.
+    /// Returns the archive's ID, or `None` if the `id` object does not exist.
     pub async fn id(&self) -> Result<Option<ArchiveId>> {
         self.store.optional(Name::Id).await
     }
 
-    /// The same for a reader, which does without an ID that a bucket's expiry rule has deleted.
+    /// Like `id`, but fails if there are no chains either. Readers tolerate a missing ID, which a bucket's expiry rule
+    /// may have deleted.
     pub(super) async fn existing_id(&self) -> Result<Option<ArchiveId>> {
         match self.id().await? {
             None if self.chains().await?.is_empty() => Err(ArchiveError::NoArchive(self.store.url_of(Name::Id))),
@@ -76,7 +78,7 @@ impl Archive {
         }
     }
 
-    /// The archive's ID, and its writer if one has signed in.
+    /// Returns the archive's ID, and its writer if one is registered.
     pub async fn owner(&self) -> Result<Option<(ArchiveId, Option<Writer>)>> {
         self.store.extended(Name::Id).await
     }
@@ -86,19 +88,20 @@ impl Archive {
         self.store.put_bytes(Name::Id, encode(&(id, writer))?).await
     }
 
-    /// Makes all writes and deletions fail from an instant on, except those of the owner.
+    /// Makes all writes and deletions fail after `lease_end`, except for writes of the `id` object.
     pub fn write_until(&self, lease_end: Instant) {
         *self.store.lease_end.lock() = Some(lease_end);
     }
 
-    /// Without keys, makes all writes and deletions fail while `is_encrypted` says so. It is asked for each object.
+    /// If this handle has no encryption keys, makes all writes and deletions fail while `is_encrypted` returns true. It
+    /// is called for each write.
     pub(crate) fn refuse_clear_while(&self, is_encrypted: impl Fn() -> bool + Send + Sync + 'static) {
         self.store.is_encrypted.get_or_init(|| Box::new(is_encrypted));
     }
 
-    /// Gives the archive this ID unless it has one, and returns the one that it has.
+    /// Sets the archive's ID unless it already has one. Returns the ID that it has afterwards.
     pub async fn claim(&self, id: ArchiveId) -> Result<ArchiveId> {
-        // Some servers ignore the condition of a write.
+        // Check first, because some servers ignore the condition of a conditional write.
         if let Some(id) = self.id().await? {
             return Ok(id);
         }
@@ -107,19 +110,19 @@ impl Archive {
         self.store.value(Name::Id).await
     }
 
-    /// The chains that have objects, in no order.
+    /// Returns the chains that have objects, in no particular order.
     pub async fn chains(&self) -> Result<Vec<ChainId>> {
         self.store.chains().await
     }
 
     /// Stores users, functions and settings. A coordinator repeats this in each term and for each full backup, because
-    /// retention and expiry rules delete older copies.
+    /// retention and bucket expiry rules delete older copies.
     pub async fn put_meta(&self, chain: ChainId, now: UnixMs, content: Vec<u8>) -> Result<MetaId> {
         let id = MetaId { time: now, digest: short_digest(&content) };
         self.store.put_bytes(Name::Meta(chain, id), content).await.map(|()| id)
     }
 
-    /// What [`Archive::put_meta`] has stored.
+    /// Reads what [`Archive::put_meta`] stored.
     pub async fn meta(&self, chain: ChainId, id: MetaId) -> Result<Vec<u8>> {
         Ok(self.store.get(Name::Meta(chain, id)).await?.0)
     }
@@ -131,13 +134,13 @@ impl Archive {
         }
         self.store.require(Name::Meta(chain, manifest.mark.meta)).await?;
         self.plan_shards(chain, manifest, &manifest.mark).await?;
-        // A node of an earlier build may begin the next chain, and would give it no number.
+        // At this level, a node with an older build may start the next chain without a number, so use no numbers yet.
         let number =
             if Level::in_force() == Level::BACKUP { 0 } else { self.number_for(chain, manifest.started).await? };
         self.store.put_bytes(Name::Manifest(chain, manifest.started), encode(&(manifest, number))?).await
     }
 
-    /// The number that a chain has, or else one that puts it after all others.
+    /// Returns the chain's existing number, or else a number higher than that of all other chains.
     async fn number_for(&self, chain: ChainId, now: UnixMs) -> Result<u64> {
         let mut highest = 0;
         for other in self.chains().await? {
@@ -145,9 +148,9 @@ impl Archive {
                 match self.store.extended::<Manifest, u64>(object.name).await {
                     Ok(Some((_, Some(own @ 1..)))) if other == chain => return Ok(own),
                     Ok(found) => highest = highest.max(found.and_then(|(_, number)| number).unwrap_or(0)),
-                    // Its number is a small count, or an earlier time.
+                    // The encrypted manifest's number is a small counter or an earlier timestamp, so `now` is higher.
                     Err(ArchiveError::NoKey(_)) => highest = highest.max(now.0.unsigned_abs()),
-                    // No reader will see its number either.
+                    // Readers cannot see a damaged manifest's number either.
                     Err(error) if error.is_damage() => {}
                     Err(error) => return Err(error),
                 }
@@ -165,16 +168,16 @@ impl Archive {
         Ok(())
     }
 
-    /// The full backups of a chain for which there is a key, oldest first.
+    /// Returns the full backups of a chain, oldest first, skipping those whose encryption key is missing.
     pub async fn manifests(&self, chain: ChainId) -> Result<Vec<Manifest>> {
         Ok(self.numbered_manifests(chain, &mut Locked::default()).await?.1)
     }
 
-    /// The same with the chain's number, which is 0 if it was written before feature level 6.
+    /// Like `manifests`, but also returns the chain's number, which is 0 for a chain written below feature level 6.
     pub(super) async fn numbered_manifests(&self, chain: ChainId, locked: &mut Locked) -> Result<(u64, Vec<Manifest>)> {
         let (mut highest, mut manifests) = (0, Vec::new());
         for object in self.store.list(format!("{chain}/full"), 0).await? {
-            // Retention may delete one meanwhile.
+            // Retention may have deleted the manifest since the listing.
             if let Some((manifest, number)) =
                 locked.skip(object.name, self.store.extended::<Manifest, u64>(object.name).await)?
             {

@@ -1,4 +1,4 @@
-//! What an archive can restore. Only the objects after each chain's newest full backup are listed.
+//! Lists what an archive can restore. Only the batches and segments after each chain's newest full backup are listed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,51 +13,50 @@ use crate::ordered::ColdSort;
 use crate::runtime::join_all;
 use crate::types::{LogIndex, ShardId, UnixMs};
 
-/// The most labelled marks that a chain shows. A restore finds all.
+/// Maximum number of labelled marks shown per chain. A restore can still find all of them.
 const LABELLED_MAX: usize = 100;
 
 /// An overview of an archive.
 #[derive(Clone, Debug)]
 pub struct Catalog {
-    /// The archive, unless its `id` is lost.
+    /// `None` if the `id` object is lost.
     pub id: Option<ArchiveId>,
-    /// Oldest first. Those without a full backup come last.
+    /// Oldest first. Chains without a full backup come last.
     pub chains: Vec<Chain>,
     pub(super) locked: Locked,
 }
 
-/// What needs an encryption key.
+/// The parts of an archive that depend on one encryption key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyNeed {
-    /// The writer encrypts with it.
+    /// The writer currently encrypts with this key.
     pub is_current: bool,
-    /// Full backups.
+    /// Number of full backups that need the key.
     pub fulls: usize,
-    /// Marks that are exempt from retention.
+    /// Number of kept marks (exempt from retention) that need the key.
     pub kept: usize,
-    /// Parts of the log, with its marks and metadata.
+    /// Some segments, marks or metadata need the key.
     pub has_log: bool,
 }
 
 /// An overview of a chain.
 #[derive(Clone, Debug)]
 pub struct Chain {
-    /// The chain.
     pub id: ChainId,
-    /// Its full backups, oldest first.
+    /// The full backups, oldest first.
     pub fulls: Vec<Manifest>,
-    /// The times of its first and last restorable marks.
+    /// The times of the first and last restorable mark.
     pub restorable: Option<(UnixMs, UnixMs)>,
-    /// Why it has ended.
+    /// When and why the chain ended, if it did.
     pub broken: Option<Break>,
-    /// Its newest restorable marks with a label, oldest first.
+    /// The newest restorable marks with a label, oldest first.
     pub labelled: Vec<Mark>,
-    /// Its marks that are exempt from retention.
+    /// The marks that are exempt from retention.
     pub kept: Vec<Manifest>,
 }
 
 impl Catalog {
-    /// The times between restorable ranges.
+    /// Returns the time ranges between chains that cannot be restored.
     pub fn gaps(&self) -> Vec<(UnixMs, UnixMs)> {
         let ranges: Vec<_> = self.chains.iter().filter_map(|chain| chain.restorable).collect();
         ranges.windows(2).map(|pair| (pair[0].1, pair[1].0)).filter(|(from, to)| from < to).collect()
@@ -65,33 +64,34 @@ impl Catalog {
 }
 
 impl Chain {
-    /// No later mark may be restored.
+    /// Returns the time after which no mark of this chain may be restored.
     pub(super) fn limit(&self) -> UnixMs {
         let newest_full = self.fulls.last().map_or(UnixMs(i64::MIN), |full| full.mark.time);
         self.broken.as_ref().map_or(UnixMs(i64::MAX), |end| end.time.max(newest_full))
     }
 }
 
-/// By shard, its first image and the last entry that it can be brought to; `None` without an image.
+/// For each shard, the index of its first usable image and the last index that a replay can reach. `None` if it has no
+/// image.
 type Ends = BTreeMap<ShardId, Option<(LogIndex, LogIndex)>>;
 
-/// Whether a mark counts although a segment before it has disappeared.
+/// Whether a mark counts as reached although an earlier segment has disappeared.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Reach {
-    /// It does, so that a restore fails instead of quietly giving an older state.
+    /// The mark counts, so that a restore fails instead of silently returning an older state.
     Ever,
     Now,
 }
 
 impl Archive {
-    /// The chains with their full backups, kept marks and breaks only.
+    /// Lists the chains with only their full backups, kept marks and breaks.
     pub(super) async fn outline(&self) -> Result<Catalog> {
         let (id, mut chains, mut locked) = (self.existing_id().await?, Vec::new(), Locked::default());
         for id in self.chains().await? {
             let (number, mut fulls) = self.numbered_manifests(id, &mut locked).await?;
             let (kept, end) = (self.kept(id, &mut locked).await?, self.store.optional(Name::Break(id)).await);
             if let Err(ArchiveError::NoKey(text)) = &end {
-                // Without its end, nobody knows which marks of the chain are valid.
+                // If the break cannot be decrypted, it is unknown which marks of the chain are valid.
                 locked.0.extend(fulls.drain(..).map(|full| (Name::Manifest(id, full.started), text.clone())));
             }
             let broken = locked.skip(Name::Break(id), end)?;
@@ -103,7 +103,7 @@ impl Archive {
         Ok(Catalog { id, chains: chains.into_iter().map(|(_, chain)| chain).collect(), locked })
     }
 
-    /// By key ID, what needs the key.
+    /// Returns what depends on each encryption key, by key ID.
     pub async fn needed_keys(&self, catalog: &Catalog) -> Result<BTreeMap<String, KeyNeed>> {
         let mut needs = BTreeMap::<String, KeyNeed>::new();
         let mut owners = vec![(Name::Id, None)];
@@ -138,7 +138,8 @@ impl Archive {
         Ok(needs)
     }
 
-    /// The log has too many objects to read each. Those of a kind sort by age, so a bisection finds the rotations, unless one was undone.
+    /// Returns the key IDs used by a chain's log. It has too many objects to read them all. Objects of one kind sort by
+    /// age, so bisection finds the key rotations, unless one was later reverted.
     async fn keys_of_log(&self, chain: ChainId) -> Result<BTreeSet<String>> {
         let mut names = Vec::from_iter(self.store.list(chain.to_string(), 0).await?.iter().map(|object| object.name));
         names.retain(|name| !matches!(name, Name::Manifest(..) | Name::Image(_) | Name::Kept(..)));
@@ -158,11 +159,11 @@ impl Archive {
     }
 
     async fn key_of(&self, name: Name) -> Result<Option<String>> {
-        // Retention may delete an object meanwhile.
+        // Retention may have deleted the object since the listing.
         self.store.key_id_of(name).await.or_else(|error| if error.is_damage() { Ok(None) } else { Err(error) })
     }
 
-    /// Reads the overview. It trusts the names of images and segments; [`Archive::verify`] reads them.
+    /// Builds the catalog. It trusts the names of images and segments; [`Archive::verify`] checks their contents.
     pub async fn catalog(&self) -> Result<Catalog> {
         let mut catalog = self.outline().await?;
         for chain in &mut catalog.chains {
@@ -183,7 +184,7 @@ impl Archive {
         Ok(catalog)
     }
 
-    /// The newest mark that the segments reach. `None` without a full backup.
+    /// Returns the newest mark that the segments reach, or `None` if the chain has no full backup.
     pub(super) async fn newest_mark(&self, chain: &Chain, reach: Reach) -> Result<Option<Mark>> {
         let Some(full) = chain.fulls.last() else { return Ok(None) };
         let (mut best, mut reached, mut ends) = (full.mark.clone(), None, Ends::new());

@@ -1,4 +1,4 @@
-//! Chooses the mark for a restore, and the objects that lead to it.
+//! Chooses the mark for a restore, and the objects needed to reach it.
 
 use super::archive::Archive;
 use super::catalog::{Catalog, Chain, Reach};
@@ -26,37 +26,37 @@ pub enum Target {
 /// Narrows what a restore reads.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Scope {
-    /// The only chain to look at.
+    /// Considers only this chain.
     pub chain: Option<ChainId>,
     /// Users, functions and settings are not needed.
     pub is_keys_only: bool,
 }
 
-/// An earlier chain with a mark this soon after a time has passed through that time. Otherwise its clock may have jumped over it.
+/// If another chain has a mark within this long after the requested time, it certainly covers that time. Otherwise its
+/// clock may have jumped over it.
 const PASSED_MS: i64 = 3_600_000;
 
-/// A mark, and all that is needed to restore it.
+/// A mark, and everything needed to restore it.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// The mark's chain.
     pub chain: ChainId,
-    /// The mark.
     pub mark: Mark,
-    /// The newest full backup that is not later.
+    /// The full backup from which the restore starts.
     pub manifest: Manifest,
-    /// One for each shard of the mark, in order.
+    /// One plan for each shard of the mark, in shard order.
     pub shards: Vec<ShardPlan>,
-    /// Why the state may be older than the operator expects.
+    /// Reasons why the restored state may be older than the operator expects.
     pub warnings: Vec<String>,
 }
 
 impl Archive {
-    /// Finds the mark, and checks that all objects exist that it needs. An older mark than the one asked for comes with a warning.
+    /// Finds the mark for `target`, and checks that all objects that it needs exist. Adds a warning if the mark is
+    /// older than requested.
     pub async fn choose(&self, target: &Target) -> Result<Plan> {
         self.choose_in(target, Scope::default()).await
     }
 
-    /// The same within a scope.
+    /// Like `choose`, within a scope.
     pub async fn choose_in(&self, target: &Target, scope: Scope) -> Result<Plan> {
         let Catalog { mut chains, locked, .. } = self.outline().await?;
         chains.retain(|chain| scope.chain.is_none_or(|only| only == chain.id));
@@ -72,7 +72,7 @@ impl Archive {
             }
             None => {
                 let planned = self.plan(&chains, target).await;
-                // An older backup must not take the place of one that cannot be decrypted.
+                // Do not silently fall back to an older backup if the right one cannot be decrypted.
                 let base = planned.as_ref().ok().map(|plan| plan.manifest.started);
                 let is_later = |started| match target {
                     Target::Latest => Some(started) > base,
@@ -169,7 +169,8 @@ impl Archive {
         Ok(Plan { chain: chain.id, mark, manifest, shards: planned?, warnings })
     }
 
-    /// After the clock was set back, two chains have the same times. Returns a warning if that is only possible.
+    /// Checks whether another chain also covers `time`, as after the clock was set back. Returns an error if it does,
+    /// and a warning if it may.
     async fn check_unambiguous(&self, chains: &[Chain], chosen: ChainId, time: UnixMs) -> Result<Option<String>> {
         let mut warning = None;
         for other in chains.iter().filter(|it| it.id != chosen && time <= it.limit()) {
@@ -194,7 +195,8 @@ impl Archive {
         Ok(warning)
     }
 
-    /// A warning if the chain has marks after its newest restorable one. Nothing records that the very last objects were uploaded.
+    /// Returns a warning if the chain has marks after its newest restorable one. It is not an error, because nothing
+    /// records whether the very last objects were uploaded.
     async fn unreached(&self, chain: &Chain, newest: &Mark) -> Result<Option<String>> {
         let (batch, label) = (self.batches(chain.id, newest.time).await?.pop(), self.labels(chain.id).await?.pop());
         let last = batch.map(|it| it.last).max(label.map(|it| it.time));
@@ -207,10 +209,10 @@ impl Archive {
         }))
     }
 
-    /// A shard that a resharding had added at the mark, and whose history in the archive begins later.
+    /// Returns a shard of the mark that resharding added, and whose first image is later than the mark.
     async fn shard_without_image(&self, chain: ChainId, full: &Manifest, mark: &Mark) -> Result<Option<ShardId>> {
         for (&shard, id) in mark.shards.iter().filter(|(shard, _)| !full.images.contains_key(shard)) {
-            // Segments begin at the first image, so an earlier one shows that an image is lost.
+            // Segments start at a shard's first image, so an earlier segment would mean that an image is lost instead.
             if let Some(image) = self.images(chain, shard).await?.first().filter(|image| image.index > id.index)
                 && self.segments(chain, shard, id.index).await?.iter().all(|segment| segment.first > image.index)
             {
@@ -242,19 +244,19 @@ impl Archive {
             if let Some((oldest, newest)) = chain.fulls.first().zip(chain.fulls.last()).filter(|_| key == FLUSH_KEY)
                 && let Some(last) = self.batches(chain.id, newest.mark.time).await?.pop()
             {
-                // If the newest label's object is lost, an earlier flush must not take its place.
+                // If the newest flush label is lost, an earlier flush must not be chosen instead.
                 let flush = self.batch(chain.id, last).await?.trail.flush;
                 found.extend(flush.filter(|it| it.time >= oldest.mark.time).map(|it| (it, chain)));
             }
         }
-        // Only a full backup gives a chain its place in the order.
+        // A chain without a full backup has no known position in the order of chains.
         let last = found.iter().rfind(|(_, chain)| !chain.fulls.is_empty()).map(|(_, chain)| chain.id);
         found.retain(|(_, chain)| chain.fulls.is_empty() || Some(chain.id) == last);
         let Some((label, chain)) = found.into_iter().max_by_key(|(label, _)| *label) else { return Ok(None) };
         Ok(Some((chain, self.store.value(Name::Label(chain.id, label)).await?)))
     }
 
-    /// The last mark at or before a time. Marks that have the shard `without` do not count.
+    /// Returns the last mark at or before `time`, ignoring marks that include the shard `without`.
     async fn mark_at<'a>(
         &self,
         chains: &'a [Chain],
@@ -284,7 +286,7 @@ impl Archive {
             }
             let counts = |mark: &Mark| mark.time <= time && without.is_none_or(|it| !mark.shards.contains_key(&it));
             let marks = batch.marks.into_iter().filter(counts);
-            // Of two marks in one millisecond, only the labelled one is certain to precede its flush.
+            // Of two marks in the same millisecond, only the labelled one is certain to precede its flush.
             let rank = |mark: &Mark| (mark.time, mark.label.is_some());
             best = marks.fold(best, |best, mark| if rank(&mark) > rank(&best) { mark } else { best });
         }
@@ -292,7 +294,7 @@ impl Archive {
             if chain.id != newest.id {
                 return Ok(None);
             }
-            // An idle cluster takes no marks, and neither does a lost one.
+            // This is only a warning: an idle cluster takes no marks, so it looks the same as a lost one.
             warnings.push(format!("the archive ends at {}; any later write is not in it", utc(best.time)));
         }
         Ok(Some((chain, best)))

@@ -1,19 +1,21 @@
-//! The bytes of every object.
+//! The envelope in which every object is stored.
 //!
 //! ```text
 //! magic          8 bytes "kvorumBK"
 //! header length  u32
 //! header         format version u32 = 1 | build: run | feature level u8 | architecture: run | object name: run | attributes
-//! header check   SHA-256 of all that precedes
+//! header check   SHA-256 of all preceding bytes
 //! blocks         for each: length u32, 1 to 1 MiB | stored length u32 | an LZ4 block, or the bytes if the lengths are equal
 //! end            u32 = 0
-//! check          SHA-256 of all that precedes
+//! check          SHA-256 of all preceding bytes
 //! ```
 //!
-//! Version 2 is [encrypted](super::keys): a key ID and a salt precede the attributes, and a tag follows each block and the end.
+//! Version 2 is [encrypted](super::keys): a key ID and a salt precede the attributes, and an authentication tag follows
+//! each block and the end marker.
 //!
-//! Numbers are little endian; a run is a varint length and that many bytes. Only images have attributes. The name binds an object
-//! to its place. **A later version must keep the header's frame and its first two fields**: they tell it from a damaged object.
+//! Numbers are little-endian, and a `run` is a varint length followed by that many bytes. Only images have attributes.
+//! The stored name detects an object that was moved or swapped. **Later versions must keep the header's framing and its
+//! first two fields**, so that older builds can tell a newer object from a corrupt one.
 
 use std::io::{self, Read, Write};
 use std::time::Duration;
@@ -29,11 +31,11 @@ const MAGIC: &[u8; 8] = b"kvorumBK";
 const VERSION: u32 = 1;
 const VERSION_ENCRYPTED: u32 = 2;
 const BLOCK_BYTES: usize = 1 << 20;
-/// The encoder writes short blocks and sleeps between them. Otherwise a thread that serves clients on the same core waits for
-/// the encoder's whole time slice.
+/// The encoder writes short blocks and sleeps between them. Otherwise a thread that serves clients on the same core
+/// would wait for the encoder's whole time slice.
 const WRITTEN_BLOCK_BYTES: usize = 128 << 10;
 const BLOCK_PAUSE: Duration = Duration::from_micros(100);
-/// The attributes of an image are mostly a set of slots.
+/// Large because an image's attributes include a set of slots.
 pub(super) const HEADER_MAX_BYTES: usize = 256 << 10;
 
 /// Why an object cannot be read.
@@ -44,7 +46,7 @@ pub(super) enum Fault {
         build: String,
         reason: String,
     },
-    /// With the ID of the key.
+    /// The key with this ID was not given.
     NoKey(String),
     Read(io::Error),
     Write(io::Error),
@@ -60,7 +62,7 @@ fn damaged(reason: &str) -> Fault {
     Fault::Damaged(reason.to_owned())
 }
 
-/// The first 64 bits of a SHA-256, which keep the names of different objects apart.
+/// Returns the first 64 bits of a SHA-256, which make object names unique.
 pub(super) fn short_digest(bytes: &[u8]) -> u64 {
     ring::digest::digest(&SHA256, bytes).as_ref()[..8].iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte))
 }
@@ -75,7 +77,7 @@ impl Origin {
     }
 }
 
-/// Wraps what is written to it. Without [`Encoder::finish`] the output is not a valid object.
+/// Wraps the bytes written to it in an envelope. The output is valid only after [`Encoder::finish`].
 pub(super) struct Encoder<W> {
     out: W,
     hash: Context,
@@ -153,16 +155,16 @@ impl<W: Write> Write for Encoder<W> {
         Ok(taken)
     }
 
-    /// An object is all or nothing, so a part of it need not reach the storage.
+    /// A no-op, because a partial object is useless in the storage.
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
 }
 
-/// An object's key ID lies within so many bytes.
+/// An object's key ID lies within this many bytes of its start.
 pub(super) const KEY_ID_END_MAX_BYTES: u64 = 1024;
 
-/// The ID of the key that the first bytes of an object name, if it is encrypted. Nothing is verified.
+/// Returns the key ID from the first bytes of an object, or `None` if it is not encrypted. Verifies nothing.
 pub(super) fn key_id_in(start: &[u8]) -> Result<Option<String>, DecodeError> {
     let mut reader = Reader::new(start, "header");
     reader.bytes(MAGIC.len() + size_of::<u32>())?;
@@ -173,13 +175,13 @@ pub(super) fn key_id_in(start: &[u8]) -> Result<Option<String>, DecodeError> {
     Ok(Some(shown_id(reader.bytes(KEY_ID_BYTES)?)))
 }
 
-/// A header whose checksum and name are right.
+/// A header whose checksum and name have been verified.
 pub(super) struct Header {
     pub(super) origin: Origin,
     pub(super) attributes: Vec<u8>,
 }
 
-/// Unwraps an object: first the header, then the body.
+/// Reads an envelope. Call `header` first, then `body`.
 pub(super) struct Decoder<R> {
     input: R,
     hash: Context,
@@ -251,7 +253,7 @@ impl<R: Read> Decoder<R> {
         if is_authentic { Ok(()) } else { Err(damaged("a block cannot be decrypted")) }
     }
 
-    /// What `out` has received may be used only if this succeeds.
+    /// Decodes the body into `out`. The output may be used only if this succeeds.
     pub(super) fn body(mut self, out: &mut dyn Write) -> Result<(), Fault> {
         let (mut stored, mut block) = (Vec::new(), Vec::new());
         while let length @ 1.. = self.length(BLOCK_BYTES)? {

@@ -1,74 +1,62 @@
-//! Why an archive cannot be used.
+//! Errors of archive operations.
 
 use std::io;
 
 use super::time::utc;
 use crate::types::UnixMs;
 
-/// Why an operation on an archive has failed. No text contains a credential.
+/// An error of an archive operation. No message contains a credential.
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
-    /// The URL or the settings for access are wrong.
+    /// The URL or the access settings are invalid.
     #[error("{0}")]
     Configuration(String),
-    /// There is no `id` object.
+    /// There is neither an `id` object nor a chain.
     #[error("there is no backup archive at {0}")]
     NoArchive(String),
-    /// The storage is unreachable, or has refused a request.
+    /// The storage is unreachable or has rejected a request.
     #[error("cannot {action} {object}: {cause}")]
     Storage {
-        /// What was tried.
         action: &'static str,
-        /// The object's URL.
         object: String,
-        /// What the storage or the system said.
         cause: String,
     },
-    /// An object that is needed does not exist.
     #[error("{0} is missing from the archive")]
     Missing(String),
-    /// An object is not what was written, or contradicts another.
+    /// An object is corrupt, or contradicts another.
     #[error("{object} is damaged: {reason}")]
     Damaged {
-        /// The object's URL.
         object: String,
-        /// What is wrong.
         reason: String,
     },
-    /// An object was written by a newer build.
     #[error("{object} was written by kvorum {build} and {reason}")]
     TooNew {
-        /// The object's URL.
         object: String,
-        /// The version that wrote it.
         build: String,
-        /// What this build lacks.
         reason: String,
     },
-    /// The key that encrypted an object was not given. The text names both.
+    /// The key that encrypted an object was not given. The string names the object and the key ID.
     #[error(
         "{0} is encrypted with a key that was not given; see --encryption-key-file, or backup-encryption-key-file on a \
          server. If the current key is lost, give the server a new backup-url"
     )]
     NoKey(String),
-    /// The archive has no restorable mark that fits the request.
+    /// No restorable mark matches the request.
     #[error("{0}")]
     NoMark(String),
-    /// The caller's object breaks a rule of the format.
+    /// The caller passed an object that violates the format.
     #[error("cannot archive {0}")]
     Invalid(&'static str),
-    /// The source or the destination of an image has failed.
+    /// The local source or destination of an image failed.
     #[error("cannot copy the image {object}: {source}")]
     Local {
-        /// The object's URL.
         object: String,
-        /// The cause.
         source: io::Error,
     },
 }
 
 impl ArchiveError {
-    /// Whether an object is missing or damaged, so that a retry cannot help.
+    /// Returns whether an object is missing or corrupt, so that a retry cannot help.
     pub fn is_damage(&self) -> bool {
         matches!(self, Self::Missing(_) | Self::Damaged { .. })
     }

@@ -1,4 +1,4 @@
-//! Images, which are streamed in both directions.
+//! Streaming upload and download of images.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -18,12 +18,13 @@ use super::store::{blocking, decode_extended, encode};
 use crate::runtime::spawn_on;
 use crate::types::ShardId;
 
-/// S3 takes 10,000 parts of 5 MiB to 5 GiB. The size of an image is not known in advance, so parts double after each thousand.
+/// Returns the size of a part of a multipart upload. S3 allows 10,000 parts of 5 MiB to 5 GiB. An image's size is not
+/// known in advance, so the part size doubles after every thousand parts.
 pub(super) fn part_bytes(number: usize) -> usize {
     (8 << 20) << (number / 1000).min(9)
 }
 
-/// Cuts what is written into parts, and waits while the upload is behind.
+/// Splits the written bytes into parts. Blocks while the upload is behind.
 struct Parts {
     sender: mpsc::Sender<Vec<u8>>,
     part: Vec<u8>,
@@ -53,7 +54,7 @@ impl Write for Parts {
     }
 }
 
-/// Aborts an upload that fails or is cancelled: S3 keeps its parts otherwise.
+/// Aborts the upload when dropped, after a failure or cancellation. S3 would otherwise keep its parts.
 struct Unfinished(Option<Box<dyn MultipartUpload>>);
 
 impl Drop for Unfinished {
@@ -64,7 +65,7 @@ impl Drop for Unfinished {
     }
 }
 
-/// A download, for a thread that may block.
+/// Adapts a download to `io::Read`, for a thread that may block.
 struct Chunks(mpsc::Receiver<Bytes>, Bytes);
 
 impl io::Read for Chunks {
@@ -79,7 +80,7 @@ impl io::Read for Chunks {
     }
 }
 
-/// Reports how much has been read, and fails when nobody waits for the result any more.
+/// Reports the bytes read so far, and fails once the receiver has been dropped.
 struct Counted(Box<dyn io::Read + Send>, watch::Sender<u64>);
 
 impl io::Read for Counted {
@@ -104,7 +105,8 @@ impl ImageHeader {
 }
 
 impl Archive {
-    /// Stores what `write` produces on a blocking thread, and returns the stored size. `progress` gets the bytes stored so far.
+    /// Uploads the image that `write` produces on a blocking thread, and returns the stored size. `progress` receives
+    /// the bytes stored so far.
     pub async fn put_image(
         &self,
         chain: ChainId,
@@ -116,7 +118,7 @@ impl Archive {
         let (store, attributes) = (&self.store, header.to_bytes()?);
         let (client, switches) = store.uploader();
         let failed = |error: object_store::Error| {
-            // The caller retries.
+            // Only switch clients if needed; the caller retries the upload.
             switches(&error);
             store.failed("write", name, &error)
         };
@@ -143,7 +145,7 @@ impl Archive {
         Ok(stored)
     }
 
-    /// The images of a shard, oldest first.
+    /// Returns the images of a shard, oldest first.
     pub async fn images(&self, chain: ChainId, shard: ShardId) -> Result<Vec<ImageRef>> {
         let objects = self.store.list(format!("{chain}/image/{}", shard.0), 0).await?;
         Ok(objects.iter().filter_map(|it| if let Name::Image(image) = it.name { Some(image) } else { None }).collect())
@@ -161,7 +163,8 @@ impl Archive {
         ImageHeader::from_bytes(&header.attributes).map_err(|error| store.damaged(name, error))
     }
 
-    /// Writes an image's body to a file, which is removed after a failure. `progress` gets the bytes read and their total.
+    /// Downloads an image's body to a file, which is removed on failure. `progress` receives the bytes read and the
+    /// total.
     pub async fn download_image(
         &self,
         image: ImageRef,
@@ -212,7 +215,7 @@ impl Archive {
             }
         };
         let (fed, (), decoded) = tokio::join!(feed, report, decoded);
-        // To the decoder, a failed download looks like a truncated object.
+        // Report a failed download first, because the decoder sees it as a truncated object.
         fed.map_err(|error: object_store::Error| store.failed("read", name, &error))?;
         let Header { origin, attributes } = decoded.map_err(|fault| store.fault(name, fault))?;
         Ok((ImageHeader::from_bytes(&attributes).map_err(|error| store.damaged(name, error))?, origin))

@@ -1,4 +1,5 @@
-//! Named marks that outlast retention. Each has a manifest of its own, and retention spares all that this needs.
+//! Kept marks: named marks that are exempt from retention. Each has its own manifest, and retention keeps every object
+//! that it needs.
 
 use super::archive::Archive;
 use super::choice::Target;
@@ -11,7 +12,7 @@ use super::store::encode;
 use crate::ordered::IntoTree;
 
 impl Manifest {
-    /// Whether restoring the manifest's own mark may need an object of its chain.
+    /// Returns whether restoring the manifest's own mark may need this object of its chain.
     pub(super) fn needs(&self, name: Name) -> bool {
         match name {
             Name::Image(image) => self.images.get(&image.shard) == Some(&image.index),
@@ -31,7 +32,7 @@ impl Manifest {
 }
 
 impl Archive {
-    /// Exempts the newest mark of a name from retention.
+    /// Exempts the newest mark with this name from retention.
     pub async fn keep(&self, name: &str) -> Result<()> {
         let plan = self.choose(&Target::Named(name.to_owned())).await?;
         let images = plan.shards.iter().map(|it| (it.image.shard, it.image.index)).into_map();
@@ -39,7 +40,7 @@ impl Archive {
         self.store.put_bytes(Name::Kept(plan.chain, name_key(name)), encode(&kept)?).await
     }
 
-    /// The chain that has a kept mark of this name.
+    /// Returns the chain that has a kept mark with this name.
     pub async fn keeper_of(&self, name: &str) -> Result<Option<ChainId>> {
         for chain in self.chains().await? {
             match self.store.require(Name::Kept(chain, name_key(name))).await {
@@ -50,7 +51,7 @@ impl Archive {
         Ok(None)
     }
 
-    /// Leaves a kept mark to retention.
+    /// Makes a kept mark subject to retention again.
     pub async fn release(&self, name: &str) -> Result<()> {
         let unknown = || ArchiveError::NoMark(format!("the archive has no kept mark named {name:?}"));
         let chain = self.keeper_of(name).await?.ok_or_else(unknown)?;

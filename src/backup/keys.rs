@@ -1,7 +1,8 @@
-//! Encryption with the operator's keys.
+//! Encrypts objects with the operator's keys.
 //!
-//! Each object has a key of its own: HKDF-SHA256 of the operator's key and a random salt. Its blocks are sealed with AES-256-GCM,
-//! with their number as the nonce. The last block is empty, so an object cannot be cut short either.
+//! Each object has its own key, derived by HKDF-SHA256 from the operator's key and a random salt. Its blocks are
+//! encrypted with AES-256-GCM, using the block number as the nonce. An empty final block is authenticated too, so
+//! truncation is detected.
 
 use std::io::{self, Read};
 use std::path::Path;
@@ -16,12 +17,12 @@ use super::error::{ArchiveError, Result};
 
 pub(super) const TAG_BYTES: usize = 16;
 pub(super) const KEY_ID_BYTES: usize = 8;
-/// A key's ID, and then the salt.
+/// Length of a *seal*: the key ID followed by the salt.
 pub(super) const SEAL_BYTES: usize = KEY_ID_BYTES + 32;
 const KEY_MIN_BYTES: usize = 32;
 const FILE_MAX_BYTES: usize = 64 << 10;
 
-/// The operator's keys. The first encrypts; without any, objects are written unencrypted.
+/// The operator's keys. The first encrypts new objects; without any, objects are written unencrypted.
 #[derive(Clone, Default)]
 pub struct Keys(Arc<[String]>);
 
@@ -36,18 +37,18 @@ fn key_id(key: &str) -> Vec<u8> {
         .to_vec()
 }
 
-/// A key's ID as operators see it. It does not reveal the key.
+/// Formats the key ID at the start of a seal for operators. It does not reveal the key.
 pub(super) fn shown_id(seal: &[u8]) -> String {
     seal.iter().take(KEY_ID_BYTES).map(|byte| format!("{byte:02x}")).collect()
 }
 
 impl Keys {
-    /// The ID of each key, in their order.
+    /// Returns the ID of each key, in order.
     pub fn ids(&self) -> Vec<String> {
         self.0.iter().map(|key| shown_id(&key_id(key))).collect()
     }
 
-    /// Reads a file with one key on each line.
+    /// Reads a file with one key per line.
     pub fn read(path: &Path) -> Result<Self> {
         let refuse = |why: &dyn std::fmt::Display| {
             let advice =
@@ -79,7 +80,7 @@ impl Keys {
         self.0.is_empty()
     }
 
-    /// What the header of a new object says about its encryption.
+    /// Returns the key ID and a fresh salt for a new object's header, or `None` if there are no keys.
     pub(super) fn new_seal(&self) -> io::Result<Option<Vec<u8>>> {
         let Some(mut seal) = self.0.first().map(|key| key_id(key)) else { return Ok(None) };
         seal.resize(SEAL_BYTES, 0);
@@ -87,7 +88,8 @@ impl Keys {
         Ok(Some(seal))
     }
 
-    /// `None` if the seal is another key's. The whole header goes into the object's key, and so is authenticated.
+    /// Derives an object's cipher, or returns `None` if the seal names an unknown key. The whole header is an input to
+    /// the derivation, so it is authenticated too.
     pub(super) fn cipher(&self, seal: &[u8], header: &[u8]) -> Option<Cipher> {
         let (id, salt) = seal.split_at(KEY_ID_BYTES);
         let secret = Salt::new(HKDF_SHA256, salt).extract(self.0.iter().find(|key| key_id(key) == id)?.as_bytes());
@@ -110,7 +112,7 @@ impl Cipher {
         self.key.seal_in_place_append_tag(nonce, Aad::from(length.to_le_bytes()), block).expect("a block is short");
     }
 
-    /// Undoes [`Self::seal`]. Returns whether the block is authentic.
+    /// Decrypts a block from [`Self::seal`] in place. Returns whether it is authentic.
     pub(super) fn open(&mut self, length: u32, block: &mut Vec<u8>) -> bool {
         let nonce = self.next_nonce();
         let opened = self.key.open_in_place(nonce, Aad::from(length.to_le_bytes()), block).map(|plain| plain.len());

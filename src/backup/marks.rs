@@ -1,4 +1,5 @@
-//! Marks. They are stored in batches; a labelled one also has an object of its own, so that it is found without reading those.
+//! Stores marks in batches. A labelled mark also gets its own object, so that it can be found without reading the
+//! batches.
 
 use super::archive::{Archive, Trail};
 use super::envelope::short_digest;
@@ -12,7 +13,8 @@ use crate::types::UnixMs;
 #[derive(Debug, Encode, Decode)]
 pub(super) struct Batch {
     pub(super) marks: Vec<Mark>,
-    /// The newest mark that the segments were known to reach. It tells a lost segment from one that was never uploaded.
+    /// The time of the newest mark that the segments were known to reach. It distinguishes a lost segment from one that
+    /// was never uploaded.
     pub(super) reached: Option<UnixMs>,
     pub(super) trail: Trail,
 }
@@ -31,7 +33,8 @@ pub(super) fn label_of(mark: &Mark) -> Result<Option<LabelRef>> {
 }
 
 impl Archive {
-    /// Stores marks. `reached` is the time of the newest mark of the chain that all segments are known to reach.
+    /// Stores a batch of marks. `reached` is the time of the chain's newest mark that all shards' segments are known to
+    /// reach.
     pub async fn put_marks(&self, chain: ChainId, marks: &[Mark], reached: Option<UnixMs>) -> Result<()> {
         let times = marks.iter().map(|mark| mark.time);
         let Some((first, last)) = times.clone().min().zip(times.max()) else { return Ok(()) };
@@ -50,13 +53,13 @@ impl Archive {
         Ok(())
     }
 
-    /// The chain's newest mark, if that is not before `from`.
+    /// Returns the chain's newest mark, unless it is before `from`.
     pub async fn last_mark_from(&self, chain: ChainId, from: UnixMs) -> Result<Option<Mark>> {
         let Some(name) = self.batches(chain, from).await?.pop() else { return Ok(None) };
         Ok(self.batch(chain, name).await?.marks.pop())
     }
 
-    /// The batches with a mark at or after `from`, sorted by their last mark.
+    /// Returns the batches that have a mark at or after `from`, sorted by their last mark.
     pub(super) async fn batches(&self, chain: ChainId, from: UnixMs) -> Result<Vec<BatchRef>> {
         let objects = self.store.list(format!("{chain}/marks"), from.0.max(0).unsigned_abs()).await?;
         Ok(objects.iter().filter_map(|it| if let Name::Batch(_, it) = it.name { Some(it) } else { None }).collect())
@@ -66,7 +69,7 @@ impl Archive {
         self.store.value(Name::Batch(chain, batch)).await
     }
 
-    /// The labelled marks, oldest first.
+    /// Returns the labelled marks, oldest first.
     pub(super) async fn labels(&self, chain: ChainId) -> Result<Vec<LabelRef>> {
         let objects = self.store.list(format!("{chain}/labels"), 0).await?;
         Ok(objects.iter().filter_map(|it| if let Name::Label(_, it) = it.name { Some(it) } else { None }).collect())

@@ -1,54 +1,47 @@
-//! The content of a `meta` object: what a restore needs besides the keys.
+//! The content of a `meta` object: everything that a restore needs besides the keys.
 
 use std::io;
 
 use crate::codec::{self, Decode, Encode};
 
-/// Users, programs and settings at a mark. It is stored, so a change needs a new format version.
+/// The users, functions, scripts and settings at a mark. This encoding is stored in archives, so a change needs a new
+/// format version.
 ///
 /// The only secrets in it are the users' password hashes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Meta {
-    /// The users in force, as an ACL file.
+    /// The users, as an ACL file.
     pub users: Vec<u8>,
     /// The code of each function library.
     pub libraries: Vec<Vec<u8>>,
-    /// The scripts that SCRIPT LOAD gave to a cluster. A standalone server does not keep its own.
+    /// The scripts loaded into a cluster by SCRIPT LOAD. A standalone server does not back up its scripts.
     pub scripts: Vec<Vec<u8>>,
     /// The names and values of the cluster-wide settings that differ from their defaults.
     pub settings: Vec<(String, String)>,
     /// The keyspaces, as `KeyspaceRules::encode` writes them.
     pub keyspaces: Vec<u8>,
-    /// The number of databases.
     pub databases: u16,
 }
 
-/// What follows [`Meta`] in its object. 0.5.0 neither writes nor reads it.
+/// Further data that follows [`Meta`] in its object. Version 0.5.0 neither writes nor reads it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Details {
-    /// All cluster-wide settings, and those of the coordinator that decide what is stored and how safely.
+    /// All cluster-wide settings, plus the coordinator's own settings that affect what is stored and how safely.
     pub settings: Vec<(String, String)>,
     /// Each keyspace with its policies, as a TOML table.
     pub keyspaces: Vec<String>,
-    /// How far the times of marks are ahead of the expiry clock, which follows a step of the wall clock slowly.
+    /// How far the times of marks are ahead of the expiry clock, which follows a step of the wall clock only gradually.
     pub clock_step_ms: i64,
     /// The commands that define the search indexes and their aliases.
     pub indexes: Vec<Vec<Vec<u8>>>,
 }
 
 impl Meta {
-    /// The bytes to store.
-    ///
-    /// # Errors
-    /// When they cannot be encoded.
     pub fn to_bytes(&self, details: &Details) -> io::Result<Vec<u8>> {
         codec::encode(&(self, details))
     }
 
-    /// Reads what [`to_bytes`](Self::to_bytes) wrote.
-    ///
-    /// # Errors
-    /// When the bytes are something else.
+    /// Decodes what [`to_bytes`](Self::to_bytes) wrote. The details are `None` in an object that lacks them.
     pub fn from_bytes(bytes: &[u8]) -> io::Result<(Self, Option<Details>)> {
         super::store::decode_extended(bytes)
     }

@@ -1,19 +1,33 @@
-//! The archive of backups: its objects, in a directory or an S3 bucket. It knows no shard and no cluster.
+//! The backup archive: its object formats, catalog and retention, in a directory or an S3 bucket.
 //!
-//! | file | job |
-//! |---|---|
-//! | `objects`, `meta`, `names`, `envelope`, `keys` | what objects contain, their names, their bytes, and their encryption |
-//! | `access`, `store` | the storage's client, and requests by name |
-//! | `archive`, `images`, `segments`, `marks`, `kept` | writing and reading each kind of object |
-//! | `catalog`, `choice` | what can be restored, and from which objects |
-//! | `retention`, `verify` | deleting what is no longer needed, and checking the rest |
+//! A backup must be restorable to one instant across all shards, although each shard is snapshotted at a different
+//! time. So an archive holds:
+//! - *images*: snapshots of single shards;
+//! - *segments*: the entries of each shard's log after its images;
+//! - *marks*: the log entry that each shard had reached at one instant;
+//! - *manifests*: each ties one image per shard to a mark, and so completes a full backup;
+//! - *meta* objects: the users, functions and settings at a mark.
+//!
+//! A restore loads the images and replays the segments up to a mark. Objects are grouped into *chains*. A chain is a
+//! stretch of history without a gap, and a *break* records why it ended.
+//!
+//! `Archive` is the entry point. `access` builds the storage client, and `store` reads and writes objects by their
+//! `names`. Each object is wrapped in an `envelope`, which compresses it, checksums it and optionally encrypts it
+//! (`keys`). On top of that, `catalog` lists what can be restored, `choice` selects the mark and objects for a restore,
+//! `retention` deletes objects that are no longer needed, and `verify` checks the rest.
+//!
+//! This module has no knowledge of running shards or clusters. `cluster/backup/` decides what to upload, and
+//! `server/restore/` replays it. See `docs/internals/backup.md` for the layout and the protocols.
 //!
 //! # Invariants
-//! - An object appears whole or not at all. One that is written again describes the same state, except `id` and a kept mark.
-//! - Chains are ordered by their numbers. Times are compared only within a chain, where they never go back.
-//! - A manifest is written after all that it needs, and deleted before.
-//! - A damaged or missing object is an error that names it.
-//! - No error, and no `Debug` output, contains a credential.
+//! - Every object is checked against its checksum and its name before its content is used. A corrupt or missing object
+//!   gives an error that names it.
+//! - An object appears whole or not at all. An object that is rewritten describes the same state, except for `id` and
+//!   kept marks.
+//! - Chains are ordered by their numbers, because the clock may step back between them. Within a chain, times never
+//!   decrease.
+//! - A manifest is written after all objects that it needs, and deleted before them.
+//! - No error or `Debug` output contains a credential.
 
 mod access;
 mod archive;

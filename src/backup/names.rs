@@ -1,7 +1,8 @@
 //! The names of objects.
 //!
-//! Numbers that a listing starts from have a fixed width, so that the order of names is theirs. Segments and batches of marks
-//! begin with their *last* position: a listing from a position then returns exactly the objects that reach beyond it.
+//! Numbers from which a listing can start have a fixed width, so that names sort numerically. The names of segments and
+//! of batches of marks start with their *last* position, so a listing from a position returns exactly the objects that
+//! extend past it.
 
 use std::fmt;
 
@@ -9,31 +10,25 @@ use super::objects::{ChainId, MetaId};
 use crate::codec::{Decode, Encode};
 use crate::types::{LogIndex, ShardId, UnixMs};
 
-/// Names an image.
+/// Identifies an image.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ImageRef {
-    /// Its chain.
     pub chain: ChainId,
-    /// Its shard.
     pub shard: ShardId,
-    /// The last entry that it contains.
+    /// The last log entry that the image includes.
     pub index: LogIndex,
 }
 
-/// Names a segment.
+/// Identifies a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SegmentRef {
-    /// Its chain.
     pub chain: ChainId,
-    /// Its shard.
     pub shard: ShardId,
-    /// Its last entry.
     pub last: LogIndex,
-    /// Its first entry.
     pub first: LogIndex,
 }
 
-/// Names a batch of marks within its chain.
+/// Identifies a batch of marks within its chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub(super) struct BatchRef {
     pub(super) last: UnixMs,
@@ -41,7 +36,7 @@ pub(super) struct BatchRef {
     pub(super) digest: u64,
 }
 
-/// Names a labelled mark within its chain.
+/// Identifies a labelled mark within its chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub(super) struct LabelRef {
     pub(super) time: UnixMs,
@@ -63,7 +58,7 @@ pub(super) enum Name {
     Label(ChainId, LabelRef),
     Meta(ChainId, MetaId),
     Break(ChainId),
-    /// With the hash of the mark's name.
+    /// The number is a hash of the mark's name.
     Kept(ChainId, u64),
 }
 
@@ -94,7 +89,7 @@ pub(super) fn parse_chain(text: &str) -> Option<ChainId> {
 }
 
 impl Name {
-    /// `None` for a file that is not ours. Such files are never read or deleted.
+    /// Returns `None` for a name that kvorum does not create. Such files are never read or deleted.
     pub(super) fn parse(text: &str) -> Option<Self> {
         if text == "id" {
             return Some(Self::Id);

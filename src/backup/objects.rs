@@ -1,4 +1,4 @@
-//! What the objects of an archive contain. All of it is stored, so a change needs a new format version.
+//! The contents of an archive's objects. These encodings are stored, so a change needs a new format version.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,14 +12,15 @@ use crate::types::{LogIndex, ShardId, SlotSet, UnixMs};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct ArchiveId(pub u64);
 
-/// Who writes to an archive. It follows the ID in the object `id`, which the writer keeps renewing.
+/// The writer's lease on an archive. It is stored after the ID in the `id` object, which the writer rewrites
+/// periodically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Writer {
-    /// A random number from the writer's metadata.
+    /// A random number that identifies the writer, from its cluster's metadata.
     pub token: u64,
-    /// Another random number at each renewal.
+    /// A new random number for each renewal.
     pub renewal: u64,
-    /// The writer stops if it cannot renew the object for so long.
+    /// The writer stops if it cannot renew the lease for this long.
     pub lease_ms: u64,
 }
 
@@ -32,106 +33,97 @@ pub struct ChainId(pub u64);
 pub struct EntryId {
     /// The term of the leader that created the entry.
     pub term: u64,
-    /// That leader.
+    /// The ID of the leader that created the entry.
     pub node: u64,
-    /// The entry's position.
     pub index: LogIndex,
 }
 
 /// The build that wrote an object.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct Origin {
-    /// The feature level in force.
+    /// The feature level in effect.
     pub level: u8,
-    /// The version of kvorum.
     pub build: String,
     /// The processor architecture, such as `x86_64`.
     pub architecture: String,
 }
 
-/// What a replay needs to know about a shard besides the body of its snapshot.
+/// The information that a replay needs about a shard, in addition to the body of its snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ImageHeader {
-    /// The shard.
     pub shard: ShardId,
-    /// The last entry that the image contains.
+    /// The last log entry that the image includes.
     pub last: EntryId,
     /// The slots that the shard owned before its first entry.
     pub first_slots: SlotSet,
-    /// Whether the server has no other shard.
+    /// Whether this is the server's only shard.
     pub one_shard: bool,
-    /// Whether the shard belongs to a cluster.
     pub in_cluster: bool,
-    /// The number of databases.
     pub databases: u16,
-    /// `hash-tag-prefixes`. Images before level 6 end without it.
+    /// The setting `hash-tag-prefixes`. Images written below feature level 6 lack this field.
     pub tag_prefixes: String,
 }
 
 /// An applied log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Its log ID.
     pub id: EntryId,
-    /// What the state machine was given; `None` for Raft's own entries.
+    /// The entry's input to the state machine, or `None` for Raft's own entries.
     pub payload: Option<Bytes>,
 }
 
-/// Consecutive entries of one shard.
+/// Consecutive log entries of one shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Segment {
-    /// The entry before the first.
+    /// The ID of the entry before the first.
     pub previous: EntryId,
-    /// At least one entry.
+    /// Never empty.
     pub entries: Vec<Entry>,
 }
 
-/// Names a stored copy of the users, functions and settings.
+/// Identifies a stored copy of the users, functions and settings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct MetaId {
-    /// When it was uploaded.
+    /// The time of the upload.
     pub time: UnixMs,
-    /// A hash of its content.
+    /// A hash of the content.
     pub digest: u64,
 }
 
-/// Why a mark was taken out of turn.
+/// The reason for a mark that is not periodic.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Label {
-    /// An operator gave it this name.
+    /// An operator gave the mark this name.
     Named(String),
     /// A client was about to flush or swap databases.
     BeforeFlush {
-        /// The command.
         command: String,
-        /// The client's user.
         user: String,
     },
 }
 
-/// The entry that each shard had reached at one instant.
+/// The log entry that each shard had reached at one instant.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Mark {
-    /// The instant.
     pub time: UnixMs,
     /// `None` for a periodic mark.
     pub label: Option<Label>,
-    /// All shards that existed.
+    /// Every shard that existed at that instant.
     pub shards: BTreeMap<ShardId, EntryId>,
-    /// The users, functions and settings.
+    /// The users, functions and settings at that instant.
     pub meta: MetaId,
 }
 
-/// A complete full backup.
+/// The record that completes a full backup.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Manifest {
-    /// When the backup began. It names the manifest.
+    /// When the backup started. Part of the manifest's name.
     pub started: UnixMs,
-    /// The index of the image of each shard in `mark`.
+    /// The log index of the image of each shard in `mark`.
     pub images: BTreeMap<ShardId, LogIndex>,
-    /// The size of all images in the archive.
+    /// The stored size of all these images.
     pub bytes: u64,
-    /// A mark that is not before any of the images.
+    /// A mark at or after all of the images.
     pub mark: Mark,
 }
 
@@ -145,7 +137,7 @@ pub struct Break {
 }
 
 impl Break {
-    /// The reason when another copy of the data directory has become the writer without an operator.
+    /// The `reason` used when another copy of the data directory has become the writer without an operator's action.
     pub const OTHER_WRITER: &str = "a moved, copied or restored data directory took over the archive";
 }
 

@@ -1,4 +1,4 @@
-//! Deletes what no restore within the retention window needs.
+//! Deletes the objects that no restore within the retention window needs.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,30 +12,30 @@ use super::store::Listed;
 use crate::ordered::IntoTree;
 use crate::types::{LogIndex, ShardId, UnixMs};
 
-/// Full backups that are kept whatever their age.
+/// Number of full backups that are kept regardless of age.
 const FULLS_MIN: usize = 2;
-/// More than the storage's clock may differ from the cluster's. S3 refuses requests at a quarter of it.
+/// An upper bound for the skew between the storage's clock and the cluster's. S3 rejects requests at a quarter of this.
 const SKEW_MS: i64 = 3_600_000;
 
-/// What retention has deleted.
+/// Counts of what retention has deleted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Removed {
-    /// Full backups.
     pub fulls: u64,
-    /// Objects, the manifests included.
+    /// Includes the manifests.
     pub objects: u64,
 }
 
 /// How much history stays restorable.
 #[derive(Clone, Copy, Debug)]
 pub struct Window {
-    /// `backup-retention`
+    /// The setting `backup-retention`.
     pub length: Duration,
-    /// A longer time without a full backup counts as only this long: it was an outage, or the clock has jumped.
+    /// A longer interval between full backups counts as only this long, because it indicates an outage or a clock jump.
     pub step_max: Duration,
 }
 
-/// How many of the full backups with these times, in the order in which they were taken, have expired.
+/// Returns how many of the oldest full backups have expired. `times` must be in the order in which the backups were
+/// taken.
 pub(super) fn count_expired(times: &[UnixMs], now: UnixMs, window: Window) -> usize {
     let (mut age, mut later) = (Duration::ZERO, now);
     let covering = times.iter().rposition(|time| {
@@ -46,7 +46,7 @@ pub(super) fn count_expired(times: &[UnixMs], now: UnixMs, window: Window) -> us
     covering.unwrap_or(0).min(times.len().saturating_sub(FULLS_MIN))
 }
 
-/// Where the needed objects of a chain begin.
+/// The point in a chain before which objects are no longer needed.
 struct Floor {
     started: UnixMs,
     marks: UnixMs,
@@ -55,12 +55,12 @@ struct Floor {
 }
 
 impl Floor {
-    /// `kept` is sorted, oldest first.
+    /// `kept` must be sorted, oldest first.
     fn of(kept: &[Manifest]) -> Option<Self> {
         let base = kept.first()?;
         let lowest = |shard| kept.iter().filter_map(|full| full.images.get(shard).copied()).min();
         let mut images = base.images.keys().filter_map(|it| Some((*it, lowest(it)?))).into_map();
-        // A shard that was created later is needed from its first image on.
+        // For a shard that was created after the base backup, keep everything.
         for shard in kept.iter().flat_map(|full| full.images.keys()) {
             images.entry(*shard).or_insert(LogIndex(0));
         }
@@ -68,9 +68,11 @@ impl Floor {
         Some(Self { started: base.started.min(base.mark.time), marks: base.mark.time, meta, images })
     }
 
-    /// `objects` are one folder of marks, labels or meta objects, or the images and segments of one shard.
+    /// Returns the objects that can be deleted. `objects` must be one folder of marks, labels or meta objects, or the
+    /// images and segments of one shard.
     fn unneeded(&self, objects: &[Listed]) -> Vec<Name> {
-        // A shard that no kept backup has is either retired or new. A new one has an object from after the oldest backup began.
+        // A shard that is in no remaining backup is either retired or new. A new one has an object written after the
+        // oldest backup started.
         let is_retired = objects.iter().all(|object| object.modified.0 < self.started.0.saturating_sub(SKEW_MS));
         let is_before = |shard, index| self.images.get(&shard).map_or(is_retired, |floor| index < *floor);
         let is_unneeded = |name: &Name| match *name {
@@ -86,19 +88,19 @@ impl Floor {
 }
 
 impl Archive {
-    /// Keeps the newest full backup that is older than `window`, all after it, and always the last two. `current` is the chain
-    /// that is being written. A run that was interrupted is completed by a later one.
+    /// Applies retention: keeps the newest full backup that is older than `window`, all later ones, and always the last
+    /// two. `current` is the chain being written. A later run completes an interrupted one.
     pub async fn retain(&self, now: UnixMs, window: Window, current: Option<ChainId>) -> Result<Removed> {
         let Catalog { chains, locked, .. } = self.outline().await?;
         let start = UnixMs(now.0.saturating_sub(i64::try_from(window.length.as_millis()).unwrap_or(i64::MAX)));
         let times: Vec<_> = chains.iter().flat_map(|chain| &chain.fulls).map(|full| full.mark.time).collect();
         let (mut removed, mut left) = (Removed::default(), count_expired(&times, now, window));
-        // A full backup without a key expires when those after it cover the window.
+        // A full backup that cannot be decrypted expires once the later ones cover the window.
         let is_covered = count_expired(&[&[UnixMs(0)], &times[..]].concat(), now, window) > 0;
         let oldest_kept = times.get(left).copied().filter(|_| is_covered);
         for chain in chains.iter().filter(|_| !times.is_empty()) {
             let id = chain.id;
-            // The current chain keeps a base for its next marks.
+            // The current chain keeps one full backup, as the base for its next marks.
             let expiring = chain.fulls.len().saturating_sub(usize::from(current == Some(id)));
             let (expired, kept) = chain.fulls.split_at(expiring.min(left));
             left = left.saturating_sub(chain.fulls.len());
@@ -108,14 +110,14 @@ impl Archive {
                 removed.objects += self.remove(chain, vec![Name::Manifest(id, *started)]).await?;
                 removed.fulls += 1;
             }
-            // A manifest that cannot be read may need any object of its chain.
+            // A manifest that cannot be decrypted may need any object of its chain.
             if !unread.is_empty() || locked.check(|name| matches!(name, Name::Kept(of, _) if of == id)).is_err() {
                 continue;
             }
             if let Some(floor) = Floor::of(kept) {
                 removed.objects += self.trim(chain, &floor).await?;
             } else if current != Some(id) {
-                // A chain that never had a full backup may be a new one, of which the caller has not heard.
+                // A chain that never had a full backup may be a new one that the caller does not know about yet.
                 let objects = self.store.list(id.to_string(), 0).await?;
                 let is_abandoned = objects.iter().all(|it| it.modified.0 < start.0.saturating_sub(SKEW_MS));
                 let has_manifest = objects.iter().any(|it| matches!(it.name, Name::Manifest(..)));

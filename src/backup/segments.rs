@@ -2,10 +2,10 @@
 //!
 //! ```text
 //! body   the previous entry's term and node: varints
-//!        for each entry: term, node: varints | has a payload u8 | payload: run, if it has one
+//!        for each entry: term, node: varints | has a payload u8 | if so, payload length: varint | payload
 //! ```
 //!
-//! The indexes follow from the name.
+//! The log indexes are derived from the object's name.
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
@@ -20,28 +20,28 @@ use super::objects::{ChainId, Entry, EntryId, Origin, Segment};
 use crate::codec::{DecodeError, Reader, push_varint};
 use crate::types::{LogIndex, ShardId};
 
-/// Requests in flight. Segments are closed at 16 MiB, so this bounds memory too.
+/// Maximum requests in flight. Segments are closed at 16 MiB, so this also bounds memory use.
 pub(super) const FETCHES_MAX: usize = 16;
 
 type Fetch = tokio::task::JoinHandle<Result<(Segment, Origin)>>;
 
-/// The objects that bring a shard to one entry.
+/// The objects needed to restore a shard up to one log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShardPlan {
-    /// Where the replay begins.
+    /// The image from which the replay starts.
     pub image: ImageRef,
-    /// In order and without a hole. They may overlap.
+    /// In order and without a gap, but they may overlap.
     pub segments: Vec<SegmentRef>,
     /// The last entry to apply.
     pub end: EntryId,
 }
 
-/// Reads the entries of a [`ShardPlan`], one segment at a time. The next ones are fetched meanwhile.
+/// Reads the entries of a [`ShardPlan`] one segment at a time, and prefetches the following segments.
 pub struct LogReader {
     archive: Archive,
     segments: VecDeque<SegmentRef>,
     fetching: VecDeque<(SegmentRef, Fetch)>,
-    /// The last entry returned, and the object that had it.
+    /// The last entry returned, and the object that contained it.
     position: (EntryId, Name),
     end: EntryId,
 }
@@ -85,7 +85,8 @@ impl Segment {
     }
 }
 
-/// Picks segments with the entries after `from` up to `to` from a list sorted by last entry, or returns the first hole.
+/// Picks segments that cover the entries after `from`, up to and including `to`. `listed` must be sorted by last entry.
+/// On failure, returns the first and last index of the first gap.
 pub(super) fn cover(listed: &[SegmentRef], from: LogIndex, to: LogIndex) -> Result<Vec<SegmentRef>, (u64, u64)> {
     let (mut picked, mut reached) = (Vec::new(), from);
     for segment in listed {
@@ -110,7 +111,7 @@ impl Archive {
         self.store.put(name, PutMode::Overwrite, move |out| write(&segment, out)).await
     }
 
-    /// The segments of a shard that end after an entry, sorted by their last entry.
+    /// Returns a shard's segments that end after the entry `after`, sorted by their last entry.
     pub async fn segments(&self, chain: ChainId, shard: ShardId, after: LogIndex) -> Result<Vec<SegmentRef>> {
         let objects = self.store.list(format!("{chain}/log/{}", shard.0), after.0.saturating_add(1)).await?;
         Ok(objects.iter().filter_map(|it| if let Name::Segment(it) = it.name { Some(it) } else { None }).collect())
@@ -123,9 +124,9 @@ impl Archive {
         Ok((read(segment, &body.into()).map_err(|error| self.store.damaged(name, error))?, origin))
     }
 
-    /// The last entry in a shard's segments.
+    /// Returns the ID of the last entry in a shard's segments.
     pub async fn log_end(&self, chain: ChainId, shard: ShardId) -> Result<Option<EntryId>> {
-        // The newest image usually spares listing most of the log.
+        // Starting at the newest image usually avoids listing most of the log.
         let hint = self.images(chain, shard).await?.last().map_or(0, |image| image.index.0.saturating_sub(1));
         let mut segments = self.segments(chain, shard, LogIndex(hint)).await?;
         if segments.is_empty() && hint > 0 {
@@ -140,7 +141,7 @@ impl Archive {
         ArchiveError::Missing(format!("the segment {folder}/{last:020}-{first:020} (entries {first} to {last})"))
     }
 
-    /// Finds the segments from an image to an entry.
+    /// Finds the segments that lead from an image to the entry `end`.
     pub async fn plan_shard(&self, image: ImageRef, end: EntryId) -> Result<ShardPlan> {
         if end.index < image.index {
             let image = self.store.url_of(Name::Image(image));
@@ -152,7 +153,7 @@ impl Archive {
         Ok(ShardPlan { image, segments, end })
     }
 
-    /// The entries of a plan after `from`, which is the last entry in its image.
+    /// Returns a reader for the plan's entries after `from`, which must be the last entry in its image.
     pub fn log(&self, plan: &ShardPlan, from: EntryId) -> LogReader {
         let segments = plan.segments.iter().filter(|segment| segment.last > from.index).copied().collect();
         LogReader {
@@ -166,7 +167,8 @@ impl Archive {
 }
 
 impl LogReader {
-    /// The next entries, or `None` after the plan's last. Fails unless the log IDs form one history that ends there.
+    /// Returns the next entries, or `None` after the plan's last. Fails unless the log IDs form one history that ends
+    /// at that entry.
     pub async fn next(&mut self) -> Result<Option<Vec<Entry>>> {
         let (store, (position, source), end) = (&self.archive.store, self.position, self.end);
         while self.fetching.len() < FETCHES_MAX

@@ -1,4 +1,4 @@
-//! Reads, writes, lists and deletes objects by name, and turns the storage's errors into ours.
+//! Reads, writes, lists and deletes objects by name, and converts the storage's errors to `ArchiveError`.
 
 use std::fmt::Display;
 use std::io;
@@ -24,15 +24,14 @@ use crate::runtime;
 use crate::types::UnixMs;
 use crate::types::text::one_line;
 
-/// The longest cause that an error quotes.
+/// Maximum length of the cause that an error quotes.
 const CAUSE_MAX_CHARS: usize = 600;
 
-/// An object in a listing.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Listed {
     pub(super) name: Name,
     pub(super) bytes: u64,
-    /// By the storage's clock.
+    /// According to the storage's clock.
     pub(super) modified: UnixMs,
 }
 
@@ -41,22 +40,22 @@ pub(super) struct Store {
     pub(super) url: String,
     secrets: Vec<String>,
     pub(super) keys: Keys,
-    /// From then on, another server may be the writer.
+    /// The end of the writer's lease, after which another server may be the writer.
     pub(super) lease_end: Mutex<Option<Instant>>,
-    /// Tells a process without keys whether others encrypt the archive.
+    /// Tells a process without encryption keys whether other nodes encrypt the archive.
     pub(super) is_encrypted: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
-    /// A bucket with Object Lock refuses uploads without a checksum, and some other services refuse those with one.
+    /// A bucket with Object Lock rejects uploads without a checksum, while some other services reject uploads with one.
     sends_checksums: AtomicBool,
 }
 
-/// Starts `work` immediately, on a thread where it delays no other task.
+/// Starts `work` immediately, on a thread for blocking work.
 pub(super) fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> impl Future<Output = T> {
     let task = runtime::run_blocking(work);
     async move {
         match task.await.map_err(tokio::task::JoinError::try_into_panic) {
             Ok(value) => value,
             Err(Ok(panic)) => std::panic::resume_unwind(panic),
-            // The runtime is shutting down, and drops this task too.
+            // The runtime is shutting down, and will drop this task too.
             Err(Err(_)) => std::future::pending().await,
         }
     }
@@ -66,14 +65,15 @@ pub(super) fn encode(value: &impl Encode) -> Result<Vec<u8>> {
     codec::encode(value).map_err(|_| ArchiveError::Invalid("a value that has no encoding"))
 }
 
-/// A value, and the one that may follow it. Earlier builds read the first and ignore the rest.
+/// Decodes a value and an optional extension after it. Older builds read the value and ignore the rest.
 pub(super) fn decode_extended<T: Decode<()>, E: Decode<()>>(bytes: &[u8]) -> io::Result<(T, Option<E>)> {
     codec::decode::<(T, E)>(bytes)
         .map(|(value, more)| (value, Some(more)))
         .or_else(|_| Ok((codec::decode(bytes)?, None)))
 }
 
-/// S3 repeats the signed request in some errors, with the key's ID and the token. Only the code and the message are kept.
+/// Removes secrets from an error text. Some S3 errors echo the signed request, including the key ID and token, so only
+/// their code and message are kept.
 pub(super) fn without_secrets(text: &str, secrets: &[String]) -> String {
     let element = |name: &str| Some(text.split_once(&format!("<{name}>"))?.1.split_once('<')?.0);
     let mut text = match text.find("<?xml").or_else(|| text.find("<Error")) {
@@ -101,7 +101,8 @@ impl Store {
         })
     }
 
-    /// Fails if this process must not change an object now. `id` is exempt from the lease, which is kept in it.
+    /// Fails if this process must not modify an object now. `id` is exempt from the lease check, because it holds the
+    /// lease.
     pub(super) fn check_writable(&self, name: Name) -> Result<()> {
         let cause = if !self.keys.is_empty() && !Level::ARCHIVE_WRITER.is_in_force() {
             format!("encryption requires feature level {}", Level::ARCHIVE_WRITER)
@@ -119,7 +120,8 @@ impl Store {
         &*self.location.client
     }
 
-    /// The client for an upload, and a function for its errors. That tells whether the next upload will use the other client.
+    /// Returns the client for an upload, and a function to call with its error. If the error is about checksums, that
+    /// function switches later uploads to the other client and returns true.
     pub(super) fn uploader(&self) -> (&dyn ObjectStore, impl Fn(&object_store::Error) -> bool) {
         let (sends, with_checksums) = (self.sends_checksums.load(Relaxed), self.location.checksum_client.as_deref());
         let switches = move |error: &object_store::Error| {
@@ -188,8 +190,8 @@ impl Store {
         }
     }
 
-    /// Writes an object in one request and returns its size. With [`PutMode::Create`], an existing object stays if the
-    /// service has conditional writes.
+    /// Writes an object in one request and returns its size. With [`PutMode::Create`], an existing object is kept,
+    /// provided that the service supports conditional writes.
     pub(super) async fn put(
         &self,
         name: Name,
@@ -223,7 +225,7 @@ impl Store {
         self.put(name, PutMode::Overwrite, move |out| out.write_all(&body)).await.map(drop)
     }
 
-    /// The verified body of an object that fits in memory.
+    /// Reads a whole object into memory and returns its verified body.
     pub(super) async fn get(&self, name: Name) -> Result<(Vec<u8>, Origin)> {
         let read = async { self.client().get(&self.path(name)).await?.bytes().await };
         let bytes = read.await.map_err(|error| self.unreadable(name, &error))?;
@@ -247,7 +249,8 @@ impl Store {
         }
     }
 
-    /// An optional value, and what feature level 6 has appended to it.
+    /// Reads a value and the optional extension that feature level 6 appends. Returns `None` if the object does not
+    /// exist.
     pub(super) async fn extended<T: Decode<()>, E: Decode<()>>(&self, name: Name) -> Result<Option<(T, Option<E>)>> {
         match self.get(name).await {
             Err(ArchiveError::Missing(_)) => Ok(None),
@@ -255,7 +258,7 @@ impl Store {
         }
     }
 
-    /// The ID of the key that has encrypted an object.
+    /// Returns the ID of an object's encryption key, or `None` if it is not encrypted.
     pub(super) async fn key_id_of(&self, name: Name) -> Result<Option<String>> {
         let options = GetOptions { range: Some((0..KEY_ID_END_MAX_BYTES).into()), ..GetOptions::default() };
         let read = async { self.client().get_opts(&self.path(name), options).await?.bytes().await };
@@ -271,11 +274,12 @@ impl Store {
         Some(path.as_ref().strip_prefix(self.location.root.as_ref())?.trim_start_matches('/'))
     }
 
-    /// The objects under `folder` whose first number is at least `from`, sorted: a directory is listed in no order.
+    /// Lists the objects under `folder` whose first number is at least `from`. Sorts them, because a directory is
+    /// listed in no particular order.
     pub(super) async fn list(&self, folder: String, from: u64) -> Result<Vec<Listed>> {
         let prefix = self.path(&folder);
         let mut listing = match from.checked_sub(1) {
-            // '~' sorts after all that can follow a number.
+            // '~' sorts after every character that can follow a number in a name.
             Some(before) => {
                 let offset = Path::parse(format!("{prefix}/{before:020}~"));
                 self.client().list_with_offset(Some(&prefix), &offset.map_err(|it| self.failed("list", &folder, &it))?)
@@ -294,7 +298,7 @@ impl Store {
         Ok(objects)
     }
 
-    /// The names of the folders directly under `folder`.
+    /// Returns the names of the folders directly under `folder`.
     pub(super) async fn folders(&self, folder: String) -> Result<Vec<String>> {
         let prefix = if folder.is_empty() { self.location.root.clone() } else { self.path(&folder) };
         let listing = self.client().list_with_delimiter(Some(&prefix)).await;
@@ -306,7 +310,7 @@ impl Store {
         Ok(self.folders(String::new()).await?.iter().filter_map(|name| parse_chain(name)).collect())
     }
 
-    /// An object that is gone already counts as deleted.
+    /// Deletes objects. One that is already gone counts as deleted.
     pub(super) async fn delete(&self, folder: &str, names: &[Name]) -> Result<()> {
         names.first().map_or(Ok(()), |name| self.check_writable(*name))?;
         let paths: Vec<_> = names.iter().map(|name| Ok(self.path(name))).collect();

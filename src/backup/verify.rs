@@ -19,16 +19,16 @@ use crate::types::{LogIndex, ShardId, UnixMs};
 
 const PROBLEMS_MAX: usize = 100;
 
-/// The result of [`Archive::verify`]. The archive is whole if there are no problems.
+/// The result of [`Archive::verify`]. The archive is intact if there are no problems.
 #[derive(Debug, Default)]
 pub struct Verified {
-    /// The objects that were read.
+    /// Number of objects read.
     pub objects: u64,
-    /// Their size.
+    /// Their total size.
     pub bytes: u64,
-    /// The first problems.
+    /// The first `PROBLEMS_MAX` problems.
     pub problems: Vec<ArchiveError>,
-    /// How many others there are.
+    /// Number of further problems.
     pub more_problems: u64,
 }
 
@@ -42,14 +42,14 @@ impl Verified {
     }
 }
 
-/// What the objects of one chain say about each other.
+/// The references between the objects of one chain, collected while reading them.
 #[derive(Default)]
 struct Links {
     fulls: Vec<Manifest>,
     needed: BTreeSet<Name>,
-    /// By shard, an entry that its log is known to have reached.
+    /// For each shard, the highest index that its log is known to have reached.
     reached: VecMap<ShardId, LogIndex>,
-    /// The last entries of the images, and of the segment that was read last.
+    /// The last entry of each image. `previous` is that of the segment read last.
     images: BTreeMap<ImageRef, EntryId>,
     previous: Option<(ShardId, EntryId)>,
 }
@@ -64,7 +64,7 @@ impl Links {
     }
 }
 
-/// The content of an object of which there are many.
+/// The prefetched content of a segment or batch, the two most numerous kinds of object.
 #[derive(Default)]
 struct Fetched {
     segment: Option<Segment>,
@@ -72,8 +72,8 @@ struct Fetched {
 }
 
 impl Archive {
-    /// Checks all checksums, and that nothing is missing that a restore needs. `progress` gets the bytes read and their total.
-    /// Fails only if the storage does; damage is in the result.
+    /// Verifies all checksums, and that no object needed for a restore is missing. `progress` receives the bytes read
+    /// and the total. Corruption is reported in the result, not as an error.
     pub async fn verify(&self, progress: impl Fn(u64, u64) + Send + Sync) -> Result<Verified> {
         let mut verified = Verified::default();
         match self.existing_id().await {
@@ -93,7 +93,7 @@ impl Archive {
                 let (before, fetched) = (verified.bytes, ahead.next().await.expect("there is one for each object"));
                 let report = |done, _| progress(before + done, total);
                 match async { self.verify_object(object.name, fetched?, &mut links, &report).await }.await {
-                    // Retention has deleted it meanwhile. If it is needed, that is found below.
+                    // Retention has deleted the object since the listing. If it is needed, `verify_links` reports that.
                     Ok(()) | Err(ArchiveError::Missing(_)) => {}
                     Err(error @ ArchiveError::Storage { .. }) => return Err(error),
                     Err(error) => verified.note(error),
@@ -106,7 +106,7 @@ impl Archive {
         Ok(verified)
     }
 
-    /// In a task of its own, so that the request does not time out while an image is read.
+    /// Fetches in a separate task, so that the request does not time out while an image is being read.
     async fn fetch(&self, name: Name) -> Result<Fetched> {
         let archive = self.clone();
         let fetching = crate::runtime::spawn(async move {
@@ -191,7 +191,7 @@ impl Archive {
         verified: &mut Verified,
     ) -> Result<()> {
         for name in std::mem::take(&mut links.needed) {
-            // A listing of an archive in use may lack an object that is older than one that it has.
+            // A listing of an archive in use can miss an object although it includes a newer one, so check again.
             if objects.binary_search_by_key(&name, |object| object.name).is_err() {
                 match self.store.require(name).await {
                     Err(error) if error.is_damage() => verified.note(error),
@@ -205,16 +205,17 @@ impl Archive {
             Ok(mark) => {
                 mark.iter().flat_map(|it| &it.shards).for_each(|(shard, id)| links.note_reached(*shard, id.index))
             }
-            // The damaged batch has been reported.
+            // The corrupt batch has already been reported.
             Err(error) if error.is_damage() => {}
             Err(error) => return Err(error),
         }
         let kept = self.kept(chain, &mut Locked::default()).await.unwrap_or_default();
         for (shard, end) in links.reached {
             let segments = self.segments(chain, shard, LogIndex(0)).await?;
-            // Retention deletes a manifest before its log, so one that exists after the listing needs all of its log in it.
+            // Retention deletes a manifest before its segments. So if a manifest still exists after the listing, the
+            // listing must have all its segments.
             let Some(base) = self.oldest_existing(chain, &links.fulls).await? else { break };
-            // A shard that the oldest full backup lacks is restored from its own images, if at all.
+            // A shard that is not in the oldest full backup is restored from its own images, if at all.
             let image = match base.images.get(&shard) {
                 Some(&index) => Some(ImageRef { chain, shard, index }),
                 None if kept.iter().any(|it| it.mark.time < base.mark.time && it.images.contains_key(&shard)) => None,

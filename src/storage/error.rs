@@ -10,7 +10,7 @@ pub type StorageResult<T> = Result<T, StorageError>;
 /// An error of the store.
 ///
 /// [`WrongType`](Self::WrongType) is deterministic: every replica gets it at the same log entry, and it is returned to
-/// the client. All other errors are local to this node and stop the shard.
+/// the client. All other errors are local to this node, and generally stop the shard.
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
     #[error("WRONGTYPE Operation against a key holding the wrong kind of value")]

@@ -12,8 +12,8 @@ use crate::types::{SlotSet, UnixMs};
 const KEY_COST_BYTES: usize = 256;
 /// The fixed cost charged per field, member or element.
 const ELEMENT_COST_BYTES: usize = 32;
-/// Larger collections are digested by kind, length and expiry only. Digests must match those of other releases, so this
-/// limit must not change.
+/// For a larger collection, the digest covers the number of elements but not their contents. Digests must match those
+/// of other releases, so this limit must not change.
 const ELEMENTS_MAX: u64 = 1 << 16;
 const SAMPLED_ELEMENTS: usize = 16;
 

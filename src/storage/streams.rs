@@ -33,7 +33,6 @@ use crate::types::{StreamId, UnixMs};
 /// The length and counters of a stream.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StreamHead {
-    /// Number of entries.
     pub len: u64,
     /// ID of the first entry, or `0-0` if the stream is empty.
     pub first: StreamId,
@@ -43,9 +42,7 @@ pub struct StreamHead {
     pub max_deleted: StreamId,
     /// Number of entries ever added.
     pub added: u64,
-    /// Number of groups.
     pub groups: u64,
-    /// Number of nodes.
     pub nodes: u64,
 }
 
@@ -81,7 +78,6 @@ pub struct GroupHead {
     pub entries_read: Option<u64>,
     /// Number of pending entries.
     pub pending: u64,
-    /// Number of consumers.
     pub consumers: u64,
     /// Number of pending entries that XNACK has released.
     pub released: u64,

@@ -1,4 +1,4 @@
-//! URLs and credentials. No test here sends a request.
+//! Tests of URLs and credentials. None of them sends a network request.
 
 use super::*;
 use crate::backup::store::without_secrets;

@@ -1,4 +1,4 @@
-//! A request gets its mark or an error, never an older state.
+//! Tests that a restore gets the requested mark or an error, and never silently an older state.
 
 use super::*;
 

@@ -1,4 +1,5 @@
-//! Every short history of clock steps and changes of the writer, with every cut that a bucket's expiry rule can make.
+//! Tests every short history of clock steps and writer changes, while objects expire one by one as under a bucket's
+//! expiry rule.
 
 use super::*;
 
@@ -10,11 +11,11 @@ enum Event {
     SecondWriter,
 }
 
-/// Plays a history. Returns the time of each chain's named mark, and all objects from the oldest on.
+/// Writes a history to the archive. Returns the time of each chain's named mark, and all objects, oldest first.
 async fn play(sample: &Sample, history: [Event; 2]) -> (Vec<i64>, Vec<Name>) {
     let (mut now, mut times, mut objects) = (5000, Vec::new(), Vec::new());
     for (number, event) in (0..).zip(history.map(Some).into_iter().chain([None])) {
-        // The IDs say nothing about the order either.
+        // The IDs decrease, so that they do not reveal the order either.
         let chain = ChainId(9 - number);
         sample.full(chain, now, now).await;
         sample.log(chain, SHARD, now + 1, now + 5).await;

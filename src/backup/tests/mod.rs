@@ -1,4 +1,4 @@
-//! Archives in temporary directories.
+//! Helpers for tests on archives in temporary directories.
 
 mod access;
 mod choice;
@@ -47,7 +47,7 @@ fn flush() -> Option<Label> {
     Some(Label::BeforeFlush { command: "flushall".to_owned(), user: "default".to_owned() })
 }
 
-/// An archive whose marks have the time of their index.
+/// A test archive in which each mark's time equals its log index.
 struct Sample {
     dir: TempDir,
     archive: Archive,
@@ -100,7 +100,8 @@ impl Sample {
         self.archive.put_manifest(chain, &manifest).await.unwrap();
     }
 
-    /// A full backup at 12, segments up to 40, flushes at 18 and 25, and a mark at 45 that the log does not reach.
+    /// Creates an archive with a full backup at 12, segments up to 40, flushes at 18 and 25, and a mark at 45 that the
+    /// log does not reach.
     async fn with_history() -> Self {
         let it = Self::new().await;
         for (first, last) in [(11, 20), (21, 30), (31, 40)] {
@@ -114,7 +115,7 @@ impl Sample {
         it
     }
 
-    /// Reads all that a restore does, and returns the time of the mark.
+    /// Reads everything that a restore would, and returns the time of the chosen mark.
     async fn restore(&self, target: Target) -> Result<i64, ArchiveError> {
         let (plan, work) = (self.archive.choose(&target).await?, tempfile::tempdir().unwrap());
         assert_eq!(self.archive.meta(plan.chain, plan.mark.meta).await?, b"users");

@@ -1,4 +1,4 @@
-//! Objects come back as they were written, or not at all.
+//! Tests that objects are read back exactly as written, or fail with an error.
 
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -39,7 +39,7 @@ fn an_encrypted_object_cannot_be_changed_with_a_new_checksum() {
     encoder.write_all(b"content").unwrap();
     let mut bytes = encoder.finish().unwrap();
     bytes.truncate(bytes.len() - 32);
-    // Two lengths, the content and its tag; then the end and its tag.
+    // The block is two lengths, the content and its tag (31 bytes). The end marker and its tag follow (20 bytes).
     let block = bytes.len() - 20 - 31..bytes.len() - 20;
     let (mut flipped, mut cut) = (bytes.clone(), bytes.clone());
     flipped[block.start + 8] ^= 1;
@@ -127,7 +127,7 @@ async fn verify_names_each_damaged_swapped_or_missing_object() {
             assert!(problems.len() == 1 && problems[0].contains(&text), "{name}: {problems:?}");
         }
         fs::remove_file(&path).unwrap();
-        // Nothing refers to a manifest or to the newest batch.
+        // Nothing refers to a manifest or to the newest batch, so their loss is not detected.
         if !matches!(name, Name::Manifest(..)) && !matches!(name, Name::Batch(_, it) if it.last.0 == 45) {
             let problems = sample.problems().await;
             let folder = text.rsplit_once('/').unwrap().0;

@@ -1,4 +1,4 @@
-//! Retention keeps all that a restore within the window needs, and little else.
+//! Tests that retention keeps everything that a restore within the window needs, and little else.
 
 use std::time::Duration;
 
@@ -79,7 +79,7 @@ async fn only_our_unneeded_objects_are_deleted() {
     assert_eq!(sample.archive.images(starting, SHARD).await.unwrap().len(), 1);
     assert_eq!(sample.restore(at(32)).await.unwrap(), 32);
 
-    // Much later, the shard that no backup has is retired, and the chain without a backup is abandoned.
+    // Much later, the shard that is in no backup counts as retired, and the chain without a backup as abandoned.
     let late = 1 << 50;
     sample.full(CHAIN, late, late).await;
     sample.full(CHAIN, late + 1, late + 1).await;

@@ -110,7 +110,6 @@ mod tests {
         writer.finish().expect("writes").into_inner()
     }
 
-    /// Database, key, expiry, value.
     type Key = (Db, Vec<u8>, Option<UnixMs>, Object);
 
     fn read(bytes: &[u8]) -> Result<Vec<Key>, FileError> {

@@ -7,7 +7,6 @@ use crate::storage::Object;
 const PIECE_BYTES: usize = 1 << 20;
 const PIECE_ELEMENTS: usize = 4096;
 
-/// A command with its arguments.
 pub type Command = Vec<Vec<u8>>;
 
 /// The commands that rebuild a list, set, hash or sorted set.
@@ -16,7 +15,6 @@ pub struct Pieces {
     pub additions: Vec<Command>,
     /// The commands that set field expiries, to be run after `additions`.
     pub expiries: Vec<Command>,
-    /// The number of elements.
     pub count: usize,
     /// The command that returns the number of elements, such as LLEN.
     pub count_command: &'static str,

@@ -13,7 +13,6 @@ use twox_hash::XxHash3_64;
 
 use super::store::Rows;
 
-/// Most rows in the sample.
 const SAMPLE_MAX: usize = 128;
 /// A memtable is rescanned only after growing by 1/`RESCAN_FRACTION`, not after each write of a slow client.
 const RESCAN_FRACTION: u64 = 64;

@@ -35,7 +35,6 @@ pub(crate) struct Demand {
     pub(crate) errors: u64,
 }
 
-/// How full the disk is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fill {
     Full,

@@ -2,8 +2,8 @@
 //!
 //! A compaction writes its output before it deletes its input, so on a full disk it must fit into the part of the
 //! node's [reserve](crate::disk::Reserve) that is lent to it. That is about 1/32 of the disk, and all sizes derive from
-//! it. On a disk of 32 GiB or more, the tree has its largest shape. It also has that shape on a tiny disk, whose
-//! reserve could not hold any compaction.
+//! it. Memtables, files and levels reach their maximum sizes on a disk of 32 GiB. A tiny disk, whose reserve could not
+//! hold any compaction, also gets the maximum sizes.
 
 use rocksdb::Options;
 
