@@ -10,13 +10,12 @@ use crate::runtime::block_in_place;
 use crate::storage::store::Store;
 use crate::types::UnixMs;
 
-/// Whether expired keys are swept, and whether a sweep is in flight.
 pub struct ActiveExpiry {
     /// A sweep is in flight.
     sweeping: AtomicBool,
     /// `DEBUG SET-ACTIVE-EXPIRE` can turn sweeping off.
     is_on: AtomicBool,
-    /// No expired key is removed before this time, in ms (`CLIENT PAUSE`).
+    /// No expired key is removed before this Unix time in ms (`CLIENT PAUSE`).
     paused_until: AtomicI64,
 }
 
@@ -45,7 +44,7 @@ impl Shard {
         until != 0 && clock::now().0 < until
     }
 
-    /// Whether a sweep would remove an expired key.
+    /// Returns whether a sweep would remove an expired key.
     pub fn has_due_keys(&self, store: &Store, now: UnixMs) -> bool {
         if self.expiry_is_paused() {
             return false;
@@ -62,7 +61,7 @@ impl Shard {
         }
         let (sender, receiver) = tokio::sync::oneshot::channel();
         let shard = Arc::clone(self);
-        // Not after the await: the client that waits for the sweep may be gone before it is over.
+        // Clear the flag in the callback and not after the await, because the waiting client may disconnect first.
         let done = Box::new(move |_applied| {
             shard.expiry.sweeping.store(false, Ordering::Release);
             let _ = sender.send(());
@@ -72,7 +71,8 @@ impl Shard {
     }
 }
 
-/// Whether a read may have passed over an expired key or field. Redis would have removed it, so a sweep follows.
+/// Returns whether a read may have skipped an expired key or field. Redis would have deleted it, so the caller runs a
+/// sweep.
 #[inline]
 pub fn may_have_met_expired(spec: &CommandSpec, args: &[&[u8]], read: &ReadContext<'_>) -> bool {
     (read.misses.get() > 0 && names_expired_key(spec, args, read))
@@ -104,7 +104,7 @@ pub(super) fn sweep_expired(shard: &Arc<Shard>) {
         return;
     }
     let now = shard.time.of_read(clock::now());
-    // A writer is busy: the next tick will do.
+    // If a writer holds the lock, retry on the next tick.
     let Some(store) = shard.store.try_read() else { return };
     if !store.has_due(now) || !shard.space.takes_deletions() {
         return;
@@ -126,14 +126,14 @@ impl Drop for DueSweep {
 }
 
 fn propose_sweep(shard: &Arc<Shard>) {
-    // The prefetch may have outlasted the start of a pause.
+    // A pause may have begun during the prefetch.
     if shard.expiry_is_paused() {
         return shard.expiry.sweeping.store(false, Ordering::Relaxed);
     }
     let again = Arc::clone(shard);
     let done = Box::new(move |_applied| {
         again.expiry.sweeping.store(false, Ordering::Relaxed);
-        // More may be due than one sweep takes.
+        // One sweep may not have removed all expired keys.
         sweep_expired(&again);
     });
     shard.queue.submit_sweep(done);

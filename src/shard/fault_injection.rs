@@ -1,4 +1,4 @@
-//! What planted bugs do to a shard. Only `DEBUG PLANT` gets here.
+//! Fault injection for tests. Only `DEBUG PLANT` enables this code.
 
 use std::sync::Arc;
 
@@ -11,23 +11,22 @@ use crate::resp::{Protocol, ReplyBuffer};
 use crate::stats::planted::Bug;
 use crate::storage::{Address, Expiry};
 
-/// From now on what is done to a key panics, on every replica and at every replay: the entries say so.
+/// An injected panic for operations on one key. It is stored in log entries, so it fires on every replica and in every
+/// replay.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct PlantedPanic {
-    /// What panics.
     when: PanicWhen,
-    /// The key, which is the first argument of the commands.
+    /// The key, matched against the first argument of each command.
     key: Vec<u8>,
 }
 
-/// When a planted panic comes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PanicWhen {
     /// Before a command changes anything.
     First,
     /// After a command has changed something.
     HalfWay,
-    /// When the key is removed because its time has come.
+    /// When a sweep removes the expired key.
     Expiry,
 }
 
@@ -42,13 +41,13 @@ impl PlantedPanic {
         Some(Self { when: *when, key: key.to_vec() })
     }
 
-    /// To be called with each expired key.
+    /// Panics if the expiry of `key` is the injected fault. Called for each expired key.
     #[cold]
     pub(super) fn panic_if_expiry_is_meant(&self, key: &[u8]) {
         assert!(self.when != PanicWhen::Expiry || self.key != key, "DEBUG PLANT: this removal was to panic");
     }
 
-    /// To be called with each command.
+    /// Panics if this command is the injected fault. Called for each write.
     #[cold]
     pub(super) fn panic_if_meant(&self, context: &mut WriteContext<'_>, args: &[&[u8]]) {
         if self.when != PanicWhen::Expiry && args.get(1) == Some(&&self.key[..]) {
@@ -68,8 +67,8 @@ impl PlantedPanic {
 }
 
 impl Shard {
-    /// Applies a bug that changes the state of a replica. The others are looked up in the registry where they take effect.
-    /// `key` is for the panics of one key.
+    /// Injects a bug that is stored in the replica's state. Other bugs are looked up in the registry where they take
+    /// effect. `key` is the target of an injected panic.
     pub fn plant(&self, bug: Bug, key: Option<&[u8]>) {
         let when = match bug {
             Bug::Panic => PanicWhen::First,
@@ -87,7 +86,7 @@ impl Shard {
             .change_settings(|settings| settings.planted = key.map(|key| PlantedPanic { when, key: key.to_vec() }));
     }
 
-    /// Submits a batch of SETs and acknowledges it at once; `None` for any other batch.
+    /// Submits a batch of SETs and acknowledges it before it is logged. Returns `None` for any other batch.
     #[cold]
     pub(super) fn acknowledge_early(
         &self,

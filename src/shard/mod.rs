@@ -1,46 +1,65 @@
-//! A shard: a raft state machine made of commands and storage, and the way into it.
+//! One replica of a shard: its queue, proposer and state machine, with snapshots, expiry, eviction, blocked clients and
+//! watched keys.
 //!
-//! Connections submit [`CommandBatch`]s of commands. The proposer drains everything that is queued into one
-//! log entry; raft replicates the entry; the machine applies it under the store's write lock, fills
-//! the reply buffers and wakes the connections. Reads that need not wait for a write run at once,
-//! on the connection's own task, under the read lock ([`Shard::read`]).
+//! A raft log entry costs far more than a SET, so a shard puts many clients' commands into one entry. Connections
+//! submit [`CommandBatch`]es to the queue, and the proposer drains the queue into entries. Once raft has committed an
+//! entry, the state machine applies it under the store's write lock, fills each batch's `Mailbox` and wakes the
+//! connections. Followers and restarts apply the same entries, and so reach the same state. A read that need not wait
+//! for a write runs directly on its connection's task, under the read lock ([`Shard::read`]).
 //!
-//! # Parts
-//! [`Shard`] holds the store, the log, the raft group and one struct for each part. Only a part's own folder or file can
-//! access the fields of its struct. A method that needs one part belongs to that part, as in `shard.slots.owns(slot)`. The steps
-//! of a longer job belong to the job's struct. `Shard` keeps the methods that combine several parts.
+//! # Structure
+//! [`Shard`] holds the store, the log, the raft group and one struct for each part, whose fields are private to that
+//! part's module. A method that needs one part belongs to that part, as in `shard.slots.owns(slot)`. The steps of a
+//! longer job belong to the job's struct, such as `Proposer` or `Execution`. `Shard` has the methods that combine
+//! several parts.
 //!
-//! | folder or file | state | jobs | purpose |
-//! |---|---|---|---|
-//! | `lifecycle/` | `Lifecycle` | | opening, joining a cluster, the ticker, shutdown |
-//! | `queue/` | `Queue` | | command batches, their mailboxes, and the entries in flight |
-//! | `write/` | | `Proposer`, `DryRun`, `ScratchRun` | submitting, the proposer, conditional transactions, writes across engines |
-//! | [`log_entry`] | | | the format of an entry |
-//! | `apply/` | | `Machine`, `Execution` | the state machine, and the guard that checks slot ownership and locks |
-//! | [`outcomes`] | `Outcomes` | | what became of writes whose replies were lost |
-//! | `applied.rs` | `Applied` | | how far the log is applied |
-//! | `read/` | `Reads` | | the store's lock, reads, cold reads, read barriers, [`Shard::execute`] |
-//! | `time/` | `Time` | | the time of entries and reads |
-//! | `expiry.rs` | `ActiveExpiry` | | sweeps of expired keys |
-//! | `events/` | `Events` | `BlockingRequest`, [`Probe`] | WATCH, blocked clients, invalidations, notifications, feeds to Redis replicas |
-//! | `scratch.rs` | | | commands on copies of values, for transactions across shards |
-//! | `scripts/` | `Scripts` | `Run`, `LoggedScript` | execution, limits and texts of scripts |
-//! | `search/` | `Indexes` | `View`, `Walk` | keeps search indexes up to date, and runs queries on them |
-//! | `snapshot/` | `SnapshotSchedule` | [`Frozen`], [`ShardImage`] | when snapshots are taken, their format, images for SAVE |
-//! | `space/` | `Space` | `Admission` | eviction, and which writes fit into memory and on disk |
-//! | `recovery/` | `Recovery` | `Reconciliation` | divergence, panics, damaged files, the scrub |
-//! | [`slots`] | `Slots` | `SlotCopy` | slot ownership and migration |
-//! | [`locks`] | `Locking` | `StepAdmission`, `Trial` | the shard's part in transactions across shards |
-//! | `moving.rs` | `Keyspaces` | | migration of keys between engines |
-//! | [`offline`], [`resolution`] | | | replay outside of a server, and which shard's keys count in a restore |
-//! | `fault_injection.rs` | | | the effects of [planted bugs](crate::stats::planted) |
+//! | module | state | responsibility |
+//! |---|---|---|
+//! | `queue`, `write`, [`log_entry`] | `Queue` | batches and mailboxes, the proposer, the format of an entry |
+//! | `apply`, `applied` | `Applied` | the state machine, and guards that check slot ownership and locks |
+//! | `read` | `Reads` | the store's lock, read barriers, prefetching, [`Shard::execute`] |
+//! | `time`, `expiry` | `Time`, `ActiveExpiry` | the time of entries and reads, sweeps of expired keys |
+//! | `events` | `Events` | WATCH, blocked clients, invalidations, notifications, Redis replicas |
+//! | [`outcomes`] | `Outcomes` | the outcomes of writes whose replies were lost |
+//! | [`slots`], `moving` | `Slots`, `Keyspaces` | migrating slots between shards, moving keys between engines |
+//! | [`locks`], `scratch` | `Locking` | the shard's side of transactions across shards |
+//! | `scripts`, `search` | `Scripts`, `Indexes` | script execution, limits and sources; search indexes |
+//! | `snapshot`, `space` | `SnapshotSchedule`, `Space` | snapshots and images; eviction, memory and disk admission |
+//! | `lifecycle`, `recovery` | `Lifecycle`, `Recovery` | opening, the ticker, shutdown; divergence, panics, corruption |
+//! | [`offline`], [`resolution`] | | replaying and combining shards for a restore |
 //!
 //! # Invariants
-//! - Only the machine changes the store, and only while it applies a log entry or restores a
-//!   snapshot.
-//! - Entries carry their time. It does not go back from one entry to the next, except by an entry that says so (`clock`).
-//! - No lock is held across an await.
+//! - Only the state machine changes values, and only when it applies an entry or restores a snapshot.
+//! - Applying an entry is deterministic. It reads the entry and the store, never the node's configuration or build.
+//! - Each entry carries its time, which goes back only through an explicit entry (`write/deciding.rs`).
+//! - A decision that depends on the leader's state reflects all earlier entries. For example, the proposer decides EXEC
+//!   after WATCH only while no entry is in flight (`write/deciding.rs`).
+//! - No logged command reads one engine to change another. The leader logs its effects instead
+//!   (`write/cross_engine.rs`).
+//! - One check decides whether a write fits, for commands, blocks, scripts, transactions and imports
+//!   (`space/admission.rs`).
+//! - Only steps in the log change the holdings (`slots/`), and nothing in them depends on an engine's contents.
+//! - Only steps in the log lock and unlock slots (`locks/`). The leader's waiting line provides fairness, and guards
+//!   provide safety.
+//! - Every reply without a log entry passes `Shard::barrier` with its request's read policy, or holds the lease if that
+//!   is the policy.
+//! - No attempt of a write begins for a client that has abandoned it (`queue/requester.rs`).
 //! - A batch whose entry was lost in flight is reported as lost, never as failed.
+//! - A prefetch never changes a result. Rows that are not in memory are read on other threads, without the lock, before
+//!   their batch runs (`read/prefetch.rs`).
+//! - One place determines which keys changed, and in which order (`events/key_events.rs`).
+//! - A damaged replica serves nothing and sends no copy while another replica exists (`recovery/integrity.rs`).
+//! - No lock is held across an await.
+//!
+//! # Caveats
+//! - After a restart, a row engine's files may be *ahead of the log*: they already contain entries that are being
+//!   replayed. Such an engine appears empty until the replay catches up, which is why the holdings and the locks never
+//!   depend on an engine's contents.
+//! - Watches and blocked clients exist only in the leader's memory. After a leader change, EXEC returns nil, and
+//!   blocked clients register again.
+//!
+//! The protocols are described in `docs/internals/`: `log.md`, `transactions.md`, `cross-shard.md`, `blocking.md`,
+//! `failover.md`, `migration.md` and `snapshots.md`.
 
 mod applied;
 mod apply;
@@ -130,132 +149,109 @@ use crate::storage::settings::EncodingSettings;
 use crate::storage::store::Store;
 use crate::types::{NodeId, ShardId, SlotSet};
 
-/// What a shard needs to open.
 pub struct ShardOptions {
-    /// Its number.
     pub id: ShardId,
-    /// This node.
     pub node: NodeId,
-    /// Its own directory, for engines and snapshots.
+    /// The shard's own directory, for engine files and snapshots.
     pub dir: PathBuf,
-    /// The node's write-ahead log.
     pub log: Arc<SharedLog>,
-    /// Which engine kept which key when the shard began; see [`Shard::want_keyspaces`].
+    /// The keyspace rules with which the shard was created. See [`Shard::want_keyspaces`] for changing them.
     pub rules: Arc<KeyspaceRules>,
-    /// The slots with which the shard began. A snapshot and the log say what has become of them.
+    /// The slots that the shard owned when it was created. Its snapshot and log record later changes.
     pub first_slots: SlotSet,
-    /// Thresholds of encodings at start.
+    /// The initial thresholds of the compact encodings.
     pub encoding: EncodingSettings,
-    /// Budgets of the row engines.
+    /// Resource limits of the row engines.
     pub rows: RowOptions,
-    /// Settings that handlers use.
     pub shared: Shared,
-    /// Take a snapshot when the log has grown by so many bytes since the last.
+    /// Log growth since the last snapshot, in bytes, that triggers the next one.
     pub snapshot_log_bytes: u64,
-    /// Take a snapshot when the log has grown by so many entries since the last.
+    /// Log growth since the last snapshot, in entries, that triggers the next one.
     pub snapshot_log_entries: u64,
-    /// Where commands are counted.
     pub counters: Arc<Counters>,
-    /// The subscribers of the process.
     pub pubsub: Arc<PubSub>,
-    /// What the shard's group needs to have peers; `None` for the only replica there is.
+    /// Replication options; `None` on a standalone server.
     pub cluster: Option<ClusterOptions>,
 }
 
-/// Why a batch cannot be submitted now.
+/// The reason why a batch cannot be submitted now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
     /// The queue is full; wait for [`Shard::room`] and retry.
     Full,
-    /// The log cannot be written: the disk is full.
+    /// The log cannot be written because the disk is full.
     DiskFull,
-    /// The shard has stopped.
     Stopped,
 }
 
-/// A shard of this node.
 pub struct Shard {
     id: ShardId,
     node: NodeId,
-    /// Which engine keeps which key, for those without a hold of the store.
+    /// The assignment of keys to engines, readable without the store's lock.
     pub keyspaces: moving::Keyspaces,
-    /// The slots that it owns, and their migrations.
     pub slots: slots::Slots,
-    /// Its part in transactions across shards.
     pub locks: locks::Locking,
     store: RwLock<Store>,
     shared: RwLock<Shared>,
     queue: queue::Queue,
     outcomes: outcomes::Outcomes,
-    /// Its watches, blocked clients and other subscribers to changes.
     pub events: events::Events,
     group: OnceLock<Group>,
     pub(crate) log: Arc<SharedLog>,
     applied: applied::Applied,
-    /// The time of its entries and reads.
     pub time: time::Time,
-    /// The sweeps of its expired keys.
     pub expiry: expiry::ActiveExpiry,
-    /// When it takes snapshots.
     pub snapshots: snapshot::SnapshotSchedule,
-    /// Its memory and disk space.
     pub space: space::Space,
-    /// What is known of its divergence and of damage to its files.
+    /// Tracks divergence from the log and corruption of the replica's files.
     pub recovery: recovery::Recovery,
-    /// The texts and notes that it keeps of scripts.
     pub scripts: scripts::Scripts,
     pub(crate) search: search::Indexes,
-    /// What its readers share.
     pub reads: read::Reads,
     lifecycle: lifecycle::Lifecycle,
-    /// What all shards of the process count together.
+    /// Process-wide counters, shared by all shards.
     pub counters: Arc<Counters>,
-    /// The subscribers of the process.
     pub pubsub: Arc<PubSub>,
-    /// Its own counters.
     pub stats: ShardStats,
 }
 
 impl Shard {
-    /// The shard's raft group.
     pub fn group(&self) -> &Group {
         self.group.get().expect("the group is set before the shard is handed out")
     }
 
-    /// The shard's number.
     pub fn id(&self) -> ShardId {
         self.id
     }
 
-    /// The raft group's view of itself.
     pub fn status(&self) -> GroupStatus {
         self.group().status()
     }
 
-    /// Settings that handlers use.
     pub fn shared(&self) -> Shared {
         *self.shared.read()
     }
 
-    /// Replaces the settings that handlers use.
     pub fn set_shared(&self, shared: Shared) {
         self.queue.change_settings(|settings| settings.bulk_max_bytes = shared.bulk_max_bytes);
         *self.shared.write() = shared;
     }
 
-    /// Whether the log is in memory only, so that nothing outlives the process.
+    /// Returns whether the log is kept in memory only, so that no data outlives the process.
     fn is_cache(&self) -> bool {
         self.log.policy() == FsyncPolicy::Memory
     }
 }
 
-/// Waits for a submitted batch, whose replies are appended to `out`. Returns the outcome of its last command; `None` when it
-/// was not executed and never will be, because this replica does not lead, or when it is [lost](Mailbox::take_lost).
+/// Waits for a submitted batch, appends its replies to `out` and returns the outcome of its last command.
+///
+/// Returns `None` if the batch was not executed and never will be, for example because this replica is not the leader,
+/// or if the batch was [lost](Mailbox::take_lost).
 pub async fn wait_done(mailbox: &Mailbox, out: &mut ReplyBuffer) -> Option<CommandOutcome> {
     std::future::poll_fn(|cx| mailbox.poll_done(cx, out)).await
 }
 
-/// The durability policy that two of Redis's settings add up to.
+/// Maps Redis's `appendonly` and `appendfsync` settings to an fsync policy.
 pub fn fsync_policy(append_only: bool, append_fsync: &str) -> FsyncPolicy {
     match (append_only, append_fsync) {
         (false, _) => FsyncPolicy::Memory,

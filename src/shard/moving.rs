@@ -1,15 +1,17 @@
-//! Carries out a changed list of keyspaces.
+//! Moves keys between engines after the list of keyspaces has changed.
 //!
-//! The leader goes through the keys in the order of their positions (`storage::placement`). The proposer decides each step when no entry is in flight, as it does for commands across engines (`across`). It reads the
-//! values that are in another engine than the new list says, and writes them into one log entry with the position that is reached by it. The entry has the leader's term as a fence. No engine is read when it is applied,
-//! so engines that recover to different points each do their own part again. After a step clients have the shard for as long as the step took.
+//! The leader walks the keys in position order (`storage::placement`). The proposer decides each step while no entry is
+//! in flight, as it does for cross-engine commands (`write/cross_engine.rs`). A step reads the values that are in the
+//! wrong engine and writes them into one fenced log entry, together with the position reached. Applying that entry
+//! reads no value from an engine, so engines that recover to different log indexes can each replay their own part.
+//! After each step, the leader pauses for at least as long as the step took, to leave time for clients.
 //!
-//! No step is taken while a slot is locked: a trial must find its keys in the engines in which they were.
+//! No step runs while a slot is locked, because keys must not change engines during a trial.
 //!
-//! A command whose keys may be in two engines while keys move takes the cross-engine path. The connection decides that, and may
-//! not know yet that a list was changed. So a command that would read one engine and change another is refused where it is
-//! applied, on every replica alike; the leader waits between the record that begins a change and the first keys that move, so
-//! that this hardly ever happens.
+//! While keys move, a command whose keys may be in two engines takes the cross-engine path. The client's connection
+//! makes that choice, possibly from an outdated list. So every replica rejects a logged command that would read one
+//! engine and change another. To make this rare, a cluster's leader waits between starting a change and moving the
+//! first keys.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -32,42 +34,42 @@ use crate::storage::store::{Moving, Portion, Store, Transfer};
 use crate::storage::{Address, EngineKind, KeyspaceLists, KeyspaceRules, Placement, StorageError, StorageResult};
 use crate::types::{Db, SlotSet, UnixMs};
 
-/// The answer to a command that would read one engine and change another.
+/// Error for a logged command that would read one engine and change another.
 pub(super) const KEYS_ARE_MOVING: &str = "TRYAGAIN the keys of this command are being moved to another storage engine; \
     the command was not executed";
-/// How long the nodes of a cluster have to hear of a changed list before keys move.
+/// Time allowed for all nodes to receive a new list before keys start to move.
 const ANNOUNCED: Duration = Duration::from_secs(1);
-/// Shortest time between two steps.
+/// Minimum pause between two steps.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
-/// Pause after a step that failed.
+/// Pause after a step that failed or could not run.
 const RETRY: Duration = Duration::from_secs(1);
-/// Room in an entry for what is not the value.
+/// Space reserved in an entry for everything except keys and values.
 const ENTRY_OVERHEAD_BYTES: usize = 1 << 20;
 
-/// What is known of the keyspaces without a hold of the store.
+/// A copy of the store's keyspace state that is readable without the store's lock.
 pub struct Keyspaces {
     lists: RwLock<Arc<KeyspaceLists>>,
-    /// Whether these name more than one engine.
+    /// Whether `lists` uses more than one engine.
     several_engines: AtomicBool,
-    /// The position that a change has reached.
+    /// The key position that the current change has reached.
     reached: AtomicU64,
-    /// The list that is to be carried out.
+    /// The target list.
     wanted: Mutex<Option<Arc<KeyspaceRules>>>,
-    /// Whether the leader knows that there is nothing to do.
+    /// Set once the leader has found that no keys need to move.
     settled: AtomicBool,
     running: AtomicBool,
-    /// Whether a change may begin. One that has begun is always completed.
+    /// Whether a new change may begin. A change in progress is always completed.
     may_begin: AtomicBool,
-    /// Why the last step failed.
+    /// The error of the last step, if it failed.
     trouble: Mutex<Option<String>>,
 }
 
-/// How far a change of keyspaces is.
+/// The progress of a keyspace change.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Progress {
-    /// The share of the slots that is done, from 0 to 1.
+    /// The completed fraction, from 0 to 1.
     pub done: f64,
-    /// Why it does not go on, if it does not.
+    /// The error that is blocking progress, if any.
     pub trouble: Option<String>,
 }
 
@@ -86,13 +88,13 @@ impl Keyspaces {
         }
     }
 
-    /// Whether keys may be in more than one engine.
+    /// Returns whether keys may be in more than one engine.
     #[inline]
     pub(super) fn are_several_engines(&self) -> bool {
         self.several_engines.load(Ordering::Relaxed)
     }
 
-    /// Notes what the store's placement has become.
+    /// Updates this copy from the store's placement.
     pub(super) fn follow(&self, placement: &Placement) {
         let lists = KeyspaceLists::of(placement);
         self.several_engines.store(!lists.single_engine(), Ordering::Relaxed);
@@ -102,7 +104,7 @@ impl Keyspaces {
         self.settled.store(false, Ordering::Relaxed);
     }
 
-    /// The list to begin with, if another one than that of the placement is wanted.
+    /// Returns the target list if it differs from the placement and a change may begin.
     fn next(&self, placement: &Placement) -> Option<Arc<KeyspaceRules>> {
         let wanted = self.wanted.lock();
         let next = wanted.as_ref().filter(|wanted| !placement.lists().all(|rules| rules.places_as(wanted))).cloned();
@@ -110,23 +112,23 @@ impl Keyspaces {
         next.filter(|_| self.may_begin.load(Ordering::Relaxed))
     }
 
-    /// The lists of keyspaces that may be in force.
+    /// Returns the keyspace lists that may be in force.
     pub fn lists(&self) -> Arc<KeyspaceLists> {
         Arc::clone(&self.lists.read())
     }
 
-    /// Says whether a change to the wanted list may begin. A node that may have outdated metadata forbids it.
+    /// Sets whether a change to the target list may begin. A node whose metadata may be stale passes `false`.
     pub fn allow_change(&self, may_begin: bool) {
         let _wanted = self.wanted.lock();
         self.may_begin.store(may_begin, Ordering::Relaxed);
     }
 
-    /// The list by which keys are to be kept, if one was asked for.
+    /// Returns the target list, if one was set.
     pub fn wanted(&self) -> Option<Arc<KeyspaceRules>> {
         self.wanted.lock().clone()
     }
 
-    /// How far the change of keyspaces is; `None` when keys are kept as is wanted.
+    /// Returns the progress of the keyspace change, or `None` if all keys are in their configured engines.
     pub fn progress(&self) -> Option<Progress> {
         let lists = self.lists();
         let wanted = self.wanted.lock().clone();
@@ -136,22 +138,21 @@ impl Keyspaces {
         (!is_done).then(|| Progress { done, trouble: self.trouble.lock().clone() })
     }
 
-    /// The list of keyspaces by which keys are kept, encoded; `None` while it changes or is to change.
+    /// Returns the encoded list in force, or `None` while a change is running or pending.
     pub fn settled_list(&self) -> Option<Vec<u8>> {
         let mut list = Vec::new();
         self.lists().iter().next().filter(|_| self.progress().is_none())?.encode(&mut list);
         Some(list)
     }
 
-    /// Whether keys are kept in files, so that a read may wait for a disk.
+    /// Returns whether keys may be stored on disk, so that a read may block on I/O.
     pub fn has_row_engines(&self) -> bool {
         self.are_several_engines() || self.lists().iter().any(|rules| rules.default_engine() != EngineKind::Hash)
     }
 }
 
 impl Shard {
-    /// Has keys kept as a list says, from now on and until another is wanted. If they are kept otherwise, they move
-    /// while this replica leads.
+    /// Sets the target list of keyspaces. While this replica leads, it moves keys to match the list.
     pub fn want_keyspaces(&self, rules: &Arc<KeyspaceRules>) {
         let mut wanted = self.keyspaces.wanted.lock();
         if wanted.as_ref().is_none_or(|wanted| !wanted.places_as(rules)) {
@@ -162,7 +163,7 @@ impl Shard {
     }
 }
 
-/// Begins or goes on to move keys, if there is a reason to and this replica leads.
+/// Starts or resumes moving keys if a change is pending and this replica leads.
 pub(super) fn start_if_due(shard: &Arc<Shard>) {
     let keyspaces = &shard.keyspaces;
     if keyspaces.settled.load(Ordering::Relaxed)
@@ -196,15 +197,15 @@ pub(super) fn start_if_due(shard: &Arc<Shard>) {
     });
 }
 
-/// What a step has done.
+/// The result of one step.
 enum Step {
-    /// Nothing: all keys are where they should be.
+    /// All keys are already in the right engine.
     Settled,
-    /// The new list is in the log.
+    /// The new list was logged.
     Begun,
-    /// Keys have moved.
+    /// The change advanced over a range of keys.
     Moved,
-    /// Nothing: the shard takes no entry now.
+    /// No step is possible now.
     NotNow,
 }
 
@@ -228,10 +229,9 @@ async fn step(shard: &Arc<Shard>) -> StorageResult<Step> {
         let length = encoder.0.len();
         let step = decide(&own.keyspaces, store, encoder);
         if step.is_err() {
-            // What was encoded before the error is a part of a step.
+            // Discard the partially encoded step.
             encoder.0.truncate(length);
         }
-        // The receiver may have been dropped.
         let _ = sender.send(step);
     });
     let written = written.await;
@@ -242,7 +242,7 @@ async fn step(shard: &Arc<Shard>) -> StorageResult<Step> {
     }
 }
 
-/// Writes what comes next by what is applied, when no entry is in flight.
+/// Encodes the next step from the applied state. Called only while no entry is in flight.
 fn decide(keyspaces: &Keyspaces, store: &Store, encoder: &mut Encoder<'_>) -> StorageResult<Step> {
     if store.has_locks() {
         return Ok(Step::NotNow);
@@ -258,7 +258,7 @@ fn decide(keyspaces: &Keyspaces, store: &Store, encoder: &mut Encoder<'_>) -> St
     }
     let Some(rules) = keyspaces.next(store.placement()) else { return Ok(Step::Settled) };
     if store.has_given() {
-        // Their keys are hidden, so they would stay in the wrong engine.
+        // The keys of slots being handed over are hidden, so the walk would leave them in the wrong engine.
         return Ok(Step::NotNow);
     }
     let mut list = Vec::new();
@@ -267,7 +267,7 @@ fn decide(keyspaces: &Keyspaces, store: &Store, encoder: &mut Encoder<'_>) -> St
     Ok(Step::Begun)
 }
 
-/// A value has to fit into a log entry to move.
+/// Checks that the values fit into one log entry.
 fn check_size(values: &[Moving]) -> StorageResult<()> {
     let bytes: usize = values.iter().map(|value| value.key.len() + value.object.len()).sum();
     let Some(largest) = values.iter().max_by_key(|value| value.object.len()) else { return Ok(()) };
@@ -291,7 +291,7 @@ fn engine(number: u8) -> StorageResult<EngineKind> {
 }
 
 impl Execution<'_, '_> {
-    /// Begins to carry out a list of keyspaces.
+    /// Begins a change to the encoded list of keyspaces.
     pub(super) fn begin_change(&mut self, list: &[u8]) -> StorageResult<()> {
         let rules = KeyspaceRules::decode(list)?;
         self.shard.slots.end_copies(self.store, "the shard's keyspaces are changing");
@@ -301,7 +301,7 @@ impl Execution<'_, '_> {
         Ok(())
     }
 
-    /// Moves a value to another engine. For clients nothing changes.
+    /// Moves a value to another engine. This is invisible to clients.
     pub(super) fn transfer(
         &mut self,
         at: Address<'_>,
@@ -312,10 +312,11 @@ impl Execution<'_, '_> {
         self.store.transfer(&Transfer { at, from: engine(engines.0)?, to: engine(engines.1)?, object, expires_at })
     }
 
-    /// All keys below a position have moved.
+    /// Records that all keys below `position` have moved.
     pub(super) fn reach(&mut self, position: u64) {
         if self.store.reach(position) {
-            // A restart must not bring the keys back into their old engine: it may have been left for lack of memory.
+            // A restart must not load the keys into their old engine again: they may have been moved for lack of
+            // memory.
             self.shard.log.view(self.shard.id).write_committed();
             self.shard.snapshots.request();
             self.shard.keyspaces.follow(self.store.placement());
@@ -328,7 +329,7 @@ impl Execution<'_, '_> {
         }
     }
 
-    /// Whether a command would read one engine and change another.
+    /// Returns whether a command would read one engine and change another.
     pub(super) fn spans_engines(&self, spec: &CommandSpec, db: Db, args: &[&[u8]]) -> bool {
         if !self.shard.keyspaces.are_several_engines() {
             return false;

@@ -1,6 +1,7 @@
-//! A shard outside of any server, for restores: it has no raft group and no tasks, and its time is that of its last entry.
+//! A shard outside a server, used for restores. It has no raft group and no tasks, and its time is that of its last
+//! entry.
 //!
-//! Entries go through the same state machine as on a follower. Its files are scratch: nothing is synced.
+//! Entries go through the same state machine as on a follower. The files are temporary and never fsynced.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
@@ -26,18 +27,15 @@ use crate::storage::rows::RowOptions;
 use crate::storage::{EncodingSettings, EngineKind, KeyspaceRules};
 use crate::types::{Db, LogIndex, NodeId, ShardId, SlotSet};
 
-/// What decides the effect of a shard's entries, and is neither in them nor in its snapshots.
+/// Parameters that affect the results of a shard's entries but are stored neither in entries nor in snapshots.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Origin {
-    /// The shard's number.
     pub id: ShardId,
-    /// The slots with which it began.
+    /// The slots that the shard owned when it was created.
     pub first_slots: SlotSet,
     /// See [`Shared::one_shard`].
     pub one_shard: bool,
-    /// Whether it is a shard of a cluster.
     pub in_cluster: bool,
-    /// How many databases there are.
     pub databases: u16,
 }
 
@@ -51,10 +49,11 @@ pub struct OfflineShard {
 }
 
 impl OfflineShard {
-    /// Opens a shard in an empty directory, from the body of a whole snapshot that ends with the entry `(term, index)`.
+    /// Opens a shard in an empty directory from the body of a self-contained snapshot whose last entry is `(term,
+    /// index)`.
     ///
     /// # Errors
-    /// When the body is damaged or too new, or the directory cannot be written.
+    /// If the body is corrupt or too new, or the directory is not writable.
     pub fn open(dir: &Path, origin: &Origin, (term, index): (u64, LogIndex), body: &Path) -> io::Result<Self> {
         let log = LogOptions { has_threads: false, ..LogOptions::new(FsyncPolicy::Memory) };
         let options = ShardOptions {
@@ -62,7 +61,7 @@ impl OfflineShard {
             node: NodeId(0),
             dir: dir.to_owned(),
             log: SharedLog::open(&dir.join("log"), log).map_err(io::Error::other)?,
-            // The snapshot names the engines.
+            // A placeholder: the snapshot contains the real rules.
             rules: Arc::new(KeyspaceRules::new(EngineKind::Hash, Vec::new())),
             first_slots: origin.first_slots.clone(),
             encoding: EncodingSettings::DEFAULT,
@@ -88,15 +87,15 @@ impl OfflineShard {
         Ok(Self { machine, shard, term })
     }
 
-    /// The term and the index of the last entry.
+    /// Returns the term and index of the last applied entry.
     pub fn last(&self) -> (u64, LogIndex) {
         (self.term, self.shard.applied_index())
     }
 
-    /// Applies the next entry. Raft's own entries have no payload.
+    /// Applies the next entry. `payload` is `None` for raft's internal entries.
     ///
     /// # Errors
-    /// When the entry is damaged or too new, or the engines' files cannot be written. The shard is useless then.
+    /// If the entry is corrupt or too new, or the engines' files cannot be written. The shard is then unusable.
     pub fn apply(&mut self, term: u64, payload: Option<&Bytes>) -> io::Result<()> {
         let index = LogIndex(self.shard.applied_index().0 + 1);
         if let Some(payload) = payload {
@@ -110,20 +109,18 @@ impl OfflineShard {
             self.machine.skip(index, term)?;
         }
         self.term = term;
-        // A server would keep the rows in memory and refuse writes.
+        // On a full disk the commit still succeeds, because a server keeps the rows in memory and rejects writes. A
+        // restore must fail instead.
         if self.shard.space.is_engine_full() { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
     }
 
-    /// The shard's slots and transactions.
+    /// Returns the shard's slot ownership and transaction votes.
     pub fn standing(&self) -> Standing {
         let in_cluster = self.shard.store.read().is_in_cluster();
         self.shard.locks.with_locks(|locks| Standing::new(&self.shard.slots.holdings(), locks, in_cluster))
     }
 
-    /// Writes a body from which [`open`](Self::open) makes the same shard again.
-    ///
-    /// # Errors
-    /// When the file cannot be written.
+    /// Writes a snapshot body from which [`open`](Self::open) can recreate the shard.
     pub fn save(&self, body: &Path) -> io::Result<()> {
         let job = Box::new(snapshot::begin_whole(&self.shard).map_err(io::Error::other)?);
         let mut out = BufWriter::new(File::create(body)?);
@@ -131,18 +128,13 @@ impl OfflineShard {
         out.flush()
     }
 
-    /// The digest of the keys that are visible and live at the time of the last entry.
-    ///
-    /// # Errors
-    /// When the engines' files cannot be read.
+    /// Returns the digest of all keys that are visible and unexpired at the time of the last entry.
     pub fn digest(&self) -> io::Result<Digest> {
         digest_store(&self.shard.store.read(), self.shard.time.applied()).map_err(io::Error::other)
     }
 
-    /// Commits the transactions of a share, and returns the keys of its slots with their number, expired ones included.
-    ///
-    /// # Errors
-    /// When the engines' files cannot be read or written.
+    /// Commits the transactions of `share`. Returns an image of its slots and the number of keys in it, including
+    /// expired ones.
     pub fn into_image(mut self, share: &Share) -> io::Result<(ShardImage, u64)> {
         let last = self.shard.applied_index().0;
         if self.shard.store.read().engines().any(|(_, engine)| engine.applied() > Some(last)) {
@@ -156,7 +148,7 @@ impl OfflineShard {
         let hidden = store.hidden().difference(&share.slots);
         store.set_slots(share.slots.clone(), hidden, false);
         let keys_of = |db| store.engines().map(|(_, engine)| engine.len(Db(db))).sum::<u64>();
-        // The setting may have grown since the image was taken.
+        // The `databases` setting may have been raised since the image was taken.
         let databases = (0..DATABASES_MAX).rfind(|&db| keys_of(db) > 0).map_or(0, |db| db + 1);
         let keys = (0..databases).map(keys_of).sum();
         drop(store);

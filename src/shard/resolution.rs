@@ -1,13 +1,16 @@
-//! Makes one data set of the shards as they stood at one instant, amid migrations and transactions.
+//! Combines the states of all shards at one instant into a consistent data set, despite migrations and transactions in
+//! progress.
 //!
-//! - A slot comes from its owner. Between `Give` and `Take` it has none, and nobody writes to it. Then it comes from the hidden
-//!   keys of the shard that gave it last: the target's copy may lack parts.
-//! - A prepared transaction commits if a shard has committed it, or if all its shards have prepared it. From then on its outcome
-//!   is fixed, and its client may have been answered. Any other has written nothing anywhere, and is dropped.
-//!   A plain pipeline can still be withdrawn or finished in part. It is then unanswered at that instant, so either outcome is valid.
+//! - A slot's keys come from its owner. Between `Give` and `Take` the slot has no owner and is not written. Its keys
+//!   then come from the hidden keys of the shard that gave it last, because the target's copy may be incomplete.
+//! - A prepared transaction commits if any shard has committed it, or if all its shards have prepared it. Its outcome
+//!   is then fixed, and its client may have received a reply. Any other transaction has written nothing and is dropped.
+//!   A fully prepared plain pipeline could still be withdrawn or partly committed, but only if its client has no reply
+//!   yet, so either outcome is valid.
 //!
-//! Both rules need a real instant. A shard forgets a commit only after all others have applied it, so a transaction that is
-//! prepared here and absent there has not committed there.
+//! Both rules require that all states are from the same real instant. A shard forgets a commit only after all other
+//! shards have applied it. So if a transaction is prepared on one shard and unknown on another, the second shard has
+//! not committed it.
 
 use std::collections::BTreeMap;
 
@@ -16,13 +19,13 @@ use super::slots::Holdings;
 use crate::ordered::IntoTree;
 use crate::types::{ShardId, SlotSet, UnixMs};
 
-/// What the resolution needs to know of one shard.
+/// The state of one shard that `resolve` needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Standing {
-    /// Otherwise it is a shard of a standalone server. Each of those owns all slots, and has only its own keys.
+    /// False for a standalone server's shards, each of which owns all slots but holds only its own keys.
     in_cluster: bool,
     owned: SlotSet,
-    /// The slots of open migrations that it has given, by the generation that they get.
+    /// The slots given away in migrations that are still open, with their generation after the hand-over.
     given: Vec<(u64, SlotSet)>,
     votes: BTreeMap<TransactionId, Vote>,
 }
@@ -35,28 +38,25 @@ struct Vote {
     shards: Vec<ShardId>,
 }
 
-/// What one shard contributes.
+/// One shard's contribution to the combined data set.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Share {
-    /// The slots whose keys count, hidden or not.
+    /// The slots whose keys are taken from this shard, even if they are hidden.
     pub slots: SlotSet,
     /// The prepared transactions to commit first, with their times.
     pub commits: Vec<(TransactionId, UnixMs)>,
 }
 
-/// The shards contradict each other, so they cannot be of one instant.
+/// The shards' states are inconsistent, so they cannot be from the same instant.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unresolved {
-    /// No shard has the keys of these slots.
     #[error("no shard has the slots {0}")]
     Missing(Box<SlotSet>),
-    /// This shard and another have equal claims to these slots.
     #[error("shard {shard} and another both claim the slots {1}", shard = .0.0)]
     Contested(ShardId, Box<SlotSet>),
 }
 
 impl Standing {
-    /// The standing of a shard with this state.
     pub fn new(holdings: &Holdings, locks: &Locks, in_cluster: bool) -> Self {
         let voted = locks.transactions().filter(|transaction| transaction.phase != Phase::Locked);
         let votes = voted.map(|it| {
@@ -71,22 +71,23 @@ impl Standing {
         }
     }
 
-    /// The shard's share, if it does not depend on other shards. [`resolve`] then yields the same, or fails.
+    /// Returns the shard's share if it does not depend on other shards. [`resolve`] then returns the same share or
+    /// fails.
     pub fn certain_share(&self) -> Option<Share> {
         let is_certain = self.given.is_empty() && self.prepared().next().is_none();
         is_certain.then(|| Share { slots: self.owned.clone(), commits: Vec::new() })
     }
 
-    /// The transactions that are prepared and not committed here.
+    /// Returns the transactions that this shard has prepared but not committed.
     pub fn prepared(&self) -> impl Iterator<Item = TransactionId> + '_ {
         self.votes.iter().filter(|(_, vote)| !vote.is_committed).map(|(id, _)| *id)
     }
 }
 
-/// The share of every shard. In a cluster each slot is in exactly one.
+/// Computes every shard's share. In a cluster, each slot is in exactly one share.
 ///
 /// # Errors
-/// When a slot has no source, or two.
+/// If a slot has no source, or more than one.
 pub fn resolve(shards: &BTreeMap<ShardId, Standing>) -> Result<BTreeMap<ShardId, Share>, Unresolved> {
     let mut slots = sources(shards)?;
     let shares = shards.iter().map(|(id, standing)| {
@@ -100,7 +101,7 @@ fn sources(shards: &BTreeMap<ShardId, Standing>) -> Result<BTreeMap<ShardId, Slo
     if !shards.is_empty() && shards.values().all(|standing| !standing.in_cluster) {
         return Ok(shards.iter().map(|(id, standing)| (*id, standing.owned.clone())).into_map());
     }
-    // An owner outranks every giver.
+    // The owner takes precedence over any shard that has given the slot away.
     let mut claims: BTreeMap<u64, Vec<(ShardId, &SlotSet)>> = BTreeMap::new();
     for (id, standing) in shards {
         claims.entry(u64::MAX).or_default().push((*id, &standing.owned));
@@ -122,7 +123,8 @@ fn sources(shards: &BTreeMap<ShardId, Standing>) -> Result<BTreeMap<ShardId, Slo
     if open.is_empty() { Ok(sources) } else { Err(Unresolved::Missing(Box::new(open))) }
 }
 
-/// Decides as a leader would that settled the transaction at this instant.
+/// Returns the commit time that a leader would choose if it settled the transaction now, or `None` if it would not
+/// commit.
 fn commit_time(shards: &BTreeMap<ShardId, Standing>, id: TransactionId, own: &Vote) -> Option<UnixMs> {
     let answers = own.shards.iter().map(|shard| {
         Some(match shards.get(shard).and_then(|standing| standing.votes.get(&id)) {
@@ -173,7 +175,7 @@ mod tests {
             shares.into_values().collect()
         }
 
-        /// The shard from which slot 0 is taken.
+        /// Returns the shard whose share contains slot 0.
         fn source(&self) -> usize {
             let shares = self.shares();
             assert_eq!(shares.iter().map(|share| share.slots.len()).sum::<usize>(), 16384);
@@ -201,7 +203,8 @@ mod tests {
             self.shares().iter().map(|share| share.commits.first().map(|(_, time)| time.0)).collect()
         }
 
-        /// Prepares a transaction of the first two shards. Returns the time at which each shard is to commit it.
+        /// Prepares one part of a transaction across the first two shards. Returns the resolved commit time for each
+        /// shard.
         fn prepare(&mut self, at: usize, now: i64) -> Vec<Option<i64>> {
             let basis = Basis { epoch: 0, is_locked: false };
             let (slots, shards) = (vec![Slot(100 * at as u16)], vec![(IDS[0], basis), (IDS[1], basis)]);

@@ -14,7 +14,7 @@ use crate::storage::{Address, EncodingSettings, Engine, Object, StorageResult};
 use crate::types::rng::Rng;
 use crate::types::{Db, UnixMs};
 
-/// A store in memory whose time stands still. Patterns may name any of its keys.
+/// An in-memory store with a fixed time. Key patterns may refer to any of its keys.
 pub struct Scratch {
     store: Store,
     now: UnixMs,
@@ -22,24 +22,17 @@ pub struct Scratch {
 }
 
 impl Scratch {
-    /// An empty store.
     pub fn new(encoding: &EncodingSettings, now: UnixMs, shared: Shared) -> Self {
         let shared = Shared { one_shard: true, events: EventFilter::parse("KAmn").union(shared.events), ..shared };
         Self { store: Store::scratch(encoding), now, shared }
     }
 
     /// Creates or replaces a key.
-    ///
-    /// # Errors
-    /// When the engine refuses the value.
     pub fn put(&mut self, at: Address<'_>, object: Object, expires_at: Option<UnixMs>) -> StorageResult<()> {
         self.store.hash_engine_mut().put_object(at, object, expires_at)
     }
 
-    /// A key's value and expiry, also if a command has given it an expiry in the past.
-    ///
-    /// # Errors
-    /// When the engine cannot read it.
+    /// Returns a key's value and expiry time, even if a command has set that time in the past.
     pub fn value(&self, at: Address<'_>) -> StorageResult<Option<(Object, Option<UnixMs>)>> {
         let (engine, at) = (self.store.hash_engine(), at.touching(false));
         match engine.object(at, self.now)? {
@@ -48,15 +41,15 @@ impl Scratch {
         }
     }
 
-    /// The keys that commands have looked at since the last call.
+    /// Returns the keys that commands have looked up since the last call.
     pub fn take_asked(&mut self) -> BTreeSet<(Db, Vec<u8>)> {
         self.store.take_asked()
     }
 
-    /// Runs a read or a write that uses no randomness. Returns its notifications of all classes.
+    /// Runs a read or a write that uses no randomness, and returns its keyspace notifications of all classes.
     ///
     /// # Errors
-    /// When the engine fails. The command's own error is its reply.
+    /// Only if the engine fails. Command errors are written to `reply`.
     pub fn run(
         &mut self,
         (spec, db, args): (&CommandSpec, Db, &[&[u8]]),

@@ -1,4 +1,4 @@
-//! What cannot be seen of a shard from the outside.
+//! Tests of shard behaviour that clients cannot observe directly.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -39,13 +39,11 @@ pub(super) async fn open_with_slots(dir: &Path, engine: EngineKind, first_slots:
     Shard::open(options).await.expect("the shard opens")
 }
 
-/// Submits a SET.
 fn set(shard: &Shard) -> Result<Arc<Mailbox>, Refusal> {
     let mailbox = Mailbox::new();
     shard.submit(&write(&[b"SET", b"k", b"v"]), &mailbox, Protocol::Resp2, true).map(|()| mailbox)
 }
 
-/// Executes a write, and returns its reply.
 pub(super) async fn run(shard: &Shard, args: &[&[u8]]) -> String {
     let mailbox = Mailbox::new();
     shard.submit(&write(args), &mailbox, Protocol::Resp2, true).expect("the shard takes writes");
@@ -90,7 +88,7 @@ async fn readers_see_the_time_of_an_entry_with_the_entry() {
         let _reader = shard.store.read();
         std::thread::sleep(Duration::from_millis(20));
         let mailbox = set(&shard).unwrap();
-        // Long enough for the machine to come to the lock.
+        // Give the state machine time to block on the lock.
         std::thread::sleep(Duration::from_millis(100));
         assert_eq!((shard.time.applied().0, shard.applied_index()), (before, index));
         mailbox
@@ -100,7 +98,8 @@ async fn readers_see_the_time_of_an_entry_with_the_entry() {
     shard.shutdown().await;
 }
 
-/// The newest snapshot, and where its body begins: behind a preamble of 20 bytes, and a header whose length is in there.
+/// Returns the newest snapshot's path and body offset. The body follows a 20-byte preamble and a header whose length is
+/// in the preamble.
 fn newest_snapshot(dir: &Path) -> (PathBuf, u64) {
     let names = std::fs::read_dir(dir.join("shard-1")).unwrap().map(|entry| entry.unwrap().path());
     let path = names.filter(|path| path.extension().is_some_and(|end| end == "kvs")).max().expect("a snapshot");
@@ -129,7 +128,7 @@ async fn a_snapshot_of_a_time_with_row_engines_is_not_sent_without_their_rows() 
     shard.shutdown().await;
 }
 
-/// After a power loss a leader may begin before entries that its rows have, and give another replica a copy at once.
+/// After a power loss, a leader's rows may be ahead of its applied index when it sends a copy to another replica.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_copy_whose_rows_are_ahead_is_not_changed_by_the_same_entries_again() {
     let dir = tempfile::tempdir().unwrap();
@@ -188,7 +187,6 @@ async fn an_engine_that_is_not_reopened_gets_no_entry_and_no_snapshot() {
     assert!(!dir.path().join("shard-1/panics").exists());
 }
 
-/// A batch of one write.
 fn write(args: &[&[u8]]) -> CommandBatch {
     let mut batch = CommandBatch::default();
     batch.push_write(find(args[0]).expect("it exists"), Db(0), args);
@@ -223,12 +221,12 @@ async fn nothing_is_popped_for_who_has_left() {
     };
     let pushed = {
         let _reader = shard.store.read();
-        // The limit of entries in flight is reached, so what follows becomes one entry.
+        // Reach the limit of entries in flight, so that the following commands share one entry.
         for _ in 0..PROPOSALS_IN_FLIGHT_MAX {
             submit(&[b"SET", b"k", b"v"]);
             std::thread::sleep(Duration::from_millis(50));
         }
-        // It pushes nothing, and a pop follows it speculatively. Before the two are executed the client leaves.
+        // LPUSHX pushes nothing, but a speculative pop follows it. The client leaves before either is executed.
         submit(&[b"LPUSHX", b"q", b"v"]);
         call_off.call_off();
         std::thread::sleep(Duration::from_millis(50));
@@ -262,7 +260,7 @@ async fn who_waits_for_a_key_hears_that_something_may_have_been_popped() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     tokio::time::sleep(Duration::from_millis(50)).await;
-    // Nobody proposes what waits: the push, and the pop that follows it speculatively.
+    // Stop the proposer, so that the push and its speculative pop stay in the queue.
     shard.lifecycle.end_tasks().await;
     shard.submit(&write(&[b"RPUSH", b"q", b"v"]), &Mailbox::new(), Protocol::Resp2, true).expect("there is room");
     drop(shard.queue.refuse_waiting());

@@ -16,7 +16,7 @@ use crate::shard::queue::submitted::Submitted;
 use crate::storage::StorageResult;
 use crate::storage::hash::IgnoredAccesses;
 
-/// Room made for the reply of each command; most writes answer less.
+/// Reply buffer capacity reserved per command. Most write replies are shorter.
 const TYPICAL_REPLY_BYTES: usize = 8;
 
 impl<'p> Execution<'_, 'p> {
@@ -119,7 +119,7 @@ impl<'p> Execution<'_, 'p> {
                 self.record_forwarded(batch, &replies, &ends[..kept.min(ends.len())]);
                 batch.put_ends(ends);
             } else {
-                // Of the forwarded batches, only that of a blocked client wants no ends.
+                // The only forwarded batches that need no reply offsets are those of blocked clients.
                 self.record_forwarded(batch, &replies, &[replies.len()]);
             }
             self.count_changes();
@@ -129,11 +129,10 @@ impl<'p> Execution<'_, 'p> {
         }
         let result = match failure {
             Some(error) => Err(error),
-            // Records that no client waits for may stand after the last command.
+            // Internal records may follow the last command.
             None => self.replay(),
         };
         if let Some((step, answer)) = step.take().zip(self.answer) {
-            // The receiver may have been dropped.
             let _ = step.send(answer);
         }
         if result.is_ok() {
@@ -155,12 +154,13 @@ impl<'p> Execution<'_, 'p> {
     pub(super) fn deliver(&mut self, batch: &Submitted, replies: ReplyBuffer, outcome: CommandOutcome) {
         self.wakers.extend(batch.deliver(replies, outcome));
         if batch.is_given_up() {
-            // Its node is asking for the outcome. Should this replica lead again, it must not answer that nothing was executed.
+            // The client stopped waiting, and its node is querying the outcome. If this replica leads again, it must
+            // not report that nothing was executed.
             self.shard.outcomes.note_gap(self.index);
         }
     }
 
-    /// Undoes the request that is being executed, and skips the operations that are left of its batch.
+    /// Rolls back the current request and skips the rest of its batch.
     #[cold]
     fn hand_back<'o, 'l>(
         &mut self,
@@ -181,7 +181,8 @@ impl<'p> Execution<'_, 'p> {
         Ok(())
     }
 
-    /// Executes a command whose client waits on this node. It is counted now, or when its request can be undone no more.
+    /// Executes a command whose client waits on this node. With `counts_later`, its statistics are deferred until the
+    /// request can no longer be undone.
     fn run_op<'l>(
         &mut self,
         (op, counts_later): (Op, bool),
@@ -207,7 +208,7 @@ impl<'p> Execution<'_, 'p> {
         };
         let nanos = self.end_command();
         let outcome = result?;
-        // The client of a command that may wait goes on waiting when there is nothing.
+        // A blocking command that found nothing keeps waiting, so it is not counted yet.
         let waits = matches!(outcome, CommandOutcome::Nothing) && spec.flags.has(Flags::BLOCKING);
         if !waits && !outcome.has_left() {
             let reply_bytes = watched_from.map(|start| replies.len().saturating_sub(start));
@@ -220,7 +221,7 @@ impl<'p> Execution<'_, 'p> {
         Ok(outcome)
     }
 
-    /// Counts a command. `reply_bytes` is known if traffic is watched.
+    /// Records a command's statistics. `reply_bytes` is `Some` only while traffic is being monitored.
     #[inline(always)]
     pub(super) fn count(
         &mut self,

@@ -1,4 +1,4 @@
-//! The commands of an entry, decoded a few ahead.
+//! Decodes an entry's commands a few at a time, so that their keys can be prefetched.
 
 use smallvec::SmallVec;
 
@@ -11,20 +11,19 @@ use crate::storage::{Address, LookUp, StorageResult};
 use crate::types::rng::Rng;
 use crate::types::{Db, Slot};
 
-/// A command decoded ahead.
 #[derive(Clone, Copy, Default)]
 struct Prefetched<'p> {
     db: Db,
-    /// Where its arguments end.
+    /// The end of the command's arguments in `Commands::args`.
     end: usize,
-    /// Its likely key, with the slot of that.
+    /// The argument that is probably the key, and its slot.
     first: Option<(&'p [u8], Slot)>,
     pop: Option<Pop>,
-    /// The guard before it, until that is taken. Reading ahead goes on across batches.
+    /// The guard that precedes the command, until `next` returns it. This lets look-ahead continue across batches.
     guard: Option<Guard<'p>>,
 }
 
-/// A command that takes one member from a set or a sorted set, without naming it.
+/// A command that pops one member from a set or sorted set.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Pop {
     Random,
@@ -41,17 +40,17 @@ impl Pop {
     }
 }
 
-/// Decodes records, and has the store read the memory of the next keys ahead.
+/// An iterator over records that prefetches the upcoming keys into the CPU cache.
 pub(in crate::shard) struct Commands<'p> {
     records: Records<'p>,
-    /// Arguments of the commands decoded ahead, one after the other.
+    /// The concatenated arguments of the commands in `prefetched`.
     args: Vec<&'p [u8]>,
     prefetched: [Prefetched<'p>; LOOK_AHEAD_COMMANDS_MAX],
-    /// The seed of the command before them. That of each command is one more.
+    /// The seed of the command before `prefetched[0]`. Each command's seed is the previous one plus one.
     seed: u64,
     decoded: usize,
     taken: usize,
-    /// A record of another kind that comes after them.
+    /// A non-command record that follows the commands in `prefetched`.
     other: Option<Record<'p>>,
 }
 
@@ -61,7 +60,7 @@ impl<'p> Commands<'p> {
         Self { records, args: Vec::new(), prefetched, seed, decoded: 0, taken: 0, other: None }
     }
 
-    /// The next record; a command's arguments replace the contents of `args`.
+    /// Returns the next record. For a command, replaces the contents of `args` with its arguments.
     #[inline(always)]
     pub(in crate::shard) fn next(
         &mut self,
@@ -88,7 +87,7 @@ impl<'p> Commands<'p> {
         Ok(Some(Record::Command { db }))
     }
 
-    /// The next record, unless it is a command or the guard of one.
+    /// Returns the next record, unless it is a command or a command's guard.
     pub(super) fn next_internal(&mut self, store: &Store) -> StorageResult<Option<Record<'p>>> {
         if self.taken == self.decoded && self.other.is_none() {
             self.decode(store)?;
@@ -96,7 +95,7 @@ impl<'p> Commands<'p> {
         Ok(if self.taken == self.decoded { self.other.take() } else { None })
     }
 
-    /// The likely key of the last command, with the slot of that: it was computed to read ahead.
+    /// Returns the probable key of the last command and its slot, as computed for the prefetch.
     #[inline]
     pub(super) fn first_argument(&self) -> Option<(&'p [u8], Slot)> {
         self.prefetched[self.taken.checked_sub(1)?].first
@@ -142,7 +141,7 @@ impl<'p> Commands<'p> {
         Ok(())
     }
 
-    /// Has the engine read ahead for each run of equal pops.
+    /// Prefetches the members that each run of identical pops will remove.
     fn prefetch_pops(&self, engine: &HashEngine) {
         let is_same = |one: &Prefetched<'_>, next: &Prefetched<'_>| {
             (one.pop, one.db, one.first) == (next.pop, next.db, next.first)

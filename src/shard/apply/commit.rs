@@ -1,6 +1,6 @@
 //! Applies the steps of transactions across shards, and executes the work of a commit.
 //!
-//! The work takes the ordinary write path, at the transaction's time. Nothing that it answers reaches the locks.
+//! The work goes through the ordinary write path, at the transaction's time. Its results never affect the lock state.
 
 use std::sync::atomic::Ordering;
 
@@ -29,7 +29,7 @@ use crate::storage::{Address, LookUp, StorageError, StorageResult};
 use crate::types::UnixMs;
 use crate::types::slot::slot_of;
 
-/// Stands for a reply of a commit that its client may not be sent.
+/// Replaces a commit's reply that exceeds the client's output buffer limit.
 const REPLY_OVER_LIMIT: &[u8] =
     b"-ERR the reply is longer than client-output-buffer-limit allows; the command was executed all the same\r\n";
 
@@ -37,7 +37,7 @@ fn too_new(detail: String) -> StorageError {
     StorageError::TooNew { what: "log entry", detail }
 }
 
-/// The likely keys of the first operations.
+/// Returns the probable keys of the first few operations, for prefetching.
 fn look_ups(operations: &[Operation]) -> SmallVec<[LookUp<'_>; LOOK_AHEAD_COMMANDS_MAX]> {
     let keys = operations.iter().take(LOOK_AHEAD_COMMANDS_MAX).filter_map(|operation| match operation {
         Operation::Command { db, args } => Some(LookUp { at: Address::new(*db, args.get(1)?), member: None }),
@@ -47,7 +47,7 @@ fn look_ups(operations: &[Operation]) -> SmallVec<[LookUp<'_>; LOOK_AHEAD_COMMAN
 }
 
 impl Execution<'_, '_> {
-    /// Executes a record with steps of transactions.
+    /// Executes a record of transaction steps.
     #[inline(never)]
     pub(super) fn lock_steps(&mut self, encoded: &[u8]) -> StorageResult<()> {
         let steps: Vec<Step> = crate::codec::decode_large(encoded).map_err(|error| too_new(error.to_string()))?;
@@ -56,7 +56,7 @@ impl Execution<'_, '_> {
             let id = step.id();
             let is_forget = matches!(step, Step::Forget { .. });
             let takes_effect = matches!(step, Step::Commit { .. } | Step::Release { .. });
-            // A plain pipeline is in another phase, and promises no atomicity.
+            // A plain pipeline is in a different phase, and does not guarantee atomicity.
             let is_atomic = matches!(step, Step::Commit { .. })
                 && self.shard.locks.with_locks(|locks| locks.get(id).is_some_and(|it| it.phase == Phase::Prepared));
             let (answer, committed) = self.shard.apply_lock_step(self.store, step, self.header.now);
@@ -100,7 +100,7 @@ impl Execution<'_, '_> {
             _ => None,
         });
         if let Some((_, is_resp3)) = kept {
-            // The call may be that of a leader that settles the transaction, and knows no client.
+            // The call may come from a leader that is settling the transaction and has no client information.
             let max_bytes = if call.is_some() { client.room_behind(0) } else { KEPT_REPLIES_MAX_BYTES };
             let protocol = if is_resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
             client = Client::new(protocol, client.touch(), client.tracker(), max_bytes);
@@ -108,7 +108,7 @@ impl Execution<'_, '_> {
         self.shard.events.invalidations().report(TrackerId::NONE);
         self.send_effects();
         (self.scope, self.only_whole) = (None, false);
-        // A new leader may commit before it has heard of the level.
+        // A new leader may commit before it has learned the current feature level.
         let at_its_time = Header { now: time, level: header.level.max(Level::TRANSACTIONS), ..header };
         let as_tried = Shared { events: EventFilter::OFF, bulk_max_bytes: BULK_MAX_BYTES_MAX, ..shared };
         self.set_context(at_its_time, if work.answers { shared } else { as_tried });
@@ -148,7 +148,7 @@ impl Execution<'_, '_> {
         }
     }
 
-    /// Executes the operations in order. Without `replies` nobody waits for them, and reads are skipped.
+    /// Executes the operations in order. If `replies` is `None`, replies are discarded and reads are skipped.
     fn operate_all(
         &mut self,
         work: &Work,
@@ -163,7 +163,8 @@ impl Execution<'_, '_> {
                 self.store.prefetch(&look_ups(&work.operations[position..]));
             }
             if *operation == Operation::EndRequest && self.is_commit_awaited() {
-                // A client's other keys may be unlocked, and have been read after the transaction's time.
+                // Serve blocked clients at the entry's time: their other keys may be unlocked, and may have been read
+                // after the transaction's time.
                 let of_commit = self.header;
                 self.set_context(of_entry, self.shared);
                 self.serve_behind_operations(client.tracker())?;
@@ -183,7 +184,7 @@ impl Execution<'_, '_> {
         Ok(())
     }
 
-    /// `reader` is the client that waits for the reply.
+    /// Executes one operation. `reader` is the client that waits for the reply, if any.
     fn operate(&mut self, operation: &Operation, reader: Option<Client>, reply: &mut Reply<'_>) -> StorageResult<()> {
         self.operations += 1;
         let part = Part::Operation(self.operations);
@@ -193,7 +194,7 @@ impl Execution<'_, '_> {
             return Ok(());
         }
         let begun = self.shard.queue.is_own(&self.header).then(Tick::now);
-        // Only a shard that has lost entries of its log can lose a locked slot.
+        // A shard can lose ownership of a locked slot only if it has lost log entries.
         match operation {
             Operation::Command { db, args } => {
                 let command = Command::parse(*db, args).ok_or_else(|| too_new("a prepared command".to_owned()))?;
@@ -201,7 +202,7 @@ impl Execution<'_, '_> {
                 if !spec.is_about_all_keys() && !owns_keys(self.store, spec, args, false) {
                     reply.error(NOT_OWNED);
                 } else if command.is_write() {
-                    // The entry's own commands count upwards from its seed.
+                    // Count downwards from the entry's seed, because the entry's own commands count upwards.
                     let seed = self.header.seed.wrapping_sub(self.operations);
                     self.change(part, spec, *db, args, seed, reply)?;
                 } else if let Some(client) = reader.filter(|_| self.shard.queue.is_own(&self.header)) {
@@ -233,7 +234,7 @@ impl Execution<'_, '_> {
         Ok(())
     }
 
-    /// Shows the balancer an operation. Only the leader has timed it.
+    /// Reports an operation's load to the balancer. `begun` is `Some` only on the leader.
     fn sample(&self, spec: &CommandSpec, args: &[&[u8]], begun: Option<Tick>) {
         if let Some(begun) = begun {
             self.shard.counters.load.observe(spec, args, Tick::now().nanos_since(begun), || true);

@@ -1,11 +1,13 @@
-//! A shard executes a batch only if it serves the slots of all its keys: it owns them, and no transaction has locked them.
+//! Guards: a shard executes a batch only if it *serves* all the batch's slots, that is, it owns them and none is
+//! locked.
 //!
-//! Among other replicas, a *guard* stands in the log before the writes of each batch. It names the slots of the batch's keys,
-//! also those of its reads. If the shard lacks one when the guard is applied, every replica skips the whole batch, and the
-//! client's node routes it again. Reads outside of the log look at the slots under the read lock that they hold anyway.
+//! In a cluster, a guard record precedes the writes of each batch in the log. It lists the slots of all the batch's
+//! keys, including those that are only read. If the shard does not own one of them when the guard is applied, every
+//! replica skips the whole batch, and the client's node routes it again. Reads that bypass the log check their slots
+//! under the store's read lock.
 //!
-//! A batch that is skipped because of a lock waits at the leader and is submitted again. The shards of a standalone server
-//! own all slots, so they write guards only from their first lock on.
+//! A batch that is skipped because of a lock waits at the leader and is resubmitted. A standalone server's shards own
+//! all slots, so they write guards only after their first lock.
 
 use smallvec::SmallVec;
 
@@ -19,40 +21,42 @@ use crate::storage::store::Store;
 use crate::types::slot::slot_of;
 use crate::types::{ShardId, Slot, SlotSet};
 
-/// The answer to a script's command on keys of another shard.
+/// Error for a script's command on another shard's keys.
 pub const NOT_OWNED: &str = "ERR Script attempted to access a non local key in a cluster node";
 
-/// The answer to a script's command on a key that it has not declared, in a locked slot.
+/// Error for a script's command on an undeclared key in a locked slot.
 const LOCKED_IN_SCRIPT: &str = "TRYAGAIN Script attempted to access an undeclared key that a transaction has locked";
 
-/// A batch was not executed and never will be, because the shard does not own its slots.
+/// Reports that a batch was not executed, and never will be, because the shard does not own its slots.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Moved {
-    /// The shard that was asked.
+    /// The shard that rejected the batch.
     pub shard: ShardId,
-    /// The slots that it lacks, each with the shard that got it from there last. Empty if the shard could not say.
+    /// The slots that the shard does not own, each with the shard to which it last went. Empty if unknown.
     pub slots: Vec<(Slot, Option<ShardId>)>,
 }
 
-/// The shard that got a slot last from the one that answers, if that knows any.
+/// The shard to which the responding shard last gave a slot, if known.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct SentTo(pub Option<ShardId>);
 
 /// The slots that a shard must own to execute some commands.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Needs {
-    /// In the order of the keys; one may come again.
+    /// In key order; may contain duplicates.
     slots: SmallVec<[Slot; 32]>,
     is_all: bool,
-    /// The slots that commands about all keys name. There are no others then.
+    /// The slots to which commands on all keys are restricted. If set, the other slot fields are unused.
     scope: Option<SlotSet>,
     only_whole: bool,
-    /// It is for a standalone server's shard, which owns all slots only until a conversion. Its log is replayed after that too.
+    /// Set on a standalone server. Its shards own all slots only until it becomes a cluster, and the log may be
+    /// replayed after that.
     pub(in crate::shard) is_standalone: bool,
 }
 
 impl Needs {
-    /// Adds a command. One about all keys needs all slots if it writes, or `is_inner`: in a transaction or a script.
+    /// Adds a command's slots. A command on all keys needs all slots if it writes, or if it is inside a transaction or
+    /// script (`is_inner`).
     #[inline]
     pub fn add(&mut self, spec: &CommandSpec, args: &[&[u8]], is_inner: bool) {
         match slot_of_only_key(spec, args) {
@@ -62,7 +66,7 @@ impl Needs {
                 keys_of(spec, args).unwrap_or_default().iter().for_each(|&(at, _)| self.add_slot(slot_of(args[at])))
             }
         }
-        // Such a script would stop half way at a key that it has not declared.
+        // Otherwise such a script could fail halfway on an undeclared key.
         let may_cross_slots = || Invocation::split(args).is_some_and(|(invocation, _)| invocation.may_cross_slots);
         self.is_all |= (spec.is_about_all_keys() && (is_inner || spec.is_write()))
             || (spec.flags.has(Flags::SCRIPT) && may_cross_slots());
@@ -75,7 +79,6 @@ impl Needs {
         }
     }
 
-    /// The slots, each once.
     pub fn to_set(&self) -> SlotSet {
         match &self.scope {
             Some(scope) => scope.clone(),
@@ -84,7 +87,7 @@ impl Needs {
         }
     }
 
-    /// Whether a store's shard owns them all.
+    /// Returns whether the shard owns all these slots.
     pub(in crate::shard) fn are_owned(&self, store: &Store) -> bool {
         if let Some(scope) = &self.scope {
             return scope.is_subset(store.owned());
@@ -92,7 +95,7 @@ impl Needs {
         store.owns_all() || (!self.is_all && self.slots.iter().all(|&slot| store.owns(slot)))
     }
 
-    /// Whether it serves them all.
+    /// Returns whether the shard owns all these slots and none is locked.
     pub(in crate::shard) fn are_served(&self, store: &Store) -> bool {
         if let Some(scope) = &self.scope {
             return scope.is_subset(store.served());
@@ -100,12 +103,12 @@ impl Needs {
         store.serves_all() || (!self.is_all && self.slots.iter().all(|&slot| store.serves(slot)))
     }
 
-    /// The slots. One may come again.
+    /// Returns the slots, possibly with duplicates.
     pub(in crate::shard) fn to_vec(&self) -> Vec<Slot> {
         if self.scope.is_some() || self.is_all { self.to_set().iter().collect() } else { self.slots.to_vec() }
     }
 
-    /// Appends the guard of so many writes.
+    /// Appends a guard record that covers the next `writes` commands.
     pub(in crate::shard) fn encode(&self, writes: usize, out: &mut Vec<u8>) {
         match &self.scope {
             Some(scope) => Encoder(out).scope(writes, scope, self.only_whole),
@@ -116,7 +119,7 @@ impl Needs {
 }
 
 impl CommandBatch {
-    /// The slots that a shard must own to execute the batch.
+    /// Returns the slots that a shard must own to execute the batch.
     pub fn needs(&self) -> Needs {
         if self.scope.is_some() {
             return Needs { scope: self.scope.clone(), only_whole: self.only_whole, ..Needs::default() };
@@ -130,13 +133,13 @@ impl CommandBatch {
         needs
     }
 
-    /// Whether it changes all keys of its shard and names no scope. Below level 4 each shard gets such a batch, so its needs say
-    /// nothing about where it belongs.
+    /// Returns whether the batch has a write to all keys but no scope. Below level 4 such a batch is sent to every
+    /// shard, so `needs` does not indicate where it belongs.
     pub fn has_unscoped_write(&self) -> bool {
         self.scope.is_none() && self.ops.iter().any(|op| matches!(op, Op::Write { spec } if spec.is_about_all_keys()))
     }
 
-    /// Whether it has a command about all keys.
+    /// Returns whether the batch contains a command on all keys.
     pub(in crate::shard) fn is_about_all_keys(&self) -> bool {
         self.ops.iter().any(|op| matches!(op, Op::Write { spec } | Op::Read { spec, .. } if spec.is_about_all_keys()))
     }
@@ -162,7 +165,7 @@ impl CommandBatch {
     }
 }
 
-/// Whether the batch behind a guard is executed.
+/// Returns whether the batch after `guard` may be executed.
 #[inline]
 pub(super) fn admits(store: &Store, guard: Guard<'_>) -> bool {
     store.serves_all()
@@ -172,7 +175,7 @@ pub(super) fn admits(store: &Store, guard: Guard<'_>) -> bool {
         }
 }
 
-/// Whether a store's shard may execute a command now; see [`Needs::add`].
+/// Returns whether the shard owns all of a command's slots and none is locked. See [`Needs::add`] for `is_inner`.
 #[inline]
 pub fn serves_keys(store: &Store, spec: &CommandSpec, args: &[&[u8]], is_inner: bool) -> bool {
     if store.serves_all() {
@@ -186,7 +189,7 @@ pub fn serves_keys(store: &Store, spec: &CommandSpec, args: &[&[u8]], is_inner: 
     needs.are_served(store)
 }
 
-/// Whether a store's shard owns the slots of a command, locked or not.
+/// Returns whether the shard owns all of a command's slots, locked or not.
 #[inline]
 pub fn owns_keys(store: &Store, spec: &CommandSpec, args: &[&[u8]], is_inner: bool) -> bool {
     if store.owns_all() {
@@ -200,7 +203,7 @@ pub fn owns_keys(store: &Store, spec: &CommandSpec, args: &[&[u8]], is_inner: bo
     needs.are_owned(store)
 }
 
-/// The error for a command of a script, if the shard may not execute it. Only a stale read `ignores_locks`.
+/// Returns the error for a script's command that the shard may not execute. Only stale reads set `ignores_locks`.
 #[inline]
 pub(in crate::shard) fn refusal_in_script(
     store: &Store,
@@ -218,7 +221,8 @@ pub(in crate::shard) fn refusal_in_script(
 }
 
 impl Shard {
-    /// The slots of a batch that the shard lacks, if it lacks any and this replica leads. A follower may lag behind.
+    /// Returns the batch's slots that the shard does not own, or `None` if there are none. Always `None` on a follower,
+    /// which may lag.
     pub fn moved(&self, batch: &CommandBatch) -> Option<Moved> {
         if batch.has_unscoped_write() && !self.knows_migrations() {
             return None;
@@ -228,8 +232,8 @@ impl Shard {
         (self.is_leader() && !lacking.is_empty()).then(|| Moved { shard: self.id, slots: slots.collect() })
     }
 
-    /// Whether a batch has a command about all keys that names no slots, although some have migrated. Only a node that has not
-    /// heard of migrations yet sends one.
+    /// Returns whether a batch has an unscoped command on all keys although slots have migrated. Only a node that is
+    /// not yet aware of migrations sends such a batch.
     pub fn lacks_scope(&self, batch: &CommandBatch) -> bool {
         batch.scope.is_none()
             && batch.is_about_all_keys()

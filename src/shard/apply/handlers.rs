@@ -26,12 +26,11 @@ use crate::storage::{Address, StorageError, StorageResult};
 use crate::types::Db;
 use crate::types::rng::Rng;
 
-/// The answer to a script's command that tells how one replica keeps a key.
+/// Error for a script's command whose reply depends on how one replica stores the key.
 const OF_ONE_REPLICA: &str =
     "ERR This Redis command is not allowed from a script that may write: replicas answer it differently";
 
 impl Execution<'_, '_> {
-    /// Runs a write.
     #[inline]
     pub(super) fn write(
         &mut self,
@@ -66,7 +65,7 @@ impl Execution<'_, '_> {
         self.change(part, spec, db, args, seed, reply)
     }
 
-    /// Runs a script. Whatever it is answered is the same on all replicas.
+    /// Runs a script. The replies that the script receives are identical on all replicas.
     #[inline(never)]
     fn script(&mut self, db: Db, args: &[&[u8]], seed: u64, reply: &mut Reply<'_>) -> Result<(), CommandError> {
         let (shard, settings, Header { now, level, .. }) = (self.shard, self.settings, self.header);
@@ -90,7 +89,7 @@ impl Execution<'_, '_> {
                 } else {
                     self.labelled.note_message(spec, args);
                 }
-                // Each replica has other subscribers.
+                // The number of subscribers differs between replicas, so always reply 0.
                 reply.integer(0);
                 return Ok(CommandOutcome::Done);
             }
@@ -104,7 +103,7 @@ impl Execution<'_, '_> {
                 Ok(engine) if !self.may_replay((spec, db, args), Some(engine)) => return Err(Abort::Left),
                 Ok(engine) if self.store.is_ahead(engine) => return Err(Abort::Ended(STOPPED_UNKNOWN)),
                 Ok(_) => {}
-                // It has written to one engine only, so a replay may end it earlier.
+                // So far the script has written to only one engine, so a replay may safely end it earlier.
                 Err(error) if self.undo.is_some() && OneEngine::has_refused(&error) => return Err(Abort::Left),
                 Err(error) => return Ok(CommandOutcome::Failed(error)),
             }
@@ -145,8 +144,8 @@ impl Execution<'_, '_> {
         self.call_handler(part, spec, db, args, seed, reply)
     }
 
-    /// A write must not find the type or the TTL of a hash without live fields. As a DEL, the removal reaches watchers,
-    /// migrations and Redis replicas.
+    /// Deletes the hashes among `keys` whose fields have all expired, so that the write does not see their type or TTL.
+    /// Running a real DEL makes the removal visible to watches, migrations and Redis replicas.
     #[cold]
     fn remove_expired_hashes(&mut self, part: Part, keys: Vec<(Db, &[u8])>) -> StorageResult<()> {
         let Header { now, level, .. } = self.header;
@@ -178,7 +177,7 @@ impl Execution<'_, '_> {
         let (mut rng, start) = (Rng::new(seed), reply.len());
         if matches!(spec.databases, Databases::Whole(_) | Databases::All) {
             if self.undo.is_some() {
-                // No savepoint can undo it.
+                // A savepoint cannot undo a flush or a swap.
                 return Ok(fail(CommandError::Left, reply, start));
             }
             self.before_change_of_all_keys(spec);

@@ -17,10 +17,10 @@ use crate::shard::space::stalls::wait_for_compactions;
 use crate::shard::{Shard, log_entry, snapshot};
 use crate::types::LogIndex;
 
-/// The raft group's view of the shard.
+/// The shard's implementation of raft's `StateMachine`.
 pub(in crate::shard) struct Machine {
     shard: Arc<Shard>,
-    /// The execution of the last entry.
+    /// When the execution of the last entry started and ended.
     busy: Option<Range<Instant>>,
 }
 
@@ -29,7 +29,7 @@ impl Machine {
         Self { shard, busy: None }
     }
 
-    /// Does a part of the machine's work. A panic is an error like any other: it ends the shard, and raft hears of it.
+    /// Runs `work`. A panic stops the shard and is returned to raft as an error.
     fn guarded<T>(&mut self, what: &str, work: impl FnOnce(&Arc<Shard>) -> io::Result<T>) -> io::Result<T> {
         let shard = &self.shard;
         catch_unwind(AssertUnwindSafe(|| work(shard))).unwrap_or_else(|_| {
@@ -44,7 +44,7 @@ impl StateMachine for Machine {
         if self.shard.keyspaces.has_row_engines() {
             wait_for_compactions(&self.shard);
         }
-        // A replay skips the entries that the files hold already.
+        // A replay skips entries that the engines' files already contain.
         if self.shard.reads.prefetches_rows() && index.0 > self.shard.replica().ahead_until() {
             self.guarded("prefetching rows", |shard| {
                 shard.prefetch_entry(payload);
@@ -80,7 +80,7 @@ impl StateMachine for Machine {
             if shard.recovery.withholds_state() {
                 return Err(io::Error::other("this replica has diverged from the log and cannot send a snapshot"));
             }
-            // The newest may be of a time when there were row engines.
+            // The newest snapshot may date from when the shard still used row engines.
             let rests_on_files = newest.map_or(Ok(false), |(body, offset)| snapshot::rests_on_files(body, offset))?;
             if !rests_on_files && shard.store.read().row_engine_bits() == 0 {
                 return Ok(None);
@@ -92,12 +92,12 @@ impl StateMachine for Machine {
 
     fn restore(&mut self, index: LogIndex, term: u64, body: &Path, body_offset: u64) -> io::Result<()> {
         self.guarded("restoring a snapshot", |shard| {
-            // Nobody reads what is half there.
+            // Block reads while the store is partly restored.
             shard.lifecycle.suspend_service();
             shard.outcomes.note_gap(index);
             shard.events.feeds().end("a snapshot has replaced a replica of this node");
             snapshot::restore(shard, (index, term), body, body_offset).inspect_err(|_| shard.stop())?;
-            // The entries that it stands for may have been steps of migrations.
+            // The entries covered by the snapshot may have included migration steps.
             if !shard.slots.has_first_holdings() {
                 shard.queue.set_knows_slots(true);
             }

@@ -56,13 +56,13 @@ use recording::Labelled;
 use undo::Undo;
 use waiters::Waiters;
 
-/// What is kept of a reply that nobody reads.
+/// Buffer limit for a reply that is discarded.
 const UNREAD_REPLY_MAX_BYTES: usize = 64 * 1024;
 
-/// What a log entry takes in memory besides its payload, about.
+/// Approximate memory overhead of a log entry, excluding its payload.
 const MEMORY_ENTRY_OVERHEAD_BYTES: u64 = 192;
 
-/// Wakes whom it holds when it is dropped, also when that is because of a panic.
+/// Wakes all its wakers on drop, including during a panic.
 #[derive(Default)]
 struct Wakers(Vec<Waker>);
 
@@ -72,14 +72,14 @@ impl Drop for Wakers {
     }
 }
 
-/// An entry, and what holds for all of it.
+/// A decoded entry with its execution context.
 struct Entry<'p> {
     index: LogIndex,
     term: u64,
     header: Header,
     records: Records<'p>,
     settings: &'p Settings,
-    /// Its waits so far, if clients wait for it here.
+    /// The entry's latency breakdown so far; `None` unless clients on this node wait for it.
     waited: Option<Waited>,
     pacing: Option<Pacing>,
 }
@@ -147,7 +147,7 @@ fn apply(
     })
 }
 
-/// Executes an entry. Readers see all of it from one moment on: what it has changed, its time and its index.
+/// Executes an entry. Its changes, time and index become visible to readers atomically.
 fn execute(
     shard: &Shard,
     entry: Entry<'_>,
@@ -156,7 +156,7 @@ fn execute(
 ) -> StorageResult<()> {
     let Entry { index, term, header, records, settings, waited, pacing } = entry;
     let shared = Shared { databases: settings.databases, bulk_max_bytes: settings.bulk_max_bytes, ..shard.shared() };
-    // Only the proposer publishes the events of an entry.
+    // Only the process that proposed an entry publishes its keyspace notifications.
     let shared = if shard.queue.is_own(&header) { shared } else { Shared { events: EventFilter::OFF, ..shared } };
     let contended_at = shard.store.is_locked().then(clock::instant);
     let mut store = shard.lock_for_machine();
@@ -219,7 +219,7 @@ fn execute(
         if !execution.store.commit_uses_files() {
             return commit(&mut execution);
         }
-        // The replies are complete, and must not wait for a disk that may hang.
+        // The replies are complete. Deliver them before the commit, which may block on the disk.
         execution.wakers.drain(..).for_each(Waker::wake);
         execution.aside(commit)
     }));
@@ -235,7 +235,7 @@ fn execute(
         shard.reads.note_disk_reads(&store);
         shard.time.note_applied(header.now);
         if shard.queue.is_own(&header) {
-            // Raft reports the entry only after its clients may have sent their next reads.
+            // Raft reports the entry as applied only later, possibly after its clients have sent their next reads.
             shard.time.entries().forget(header.sequence);
         }
         shard.note_applied(index);
@@ -243,13 +243,13 @@ fn execute(
             call.answer(index);
         }
     } else {
-        // Nobody must read what may be half an entry.
+        // The entry may be partly applied, so the store must not be read.
         shard.stop();
     }
     result
 }
 
-/// An entry without effect.
+/// Advances the applied index over an entry that has no effect.
 fn skip(shard: &Shard, index: LogIndex, term: u64) -> io::Result<()> {
     let mut store = shard.lock_for_machine();
     if store.begin_entry(index.0, term) {
@@ -259,7 +259,7 @@ fn skip(shard: &Shard, index: LogIndex, term: u64) -> io::Result<()> {
     shard.space.engine_result(store.commit(index.0)).map_err(io::Error::other)
 }
 
-/// One entry being executed.
+/// The state of the entry being executed.
 pub(super) struct Execution<'a, 'p> {
     pub(super) shard: &'a Shard,
     pub(super) store: &'a mut Store,
@@ -269,53 +269,53 @@ pub(super) struct Execution<'a, 'p> {
     commands: Commands<'p>,
     index: LogIndex,
     term: u64,
-    /// Slots are being copied, so writes to them are captured.
+    /// Whether a migration is copying slots, so that writes to them must be captured.
     is_captured: bool,
-    /// The answer to its step of a migration.
+    /// The result of the entry's migration step.
     answer: Option<Answer>,
     /// The calls whose transaction steps have not been executed yet.
     calls: VecDeque<PendingSteps>,
-    /// Those whose steps are executed. They are answered when the whole entry is.
+    /// The calls whose steps have been executed. They get their responses after the whole entry is applied.
     executed_calls: Vec<PendingSteps>,
-    /// Counts the operations of its commits.
+    /// The number of transaction operations executed so far in this entry.
     operations: u64,
-    /// Counts the commands of the entry: each has its own random numbers, so that skipping one
-    /// (whose engine is ahead, when the log is replayed) does not change the others.
+    /// The number of command records executed or skipped so far. Each command derives its own random seed from it, so
+    /// skipping one in a replay (because its engine is ahead) does not affect the others.
     ordinal: u64,
-    /// The scope that the last guard has named.
+    /// The scope of the most recent guard.
     scope: Option<SlotSet>,
-    /// That scope has too many keys to be flushed one by one.
+    /// Whether `scope` has too many keys to be flushed one by one.
     only_whole: bool,
-    /// Counts its sweeps of expired keys.
+    /// The number of expiry sweeps so far in this entry.
     sweeps: u64,
-    /// What is executed now, outside of handlers: should it panic, this is remembered.
+    /// The part of the entry that is blamed for a panic outside a command handler.
     part: Part,
-    /// A panic that tests have planted.
+    /// A panic injected by a test.
     planted: Option<PlantedPanic>,
-    /// When the command now executed began: when the one before it ended, so that the clock is read once for each.
+    /// The start of the current command. It is also the end of the previous one, so the clock is read once per command.
     begun: Tick,
     tally: Tally,
-    /// Changes that the shard has not counted yet.
+    /// The number of changes not yet added to the shard's `dirty` statistic.
     dirty: u64,
-    /// The effects that Redis replicas get together next; `None` without such a replica.
+    /// Effects to send to Redis replicas as one unit; `None` if there is no such replica.
     effects: Option<Effects>,
-    /// The blocked clients that it may serve.
+    /// The blocked clients that this entry may serve.
     waiters: Option<Box<Waiters<'p>>>,
-    /// Where their replies go. Only the leader has these.
+    /// The mailboxes of those blocked clients. Empty except on the proposing leader.
     offers: &'a [Offer],
     labelled: Labelled<'p>,
     /// The clients to wake once the store is unlocked.
     wakers: &'a mut Vec<Waker>,
-    /// A commit is being executed, whose effects must reach Redis replicas together.
+    /// Set while a transaction's commit executes, because its effects must reach Redis replicas as one unit.
     is_committing: bool,
-    /// The request that is being executed, if it may be undone.
+    /// Undo state of the current request, if it is undoable.
     undo: Option<Undo>,
-    /// `None` unless it runs on raft's thread.
+    /// `None` unless the execution is occupying raft's thread.
     pacing: Option<Pacing>,
 }
 
 impl<'p> Execution<'_, 'p> {
-    /// Executes records up to the next command, whose arguments it leaves in `args`.
+    /// Executes records up to the next command, and decodes that command's arguments into `args`.
     #[inline]
     fn next_command(&mut self, args: &mut Vec<&'p [u8]>) -> StorageResult<Db> {
         loop {
@@ -333,7 +333,7 @@ impl<'p> Execution<'_, 'p> {
         }
     }
 
-    /// Executes the records before the next command. A savepoint must not cover them, for it does not in a replay.
+    /// Executes the records before the next command. They must run outside the savepoint, as they do in a replay.
     fn run_up_to_command(&mut self) -> StorageResult<()> {
         while let Some(record) = self.commands.next_internal(self.store)? {
             self.internal(record)?;
@@ -342,12 +342,12 @@ impl<'p> Execution<'_, 'p> {
         Ok(())
     }
 
-    /// Executes the records that are left, with nobody to answer to.
+    /// Executes the remaining records, for which no client on this node waits.
     fn replay(&mut self) -> StorageResult<()> {
         let mut args = Vec::new();
         let mut replies = ReplyBuffer::default();
         let mut markers = Marker::decode_all(&self.settings.markers)?.into_iter().peekable();
-        // The marker of the request that is being executed.
+        // The marker of the current request.
         let mut open: Option<Marker> = None;
         let mut recording = None;
         while let Some(record) = self.commands.next(self.store, &mut args)? {
@@ -363,7 +363,7 @@ impl<'p> Execution<'_, 'p> {
                         if replies.is_cut() {
                             replies = ReplyBuffer::default();
                         }
-                        // The leader's client was cut off at its limit; here nobody would be.
+                        // The client's output buffer limit applies only on the leader, so set a limit here.
                         replies.limit(if recording.is_some() {
                             KEPT_REPLIES_MAX_BYTES
                         } else {
@@ -376,7 +376,7 @@ impl<'p> Execution<'_, 'p> {
                         self.before_write(batch, &mut replies)?;
                     }
                     let mut may_run = true;
-                    // Guards may have skipped some.
+                    // Drop the markers of requests that a guard has skipped.
                     while let Some(marker) = markers.next_if(|marker| marker.before <= self.ordinal) {
                         if marker.before == self.ordinal {
                             (may_run, open) = (self.begin_undoable(&marker), Some(marker));
@@ -407,13 +407,13 @@ impl<'p> Execution<'_, 'p> {
                 other => self.internal(other)?,
             }
         }
-        // The log does not say where a transaction ends, so all of this is one.
+        // The log does not record MULTI/EXEC boundaries, so send all effects as one transaction.
         self.send_effects();
         self.shard.events.invalidations().report(TrackerId::NONE);
         Ok(())
     }
 
-    /// Nanoseconds of the command that ends now. The next one begins.
+    /// Returns the duration of the current command in nanoseconds, and starts timing the next.
     #[inline]
     fn end_command(&mut self) -> u64 {
         let ended = Tick::now();

@@ -1,4 +1,4 @@
-//! From a handler's result to the outcome of its command.
+//! Converts a handler's result into the outcome of its command.
 
 use crate::command::error::CommandResult;
 use crate::command::{CommandError, CommandOutcome};
@@ -6,14 +6,14 @@ use crate::resp::Reply;
 use crate::script::Fault;
 use crate::storage::{StorageError, StorageResult};
 
-/// The answer to a command that panicked before it changed anything.
+/// Error for a command that had no effect because it panicked, now or in an earlier run.
 pub(in crate::shard) const LEFT_OUT: &str =
     "ERR the command was not executed: it failed with an internal error; see the server log";
 
-/// The answer to commands that were in the log when the shard stopped.
+/// Error for commands that were already in the log when the shard stopped.
 pub(super) const STOPPED_UNKNOWN: &str = "ERR outcome unknown: the shard stopped after a storage error";
 
-/// The same answer with the true cause.
+/// Returns the "outcome unknown" error text that names the cause of `error`.
 pub(super) fn stopped_by(error: &StorageError) -> &'static str {
     match Fault::of(error) {
         Some(Fault::CutOff) => {
@@ -28,7 +28,8 @@ pub(super) fn stopped_by(error: &StorageError) -> &'static str {
     }
 }
 
-/// Turns what a handler returned into what became of its command. Errors of the command go into the reply.
+/// Converts a handler's result into an outcome. Command errors are written to the reply; only non-deterministic storage
+/// errors are returned as `Err`.
 #[inline]
 pub(in crate::shard) fn conclude(
     result: CommandResult,
@@ -44,7 +45,7 @@ pub(in crate::shard) fn conclude(
     }
 }
 
-/// Answers an error instead of what is in the reply from `start` on.
+/// Replaces the reply from offset `start` on with an error.
 #[cold]
 pub(in crate::shard) fn fail(error: CommandError, reply: &mut Reply<'_>, start: usize) -> CommandOutcome {
     reply.truncate(start);

@@ -1,8 +1,8 @@
-//! Decides which work may keep raft's thread.
+//! Decides which work may block raft's thread.
 //!
-//! Raft's groups share their threads, so long work must let another thread send the heartbeats. That change of thread costs more
-//! than most entries, so it is made only for a command that may take long, and once an entry has taken long. A running script
-//! watches its own time (`scripts/run.rs`).
+//! Raft groups share their threads, so during long work another thread must take over and send the heartbeats. That
+//! thread switch costs more than most entries. It is therefore made only for a command that may be slow, or once an
+//! entry has run for a long time. A running script checks its own elapsed time (`scripts/run.rs`).
 
 use super::Execution;
 use crate::clock::Tick;
@@ -14,23 +14,23 @@ use crate::storage::Address;
 use crate::storage::store::Store;
 use crate::types::UnixMs;
 
-/// After this time, the rest of an entry counts as long.
+/// Once an entry has run this long, its remaining commands are treated as slow.
 const TURN_NS: u64 = 10_000_000;
-/// A command passes over so many bytes of values in a few milliseconds.
+/// The size of values that a command can process in a few milliseconds.
 const SMALL_VALUES_MAX_BYTES: usize = 1 << 20;
 const FEW_ARGUMENTS_MAX: usize = 1024;
-/// On the disk engines each command needs a probe. For the commands of a longer entry, one change of thread costs less.
+/// With a disk engine, each command needs a probe. Above this entry size, one thread switch is cheaper than the probes.
 const PROBED_ENTRY_MAX_BYTES: usize = 2048;
 
-/// Whether all of an entry has to run aside.
+/// Returns whether the whole entry must run in `block_in_place`.
 pub(super) fn is_long_entry(shard: &Shard, payload: &[u8]) -> bool {
     payload.len() > if shard.keyspaces.has_row_engines() { PROBED_ENTRY_MAX_BYTES } else { SHORT_WRITE_MAX_BYTES }
 }
 
-/// An entry that runs on raft's thread.
+/// Timing state of an entry that runs on raft's thread.
 pub(super) struct Pacing {
     begun: Tick,
-    /// How often it has run work aside.
+    /// The number of calls to `aside` so far.
     asides: u64,
 }
 
@@ -40,7 +40,8 @@ impl Pacing {
     }
 }
 
-/// Whether the size of a command's values bounds its time. A count, an offset, a pattern or a path can make others slow.
+/// Returns whether a command's run time is bounded by the size of its values. Other commands can be slow because of a
+/// count, offset, pattern or path.
 fn is_bounded_by_values(spec: &CommandSpec) -> bool {
     use Group::{Generic, Hash, List, Set, SortedSet, Stream, String};
     matches!(spec.group, Generic | Hash | List | Set | SortedSet | Stream | String)
@@ -50,7 +51,7 @@ fn is_bounded_by_values(spec: &CommandSpec) -> bool {
         && !spec.flags.has(Flags::UNBOUNDED_TIME)
 }
 
-/// Whether a command whose time depends on its values is quick on those that it finds now.
+/// Returns whether a command's run time is bounded by its values, and those are currently small.
 fn is_quick(store: &Store, (spec, db, args): Write<'_>) -> bool {
     let size_of = |key| store.engine(db, key).memory_usage(Address::new(db, key), 1, UnixMs(i64::MIN)).ok()?;
     let bytes =
@@ -58,9 +59,10 @@ fn is_quick(store: &Store, (spec, db, args): Write<'_>) -> bool {
     is_bounded_by_values(spec) && args.len() <= FEW_ARGUMENTS_MAX && bytes() <= SMALL_VALUES_MAX_BYTES
 }
 
-/// A disk engine learns the size of a value only by reading it, so the command must be short and a probe must find its rows.
+/// Returns whether a command is always short and a probe finds its rows in memory. A disk engine cannot get a value's
+/// size without reading it.
 fn is_quick_on_disk(store: &Store, (spec, db, args): Write<'_>) -> bool {
-    // Probes do not follow streams, random members, or values that move.
+    // Probes do not cover streams, random members or commands that move values.
     let mut is_quick = spec.is_short_with(args)
         && matches!(
             spec.group,
@@ -74,13 +76,13 @@ fn is_quick_on_disk(store: &Store, (spec, db, args): Write<'_>) -> bool {
 }
 
 impl Execution<'_, '_> {
-    /// Whether a command has to run [aside](Self::aside).
+    /// Returns whether a command must run through `aside`.
     #[inline]
     pub(super) fn may_take_long(&self, command @ (spec, _, args): Write<'_>) -> bool {
         let Some(pacing) = &self.pacing else { return false };
         let is_late = || Tick::now().nanos_since(pacing.begun) > TURN_NS;
         if spec.flags.has(Flags::SCRIPT) {
-            // The commands of a script that only reads do not pass here.
+            // The commands inside a read-only script are not checked here individually.
             return !spec.is_write() || is_late();
         }
         if self.store.has_files() {
@@ -89,13 +91,13 @@ impl Execution<'_, '_> {
         is_late() || !(spec.is_short_with(args) || is_quick(self.store, command))
     }
 
-    /// Does some work while another thread runs raft's other tasks.
+    /// Runs `work` while another thread takes over raft's other tasks.
     #[cold]
     pub(super) fn aside<T>(&mut self, work: impl FnOnce(&mut Self) -> T) -> T {
         let Some(pacing) = self.pacing.take() else { return work(self) };
         let result = block_in_place(|| {
             if pacing.asides.is_power_of_two() {
-                // Otherwise a row of quick commands would start a thread each.
+                // Otherwise each of a series of quick commands would start a thread.
                 wait_for_relief();
             }
             work(self)

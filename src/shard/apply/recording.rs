@@ -1,4 +1,5 @@
-//! Fills the outcome table. A replica on which no client waits makes the same replies as the leader, from the entry's labels.
+//! Fills the outcome table. Replicas without a waiting client use the entry's labels to compute the same replies as the
+//! leader.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -15,20 +16,20 @@ use crate::shard::queue::submitted::Submitted;
 use crate::storage::StorageResult;
 use crate::types::Db;
 
-/// The labelled requests of an entry that are still to be executed.
+/// The entry's labelled requests that have not been executed yet.
 #[derive(Default)]
 pub(super) struct Labelled<'p> {
     batches: VecDeque<Recording<'p>>,
-    /// By their positions among the entry's blocked clients.
+    /// Labels of blocked clients, keyed by their position in the entry's list of waiters.
     pub(super) waiters: BTreeMap<usize, Label<'p>>,
-    /// Where the replies of the current batch end.
+    /// The end offset of each reply of the current batch.
     ends: Vec<usize>,
-    /// Those on which the leader publishes for it.
+    /// The channels on which the leader publishes for the current batch.
     channels: Channels,
 }
 
 impl Labelled<'_> {
-    /// Notes a script's or a transaction's command, if it is PUBLISH or SPUBLISH.
+    /// Records the channel if the command is a PUBLISH or SPUBLISH from a script or transaction.
     pub(super) fn note_message(&mut self, spec: &CommandSpec, args: &[&[u8]]) {
         if spec.is_message()
             && let [_, channel, _] = args
@@ -39,17 +40,17 @@ impl Labelled<'_> {
     }
 }
 
-/// A batch whose replies are being made.
+/// A batch whose replies are being recorded.
 pub(super) struct Recording<'p> {
     id: RequestId,
     pub(super) protocol: Protocol,
-    /// The command records before its first.
+    /// The number of command records in the entry before this batch.
     before: u64,
     shape: Reader<'p>,
     reads: Records<'p>,
-    /// The commands that the current transaction still has.
+    /// The number of commands remaining in the current MULTI block.
     left: u64,
-    /// All its reads could be executed here.
+    /// False once one of the batch's reads could not be executed on this replica.
     is_whole: bool,
 }
 
@@ -60,11 +61,11 @@ impl Recording<'_> {
 }
 
 impl<'p> Execution<'_, 'p> {
-    /// Whether the entry's outcomes are kept. If not, the table learns of the gap.
+    /// Returns whether this entry's outcomes are recorded. If not, records a gap in the outcome table.
     pub(super) fn keeps_outcomes(&self) -> bool {
         let is_old = self.index <= self.shard.applied.log_end_at_start()
             && clock::now().0.abs_diff(self.header.now.0) > OUTCOME_RETENTION.as_millis() as u64;
-        // An engine that is ahead of the log seems empty.
+        // An engine that is ahead of the log appears empty, so the replies would be wrong.
         let keeps = self.shard.is_replicated() && !is_old && self.store.ahead_until() == 0;
         if !keeps {
             self.shard.outcomes.note_gap(self.index);
@@ -72,14 +73,14 @@ impl<'p> Execution<'_, 'p> {
         keeps
     }
 
-    /// On the leader, keeps the replies that another node may not receive.
+    /// Records a forwarded batch's replies on the leader, in case the client's node does not receive them.
     pub(super) fn record_forwarded(&self, batch: &Submitted, replies: &ReplyBuffer, ends: &[usize]) {
         if let Some(attempt) = batch.attempt.filter(|attempt| attempt.is_forwarded) {
             self.shard.outcomes.record((attempt.id, self.index), Some((replies, ends)), None);
         }
     }
 
-    /// Keeps replies that are not in one buffer.
+    /// Records replies that are in separate buffers.
     pub(super) fn record_each(&self, id: RequestId, replies: Option<&[impl AsRef<[u8]>]>, channels: &Channels) {
         let (mut buffer, mut ends) = (ReplyBuffer::default(), Vec::new());
         let replies =
@@ -91,7 +92,7 @@ impl<'p> Execution<'_, 'p> {
         self.shard.outcomes.record((id, self.index), replies.map(|_| (&buffer, &ends[..])), Some(channels));
     }
 
-    /// Reads the labels of an entry whose clients do not wait here.
+    /// Decodes the labels of an entry that has no waiting clients on this node.
     pub(super) fn read_labels(&mut self) -> StorageResult<()> {
         if self.settings.labels.is_empty() || !self.keeps_outcomes() {
             return Ok(());
@@ -116,7 +117,8 @@ impl<'p> Execution<'_, 'p> {
         })
     }
 
-    /// The labelled batch that begins with the next write. Guards may have skipped earlier ones.
+    /// Returns the labelled batch that starts with the next write, if any. Drops earlier batches, which guards have
+    /// skipped.
     #[inline]
     pub(super) fn begin_recording(&mut self) -> Option<Recording<'p>> {
         self.labelled.ends.clear();
@@ -134,8 +136,8 @@ impl<'p> Execution<'_, 'p> {
         Ok(())
     }
 
-    /// Executes the reads that follow a write in its transaction: blocked clients are served behind them. Returns whether the
-    /// batch is over.
+    /// Executes the reads that follow a write in its MULTI block, because blocked clients are served only after those.
+    /// Returns whether the batch is finished.
     #[inline]
     pub(super) fn after_write(
         &mut self,
@@ -166,7 +168,7 @@ impl<'p> Execution<'_, 'p> {
         }
     }
 
-    /// Begins a transaction, or executes a read.
+    /// Processes the batch's next item: the start of a MULTI block, or a read.
     fn advance(&mut self, batch: &mut Recording<'p>, replies: &mut ReplyBuffer) -> StorageResult<()> {
         let (reply, mut args) = (&mut replies.reply(batch.protocol), Vec::new());
         if let Some(commands) = batch.shape.varint()?.checked_sub(Label::TRANSACTION) {
@@ -174,7 +176,7 @@ impl<'p> Execution<'_, 'p> {
             batch.left = commands + 1;
         } else if let Some(Record::Command { db }) = batch.reads.next(&mut args)?
             && let Some(spec) = args.first().and_then(|name| find(name)).map(|it| it.for_shard(&args).in_block())
-            // SCRIPT KILL could end a script only on the leader.
+            // SCRIPT KILL could stop a script only on the leader.
             && matches!(spec.handler, Handler::Read(_)) && !spec.flags.has(Flags::SCRIPT)
         {
             self.read_without_trace(spec, db, &args, reply)?;
@@ -185,7 +187,7 @@ impl<'p> Execution<'_, 'p> {
         Ok(())
     }
 
-    /// Executes a read that only the leader counts and announces.
+    /// Executes a read without counting hits or misses and without publishing. Only the leader does those.
     pub(super) fn read_without_trace(
         &mut self,
         spec: &'static CommandSpec,

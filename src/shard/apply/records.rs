@@ -1,4 +1,4 @@
-//! The records of an entry that are no client's command: sweeps, whole values, evictions and steps.
+//! Executes an entry's internal records: sweeps, whole values, evictions and steps.
 
 use std::sync::atomic::Ordering;
 
@@ -15,7 +15,6 @@ use crate::storage::{Address, EngineKind, Object, StorageError, StorageResult};
 use crate::types::UnixMs;
 
 impl Execution<'_, '_> {
-    /// Executes a record that is not a client's command.
     pub(super) fn internal(&mut self, record: Record<'_>) -> StorageResult<()> {
         let may_read = !matches!(record, Record::Setting { .. } | Record::Fence { .. } | Record::LockSteps { .. });
         if may_read && self.pacing.is_some() && self.store.has_files() {
@@ -79,7 +78,7 @@ impl Execution<'_, '_> {
                 self.reach(position);
                 Ok(())
             }
-            // They were looked at before anything else.
+            // Settings and fences were processed before the entry started.
             Record::Setting { .. } | Record::Fence { .. } => Ok(()),
         }
     }
@@ -95,7 +94,7 @@ impl Execution<'_, '_> {
             }
         };
         self.store.for_each_engine(|kind, engine| {
-            // Keys in memory do not wait for others that are on a disk.
+            // A limit that was reduced for a slow disk engine must not delay the expiry of in-memory keys.
             let is_memory = kind == EngineKind::Hash && level >= Level::VALUE_CONDITIONS;
             let limit = if is_memory && limit > 0 { limit.max(EXPIRE_SWEEP_MAX_KEYS as usize) } else { limit };
             let begun = (kind != EngineKind::Hash).then(clock::instant);
@@ -134,7 +133,7 @@ impl Execution<'_, '_> {
         Ok(())
     }
 
-    /// Tells the copy of slots of a change, if there is one.
+    /// Reports a change to the migration's capture, if slots are being copied.
     #[inline]
     fn capture(&self, tell: impl FnOnce(&mut Capture)) {
         if self.is_captured {
@@ -142,7 +141,7 @@ impl Execution<'_, '_> {
         }
     }
 
-    /// Notes the effect of a record that has replaced or removed a key.
+    /// Records the effect for Redis replicas after a record has replaced or removed a key.
     fn propagate_value(&mut self, at: Address<'_>) -> StorageResult<()> {
         self.effects.as_mut().map_or(Ok(()), |effects| effects.push_value(self.store, at, self.header.now))
     }

@@ -1,4 +1,4 @@
-//! The state machine skips a batch whose [guard](super::guard) does not hold.
+//! Skips batches whose [guard](super::guard) fails.
 
 use super::{Execution, guard};
 use crate::command::CommandSpec;
@@ -8,7 +8,7 @@ use crate::shard::log_entry::{Guard, Record};
 use crate::storage::{StorageError, StorageResult};
 
 impl<'p> Execution<'_, 'p> {
-    /// Executes records up to the next guard, and [passes](Self::pass) it.
+    /// Executes records up to the next guard, and checks it with `pass`.
     #[inline]
     pub(super) fn pass_next_guard(&mut self, args: &mut Vec<&'p [u8]>) -> StorageResult<bool> {
         loop {
@@ -26,7 +26,7 @@ impl<'p> Execution<'_, 'p> {
         }
     }
 
-    /// Returns whether the batch behind a guard is to be executed. If not, its writes are skipped.
+    /// Returns whether the batch after `guard` is to be executed. If not, skips its writes.
     #[inline]
     pub(super) fn pass(&mut self, guard: Guard<'_>, args: &mut Vec<&'p [u8]>) -> StorageResult<bool> {
         (self.scope, self.only_whole) = (guard.scope()?, guard.only_whole);
@@ -43,8 +43,9 @@ impl<'p> Execution<'_, 'p> {
         Ok(false)
     }
 
-    /// Ends the migrations that cannot outlast a command on whole databases. From level 5 on a flush is captured at the source, and
-    /// passes over arriving keys at the target, unless its guard has the engines drop whole databases.
+    /// Aborts the migrations that cannot survive a command on whole databases. Since level 5 a flush aborts none: the
+    /// source captures it, and the target leaves incoming keys untouched. The exception is a flush that drops whole
+    /// databases (`only_whole`), which aborts incoming migrations.
     #[cold]
     pub(super) fn before_change_of_all_keys(&mut self, spec: &CommandSpec) {
         if !spec.is_flush() || self.header.level < Level::INTEGRITY {

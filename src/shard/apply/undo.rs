@@ -1,11 +1,13 @@
-//! A request whose script leaves its slots is undone, and handed back with the rest of its batch.
+//! Undoes a request whose script accesses slots other than those of its keys, and hands it back with the rest of its
+//! batch.
 //!
-//! The request runs under a savepoint, and whatever tells of its writes is held back until it has ended. The entry's
-//! [`Marker`]s say which commands belong to it and to its batch, so followers and replays skip the same ones as the leader.
+//! The request runs under a savepoint, and all notifications of its writes are held back until it ends. The entry's
+//! [`Marker`]s record which commands belong to the request and to its batch, so followers and replays skip the same
+//! commands as the leader.
 //!
-//! In a replay, a script on an engine that is ahead of the log ends at its first command, so it does not leave again. That is
-//! harmless if all that is skipped is on the same engine. The hash engine is never ahead. So with several engines, a request with
-//! a script on a disk engine is handed back as soon as a roll back could concern another engine.
+//! In a replay, a script whose engine is ahead of the log ends at its first command, so it is not undone again. That is
+//! harmless if all the commands to be skipped use the same engine. The hash engine is never ahead. So with several
+//! engines, a request with a script on a disk engine is handed back as soon as a rollback could affect a second engine.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -24,13 +26,13 @@ use crate::shard::slots::Capture;
 use crate::storage::{EngineKind, StorageResult};
 use crate::types::Db;
 
-/// What subscribers are to hear.
+/// A notification or message that is held back.
 enum Held {
     Event(Notification),
     Message(Step),
 }
 
-/// A command of a transaction that is still to be counted.
+/// The deferred statistics of a command in a MULTI block.
 struct Uncounted {
     step: Step,
     nanos: u64,
@@ -38,7 +40,7 @@ struct Uncounted {
     reply_bytes: Option<usize>,
 }
 
-/// The engines that a roll back would concern.
+/// The engines that a rollback would affect.
 #[derive(Default)]
 struct Engines {
     only: OneEngine,
@@ -46,26 +48,26 @@ struct Engines {
     has_script_on_disk: bool,
 }
 
-/// The request that may be undone, and what is held back of it.
+/// The state of an undoable request, including its deferred side effects.
 #[derive(Default)]
 pub(super) struct Undo {
-    /// The ordinal of its last write, if it has any.
+    /// The ordinal of the request's last write, if it has any.
     last_write: Option<u64>,
-    /// Tracked if there are several engines, and more than one write could be skipped.
+    /// `Some` only if the shard has several engines and more than one write could be skipped.
     engines: Option<Engines>,
-    /// The entry's hits and misses before it.
+    /// The entry's hit and miss counts before the request.
     look_ups: (u64, u64),
     pub(super) dirty: u64,
-    /// The changed keys that somebody watches, waits for or caches.
+    /// The changed keys that clients watch, wait for or cache.
     pub(super) changed: Vec<KeyChange>,
-    /// Its writes to slots that are being copied.
+    /// The request's writes to slots that are being copied.
     pub(super) capture: Option<Box<Capture>>,
     held: Vec<Held>,
     uncounted: Vec<Uncounted>,
 }
 
 impl Undo {
-    /// Holds back the counting of a command.
+    /// Defers a command's statistics until the request is kept.
     pub(super) fn count_later(
         &mut self,
         (spec, args): (&'static CommandSpec, &[&[u8]]),
@@ -83,7 +85,7 @@ fn step_of(spec: &'static CommandSpec, args: &[&[u8]]) -> Step {
     Step { spec, db: Db(0), args: args.iter().map(|arg| arg.to_vec()).collect() }
 }
 
-/// Publishes events, or holds them back.
+/// Publishes keyspace notifications, or holds them back if the current request is undoable.
 pub(super) fn announce(undo: &mut Option<Undo>, shard: &Shard, filter: EventFilter, events: Vec<Notification>) {
     match undo {
         Some(undo) => undo.held.extend(events.into_iter().filter(|event| filter.has(event.class)).map(Held::Event)),
@@ -92,7 +94,7 @@ pub(super) fn announce(undo: &mut Option<Undo>, shard: &Shard, filter: EventFilt
 }
 
 impl<'p> Execution<'_, 'p> {
-    /// Sends the message of a script, or holds it back.
+    /// Publishes a script's or block's message, or holds it back if the current request is undoable.
     pub(super) fn publish(&mut self, spec: &'static CommandSpec, args: &[&[u8]]) {
         match &mut self.undo {
             Some(undo) => undo.held.push(Held::Message(step_of(spec, args))),
@@ -103,7 +105,8 @@ impl<'p> Execution<'_, 'p> {
         }
     }
 
-    /// Begins a marked request. Returns whether it is to be run; if not, [`roll_back`](Self::roll_back) follows at once.
+    /// Begins an undoable request. Returns whether to run it; if not, the caller calls [`roll_back`](Self::roll_back)
+    /// immediately.
     pub(super) fn begin_undoable(&mut self, marker: &Marker) -> bool {
         let last_write = (marker.writes > 0).then_some(self.ordinal + marker.writes);
         let look_ups = (self.tally.hits, self.tally.misses);
@@ -123,8 +126,8 @@ impl<'p> Execution<'_, 'p> {
         true
     }
 
-    /// Notes the next write of the request, or the next command of one of its scripts with that script's engine. Returns false
-    /// if a replay might not repeat a roll back after it.
+    /// Records the engines of the request's next command. `of_script` is the script's engine if a script issued the
+    /// command. Returns false if a replay might fail to repeat a later rollback.
     pub(super) fn may_replay(&mut self, command: (&CommandSpec, Db, &[&[u8]]), of_script: Option<EngineKind>) -> bool {
         let Some(engines) = self.undo.as_mut().and_then(|undo| undo.engines.as_mut()) else { return true };
         engines.may_be_several |= engines.only.admit(self.store, self.shared.databases, command).is_err();
@@ -132,7 +135,7 @@ impl<'p> Execution<'_, 'p> {
         !(engines.may_be_several && engines.has_script_on_disk)
     }
 
-    /// Keeps the writes of the request, and tells of them. Only the leader has its `batch`.
+    /// Keeps the request's writes and releases its deferred side effects. `batch` is `Some` only on the leader.
     pub(super) fn keep(&mut self, batch: Option<&Submitted>) {
         let Some(undo) = self.undo.take() else { return };
         self.store.release_savepoint();
@@ -157,7 +160,7 @@ impl<'p> Execution<'_, 'p> {
         }
     }
 
-    /// Undoes the request. The caller skips what is left of its batch.
+    /// Undoes the current request. The caller skips the rest of its batch.
     #[cold]
     pub(super) fn roll_back(&mut self) -> StorageResult<()> {
         let Some(undo) = self.undo.take() else { return Ok(()) };
@@ -165,14 +168,14 @@ impl<'p> Execution<'_, 'p> {
         if let Some(effects) = &mut self.effects {
             *effects = Effects::default();
         }
-        // Blocked clients are looked at as if it had run to its end, which it may do in a replay.
+        // Check blocked clients as if the request had run to its end, because it may do so in a replay.
         if let (Some(waiters), Some(ordinal)) = (&mut self.waiters, undo.last_write) {
             waiters.begin_write(ordinal);
         }
         self.store.roll_back()
     }
 
-    /// Skips command records until so many of the entry are counted.
+    /// Skips command records until `self.ordinal` reaches `ordinal`.
     pub(super) fn skip_until(&mut self, ordinal: u64, args: &mut Vec<&'p [u8]>) -> StorageResult<()> {
         while self.ordinal < ordinal {
             self.next_command(args)?;

@@ -1,9 +1,10 @@
-//! The state machine serves blocked clients right behind the request that has made their key ready.
+//! Serves blocked clients immediately after the request that made their key ready.
 //!
-//! From level 5 on, an entry carries the commands of the clients that it may serve, and the writes behind which to look at them.
-//! From level 6 on, it also looks at them behind a commit, and between the requests of one.
-//! Which clients are served depends only on the entry and the store. A key counts as changed by the declaration of a write, not
-//! by its result: in a replay, an engine that is ahead gives other results.
+//! Since level 5, an entry carries the commands of the blocked clients that it may serve, and the writes after which to
+//! check them. Since level 6, they are also checked after a commit and between its requests.
+//!
+//! Which clients are served depends only on the entry and the store. A key counts as changed based on the write's
+//! declaration, not its result, because an engine that is ahead of the log gives different results in a replay.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -32,11 +33,11 @@ struct Waiter<'p> {
     spec: &'static CommandSpec,
     args: Vec<&'p [u8]>,
     kind: Kind,
-    /// Its consumer group, if it reads streams.
+    /// The consumer group, for XREADGROUP.
     group: Option<&'p [u8]>,
 }
 
-/// A key with the positions of its waiters.
+/// A key, with the indexes in `Waiters::all` of the clients that wait for it.
 struct Awaited<'p> {
     db: Db,
     key: &'p [u8],
@@ -47,20 +48,20 @@ struct Awaited<'p> {
 /// The blocked clients of an entry.
 #[derive(Default)]
 pub(super) struct Waiters<'p> {
-    /// The numbers of the writes behind which they are looked at, ascending.
+    /// The ordinals of the writes after which the clients are checked, ascending.
     points: Vec<u64>,
-    /// In the order of their arrival; `None` once served.
+    /// In arrival order; `None` once served.
     all: Vec<Option<Waiter<'p>>>,
     keys: Vec<Awaited<'p>>,
     positions: BTreeMap<(Db, &'p [u8]), usize>,
-    /// The positions of the changed keys, in the order of their first changes.
+    /// Indexes into `keys` of the changed keys, ordered by first change.
     changed: VecDeque<usize>,
-    /// The last write was one of the points.
+    /// Whether the last write is in `points`.
     is_due: bool,
 }
 
 impl<'p> Waiters<'p> {
-    /// Reads an entry's setting. Most entries have none.
+    /// Decodes an entry's `waiters` setting. Returns `None` if it is empty, as in most entries.
     pub(super) fn decode(setting: &'p [u8]) -> StorageResult<Option<Box<Self>>> {
         if setting.is_empty() {
             return Ok(None);
@@ -88,12 +89,12 @@ impl<'p> Waiters<'p> {
         Ok(Some(Box::new(waiters)))
     }
 
-    /// The write with this number begins.
+    /// Called at the start of the write with this ordinal.
     pub(super) fn begin_write(&mut self, ordinal: u64) {
         self.is_due = self.points.binary_search(&ordinal).is_ok();
     }
 
-    /// Notes the keys that a command may change.
+    /// Marks the keys that a command may change.
     pub(super) fn note_change(&mut self, changed: ChangedKeys<'_>) {
         let positions: Vec<usize> = match changed {
             ChangedKeys::Keys(keys) => keys.iter().filter_map(|key| self.positions.get(key).copied()).collect(),
@@ -106,7 +107,7 @@ impl<'p> Waiters<'p> {
         }
     }
 
-    /// Takes the next changed key, with those who still wait for it.
+    /// Removes and returns the next changed key, with the clients that still wait for it.
     fn next_changed(&mut self) -> Option<(Address<'p>, Vec<usize>)> {
         let awaited = &mut self.keys[self.changed.pop_front()?];
         awaited.is_changed = false;
@@ -116,7 +117,7 @@ impl<'p> Waiters<'p> {
 }
 
 impl<'p> Execution<'_, 'p> {
-    /// On the leader, serves whoever the last request of a batch has something for.
+    /// Serves the blocked clients that the batch's most recent request has made ready. Leader only.
     #[inline(always)]
     pub(super) fn serve_behind(&mut self, batch: &Submitted) -> StorageResult<()> {
         if self.waiters.is_none() && !self.shard.events.blocked().any() {
@@ -127,12 +128,12 @@ impl<'p> Execution<'_, 'p> {
         if batch.is_part { Ok(()) } else { self.serve_readers() }
     }
 
-    /// Whether a commit may have something for a blocked client.
+    /// Returns whether blocked clients must be checked during a commit.
     pub(super) fn is_commit_awaited(&self) -> bool {
         self.header.level >= Level::ORDER && (self.waiters.is_some() || self.shard.events.blocked().any())
     }
 
-    /// On every replica, serves whoever the operations of a commit so far have something for.
+    /// Serves the blocked clients that a commit's operations have made ready so far. Runs on every replica.
     pub(super) fn serve_behind_operations(&mut self, writer: TrackerId) -> StorageResult<()> {
         self.shard.events.invalidations().report(writer);
         self.begun = Tick::now();
@@ -198,7 +199,7 @@ impl<'p> Execution<'_, 'p> {
         }
     }
 
-    /// Returns whether the client was served.
+    /// Executes a blocked client's command, and returns whether the client was served.
     fn execute_waiter(
         &mut self,
         position: usize,
@@ -249,7 +250,7 @@ impl<'p> Execution<'_, 'p> {
         Ok(())
     }
 
-    /// Counts the command of a blocked client, and delivers its reply.
+    /// Records the statistics of a blocked client's command, and delivers its reply.
     fn answer_blocked(
         &mut self,
         client: &Submitted,

@@ -1,31 +1,30 @@
-//! Clients that wait for a key to have something to pop or to read.
+//! Clients that are blocked until a key has data to pop or read.
 //!
-//! They wait at the leader, outside of the log. Nothing of them is replicated: what they wait for is served by an
-//! ordinary write, proposed for them when a key they wait for has been changed by an applied entry. So a client that
-//! waits costs a few hundred bytes here, and one log entry when it is served.
+//! Blocked clients wait in the leader's memory and are not replicated. When one of a client's keys changes, the leader
+//! proposes the client's command as an ordinary write. So waiting costs a few hundred bytes, and nothing is logged
+//! until the client may be served.
 //!
 //! # Order
-//! The clients of a key are served in the order in which they came, whichever of its keys a client is served from. A
-//! client that is being served has its write in the shard's queue; for each key there are never more of these than the
-//! key has elements. If another client took the element meanwhile the write answers nil, and the client waits on *in its
-//! place*.
+//! The clients of a key are served in arrival order. While a client is being served, its write is in the shard's queue
+//! or in flight. Apart from speculative attempts, no more clients of a key are served at once than it has elements. If
+//! another client takes the element first, the write returns nil, and the client keeps its position.
 //!
-//! Redis serves a waiting client right behind the request that made its key ready. For that, a log entry carries the commands
-//! of the clients that its writes may serve (`offers`), and the state machine answers readers of streams in between
-//! (`readers`). Whoever is left is looked at after the entry.
+//! Redis serves a blocked client immediately after the request that made its key ready. To match that, a log entry
+//! carries the commands of the clients that its writes may serve (`offers`), and the state machine replies to stream
+//! readers between requests (`readers`). All other clients are checked after the entry.
 //!
-//! # Slots that migrate
-//! When the shard gives a slot away, the clients that wait for its keys are sent on with their places in the order. At the
-//! target they wait for the hand-over's end, and enter before the writes that have waited for it too.
+//! # Migrating slots
+//! When the shard gives a slot away, the clients that wait for its keys are redirected with their queue positions. At
+//! the target they wait for the hand-over to finish, and are registered before the writes that also waited for it.
 //!
 //! # Locked slots
-//! A client whose command meets a lock keeps its place and its claim to an element. It takes a ticket in the line of
-//! [`locks`](crate::shard::locks), and its command is submitted again when its slots are unlocked.
+//! A client whose command hits a locked slot keeps its position and its right to an element. It takes a ticket in the
+//! waiting line of [`locks`](crate::shard::locks), and its command is resubmitted when the slots are unlocked.
 //!
-//! # No wake-up is lost
-//! A client is entered under the store's read lock, after the store was seen to have nothing for it; the machine notes a
-//! change under the write lock. A change that happens while a client is being served is seen when the client goes back to
-//! waiting: then its keys are looked at once more.
+//! # No lost wake-ups
+//! A client is registered under the store's read lock, after a check that the store has no data for it. The state
+//! machine records changes under the write lock. If a key changes while a client is being served, the client's keys are
+//! checked again before it resumes waiting.
 
 pub(in crate::shard) mod claims;
 pub(in crate::shard) mod offers;
@@ -57,63 +56,63 @@ use crate::types::slot::slot_of;
 use crate::types::{Db, SlotSet};
 pub use request::{Blocked, CallOff, Unserved};
 
-/// Where a client stands.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    /// It came just now, and has not tried.
+    /// Just registered; the command has not been tried yet.
     New,
-    /// It waits.
+    /// Waiting.
     Idle,
-    /// Its command is in flight.
+    /// The client's command is in flight.
     Served,
 }
 
 struct BlockedClient {
     batch: CommandBatch,
-    /// What a reader of streams asks for.
+    /// The command, if the client reads streams.
     reads: Option<Step>,
-    /// What it runs from the second time on.
+    /// Replaces `batch` after the first attempt.
     later: Option<CommandBatch>,
     keys: Vec<(Db, Vec<u8>)>,
     kind: Kind,
     stage: Stage,
     options: ExecuteOptions,
     mailbox: Arc<Mailbox>,
-    /// Wakes its task, which then runs the command by itself.
+    /// Wakes the client's task, which then runs the command itself.
     wake: Arc<Notify>,
-    /// Tells its task that the shard has given away a slot of its keys.
+    /// Notifies the client's task that the shard has given away the slot of one of its keys.
     given: Arc<Notify>,
-    /// It is a read, which is not in the log.
+    /// Whether the command is a read, which is not logged.
     is_read: bool,
-    /// A key was changed while it was being served.
+    /// Whether a key changed while the client was being served.
     again: bool,
-    /// It is being served although nobody knows yet whether there is something for it.
+    /// Whether the client's command was submitted without knowing that there is data for it.
     is_speculative: bool,
-    /// It has stopped waiting while it was being served, or takes a last look.
+    /// Whether the client stopped waiting while it was being served, or is making a final attempt.
     is_leaving: bool,
-    /// Clients with the same name cannot be served at the same time: they read a stream in the same group.
+    /// The consumer group. Clients of the same group cannot be served concurrently.
     group: Option<Vec<u8>>,
 }
 
 #[derive(Default)]
 struct State {
     clients: BTreeMap<u64, BlockedClient>,
-    /// Those of them that are not idle: few, however many wait.
+    /// The clients that are not idle. This set stays small however many clients wait.
     busy: BTreeSet<u64>,
     keys: KeyIndex<BTreeSet<u64>>,
-    /// Keys that were changed by the entry being applied, in the order of their first changes.
+    /// The keys changed by the entry being applied, ordered by first change.
     changed: Vec<(Db, Vec<u8>)>,
-    /// The same keys: an entry may change one thousands of times.
+    /// Deduplicates `changed`, because an entry may change a key thousands of times.
     seen: BTreeSet<(Db, Vec<u8>)>,
     last_order: u64,
     claims: claims::Claims,
-    /// How many of the clients read streams.
+    /// The number of clients that read streams.
     readers: usize,
-    /// Those that can become ready without a write: pending entries become idle enough for XREADGROUP with CLAIM.
+    /// Clients in XREADGROUP with CLAIM. They can become ready without a write, when pending entries have been idle
+    /// long enough.
     claimers: BTreeSet<u64>,
-    /// Changed keys whose readers the state machine has not looked at yet.
+    /// Changed keys whose stream readers the state machine has not checked yet.
     fresh: BTreeSet<(Db, Vec<u8>)>,
-    /// Keys of which it has answered all readers in this entry.
+    /// Keys whose stream readers have all been served during the current entry.
     drained: BTreeSet<(Db, Vec<u8>)>,
 }
 
@@ -131,25 +130,25 @@ impl State {
     }
 }
 
-/// The waiting clients of a shard.
+/// The blocked clients of a shard.
 #[derive(Default)]
 pub struct BlockedClients {
     count: AtomicUsize,
     state: Mutex<State>,
     has_claims: AtomicBool,
-    /// The queue was full when somebody should have been served.
+    /// Set when a client could not be served because the queue was full.
     retry: AtomicBool,
-    /// Shared by the clients that wait for a slot to be taken, until they have entered.
+    /// Held in shared mode by clients that wait for a slot's hand-over, until they are registered.
     pub(in crate::shard) arriving: tokio::sync::RwLock<()>,
 }
 
 impl BlockedClients {
-    /// A key was changed; see `Shard::serve_changed`.
+    /// Records a changed key for `Shard::serve_changed`.
     fn note_change(&self, db: Db, key: &[u8]) {
         self.state.lock().note_change(db, key);
     }
 
-    /// Tells the clients that wait for keys in slots to go on elsewhere.
+    /// Notifies the clients that wait for keys in `slots` to retry on another shard.
     fn note_given(&self, slots: &SlotSet) {
         for client in self.state.lock().clients.values() {
             if client.keys.iter().any(|(_, key)| slots.contains(slot_of(key))) {
@@ -158,7 +157,8 @@ impl BlockedClients {
         }
     }
 
-    /// The keys that were changed since it was asked last, each once: a look at one goes through the clients that wait for it.
+    /// Returns the keys changed since the last call. Each appears once, because checking a key iterates over its
+    /// clients.
     pub(in crate::shard) fn take_changed(&self) -> Vec<(Db, Vec<u8>)> {
         let mut state = self.state.lock();
         state.seen.clear();
@@ -167,7 +167,7 @@ impl BlockedClients {
         std::mem::take(&mut state.changed)
     }
 
-    /// Enters a client, behind all who wait, or in the place that it had before.
+    /// Registers a client at the end of the queue, or at its previous position `order`. Returns the position.
     fn enter(&self, client: BlockedClient, order: Option<u64>) -> u64 {
         let mut state = self.state.lock();
         let fresh = claims::arrival_order().max(state.last_order + 1);
@@ -193,7 +193,8 @@ impl BlockedClients {
         self.remove(&mut self.state.lock(), order)
     }
 
-    /// A client leaves unless it is being served: what is popped for it would be nobody's. Returns whether it has left.
+    /// Removes a client and returns true, unless it is being served. In that case a popped element would be lost, so
+    /// the client is only marked as leaving.
     fn leave_at_rest(&self, order: u64) -> bool {
         let mut state = self.state.lock();
         if let Some(client) = state.clients.get_mut(&order).filter(|client| client.stage == Stage::Served) {
@@ -219,7 +220,7 @@ impl BlockedClients {
         Some(client)
     }
 
-    /// A client goes on waiting; returns whether its keys are to be looked at again.
+    /// Returns a client to waiting. Returns whether its keys must be checked again.
     fn set_idle(&self, order: u64) -> bool {
         let mut state = self.state.lock();
         state.busy.remove(&order);
@@ -231,12 +232,12 @@ impl BlockedClients {
         std::mem::take(&mut client.again)
     }
 
-    /// Whether a client was served before anybody knew that there was something for it.
+    /// Returns and clears the client's `is_speculative` flag.
     fn was_speculative(&self, order: u64) -> bool {
         self.state.lock().clients.get_mut(&order).is_some_and(|client| std::mem::take(&mut client.is_speculative))
     }
 
-    /// A client that came just now has nothing to try.
+    /// Marks a newly registered client as idle, without a first attempt.
     fn settle(&self, order: u64) {
         let mut state = self.state.lock();
         if let Some(client) = state.clients.get_mut(&order)
@@ -247,12 +248,12 @@ impl BlockedClients {
         }
     }
 
-    /// Number of keys that clients wait for here.
+    /// Returns the number of keys that clients wait for.
     pub fn waited_keys(&self) -> usize {
         self.state.lock().keys.len()
     }
 
-    /// Lets the clients that an applied entry has not served wait on.
+    /// Returns the clients that an applied entry did not serve to waiting.
     pub(in crate::shard) fn take_back_offers(&self, offers: Vec<Offer>) {
         for Offer { order, submitted } in offers.into_iter().filter(|offer| !offer.submitted.is_answered()) {
             let mut state = self.state.lock();
@@ -287,19 +288,19 @@ impl KeySubscriber for BlockedClients {
 
     fn hear(&self, event: KeyEvent<'_>) {
         match event {
-            // A client that reads a stream in a group is answered when the stream has expired.
+            // Expiry counts too, because XREADGROUP gets a reply when its stream expires.
             KeyEvent::Changed(db, key)
             | KeyEvent::StreamMetadata(db, key)
             | KeyEvent::Expired(db, key)
             | KeyEvent::Evicted(db, key) => self.note_change(db, key),
             KeyEvent::Given(slots) => self.note_given(slots),
-            // Clients wait at the leader, and a leader restores no snapshot.
+            // Clients wait only at the leader, and a leader never restores a snapshot.
             KeyEvent::Restored => {}
         }
     }
 }
 
-/// Whether a read of streams may have the option CLAIM.
+/// Returns whether a stream read may have the CLAIM option.
 fn may_claim(step: &Step) -> bool {
     crate::command::streams::asks_to_claim(&step.borrowed())
 }

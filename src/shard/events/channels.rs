@@ -4,7 +4,7 @@ use crate::command::events::{EventChannel, EventFilter};
 use crate::pubsub::PubSub;
 use crate::types::Db;
 
-/// Publishes an event on the filter's kinds of channel.
+/// Publishes an event on each kind of channel that the filter enables.
 pub(in crate::shard) fn publish(
     pubsub: &PubSub,
     filter: EventFilter,

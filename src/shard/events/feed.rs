@@ -1,6 +1,7 @@
 //! Feeds: the effects of applied entries, queued for Redis replicas.
 //!
-//! A feed has every change since its images were taken, or it has ended. The state machine never waits for one.
+//! A feed either contains every change since its initial images were taken, or it has ended. The state machine never
+//! blocks on a feed.
 
 mod joining;
 
@@ -21,15 +22,16 @@ use crate::shard::locks::TransactionId;
 use crate::types::{Db, NodeId, ShardId, SlotSet};
 use joining::{Joining, Requests, bytes_of};
 
-/// The most skipped keys that a feed logs and counts.
+/// Maximum number of skipped keys that a feed logs and counts.
 const SKIPPED_MAX_KEYS: usize = 1000;
-/// The age of the oldest write of another node that a current feed may lack.
+/// Maximum lag behind another node's writes at which a feed still counts as current.
 const CURRENT_WITHIN: Duration = Duration::from_secs(2);
-/// A search among the held changes blocks the shards. After a slow one, the next waits this many times as long as it took.
+/// Searching the held changes blocks the shards. After a search that takes longer than this, the next one starts no
+/// sooner than `RELEASE_PAUSE_FACTOR` times its duration.
 const SLOW_RELEASE: Duration = Duration::from_micros(200);
 const RELEASE_PAUSE_FACTOR: u32 = 10;
 
-/// What a shard adds to a feed. It crosses the bus, so new variants go at the end.
+/// An item that a shard adds to a feed. It is sent over the bus, so new variants must go at the end.
 #[derive(Clone, Encode, Decode)]
 pub enum Change {
     /// The description of a key that the replica could not load.
@@ -38,11 +40,11 @@ pub enum Change {
     Effects(ShardId, Requests, Option<(TransactionId, Vec<ShardId>)>),
 }
 
-/// The stream of one Redis replica. All shards append to it.
+/// The replication stream of one Redis replica. All shards append to it.
 pub struct Feed {
     state: Mutex<State>,
     max_bytes: usize,
-    /// Changes are only queued, for the feed of another node.
+    /// Whether changes are only queued here, to be relayed to a feed on another node.
     is_relayed: bool,
     changed: Notify,
 }
@@ -55,15 +57,15 @@ struct State {
     next_release: Option<Instant>,
     relayed: Vec<Change>,
     relayed_bytes: usize,
-    /// The time up to which each other node has sent the acknowledged writes.
+    /// For each other node, the time up to which it has sent all acknowledged writes.
     current_at: VecMap<NodeId, Instant>,
-    /// The shards that append to it.
+    /// The shards that append to this feed.
     shards: BTreeSet<ShardId>,
-    /// The database that the stream has selected.
+    /// The database of the stream's last SELECT.
     db: Option<Db>,
-    /// The reason why nothing is appended any more.
+    /// The reason why the feed ended, if it has.
     end: Option<String>,
-    /// Descriptions of the keys that the replica does not get.
+    /// Descriptions of the keys that were not sent to the replica.
     skipped: BTreeSet<String>,
 }
 
@@ -96,7 +98,7 @@ impl State {
         }
     }
 
-    /// Several requests become a transaction.
+    /// Appends requests, wrapped in MULTI/EXEC if there are several.
     fn append(&mut self, requests: &Requests) {
         if requests.len() > 1 {
             self.bytes.extend(request(&[b"MULTI"]));
@@ -125,43 +127,42 @@ impl State {
 }
 
 impl Feed {
-    /// A feed that ends when more than `max_bytes` wait in it.
+    /// Creates a feed that ends when more than `max_bytes` are buffered.
     pub fn new(max_bytes: usize) -> Arc<Self> {
         Arc::new(Self { state: Mutex::default(), max_bytes, is_relayed: false, changed: Notify::new() })
     }
 
-    /// The same for a feed that is read with [`take_changes`](Self::take_changes).
+    /// Like `new`, but for a relayed feed, which is read with [`take_changes`](Self::take_changes).
     pub fn for_other_node(max_bytes: usize) -> Arc<Self> {
         Arc::new(Self { state: Mutex::default(), max_bytes, is_relayed: true, changed: Notify::new() })
     }
 
-    /// The most bytes that may wait in it.
     pub fn max_bytes(&self) -> usize {
         self.max_bytes
     }
 
-    /// Names all shards that will append to it, before the first does.
+    /// Registers all shards that will append to the feed. Must be called before the first append.
     pub fn begin(&self, shards: &[ShardId]) {
         self.state.lock().shards.extend(shards);
     }
 
-    /// Whether its shards are named.
+    /// Returns whether `begin` has registered the shards.
     pub fn has_begun(&self) -> bool {
         !self.state.lock().shards.is_empty()
     }
 
-    /// Notes that another node has sent all writes that were acknowledged before a time.
+    /// Records that `node` has sent all writes that were acknowledged before `at`.
     pub fn note_current(&self, node: NodeId, at: Instant) {
         self.change(|state| _ = state.current_at.insert(node, at));
     }
 
-    /// False if it has ended, or if changes may be held up on another node.
+    /// Returns false if the feed has ended, or if changes may be delayed on another node.
     pub fn is_current(&self) -> bool {
         let state = self.state.lock();
         state.end.is_none() && state.hears_all()
     }
 
-    /// Bytes that were ever appended.
+    /// Returns the total number of bytes ever appended.
     pub fn offset(&self) -> u64 {
         let mut state = self.state.lock();
         state.release();
@@ -173,28 +174,25 @@ impl Feed {
         self.change(|state| state.add(change, self.is_relayed));
     }
 
-    /// Accepts no more changes. The replica comes back for a new copy.
+    /// Ends the feed. The replica then reconnects for a full resynchronization.
     pub fn end(&self, why: &str) {
         self.change(|state| state.end = Some(why.to_owned()));
     }
 
-    /// The number of keys that were reported.
+    /// Returns the number of keys reported as skipped.
     pub fn skipped_keys(&self) -> usize {
         self.state.lock().skipped.len()
     }
 
-    /// Appends a request that concerns no database.
+    /// Appends a request that does not depend on the selected database.
     pub fn push(&self, args: &[&[u8]]) {
         self.change(|state| state.bytes.extend(request(args)));
     }
 
-    /// Waits for bytes and takes them.
-    ///
-    /// # Errors
-    /// The reason why no more will come.
+    /// Waits for buffered bytes and returns them. Fails with the reason once the feed has ended.
     pub async fn take(&self) -> Result<Vec<u8>, String> {
         self.wait_for(|state| {
-            // The other shards' writes may depend on those that are held up.
+            // Other shards' writes may depend on the delayed ones, so send nothing.
             if !state.hears_all() {
                 return Vec::new();
             }
@@ -205,10 +203,7 @@ impl Feed {
         .await
     }
 
-    /// Waits for the changes that are queued for another node, and takes them.
-    ///
-    /// # Errors
-    /// The reason why no more will come.
+    /// Waits for changes queued for another node and returns them. Fails with the reason once the feed has ended.
     pub async fn take_changes(&self) -> Result<Vec<Change>, String> {
         self.wait_for(|state| {
             state.relayed_bytes = 0;
@@ -248,16 +243,15 @@ impl Feed {
     }
 }
 
-/// The feeds of a shard.
 #[derive(Default)]
 pub(in crate::shard) struct Feeds {
     any: AtomicBool,
-    /// Each with the slots that the shard owned when it began.
+    /// Each feed, with the slots that the shard owned when the feed began.
     list: Mutex<Vec<(Weak<Feed>, SlotSet)>>,
 }
 
 impl Feeds {
-    /// Whether there may be a feed. It becomes true only under the store's write lock.
+    /// Returns whether there may be a feed. The result turns true only under the store's write lock.
     pub(in crate::shard) fn any(&self) -> bool {
         self.any.load(Relaxed)
     }
@@ -269,7 +263,8 @@ impl Feeds {
         self.any.store(true, Relaxed);
     }
 
-    /// Moves a shard's effects to all feeds. They may be its part of a transaction across shards.
+    /// Drains `effects` into all feeds. `transaction` is set if they are this shard's part of a transaction across
+    /// shards.
     #[cold]
     pub(in crate::shard) fn send(
         &self,
@@ -289,13 +284,13 @@ impl Feeds {
         }
     }
 
-    /// Ends all feeds. Their replicas come back for a new copy.
+    /// Ends all feeds. Their replicas reconnect for a full resynchronization.
     pub(in crate::shard) fn end(&self, why: &'static str) {
         self.for_each(|feed| feed.end(why));
     }
 
-    /// Ends the feeds that began with other slots. Nothing orders the writes of a slot's old and new owner, and the new one
-    /// may have no replica here.
+    /// Ends the feeds that began when the shard owned different slots. Writes from a slot's old and new owner are not
+    /// ordered, and the new owner may have no replica on this node.
     #[cold]
     pub(in crate::shard) fn end_unless_of(&self, owned: &SlotSet) {
         let list = self.list.lock();

@@ -1,7 +1,7 @@
-//! The subscriber of key events that invalidates the caches of clients.
+//! Invalidates client-side caches when keys change.
 //!
-//! Only a shard's leader reports, so each change is reported once. `cluster::relay::invalidations` covers changes of the leader.
-//! The keys of a command batch are reported together, before its client gets the replies.
+//! Only a shard's leader reports changes, so each is reported once. `cluster::relay::invalidations` handles leader
+//! changes. The keys of a command batch are reported together, before its client gets the replies.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -16,10 +16,11 @@ use crate::storage::store::Store;
 use crate::storage::{Address, Kind};
 use crate::types::{Db, UnixMs};
 
-/// Changed keys that are not reported yet. Only the state machine uses it.
+/// Collects changed keys until they are reported.
 pub(in crate::shard) struct Invalidations {
     pubsub: Arc<PubSub>,
-    /// The changes of the current entry are reported. A client that begins to track meanwhile reads behind the entry.
+    /// Whether the current entry's changes are reported. A client that enables tracking mid-entry can read only after
+    /// the entry, so it misses nothing.
     is_on: AtomicBool,
     changed: Mutex<Vec<Vec<u8>>>,
     /// The tracker of the current batch.
@@ -31,7 +32,7 @@ impl Invalidations {
         Self { pubsub, is_on: AtomicBool::new(false), changed: Mutex::default(), writer: TrackerId::NONE.0.into() }
     }
 
-    /// Decides whether the changes of an entry are reported. To be called with the store locked.
+    /// Decides whether this entry's changes are reported. The caller must hold the store's lock.
     #[inline]
     pub(in crate::shard) fn begin_entry(&self, is_leader: impl FnOnce() -> bool) {
         self.begin_batch(TrackerId::NONE);
@@ -43,7 +44,8 @@ impl Invalidations {
         self.writer.store(writer.0, Relaxed);
     }
 
-    /// Reports the current batch's keys so far. The receivers of a message must not find older values in their caches.
+    /// Reports the keys changed so far, so that the receivers of a pub/sub message do not find stale values in their
+    /// caches.
     pub(in crate::shard) fn report_before_message(&self) {
         self.report(TrackerId(self.writer.load(Relaxed)));
     }
@@ -60,12 +62,13 @@ impl Invalidations {
         }
     }
 
-    /// Reports a key that a script reads. To be called with the store locked, so that later changes are reported after it.
+    /// Tracks a key that a script reads. The caller must hold the store's lock, so that later changes are reported
+    /// afterwards.
     pub(in crate::shard) fn note_script_read(&self, tracker: TrackerId, key: &[u8]) {
         self.pubsub.tracking.note_script_read(tracker, key);
     }
 
-    /// Reports a write to whole databases, such as FLUSHALL. Other writes name their keys.
+    /// Invalidates all keys if the command writes whole databases, such as FLUSHALL.
     #[inline]
     pub(in crate::shard) fn note_write(&self, spec: &CommandSpec) {
         if matches!(spec.databases, Databases::Whole(_) | Databases::All) && self.any() {
@@ -73,8 +76,8 @@ impl Invalidations {
         }
     }
 
-    /// Reports a key that is about to be written or moved, if it or one of its fields waits for the sweep. The write may
-    /// remove those without counting a change, and then no sweep finds them.
+    /// Invalidates a key that is about to be written or moved, if the key or one of its fields has expired but was not
+    /// swept yet. The write may remove the expired data without counting a change, and then no sweep would report it.
     pub(in crate::shard) fn note_expired(&self, store: &Store, now: UnixMs, db: Db, key: &[u8]) {
         if self.any() && waits_for_sweep(store, now, Address::new(db, key)) {
             self.pubsub.tracking.invalidate(TrackerId::NONE, &[key]);

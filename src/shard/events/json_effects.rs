@@ -1,4 +1,5 @@
-//! Edits of JSON documents for Redis replicas, in forms that the modules of Redis and Valkey both execute as kvorum does.
+//! Converts JSON edits into commands for Redis replicas, using only forms that the Redis and Valkey modules both
+//! execute as kvorum does.
 
 use crate::command::effects::Effects;
 use crate::command::{CommandSpec, WriteContext};
@@ -7,7 +8,7 @@ use crate::types::json::path::{Budget, Path};
 use crate::types::json::{Document, Style};
 use crate::types::number::parse_i64;
 
-/// Adds the effect of a write at one place inside a document. Returns false for any other write.
+/// Adds the effect of a write to a single path inside a document. Returns false for any other write.
 pub(super) fn push_edit(
     effects: &mut Effects,
     context: &WriteContext<'_>,
@@ -18,7 +19,7 @@ pub(super) fn push_edit(
     if !spec.is_json() || spec.name == "JSON.MSET" || !is_plain(path) || context.meta(key)?.is_none() {
         return Ok(false);
     }
-    // Arithmetic is not among them: Redis rounds it in arrays that it has narrowed.
+    // Arithmetic is excluded, because Redis rounds results in arrays that it stores with a narrower number type.
     let is_common = match (spec.name, operands) {
         ("JSON.DEL" | "JSON.FORGET" | "JSON.TOGGLE" | "JSON.ARRPOP", [])
         | ("JSON.SET", [_] | [_, _])
@@ -41,7 +42,7 @@ fn text_at(document: &Document, path: &[u8]) -> Option<Vec<u8>> {
     Style { is_exact: true, ..Style::default() }.print(matches.first()?, usize::MAX).ok()
 }
 
-/// Whether a path leads below the root by simple names and indexes that are not negative.
+/// Returns whether a path selects an element below the root, using only simple names and non-negative indexes.
 fn is_plain(path: &[u8]) -> bool {
     let steps = if let [b'$', b'.' | b'[', ..] = path { &path[1..] } else { path };
     steps.first().is_some_and(|first| !b"\"'-".contains(first))

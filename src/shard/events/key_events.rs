@@ -1,18 +1,18 @@
-//! Key events: which keys changed, in which order, and who is told.
+//! Key events: determines which keys changed, and notifies subscribers in order.
 //!
-//! The machine calls [`Events::before_write`] and [`Events::after_write`] around each write, and [`Events::tell`] for all
-//! other changes. It holds the store's write lock meanwhile. So subscribers hear of changes in the order of the log, and a
-//! subscriber that begins to want a key under the read lock misses no change of it.
+//! The state machine calls [`Events::before_write`] and [`Events::after_write`] around each write, and [`Events::tell`]
+//! for all other changes, while holding the store's write lock. So subscribers see changes in log order, and a
+//! subscription made under the read lock misses no change.
 //!
 //! # What counts as a change
-//! As in Redis, a write that changed something counts for all keys that its declaration says it changes. There are two
-//! exceptions. A key that was not there before and is not there now has not changed. And a command may name the only key
-//! that it changed (`only_changed` in [`WriteContext`](crate::command::WriteContext)): a pop of the first of several keys
-//! does so, and SMOVE of a member that the destination has. A change of a stream's groups or settings is an event of its own.
+//! As in Redis, a write that changed anything counts as changing all keys that it declares as written. There are two
+//! exceptions. A key that exists neither before nor after the write has not changed. And a handler may name the only
+//! key that it changed (`only_changed` in [`WriteContext`](crate::command::WriteContext)), as a multi-key pop does, or
+//! an SMOVE whose destination already has the member. A change to a stream's groups or settings is a separate event.
 //!
 //! # Subscribers
-//! A subscriber implements [`KeySubscriber`] and has its place in [`Events::subscribers`]. While nobody wants any key, a
-//! write costs one load of an atomic for each subscriber.
+//! A subscriber implements [`KeySubscriber`] and is listed in [`Events::subscribers`]. While there are no
+//! subscriptions, a write costs one atomic load per subscriber.
 
 use std::collections::BTreeMap;
 
@@ -24,39 +24,38 @@ use crate::storage::Address;
 use crate::storage::store::Store;
 use crate::types::{Db, SlotSet, UnixMs};
 
-/// Something that happened to keys.
 #[derive(Clone, Copy)]
 pub(in crate::shard) enum KeyEvent<'k> {
-    /// The key was changed, or removed by somebody.
+    /// The key was modified or explicitly deleted.
     Changed(Db, &'k [u8]),
-    /// A stream has the same entries, but other groups or settings. As in Redis, WATCH and client tracking ignore that.
+    /// A stream's groups or settings changed, but not its entries. As in Redis, WATCH and client tracking ignore this.
     StreamMetadata(Db, &'k [u8]),
     /// The key was removed because it had expired.
     Expired(Db, &'k [u8]),
     /// The key was removed to free memory.
     Evicted(Db, &'k [u8]),
-    /// The shard owns these slots no more.
+    /// The shard no longer owns these slots.
     Given(&'k SlotSet),
-    /// A snapshot took the place of all keys. The store is unlocked again when this is told.
+    /// A snapshot replaced all keys. Sent after the store's lock is released.
     Restored,
 }
 
-/// A part of the shard that is told of key events.
+/// A component of the shard that receives key events.
 pub(in crate::shard) trait KeySubscriber {
-    /// Whether it wants any key. Every write asks, so the answer is a relaxed load of an atomic.
+    /// Returns whether any key is subscribed. Called for every write, so it must be just a relaxed atomic load.
     fn any(&self) -> bool;
 
-    /// Whether it wants this key.
+    /// Returns whether this key is subscribed.
     fn has(&self, db: Db, key: &[u8]) -> bool;
 
-    /// The keys that it wants, of some databases: FLUSHALL and its like name no keys.
+    /// Returns the subscribed keys in the selected databases. Used for commands such as FLUSHALL that name no keys.
     fn keys_of(&self, wanted: &dyn Fn(Db) -> bool) -> Vec<(Db, Vec<u8>)>;
 
-    /// Takes note of an event, which may be of a key that it does not want. All clients of the shard wait meanwhile.
+    /// Handles an event, possibly for a key that is not subscribed. All clients of the shard are blocked meanwhile.
     fn hear(&self, event: KeyEvent<'_>);
 }
 
-/// A key that a write may change, as it was before the write.
+/// The state of a key before a write that may change it.
 pub(in crate::shard) struct KeyBefore {
     was_there: bool,
     /// The length of a stream, if the write cannot add entries.
@@ -66,13 +65,13 @@ pub(in crate::shard) struct KeyBefore {
 }
 
 impl KeyBefore {
-    /// Looks at a key before the write.
     pub(in crate::shard) fn new(store: &Store, now: UnixMs, spec: &CommandSpec, db: Db, key: Vec<u8>) -> Self {
         let stream_length = may_keep_entries(spec).then(|| stream_length(store, now, db, &key)).flatten();
         Self { was_there: is_there(store, now, db, &key), stream_length, db, key }
     }
 
-    /// What a write that did change something means for this key. `only` is the key that it names as the only one.
+    /// Returns the change to this key after a write that changed something. `only` is set if the handler named a single
+    /// changed key.
     pub(in crate::shard) fn change(self, store: &Store, now: UnixMs, only: Option<&[u8]>) -> Option<KeyChange> {
         let Self { was_there, stream_length: length, db, key } = self;
         let is_changed = only.is_none_or(|only| only == key) && (was_there || is_there(store, now, db, &key));
@@ -99,7 +98,7 @@ impl KeyChange {
     }
 }
 
-/// Whether a write may change nothing but the metadata of streams.
+/// Returns whether a write might change only a stream's metadata.
 pub(in crate::shard) fn may_keep_entries(spec: &CommandSpec) -> bool {
     spec.group == Group::Stream && !spec.is_plain_push()
 }
@@ -108,7 +107,7 @@ fn stream_length(store: &Store, now: UnixMs, db: Db, key: &[u8]) -> Option<u64> 
     Some(store.engine(db, key).stream(Address::new(db, key), now).ok()??.head().len)
 }
 
-/// The keys that a command reads or writes, each once.
+/// Returns the keys that a command reads or writes, sorted and deduplicated.
 pub(crate) fn used_keys<'k>(spec: &CommandSpec, db: Db, databases: u16, args: &[&'k [u8]]) -> Vec<(Db, &'k [u8])> {
     let mut keys: Vec<_> =
         keys_of(spec, args).unwrap_or_default().iter().map(|&(index, _)| (db, args[index])).collect();
@@ -123,20 +122,21 @@ pub(crate) fn used_keys<'k>(spec: &CommandSpec, db: Db, databases: u16, args: &[
 }
 
 impl Events {
-    /// All subscribers, in the order in which they are told.
+    /// Returns all subscribers in notification order.
     #[inline]
     fn subscribers(&self) -> [&dyn KeySubscriber; 4] {
         [&self.watches, &self.blocked, &self.probes, &self.invalidations]
     }
 
-    /// Tells the subscribers of an event.
+    /// Notifies the subscribers of an event.
     pub(in crate::shard) fn tell(&self, event: KeyEvent<'_>) {
         for subscriber in self.subscribers().iter().filter(|subscriber| subscriber.any()) {
             subscriber.hear(event);
         }
     }
 
-    /// Looks at the keys that a write is about to change. `changed` is asked only if there is a subscriber for any key.
+    /// Captures the state of the subscribed keys that a write may change. `changed` is called only if any key is
+    /// subscribed.
     #[inline]
     pub(in crate::shard) fn before_write<'k>(
         &self,
@@ -165,7 +165,7 @@ impl Events {
         before
     }
 
-    /// The keys of some databases that any subscriber wants, in order and each once.
+    /// Returns all subscribed keys in the selected databases, sorted and deduplicated.
     fn wanted_keys(&self, of: &dyn Fn(Db) -> bool) -> Vec<(Db, Vec<u8>)> {
         let mut keys: Vec<_> = self.subscribers().iter().flat_map(|subscriber| subscriber.keys_of(of)).collect();
         keys.sort_unstable();
@@ -173,8 +173,8 @@ impl Events {
         keys
     }
 
-    /// Tells the subscribers which keys were changed by a write that did change something. `only` is the key that the write
-    /// names as the only one.
+    /// Notifies the subscribers after a write that changed something. `only` is set if the handler named a single
+    /// changed key.
     #[inline]
     pub(in crate::shard) fn after_write(
         &self,
@@ -196,14 +196,13 @@ impl Events {
     }
 }
 
-/// Whether a key exists and can be read.
+/// Returns whether a key exists. An engine error counts as absent.
 pub(in crate::shard) fn is_there(store: &Store, now: UnixMs, db: Db, key: &[u8]) -> bool {
     matches!(store.engine(db, key).meta(Address::new(db, key), now), Ok(Some(_)))
 }
 
-/// The keys that a write may change, by its declaration and its arguments.
+/// The keys that a write may change, according to its declaration and arguments.
 pub(crate) enum ChangedKeys<'a> {
-    /// These keys.
     Keys(SmallVec<[(Db, &'a [u8]); 4]>),
     /// Any key of these databases.
     Databases(SmallVec<[Db; 2]>),
@@ -211,7 +210,7 @@ pub(crate) enum ChangedKeys<'a> {
     All,
 }
 
-/// Finds the keys that a write may change. A command that names no key is taken to change any.
+/// Returns the keys that a write may change. A command without key arguments is assumed to change any key.
 pub(crate) fn changed_keys<'a>(spec: &CommandSpec, db: Db, databases: u16, args: &[&'a [u8]]) -> ChangedKeys<'a> {
     match spec.databases {
         Databases::Whole(which) => return ChangedKeys::Databases(which(db, args)),
@@ -219,7 +218,7 @@ pub(crate) fn changed_keys<'a>(spec: &CommandSpec, db: Db, databases: u16, args:
         Databases::Selected | Databases::Destination(_) => {}
     }
     let keys = match keys_of(spec, args) {
-        // It will be refused.
+        // The handler will reject the command.
         Err(_) => return ChangedKeys::Keys(SmallVec::new()),
         Ok(keys) if keys.is_empty() => return ChangedKeys::All,
         Ok(keys) => keys,
@@ -230,7 +229,7 @@ pub(crate) fn changed_keys<'a>(spec: &CommandSpec, db: Db, databases: u16, args:
         && let Ok(to) = of(db, databases, args)
     {
         if keys.len() > 1 {
-            // It is the one that is changed there, and not here.
+            // The last key is changed in the destination database, not in the selected one.
             changed_keys.pop();
         }
         changed_keys.push((to, args[*last]));
@@ -238,22 +237,21 @@ pub(crate) fn changed_keys<'a>(spec: &CommandSpec, db: Db, databases: u16, args:
     ChangedKeys::Keys(changed_keys)
 }
 
-/// A subscriber's index: `W` is who wants a key.
+/// Maps each subscribed key to its subscriptions `W`.
 #[derive(Default)]
 pub(in crate::shard) struct KeyIndex<W>(BTreeMap<Db, BTreeMap<Vec<u8>, W>>);
 
 impl<W: Default> KeyIndex<W> {
-    /// Gets who wants a key.
     pub(in crate::shard) fn get(&self, db: Db, key: &[u8]) -> Option<&W> {
         self.0.get(&db)?.get(key)
     }
 
-    /// Gets who wants a key, perhaps nobody yet, to add somebody.
+    /// Returns a key's subscriptions, inserting an empty set if there are none.
     pub(in crate::shard) fn entry(&mut self, db: Db, key: &[u8]) -> &mut W {
         self.0.entry(db).or_default().entry(key.to_vec()).or_default()
     }
 
-    /// Removes somebody from those who want a key. `remove` returns whether nobody is left.
+    /// Calls `remove` on a key's subscriptions, and drops the key if it returns true, meaning that none are left.
     pub(in crate::shard) fn remove(&mut self, db: Db, key: &[u8], remove: impl FnOnce(&mut W) -> bool) {
         if let Some(keys) = self.0.get_mut(&db)
             && keys.get_mut(key).is_some_and(remove)
@@ -262,13 +260,12 @@ impl<W: Default> KeyIndex<W> {
         }
     }
 
-    /// The keys of some databases.
+    /// Returns the keys in the selected databases.
     pub(in crate::shard) fn keys_of(&self, wanted: &dyn Fn(Db) -> bool) -> Vec<(Db, Vec<u8>)> {
         let databases = self.0.iter().filter(|(db, _)| wanted(**db));
         databases.flat_map(|(&db, keys)| keys.keys().map(move |key| (db, key.clone()))).collect()
     }
 
-    /// Number of keys.
     pub(in crate::shard) fn len(&self) -> usize {
         self.0.values().map(BTreeMap::len).sum()
     }

@@ -19,11 +19,8 @@ use feed::Feeds;
 use invalidations::Invalidations;
 use watch::{WatchId, Watches};
 
-/// The subscribers to a shard's changes.
 pub struct Events {
-    /// What clients watch.
     watches: Watches,
-    /// Clients that wait for a key.
     blocked: BlockedClients,
     /// Probes for clients that wait for keys in several slots.
     probes: Probes,
@@ -35,7 +32,8 @@ pub struct Events {
 }
 
 impl Events {
-    /// `origin` is a random number that distinguishes these watches from those of other replicas and earlier runs.
+    /// `origin` is a random number that distinguishes this replica's watches from those of other replicas and earlier
+    /// runs.
     pub(super) fn new(origin: u64, pubsub: Arc<PubSub>) -> Self {
         Self {
             watches: Watches::new(origin),
@@ -52,7 +50,6 @@ impl Events {
         &self.watches
     }
 
-    /// The clients that wait for a key.
     #[inline]
     pub fn blocked(&self) -> &BlockedClients {
         &self.blocked
@@ -68,7 +65,6 @@ impl Events {
         &self.feeds
     }
 
-    /// Ends a watch.
     pub fn unwatch(&self, watch: WatchId) {
         self.watches.forget(watch);
     }

@@ -1,19 +1,20 @@
-//! Keyspace notifications: the events of commands, of expiry and of eviction become messages of pub/sub.
+//! Keyspace notifications: publishes the events of commands, expiry and eviction as pub/sub messages.
 //!
 //! Only the process that proposed a log entry publishes its events. Followers and replays execute the entry with
-//! [`EventFilter::OFF`]. So nobody hears an event twice, and nobody hears of a write that is not committed. The events are
-//! lost if the proposer ends before it has applied the entry.
+//! [`EventFilter::OFF`]. So no event is published twice, and none for an uncommitted write. The events are lost if the
+//! proposing process exits before it applies the entry.
 //!
-//! Handlers name most events. These follow from a look at the declared keys before the write:
+//! Handlers emit most events. The following are derived from the state of the declared keys before the write:
 //!
 //! | event | the key before the write |
 //! |---|---|
-//! | `expired` | had expired and was not swept yet; the write has removed or replaced it |
+//! | `expired` | had expired but was not swept yet, and the write removed or replaced it |
 //! | `keymiss` | was absent, and the write reads it |
-//! | `new` | was absent, and the handler names an event of it |
-//! | `overwritten`, `type_changed` | was there, and the handler's event replaces the whole value |
+//! | `new` | was absent, and the handler emits an event for it |
+//! | `overwritten`, `type_changed` | existed, and the handler's event replaces the whole value |
 //!
-//! Nothing here changes the store, and an error of an engine counts as an absent key. So replicas agree whatever their filters are.
+//! Nothing here changes the store, and an engine error counts as an absent key. So replicas with different filters do
+//! not diverge.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,21 +27,22 @@ use crate::storage::store::Store;
 use crate::storage::{Address, Engine, KeyMeta, Kind};
 use crate::types::{Db, UnixMs};
 
-/// The keys of a write as they were before it.
+/// The state of a write's keys before the write.
 #[derive(Default)]
 pub(in crate::shard) struct PriorKeys<'k> {
-    /// The absent ones that the write may create.
+    /// The absent keys that the write may create.
     written: BTreeSet<(Db, &'k [u8])>,
-    /// Those of them that wait for the sweep, with their expiries.
+    /// The keys in `written` that have expired but were not swept yet, with their expiry times.
     expired: BTreeMap<(Db, &'k [u8]), UnixMs>,
-    /// The types of those that the write may replace, if that is published.
+    /// The types of the keys that the write may replace; `None` unless `overwritten` or `type_changed` events are
+    /// enabled.
     kinds: Option<BTreeMap<(Db, &'k [u8]), Kind>>,
-    /// The absent ones that the write reads.
+    /// `keymiss` events for the absent keys that the write reads.
     missed: Vec<Notification>,
 }
 
 impl<'k> PriorKeys<'k> {
-    /// Looks at the keys of a write that is about to run, if notifications are on.
+    /// Captures the state of a write's keys before it runs. Returns `None` if notifications are off.
     #[inline]
     pub(in crate::shard) fn before(
         context: &WriteContext<'_>,
@@ -79,7 +81,7 @@ impl<'k> PriorKeys<'k> {
         prior
     }
 
-    /// All events of the write, in order. A write that failed has no events of its own.
+    /// Returns all events of the write, in order. A failed write yields only `expired` events.
     #[cold]
     pub(in crate::shard) fn events(&self, context: &WriteContext<'_>, has_succeeded: bool) -> Vec<Notification> {
         let mut events = Vec::new();
@@ -116,13 +118,13 @@ impl<'k> PriorKeys<'k> {
     }
 }
 
-/// The events that Redis publishes before `overwritten`. Other replacements come after it.
+/// The events that Redis publishes before `overwritten`. Other replacing events come after it.
 const TRANSFERS: [&str; 3] = ["rename_to", "copy_to", "restore"];
 
-/// The name of those events of a command that replace a whole value.
+/// Returns the name of the event, if any, that signals the replacement of a whole value.
 fn replacing_event(events: &[Notification]) -> Option<&'static str> {
     if let [Notification { name: "expire", .. }, Notification { name: "set", .. }, ..] = events {
-        // MSETEX names the expiry first.
+        // MSETEX emits `expire` before `set`.
         return Some("expire");
     }
     events
@@ -131,7 +133,7 @@ fn replacing_event(events: &[Notification]) -> Option<&'static str> {
         .find(|name| *name == "set" || name.ends_with("store") || TRANSFERS.contains(name))
 }
 
-/// Kind and expiry of a key, also of one that has expired and waits for the sweep.
+/// Returns a key's type and expiry time, even if the key has expired and awaits the sweep.
 fn stored(engine: &dyn Engine, db: Db, key: &[u8]) -> Option<KeyMeta> {
     engine.meta(Address::new(db, key), UnixMs(i64::MIN)).ok().flatten()
 }
@@ -145,14 +147,14 @@ fn misses<'k>(store: &Store, now: UnixMs, db: Db, keys: impl Iterator<Item = &'k
     absent.map(|key| Notification::new(EventClass::KeyMiss, "keymiss", db, key)).collect()
 }
 
-/// The `keymiss` events of a read that has run.
+/// Returns the `keymiss` events of a completed read.
 #[cold]
 pub(in crate::shard) fn misses_of_read(
     context: &ReadContext<'_>,
     spec: &CommandSpec,
     args: &[&[u8]],
 ) -> Vec<Notification> {
-    // OBJECT counts a miss, but does not announce it.
+    // OBJECT counts a miss, but publishes no event.
     if context.misses.get() == 0 || spec.name == "OBJECT" {
         return Vec::new();
     }
@@ -160,7 +162,7 @@ pub(in crate::shard) fn misses_of_read(
     misses(context.store, context.now, context.db, keys)
 }
 
-/// The event of a hash that has no live field, and is about to be removed.
+/// Returns the `hexpired` event for a hash that is about to be removed because all its fields have expired.
 pub(in crate::shard) fn of_expired_hash(store: &Store, filter: EventFilter, at: Address<'_>) -> Notification {
     let mut event = Notification::new(EventClass::Hash, "hexpired", at.db, at.key);
     if filter.names_fields()
@@ -175,28 +177,28 @@ pub(in crate::shard) fn of_expired_hash(store: &Store, filter: EventFilter, at: 
 }
 
 impl Events {
-    /// Publishes an event if the filter has its class.
+    /// Publishes an event if the filter enables its class.
     pub(in crate::shard) fn notify(&self, filter: EventFilter, class: EventClass, name: &str, db: Db, key: &[u8]) {
         if filter.has(class) {
             publish(&self.channels, filter, (name, db, key), &[]);
         }
     }
 
-    /// Publishes the events whose classes the filter has.
+    /// Publishes the events whose classes the filter enables.
     pub(in crate::shard) fn notify_all(&self, filter: EventFilter, events: &[Notification]) {
         for event in events.iter().filter(|event| filter.has(event.class)) {
             publish(&self.channels, filter, (event.name, event.db, &event.key), &event.fields);
         }
     }
 
-    /// Publishes `expired` for a key that waits for the sweep and is about to be replaced or removed.
+    /// Publishes `expired` if a key that is about to be replaced or removed has expired but was not swept yet.
     pub(in crate::shard) fn notify_if_expired(&self, filter: EventFilter, store: &Store, at: Address<'_>, now: UnixMs) {
         if filter.has(EventClass::Expired) && stored_expiry(store, at.db, at.key).is_some_and(|expiry| expiry < now) {
             self.notify(filter, EventClass::Expired, "expired", at.db, at.key);
         }
     }
 
-    /// Publishes the events of hashes that have lost fields to a sweep.
+    /// Publishes the events for hashes from which a sweep removed fields.
     pub(in crate::shard) fn notify_expired_fields(
         &self,
         filter: EventFilter,

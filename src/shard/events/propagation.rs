@@ -1,7 +1,8 @@
-//! Finds the [`Effects`] of a write.
+//! Derives the [`Effects`] of a write: the commands that reproduce it on a Redis replica.
 //!
-//! Most requests are their own effect. The effects of those with times, conditions or fractions are read from the store
-//! afterwards. A handler names its effects itself if only it knows them ([`WriteContext::effect`]).
+//! Most commands are propagated unchanged. For commands that involve times, conditions or floating-point arithmetic,
+//! the result is read from the store afterwards. If the effects cannot be derived here, the handler supplies them
+//! ([`WriteContext::effect`]).
 
 use std::collections::BTreeSet;
 
@@ -19,7 +20,8 @@ fn written_keys<'k>(context: &WriteContext<'_>, spec: &CommandSpec, args: &[&'k 
     }
 }
 
-/// Prepares a write. Its keys that wait for the sweep are removed first: a replica expires nothing by itself.
+/// Called before a write. Propagates a DEL for each of its keys that has expired but was not swept yet, because a Redis
+/// replica does not expire keys itself.
 #[cold]
 pub(in crate::shard) fn before(
     effects: &mut Effects,
@@ -37,7 +39,7 @@ pub(in crate::shard) fn before(
     Ok(())
 }
 
-/// Adds the effects of a write that has succeeded. Returns false if no request expresses them.
+/// Adds the effects of a successful write. Returns false if they cannot be expressed as commands.
 #[cold]
 pub(in crate::shard) fn after(
     effects: &mut Effects,
@@ -50,7 +52,7 @@ pub(in crate::shard) fn after(
         named.into_iter().for_each(|(db, request)| effects.push_encoded(db, || request));
     } else if matches!(spec.databases, Databases::Whole(_) | Databases::All) {
         if !context.shared.has_all_keys(context.store, context.level) {
-            // The request would concern the keys of the other shards too.
+            // On the replica, the command would affect the other shards' keys too.
             return Ok(context.dirty == 0);
         }
         effects.push(context.db, args);
@@ -68,7 +70,7 @@ fn derive(effects: &mut Effects, context: &WriteContext<'_>, spec: &CommandSpec,
         let mut is_skipped = false;
         for (db, key) in written_keys(context, spec, args) {
             if effects.skip_unportable(context.store, Address::new(db, key), context.now)? {
-                // The replica lacks the value, but may have the one that it replaces.
+                // The replica cannot load the new value, but may still have the old one.
                 effects.push(db, &[b"DEL", key]);
                 is_skipped = true;
             }
@@ -82,7 +84,7 @@ fn derive(effects: &mut Effects, context: &WriteContext<'_>, spec: &CommandSpec,
             effects.push(db, args);
         }
         "SET" if args.len() > 3 => {
-            // The word may also be the value of a condition.
+            // Check the length too, because "KEEPTTL" could be the operand of a condition.
             let keeps_expiry = args.len() == 4 && find(3, b"KEEPTTL").is_some();
             string(effects, context, key, keeps_expiry)?;
         }
@@ -114,7 +116,7 @@ fn derive(effects: &mut Effects, context: &WriteContext<'_>, spec: &CommandSpec,
         "HSET" | "HMSET" | "HDEL" => effects.push(db, args),
         "HSETNX" | "HINCRBY" | "HINCRBYFLOAT" => field(effects, context, key, args[2])?,
         _ if spec.group == Group::Hash => {
-            // The others end with `FIELDS count …`.
+            // The remaining hash writes end with `FIELDS count …`.
             let fields = args.iter().skip(find(2, b"FIELDS").map_or(2, |at| at + 2));
             let step = if spec.name == "HSETEX" { 2 } else { 1 };
             let mut seen = BTreeSet::new();
@@ -138,12 +140,12 @@ fn derive(effects: &mut Effects, context: &WriteContext<'_>, spec: &CommandSpec,
     Ok(())
 }
 
-/// Whether every replica takes the version in the footer of a payload.
+/// Returns whether the RDB version in a DUMP payload's footer is one that every replica accepts.
 fn is_widely_known(payload: &[u8]) -> bool {
     payload.last_chunk::<10>().is_some_and(|&[low, high, ..]| u16::from_le_bytes([low, high]) <= rdb::VERSION)
 }
 
-/// Adds a string as it is now.
+/// Propagates the current value of a string.
 fn string(effects: &mut Effects, context: &WriteContext<'_>, key: &[u8], keeps_expiry: bool) -> StorageResult<()> {
     let (db, expires_at) = (context.db, context.meta(key)?.and_then(|meta| meta.expires_at));
     match (context.string(key)?.map(StringValue::into_bytes), expires_at) {
@@ -155,7 +157,7 @@ fn string(effects: &mut Effects, context: &WriteContext<'_>, key: &[u8], keeps_e
     Ok(())
 }
 
-/// Adds a field of a hash as it is now.
+/// Propagates the current value and expiry time of a hash field.
 fn field(effects: &mut Effects, context: &WriteContext<'_>, key: &[u8], name: &[u8]) -> StorageResult<()> {
     let Some(hash) = context.hash(key)? else {
         effects.push(context.db, &[b"DEL", key]);

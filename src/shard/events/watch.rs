@@ -1,30 +1,29 @@
-//! Keys that clients watch, for transactions that are executed only if none of them has changed.
+//! WATCH: tracks watched keys, so that EXEC runs only if none of them has changed.
 //!
-//! The leader of a shard keeps the watches, in memory only: by key who watches it, and by watch whether one of its
-//! keys was changed. The marks are set by the machine, under the store's write lock, after each command that changed
-//! something; a watch begins under the read lock. So no change is missed between the two, and none that
-//! came before counts. While nobody watches, a write pays one load of an atomic for this.
+//! The shard's leader keeps the watches in memory only. After each command that changed something, the state machine
+//! marks the affected watches under the store's write lock. A watch is registered under the read lock. So no later
+//! change is missed, and no earlier change counts. While there are no watches, a write costs one atomic load.
 //!
-//! # When a transaction may be executed
-//! A mark says nothing about entries that are still in flight. So a transaction on a condition does not join the entry being
-//! gathered: it waits in a queue of its own until no entry is in flight
-//! ([`Queue::take_conditional`](crate::shard::queue::Queue::take_conditional)). Then the marks are final, and all waiting
-//! transactions are decided at once: a watch that was marked is answered nil, and nothing goes into the log; those that hold
-//! become one entry, unless one of them writes what a later one watches, which then has to wait for the next. So transactions
-//! on different keys do not wait for each other, and of several on one key exactly the first succeeds.
+//! # When a transaction may run
+//! The marks do not reflect entries that are still in flight. So a transaction with watched keys does not join the
+//! entry being gathered. It waits in a separate queue until no entry is in flight
+//! ([`Queue::take_conditional`](crate::shard::queue::Queue::take_conditional)). The marks are then final, and all
+//! waiting transactions are decided together. A transaction whose watch is marked gets nil and is not logged. The
+//! others form one entry, except that a transaction waits for the next entry if an earlier one writes a key that it
+//! watches. So transactions on different keys do not wait for each other, and of several that watch and write one key,
+//! only the first succeeds.
 //!
-//! # What a change of the leader does
-//! The marks know only what this replica has applied, and what was proposed by a leader that it does not know of yet is
-//! not among it. A watch therefore belongs to a term, and a transaction that is decided in another term is answered
-//! nil, even where nothing was changed. Between the decision and the entry's place in the log leadership could still be
-//! lost and won again; the entry carries its term as a *fence*, and every replica skips an entry that the log
-//! has under another term ([`log_entry`](crate::shard::log_entry)). Replicating the watches instead would let transactions succeed across
-//! a change of the leader, and would cost an entry for each WATCH.
+//! # Leader changes
+//! The marks reflect only the entries that this replica has applied, not those of a newer leader. A watch is therefore
+//! valid for one term: a transaction that is decided in another term gets nil, even if nothing changed. Leadership
+//! could still be lost and regained between the decision and the append. So the entry carries its term as a *fence*,
+//! and every replica skips it if it was logged under another term ([`log_entry`](crate::shard::log_entry)). Replicating
+//! watches would let transactions succeed across leader changes, but would cost an entry for each WATCH.
 //!
 //! # What counts as a change
-//! Watches go by [key events](crate::shard::events::key_events). A key that was there when it was watched and has expired since counts as
-//! changed; one that had expired before does not, whenever it is removed. In the decision which transactions go into one
-//! entry only their arguments are known. So there a write counts for all keys that it may change.
+//! Watches follow [key events](crate::shard::events::key_events). A key that existed at WATCH and has expired since
+//! counts as changed. A key that had already expired does not, whenever it is swept. When transactions are grouped into
+//! an entry, only their arguments are known, so each write is assumed to change every key that it may change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -39,37 +38,35 @@ use crate::limits::WATCH_MAX_BYTES;
 use crate::types::slot::slot_of;
 use crate::types::{Db, Slot, SlotSet};
 
-/// Names a watch. Numbers are reused after the leader restarts.
+/// Identifies a watch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct WatchId {
-    /// A random number that the leader drew when it started.
+    /// A random number that the leader chose when it opened the shard.
     pub origin: u64,
-    /// Counts its watches.
+    /// A counter that restarts with the leader, so it is unique only within one `origin`.
     pub number: u64,
 }
 
-/// What a watched key costs besides its name.
+/// Memory overhead of a watched key, excluding its name.
 const WATCHED_KEY_BYTES: usize = 160;
-/// How long a watch is kept for a client of another node, which may be gone without a word. A transaction that
-/// comes later is answered nil.
+/// How long a watch is kept for a client of another node, which may disappear without notice. A later EXEC gets nil.
 pub const REMOTE_WATCH_LASTS: Duration = Duration::from_secs(3600);
 
-/// What watching a key costs.
 fn bytes_of(key: &[u8]) -> usize {
-    // It is there twice, in a tree and in a list.
+    // The key is stored twice: in the index and in the watch's list.
     2 * key.len() + WATCHED_KEY_BYTES
 }
 
 struct Watch {
-    /// The term in which this replica led when the watch began.
+    /// The leader's term when the watch began.
     term: u64,
     changed: bool,
     has_new_metadata: bool,
-    /// The keys, and whether each was there.
+    /// The watched keys, and whether each existed at the time.
     keys: Vec<(Db, Vec<u8>, bool)>,
-    /// What they take.
+    /// The memory used by `keys`.
     bytes: usize,
-    /// When it is forgotten.
+    /// When the watch expires.
     until: Option<Instant>,
 }
 
@@ -77,11 +74,10 @@ struct Watch {
 struct State {
     last_number: u64,
     watches: BTreeMap<u64, Watch>,
-    /// By key, the watches that have not heard of a change to it.
+    /// For each key, the watches that have not been marked by a change to it.
     keys: KeyIndex<BTreeSet<u64>>,
 }
 
-/// The watches of a shard.
 pub(in crate::shard) struct Watches {
     origin: u64,
     count: AtomicUsize,
@@ -93,14 +89,15 @@ impl Watches {
         Self { origin, count: AtomicUsize::new(0), state: Mutex::default() }
     }
 
-    /// Whether keys may be added to a watch, or be a new one: others wait while it ends.
+    /// Returns whether `keys` fit into the watch `to`, or into a new one. The size is limited because other clients
+    /// wait while a watch is removed.
     pub(in crate::shard) fn has_room(&self, to: Option<WatchId>, keys: &[&[u8]]) -> bool {
         let held = to.and_then(|id| self.state.lock().watches.get(&id.number).map(|watch| watch.bytes));
         held.unwrap_or(0) + keys.iter().map(|key| bytes_of(key)).sum::<usize>() <= WATCH_MAX_BYTES
     }
 
-    /// Begins a watch, or adds keys to one. To be called under the store's lock. `None` when the watch to add
-    /// to is not known here.
+    /// Creates a watch, or adds keys to the watch `to`. Returns `None` if `to` is unknown. The caller must hold the
+    /// store's lock.
     pub(in crate::shard) fn watch<'k>(
         &self,
         to: Option<WatchId>,
@@ -134,7 +131,6 @@ impl Watches {
         Some(WatchId { origin: self.origin, number })
     }
 
-    /// Ends a watch.
     pub(in crate::shard) fn forget(&self, id: WatchId) {
         if id.origin == self.origin {
             let mut state = self.state.lock();
@@ -153,8 +149,8 @@ impl Watches {
         }
     }
 
-    /// Ends the watches whose time is over, and those of other terms: they cannot hold any more, and their clients may not know
-    /// that they are here.
+    /// Removes expired watches and those of other terms. They can no longer succeed, and their clients may never remove
+    /// them.
     pub(in crate::shard) fn forget_overdue(&self, term: u64) {
         if !self.any() {
             return;
@@ -169,7 +165,7 @@ impl Watches {
         }
     }
 
-    /// Marks the watches of a key.
+    /// Marks the watches of a key as changed.
     fn touch(&self, db: Db, key: &[u8]) {
         let mut state = self.state.lock();
         let State { watches, keys, .. } = &mut *state;
@@ -187,25 +183,26 @@ impl Watches {
         }
     }
 
-    /// Whether the metadata of a stream has changed. The watch still holds, but what was read under it is outdated.
+    /// Returns whether a watched stream's metadata has changed. The watch is still valid, but data read under it is
+    /// stale.
     pub(in crate::shard) fn has_new_metadata(&self, id: WatchId) -> bool {
         self.state.lock().watches.get(&id.number).is_none_or(|watch| watch.has_new_metadata)
     }
 
-    /// Marks the watches of keys in slots: another shard will change them.
+    /// Marks the watches with keys in `slots`, because another shard can now change those keys.
     fn touch_slots(&self, slots: &SlotSet) {
         for watch in self.state.lock().watches.values_mut() {
             watch.changed |= watch.keys.iter().any(|(_, key, _)| slots.contains(slot_of(key)));
         }
     }
 
-    /// Marks all watches: nobody knows what changed.
+    /// Marks all watches, for when the changed keys are unknown.
     fn touch_all(&self) {
         self.state.lock().watches.values_mut().for_each(|watch| watch.changed = true);
     }
 
-    /// Whether a watch is known, began in this term, and nothing has changed. To be called under the store's lock, with no
-    /// entry in flight. `is_there` tells whether a key is there now.
+    /// Returns whether the watch exists, began in `term`, and none of its keys has changed. `is_there` returns whether
+    /// a key exists now. The caller must hold the store's lock, and no entry may be in flight.
     pub(in crate::shard) fn holds(&self, id: WatchId, term: u64, is_there: impl Fn(Db, &[u8]) -> bool) -> bool {
         let state = self.state.lock();
         let watch = state.watches.get(&id.number).filter(|_| id.origin == self.origin);
@@ -216,14 +213,13 @@ impl Watches {
         })
     }
 
-    /// The slots of a watch's keys.
+    /// Returns the slots of a watch's keys.
     pub(in crate::shard) fn slots(&self, id: WatchId) -> Vec<Slot> {
         let state = self.state.lock();
         let keys = state.watches.get(&id.number).filter(|_| id.origin == self.origin).map(|watch| watch.keys.iter());
         keys.into_iter().flatten().map(|(_, key, _)| slot_of(key)).collect()
     }
 
-    /// The keys of a watch.
     pub(in crate::shard) fn keys(&self, id: WatchId) -> Vec<(Db, Vec<u8>)> {
         let state = self.state.lock();
         let keys = state.watches.get(&id.number).map(|watch| watch.keys.iter());
@@ -249,7 +245,7 @@ impl KeySubscriber for Watches {
         match event {
             KeyEvent::Changed(db, key) | KeyEvent::Evicted(db, key) => self.touch(db, key),
             KeyEvent::StreamMetadata(db, key) => self.touch_metadata(db, key),
-            // `holds` sees that a key is gone. A key that had expired before it was watched does not count.
+            // `holds` detects expiry itself. A key that had already expired at WATCH must not count as changed.
             KeyEvent::Expired(..) => {}
             KeyEvent::Given(slots) => self.touch_slots(slots),
             KeyEvent::Restored => self.touch_all(),
@@ -320,7 +316,7 @@ mod tests {
         let id = watches.watch(None, 3, None, [(Db(0), key.as_slice(), true)].into_iter());
         assert!(watches.has_room(None, &[&key]) && !watches.has_room(id, &[&key]));
         assert!(!watches.has_room(None, &[&key, &key]));
-        // A key that is watched already costs nothing more.
+        // Watching a key again uses no more memory.
         for _ in 0..10 {
             watches.watch(id, 3, None, [(Db(0), key.as_slice(), true)].into_iter());
         }

@@ -1,4 +1,4 @@
-//! A shard from start to stop: whether it is in service, and the tasks that run meanwhile.
+//! A shard's lifecycle: opening, service state, background tasks and shutdown.
 
 mod open;
 mod rest;
@@ -14,14 +14,13 @@ use tokio::task::{AbortHandle, JoinHandle};
 use super::Shard;
 use rest::Alarm;
 
-/// Whether a shard runs and serves, and its background tasks.
 pub(super) struct Lifecycle {
-    /// There are, or may be, other replicas.
+    /// Whether there are, or may be, other replicas.
     replicated: AtomicBool,
     stopped: AtomicBool,
-    /// It stopped after an error that says nothing about its files.
+    /// Whether the shard stopped after an error that does not indicate corrupt files.
     stopped_in_passing: AtomicBool,
-    /// It has stopped, its rows are foreign, or a snapshot is being restored.
+    /// Set while the shard is stopped, has diverged from the log, or is restoring a snapshot.
     out_of_service: AtomicBool,
     /// The proposer and the ticker, which keep the shard alive until they end.
     tasks: Mutex<Vec<(AbortHandle, JoinHandle<()>)>>,
@@ -45,7 +44,7 @@ impl Lifecycle {
         self.stopped.load(Ordering::Relaxed)
     }
 
-    /// Whether the error that stopped the shard may be transient.
+    /// Returns whether the error that stopped the shard may be transient.
     pub(super) fn has_stopped_in_passing(&self) -> bool {
         self.stopped_in_passing.load(Ordering::Acquire)
     }
@@ -55,7 +54,7 @@ impl Lifecycle {
         self.out_of_service.load(Ordering::Relaxed)
     }
 
-    /// Has the ticker tick soon, also if the shard was idle.
+    /// Wakes the ticker if it is sleeping because the shard was idle.
     #[inline]
     pub(super) fn wake_ticker(&self) {
         self.alarm.ring();
@@ -66,7 +65,7 @@ impl Lifecycle {
         self.out_of_service.store(true, Ordering::Relaxed);
     }
 
-    /// Ends the tasks. They wait between two steps; a proposal that is cut off reports that its outcome is unknown.
+    /// Aborts the tasks at their next await point. An interrupted proposal reports an unknown outcome.
     pub(super) async fn end_tasks(&self) {
         let tasks = std::mem::take(&mut *self.tasks.lock());
         for (abort, watcher) in tasks {
@@ -77,13 +76,13 @@ impl Lifecycle {
 }
 
 impl Shard {
-    /// Whether there are, or may be, other replicas.
+    /// Returns whether there are, or may be, other replicas.
     #[inline]
     pub fn is_replicated(&self) -> bool {
         self.lifecycle.replicated.load(Ordering::Acquire)
     }
 
-    /// To be called when something has changed that decides whether this replica serves anybody.
+    /// Recomputes whether the replica is in service. Call this whenever one of the conditions changes.
     pub(super) fn note_service(&self) {
         let is_out = self.lifecycle.is_stopped() || self.recovery.is_foreign();
         self.lifecycle.out_of_service.store(is_out, Ordering::Relaxed);
@@ -93,7 +92,7 @@ impl Shard {
         }
     }
 
-    /// Whether this replica runs, and its state is the shard's.
+    /// Returns whether this replica is in service and neither diverged nor corrupt.
     pub fn is_sound(&self) -> bool {
         !self.lifecycle.is_out_of_service() && !self.group().is_contradicted() && self.recovery.damage().is_none()
     }

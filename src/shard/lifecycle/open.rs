@@ -38,11 +38,11 @@ use crate::storage::store::Store;
 use crate::types::{LogIndex, SlotSet, UnixMs};
 
 impl Shard {
-    /// Opens the store, restores the last snapshot, replays the log, and starts the proposer.
-    /// Returns when the shard can serve, if this is its only replica.
+    /// Opens the store, restores the last snapshot, replays the log and starts the proposer. On a standalone server,
+    /// the shard can serve as soon as this returns.
     ///
     /// # Errors
-    /// When files cannot be read or are damaged; the error names them.
+    /// If a file is unreadable or corrupt. The error names the file.
     pub async fn open(options: ShardOptions) -> Result<Arc<Self>, ShardError> {
         let log_end = options.log.view(options.id).last_index().unwrap_or_default();
         let shard = Self::assemble(&options, SlowScripts::open(&options.dir, log_end)?, log_end)?;
@@ -67,7 +67,7 @@ impl Shard {
         Ok(shard)
     }
 
-    /// Opens the store and builds the parts, without a group or a task.
+    /// Opens the store and builds the shard, without a raft group or tasks.
     pub(in crate::shard) fn assemble(
         options: &ShardOptions,
         slow_scripts: SlowScripts,
@@ -80,7 +80,7 @@ impl Shard {
         let keyspaces = Keyspaces::new(Arc::clone(&options.rules));
         let log = Arc::clone(&options.log);
         let rows = RowOptions { log: LogSync::new(move || log.sync()), ..options.rows.clone() };
-        // Other tasks answer clients meanwhile.
+        // Opening can be slow, so let other tasks serve clients meanwhile.
         let mut store =
             block_in_place(|| Store::open(&options.dir, Arc::clone(&options.rules), &options.encoding, &rows))?;
         store.set_slots(options.first_slots.clone(), SlotSet::new(), false);
@@ -127,8 +127,8 @@ impl Shard {
         }))
     }
 
-    /// Runs a task as long as the shard lives. Clients depend on it, so a panic ends the shard: they all get an
-    /// error, and the shard can be opened again.
+    /// Runs a task for the lifetime of the shard. Clients depend on the task, so a panic stops the shard: waiting
+    /// clients get an error, and the shard can be reopened.
     fn keep_running(self: &Arc<Self>, what: &'static str, work: impl Future<Output = ()> + Send + 'static) {
         let task = runtime::spawn(work);
         let (abort, shard) = (task.abort_handle(), Arc::clone(self));
@@ -140,10 +140,11 @@ impl Shard {
         self.lifecycle.tasks.lock().push((abort, watcher));
     }
 
-    /// Prepares a shard that was opened outside any cluster for other replicas. It keeps `first_slots`, which have all its keys.
+    /// Converts a standalone server's shard into a replicated one. It keeps only `first_slots`, which must contain all
+    /// its keys.
     ///
     /// # Errors
-    /// When its group has ended, or cannot read its directory.
+    /// If the raft group has stopped or cannot read its directory.
     pub async fn join(self: &Arc<Self>, cluster: &ClusterOptions, first_slots: SlotSet) -> Result<(), GroupError> {
         self.group().join(&cluster.bus).await?;
         self.tell_time(self.group());
@@ -156,13 +157,14 @@ impl Shard {
         Ok(())
     }
 
-    /// Lets the group tell other replicas what time it is for a read.
+    /// Installs the callback through which the group reports this shard's read time to other replicas.
     fn tell_time(self: &Arc<Self>, group: &Group) {
         let weak = Arc::downgrade(self);
         group.set_time(move || weak.upgrade().map_or(i64::MIN, |shard| shard.time.of_read(clock::now()).0));
     }
 
-    /// Notes that the next entries are those of a cluster's shard, which has other first slots. Blocking.
+    /// Records that the following entries belong to a cluster's shard, which has different initial slots. Blocks on
+    /// I/O.
     pub fn note_conversion(&self) {
         self.recovery.note_departure(LogIndex(self.applied_index().0 + 1), "the server became a cluster");
     }

@@ -1,6 +1,6 @@
-//! The ticker of an idle shard rests: it ticks less often, until an entry is applied or the leadership changes.
+//! Slows down the ticker of an idle shard until an entry is applied or the leadership changes.
 //!
-//! Work that comes without either, such as damage that a read has found, waits for the end of the rest at most.
+//! Work that arises without either event, such as corruption found by a read, is delayed by at most `REST`.
 
 use std::sync::LazyLock;
 use std::sync::atomic::AtomicBool;
@@ -16,12 +16,12 @@ use crate::shard::Shard;
 use crate::shard::events::key_events::KeySubscriber;
 use crate::types::{LogIndex, UnixMs};
 
-/// The time between two ticks of an idle shard.
+/// The tick interval of an idle shard.
 const REST: Duration = Duration::from_millis(250);
-/// A shard does not rest if a key expires within this time, which is longer than a rest.
+/// A shard is not idle if a key expires within this time, which is longer than `REST`.
 const EXPIRY_HORIZON_MS: i64 = 2 * REST.as_millis() as i64;
 
-/// Ends the ticker's rest.
+/// Wakes the ticker of an idle shard.
 #[derive(Default)]
 pub(in crate::shard) struct Alarm {
     is_set: AtomicBool,
@@ -29,7 +29,6 @@ pub(in crate::shard) struct Alarm {
 }
 
 impl Alarm {
-    /// Wakes the ticker, if it rests.
     #[inline]
     pub(in crate::shard) fn ring(&self) {
         if self.is_set.load(Relaxed) {
@@ -38,10 +37,10 @@ impl Alarm {
     }
 }
 
-/// Rests, if the shard has applied nothing since the entry `ticked` and has no timed work pending.
+/// Sleeps for up to `REST` if the shard has applied nothing since index `ticked` and has no timed work pending.
 pub(super) async fn rest_if_idle(shard: &Shard, ticked: LogIndex, leadership: &mut watch::Receiver<Leadership>) {
     let alarm = &shard.lifecycle.alarm;
-    // Set before the store is locked: an entry is either seen there, or finds the alarm set.
+    // Set this before locking the store, so that a concurrent entry is either seen by `is_idle` or rings the alarm.
     alarm.is_set.store(true, Relaxed);
     if is_idle(shard, ticked) {
         tokio::select! {
@@ -53,7 +52,7 @@ pub(super) async fn rest_if_idle(shard: &Shard, ticked: LogIndex, leadership: &m
     alarm.is_set.store(false, Relaxed);
 }
 
-/// The rests of all shards end together, so that a thread wakes once for all of them.
+/// Returns the next multiple of `REST`, so that one thread wake-up serves all idle shards.
 fn end_of_rest() -> Instant {
     static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
     let (origin, now) = (*ORIGIN, Instant::now());

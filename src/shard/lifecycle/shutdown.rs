@@ -1,4 +1,4 @@
-//! Stops a shard, on request or after an error, and answers the clients that wait.
+//! Stops a shard, on request or after an error, and replies to waiting clients.
 
 use std::sync::atomic::Ordering;
 
@@ -10,19 +10,19 @@ use crate::shard::write::proposer;
 use crate::storage::StorageError;
 use crate::storage::store::Store;
 
-/// How long a shard that ends goes on executing what is sent to it.
+/// Maximum time for which a stopping shard keeps executing new commands.
 const DRAIN_MAX: std::time::Duration = std::time::Duration::from_secs(2);
 /// The reply to commands that were in flight when the shard stopped.
 const ENDED_UNKNOWN: &str =
     "ERR outcome unknown: the shard has stopped; it may or may not be executed. See the server's log";
 
 impl Shard {
-    /// Finishes the commands in flight, refuses new ones, and stops the group and the shard's own tasks. The files of the
-    /// engines are closed when the last handle to the shard is dropped.
+    /// Finishes the commands in flight, rejects new ones, and stops the raft group and the shard's tasks. The engines'
+    /// files are closed when the last handle to the shard is dropped.
     pub async fn shutdown(&self) {
         let writable = || self.log.is_stalled().is_none() && !self.lifecycle.is_stopped();
         let begun = clock::instant();
-        // Clients that write without a pause are told that it is over.
+        // The wait is bounded because clients that write continuously would keep the queue from emptying.
         while !self.queue.is_empty() && writable() && begun.elapsed() < DRAIN_MAX {
             tokio::time::sleep(std::time::Duration::from_millis(1)).await;
         }
@@ -36,7 +36,7 @@ impl Shard {
         crate::shard::search::close(self).await;
     }
 
-    /// Whether the shard has ended by itself, after an error that other replicas would not have.
+    /// Returns whether the shard or its raft group has stopped, for example after an error local to this replica.
     pub fn has_failed(&self) -> bool {
         self.lifecycle.is_stopped() || self.leadership().borrow().role == Role::Stopped
     }
@@ -53,11 +53,11 @@ impl Shard {
             self.space.report(&store);
             std::mem::replace(&mut *store, empty)
         };
-        // Closing files takes its time.
+        // Closing the files can be slow.
         let _ = runtime::run_blocking(move || drop(store)).await;
     }
 
-    /// Stops the shard after an error that other replicas would not have.
+    /// Stops the shard after an error that is local to this replica.
     pub(in crate::shard) fn fail(&self, what: &str, error: &StorageError) {
         self.lifecycle.stopped_in_passing.store(!error.is_damage(), Ordering::Release);
         tracing::error!(shard = self.id.0, %error, "{what}; stopping the shard");
@@ -69,7 +69,7 @@ impl Shard {
         self.note_service();
     }
 
-    /// Ends the shard after a panic that says nothing of its files.
+    /// Stops the shard after a panic. A panic does not indicate corrupt files.
     #[cold]
     pub(in crate::shard) fn fail_after_panic(&self, what: &str) {
         tracing::error!(shard = self.id.0, "{what} panicked: this is a bug in kvorum; stopping the shard");

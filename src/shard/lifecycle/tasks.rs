@@ -1,4 +1,5 @@
-//! Work of which one instance runs at a time. Its [`SingleFlightGuard`] is also released when the work panics or is cancelled.
+//! Limits a task to one instance at a time. The [`SingleFlightGuard`] is released even if the task panics or is
+//! cancelled.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -6,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 pub(in crate::shard) struct SingleFlightGuard<'a>(&'a AtomicBool);
 
 impl<'a> SingleFlightGuard<'a> {
-    /// `None` while another instance runs.
+    /// Returns `None` if another instance is running.
     pub(in crate::shard) fn take(is_taken: &'a AtomicBool) -> Option<Self> {
         // Constructed lazily: dropping an unused `SingleFlightGuard` would release the holder's flag.
         (!is_taken.swap(true, Ordering::AcqRel)).then(|| Self(is_taken))

@@ -16,9 +16,9 @@ use crate::shard::{Shard, moving, search};
 
 /// The retry interval for an engine whose files cannot grow.
 const ENGINE_RETRY: Duration = Duration::from_millis(500);
-/// The least time between two attempts, as a multiple of what the last one took.
+/// Minimum pause between two retries, as a multiple of the last attempt's duration.
 const ENGINE_RETRY_PAUSE: u32 = 10;
-/// How long commands in flight wait for room on a full disk.
+/// How long commands in flight wait for free space on a full disk.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long commands in flight wait for a majority of the replicas.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
@@ -43,7 +43,7 @@ pub(super) async fn tick_forever(shard: Arc<Shard>) {
         if shard.space.is_engine_full() && clock::instant() >= retry_at {
             let begun = clock::instant();
             retry_engines(&shard);
-            // Nobody reads meanwhile, and what waits may be gigabytes.
+            // A retry blocks reads and may write gigabytes, so back off in proportion to its duration.
             retry_at = clock::instant() + ENGINE_RETRY.max(begun.elapsed() * ENGINE_RETRY_PAUSE);
         }
         answer_those_who_wait(&shard, &mut stalled_since);
@@ -61,20 +61,21 @@ pub(super) async fn tick_forever(shard: Arc<Shard>) {
         shard.serve_again();
         shard.maintain_locks();
         if shard.queue.has_deciding() || (shard.time.is_ahead_of(clock::now()) && shard.is_leader()) {
-            // What waits may have waited for the first entry of a term.
+            // Pending decisions may have been waiting for the term's first entry to be applied.
             shard.queue.wake_proposer();
         }
         start_snapshot_if_due(&shard);
         moving::start_if_due(&shard);
         search::start_if_due(&shard);
-        // Not after the first tick behind an entry: the store may still have been locked.
+        // Do not sleep after the first tick that follows an entry: that tick may have skipped work because the store
+        // was locked.
         if ticked.replace(applied) == Some(applied) && cut_off_since.is_none() {
             rest_if_idle(&shard, applied, &mut leadership).await;
         }
     }
 }
 
-/// On a full disk, answers those who have waited long enough for it.
+/// Fails the waiting commands once the log has been stalled for `STALL_TIMEOUT`.
 fn answer_those_who_wait(shard: &Shard, stalled_since: &mut Option<Instant>) {
     if shard.log.is_stalled().is_none() {
         *stalled_since = None;
@@ -83,9 +84,9 @@ fn answer_those_who_wait(shard: &Shard, stalled_since: &mut Option<Instant>) {
     }
 }
 
-/// On a leader that has not heard from a majority for a while, answers those who wait: what raft has already may
-/// still be executed, the rest goes to whoever leads now. The time before it led does not count. A former leader whose
-/// disk is stalled would never learn the outcomes, so it does not wait.
+/// Releases waiting clients once a leader has had no lease for `QUORUM_TIMEOUT`. Proposed entries get an unknown
+/// outcome, and queued batches are retried at the current leader. Idle time as a follower does not count. A former
+/// leader with a stalled disk would never learn the outcomes, so it does not wait for the timeout.
 fn give_up_leading(shard: &Shard, cut_off_since: &mut Option<Instant>) {
     // A leader that is out of service because it has diverged has its own entries in flight.
     if !shard.is_replicated() || shard.group().has_lease() || (!shard.is_leader() && shard.queue.is_idle()) {
@@ -98,10 +99,10 @@ fn give_up_leading(shard: &Shard, cut_off_since: &mut Option<Instant>) {
     }
 }
 
-/// Answers everybody whose commands wait for a log that cannot grow. What raft has already may still be
-/// executed, when there is room; the rest never is.
+/// Fails all commands that wait for a stalled log. Proposed entries may still execute once there is space; queued
+/// batches never will.
 fn give_up_waiting(shard: &Shard) {
-    // Reads are served on a full disk.
+    // Reads are still served on a full disk.
     shard.group().release_reads();
     let lacks_files = shard.log.is_stalled() == Some(crate::raft::StallReason::TooManyFiles);
     for proposal in shard.queue.refuse_waiting() {
@@ -112,17 +113,17 @@ fn give_up_waiting(shard: &Shard) {
     }
 }
 
-/// Removes rows of values that are gone already, a little at a time.
+/// Incrementally removes the rows of deleted values.
 pub(in crate::shard) fn sweep_garbage(shard: &Shard) {
     for _ in 0..GARBAGE_STEPS_PER_TICK {
         let is_blocked = shard.log.is_stalled().is_some() || shard.space.is_engine_full();
         if is_blocked || !shard.store.try_read().is_some_and(|store| store.has_garbage()) {
             return;
         }
-        // Somebody is busy: the next tick will do.
+        // If the store is locked, retry on the next tick.
         let Some(mut store) = shard.store.try_write() else { return };
         if shard.lifecycle.is_stopped() {
-            // There may be half an entry in it, which must not come to the files.
+            // The store may contain a partly applied entry, which must not reach the files.
             return;
         }
         let swept = store.sweep(GARBAGE_STEP_ROWS);

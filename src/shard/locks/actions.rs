@@ -1,4 +1,4 @@
-//! Runs actions outside of the log: reads on the store, writes on a fork of their keys.
+//! Runs actions outside the log: reads on the store, and writes on a fork of their keys.
 
 mod all_keys;
 
@@ -25,18 +25,18 @@ use crate::types::rng::Rng;
 use crate::types::slot::slot_of;
 use crate::types::{Db, UnixMs};
 
-/// Elements by which the size of a value is estimated before it is fetched.
+/// The number of elements sampled to estimate a value's size before it is fetched.
 const SIZE_SAMPLES: usize = 64;
-/// A value may take so many times as much in its engine as it does encoded.
+/// Assumed upper bound on the ratio of a value's size in its engine to its encoded size.
 const STORED_OVERHEAD_MAX: u64 = 8;
-/// So many short actions run without handing the thread's other tasks over.
+/// Up to this many short actions run without `block_in_place`.
 const QUICK_ACTIONS_MAX: usize = 64;
 
 fn failed(error: StorageError) -> Response {
     Response::Refused(format!("ERR {error}"))
 }
 
-/// What holds for all actions of a call, while the store is locked.
+/// The context shared by all actions of a call while the store is locked.
 pub(super) struct Setting<'a> {
     pub(super) shard: &'a Shard,
     pub(super) store: &'a Store,
@@ -47,13 +47,13 @@ pub(super) struct Setting<'a> {
 }
 
 impl Setting<'_> {
-    /// Checks that the shard owns the slots of some keys.
+    /// Checks that the shard owns the slots of `keys`.
     fn check_owned(&self, keys: &[(Db, &[u8])]) -> Result<(), Response> {
         let lacking: Vec<_> = keys.iter().map(|(_, key)| slot_of(key)).filter(|&slot| !self.store.owns(slot)).collect();
         if lacking.is_empty() { Ok(()) } else { Err(self.shard.moved_slots(lacking)) }
     }
 
-    /// Reads one database of the store or of a fork. Nothing is published.
+    /// Runs `read` on one database of the store or a fork, with notifications off.
     fn read<T>(&self, (store, db): (&Store, Db), read: impl FnOnce(&ReadContext<'_>) -> T) -> T {
         let silent = Shared { events: EventFilter::OFF, ..self.shared };
         let context = self.shard.read_context(store, &silent, db, self.time);
@@ -77,13 +77,13 @@ impl Setting<'_> {
         })
     }
 
-    /// Shows the balancer a command that no commit repeats.
+    /// Reports to the balancer the load of a command that the commit will not execute again.
     fn sample(&self, spec: &CommandSpec, args: &[&[u8]], begun: Tick) {
         let nanos = Tick::now().nanos_since(begun);
         self.shard.counters.load.observe_unlogged(spec, args, nanos, || self.shard.is_leader());
     }
 
-    /// Whether actions may wait for a disk, or take as long as their values are large.
+    /// Returns whether the actions may block on the disk or take time proportional to their values.
     fn take_long(&self, actions: &[Action]) -> bool {
         let is_short = |action: &Action| match action {
             Action::Command { db, args } => {
@@ -95,19 +95,20 @@ impl Setting<'_> {
     }
 }
 
-/// The level of a trial, which is also that of its commit.
+/// Returns the feature level for a trial, which is also that of its commit.
 fn level() -> Level {
     Level::in_force().max(Level::TRANSACTIONS)
 }
 
-/// What the actions of a run have written and fetched.
+/// The state of one run: its fork and the amount of data fetched.
 pub(super) struct Trial {
-    /// Each run of a transaction draws the same members, and so finds the same keys.
+    /// Seeded identically for each run of a transaction, so that every run picks the same members and finds the same
+    /// keys.
     rng: Rng,
-    /// Made at the first write.
+    /// Created by the first write.
     fork: Option<Fork>,
     fetched_bytes: u64,
-    /// Of the current call.
+    /// The total size of the current call's replies.
     reply_bytes: usize,
 }
 
@@ -116,7 +117,8 @@ impl Trial {
         Self { rng: Rng::new(seed), fork: None, fetched_bytes: 0, reply_bytes: 0 }
     }
 
-    /// Runs the actions that have no outcome yet, one at least, for about `turn` at most. After an error the trial is useless.
+    /// Runs the actions that have no outcome yet. Runs at least one, and stops after about `turn`. After an error the
+    /// trial must be discarded.
     pub(super) fn run(
         &mut self,
         setting: &Setting<'_>,
@@ -143,7 +145,7 @@ impl Trial {
         let ran = if setting.take_long(left) { block_in_place(|| catch_unwind(run)) } else { catch_unwind(run) };
         tally.flush(&setting.shard.counters);
         ran.unwrap_or_else(|_| {
-            // It may be half changed, and dropping it may panic again.
+            // The fork may be partly modified, and dropping it could panic again.
             std::mem::forget(self.fork.take());
             tracing::error!(shard = setting.shard.id().0, "a command panicked in a trial; this is a bug in kvorum");
             Err(Response::refused(LEFT_OUT))
@@ -192,7 +194,7 @@ impl Trial {
         }
     }
 
-    /// The fork, with these keys in it.
+    /// Returns the fork, after adding `keys` to it.
     fn fork_of(&mut self, setting: &Setting<'_>, keys: &[(Db, &[u8])]) -> Result<&mut Fork, Response> {
         setting.check_owned(keys)?;
         let fork = self.fork.get_or_insert_with(|| Fork::new(setting.store));
@@ -205,7 +207,7 @@ impl Trial {
         Ok(fork)
     }
 
-    /// The store that has some keys as the trial sees them.
+    /// Returns the fork or the shard's store, whichever has the trial's view of `keys`.
     fn store_of<'s>(&'s mut self, setting: &Setting<'s>, keys: &[(Db, &[u8])]) -> Result<&'s Store, Response> {
         if self
             .fork
@@ -218,7 +220,7 @@ impl Trial {
         Ok(setting.store)
     }
 
-    /// Returns the read's events.
+    /// Executes a read, and returns its events.
     fn read(
         &mut self,
         setting: &Setting<'_>,
@@ -236,7 +238,7 @@ impl Trial {
         events
     }
 
-    /// Returns whether the write has changed its keys, whether it must be prepared, and its events.
+    /// Executes a write on the fork. Returns whether it changed its keys, whether it must be prepared, and its events.
     fn write(
         &mut self,
         setting: &Setting<'_>,
@@ -250,7 +252,8 @@ impl Trial {
         if command.spans_engines(shard, &keys) {
             return Err(Response::refused(KEYS_ARE_MOVING));
         }
-        // The handler refuses an offset beyond `proto-max-bulk-len` itself. BITFIELD's estimate takes values for offsets.
+        // The handler itself rejects an offset beyond `proto-max-bulk-len`. BITFIELD is exempt because its estimate
+        // mistakes values for offsets.
         let offset_bytes = if matches!(spec.growth, Growth::Offset(_)) { spec.growth.bytes(args) } else { 0 };
         let bulk_max_bytes = shared.bulk_max_bytes.unsigned_abs();
         if offset_bytes > max_bytes && offset_bytes < bulk_max_bytes && spec.name != "BITFIELD" {
@@ -259,7 +262,7 @@ impl Trial {
         let mut rng = self.rng;
         let fork = self.fork_of(setting, &keys)?;
         let store = fork.store_mut();
-        // The commit removes them too, as before any write.
+        // Remove hashes whose fields have all expired, as the commit does before each write.
         let mut notifications = Vec::new();
         for at in keys.iter().map(|&(db, key)| Address::new(db, key)) {
             if Level::EXPIRED_HASHES.is_in_force() && store.is_expired_hash(at, time).map_err(failed)? {
@@ -280,7 +283,8 @@ impl Trial {
         tally.hits += context.hits;
         tally.misses += context.misses;
         conclude(result, false, reply, 0).map_err(failed)?;
-        // Redis does not count every change, and a key whose `expired` is published has to go.
+        // Some changes do not count as `dirty`, as in Redis. Also, a key whose `expired` event is published must really
+        // be removed.
         let has_uncounted_change = context.store.may_have_changed()
             && (keys.iter().any(|&(db, key)| is_there(context.store, time, db, key))
                 || notifications.iter().any(|notification| notification.class == EventClass::Expired));
@@ -299,7 +303,7 @@ impl Trial {
 
     fn fetch(&mut self, setting: &Setting<'_>, at: Address<'_>) -> Result<Option<Value>, Response> {
         let engine = self.store_of(setting, &[(at.db, at.key)])?.engine(at.db, at.key);
-        // A value that is far too large is not copied to find that out.
+        // Estimate first, so that a far too large value is rejected without being copied.
         let stored_bytes = engine.memory_usage(at, SIZE_SAMPLES, setting.time).map_err(failed)?.unwrap_or(0);
         if stored_bytes as u64 / STORED_OVERHEAD_MAX > setting.max_bytes {
             return Err(Response::TooLarge);

@@ -1,6 +1,6 @@
-//! What a transaction's driver may ask of a shard, and the responses.
+//! The requests that a transaction's driver sends to a shard, and their responses.
 //!
-//! These types cross the bus, so new variants go at the end.
+//! These types are sent over the bus, so new variants must go at the end.
 
 pub use super::event::Event;
 use super::step::{Answer, Step, TransactionId};
@@ -10,184 +10,173 @@ use crate::resp::Protocol;
 use crate::shard::{Probe, WatchId};
 use crate::types::{Db, LogIndex, NodeId, ShardId, Slot, UnixMs};
 
-/// The answer to a command that has waited too long for its slots.
+/// Error for a command that timed out waiting for locked slots.
 pub const SLOTS_LOCKED: &str =
     "TRYAGAIN a transaction across shards has locked the slots of these keys; the command was not executed";
 
-/// The refusal of a call whose replies exceed the client's limit.
+/// Error for a call whose replies exceed the client's output buffer limit.
 pub const REPLIES_TOO_LONG: &str =
     "ERR the replies are longer than client-output-buffer-limit allows; the commands were not executed";
 
-/// The keys of a watch, each with its database.
 pub type WatchedKeys = Vec<(Db, Vec<u8>)>;
 
 /// A request to one shard.
 #[derive(Clone, Debug, PartialEq, Encode, Decode)]
 pub enum Call {
-    /// To the leader. Responds with [`Response::Stepped`].
+    /// Proposes steps at the leader. Returns [`Response::Stepped`].
     Steps(Steps),
-    /// To the leader: whether watches hold. That is final once their slots are locked. Responds with [`Response::Held`].
+    /// Asks the leader whether watches are still valid. The result is final once their slots are locked. Returns
+    /// [`Response::Held`].
     Holds {
-        /// The watches. They go on.
+        /// The watches to check. They are not removed.
         watches: Vec<WatchId>,
         /// The transaction's time.
         time: UnixMs,
     },
-    /// To any replica. Responds with [`Response::Tried`].
+    /// Runs part of a trial on any replica. Returns [`Response::Tried`].
     Try(Try),
-    /// To the leader: waits until the keys' slots are unlocked, then reads and watches the keys at one moment. Below level 6
-    /// their notifications are published at once. Responds with [`Response::Observed`].
+    /// Waits at the leader until the keys' slots are unlocked, then atomically reads and watches the keys. Below level
+    /// 6, the reads' notifications are published immediately. Returns [`Response::Observed`].
     Observe {
-        /// The watch of an earlier call to add the keys to; `None` begins one. It ends by itself after some seconds.
+        /// The watch of an earlier call to extend, or `None` to create one. It expires after a few seconds.
         watch: Option<WatchId>,
-        /// Who reads.
         client: Client,
-        /// Most bytes of all fetched values.
+        /// Limit on the total size of the fetched values.
         max_bytes: u64,
-        /// Reads that name their keys, and fetches.
+        /// Only fetches, and reads with explicit keys.
         actions: Vec<Action>,
     },
-    /// To the leader: whether the keys of an [observation](Self::Observe) are unchanged and their slots unlocked. It ends the
-    /// watch. Responds with [`Response::Validated`].
+    /// Asks the leader whether the keys of an [observation](Self::Observe) are unchanged and their slots unlocked, and
+    /// removes the watch. Returns [`Response::Validated`].
     Validate {
-        /// The watch.
         watch: WatchId,
-        /// The latest time at which any shard has read. A key that was there must not have expired by then.
+        /// The latest time at which any shard read. A key that existed must not have expired by then.
         time: UnixMs,
     },
-    /// To the leader: has the driver's `Forget` ride on a later entry. Responds with [`Response::Queued`] at once.
+    /// Asks the leader to add the driver's `Forget` to a later entry. Returns [`Response::Queued`] immediately.
     Forget {
-        /// The transaction, which all its shards have committed.
+        /// A transaction that all its shards have committed.
         id: TransactionId,
     },
-    /// To the leader, since level 6: the driver is still at work, so its locks and its trial are not overdue. Responds with
-    /// [`Response::Queued`], or with [`Response::Behind`] while a long script or a stalled disk blocks the leader.
+    /// Since level 6: tells the leader that the driver is still active, so that its locks and trial do not become
+    /// overdue. Returns [`Response::Queued`], or [`Response::Behind`] while a long script or a stalled disk blocks the
+    /// leader.
     Renew {
-        /// The transaction.
         id: TransactionId,
     },
     /// Since level 6: like `Steps`, but a `Prepare` that would overtake blocked clients gets [`Response::Claimed`].
     YieldingSteps(Steps),
-    /// To the leader, since level 6: for which of some keys clients are blocked there. Responds with [`Response::Awaited`].
+    /// Since level 6: asks the leader which of these keys have blocked clients. Returns [`Response::Awaited`].
     Awaited(Vec<(Db, Vec<u8>)>),
-    /// To the leader, since level 7: how many transactions it has prepared. Responds with [`Response::Votes`].
+    /// Since level 7: asks the leader how many transactions it has prepared. Returns [`Response::Votes`].
     CountVotes,
 }
 
 impl From<Step> for Call {
-    /// One step that does not wait, has no client and brings no events.
+    /// Builds a call with one step, and no wait, client or events.
     fn from(step: Step) -> Self {
         Self::Steps(Steps { steps: vec![step], ..Steps::default() })
     }
 }
 
-/// Steps for one log entry. They are all proposed or none is, and each is taken whatever the one before it has answered.
+/// Steps for one log entry. Either all are proposed or none, and each is applied regardless of the previous step's
+/// answer.
 ///
-/// All keys of a prepared write are in the slots of its `Prepare`. Unless it divides by key, they are in one engine, and below
-/// level 6 there is only one. A transaction that has all slots of all shards can prepare a flush or SWAPDB.
+/// All keys of a prepared write must be in the slots of its `Prepare`. Unless the command can be split by key, its keys
+/// must be in one engine, and below level 6 it may have only one key. A transaction that has locked all slots of all
+/// shards can prepare a flush or SWAPDB.
 #[derive(Clone, Debug, Default, PartialEq, Encode, Decode)]
 pub struct Steps {
-    /// The steps, in order.
     pub steps: Vec<Step>,
-    /// How long a `Lock` or a `Prepare` without locks waits for its turn. After that all steps answer `Busy`, without the log.
-    /// A `Commit` on its own waits so long for another entry to share, unless somebody needs its slots.
+    /// How long a `Lock`, or a `Prepare` without locks, waits for its slots. On timeout all steps answer `Busy`, and
+    /// nothing is logged. A lone `Commit` waits this long to share another entry, unless a request needs its slots.
     pub wait_ms: u64,
-    /// Who gets the replies of a `Commit`, and is the writer for client-side caching.
+    /// The client that receives a `Commit`'s replies and counts as the writer for client-side caching.
     pub client: Client,
     /// The trial's notifications. They are published when a `Commit` or a `Release` answers `Done`.
     pub events: Vec<Event>,
-    /// Whether a `Prepare` may add data above `maxmemory`, as Redis lets RENAME, or a script that began with a deletion.
+    /// Whether a `Prepare` may add data above `maxmemory`, as Redis allows for RENAME or a script that began with a
+    /// deletion.
     pub is_admitted: bool,
 }
 
-/// A part of a trial: actions on a private fork of the keys that it writes. Nothing that others see is changed.
+/// One call of a trial: actions on a private fork of the written keys. No other client sees the changes.
 ///
-/// It ignores locks, so its results count only if the transaction holds the slots until its `Prepare` or `Release`. The calls of a
-/// run go to one replica, one at a time. A trial ends with any step of its transaction but `Lock`, with any failed call, and when
-/// it is idle for longer than an overdue transaction.
+/// A trial ignores locks, so its results are valid only if the transaction holds the slots until its `Prepare` or
+/// `Release`. The calls of a run go to one replica, one at a time. A trial ends when any step of its transaction other
+/// than `Lock` is applied, when a call fails, or when it has been idle for as long as makes a transaction overdue.
 #[derive(Clone, Debug, PartialEq, Encode, Decode)]
 pub struct Try {
-    /// The transaction.
     pub id: TransactionId,
-    /// Counts the runs of the transaction. Each begins with an empty fork.
+    /// The number of this run of the transaction. Each run starts with an empty fork.
     pub run: u32,
-    /// How many calls of this run the replica has answered with [`Response::Tried`].
+    /// The number of earlier calls of this run for which the replica returned [`Response::Tried`].
     pub calls_before: u32,
     /// The entry that the replica must have applied: that of the transaction's last `Lock` on this shard.
     pub after: LogIndex,
-    /// How long to wait for that entry before responding with [`Response::Behind`].
+    /// How long to wait for entry `after` before responding with [`Response::Behind`].
     pub wait_ms: u64,
-    /// The transaction's time.
     pub time: UnixMs,
-    /// Who gets the replies.
+    /// The client that receives the replies.
     pub client: Client,
-    /// Most bytes of the fork and of all values that the run fetches from this shard.
+    /// Limit on the combined size of the fork and all values that the run fetches from this shard.
     pub max_bytes: u64,
-    /// The actions, in order.
     pub actions: Vec<Action>,
 }
 
-/// Something to do outside of the log.
+/// An operation that runs outside the log.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Action {
-    /// Runs a read, or a write that could be [prepared](Steps). No script. For reads about all keys, see `actions/all_keys.rs`.
+    /// Runs a read, or a write that could be [prepared](Steps). Scripts are not allowed. For reads of all keys, see
+    /// `actions/all_keys.rs`.
     Command {
-        /// The database.
         db: Db,
-        /// The declared name and the arguments.
+        /// The command's declared name, followed by its arguments.
         args: Vec<Vec<u8>>,
     },
-    /// Gets a whole value.
+    /// Returns a key's whole value.
     Fetch {
-        /// The database.
         db: Db,
-        /// The key.
         key: Vec<u8>,
     },
-    /// Replaces a key.
+    /// Replaces a key with an encoded value.
     Put {
-        /// The database.
         db: Db,
-        /// The key.
         key: Vec<u8>,
-        /// Its expiry.
         expires_at: Option<UnixMs>,
-        /// Its encoded value.
         object: Vec<u8>,
     },
 }
 
-/// What an [`Action`] has yielded.
+/// The result of an [`Action`].
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Outcome {
-    /// Of a command.
     Replied {
         /// The reply, which may be an error.
         reply: Vec<u8>,
-        /// Whether it changed its keys, as WATCH counts it.
+        /// Whether the command changed its keys, by the rules of WATCH.
         has_changed: bool,
-        /// Whether it has to be prepared. That includes changes that WATCH ignores, such as a new consumer. Other commands must
-        /// not be prepared: one that failed at `proto-max-bulk-len` would succeed.
+        /// Whether the command must be prepared. This includes changes that WATCH ignores, such as a new consumer.
+        /// Other commands must not be prepared: one that failed because of `proto-max-bulk-len` would succeed in the
+        /// commit.
         must_prepare: bool,
-        /// Its notifications.
+        /// The command's keyspace notifications.
         events: Vec<Event>,
     },
-    /// Of a fetch; `None` if the key does not exist.
+    /// `None` if the key does not exist.
     Fetched(Option<Value>),
-    /// Of a put.
     Stored,
 }
 
-/// A whole value.
+/// A whole value with its expiry time.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Value {
     /// The encoded [`Object`](crate::storage::Object).
     pub object: Vec<u8>,
-    /// Its expiry.
     pub expires_at: Option<UnixMs>,
 }
 
-/// What a shard needs to know of a client. The default speaks RESP2, tracks nothing and has no limit.
+/// The client properties that a shard needs. The default is RESP2, with no tracking and no reply limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Client {
     is_resp3: bool,
@@ -197,109 +186,109 @@ pub struct Client {
 }
 
 impl Client {
-    /// `reply_max_bytes` bounds the replies of one call together; 0 is no limit.
+    /// `reply_max_bytes` limits the total size of one call's replies; 0 means no limit.
     pub fn new(protocol: Protocol, touch: bool, tracker: TrackerId, reply_max_bytes: usize) -> Self {
         Self { is_resp3: protocol == Protocol::Resp3, no_touch: !touch, tracker: tracker.0, reply_max_bytes }
     }
 
-    /// The version of its replies.
     pub fn protocol(self) -> Protocol {
         if self.is_resp3 { Protocol::Resp3 } else { Protocol::Resp2 }
     }
 
-    /// Whether its look-ups leave a trace.
+    /// Returns whether the client's lookups count as key accesses.
     pub fn touch(self) -> bool {
         !self.no_touch
     }
 
-    /// Its tracker.
     pub fn tracker(self) -> TrackerId {
         TrackerId(self.tracker)
     }
 
-    /// The same client with one of so many equal shares of its limit.
+    /// Returns this client with its reply limit divided by `shares`.
     #[must_use]
     pub fn with_share(self, shares: usize) -> Self {
         Self { reply_max_bytes: self.reply_max_bytes.div_ceil(shares.max(1)), ..self }
     }
 
-    /// The same client with what is left of its limit behind so many bytes.
+    /// Returns this client with its reply limit reduced by `bytes`.
     #[must_use]
     pub fn behind(self, bytes: usize) -> Self {
         Self { reply_max_bytes: self.room_behind(bytes), ..self }
     }
 
-    /// The limit of a reply that follows so many bytes of others; 0 for none.
+    /// Returns the limit for a reply that follows `bytes` of earlier replies; 0 means no limit.
     pub(in crate::shard) fn room_behind(self, bytes: usize) -> usize {
         if self.reply_max_bytes == 0 { 0 } else { self.reply_max_bytes.saturating_sub(bytes).max(1) }
     }
 }
 
-/// The result of a [`Call`]. After every failure but [`Unknown`](Self::Unknown), no step of the call is or will be in the log.
+/// The result of a [`Call`]. After any failure except [`Unknown`](Self::Unknown), no step of the call is or will be in
+/// the log.
 #[derive(Clone, Debug, PartialEq, Encode, Decode)]
 pub enum Response {
-    /// The steps are applied on the leader, or have all answered `Busy`.
+    /// The steps were applied on the leader, or all timed out with `Busy`.
     Stepped {
-        /// One for each step.
+        /// One answer for each step.
         answers: Vec<Answer>,
-        /// Their entry.
+        /// The index of the steps' entry.
         index: LogIndex,
-        /// One for each operation, if this call's `Commit` has executed work that answers. A put replies `+OK`.
+        /// One reply for each operation, if this call's `Commit` executed work with `answers` set. A put replies `+OK`.
         replies: Vec<Vec<u8>>,
     },
-    /// For each watch its keys if it holds, else `None`.
+    /// For each watch, its keys if it is still valid, otherwise `None`.
     Held(Vec<Option<WatchedKeys>>),
     /// One outcome for each action.
     Tried(Vec<Outcome>),
-    /// The keys are read and watched.
+    /// The keys were read and are now watched.
     Observed {
-        /// The watch.
         watch: WatchId,
-        /// The time at which they were read.
+        /// The time at which the keys were read.
         time: UnixMs,
-        /// One for each action.
+        /// One outcome for each action.
         outcomes: Vec<Outcome>,
     },
     /// Whether the observation is still valid.
     Validated(bool),
-    /// The `Forget` will be proposed, or the `Renew` is noted.
+    /// The `Forget` will be proposed, or the `Renew` was recorded.
     Queued,
-    /// This replica does not lead, or is out of service. Who leads, if known.
+    /// This replica is not the leader, or is out of service. Contains the leader, if known.
     NotLeader(Option<NodeId>),
-    /// The shard does not own these slots. Each comes with the shard that got it from there last, as in
+    /// The shard does not own these slots. Each is paired with the shard to which it last went, as in
     /// [`Moved`](crate::shard::Moved).
     Moved(Vec<(Slot, Option<ShardId>)>),
-    /// The call is refused with this error for the client, such as `OOM …` or [`SLOTS_LOCKED`].
+    /// The call was rejected with this error for the client, such as `OOM …` or [`SLOTS_LOCKED`].
     Refused(String),
-    /// The call has exceeded its `max_bytes`, or the size of a log entry or of a watch.
+    /// The call exceeded its `max_bytes`, or the size limit of a log entry or watch. `Observe` also returns this for
+    /// hashes with expiring fields.
     TooLarge,
-    /// The trial or the watch that the call continues is gone. The run has to begin again.
+    /// The trial or watch that the call continues no longer exists. The run must restart.
     Lost,
-    /// This replica has not applied the entry that a trial needs, and the trial is as it was. Also a response to `Renew`.
+    /// This replica has not yet applied the entry that the trial needs; the trial is unchanged. Also a response to
+    /// `Renew`.
     Behind,
     /// The steps may or may not be applied, now or later.
     Unknown,
-    /// Since level 6: like `Busy`, while a transaction on this shard is renewing its locks.
+    /// Since level 6: like `Busy`, but the transactions on this shard are making progress.
     Occupied,
-    /// Blocked clients are about to pop from some keys. The probes wait for that.
+    /// Blocked clients are about to pop from some of the keys. The probes wait until they have.
     Claimed(Vec<Probe>),
     /// The keys that have blocked clients.
     Awaited(Vec<(Db, Vec<u8>)>),
-    /// If two of these are equal, the shard has prepared nothing but plain pipelines in between.
+    /// If two of these responses are equal, the shard prepared only plain pipelines in between.
     Votes {
-        /// The leader's term. Each replica counts from its own start.
+        /// The leader's term. Counts from different terms are not comparable, because each replica counts from its own
+        /// start.
         term: u64,
-        /// The number of votes.
         count: u64,
     },
 }
 
 impl Response {
-    /// The vote in a response to `Settle` or `Withdraw`.
+    /// Returns the vote in a response to `Settle` or `Withdraw`.
     pub fn vote(&self) -> Option<Answer> {
         match self {
             Self::Stepped { answers, .. } => answers.first().copied(),
-            // A deleted shard may have committed, forgotten and retired.
+            // A deleted shard may have committed and forgotten the transaction before it was retired.
             Self::Moved(slots) if slots.is_empty() => Some(Answer::Forgotten),
             _ => None,
         }

@@ -1,4 +1,4 @@
-//! A command of a transaction, checked and with its keys.
+//! Parses and validates the commands of a transaction.
 
 use super::step::{Operation, Step, Work};
 use crate::command::{CommandSpec, Flags, Handler, Shards, find};
@@ -6,10 +6,10 @@ use crate::shard::events::key_events::used_keys;
 use crate::shard::{Shard, pushed_keys};
 use crate::types::Db;
 
-/// The answer to a call that no driver should make.
+/// Error for a call that a correct driver never makes.
 pub(super) const INVALID: &str = "ERR a shard cannot execute this part of a transaction; this is a bug in kvorum";
 
-/// A read or a write that is no script.
+/// A read or write other than a script.
 pub(crate) struct Command<'a> {
     pub(crate) spec: &'static CommandSpec,
     pub(crate) db: Db,
@@ -17,7 +17,7 @@ pub(crate) struct Command<'a> {
 }
 
 impl<'a> Command<'a> {
-    /// `None` for anything else, and for a wrong number of arguments.
+    /// Returns `None` for an unknown command, a server command, a script or a wrong number of arguments.
     pub(crate) fn parse(db: Db, args: &'a [Vec<u8>]) -> Option<Self> {
         let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
         let spec = find(args.first()?)?.for_shard(&args);
@@ -33,12 +33,13 @@ impl<'a> Command<'a> {
         matches!(self.spec.handler, Handler::Write(_))
     }
 
-    /// The keys that it reads or writes, each once.
+    /// Returns the distinct keys that the command reads or writes.
     pub(super) fn keys(&self, databases: u16) -> Vec<(Db, &'a [u8])> {
         used_keys(self.spec, self.db, databases, &self.args)
     }
 
-    /// Whether it reads one of its `keys` to write another in a different engine, which no log entry may do.
+    /// Returns whether the command reads one of `keys` to write another in a different engine, which no log entry may
+    /// do.
     pub(super) fn spans_engines(&self, shard: &Shard, keys: &[(Db, &[u8])]) -> bool {
         let combines = self.is_write() && keys.len() > 1 && !matches!(self.spec.shards, Shards::ByKey { .. });
         combines && shard.spans_engines(self.spec, self.db, &self.args)
@@ -46,13 +47,13 @@ impl<'a> Command<'a> {
 }
 
 impl Work {
-    /// Whether it may change a key of database 0 that `matters`.
+    /// Returns whether the work may change a key of database 0 for which `matters` returns true.
     pub(in crate::shard) fn writes_to(&self, matters: impl Fn(&[u8]) -> bool) -> bool {
         let mut written = self.operations.iter().map(Operation::written_keys);
         written.any(|keys| keys.is_none_or(|keys| keys.iter().any(|(db, key)| *db == Db(0) && matters(key))))
     }
 
-    /// Whether it has a flush or a swap.
+    /// Returns whether the work contains a flush or a swap.
     pub(in crate::shard) fn replaces_databases(&self) -> bool {
         self.operations.iter().any(|operation| match operation {
             Operation::Command { args, .. } => {
@@ -66,7 +67,7 @@ impl Work {
 }
 
 impl Operation {
-    /// The keys that it may change; `None` for a flush or a swap.
+    /// Returns the keys that the operation may change, or `None` for a flush or a swap.
     pub fn written_keys(&self) -> Option<Vec<(Db, &[u8])>> {
         match self {
             Self::Command { db, args } => match Command::parse(*db, args).filter(Command::is_write) {
@@ -78,7 +79,7 @@ impl Operation {
         }
     }
 
-    /// The keys to which it may add elements.
+    /// Returns the keys to which the operation may add elements.
     pub fn pushed_keys(&self) -> Vec<(Db, &[u8])> {
         match self {
             Self::Command { db, args } => {
@@ -91,7 +92,7 @@ impl Operation {
 }
 
 impl Step {
-    /// Whether it is a `Prepare` with anything but reads.
+    /// Returns whether this is a `Prepare` whose work is not read-only.
     pub fn prepares_writes(&self) -> bool {
         let writes = |operation: &Operation| match operation {
             Operation::Command { db, args } => Command::parse(*db, args).is_none_or(|command| command.is_write()),

@@ -1,30 +1,31 @@
-//! What the driver and the settling leaders conclude from the votes of a transaction's shards.
+//! The rules by which the driver and settling leaders derive a transaction's outcome from the shards' votes.
 //!
-//! A transaction is committed exactly when all its shards have prepared it. Each function takes one item for each shard in
-//! question: its latest answer, or `None` if it has given none.
+//! A transaction is committed exactly when all its shards have prepared it. The functions take one item per shard: its
+//! latest answer, or `None` if it has not answered.
 
 use super::state::Phase;
 use super::step::{Answer, Basis, Step, TransactionId};
 use crate::types::UnixMs;
 
-/// What a driver does after it has sent `Prepare`.
+/// The driver's next action after it has sent `Prepare`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// It sends `Commit` with this time to all shards.
+    /// Send `Commit` with this time to all shards.
     Commit(UnixMs),
-    /// It sends `Abort` to all shards. Nothing was written, so it may begin again with a new id. A pipeline
-    /// repeats only the parts that are [certainly aborted](is_aborted).
+    /// Send `Abort` to all shards. Nothing was written, so the driver may retry with a new ID. A pipeline retries only
+    /// the parts that are [certainly aborted](is_aborted).
     Retry,
-    /// It sends `Abort` to all shards and reports an unknown outcome: they may have committed and forgotten.
+    /// Send `Abort` to all shards and report an unknown outcome, because they may have committed and forgotten the
+    /// transaction.
     Unknown,
-    /// It sends `Settle` to the shards that have not answered.
+    /// Send `Settle` to the shards that have not answered.
     AskAgain,
 }
 
-/// The driver's decision from the answers of all shards to `Prepare` or `Settle`.
+/// Returns the driver's decision, given all shards' answers to `Prepare` or `Settle`.
 ///
-/// A `Prepare` that is known not to be executed counts as [`Answer::No`], and a deleted shard as [`Answer::Forgotten`]. A `Settle`
-/// that was not executed is no answer.
+/// A `Prepare` that is known not to have been executed counts as [`Answer::No`], and a deleted shard as
+/// [`Answer::Forgotten`]. A `Settle` that was not executed counts as no answer.
 pub fn decide(answers: impl IntoIterator<Item = Option<Answer>>) -> Decision {
     let (mut latest, mut is_complete, mut is_refused, mut is_forgotten) = (None, true, false, false);
     for answer in answers {
@@ -37,7 +38,7 @@ pub fn decide(answers: impl IntoIterator<Item = Option<Answer>>) -> Decision {
         }
     }
     match latest {
-        // One shard that has certainly not committed proves that none has.
+        // One definite refusal proves that no shard has committed.
         _ if is_refused => Decision::Retry,
         _ if is_forgotten => Decision::Unknown,
         Some(time) if is_complete => Decision::Commit(time),
@@ -45,27 +46,31 @@ pub fn decide(answers: impl IntoIterator<Item = Option<Answer>>) -> Decision {
     }
 }
 
-/// The steps that abort a pipeline's part and tell whether the shard has executed it. They share an entry.
+/// Returns the steps that abort a pipeline's part and report whether the shard has executed it. They must share one
+/// entry.
 pub fn confirmed_abort(id: TransactionId, basis: Basis) -> [Step; 2] {
     [Step::Settle { id, basis }, Step::Abort { id }]
 }
 
-/// Whether a pipeline's part is not executed and never will be, from the first answer to [`confirmed_abort`].
+/// Returns whether a pipeline's part was not executed and never will be, given the answer to the first step of
+/// [`confirmed_abort`].
 pub fn is_aborted(answer: Option<Answer>) -> bool {
     matches!(answer, Some(Answer::Prepared { .. } | Answer::No))
 }
 
-/// Whether the driver may send `Forget`, from the answers of all shards to `Commit`. If not, it leaves that to the leaders.
+/// Returns whether the driver may send `Forget`, given all shards' answers to `Commit`. Otherwise the leaders forget
+/// the transaction later.
 pub fn may_forget(answers: impl IntoIterator<Item = Option<Answer>>) -> bool {
     answers
         .into_iter()
         .all(|answer| matches!(answer, Some(Answer::Done | Answer::Committed { .. } | Answer::CommittedAlone { .. })))
 }
 
-/// The step that a leader proposes to its own shard for an overdue transaction, or `None` if it has to ask again.
+/// Returns the step that a leader proposes to its own shard for an overdue transaction, or `None` if it must query the
+/// other shards again.
 ///
-/// `phase` and `time` are from its own record. `others` are the answers of all other shards to `Settle`; a deleted shard counts as
-/// [`Answer::Forgotten`]. The step is safe however late it is applied.
+/// `phase` and `time` come from the leader's own record. `others` are all other shards' answers to `Settle`; a deleted
+/// shard counts as [`Answer::Forgotten`]. The step is safe however late it is applied.
 pub fn settle(
     id: TransactionId,
     phase: Phase,
@@ -78,7 +83,7 @@ pub fn settle(
     let is_vote = |answer: &Answer| is_finished(answer) || matches!(answer, Answer::Prepared { .. });
     let mut votes = others.into_iter().map(|answer| answer.filter(is_vote));
     match phase {
-        // Not `Abort`: a `Prepare` may be ahead of this step in the log.
+        // `Abort` would be unsafe, because a `Prepare` may precede this step in the log.
         Phase::Locked => Some(Step::Settle { id, basis: Basis { epoch: 0, is_locked: true } }),
         Phase::Prepared | Phase::Revocable | Phase::Promised => {
             match decide(votes.chain([Some(Answer::Prepared { time })])) {

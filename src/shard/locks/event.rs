@@ -1,4 +1,4 @@
-//! Keyspace notifications between a transaction's driver and its shards.
+//! Keyspace notifications as sent between a transaction's driver and its shards.
 
 use crate::codec::{Decode, DecodeValueError, Decoder, Encode, EncodeError, Encoder, impl_borrow_decode};
 use crate::command::events::{EventFilter, Notification};
@@ -7,21 +7,20 @@ use crate::pubsub::PubSub;
 use crate::shard::events::channels;
 use crate::types::Db;
 
-/// A keyspace notification of a class that is published.
+/// A keyspace notification whose class is enabled.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// Its name, such as `lpush`.
+    /// The event name, such as `lpush`.
     pub name: String,
-    /// The database of the key.
     pub db: Db,
-    /// The key.
     pub key: Vec<u8>,
-    /// Since level 6: the fields of a hash. If there are any, the encoding begins with an empty name and them.
+    /// Since level 6: the affected hash fields. If there are any, the encoding starts with an empty name followed by
+    /// the fields.
     fields: Vec<Vec<u8>>,
 }
 
 impl Event {
-    /// The notifications whose classes a filter has.
+    /// Converts the notifications whose classes `filter` enables.
     pub fn all_of(filter: EventFilter, notifications: Vec<Notification>) -> Vec<Self> {
         let has_fields = filter.names_fields() && Level::SUBKEY_EVENTS.is_in_force();
         let event = |Notification { name, db, key, fields, .. }| Self {
@@ -33,7 +32,7 @@ impl Event {
         notifications.into_iter().filter(|notification| filter.has(notification.class)).map(event).collect()
     }
 
-    /// Publishes it on the filter's kinds of channel.
+    /// Publishes the event on each kind of channel that `filter` enables.
     pub fn publish(&self, pubsub: &PubSub, filter: EventFilter) {
         channels::publish(pubsub, filter, (&self.name, self.db, &self.key), &self.fields);
     }

@@ -1,10 +1,11 @@
-//! The line of those who wait for slots at a leader.
+//! The waiting line for locked slots at a leader.
 //!
-//! Tickets are numbered in the order of arrival. One is granted when none of its slots is locked and no earlier ticket conflicts
-//! with it. So a stream of transactions starves nobody. The line only orders: guards give the safety.
+//! Tickets are numbered in arrival order. A ticket is granted when none of its slots is locked and no earlier ticket
+//! conflicts with it. So a stream of transactions cannot starve other requests. The line only provides fairness; guards
+//! provide safety.
 //!
-//! A ticket behind an overdue lock is parked. It keeps its number but reserves nothing, so a stuck transaction does not spread to
-//! the ticket's other slots.
+//! A ticket that waits for an overdue lock is *parked*. It keeps its number but reserves nothing, so a stuck
+//! transaction does not block the ticket's other slots.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,12 +18,12 @@ use parking_lot::Mutex;
 use crate::ordered::IntoTree;
 use crate::types::{Slot, SlotSet};
 
-/// Which tickets for the same slot may be granted together.
+/// Shared tickets for a slot may be granted together; an exclusive ticket conflicts with all others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::shard) enum Mode {
-    /// Of commands, which leave the slots free.
+    /// For commands, which do not lock their slots.
     Shared,
-    /// Of steps that take the slots.
+    /// For steps that lock their slots.
     Exclusive,
 }
 
@@ -34,16 +35,17 @@ enum Stage {
 }
 
 struct Waiter {
-    /// Each once.
+    /// Sorted and deduplicated.
     slots: Vec<Slot>,
     mode: Mode,
     stage: Stage,
-    /// The position of the slot that held it up last. The next look begins there, so many slots are not checked again and again.
+    /// The index of the slot that last blocked this ticket. The next check starts there, to avoid rescanning a long
+    /// list.
     held_at: usize,
     waker: Option<Waker>,
 }
 
-/// Slots with the numbers of the tickets that reserve them.
+/// Pairs of a slot and the number of a ticket that reserves it.
 #[derive(Default)]
 struct Reservations {
     all: BTreeSet<(Slot, u64)>,
@@ -66,13 +68,13 @@ impl Reservations {
         }
     }
 
-    /// Whether an earlier ticket conflicts with this one on a slot.
+    /// Returns whether an earlier ticket conflicts with ticket `number` on `slot`.
     fn precede(&self, slot: Slot, number: u64, mode: Mode) -> bool {
         let conflicting = if mode == Mode::Exclusive { &self.all } else { &self.exclusive };
         conflicting.range((slot, 0)..(slot, number)).next().is_some()
     }
 
-    /// The tickets for a slot up to the first exclusive one.
+    /// Returns a slot's tickets up to and including the first exclusive one.
     fn front(&self, slot: Slot) -> impl Iterator<Item = u64> {
         let last = self.exclusive.range((slot, 0)..=(slot, u64::MAX)).next().map_or(u64::MAX, |&(_, number)| number);
         self.all.range((slot, 0)..=(slot, last)).map(|&(_, number)| number)
@@ -84,15 +86,16 @@ struct State {
     last_number: u64,
     waiters: BTreeMap<u64, Waiter>,
     reserved: Reservations,
-    /// A granted ticket that is alone in the line. Its slots, which may be thousands, are reserved only when another comes.
+    /// A granted ticket that is alone in the line. Its slots, possibly thousands, are reserved only when a second
+    /// ticket arrives.
     lone: Option<u64>,
     locked: SlotSet,
-    /// Those of the locked slots whose transactions are overdue.
+    /// The locked slots whose transactions are overdue.
     overdue: SlotSet,
 }
 
 impl State {
-    /// Grants a ticket if it is its turn.
+    /// Grants a ticket if nothing blocks it.
     fn consider(&mut self, number: u64) {
         let Some(waiter) = self.waiters.get_mut(&number).filter(|waiter| waiter.stage == Stage::Waiting) else {
             return;
@@ -110,7 +113,7 @@ impl State {
         }
     }
 
-    /// Considers the first tickets of some slots, so many of each at most.
+    /// Tries to grant up to `count_max` tickets at the front of each slot's line.
     fn advance(&mut self, slots: &[Slot], count_max: usize) {
         let free = slots.iter().filter(|&&slot| !self.locked.contains(slot));
         let front: BTreeSet<u64> = free.flat_map(|&slot| self.reserved.front(slot).take(count_max)).into_set();
@@ -119,7 +122,7 @@ impl State {
         }
     }
 
-    /// Parks the tickets behind overdue locks, and puts the others back in their places.
+    /// Parks the tickets that wait for overdue locks, and unparks the others.
     fn rearrange(&mut self) {
         for (&number, waiter) in &mut self.waiters {
             match (waiter.stage, waiter.slots.iter().any(|&slot| self.overdue.contains(slot))) {
@@ -141,7 +144,6 @@ impl State {
     }
 }
 
-/// The line of one replica.
 #[derive(Default)]
 pub(super) struct Line {
     state: Mutex<State>,
@@ -149,7 +151,7 @@ pub(super) struct Line {
 }
 
 impl Line {
-    /// Takes a ticket, behind all others.
+    /// Takes a ticket at the end of the line.
     pub(super) fn enter(self: &Arc<Self>, mut slots: Vec<Slot>, mode: Mode) -> Ticket {
         slots.sort_unstable();
         slots.dedup();
@@ -186,7 +188,7 @@ impl Line {
         slots.iter().any(|&slot| state.locked.contains(slot))
     }
 
-    /// Notes which slots were freed, which were taken after that, and whether any is locked now.
+    /// Records that `freed` was unlocked and then `taken` was locked. `has_locks` is whether any slot is locked now.
     pub(super) fn set_locked(&self, taken: &[Slot], freed: &[Slot], has_locks: bool) {
         self.has_locks.store(has_locks, Relaxed);
         let mut state = self.state.lock();
@@ -203,7 +205,7 @@ impl Line {
         }
     }
 
-    /// Notes all slots whose locks are overdue.
+    /// Replaces the set of slots whose locks are overdue.
     pub(super) fn set_overdue(&self, slots: impl Iterator<Item = Slot>) {
         let mut state = self.state.lock();
         let overdue: SlotSet = slots.filter(|&slot| state.locked.contains(slot)).collect();
@@ -214,7 +216,7 @@ impl Line {
     }
 }
 
-/// A place in the line, until it is dropped.
+/// A position in the line, released on drop.
 pub(in crate::shard) struct Ticket {
     line: Arc<Line>,
     number: u64,
@@ -225,7 +227,6 @@ impl Ticket {
         self.line.state.lock().waiters.get(&self.number).is_some_and(|waiter| waiter.stage == Stage::Granted)
     }
 
-    /// Waits until it is granted.
     pub(in crate::shard) async fn granted(&self) {
         std::future::poll_fn(|context| {
             let mut state = self.line.state.lock();
@@ -248,7 +249,7 @@ impl Drop for Ticket {
             return;
         }
         state.reserved.remove(self.number, &waiter);
-        // A shared ticket holds up only an exclusive one, which is then the first.
+        // A shared ticket blocks only exclusive ones, so at most the new first ticket becomes grantable.
         state.advance(&waiter.slots, if waiter.mode == Mode::Shared { 1 } else { usize::MAX });
     }
 }

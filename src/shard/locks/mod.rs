@@ -1,22 +1,19 @@
-//! A shard's part in transactions across shards. A transaction's driver reaches it through [`Shard::participate`].
+//! A shard's side of transactions across shards. The driver calls it through [`Shard::participate`].
 //!
-//! Slots are locked by steps in the log, and guards enforce the locks. A transaction is committed exactly when all its shards
-//! have prepared it.
+//! Steps in the log lock slots, and guards enforce the locks. A transaction is committed exactly when all its shards
+//! have prepared it. See `docs/internals/cross-shard.md` for the protocol.
 //!
-//! | file | purpose |
-//! |---|---|
-//! | `step.rs`, `state.rs`, `decision.rs` | the steps, the pure state that they change, and what their answers mean |
-//! | `call.rs` | what a driver may ask, and the responses |
-//! | `proposing.rs`, `pending.rs` | the leader checks steps, proposes them and answers |
-//! | `line.rs`, `waiting.rs` | the order in which waiters get unlocked slots |
-//! | `trials.rs`, `observing.rs`, `actions.rs`, `command.rs` | commands that run outside of the log and change nothing |
+//! `state.rs` is a pure state machine over the steps in `step.rs`, and `decision.rs` derives a transaction's outcome
+//! from the shards' answers. The leader validates and proposes steps in `proposing.rs`. Requests wait for locked slots
+//! in `line.rs`. Trials (`trials.rs`) and validated reads (`observing.rs`) run commands outside the log, without
+//! changing the store.
 //!
 //! # Invariants
-//! - The locks depend only on the log. The line and the trials are in memory, and only advisory.
-//! - Nothing but its `Commit` changes the keys of a locked slot that are alive at the transaction's time.
-//! - Only `stale` reads, reads about all keys, and trials read past a lock. Reads about all keys first wait for prepared
+//! - The locks depend only on the log. The waiting line and the trials are in memory and only advisory.
+//! - In a locked slot, only the transaction's `Commit` changes keys that are unexpired at the transaction's time.
+//! - Only `stale` reads, reads of all keys and trials ignore locks. Reads of all keys first wait for prepared
 //!   transactions.
-//! - The shard's time does not go back while a slot is locked, and no key moves to another engine.
+//! - While a slot is locked, the shard's time does not go back, and no key moves to another engine.
 
 mod actions;
 mod call;
@@ -65,57 +62,55 @@ use crate::types::{ShardId, Slot, UnixMs};
 use line::Line;
 use trials::Trials;
 
-/// What a replica keeps for transactions across shards.
+/// A replica's state for transactions across shards.
 #[derive(Default)]
 pub struct Locking {
-    /// Only the machine changes it, with the store's write lock.
+    /// Changed by the state machine under the store's write lock. `renew` changes only the timestamps.
     known: RwLock<Known>,
     line: Arc<Line>,
     trials: Trials,
-    /// Somebody has begun to wait for a lock.
+    /// Notified when a request starts to wait for a lock.
     awaited: Notify,
 }
 
 #[derive(Default)]
 struct Known {
     locks: Locks,
-    /// When this replica applied the last step that advanced each transaction.
+    /// When each transaction last advanced or was renewed on this replica.
     advanced_at: BTreeMap<TransactionId, Instant>,
     /// When a driver last renewed locks here.
     renewed_at: Option<Instant>,
     /// When a transaction last committed here.
     committed_at: Option<Instant>,
-    /// Grows with each commit and each restored snapshot.
+    /// Incremented by each commit and each restored snapshot.
     commits: u64,
-    /// The transactions that this replica has prepared, without plain pipelines.
+    /// Counts the transactions that this replica has prepared, excluding plain pipelines.
     votes: u64,
 }
 
 /// A transaction that a replica has not finished.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OpenTransaction {
-    /// Its name.
     pub id: TransactionId,
-    /// How far it has come.
     pub phase: Phase,
-    /// All its shards, this one included. Empty until it is prepared.
+    /// All the transaction's shards, including this one. Empty until it is prepared.
     pub shards: Vec<(ShardId, Basis)>,
-    /// The earliest time at which it may commit, or the time at which it has.
+    /// The earliest possible commit time, or the actual one once committed.
     pub time: UnixMs,
-    /// The slots that it holds.
+    /// The slots that it has locked.
     pub slots: Vec<Slot>,
-    /// How long ago it last took a lock or changed its phase, as far as this process has seen.
+    /// Time since this process last saw the transaction take a lock, change phase or get renewed.
     pub age: Duration,
 }
 
 impl Locking {
-    /// The locks, for a snapshot; `None` while they are those of a new shard.
+    /// Encodes the locks for a snapshot. Returns `None` if they are still in their initial state.
     pub(super) fn encode(&self) -> std::io::Result<Option<Vec<u8>>> {
         let known = self.known.read();
         (known.locks != Locks::default()).then(|| crate::codec::encode(&known.locks)).transpose()
     }
 
-    /// The transactions that have not advanced on this replica for at least so long.
+    /// Returns the transactions that have not advanced on this replica for at least `age_min`.
     pub fn open_transactions(&self, age_min: Duration) -> Vec<OpenTransaction> {
         let (known, now) = (self.known.read(), clock::instant());
         let ages = known.advanced_at.iter().map(|(&id, &at)| (id, now.saturating_duration_since(at)));
@@ -126,14 +121,14 @@ impl Locking {
         open.collect()
     }
 
-    /// Notes that a transaction's driver is still at work.
+    /// Records that a transaction's driver is still active.
     pub fn renew(&self, id: TransactionId) {
         self.trials.renew(id);
         let Known { advanced_at, renewed_at, .. } = &mut *self.known.write();
         advanced_at.entry(id).and_modify(|at| *at = *renewed_at.insert(clock::instant()));
     }
 
-    /// Whether transactions are making progress and none is stuck. Those who wait for a lock go on waiting then.
+    /// Returns whether transactions are making progress and none is stuck. If so, lock waiters do not time out.
     pub(super) fn is_occupied(&self) -> bool {
         let is_renewed = self.known.read().renewed_at.is_some_and(|at| at.elapsed() < DRIVER_SILENCE_MAX);
         (is_renewed || (self.has_recent_commit() && Level::LONG_TRANSACTIONS.is_in_force())) && !self.has_stuck_lock()
@@ -147,58 +142,57 @@ impl Locking {
         self.open_transactions(LOCK_WAIT_MAX).iter().any(|it| !it.slots.is_empty())
     }
 
-    /// Ends the delay of the `Commit` steps that wait for another entry.
+    /// Releases the `Commit` steps that are waiting to share a later entry.
     pub fn hasten_commits(&self) {
         self.awaited.notify_waiters();
     }
 
-    /// Whether a transaction holds a slot, as far as this replica has applied its log.
+    /// Returns whether a slot is locked in this replica's applied state.
     pub fn is_locked(&self, slot: Slot) -> bool {
         self.line.is_any_locked(&[slot])
     }
 
-    /// Number of locked slots, as far as this replica has applied its log.
+    /// Returns the number of locked slots in this replica's applied state.
     pub fn locked_slots(&self) -> usize {
         self.known.read().locks.locked_slots().len()
     }
 
-    /// Changes whenever this replica may have executed a transaction.
+    /// Returns a counter that changes whenever this replica may have executed a transaction.
     pub fn commits(&self) -> u64 {
         self.known.read().commits
     }
 
-    /// The lock epoch, as far as this replica has applied its log.
+    /// Returns the lock epoch in this replica's applied state.
     pub fn epoch(&self) -> u64 {
         self.known.read().locks.epoch()
     }
 
-    /// Looks at the transactions, as far as this replica has applied its log.
     pub(super) fn with_locks<T>(&self, look: impl FnOnce(&Locks) -> T) -> T {
         look(&self.known.read().locks)
     }
 
-    /// Whether there is any transaction, even a committed one.
+    /// Returns whether any transaction is recorded, including committed ones.
     pub(super) fn has_transactions(&self) -> bool {
         !self.known.read().locks.is_empty()
     }
 
-    /// The time of the oldest lock.
+    /// Returns the time of the oldest lock.
     pub(super) fn oldest_lock(&self) -> Option<UnixMs> {
         self.known.read().locks.oldest()
     }
 
-    /// Ends all trials, because the engines' files are replaced. To be called with the store's write lock.
+    /// Drops all trials before the engines' files are replaced. The caller must hold the store's write lock.
     pub(super) fn drop_trials(&self) {
         self.trials.clear();
     }
 
-    /// Whether any slot is locked, as far as this replica has applied its log.
+    /// Returns whether any slot is locked in this replica's applied state.
     #[inline]
     pub(super) fn has_locks(&self) -> bool {
         self.line.has_locks()
     }
 
-    /// Enters the line.
+    /// Joins the waiting line for `slots`.
     pub(super) fn take_ticket(&self, slots: Vec<Slot>, mode: Mode) -> Ticket {
         let ticket = self.line.enter(slots, mode);
         if !ticket.is_granted() {
@@ -208,7 +202,7 @@ impl Locking {
     }
 }
 
-/// Whether a long script or a stalled disk keeps a replica from applying steps.
+/// Returns whether a long script or a stalled disk prevents the replica from applying steps.
 fn is_held_up(shard: &Shard) -> bool {
     let scripts = shard.counters.scripts.long();
     shard.log.is_disk_stalled()
@@ -216,9 +210,9 @@ fn is_held_up(shard: &Shard) -> bool {
 }
 
 impl Shard {
-    /// Does what a transaction's driver asks, or the leader of another shard that settles one.
+    /// Handles a call from a transaction's driver, or from another shard's leader that is settling a transaction.
     ///
-    /// The future may be dropped at any time. Steps that it has queued are still proposed then.
+    /// The future may be dropped at any time. Steps that it has already queued are still proposed.
     pub async fn participate(self: &Arc<Self>, call: Call) -> Response {
         if self.lifecycle.is_out_of_service() {
             return Response::NotLeader(None);
@@ -256,7 +250,7 @@ impl Shard {
         is_leader
     }
 
-    /// Takes a step in an entry of the time `now`. A `Commit` also yields its work, with the transaction's time.
+    /// Applies a step from an entry with time `now`. For a `Commit`, also returns the work and the transaction's time.
     pub(super) fn apply_lock_step(
         &self,
         store: &mut Store,
@@ -278,7 +272,7 @@ impl Shard {
         match phase.filter(|_| phase != before) {
             Some(Phase::Prepared) => known.votes += 1,
             Some(Phase::Revocable) => known.votes = known.votes.saturating_sub(1),
-            // A feed would wait for the other parts, which may never come.
+            // End the feeds, which would otherwise wait for the other shards' parts that may never come.
             Some(Phase::CommittedAlone) => self.events.feeds().end("a shard has finished its part of a pipeline alone"),
             _ => {}
         }
@@ -291,7 +285,7 @@ impl Shard {
         (answer, work.zip(time))
     }
 
-    /// Takes over the locks of a snapshot.
+    /// Replaces the lock state with that of a snapshot.
     pub(super) fn restore_locks(&self, store: &mut Store, locks: Locks) {
         if locks != Locks::default() {
             self.queue.note_locks();
@@ -304,13 +298,13 @@ impl Shard {
         *known = Known { locks, advanced_at, commits: known.commits + 1, votes: known.votes + 1, ..Known::default() };
     }
 
-    /// Tells the store and the line which slots have changed.
+    /// Propagates newly locked and unlocked slots to the store and the waiting line.
     fn show_locks(&self, store: &mut Store, taken: &[Slot], freed: &[Slot], oldest: Option<UnixMs>) {
         store.set_locked(taken, freed, oldest.filter(|_| !self.counters.planted.has(Bug::SweepPastLock)));
         self.locks.line.set_locked(taken, freed, store.has_locks());
     }
 
-    /// The ticker's work: notes overdue locks, ends abandoned trials, and sends off `Forget` steps.
+    /// Marks overdue locks, drops abandoned trials and flushes pending `Forget` steps. Called by the ticker.
     pub(super) fn maintain_locks(&self) {
         let overdue_after = self.counters.cross_shard.overdue_after();
         self.locks.trials.remove_idle(overdue_after);
@@ -332,7 +326,7 @@ impl Shard {
         Response::NotLeader(self.leader().filter(|_| !self.is_leader()))
     }
 
-    /// The response to a call for slots that the shard does not own.
+    /// Builds the response to a call for slots that the shard does not own.
     fn moved_slots(&self, lacking: impl IntoIterator<Item = Slot>) -> Response {
         Response::Moved(lacking.into_iter().map(|slot| (slot, self.slots.sent_to(slot))).collect())
     }

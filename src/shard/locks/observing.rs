@@ -1,7 +1,8 @@
-//! Reads without locks that are validated afterwards, and the watches of locked transactions.
+//! Lock-free reads that are validated afterwards, and the WATCH check of locked transactions.
 //!
-//! If the keys on all shards were unchanged and unlocked after the last of them was read, they all had those values at that moment,
-//! and no transaction on them was half committed. Shards read at times of their own, so all judge expiry by the latest of those.
+//! If the keys on all shards are unchanged and unlocked after the last of them was read, they all had those values at
+//! that moment, and no transaction on them was partly committed. Each shard reads at its own time, so validation checks
+//! expiry against the latest of those times.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,10 +24,10 @@ use crate::storage::Address;
 use crate::types::slot::slot_of;
 use crate::types::{Db, Slot, UnixMs};
 
-/// How long the watch of an observation is kept. Its driver may wait for locks on other shards meanwhile.
+/// The lifetime of an observation's watch. The driver may be waiting for locks on other shards meanwhile.
 const OBSERVATION_LASTS: Duration = LOCK_WAIT_MAX.saturating_mul(2);
 
-/// The keys of actions; `None` unless all are fetches or reads that name their keys.
+/// Returns the keys of `actions`, or `None` unless all are fetches or reads with explicit keys.
 fn keys_read(actions: &[Action], databases: u16) -> Option<Vec<(Db, &[u8])>> {
     let mut keys = Vec::new();
     for action in actions {
@@ -47,7 +48,7 @@ pub(super) async fn count_votes(shard: &Shard) -> Response {
     if !shard.read_barrier().await {
         return shard.not_leading();
     }
-    // Within its entry, a pipeline counts until it is marked.
+    // Take the lock so as not to count in mid-entry, between a pipeline's `Prepare` and its `MarkPipeline`.
     let Some(_store) = shard.wait_for_read().await else { return shard.not_leading() };
     Response::Votes { term, count: shard.locks.known.read().votes }
 }
@@ -62,7 +63,7 @@ impl Shard {
             return Response::NotLeader(None);
         };
         let held = watches.iter().map(|&watch| {
-            // A watch that ends in between does not hold.
+            // If the watch is removed between these two calls, `holds` returns false.
             let keys = self.events.watches().keys(watch);
             self.events.watches().holds(watch, term, |db, key| is_there(&store, time, db, key)).then_some(keys)
         });
@@ -104,7 +105,7 @@ impl Shard {
             }
             drop(ticket.take());
             if clock::instant() < until {
-                // The driver expects an answer by then, and goes on to wait for locks.
+                // Enforce the deadline: the driver expects a response by then, and falls back to taking locks.
                 let waiting = self.wait_in_line(slots.clone(), Mode::Shared, until);
                 ticket = tokio::time::timeout_at(until.into(), waiting).await.ok().flatten();
             }
@@ -123,7 +124,7 @@ impl Shard {
         let Some(store) = self.wait_for_read().await.filter(|_| !self.lifecycle.is_out_of_service()) else {
             return Response::NotLeader(None);
         };
-        // A slot that was given away has marked the watch.
+        // Giving a slot away marks the watch, so `holds` covers that case.
         let is_unlocked = !store.has_locks()
             || self.counters.planted.has(Bug::ValidateIgnoresLocks)
             || self.events.watches().slots(watch).into_iter().all(|slot| store.serves(slot));
@@ -145,7 +146,8 @@ impl Setting<'_> {
         actions: &[Action],
     ) -> Response {
         let names: Vec<&[u8]> = keys.iter().map(|&(_, key)| key).collect();
-        // A watch does not notice that a field expires. After either refusal the driver takes locks, which fix one time.
+        // A watch does not detect the expiry of hash fields. After either rejection the driver takes locks, which give
+        // it one fixed time.
         let reads_fields = |action: &Action| match action {
             Action::Command { db, args } => Command::parse(*db, args).is_some_and(|it| it.spec.group == Group::Hash),
             Action::Fetch { .. } | Action::Put { .. } => false,

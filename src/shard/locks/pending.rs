@@ -8,7 +8,7 @@ use super::step::Answer;
 use crate::shard::events::blocked_clients::offers::Supplies;
 use crate::types::LogIndex;
 
-/// What the leader keeps of a call outside of the log. Dropped without an answer, it tells its caller that the outcome is unknown.
+/// The leader's in-memory state of a call. If it is dropped without a response, the caller gets an unknown outcome.
 pub(in crate::shard) struct PendingSteps {
     pub(in crate::shard) client: Client,
     pub(in crate::shard) events: Vec<Event>,
@@ -31,13 +31,12 @@ impl PendingSteps {
         (Self { client, events, answers: Vec::new(), replies: Vec::new(), supplies, _ticket: ticket, caller }, response)
     }
 
-    /// Says that the steps are applied, in this entry.
+    /// Reports that the steps were applied in entry `index`.
     pub(in crate::shard) fn answer(self, index: LogIndex) {
-        // The receiver may have been dropped.
         let _ = self.caller.send(Response::Stepped { answers: self.answers, index, replies: self.replies });
     }
 
-    /// Says that the steps are not applied and never will be.
+    /// Reports that the steps were not applied and never will be.
     pub(in crate::shard) fn bounce(self) {
         let _ = self.caller.send(Response::NotLeader(None));
     }

@@ -1,6 +1,7 @@
-//! The leader checks the steps of a call, waits for their slots, and proposes them.
+//! The leader validates a call's steps, waits for their slots, and proposes them.
 //!
-//! Only `Lock` and `Prepare` can be refused for lack of room. The steps that finish a transaction never are.
+//! Only `Lock` and `Prepare` can be rejected for lack of memory or disk space. Steps that finish a transaction never
+//! are.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -27,17 +28,17 @@ use crate::storage::Object;
 use crate::types::slot::slot_of;
 use crate::types::{SLOT_COUNT, Slot, SlotSet, UnixMs};
 
-/// Larger work is checked and encoded without holding up the other tasks of the thread.
+/// Larger work is validated and encoded in `block_in_place`.
 const QUICK_WORK_MAX_BYTES: usize = 64 * 1024;
-/// The longest wait that a call can ask for.
+/// Upper limit on a call's `wait_ms`.
 const WAIT_MAX: Duration = Duration::from_secs(3600);
-/// How long a `Lock` waits for eviction. The transaction may add no data, so it is never refused for that.
+/// How long a `Lock` waits for eviction. It proceeds after the timeout, because the transaction might not add any data.
 const LOCK_EVICTION_WAIT_MAX: Duration = Duration::from_millis(100);
 
 const BELOW_LEVEL: &str =
     "TRYAGAIN transactions across shards need feature level 5, which is not in force on this node";
 
-/// What the work of a call needs.
+/// The resources that a call's work needs.
 #[derive(Default)]
 struct Demand {
     adds_data: bool,
@@ -53,15 +54,15 @@ impl Demand {
     }
 }
 
-/// Steps that wait for room and for their slots before they are proposed.
+/// Steps that wait for capacity and for their slots before they are proposed.
 struct StepAdmission<'a> {
     shard: &'a Arc<Shard>,
     steps: &'a [Step],
-    /// Their work is exempt from `maxmemory`.
+    /// Whether the work is exempt from `maxmemory`.
     is_admitted: bool,
 }
 
-/// The earliest time of an entry with these steps.
+/// Returns the earliest time allowed for an entry with these steps.
 fn not_before(steps: &[Step]) -> UnixMs {
     let commits = steps.iter().any(|step| matches!(step, Step::Commit { .. }));
     let times = steps.iter().filter_map(|step| match *step {
@@ -72,7 +73,7 @@ fn not_before(steps: &[Step]) -> UnixMs {
     times.max().unwrap_or_default()
 }
 
-/// The fail point behind a step that is taken.
+/// Returns the fail point that is reached after a step takes effect.
 fn fail_point(step: &Step) -> Option<FailPoint> {
     match step {
         Step::Lock { .. } => Some(FailPoint::TransactionLocked),
@@ -83,8 +84,9 @@ fn fail_point(step: &Step) -> Option<FailPoint> {
     }
 }
 
-/// An engine on disk would hold all keys in memory to remove them one by one, as a flush does beside migrating slots. Returns
-/// false if a large flush has to wait for the end of a hand-over, and `None` if the replica is stuck.
+/// Makes a large flush on a disk engine abort incoming migrations first. During a migration a flush deletes keys one by
+/// one, for which the engine would hold all of them in memory. Returns `Some(false)` if the flush must wait for a
+/// hand-over to finish, and `None` if the replica is stuck.
 async fn make_way_for_flush(shard: &Shard, steps: &mut [Step]) -> Option<bool> {
     let Some(Step::Prepare { work, slots, .. }) = steps.first_mut() else { return Some(true) };
     if !shard.keyspaces.has_row_engines() || !work.replaces_databases() {
@@ -98,7 +100,7 @@ async fn make_way_for_flush(shard: &Shard, steps: &mut [Step]) -> Option<bool> {
     Some(!store.has_given())
 }
 
-/// What the commit among some steps may bring blocked clients.
+/// Returns what a commit among `steps` may supply to blocked clients.
 fn supplies_of(shard: &Shard, steps: &[Step]) -> Supplies {
     if !shard.events.blocked().any() || shard.counters.planted.has(Bug::NoWakeAfterUnlock) {
         return Supplies::default();
@@ -122,14 +124,14 @@ impl Drop for Due<'_> {
     }
 }
 
-/// Awaits the response to queued steps. They are proposed after the delay at the latest, also if this future is dropped.
+/// Awaits the response to queued steps. They are proposed after `delay` at the latest, even if this future is dropped.
 async fn propose_after<T>(shard: &Shard, delay: impl Future, mut response: impl Future<Output = T> + Unpin) -> T {
     let due = Due(shard);
     tokio::select! {
         biased;
         _ = delay => drop(due),
         response = &mut response => {
-            // It would cut short the delay of later steps.
+            // Waking the proposer now would cut short the delay of later steps.
             std::mem::forget(due);
             return response;
         }
@@ -205,7 +207,7 @@ impl Steps {
 }
 
 impl StepAdmission<'_> {
-    /// Checks steps and waits until there is room for them. Returns them encoded.
+    /// Validates the steps and waits until there is capacity for them. Returns them encoded.
     async fn admit(&self) -> Result<Vec<u8>, Response> {
         let Self { shard, steps, is_admitted } = *self;
         let work_bytes = |step: &Step| if let Step::Prepare { work, .. } = step { work.bytes() } else { 0 };
@@ -224,7 +226,7 @@ impl StepAdmission<'_> {
             return Err(Response::refused(refusal));
         }
         if budget.holds_writers() && !shard.space.is_full() {
-            // Keys in locked slots cannot be evicted, so a transaction waits before it takes its locks and not under them.
+            // Keys in locked slots cannot be evicted, so a transaction waits for eviction before it takes its locks.
             let is_direct = steps.iter().any(|step| matches!(step, Step::Prepare { basis, .. } if !basis.is_locked));
             if steps.iter().any(|step| matches!(step, Step::Lock { .. })) {
                 let _ = tokio::time::timeout(LOCK_EVICTION_WAIT_MAX, budget.room()).await;
@@ -243,7 +245,7 @@ impl StepAdmission<'_> {
         if has_room { Ok(encoded) } else { Err(Response::refused(shard.space.refusal())) }
     }
 
-    /// `None` if a step must not get into the log. No replica could refuse its work later.
+    /// Returns `None` if a step is invalid. It must not be logged, because replicas cannot reject prepared work later.
     fn check(&self) -> Option<Demand> {
         let mut demand = Demand::default();
         for step in self.steps {
@@ -307,7 +309,7 @@ impl StepAdmission<'_> {
         contested
     }
 
-    /// Waits until it is the turn of steps that take new locks. Others need no ticket.
+    /// Waits in line for the slots that the steps would newly lock. Returns no ticket if there are none.
     async fn wait_for_slots(&self, until: Instant) -> Result<Option<Ticket>, Response> {
         let (shard, wanted) = (self.shard, self.wanted_slots());
         if wanted.is_empty() {
@@ -318,7 +320,7 @@ impl StepAdmission<'_> {
         if !arriving.is_empty() && !shard.slots.wait_for_take(&arriving).await {
             return Err(shard.moved_slots(arriving));
         }
-        // The shard's time can go back only while nothing is locked.
+        // Let the shard's time be set back first, which is possible only while nothing is locked.
         while shard.time.is_ahead_of(clock::now()) {
             if clock::instant() >= until || !shard.is_leader() {
                 return Err(self.busy());
@@ -326,12 +328,12 @@ impl StepAdmission<'_> {
             tokio::time::sleep(TICK).await;
         }
         let ticket = shard.wait_in_line(wanted.clone(), Mode::Exclusive, until).await.ok_or_else(|| self.busy())?;
-        // A hand-over may have had its turn first.
+        // A hand-over may have been ahead in the line.
         let given = lacking();
         if given.is_empty() { Ok(Some(ticket)) } else { Err(shard.moved_slots(given)) }
     }
 
-    /// The slots that steps would take, without those that their transactions hold.
+    /// Returns the slots that the steps would lock, except those that their transactions already hold.
     fn wanted_slots(&self) -> Vec<Slot> {
         let (known, mut wanted) = (self.shard.locks.known.read(), Vec::new());
         for step in self.steps {
@@ -345,7 +347,7 @@ impl StepAdmission<'_> {
         wanted
     }
 
-    /// The response to steps whose turn has not come.
+    /// Builds the response for steps that timed out waiting for their slots.
     fn busy(&self) -> Response {
         if !self.shard.is_leader() {
             return self.shard.not_leading();

@@ -1,4 +1,4 @@
-//! The transactions that a shard knows, and the slots that they lock.
+//! A shard's transactions and the slots that they lock.
 //!
 //! ```text
 //!          Lock            Prepare             Commit              Forget
@@ -6,11 +6,11 @@
 //!    └───── Prepare in an epoch ──────┘
 //! ```
 //!
-//! `Release`, `Settle` and `Abort` remove a locked transaction; only `Abort` removes a prepared one. Nothing is kept of an absent
-//! transaction. Two numbers stand in for all of them: the epoch bars a late `Prepare`, and the epoch in which a leader last forgot a
-//! commit tells a driver whether absence proves that nothing was written.
+//! `Release`, `Settle` and `Abort` remove a locked transaction; only `Abort` removes a prepared one. No record of a
+//! removed transaction is kept. Two numbers replace such records. The lock epoch rejects a late `Prepare`. The epoch in
+//! which a leader last forgot a commit tells a driver whether a missing record proves that nothing was written.
 //!
-//! A plain pipeline needs order but no atomicity, so it has two ways out when another shard does not answer:
+//! A plain pipeline needs ordering but not atomicity, so it has two ways to finish when another shard does not respond:
 //!
 //! ```text
 //!          MarkPipeline             Settle
@@ -19,7 +19,7 @@
 //!                         └── Withdraw ───► absent
 //! ```
 //!
-//! The state depends only on the log. Nothing here depends on the engines, whose files may be ahead in a replay.
+//! The state depends only on the log, never on the engines, whose files may be ahead of the log in a replay.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -28,64 +28,60 @@ use super::step::{Answer, Basis, Step, TransactionId, Work};
 use crate::codec::{Decode, DecodeValueError, Decoder, Encode, EncodeError, Encoder};
 use crate::types::{SLOT_COUNT, ShardId, Slot, SlotSet, UnixMs};
 
-/// How far a transaction has come on one shard.
+/// The phase of a transaction on one shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub enum Phase {
-    /// It holds slots, and may lose them at any time.
+    /// Holds locks, which it may lose at any time.
     Locked,
-    /// It holds slots until the votes of all its shards have decided.
+    /// Holds its locks until the votes of all its shards decide the outcome.
     Prepared,
-    /// It is executed and holds nothing. Other shards may still ask about it.
+    /// Executed and unlocked. The record remains because other shards may still query it.
     Committed,
-    /// Since level 7: a prepared pipeline whose vote only its driver knows.
+    /// Since level 7: a prepared pipeline whose vote only its driver has seen.
     Revocable,
     /// Since level 7: a prepared pipeline whose vote another shard may have acted on.
     Promised,
-    /// Since level 7: a pipeline that is executed here, and perhaps nowhere else.
+    /// Since level 7: a pipeline that was executed on this shard, and possibly on no other.
     CommittedAlone,
 }
 
 impl Phase {
-    /// Whether the transaction has voted, and still holds its slots and its work.
+    /// Returns whether the transaction has voted and still holds its locks and work.
     pub fn is_prepared(self) -> bool {
         matches!(self, Self::Prepared | Self::Revocable | Self::Promised)
     }
 
-    /// Whether this shard has executed the transaction.
     pub fn is_committed(self) -> bool {
         matches!(self, Self::Committed | Self::CommittedAlone)
     }
 }
 
-/// What a shard knows of a transaction.
+/// A shard's record of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
 pub struct Transaction {
-    /// Its name.
     pub id: TransactionId,
-    /// How far it has come.
     pub phase: Phase,
-    /// The slots that it holds, each once.
+    /// The distinct slots that it has locked.
     pub slots: Vec<Slot>,
-    /// All its shards, this one included. Empty until it is prepared.
+    /// All the transaction's shards, including this one. Empty until it is prepared.
     pub shards: Vec<(ShardId, Basis)>,
-    /// The time of its first lock on this shard.
+    /// The time of the transaction's first lock on this shard.
     pub since: UnixMs,
-    /// The earliest time at which it may commit, or the time at which it has.
+    /// The earliest possible commit time, or the actual one once committed.
     pub time: UnixMs,
-    /// Empty unless it is prepared.
+    /// Empty unless the transaction is prepared.
     pub work: Work,
 }
 
-/// What a step has done.
+/// The result of applying a step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Applied {
-    /// Its answer.
     pub answer: Answer,
-    /// The slots that were free and are locked now.
+    /// The slots that the step locked.
     pub taken: Vec<Slot>,
-    /// The slots that were locked and are free now.
+    /// The slots that the step unlocked.
     pub freed: Vec<Slot>,
-    /// The work that a `Commit` has to execute, at the [`Transaction::time`] that the transaction has now.
+    /// The work that a `Commit` must execute, at the updated [`Transaction::time`].
     pub work: Option<Work>,
 }
 
@@ -99,63 +95,60 @@ impl From<Answer> for Applied {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Locks {
     epoch: u64,
-    /// The last epoch in which a leader forgot a commit by itself.
+    /// The last epoch in which a leader forgot a commit on its own initiative.
     forgot_in: Option<u64>,
     transactions: BTreeMap<TransactionId, Transaction>,
-    // The other fields follow from `transactions`, and are not encoded.
+    // The remaining fields are derived from `transactions` and are not encoded.
     holders: BTreeMap<Slot, TransactionId>,
-    /// The transactions that have not committed, by [`Transaction::since`].
+    /// The uncommitted transactions, ordered by [`Transaction::since`].
     by_age: BTreeSet<(UnixMs, TransactionId)>,
     prepared_bytes: usize,
 }
 
 impl Locks {
-    /// Whether there is no transaction, not even a committed one. The epoch may still differ from that of a new shard.
+    /// Returns whether there are no transactions, including committed ones. The epoch may still be nonzero.
     pub fn is_empty(&self) -> bool {
         self.transactions.is_empty()
     }
 
-    /// The epoch, which only grows.
+    /// Returns the lock epoch, which never decreases.
     pub fn epoch(&self) -> u64 {
         self.epoch
     }
 
-    /// The time of the oldest lock.
+    /// Returns the time of the oldest lock.
     pub fn oldest(&self) -> Option<UnixMs> {
         self.by_age.first().map(|(since, _)| *since)
     }
 
-    /// The bytes of all prepared work.
+    /// Returns the total size of all prepared work.
     pub fn prepared_bytes(&self) -> usize {
         self.prepared_bytes
     }
 
-    /// Whether a transaction holds a slot.
     pub fn is_locked(&self, slot: Slot) -> bool {
         self.holders.contains_key(&slot)
     }
 
-    /// The transaction that holds a slot.
     pub fn holder(&self, slot: Slot) -> Option<TransactionId> {
         self.holders.get(&slot).copied()
     }
 
-    /// The locked slots in ascending order.
+    /// Returns the locked slots in ascending order.
     pub fn locked_slots(&self) -> impl ExactSizeIterator<Item = Slot> + '_ {
         self.holders.keys().copied()
     }
 
-    /// One transaction.
     pub fn get(&self, id: TransactionId) -> Option<&Transaction> {
         self.transactions.get(&id)
     }
 
-    /// All transactions, by id.
+    /// Returns all transactions, ordered by ID.
     pub fn transactions(&self) -> impl ExactSizeIterator<Item = &Transaction> {
         self.transactions.values()
     }
 
-    /// Takes a step. `now` is the time of its entry, and `owned` are the shard's slots.
+    /// Applies a step. `now` is the time of its entry, and `owned` is the set of the shard's slots.
     pub fn apply(&mut self, step: Step, now: UnixMs, owned: &SlotSet) -> Applied {
         let refused = Answer::Refused { epoch: self.epoch };
         let known = self.get(step.id()).map(|transaction| (transaction.phase, transaction.time));
@@ -177,7 +170,7 @@ impl Locks {
                 }
                 let (has_basis, taken_at) = match known {
                     Some((_, time)) => (basis.is_locked && self.holds(id, &slots), time),
-                    // The last epoch cannot be raised, so it could not bar anything.
+                    // An epoch of `u64::MAX` cannot be raised, so it could not be used to reject a late `Prepare`.
                     None => (!basis.is_locked && basis.epoch == self.epoch && self.epoch < u64::MAX, now),
                 };
                 if !has_basis {
@@ -241,7 +234,7 @@ impl Locks {
         }
     }
 
-    /// Why a transaction cannot have slots.
+    /// Returns the answer that explains why the transaction cannot lock `slots`, if it cannot.
     fn obstacle(&self, id: TransactionId, slots: &[Slot], owned: &SlotSet) -> Option<Answer> {
         if !are_owned(slots, owned) {
             return Some(Answer::NotOwned);
@@ -254,9 +247,9 @@ impl Locks {
         slots.iter().all(|slot| self.holder(*slot) == Some(id))
     }
 
-    /// Locks slots that no other transaction holds, and returns those that were free.
+    /// Locks slots that no other transaction holds, and returns those that were newly locked.
     fn take(&mut self, id: TransactionId, mut slots: Vec<Slot>, now: UnixMs) -> (Vec<Slot>, &mut Transaction) {
-        // A map is built from sorted slots many times faster than they are inserted.
+        // Building a map from sorted slots is much faster than inserting them one by one.
         if self.holders.is_empty() && slots.is_sorted_by(|one, next| one < next) {
             self.holders = slots.iter().map(|&slot| (slot, id)).collect();
         } else {
@@ -280,7 +273,7 @@ impl Locks {
     fn commit(&mut self, id: TransactionId, time: UnixMs, phase: Phase) -> Option<Applied> {
         let mut transaction = self.transactions.remove(&id)?;
         let (freed, work) = self.unlock(&mut transaction);
-        // A `Commit` in the same entry as its `Prepare` cannot know the time of the vote.
+        // A `Commit` in the same entry as its `Prepare` was built before the vote's time was known.
         let time = time.max(transaction.time);
         self.transactions.insert(id, Transaction { phase, time, ..transaction });
         Some(Applied { freed, work: Some(work), ..Answer::Done.into() })
@@ -291,7 +284,7 @@ impl Locks {
         Applied { freed: freed.unwrap_or_default(), ..answer.into() }
     }
 
-    /// Takes the slots and the work from a transaction.
+    /// Unlocks a transaction's slots, and returns them with its work.
     fn unlock(&mut self, transaction: &mut Transaction) -> (Vec<Slot>, Work) {
         if transaction.slots.len() == self.holders.len() {
             self.holders.clear();

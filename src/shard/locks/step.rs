@@ -1,85 +1,82 @@
 //! The steps of a transaction in a shard's log, and their answers.
 //!
-//! These types are stored in logs and snapshots and cross the bus, so new variants go at the end.
+//! These types are stored in logs and snapshots and sent over the bus, so new variants must go at the end.
 
 use crate::codec::{Decode, Encode};
 use crate::shard::log_entry::RequestId;
 use crate::types::{Db, NodeId, ShardId, Slot, UnixMs};
 
-/// Names one attempt of a transaction. A retry has a new id.
+/// Identifies one attempt of a transaction. A retry gets a new ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct TransactionId {
-    /// The lowest 16 bits of the driver's node, above 48 random bits of its process.
+    /// The low 16 bits of the driver's node ID, followed by 48 random bits that identify its process.
     pub origin: u64,
-    /// Counts the attempts of that process.
+    /// Sequence number among the attempts of that process.
     pub number: u64,
 }
 
 impl TransactionId {
     const RANDOM_BITS: u32 = 48;
 
-    /// An attempt of the process with these random bits, on a node.
+    /// `random` identifies the driver's process.
     pub fn new(node: NodeId, random: u64, number: u64) -> Self {
         Self { origin: (node.0 << Self::RANDOM_BITS) | (random % (1 << Self::RANDOM_BITS)), number }
     }
 
-    /// Whether it is an attempt of the process with these random bits.
+    /// Returns whether the attempt comes from the process identified by `random`.
     pub fn is_of_process(self, random: u64) -> bool {
         (self.origin ^ random).trailing_zeros() >= Self::RANDOM_BITS
     }
 
-    /// Whether its driver may be on a node. Now and then two nodes qualify.
+    /// Returns whether the driver may be on `node`. Only 16 bits are compared, so several nodes can match.
     pub fn may_come_from(self, node: NodeId) -> bool {
         (self.origin ^ (node.0 << Self::RANDOM_BITS)) >> Self::RANDOM_BITS == 0
     }
 }
 
-/// The condition of a [`Step::Prepare`] on one shard. [`Step::Settle`] makes it false for ever.
+/// The precondition of a [`Step::Prepare`] on one shard. [`Step::Settle`] makes it permanently false.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct Basis {
-    /// An epoch that the shard had reached before the first `Prepare` of the transaction was sent.
+    /// An epoch that the shard had reached before the transaction's first `Prepare` was sent.
     pub epoch: u64,
-    /// Whether the transaction must hold the slots already. Otherwise they must be free, and the shard still in `epoch`.
+    /// Whether the transaction must already hold the slots. Otherwise they must be free, and the shard must still be in
+    /// `epoch`.
     pub is_locked: bool,
 }
 
 /// A part of a transaction's work on one shard.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
 pub enum Operation {
-    /// A command whose keys are on this shard. It may be a read if [`Work::answers`].
+    /// A command whose keys are on this shard. It may be a read if [`Work::answers`] is set.
     Command {
-        /// The database.
         db: Db,
-        /// The name and the arguments.
+        /// The command's name, followed by its arguments.
         args: Vec<Vec<u8>>,
     },
-    /// Replaces a key.
+    /// Replaces a key with an encoded value.
     Put {
-        /// The database.
         db: Db,
-        /// The key.
         key: Vec<u8>,
-        /// Its expiry.
         expires_at: Option<UnixMs>,
-        /// Its encoded value.
         object: Vec<u8>,
     },
-    /// Since level 6: ends the migrations to this shard, so that a large flush can drop whole databases. The leader adds it,
-    /// and it has no reply.
+    /// Since level 6: aborts the migrations to this shard, so that a large flush can drop whole databases. The leader
+    /// adds this operation, and it has no reply.
     EndArrivals,
-    /// Since level 6: ends a request that may have pushed, so blocked clients are served here. Its reply is empty.
+    /// Since level 6: marks the end of a request that may have pushed elements, so that blocked clients are served at
+    /// this point. Its reply is empty.
     EndRequest,
-    /// Since level 7: all replicas keep the replies to the work, whoever commits it. It has no reply itself.
+    /// Since level 7: makes all replicas keep the work's replies, whether the driver or a leader commits it. This
+    /// operation has no reply.
     KeepReplies {
-        /// By which the driver asks for them.
+        /// The ID under which the driver can query the replies.
         id: RequestId,
-        /// Their protocol.
         is_resp3: bool,
     },
 }
 
 impl Operation {
-    /// The bytes of its arguments, or of its key and value.
+    /// Returns the size of the arguments, or of the key and value.
     pub fn bytes(&self) -> usize {
         match self {
             Self::Command { args, .. } => args.iter().map(Vec::len).sum(),
@@ -89,104 +86,92 @@ impl Operation {
     }
 }
 
-/// What a shard executes when a transaction commits.
+/// The operations that a shard executes when a transaction commits.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Encode, Decode)]
 pub struct Work {
-    /// The operations, in order.
     pub operations: Vec<Operation>,
-    /// Whether they had no trial, so that the commit yields a reply for each and publishes their events itself.
+    /// Set if there was no trial, so the commit must produce each operation's reply and publish its events.
     pub answers: bool,
 }
 
 impl Work {
-    /// The bytes of all operations.
     pub fn bytes(&self) -> usize {
         self.operations.iter().map(Operation::bytes).sum()
     }
 }
 
-/// A step in a shard's log. One whose condition does not hold does nothing, unless its description says otherwise.
+/// A step in a shard's log. If its precondition fails, a step is a no-op unless stated otherwise.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
 pub enum Step {
-    /// Adds slots to the locks of a transaction that is not prepared: all or none. Answers `Locked`, `Busy`, `NotOwned` or
+    /// Adds slots to an unprepared transaction's locks, either all or none. Answers `Locked`, `Busy`, `NotOwned` or
     /// `Refused`.
     ///
-    /// A driver that names a slot again must read it again, because the lock may have been lost in between.
+    /// A driver that locks a slot again must also read it again, because the lock may have been lost in between.
     Lock {
-        /// The transaction.
         id: TransactionId,
-        /// The slots.
         slots: Vec<Slot>,
     },
-    /// Drops all locks of a transaction that is not prepared. Answers `Done` if it held all of `slots`, else `Refused`.
+    /// Drops all locks of an unprepared transaction. Answers `Done` if it held all of `slots`, otherwise `Refused`.
     Release {
-        /// The transaction.
         id: TransactionId,
-        /// The transaction's time. The entry is not earlier.
+        /// The transaction's time. The entry's time is no earlier than this.
         time: UnixMs,
-        /// The slots that it has read.
+        /// The slots that the transaction has read.
         slots: Vec<Slot>,
     },
-    /// Votes for the commit and keeps the work. Answers `Prepared`, `Busy`, `NotOwned` or `Refused`.
+    /// Votes to commit and stores the work. Answers `Prepared`, `Busy`, `NotOwned` or `Refused`.
     ///
-    /// It is never sent twice, which makes a refusal final.
+    /// It is never sent twice, so a refusal is final.
     Prepare {
-        /// The transaction.
         id: TransactionId,
-        /// The slots that it reads or writes on this shard.
+        /// The slots that the transaction reads or writes on this shard.
         slots: Vec<Slot>,
-        /// The condition on this shard.
+        /// The precondition on this shard.
         basis: Basis,
-        /// All its shards, this one included, each with the basis of its `Prepare`.
+        /// All the transaction's shards, including this one, each with the basis of its `Prepare`.
         shards: Vec<(ShardId, Basis)>,
-        /// The work on this shard.
         work: Work,
-        /// The earliest time at which it may commit.
+        /// The earliest allowed commit time.
         not_before: UnixMs,
     },
-    /// Yields the work of a prepared transaction and unlocks. Answers `Done`, `Committed` if it had before, or `Refused`.
+    /// Executes a prepared transaction's work and unlocks its slots. Answers `Done`, `Committed` if it was already
+    /// committed, or `Refused`.
     Commit {
-        /// The transaction.
         id: TransactionId,
         /// The transaction's time.
         time: UnixMs,
     },
-    /// Removes a transaction that has not committed. Answers `Done`, or `Committed`.
+    /// Removes an uncommitted transaction. Answers `Done`, or `Committed` if it was already committed.
     Abort {
-        /// The transaction.
         id: TransactionId,
     },
-    /// Asks for the shard's vote: `Prepared` or `Committed`. Otherwise it drops the transaction's locks, bars its `Prepare`, and
-    /// answers `No` or `Forgotten`.
+    /// Queries the shard's vote: `Prepared` or `Committed`. If the shard has not voted, this drops the transaction's
+    /// locks, rules out a later `Prepare`, and answers `No` or `Forgotten`.
     Settle {
-        /// The transaction.
         id: TransactionId,
-        /// The basis of its `Prepare` on this shard.
+        /// The basis of the transaction's `Prepare` on this shard.
         basis: Basis,
     },
-    /// Removes a committed transaction, once all its shards have committed. Answers `Done` or `Refused`.
+    /// Removes a transaction's record after all its shards have committed. Answers `Done` or `Refused`.
     Forget {
-        /// The transaction.
         id: TransactionId,
-        /// Whether a leader proposes it by itself, so that the driver may still ask for the outcome.
+        /// Set if a leader proposes this on its own initiative, in which case the driver may still query the outcome.
         is_by_leader: bool,
     },
-    /// Since level 7: follows the `Prepare` of plain pipelines in its entry, and allows the next two steps. Answers `Done` or
-    /// `Refused`.
+    /// Since level 7: follows a plain pipeline's `Prepare` in the same entry, and enables `Withdraw` and `CommitAlone`.
+    /// Answers `Done` or `Refused`.
     MarkPipeline {
-        /// The transaction.
         id: TransactionId,
     },
-    /// Since level 7: like `Settle`, but takes back a pipeline's vote that only its driver knows, and then answers `No`.
+    /// Since level 7: like `Settle`, but revokes a pipeline's vote if only its driver has seen it, and then answers
+    /// `No`.
     Withdraw {
-        /// The transaction.
         id: TransactionId,
-        /// The basis of its `Prepare` on this shard.
+        /// The basis of the transaction's `Prepare` on this shard.
         basis: Basis,
     },
-    /// Since level 7: like `Commit`, for a pipeline whose other votes cannot be learned.
+    /// Since level 7: like `Commit`, for a pipeline whose other shards' votes cannot be obtained.
     CommitAlone {
-        /// The transaction.
         id: TransactionId,
         /// The time of this shard's vote.
         time: UnixMs,
@@ -194,7 +179,6 @@ pub enum Step {
 }
 
 impl Step {
-    /// The transaction.
     pub fn id(&self) -> TransactionId {
         match *self {
             Self::Lock { id, .. }
@@ -218,38 +202,37 @@ pub enum Answer {
     Done,
     /// The transaction holds the slots.
     Locked {
-        /// The latest time at which it took a lock on this shard.
+        /// The time of the transaction's latest lock on this shard.
         time: UnixMs,
-        /// The shard's epoch.
         epoch: u64,
     },
-    /// The shard votes for the commit.
+    /// The shard votes to commit.
     Prepared {
-        /// The latest time at which the transaction took a lock on this shard, or its `not_before` if that is later.
+        /// The time of the transaction's latest lock on this shard, or its `not_before` if that is later.
         time: UnixMs,
     },
-    /// The shard has committed before this step.
+    /// The shard had already committed the transaction.
     Committed {
         /// The transaction's time.
         time: UnixMs,
     },
     /// Another transaction holds one of the slots.
     Busy {
-        /// The shard's epoch.
         epoch: u64,
     },
     /// The shard does not own one of the slots.
     NotOwned,
-    /// Another condition does not hold.
+    /// Some other precondition failed.
     Refused {
-        /// The shard's epoch.
         epoch: u64,
     },
-    /// The shard is not prepared and never will be. It has not committed either, unless the driver has told it to forget.
+    /// The shard has not prepared the transaction and never will. It has not committed it either, unless the driver has
+    /// sent `Forget`.
     No,
     /// Like `No`, but the shard may have committed the transaction and forgotten it without the driver's knowledge.
     Forgotten,
-    /// Since level 7: the shard has executed its part of a pipeline. Unlike `Committed`, it says nothing about the other votes.
+    /// Since level 7: the shard has executed its part of a pipeline. Unlike `Committed`, this implies nothing about the
+    /// other votes.
     CommittedAlone {
         /// The time of the shard's vote.
         time: UnixMs,

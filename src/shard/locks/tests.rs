@@ -1,4 +1,4 @@
-//! Locks on a real shard. The tests play the driver.
+//! Tests of locks on a real shard. The tests act as the driver.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -21,10 +21,10 @@ use crate::types::{Db, LogIndex, ReadPolicy, SlotSet};
 
 const OPTIONS: ExecuteOptions =
     ExecuteOptions { protocol: Protocol::Resp2, touch: true, policy: ReadPolicy::Lease, count: false };
-/// Long enough for what is not held back.
+/// Long enough for any request that is not blocked to finish.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// The level in force belongs to the process, so the shard is told of locks as if its log had one.
+/// The feature level is process-wide, so enable locks as if the shard's log already contained one.
 async fn open(dir: &Path, engine: EngineKind) -> Arc<Shard> {
     let shard = open_with_slots(dir, engine, SlotSet::all()).await;
     shard.queue.note_locks();
@@ -40,7 +40,7 @@ fn id(number: u64) -> TransactionId {
     TransactionId { origin: 7, number }
 }
 
-/// The slot of all locked keys here.
+/// Returns the slot that these tests lock.
 fn slots() -> Vec<Slot> {
     vec![slot_of(b"k")]
 }
@@ -75,7 +75,7 @@ fn start(shard: &Arc<Shard>, command: &str) -> JoinHandle<String> {
 }
 
 async fn take(shard: &Arc<Shard>, step: Step) -> (Answer, Vec<Vec<u8>>) {
-    // A `Commit` would spend this time waiting to share an entry.
+    // A `Commit` would spend the whole wait time looking for an entry to share.
     let wait_ms = if matches!(step, Step::Commit { .. }) { 0 } else { 20_000 };
     let call = Steps { steps: vec![step], wait_ms, ..Steps::default() };
     match shard.participate(Call::Steps(call)).await {
@@ -125,7 +125,7 @@ async fn tried(shard: &Arc<Shard>, call: Try) -> Vec<(String, bool)> {
     outcomes.into_iter().map(summary).collect()
 }
 
-/// Waits until so many have waited in the line.
+/// Waits until `count` requests have had to wait for a lock.
 async fn until_waits(shard: &Shard, count: u64) {
     let waits = async {
         while shard.counters.cross_shard.lock_waits.load(std::sync::atomic::Ordering::Relaxed) < count {
@@ -170,14 +170,14 @@ async fn a_prepared_transaction_survives_a_restart_and_a_snapshot() {
         shard.submit(&batch, &mailbox, Protocol::Resp2, true).expect("there is room");
         assert!(crate::shard::wait_done(&mailbox, &mut Default::default()).await.is_none(), "its guard skips it");
         assert_eq!(commit(&shard, 1, time).await, ":1\r\n", "{engine}");
-        // The rows are ahead in the replay then.
+        // Write the rows to the files, so that they are ahead of the log in the replay.
         drop(Machine::new(Arc::clone(&shard)).begin_whole_snapshot(None).unwrap());
         close(shard).await;
         let shard = open_with_slots(dir.path(), engine, SlotSet::all()).await;
         assert_eq!(run(&shard, &[b"INCR", b"k"]).await, ":2\r\n", "{engine}");
         assert_eq!(shard.participate(Call::Forget { id: id(1) }).await, Response::Queued);
         assert_eq!(run(&shard, &[b"INCR", b"k"]).await, ":3\r\n", "{engine}");
-        // The reply may come before its entry is applied to the end.
+        // The reply may arrive before its entry is fully applied.
         drop(shard.store.read());
         assert!(shard.locks.open_transactions(Duration::ZERO).is_empty(), "the next entry has carried it");
         close(shard).await;

@@ -1,4 +1,4 @@
-//! The trials that run on a replica, and their lifetime.
+//! Tracks the trials that run on a replica.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,25 +16,25 @@ use crate::shard::Shard;
 use crate::storage::store::Store;
 use crate::types::rng::Rng;
 
-/// How long a trial holds the store at a time.
+/// How long a trial holds the store's lock at a time.
 const TURN: Duration = Duration::from_nanos(TURN_MAX_NS);
-/// An idle trial is kept for so long at least.
+/// Minimum time for which an idle trial is kept.
 const IDLE_MIN: Duration = Duration::from_secs(2);
 
 struct Running {
     run: u32,
-    /// The `calls_before` of its latest call.
+    /// The `calls_before` of the run's latest call.
     call: u32,
     used_at: Instant,
     trial: Arc<Mutex<Trial>>,
 }
 
-/// The latest run of each transaction. To be locked after the store.
+/// The latest run of each transaction. Lock order: the store first, then this mutex.
 #[derive(Default)]
 pub(super) struct Trials(Mutex<BTreeMap<TransactionId, Running>>);
 
 impl Trials {
-    /// Returns whether a call begins a new run, or is the next one of the current run.
+    /// Registers a call. Returns false unless it starts a newer run or is the next call of the current run.
     fn begin_call(&self, call: &Try) -> bool {
         let (mut all, used_at) = (self.0.lock(), clock::instant());
         if call.calls_before == 0 && all.get(&call.id).is_none_or(|running| running.run < call.run) {
@@ -50,7 +50,7 @@ impl Trials {
         is_next
     }
 
-    /// The trial of a call that has begun, unless it has ended since.
+    /// Returns the trial of a registered call, or `None` if the trial has ended since.
     fn of(&self, call: &Try) -> Option<Arc<Mutex<Trial>>> {
         let mut all = self.0.lock();
         let running = all.get_mut(&call.id).filter(|it| (it.run, it.call) == (call.run, call.calls_before))?;
@@ -58,7 +58,7 @@ impl Trials {
         Some(Arc::clone(&running.trial))
     }
 
-    /// Ends the run of a call, but no later one.
+    /// Ends the call's run, unless a later run has replaced it.
     fn end_run(&self, call: &Try) {
         let mut all = self.0.lock();
         if all.get(&call.id).is_some_and(|running| running.run == call.run) {
@@ -84,7 +84,6 @@ impl Trials {
 }
 
 impl Try {
-    /// Runs it on a replica.
     pub async fn run(&self, shard: &Shard) -> Response {
         if shard.applied_index() < self.after {
             let applied =
@@ -118,7 +117,7 @@ impl Try {
         if shard.lifecycle.is_out_of_service() {
             return Err(Response::NotLeader(None));
         }
-        // Looked up under the store's lock: whoever replaces what a fork rests on ends its trial first.
+        // Look the trial up under the store's lock: code that replaces the data underlying a fork ends its trial first.
         let trial = shard.locks.trials.of(self).ok_or(Response::Lost)?;
         let Try { time, client, max_bytes, .. } = *self;
         let setting = Setting { shard, store, shared: shard.shared(), time, client, max_bytes };

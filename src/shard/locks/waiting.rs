@@ -1,4 +1,4 @@
-//! How commands and steps wait in the line.
+//! Lets commands and steps wait for locked slots.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
@@ -13,13 +13,13 @@ use crate::stats::planted::Bug;
 use crate::types::Slot;
 
 impl Shard {
-    /// Whether this replica leads and a slot of the batch is locked.
+    /// Returns whether this replica leads and one of the batch's slots is locked.
     #[inline]
     pub(in crate::shard) fn meets_lock(&self, batch: &CommandBatch) -> bool {
         self.locks.has_locks() && self.locks.line.is_any_locked(&batch.needs().to_vec()) && self.is_leader()
     }
 
-    /// The slots that a conditional transaction needs for its watch.
+    /// Returns the slots that a conditional transaction's guard must include for its watch.
     pub(in crate::shard) fn watched_slots(&self, watch: WatchId) -> Vec<Slot> {
         if self.queue.takes_lock_steps() && !self.counters.planted.has(Bug::GuardWithoutWatches) {
             self.events.watches().slots(watch)
@@ -28,8 +28,8 @@ impl Shard {
         }
     }
 
-    /// Waits for the end of the transactions that are prepared now, whose clients may have been answered. A read of all keys
-    /// passes locks, and would miss their writes. Returns false if they last too long.
+    /// Waits until the currently prepared transactions whose work `matters` have finished. Their clients may already
+    /// have replies, and a read of all keys ignores locks, so it would miss their writes. Returns false on timeout.
     pub(in crate::shard) async fn outwait_prepared(&self, matters: impl Fn(&Work) -> bool) -> bool {
         const POLL: Duration = Duration::from_millis(1);
         let until = clock::instant() + LOCK_WAIT_MAX;
@@ -46,13 +46,14 @@ impl Shard {
         }
     }
 
-    /// Enters the line and waits for its turn. `None` if that has not come in time, or this replica does not lead.
+    /// Joins the line and waits until the ticket is granted. Returns `None` on timeout, or if this replica is not the
+    /// leader.
     pub(in crate::shard) async fn wait_in_line(&self, slots: Vec<Slot>, mode: Mode, until: Instant) -> Option<Ticket> {
         let ticket = self.locks.take_ticket(slots, mode);
         if ticket.is_granted() {
             return Some(ticket);
         }
-        // Whoever takes locks may hold others meanwhile, and asks again instead.
+        // Only shared waiters extend their wait. An exclusive waiter may hold other locks, so it times out and retries.
         let is_patient = || mode == Mode::Shared && self.locks.is_occupied();
         if clock::instant() >= until && !is_patient() {
             return None;

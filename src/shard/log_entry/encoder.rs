@@ -1,4 +1,4 @@
-//! Writes the records of a log entry.
+//! Encodes the records of a log entry.
 
 use super::records::COMMAND;
 use super::{ALL_OWNED, EVICT, FENCE, GUARD, KEYSPACES, LOCK_STEPS, REACHED, SCOPE, SETTING, STEP, TRANSFER};
@@ -9,7 +9,6 @@ use crate::types::{Db, Slot, SlotSet, UnixMs};
 pub struct Encoder<'a>(pub &'a mut Vec<u8>);
 
 impl Encoder<'_> {
-    /// A client's command.
     #[inline]
     pub fn command(&mut self, db: Db, args: &[&[u8]]) {
         let [low, high] = db.0.to_le_bytes();
@@ -20,7 +19,7 @@ impl Encoder<'_> {
         }
     }
 
-    /// The guard of so many commands, which need these slots, or all.
+    /// Appends a guard for the next `writes` commands, which need `slots`, or all slots if `None`.
     pub fn guard(&mut self, writes: usize, slots: Option<&[Slot]>) {
         self.0.push(GUARD);
         push_varint(self.0, writes as u64);
@@ -30,7 +29,7 @@ impl Encoder<'_> {
         self.0.extend(slots.iter().flat_map(|slot| slot.0.to_le_bytes()));
     }
 
-    /// The guard of so many commands that need the slots that the shard owns, whichever they are.
+    /// Appends a guard for the next `writes` commands, which need whichever slots the shard owns.
     pub fn guard_of_owned(&mut self, writes: usize) {
         self.0.push(GUARD);
         push_varint(self.0, writes as u64);
@@ -38,7 +37,7 @@ impl Encoder<'_> {
         push_sized(self.0, &[]);
     }
 
-    /// The guard of so many commands about all keys, which concern these slots only.
+    /// Appends a guard for the next `writes` commands on all keys, and restricts them to `scope`.
     pub fn scope(&mut self, writes: usize, scope: &SlotSet, only_whole: bool) {
         self.0.push(SCOPE);
         push_varint(self.0, writes as u64);
@@ -46,14 +45,12 @@ impl Encoder<'_> {
         push_sized(self.0, &crate::codec::encode(scope).expect("slots can be encoded"));
     }
 
-    /// A sweep of expired keys.
     pub fn expire(&mut self, until: UnixMs, limit: u32) {
         self.0.push(2);
         self.0.extend_from_slice(&until.0.to_le_bytes());
         self.0.extend_from_slice(&limit.to_le_bytes());
     }
 
-    /// A whole value.
     pub fn put(&mut self, db: Db, key: &[u8], expires_at: Option<UnixMs>, object: &[u8]) {
         self.0.push(3);
         self.0.extend_from_slice(&db.0.to_le_bytes());
@@ -62,14 +59,12 @@ impl Encoder<'_> {
         push_sized(self.0, object);
     }
 
-    /// A removal.
     pub fn remove(&mut self, db: Db, key: &[u8]) {
         self.0.push(4);
         self.0.extend_from_slice(&db.0.to_le_bytes());
         push_sized(self.0, key);
     }
 
-    /// An eviction.
     pub fn evict(&mut self, db: Db, key: &[u8], only_volatile: bool) {
         self.0.push(EVICT);
         self.0.extend_from_slice(&db.0.to_le_bytes());
@@ -77,39 +72,36 @@ impl Encoder<'_> {
         push_sized(self.0, key);
     }
 
-    /// A step of a migration.
     pub fn step(&mut self, step: &[u8], data: &[u8]) {
         self.0.push(STEP);
         push_sized(self.0, step);
         push_sized(self.0, data);
     }
 
-    /// Steps of a transaction across shards.
     pub fn lock_steps(&mut self, steps: &[u8]) {
         self.0.push(LOCK_STEPS);
         push_sized(self.0, steps);
     }
 
-    /// A setting.
     pub fn setting(&mut self, name: &[u8], value: &[u8]) {
         self.0.push(SETTING);
         push_sized(self.0, name);
         push_sized(self.0, value);
     }
 
-    /// A fence, before all other records.
+    /// Appends a fence, which must be the entry's first record.
     pub fn fence(&mut self, term: u64) {
         self.0.push(FENCE);
         self.0.extend_from_slice(&term.to_le_bytes());
     }
 
-    /// The beginning of a change to another list of keyspaces.
+    /// Appends a record that begins a change to a new list of keyspaces.
     pub fn keyspaces(&mut self, list: &[u8]) {
         self.0.push(KEYSPACES);
         push_sized(self.0, list);
     }
 
-    /// A value that leaves one engine for another.
+    /// Appends a record that moves a value between engines. `engines` is `(from, to)`.
     pub fn transfer(&mut self, db: Db, engines: (u8, u8), key: &[u8], expires_at: Option<UnixMs>, object: &[u8]) {
         self.0.push(TRANSFER);
         self.0.extend_from_slice(&db.0.to_le_bytes());
@@ -119,7 +111,7 @@ impl Encoder<'_> {
         push_sized(self.0, object);
     }
 
-    /// All keys below a position have moved.
+    /// Appends a record stating that all keys below `position` have moved.
     pub fn reached(&mut self, position: u64) {
         self.0.push(REACHED);
         self.0.extend_from_slice(&position.to_le_bytes());

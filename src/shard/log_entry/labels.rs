@@ -1,34 +1,33 @@
-//! The labels from which every replica learns whose requests an entry has, and how to reply to them.
+//! Labels identify the requests in an entry, and let every replica compute their replies.
 //!
 //! ```text
-//! labels  = label*                                                 those of batches in the order of the entry
+//! labels  = label*                                                 batches appear in entry order
 //! label   = lane u64 | sequence varint | is_resp3 u8 | subject
-//! subject = 0 | before varint | shape | reads                      a batch, behind so many command records
+//! subject = 0 | before varint | shape | reads                      a batch that follows `before` command records
 //!         | 1 | position varint                                    one of the entry's blocked clients
 //!         | 2 | reply | channels                                   a request whose effects are logged
 //! shape   = length varint | varint*                                0: a write, 1: a read, 2 + n: a transaction of n commands
 //! reads   = length varint | command record*                        empty if too long
 //! reply   = length varint | bytes                                  empty if too long
-//! channels = length varint | bytes                                 those on which it publishes; see `pubsub::Channels`
+//! channels = length varint | bytes                                 the channels it publishes on; see `pubsub::Channels`
 //! ```
 //!
-//! A shape ends with the batch's last request that writes. Labels never change what an entry does to the store.
+//! A shape ends with the batch's last request that writes. Labels never affect what an entry does to the store.
 
 use super::ENTRY;
 use crate::codec::{Decode, Encode, Reader, push_sized, push_varint};
 use crate::resp::Protocol;
 use crate::storage::StorageResult;
 
-/// Names one attempt to have a request executed.
+/// Identifies one attempt to execute a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Encode, Decode)]
 pub struct RequestId {
-    /// A random number that its node uses for one request at a time.
+    /// A random number that the client's node uses for one request at a time.
     pub lane: u64,
-    /// Counts the attempts in the lane, from 1.
+    /// The number of the attempt within its lane, starting at 1.
     pub sequence: u64,
 }
 
-/// A request in an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::shard) struct Label<'a> {
     pub(in crate::shard) id: RequestId,
@@ -36,7 +35,7 @@ pub(in crate::shard) struct Label<'a> {
     pub(in crate::shard) subject: Subject<'a>,
 }
 
-/// The part of the entry that a label is about.
+/// The part of the entry to which a label refers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::shard) enum Subject<'a> {
     Batch { before: u64, shape: &'a [u8], reads: &'a [u8] },
@@ -72,7 +71,7 @@ impl<'a> Label<'a> {
         }
     }
 
-    /// Reads the value of [`LABELS`](super::LABELS).
+    /// Decodes the value of [`LABELS`](super::LABELS).
     pub(in crate::shard) fn decode_all(value: &'a [u8], mut visit: impl FnMut(Self)) -> StorageResult<()> {
         let mut reader = Reader::new(value, ENTRY);
         while reader.remaining() > 0 {

@@ -1,7 +1,7 @@
-//! The markers of an entry's requests that are undone if a script leaves its slots.
+//! Markers identify the requests in an entry that are undone if a script accesses slots other than those of its keys.
 //!
 //! ```text
-//! markers = marker*                                       in the order of the entry
+//! markers = marker*                                       in entry order
 //! marker  = before varint | writes varint | rest varint | is_refused u8
 //! ```
 
@@ -9,21 +9,21 @@ use super::ENTRY;
 use crate::codec::{Reader, push_varint};
 use crate::storage::StorageResult;
 
-/// Where such a request is among the command records of its entry.
+/// The position of an undoable request among its entry's command records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Marker {
-    /// The commands before it.
+    /// The number of commands before the request.
     pub before: u64,
-    /// Its own commands.
+    /// The number of the request's own commands.
     pub writes: u64,
-    /// The commands of its batch behind it.
+    /// The number of commands that follow the request in its batch.
     pub rest: u64,
-    /// It is handed back without being run: one of its scripts is not in the log, and would decide about commands that are.
+    /// Whether the request is handed back without running. Set if one of its scripts is not logged, because that script
+    /// would determine whether logged commands run.
     pub is_refused: bool,
 }
 
 impl Marker {
-    /// Appends its bytes.
     pub fn encode(&self, out: &mut Vec<u8>) {
         for number in [self.before, self.writes, self.rest] {
             push_varint(out, number);
@@ -31,10 +31,7 @@ impl Marker {
         out.push(self.is_refused.into());
     }
 
-    /// Reads the value of [`UNDOABLE`](super::UNDOABLE).
-    ///
-    /// # Errors
-    /// When the bytes are something else.
+    /// Decodes the value of [`UNDOABLE`](super::UNDOABLE).
     pub fn decode_all(value: &[u8]) -> StorageResult<Vec<Self>> {
         let (mut reader, mut markers) = (Reader::new(value, ENTRY), Vec::new());
         while reader.remaining() > 0 {

@@ -1,4 +1,4 @@
-//! The records of a log entry, and how they are read.
+//! Decodes the records of a log entry.
 
 use super::{
     ALL_OWNED, ENTRY, EVICT, FENCE, GUARD, KEYSPACES, LOCK_STEPS, REACHED, SCOPE, SETTING, STEP, TRANSFER, too_new,
@@ -7,91 +7,73 @@ use crate::codec::{DecodeError, Reader};
 use crate::storage::{StorageError, StorageResult};
 use crate::types::{Db, SLOT_COUNT, Slot, SlotSet, UnixMs};
 
-/// The tag of a command record.
 pub(super) const COMMAND: u8 = 1;
 
-/// One record, its arguments left in the caller's vector.
+/// One record. A command's arguments are decoded into a vector supplied by the caller.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Record<'a> {
-    /// A client's command.
     Command {
-        /// The database it runs in.
         db: Db,
     },
-    /// Remove expired keys.
+    /// Removes expired keys.
     Expire {
-        /// Those that expire before this.
+        /// Only keys that expire before this time are removed.
         until: UnixMs,
-        /// Not more than so many.
+        /// The maximum number of keys to remove.
         limit: u32,
     },
-    /// Create or replace a key with a whole value.
+    /// Creates or replaces a key with a whole value.
     Put {
-        /// Its database.
         db: Db,
-        /// The key.
         key: &'a [u8],
-        /// When it expires.
         expires_at: Option<UnixMs>,
         /// The encoded object.
         object: &'a [u8],
     },
-    /// Remove a key.
     Remove {
-        /// Its database.
         db: Db,
-        /// The key.
         key: &'a [u8],
     },
-    /// Remove a key from the hash engine to free memory.
+    /// Removes a key from the hash engine to free memory.
     Evict {
-        /// Its database.
         db: Db,
-        /// The key stays if it has no time to live.
+        /// If set, the key is kept unless it has a TTL.
         only_volatile: bool,
-        /// The key.
         key: &'a [u8],
     },
-    /// A setting that holds for the entry.
+    /// A setting that applies to this entry only.
     Setting {
-        /// Its name.
         name: &'a [u8],
-        /// Its value.
         value: &'a [u8],
     },
-    /// The entry counts only if it is in the log under this term.
+    /// The entry is executed only if it was logged in this term.
     Fence {
-        /// The term.
         term: u64,
     },
-    /// Begin to carry out a list of keyspaces.
+    /// Begins a change to a new list of keyspaces.
     Keyspaces {
         /// The encoded list.
         list: &'a [u8],
     },
-    /// A value leaves one engine for another.
+    /// Moves a value to another engine.
     Transfer {
-        /// Its database.
         db: Db,
-        /// The engine that has it, and the one that gets it, by their numbers.
+        /// The numbers of the source and target engines.
         engines: (u8, u8),
-        /// Its key.
         key: &'a [u8],
-        /// When it expires.
         expires_at: Option<UnixMs>,
         /// The encoded object.
         object: &'a [u8],
     },
-    /// A step of a migration of slots.
+    /// A step of a slot migration.
     Step {
         /// The encoded step.
         step: &'a [u8],
-        /// What it brings.
+        /// The step's payload.
         data: &'a [u8],
     },
-    /// All keys below a position are where the list says.
+    /// All keys below this position are in the engines that the new list assigns.
     Reached {
-        /// The position.
         position: u64,
     },
     /// Steps of a transaction across shards.
@@ -99,30 +81,27 @@ pub enum Record<'a> {
         /// The encoded steps.
         steps: &'a [u8],
     },
-    /// The next commands are executed only if the shard serves some slots.
+    /// The following commands are executed only if the shard serves the guard's slots.
     Guard(Guard<'a>),
 }
 
-/// The condition of a batch; see `guard`.
+/// The precondition of a batch. See `apply/guard.rs`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Guard<'a> {
-    /// Number of the command records behind it that belong to the batch.
+    /// The number of following command records that belong to the batch.
     pub writes: u64,
-    /// `None` for all.
+    /// The encoded slots; `None` means all slots.
     slots: Option<&'a [u8]>,
-    /// They are an encoded scope.
+    /// Whether `slots` is an encoded scope.
     is_scope: bool,
-    /// The scope has to be all that the shard owns or may own again.
+    /// Whether the scope must equal all slots that the shard owns, with no hand-over pending.
     pub only_whole: bool,
-    /// It needs the slots that the shard owns, whichever they are.
+    /// Whether the batch needs whichever slots the shard owns.
     pub is_of_owned: bool,
 }
 
 impl Guard<'_> {
-    /// The slots that the commands behind it concern, if they are about all keys and name some. The shard must own them.
-    ///
-    /// # Errors
-    /// When the bytes are not what [`Encoder`](super::Encoder) writes.
+    /// Returns the slots to which the following commands on all keys are restricted, if any. The shard must own them.
     #[inline]
     pub fn scope(&self) -> StorageResult<Option<SlotSet>> {
         let Some(bytes) = self.slots.filter(|_| self.is_scope) else { return Ok(None) };
@@ -131,34 +110,30 @@ impl Guard<'_> {
             .map_err(|error| StorageError::Corrupt { what: ENTRY, detail: error.to_string() })
     }
 
-    /// The slots that the shard must own if there is no scope; `None` for all.
+    /// Returns the slots that the shard must own, or `None` for all slots. Meaningful only if there is no scope.
     #[inline]
     pub fn slots(&self) -> Option<impl Iterator<Item = Slot>> {
         Some(self.slots?.as_chunks().0.iter().map(|&bytes| Slot(u16::from_le_bytes(bytes) % SLOT_COUNT)))
     }
 }
 
-/// The records of an entry, in order.
+/// A reader over the records of an entry.
 #[derive(Clone)]
 pub struct Records<'a> {
     reader: Reader<'a>,
 }
 
 impl<'a> Records<'a> {
-    /// Records without a header.
+    /// Creates a reader over encoded records that have no entry header.
     pub fn over(records: &'a [u8]) -> Self {
         Self { reader: Reader::new(records, ENTRY) }
     }
 
-    /// Bytes that are not read yet.
     pub(in crate::shard) fn remaining_bytes(&self) -> usize {
         self.reader.remaining()
     }
 
-    /// The next record; a command's arguments replace the contents of `args`.
-    ///
-    /// # Errors
-    /// When the bytes are not what [`Encoder`](super::Encoder) writes.
+    /// Returns the next record. For a command, replaces the contents of `args` with its arguments.
     #[inline]
     pub fn next(&mut self, args: &mut Vec<&'a [u8]>) -> StorageResult<Option<Record<'a>>> {
         if self.is_at_command() {
@@ -169,13 +144,12 @@ impl<'a> Records<'a> {
         }
     }
 
-    /// Whether the next record is a command.
     #[inline]
     pub(in crate::shard) fn is_at_command(&self) -> bool {
         self.reader.clone().take_rest().first() == Some(&COMMAND)
     }
 
-    /// Appends the arguments of the next record, which is a command, and returns its database.
+    /// Decodes the next record, which must be a command. Appends its arguments to `args` and returns its database.
     #[inline(always)]
     pub(in crate::shard) fn command(&mut self, args: &mut Vec<&'a [u8]>) -> Result<Db, DecodeError> {
         let reader = &mut self.reader;
@@ -186,7 +160,7 @@ impl<'a> Records<'a> {
         Ok(Db(u16::from_le_bytes(db)))
     }
 
-    /// The next record, which is no command.
+    /// Decodes the next record, which must not be a command.
     pub(in crate::shard) fn other(&mut self) -> StorageResult<Option<Record<'a>>> {
         let reader = &mut self.reader;
         if reader.remaining() == 0 {

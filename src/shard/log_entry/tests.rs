@@ -22,7 +22,7 @@ fn sample() -> Vec<u8> {
     entry
 }
 
-/// The format is on disks: a change of these bytes is a new level, and the old one stays readable.
+/// This encoding is stored on disk. Changing it requires a new feature level, and the old format must stay readable.
 #[test]
 fn the_bytes_are_those_of_level_1() {
     let expected: &[&[u8]] = &[

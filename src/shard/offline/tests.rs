@@ -11,7 +11,7 @@ use crate::types::slot::slot_of;
 use crate::types::{Slot, UnixMs};
 
 const TERM: u64 = 1;
-/// A key of each of the two shards.
+/// One key for each of the two shards.
 const KEYS: [&str; 2] = ["b", "a"];
 
 struct Replica {
@@ -21,7 +21,7 @@ struct Replica {
 }
 
 impl Replica {
-    /// One of two empty shards.
+    /// Creates shard `number` of two, empty.
     fn new(number: u16, engine: EngineKind) -> Self {
         let first_slots = SlotSet::range(Slot(number * 8192), Slot(number * 8192 + 8191));
         assert!(first_slots.contains(slot_of(KEYS[usize::from(number)].as_bytes())));
@@ -55,7 +55,7 @@ impl Replica {
         self.apply(|encoder| encoder.lock_steps(&crate::codec::encode(&vec![step]).unwrap()));
     }
 
-    /// The same shard, by way of a snapshot.
+    /// Returns a copy of the shard, made by saving and reopening a snapshot.
     fn reopened(&self) -> Self {
         let (body, dir) = (self.dir.path().join("saved"), tempfile::tempdir().unwrap());
         self.shard.save(&body).unwrap();
@@ -65,7 +65,7 @@ impl Replica {
     }
 }
 
-/// What a restore of this instant yields.
+/// Returns the keys and values that a restore to this instant would produce.
 fn restored(replicas: &[Replica; 2]) -> Vec<String> {
     let standings: BTreeMap<_, _> = replicas.iter().map(|it| (it.origin.id, it.shard.standing())).collect();
     let (shares, mut found) = (resolve(&standings).unwrap(), Vec::new());

@@ -1,4 +1,4 @@
-//! What nodes tell each other about an attempt. These types cross the bus, so new variants go at the end.
+//! The messages that nodes exchange about an attempt. They are sent over the bus, so new variants must go at the end.
 
 use crate::codec::{Decode, Encode};
 use crate::pubsub::Channels;
@@ -8,46 +8,43 @@ use crate::types::{LogIndex, NodeId};
 /// A point in a shard's history.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Position {
-    /// The leader's term.
     pub term: u64,
-    /// A committed entry.
+    /// The index of a committed entry.
     pub index: LogIndex,
 }
 
-/// One attempt to have a write executed.
+/// One attempt to execute a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Attempt {
-    /// Its ID.
     pub id: RequestId,
-    /// It can be logged only in this term, and behind this entry.
+    /// The attempt can be logged only in this term, and after this index.
     pub sent_at: Position,
-    /// Its client is on another node than the leader.
+    /// Whether the client is on a different node than the leader.
     pub is_forwarded: bool,
 }
 
-/// What became of an attempt that can no longer be logged.
+/// The outcome of an attempt that can no longer be logged.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Fate {
-    /// It was executed.
     Executed {
-        /// The replies up to the last request that writes. There are fewer if some were handed back.
+        /// The replies up to the last request that writes. There are fewer if some requests were handed back.
         replies: Vec<Vec<u8>>,
-        /// The channels of its messages, unless the answering replica is the one that published them.
+        /// The channels of the attempt's pub/sub messages, or `None` if the responding replica published them.
         unsent: Option<Channels>,
     },
-    /// It was not executed, and never will be.
+    /// The attempt was not executed and never will be.
     NotExecuted,
-    /// The table does not reach back far enough, or the replies were too long.
+    /// The table has a gap that may cover the attempt, or the replies were too long to keep.
     Unknown,
 }
 
-/// The answer to a question about an attempt.
+/// The response to a query about an attempt.
 #[derive(Debug, Encode, Decode)]
 pub enum Resolution {
-    /// The attempt is over.
+    /// The attempt can no longer be logged, so its outcome is final.
     Fenced(Fate),
-    /// The leader is still executing it.
+    /// The leader is still executing the attempt.
     Running,
-    /// This replica does not lead. Who does, if known.
+    /// This replica is not the leader. Contains the leader, if known.
     NotLeader(Option<NodeId>),
 }

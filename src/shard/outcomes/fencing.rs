@@ -1,4 +1,4 @@
-//! The leader admits attempts, and fences those that it is asked about.
+//! The leader admits attempts, and fences those whose outcome is queried.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,10 +10,10 @@ use crate::shard::log_entry::RequestId;
 use crate::shard::{CallOff, Shard};
 use crate::stats::planted::Bug;
 
-/// How long a question waits for an attempt that is still being executed.
+/// How long a query waits for an attempt that is still running.
 const RUNNING_WAIT: Duration = Duration::from_millis(200);
 
-/// While it lives, a forwarded attempt may still be logged.
+/// Marks a forwarded attempt as running. It may be logged until this guard is dropped.
 pub struct Admitted(Arc<Shard>, RequestId);
 
 impl Drop for Admitted {
@@ -23,17 +23,17 @@ impl Drop for Admitted {
 }
 
 impl Position {
-    /// A replica's term and last applied entry.
+    /// Returns a replica's current term and applied index.
     pub fn of(shard: &Shard) -> Self {
         Self { term: shard.leadership().borrow().term, index: shard.applied_index() }
     }
 }
 
 impl Attempt {
-    /// Lets a forwarded attempt begin. A question about it ends its wait with `call_off`.
+    /// Admits a forwarded attempt. A later query about it cancels its wait through `call_off`.
     ///
     /// # Errors
-    /// The position for another attempt, if this one is outdated or fenced.
+    /// If the attempt is stale or fenced, returns the position to use for a retry.
     pub fn admit(self, shard: &Arc<Shard>, call_off: Option<Arc<CallOff>>) -> Result<Admitted, Position> {
         let now = Position::of(shard);
         let begin = || shard.outcomes.begin(self.id, self.sent_at.index, call_off);
@@ -44,14 +44,14 @@ impl Attempt {
         }
     }
 
-    /// On the leader, makes sure that an attempt cannot be logged any more, and says whether it was.
+    /// Ensures that the attempt can no longer be logged, and returns its outcome. Runs on the leader.
     pub async fn resolve(self, shard: &Shard) -> Resolution {
         let Self { id, sent_at, .. } = self;
         let not_leader = || Resolution::NotLeader(shard.leader().filter(|_| !shard.is_leader()));
         if !shard.is_leader() || !shard.read_barrier().await {
             return not_leader();
         }
-        // An applied entry of a later term is behind all that the attempt's term will ever commit.
+        // Once an entry of a later term is applied, the attempt's term can commit nothing more, so no fence is needed.
         if shard.group().applied_term() <= sent_at.term {
             let until = clock::instant() + RUNNING_WAIT;
             while !shard.outcomes.fence(id, shard.applied_index()) {
@@ -60,7 +60,7 @@ impl Attempt {
                 }
                 tokio::time::sleep(FORWARD_RETRY).await;
             }
-            // Its entry may be in flight although nobody waits for it.
+            // The attempt's entry may still be in flight although no client waits for it.
             if !shard.queue.submit_and_wait_bounded().await {
                 return not_leader();
             }

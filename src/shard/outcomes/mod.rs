@@ -1,12 +1,13 @@
-//! Tells a node that has lost the reply to a write what became of it.
+//! The outcome table lets a node that lost the reply to a write find out whether the write was executed.
 //!
-//! Each attempt has an ID, which goes into the log. Every replica keeps the last outcome of each lane. A node reuses a lane only when it
-//! needs its outcome no more, so the table grows with the number of concurrent requests, not with their rate.
+//! Each attempt has an ID, which is logged with it. Every replica keeps the last outcome of each lane. A node reuses a
+//! lane only when it no longer needs the previous outcome, so the table grows with the number of concurrent requests,
+//! not with their rate. See `docs/internals/failover.md`.
 //!
 //! # Invariants
-//! - An attempt is logged only in the term that it names, and never after the leader of that term has been asked about it.
-//! - So [`Fate::NotExecuted`] is final. No clock takes part in that.
-//! - The table never decides what an entry does, so it is in no snapshot.
+//! - An attempt is logged only in the term that it names, and never after that term's leader has been queried about it.
+//! - So [`Fate::NotExecuted`] is final, without relying on clocks.
+//! - The table never affects what an entry does, so it is not included in snapshots.
 
 mod attempt;
 mod fencing;
@@ -31,23 +32,23 @@ pub use fencing::Admitted;
 
 /// Replies up to this size are kept even when the tables are full.
 const SHORT_REPLIES_BYTES: usize = 256;
-/// An idle lane is dropped after so many sweeps, which divide [`OUTCOME_RETENTION`].
+/// The number of sweeps per [`OUTCOME_RETENTION`]. A lane that is idle for more sweeps than this is dropped.
 const SWEEPS: u8 = 6;
 
 #[derive(Default)]
 struct Lane {
-    /// The last attempt that was executed.
+    /// The sequence number of the last executed attempt.
     executed: u64,
-    /// The replies to it with its channels behind them, and where each reply ends; `None` if they were too long.
+    /// That attempt's replies followed by its channels, and the end offset of each reply; `None` if they were not kept.
     replies: Option<(Vec<u8>, Vec<u32>)>,
     has_published: bool,
-    /// Attempts up to this one may not begin.
+    /// Attempts with a sequence number up to this one may not begin.
     fenced: u64,
     /// The forwarded attempt that this replica is executing.
     running: Option<(u64, Option<Arc<CallOff>>)>,
-    /// The sender has asked about the running attempt, and so does not wait for it.
+    /// Whether the sender has queried the running attempt, and so is no longer waiting for it.
     is_cancelled: bool,
-    /// The entry of the last outcome or fence.
+    /// The log index of the last outcome or fence.
     index: LogIndex,
     idle_sweeps: u8,
 }
@@ -60,7 +61,7 @@ impl Lane {
 
 struct Table {
     lanes: HashMap<u64, Lane>,
-    /// Nothing is missing about later entries than this.
+    /// The table has no gaps for entries after this index.
     complete_after: LogIndex,
     swept_at: Instant,
 }
@@ -90,7 +91,8 @@ impl Outcomes {
         self.counters.outcomes.table_bytes.fetch_sub(size_of::<Lane>() + lane.reply_bytes(), Relaxed);
     }
 
-    /// Notes that an entry has executed an attempt, with the replies up to the last of their ends, if they are known.
+    /// Records that entry `index` executed an attempt. `replies` is the reply buffer and the end offset of each reply
+    /// to keep. `unsent` is `None` if this replica published the attempt's messages itself.
     pub(super) fn record(
         &self,
         (id, index): (RequestId, LogIndex),
@@ -131,13 +133,13 @@ impl Outcomes {
         }
     }
 
-    /// Notes that outcomes up to an entry may be missing.
+    /// Records that outcomes up to entry `index` may be missing.
     pub(super) fn note_gap(&self, index: LogIndex) {
         let mut table = self.table.lock();
         table.complete_after = table.complete_after.max(index);
     }
 
-    /// Returns false if the attempt is fenced, or so old that its fence may have been dropped.
+    /// Starts an attempt. Returns false if it is fenced, or so old that its fence may have been dropped.
     fn begin(&self, id: RequestId, sent_after: LogIndex, call_off: Option<Arc<CallOff>>) -> bool {
         let mut table = self.table.lock();
         let is_recent = sent_after >= table.complete_after;
@@ -153,7 +155,8 @@ impl Outcomes {
         self.lane(&mut self.table.lock(), id).running.take_if(|(sequence, _)| *sequence == id.sequence);
     }
 
-    /// Keeps an attempt from beginning, and ends its wait. Returns false while it is still running.
+    /// Prevents an attempt from starting, and cancels its wait if it is blocked. Returns false while it is still
+    /// running.
     fn fence(&self, id: RequestId, applied: LogIndex) -> bool {
         let mut table = self.table.lock();
         let lane = self.lane(&mut table, id);
@@ -166,7 +169,7 @@ impl Outcomes {
         running.is_none()
     }
 
-    /// Whether a running attempt must not be submitted any more.
+    /// Returns whether a running attempt was cancelled and must not be submitted.
     pub(super) fn is_cancelled(&self, attempt: Attempt) -> bool {
         attempt.is_forwarded && self.table.lock().lanes.get(&attempt.id.lane).is_some_and(|lane| lane.is_cancelled)
     }
@@ -175,7 +178,7 @@ impl Outcomes {
         let table = self.table.lock();
         match table.lanes.get(&id.lane).filter(|lane| lane.executed >= id.sequence) {
             None if sent_after >= table.complete_after => Fate::NotExecuted,
-            // A blocked client that found nothing may have been served in a later entry.
+            // Require no later gap: a blocked client that found nothing may have been served in a later entry.
             Some(lane @ Lane { replies: Some((bytes, ends)), .. })
                 if lane.executed == id.sequence && lane.index >= table.complete_after =>
             {

@@ -21,27 +21,26 @@ use writes::Writes;
 /// One command of a batch.
 #[derive(Clone, Copy)]
 pub(crate) enum Op {
-    /// A write: its arguments are the next command record of the entry.
+    /// A write. Its arguments are in the next command record of the entry.
     Write {
-        /// What to run.
         spec: &'static CommandSpec,
     },
-    /// A read that must see the writes before it; it rides along locally and is not in the log.
+    /// A read that must see the preceding writes. It is executed with the batch, but has no command record in the
+    /// entry.
     Read {
-        /// What to run.
         spec: &'static CommandSpec,
-        /// Its selected database.
         db: Db,
     },
-    /// The next operations are a transaction: their replies are the elements of one.
+    /// Starts a MULTI block. The replies of its commands form one array.
     Transaction {
-        /// How many; none of them is a transaction.
+        /// The number of following operations in the block. Blocks do not nest.
         commands: u32,
     },
 }
 
 impl Op {
-    /// The operations up to the end of the last request that writes, and the number of their requests. The rest can be repeated.
+    /// Returns the operations up to the end of the last request that writes, and the number of those requests. The
+    /// remaining operations are reads, which are safe to retry.
     pub(crate) fn up_to_last_write(ops: &[Self]) -> (&[Self], usize) {
         let (mut end, mut requests, mut found) = (0, 0, (0, 0));
         while let Some(op) = ops.get(end) {
@@ -58,8 +57,7 @@ impl Op {
 
 /// One connection's commands for a shard, in order.
 ///
-/// A batch is filled by the connection, copied into the shard's queue when it is submitted, and
-/// reused.
+/// The connection fills the batch, submits it, which copies it into the shard's queue, and then reuses it.
 #[derive(Clone, Default)]
 pub struct CommandBatch {
     /// Encoded command records for the log.
@@ -67,41 +65,42 @@ pub struct CommandBatch {
     /// Encoded command records of the reads.
     pub(crate) local: Vec<u8>,
     pub(crate) ops: Vec<Op>,
-    /// The one slot of each operation, as far as all from the first on have one and it was [noted](Self::note_slot).
+    /// The slot of each operation, for the longest prefix of `ops` whose slots were [recorded](Self::note_slot).
     pub(in crate::shard) slots: Vec<Slot>,
-    /// The texts of its scripts.
+    /// The sources of the batch's scripts.
     pub(crate) sources: Sources,
     source_bytes: usize,
-    /// The scripts that may leave their slots, by their positions in `ops`.
+    /// The scripts that may access slots other than those of their keys, with their indexes in `ops`.
     undoable: Vec<(usize, HabitKey)>,
-    /// This process does not know the text of one of its scripts.
+    /// Set if this process does not have the source of one of the scripts.
     pub(crate) lacks_source: bool,
-    /// Commands of transactions, which have no replies of their own.
+    /// The number of commands inside MULTI blocks, which have no top-level reply.
     inner: usize,
     heavy: usize,
-    /// The batch is one transaction, to be executed only if nothing that was watched has changed.
+    /// Set if the batch is one transaction that runs only if its watched keys are unchanged.
     pub(crate) condition: Option<WatchId>,
-    /// The slots of the watched keys, which the leader fills in. A half-committed transaction may be about to change them.
+    /// The slots of the watched keys, filled in by the leader. They are guarded because a partly committed transaction
+    /// may be about to change them.
     pub(in crate::shard) watched_slots: Vec<Slot>,
-    /// Whether the submitter must know where each command's reply ends.
+    /// Whether the submitter needs the end offset of each reply.
     pub(crate) wants_ends: bool,
-    /// It is not all of its transaction: what is executed elsewhere comes behind it.
+    /// Whether the batch is only part of a MULTI block, whose remaining commands run elsewhere afterwards.
     pub(in crate::shard) is_part: bool,
-    /// The client's tracker, where the batch travels without the client's mailbox.
+    /// The client's tracker, for when the batch is used without the client's mailbox.
     pub(crate) tracker: TrackerId,
-    /// The slots that its commands concern. These are all about all keys then.
+    /// The slots to which the commands are restricted. If set, every command is a command on all keys.
     pub(crate) scope: Option<SlotSet>,
-    /// Its scope has too many keys to be flushed one by one.
+    /// Whether `scope` has too many keys to be flushed one by one.
     pub(in crate::shard) only_whole: bool,
     /// Set for writes in a cluster, since level 7.
     pub(crate) attempt: Option<Attempt>,
 }
 
-/// A batch that is submitted to a shard.
+/// A batch being submitted to a shard.
 pub enum Submission<'a> {
-    /// Its owner may read it again.
+    /// The batch is copied, so its owner can use it again.
     Lent(&'a CommandBatch),
-    /// It may be left [spent](CommandBatch::is_spent), which saves the copy of a large value.
+    /// The batch may be left [spent](CommandBatch::is_spent), which avoids copying a large value.
     Given(&'a mut CommandBatch),
 }
 
@@ -129,38 +128,40 @@ impl std::ops::Deref for Submission<'_> {
 }
 
 impl CommandBatch {
-    /// Asks for where each command's reply ends; see [`Mailbox::take_ends`](super::mailbox::Mailbox::take_ends). Holds until the batch is submitted.
+    /// Requests the end offset of each reply; see [`Mailbox::take_ends`](super::mailbox::Mailbox::take_ends). `clear`
+    /// resets this.
     pub fn want_ends(&mut self) {
         self.wants_ends = true;
     }
 
-    /// Says that commands of the same transaction that are not the shard's affair come behind the batch. Clients that wait for
-    /// what it pushes are served when it is applied, not with it, unless it carries the transaction's messages.
+    /// Marks the batch as part of a MULTI block whose remaining commands run outside the shard. Clients blocked on keys
+    /// that it pushes to are then served after its entry rather than within it, unless the batch carries the block's
+    /// pub/sub messages.
     pub fn be_part(&mut self) {
         self.is_part = true;
     }
 
-    /// Whether [`be_part`](Self::be_part) was called.
     pub fn is_part(&self) -> bool {
         self.is_part
     }
 
-    /// Number of heavy commands: reads, and writes for which [`is_heavy`] says so.
+    /// Returns the number of heavy commands: all reads, and the writes that satisfy [`is_heavy`].
     pub fn heavy(&self) -> usize {
         self.heavy
     }
 
-    /// Whether no command is a write.
+    /// Returns whether the batch contains no writes.
     pub fn is_read_only(&self) -> bool {
         self.log.0.is_empty()
     }
 
-    /// Whether a log entry has taken its commands, so that it cannot be sent again.
+    /// Returns whether a log entry has taken the batch's buffer, so that it cannot be resubmitted.
     pub fn is_spent(&self) -> bool {
         self.log.is_empty() && self.ops.iter().any(|op| matches!(op, Op::Write { .. }))
     }
 
-    /// Whether it has other writes than scripts that only read, which a block logs too.
+    /// Returns whether the batch has any write other than read-only scripts, which are logged as writes inside a MULTI
+    /// block.
     pub fn may_change_data(&self) -> bool {
         let is_plain_write = |op: &Op| matches!(op, Op::Write { spec } if !spec.flags.has(Flags::SCRIPT));
         self.ops.iter().any(is_plain_write)
@@ -169,7 +170,7 @@ impl CommandBatch {
             })
     }
 
-    /// Whether its commands take about as long whatever their keys hold.
+    /// Returns whether the run time of all commands is roughly independent of the stored values.
     pub fn is_short(&self) -> bool {
         self.ops.iter().all(|op| match op {
             Op::Write { spec } | Op::Read { spec, .. } => spec.is_short(),
@@ -177,58 +178,58 @@ impl CommandBatch {
         })
     }
 
-    /// Whether it may be answered without a log entry, although its commands are writes.
+    /// Returns whether all commands are polling writes, which may be answered without a log entry if they find nothing.
     pub fn only_polls(&self) -> bool {
         self.ops.iter().all(|op| matches!(op, Op::Write { spec } if spec.flags.has(Flags::POLLS)))
     }
 
-    /// Whether it is a part that carries its transaction's PUBLISH or SPUBLISH.
+    /// Returns whether the batch is part of a MULTI block and carries its PUBLISH or SPUBLISH.
     pub(super) fn has_message(&self) -> bool {
         self.is_part && self.ops.iter().any(|op| matches!(op, Op::Read { spec, .. } if spec.is_message()))
     }
 
-    /// Whether one of its scripts may publish a message.
+    /// Returns whether the batch or one of its scripts may publish a message.
     pub fn may_publish(&self) -> bool {
         self.has_message() || (!self.is_read_only() && self.sources.values().any(|source| source.usage().may_publish))
     }
 
-    /// Whether a command may need more memory: such are refused when there is too little.
+    /// Returns whether a command may allocate memory, and so is rejected above `maxmemory`.
     pub fn takes_memory(&self) -> bool {
         self.ops.iter().any(|op| matches!(op, Op::Write { spec } if spec.flags.has(Flags::DENYOOM)))
     }
 
-    /// Whether there is nothing to submit.
     pub fn is_empty(&self) -> bool {
         self.ops.is_empty()
     }
 
-    /// Number of replies: a transaction has one.
+    /// Returns the number of replies. A MULTI block has one.
     pub fn len(&self) -> usize {
         self.ops.len() - self.inner
     }
 
-    /// Says that the next `commands` writes and reads are a transaction.
+    /// Starts a MULTI block that consists of the next `commands` reads and writes.
     pub fn push_transaction(&mut self, commands: usize) {
         self.ops.push(Op::Transaction { commands: u32::try_from(commands).expect("requests are fewer") });
         self.inner += commands;
     }
 
-    /// Makes the batch, which is one transaction, depend on what was watched.
+    /// Makes the batch, which must be a single transaction, conditional on `watch`.
     pub fn require(&mut self, watch: WatchId) {
         self.condition = Some(watch);
     }
 
-    /// Makes the batch, whose commands are all about all keys, concern some slots only. The shard must own them.
+    /// Restricts the batch to the slots in `scope`, which the shard must own. Every command must be a command on all
+    /// keys.
     pub fn limit_to(&mut self, scope: SlotSet) {
         self.scope = Some(scope);
     }
 
-    /// Bytes of the commands.
+    /// Returns the size of the encoded commands and script sources.
     pub fn bytes(&self) -> usize {
         self.log.len() + self.local.len() + self.source_bytes
     }
 
-    /// Holds the text of the last command, if that runs a script.
+    /// Retains the script source of the last command, if it runs a script.
     #[inline]
     fn hold_source(&mut self, spec: &CommandSpec, args: &[&[u8]]) {
         if spec.flags.has(Flags::SCRIPT) {
@@ -254,7 +255,6 @@ impl CommandBatch {
         }
     }
 
-    /// Adds a write.
     pub fn push_write(&mut self, spec: &'static CommandSpec, db: Db, args: &[&[u8]]) {
         self.log.push(db, args);
         self.ops.push(Op::Write { spec });
@@ -262,7 +262,6 @@ impl CommandBatch {
         self.heavy += usize::from(is_heavy(spec, args.len()));
     }
 
-    /// Adds a read.
     pub fn push_read(&mut self, spec: &'static CommandSpec, db: Db, args: &[&[u8]]) {
         Encoder(&mut self.local).command(db, args);
         self.ops.push(Op::Read { spec, db });
@@ -270,7 +269,8 @@ impl CommandBatch {
         self.heavy += 1;
     }
 
-    /// Notes that all keys of the last command are in one slot. If that is noted of all, the guard hashes no key again.
+    /// Records that all keys of the last command are in `slot`. If this is done for every command, building the guard
+    /// needs no rehashing.
     #[inline]
     pub fn note_slot(&mut self, slot: Slot) {
         // A script may need more slots than those of its keys.
@@ -282,7 +282,6 @@ impl CommandBatch {
         }
     }
 
-    /// Adds a read or a write.
     pub fn push(&mut self, spec: &'static CommandSpec, db: Db, args: &[&[u8]]) {
         match spec.handler {
             Handler::Write(_) => self.push_write(spec, db, args),
@@ -290,7 +289,7 @@ impl CommandBatch {
         }
     }
 
-    /// Whether the batch is one transaction.
+    /// Returns whether the batch consists of exactly one MULTI block.
     pub(crate) fn is_transaction(&self) -> bool {
         self.len() == 1 && self.begins_with_transaction()
     }
@@ -324,14 +323,14 @@ impl CommandBatch {
     }
 }
 
-/// Whether a write may be heavy: its reply may be long, because it answers what was stored (SET does so with an option
-/// only), or its work may be, because it does not follow from the length of the request.
+/// Returns whether a write may be heavy: either its reply contains stored data and may be long, or its run time is not
+/// bounded by the request's size. SET can return stored data only if it has options.
 #[inline]
 pub fn is_heavy(spec: &CommandSpec, args: usize) -> bool {
     const PLAIN_SET_ARGS: usize = 3;
     match spec.keys {
         [KeySpec::Range { access: Access::Variable, .. }] => args > PLAIN_SET_ARGS,
-        // It concerns whole databases, and all who wait for keys of theirs.
+        // A write without keys affects whole databases, and all clients that wait for keys in them.
         [] => true,
         _ if spec.flags.has(Flags::FAST) || spec.group == Group::String => spec.flags.has(Flags::ANSWERS_VALUE),
         _ => true,

@@ -1,4 +1,4 @@
-//! The part of the queue that waits for the proposer to decide it by the applied state.
+//! The queues of work that the proposer decides from the applied state.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::shard::{Needs, Refusal};
 use crate::storage::store::Store;
 use crate::types::UnixMs;
 
-/// A transaction on a condition.
+/// A transaction with watched keys.
 pub(crate) struct Conditional {
     pub(crate) log: Vec<u8>,
     pub(crate) watch: WatchId,
@@ -33,48 +33,47 @@ impl Conditional {
     }
 }
 
-/// Commands of which one reads one engine and changes another: one command, or a transaction.
+/// A command or transaction that reads one engine and changes another.
 pub(crate) struct CrossEngineWrite {
     pub(crate) steps: Vec<Step>,
     pub(crate) needs: Needs,
-    /// They are a transaction, perhaps on a condition.
+    /// `Some` for a transaction, containing its watch if it has one.
     pub(crate) transaction: Option<Option<WatchId>>,
     pub(crate) submitted: Submitted,
     bytes: usize,
 }
 
-/// Records that are made when nothing is in flight.
+/// Internal records that are encoded while no entry is in flight.
 pub(crate) struct Task {
     pub(crate) decide: Decide,
-    /// Called with whether they were applied.
+    /// Called with whether the records were applied.
     pub(crate) done: Done,
 }
 
-/// Encodes records by what is applied.
+/// A callback that encodes records based on the applied state.
 pub(crate) type Decide = Box<dyn FnOnce(&Store, UnixMs, &mut Encoder<'_>) + Send>;
 
-/// What is decided by what is applied.
 #[derive(Default)]
 pub(super) struct Deciding {
     conditional: VecDeque<Conditional>,
     cross_engine: VecDeque<CrossEngineWrite>,
     tasks: VecDeque<Task>,
-    /// Of all their commands.
+    /// The total size of all queued commands.
     bytes: usize,
 }
 
-/// What becomes of a transaction on a condition.
+/// The proposer's decision on a conditional transaction.
 pub(crate) enum Verdict {
-    /// It goes into the entry.
+    /// The transaction goes into this entry.
     Holds,
-    /// It is decided next time.
+    /// The decision is deferred to the next entry.
     Later,
-    /// It is not executed.
+    /// The transaction is not executed.
     Fails,
 }
 
 impl Queue {
-    /// Adds a transaction on a condition.
+    /// Queues a transaction with watched keys.
     pub(crate) fn submit_conditional(
         &self,
         (batch, watch): (&CommandBatch, WatchId),
@@ -82,7 +81,8 @@ impl Queue {
         protocol: Protocol,
         touch: bool,
     ) -> Result<(), Refusal> {
-        // The first lock may overtake it, so whether it gets a guard is seen when it is decided.
+        // The shard's first lock may be logged ahead of this transaction, so whether it needs a guard is determined
+        // when it is decided.
         let needs = self.guard_of(batch);
         self.submit_deciding(batch.bytes(), |deciding| {
             deciding.conditional.push_back(Conditional {
@@ -96,7 +96,7 @@ impl Queue {
         })
     }
 
-    /// Adds commands across engines, which are all of a batch; takes them if there is room.
+    /// Queues the cross-engine commands that make up `batch`. `steps` is consumed only on success.
     pub(crate) fn submit_cross_engine(
         &self,
         batch: &CommandBatch,
@@ -134,13 +134,12 @@ impl Queue {
         Ok(())
     }
 
-    /// Whether something waits that is decided with nothing in flight.
+    /// Returns whether any work is waiting to be decided.
     pub(crate) fn has_deciding(&self) -> bool {
         let deciding = self.deciding.lock();
         !deciding.conditional.is_empty() || !deciding.cross_engine.is_empty() || !deciding.tasks.is_empty()
     }
 
-    /// Adds records that are made when nothing is in flight.
     pub(crate) fn submit_task(&self, task: Task) {
         {
             let mut deciding = self.deciding.lock();
@@ -153,13 +152,12 @@ impl Queue {
         self.changed.notify_one();
     }
 
-    /// Takes the oldest of them.
     pub(crate) fn take_task(&self) -> Option<Task> {
         self.deciding.lock().tasks.pop_front()
     }
 
-    /// Decides all transactions on a condition, and closes an entry of those whose conditions hold; its payload is to be
-    /// proposed. To be called by the proposer when nothing is in flight. The batches that failed are left in `failed`.
+    /// Decides all conditional transactions, closes an entry with those that pass, and returns its payload. Those that
+    /// fail are added to `failed`. Only the proposer calls this, and only while no entry is in flight.
     pub(crate) fn take_conditional(
         &self,
         header: (u64, UnixMs, u64),
@@ -169,7 +167,7 @@ impl Queue {
     ) -> Option<Vec<u8>> {
         let mut entry = self.new_entry(true);
         let (mut later, mut later_bytes) = (VecDeque::new(), 0);
-        // Others may submit while these are decided: one may watch many keys.
+        // Release the lock while deciding, because a transaction may watch many keys.
         let waiting = {
             let mut deciding = self.deciding.lock();
             let waiting = std::mem::take(&mut deciding.conditional);
@@ -205,7 +203,7 @@ impl Queue {
         Some(self.close(entry, header, term))
     }
 
-    /// Takes all commands across engines, to be decided; those that are not go [back](Self::return_cross_engine).
+    /// Removes all cross-engine commands for a decision. Undecided ones must be [put back](Self::return_cross_engine).
     pub(crate) fn take_cross_engine(&self) -> VecDeque<CrossEngineWrite> {
         let cross_engine = {
             let mut deciding = self.deciding.lock();
@@ -217,7 +215,7 @@ impl Queue {
         cross_engine
     }
 
-    /// Puts commands across engines back in front of those that came meanwhile.
+    /// Puts cross-engine commands back at the front of the queue.
     pub(crate) fn return_cross_engine(&self, mut cross_engine: VecDeque<CrossEngineWrite>) {
         let mut deciding = self.deciding.lock();
         deciding.bytes += cross_engine.iter().map(|commands| commands.bytes).sum::<usize>();
@@ -225,8 +223,8 @@ impl Queue {
         deciding.cross_engine = cross_engine;
     }
 
-    /// Closes an entry that was decided as the leader of a term; its payload is to be proposed. `None` when `encode`
-    /// encodes nothing. The replies in `answers` are given, and `done` is called, when it is applied.
+    /// Closes an entry that the leader of `term` has decided, and returns its payload, or `None` if `encode` writes
+    /// nothing. When the entry is applied, `answers` are delivered and `done` is called.
     pub(crate) fn close_decided(
         &self,
         header: (u64, UnixMs, u64),
@@ -246,7 +244,7 @@ impl Queue {
         Some(self.close(entry, header, term))
     }
 
-    /// Takes everything that waits to be decided, to be refused.
+    /// Removes everything that is waiting to be decided, for the caller to reject.
     pub(super) fn refuse_deciding(&self) -> Option<Proposal> {
         let Deciding { conditional, cross_engine, tasks, .. } = std::mem::take(&mut *self.deciding.lock());
         let cross_engine = cross_engine.into_iter().map(|commands| commands.submitted);
@@ -256,8 +254,9 @@ impl Queue {
         (!batches.is_empty() || !done.is_empty()).then(|| Proposal { batches, done, ..Proposal::default() })
     }
 
-    /// Logs records that depend on the applied state: `decide` runs when no entry is in flight, and what it encodes is the next
-    /// entry. Nobody writes meanwhile, so it has to be short. Returns whether the records were applied, or there were none.
+    /// Logs records that depend on the applied state. `decide` runs while no entry is in flight, and its output becomes
+    /// the next entry. It blocks all writes, so it must be fast. Returns true if the records were applied, or if there
+    /// were none.
     pub(crate) async fn write_decided(
         &self,
         decide: impl FnOnce(&Store, UnixMs, &mut Encoder<'_>) + Send + 'static,

@@ -1,7 +1,8 @@
-//! The [`EncodingSettings`] that a replica writes into its entries when it leads.
+//! The [`EncodingSettings`] that a leader writes into its entries.
 //!
-//! They are the node's settings. A replica in a cluster keeps the values of the last entry until its node [sets](set) them: after
-//! a start, the log may be newer than the node's metadata, and below level 8 the metadata does not have them.
+//! They come from the node's settings. A replica in a cluster uses the values of the last entry until its node
+//! [sets](set) them. That is because the log may be newer than the node's metadata after a start, and below level 8 the
+//! metadata does not include them.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -10,11 +11,11 @@ use super::{Queue, completion};
 use crate::shard::Shard;
 use crate::storage::EncodingSettings;
 
-/// How long a change waits for its entry. Writes have the new values either way.
+/// How long a change waits for its entry. Later writes use the new values even after a timeout.
 const LOG_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Queue {
-    /// Takes over the values of another leader's entry, unless the node has set its own.
+    /// Adopts the values of another leader's entry, unless the node has set its own.
     pub(in crate::shard) fn inherit_encoding(&self, encoding: &EncodingSettings) {
         let mut settings = self.settings.lock();
         if self.inherits_encoding.load(Ordering::Relaxed) {
@@ -23,12 +24,12 @@ impl Queue {
     }
 }
 
-/// The values that the replica's next entry would have.
+/// Returns the values that the replica's next entry would have.
 pub(crate) fn get(shard: &Shard) -> EncodingSettings {
     shard.queue.settings.lock().encoding.clone()
 }
 
-/// Sets the values of the entries that are begun from now on.
+/// Sets the values for entries opened from now on.
 pub(crate) fn set(shard: &Shard, encoding: &EncodingSettings) {
     let mut settings = shard.queue.settings.lock();
     shard.queue.inherits_encoding.store(false, Ordering::Relaxed);
@@ -38,8 +39,8 @@ pub(crate) fn set(shard: &Shard, encoding: &EncodingSettings) {
     }
 }
 
-/// Has a leader begin an entry if [`set`] has changed the values. The entry being gathered has the old ones, and reads such as
-/// OBJECT ENCODING use those of the last applied entry.
+/// On a leader, logs a new entry if [`set`] has changed the values. The entry being gathered still has the old values,
+/// and reads such as OBJECT ENCODING use those of the last applied entry.
 pub(crate) async fn log_change(shard: &Shard) {
     let queue = &shard.queue;
     if queue.has_new_encoding.swap(false, Ordering::Relaxed) && shard.is_leader() {

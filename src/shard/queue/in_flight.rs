@@ -17,7 +17,7 @@ use crate::shard::log_entry::{
 use crate::shard::scripts::script_texts::Sources;
 use crate::types::UnixMs;
 
-/// The markers of an entry. Replicas need none for a request that is behind all writes of its batch.
+/// Encodes an entry's markers. Replicas need none for a request that comes after all writes of its batch.
 fn encode_markers(proposal: &Proposal) -> Vec<u8> {
     let (mut encoded, mut ops, mut before) = (Vec::new(), proposal.ops.iter(), 0);
     for batch in &proposal.batches {
@@ -30,8 +30,9 @@ fn encode_markers(proposal: &Proposal) -> Vec<u8> {
 }
 
 impl Queue {
-    /// Closes the oldest gathered entry, to be proposed by the leader of a term, and notes it as in flight. Returns its
-    /// payload. `header` is asked when nothing is added to the entry any more, with the earliest time that it may have.
+    /// Closes the oldest gathered entry for the leader of `term`, counts it as in flight, and returns its payload.
+    /// `header` is called with the entry's earliest allowed time once nothing more can be added, and returns the
+    /// sequence number, time and seed.
     pub(crate) fn take(&self, header: impl FnOnce(UnixMs) -> (u64, UnixMs, u64), term: u64) -> Option<Vec<u8>> {
         let entry = self.waiting.lock().pop_front()?;
         self.in_flight.fetch_add(1, Ordering::AcqRel);
@@ -76,7 +77,7 @@ impl Queue {
         if sweeps {
             Encoder(&mut log).expire(now, self.sweep_max_keys.load(Ordering::Relaxed));
         }
-        // The log keeps the payload in memory for a while, and counts its length only.
+        // The log caches the payload and accounts only for its length, so drop excess capacity.
         if log.capacity() > 2 * log.len() {
             log.shrink_to_fit();
         }
@@ -86,24 +87,25 @@ impl Queue {
         log
     }
 
-    /// Has events published when the entry is applied that was closed last. To be called before that is proposed.
+    /// Attaches events to the most recently closed entry, to be published when it is applied. Must be called before the
+    /// entry is proposed.
     pub(crate) fn attach_notifications(&self, notifications: Vec<Notification>, messages: Vec<Step>) {
         if let Some(proposal) = self.under_way.lock().back_mut() {
             (proposal.notifications, proposal.messages) = (notifications, messages);
         }
     }
 
-    /// Changes the proposal of an entry that is closed and not proposed yet.
+    /// Modifies the proposal of an entry that is closed but not yet proposed.
     pub(crate) fn with_proposal<T>(&self, sequence: u64, change: impl FnOnce(&mut Proposal) -> T) -> Option<T> {
         self.under_way.lock().back_mut().filter(|proposal| proposal.sequence == sequence).map(change)
     }
 
-    /// Number of entries that were taken and are neither applied nor given up.
+    /// Returns the number of closed entries that are neither applied nor abandoned.
     pub(crate) fn in_flight(&self) -> usize {
         self.in_flight.load(Ordering::Acquire)
     }
 
-    /// An entry that was taken is applied or given up.
+    /// Records that an entry in flight was applied or abandoned.
     pub(crate) fn entry_done(&self) {
         self.in_flight.fetch_sub(1, Ordering::AcqRel);
         if !self.is_empty() {
@@ -111,12 +113,12 @@ impl Queue {
         }
     }
 
-    /// Whether this process proposed an entry.
+    /// Returns whether this process proposed the entry.
     pub(crate) fn is_own(&self, header: &Header) -> bool {
         header.origin == self.origin
     }
 
-    /// The proposal of an entry that is being applied, if this process proposed it.
+    /// Removes and returns the proposal of an entry that is being applied, if this process proposed it.
     pub(crate) fn claim(&self, header: &Header) -> Option<Proposal> {
         if !self.is_own(header) {
             return None;
@@ -126,14 +128,15 @@ impl Queue {
         under_way.remove(position)
     }
 
-    /// The proposal with this sequence, if it was never applied.
+    /// Removes and returns the proposal with this sequence number, if it was not applied.
     pub(crate) fn abandon(&self, sequence: u64) -> Option<Proposal> {
         let mut under_way = self.under_way.lock();
         let position = under_way.iter().position(|proposal| proposal.sequence == sequence)?;
         under_way.remove(position)
     }
 
-    /// Everything that was proposed and is not applied; its clients are to learn that the outcome is unknown.
+    /// Removes and returns all proposals that are not yet applied. The caller reports an unknown outcome to their
+    /// clients.
     pub(crate) fn abandon_all(&self) -> Vec<Proposal> {
         self.under_way.lock().drain(..).collect()
     }

@@ -1,4 +1,4 @@
-//! Writes the labels of an entry's requests.
+//! Encodes the labels of an entry's requests.
 
 use super::command_batch::Op;
 use super::proposal::Proposal;
@@ -9,18 +9,18 @@ use crate::pubsub::Channels;
 use crate::shard::log_entry::{Label, Records, Subject};
 use crate::shard::outcomes::Position;
 
-/// The room that is made for the label of each batch.
+/// Buffer capacity reserved for each batch's label.
 const TYPICAL_LABEL_BYTES: usize = 40;
 
 impl Proposal {
-    /// The encoded labels, if the entry is proposed at a position. `None` if a request was sent for another term: its node may
-    /// have been told that it will never be executed.
+    /// Encodes the labels for an entry proposed at position `now`. Returns `None` if a request was sent for another
+    /// term, because its node may have been told that it will never be executed.
     pub(in crate::shard) fn labels(&mut self, now: Position) -> Option<Vec<u8>> {
         let mut labels = Vec::with_capacity(self.batches.len() * TYPICAL_LABEL_BYTES);
         let mut add = |submitted: &mut Submitted, subject: Subject<'_>| {
             let Some(attempt) = &mut submitted.attempt else { return Some(()) };
             Label { id: attempt.id, protocol: submitted.protocol, subject }.encode(&mut labels);
-            // A blocked client may have waited for longer than any table reaches back.
+            // Update the position, because a blocked client may have waited longer than outcome tables are retained.
             (std::mem::replace(&mut attempt.sent_at, now).term == now.term).then_some(())
         };
         let (mut ops, mut local, mut before, mut shape) = (&self.ops[..], &self.local[..], 0, Vec::new());
@@ -56,7 +56,7 @@ impl Proposal {
         self.messages.iter().for_each(|step| channels.push(step.spec.is_sharded_message(), &step.args[1]));
         for (batch, replies) in &mut self.answers {
             let is_kept = replies.bytes.len() <= KEPT_REPLIES_MAX_BYTES && !replies.bytes.is_cut();
-            // One without a reply was handed back, and has no effects.
+            // A batch without a reply was handed back, and has no effects.
             if !replies.ends.is_empty() {
                 let reply = if is_kept { replies.bytes.to_vec() } else { Vec::new() };
                 add(batch, Subject::Effects { reply: &reply, channels: &channels.0 })?;

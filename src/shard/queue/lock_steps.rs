@@ -1,4 +1,4 @@
-//! The steps of transactions across shards in the queue.
+//! Queues the steps of transactions across shards.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
@@ -10,25 +10,25 @@ use crate::shard::locks::{PendingSteps, Step, TransactionId};
 use crate::shard::log_entry::Encoder;
 use crate::types::UnixMs;
 
-/// How long a `Forget` waits for an entry to ride on.
+/// How long a `Forget` waits to share another entry.
 const FORGET_DELAY: Duration = Duration::from_millis(100);
 
 /// The `Forget` steps that wait for an entry.
 #[derive(Default)]
 pub(super) struct Forgets {
     steps: Vec<Step>,
-    /// When the first of them came; `None` once an entry was begun for them.
+    /// When the first of the steps was queued; `None` once an entry was opened for them.
     since: Option<Instant>,
 }
 
 impl Queue {
-    /// Whether a step of a transaction has been submitted or applied.
+    /// Returns whether a transaction step has been submitted or applied.
     #[inline]
     pub(in crate::shard) fn knows_locks(&self) -> bool {
         self.knows_locks.load(Relaxed)
     }
 
-    /// Gives a guard to every batch that is queued from now on.
+    /// Enables guards for all batches queued from now on.
     pub(in crate::shard) fn note_locks(&self) {
         if !self.knows_locks() {
             self.guards.store(true, Relaxed);
@@ -36,7 +36,8 @@ impl Queue {
         }
     }
 
-    /// Adds encoded steps to the entry being gathered, which will not be earlier than `not_before`. The caller wakes the proposer.
+    /// Adds encoded steps to the entry being gathered, whose time will be at least `not_before`. The caller must wake
+    /// the proposer.
     pub(in crate::shard) fn submit_lock_steps(
         &self,
         steps: &[u8],
@@ -49,7 +50,7 @@ impl Queue {
             drop(waiting);
             return call.bounce();
         }
-        // Under the lock, so that no batch comes behind the steps without a guard.
+        // Set these under the lock, so that no unguarded batch can follow the steps.
         self.guards.store(true, Relaxed);
         self.knows_locks.store(true, Relaxed);
         let entry = self.tail(&mut waiting);
@@ -59,14 +60,14 @@ impl Queue {
         entry.proposal.calls.push_back(call);
     }
 
-    /// Has a `Forget` ride on the next entry.
+    /// Queues a `Forget` to be appended to the next entry.
     pub(in crate::shard) fn submit_forget(&self, id: TransactionId, is_by_leader: bool) {
         let mut forgets = self.forgets.lock();
         forgets.steps.push(Step::Forget { id, is_by_leader });
         forgets.since.get_or_insert_with(clock::instant);
     }
 
-    /// Begins an entry for the `Forget` steps if none has come for a while.
+    /// Opens an entry for the `Forget` steps that have waited for `FORGET_DELAY`.
     pub(in crate::shard) fn flush_forgets(&self) {
         let is_due = self.forgets.lock().since.take_if(|since| since.elapsed() >= FORGET_DELAY).is_some();
         if is_due {
@@ -74,7 +75,8 @@ impl Queue {
         }
     }
 
-    /// Moves the `Forget` steps to the end of an entry. If that is lost, a leader forgets by itself later.
+    /// Appends the queued `Forget` steps to an entry. If the entry is lost, a leader later forgets the transactions on
+    /// its own.
     pub(super) fn append_forgets(&self, log: &mut Vec<u8>) {
         let Forgets { steps, .. } = std::mem::take(&mut *self.forgets.lock());
         if !steps.is_empty() {
@@ -82,7 +84,8 @@ impl Queue {
         }
     }
 
-    /// Whether steps may be logged. If the log has one, their level is in force, although this node may not have heard of it.
+    /// Returns whether transaction steps may be logged. A step in the log proves that their feature level is in force,
+    /// even if this node has not learned that yet.
     pub(crate) fn takes_lock_steps(&self) -> bool {
         Level::TRANSACTIONS.is_in_force() || self.knows_locks()
     }

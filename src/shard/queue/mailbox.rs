@@ -17,74 +17,74 @@ use crate::resp::ReplyBuffer;
 use crate::stats::command_log::{Origin, Relay, Relayed};
 use crate::types::LogIndex;
 
-/// What a connection is woken through: replies of its batch, and orders from others.
+/// Delivers a batch's replies to its connection, and lets other tasks wake the connection.
 #[derive(Default)]
 pub struct Mailbox {
     state: Mutex<MailboxState>,
     origin: Arc<Mutex<Origin>>,
-    /// `Some` if log entries go back to the client's node. Allocated on first use: most batches have none.
+    /// `Some` if command log entries are relayed to the client's node. Allocated on first use, because most batches
+    /// have none.
     relay: Option<OnceLock<Relay>>,
-    /// Most bytes of a batch's replies; 0 for no limit.
+    /// Size limit for a batch's replies; 0 means no limit.
     replies_max_bytes: AtomicUsize,
-    /// How long the execution of the last batch took.
+    /// The execution time of the last batch.
     worked_ns: AtomicU64,
     /// The client's [`TrackerId`].
     tracker: AtomicU64,
-    /// The last batch was not executed, perhaps because of a locked slot.
+    /// Set if the last batch was not executed, possibly because of a locked slot.
     met_lock: AtomicBool,
-    /// So many requests at the end of the last batch have no reply.
+    /// The number of requests at the end of the last batch that have no reply.
     handed_back: AtomicUsize,
-    /// One more than the index that [`Mailbox::take_lost`] returns, or 0.
+    /// The index that [`Mailbox::take_lost`] returns, plus one; 0 if the batch is not lost.
     lost: AtomicU64,
     /// The current [`Turn`]. Changed only with `state` locked.
     turn: AtomicU64,
-    /// Tells whether the connection has ended on which another node sent the batch.
+    /// For a forwarded batch: whether the bus connection on which it arrived has closed.
     sender_has_left: Option<Arc<watch::Sender<bool>>>,
     /// Set for a client of this node.
     requester: OnceLock<Arc<Requester>>,
 }
 
-/// Counts the batches that a mailbox's owner has given up. An answer for an earlier turn is dropped.
+/// A generation counter, incremented when the mailbox's owner abandons a batch. Replies for an earlier turn are
+/// dropped.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Turn(u64);
 
 #[derive(Default)]
 struct MailboxState {
     waker: Option<Waker>,
-    /// Replies of the batch that is done.
+    /// The replies of the finished batch.
     replies: ReplyBuffer,
-    /// Where each command's reply ends, if that was asked for.
+    /// The end offset of each reply, if requested.
     ends: Vec<usize>,
     done: bool,
-    /// What became of the last command of the batch that is done. `None` if the batch was not executed and never will be: this
-    /// replica does not lead.
+    /// The outcome of the finished batch's last command. `None` if the batch was bounced or lost.
     outcome: Option<CommandOutcome>,
-    /// Somebody wants the connection to look around (it was killed, unpaused…).
+    /// Set when the connection must recheck its state, for example because it was killed or unpaused.
     poked: bool,
 }
 
 impl Mailbox {
-    /// A new, empty mailbox.
     pub fn new() -> Arc<Self> {
         Arc::default()
     }
 
-    /// A mailbox for a forwarded batch, which collects the entries for the command logs of the client's node.
+    /// Creates a mailbox for a forwarded batch. It collects entries for the command logs of the client's node.
     pub fn with_relay() -> Arc<Self> {
         Arc::new(Self { relay: Some(OnceLock::new()), ..Self::default() })
     }
 
-    /// A mailbox for a batch that came on a bus connection, [with a relay](Self::with_relay) or without.
+    /// Creates a mailbox for a batch that arrived on a bus connection, optionally [with a relay](Self::with_relay).
     pub fn of_connection(has_ended: Arc<watch::Sender<bool>>, has_relay: bool) -> Arc<Self> {
         Arc::new(Self { relay: has_relay.then(OnceLock::new), sender_has_left: Some(has_ended), ..Self::default() })
     }
 
-    /// Whether the node that sent the batch has stopped waiting for it.
+    /// Returns whether the node that sent the batch has stopped waiting for it.
     pub(in crate::shard) fn is_abandoned(&self) -> bool {
         self.sender_has_left.as_ref().is_some_and(|has_left| *has_left.borrow())
     }
 
-    /// Ties the mailbox, and its later siblings, to a client's socket.
+    /// Associates the mailbox, and siblings created later, with a client's socket.
     pub(crate) fn connect(&self, socket: RawFd) -> Arc<Requester> {
         Arc::clone(self.requester.get_or_init(|| Requester::new(socket)))
     }
@@ -110,8 +110,8 @@ impl Mailbox {
         Some(self.state.lock()).filter(|_| self.turn() == turn)
     }
 
-    /// Ends the wait for the submitted batch, which [is lost](Self::is_lost) unless it has its answer already. A batch
-    /// is answered before its entry counts as `applied`.
+    /// Stops waiting for the submitted batch, which [is lost](Self::is_lost) unless its replies have already arrived.
+    /// Replies are delivered before their entry counts as applied, so a lost batch is not in the log up to `applied`.
     pub(in crate::shard) fn give_up(&self, applied: LogIndex) {
         let mut state = self.state.lock();
         if !std::mem::replace(&mut state.done, true) {
@@ -122,68 +122,68 @@ impl Mailbox {
         }
     }
 
-    /// Whether this replica cannot tell what became of the batch that was bounced last.
+    /// Returns whether the outcome of the last bounced batch is unknown to this replica.
     pub fn is_lost(&self) -> bool {
         self.lost.load(Ordering::Relaxed) != 0
     }
 
-    /// If the batch [is lost](Self::is_lost), an entry up to which the log does not have it.
+    /// If the batch [is lost](Self::is_lost), clears that state and returns an index up to which the log does not
+    /// contain the batch.
     pub fn take_lost(&self) -> Option<LogIndex> {
         self.lost.swap(0, Ordering::Relaxed).checked_sub(1).map(LogIndex)
     }
 
-    /// Takes the entries that were [collected](Self::with_relay).
+    /// Removes and returns the [collected](Self::with_relay) command log entries.
     pub fn take_relayed(&self) -> VecDeque<Relayed> {
         let relay = self.relay.as_ref().and_then(OnceLock::get);
         relay.map(|relay| std::mem::take(&mut *relay.lock())).unwrap_or_default()
     }
 
-    /// Another mailbox of the same client, for a batch on another shard.
+    /// Creates another mailbox for the same client, for a batch on a different shard.
     pub fn sibling(&self) -> Arc<Self> {
         let (origin, requester) = (Arc::clone(&self.origin), self.requester.clone());
         let replies_max_bytes = self.replies_max_bytes.load(Ordering::Relaxed).into();
         Arc::new(Self { origin, requester, replies_max_bytes, tracker: self.tracker().0.into(), ..Self::default() })
     }
 
-    /// Sets how many bytes the replies of a batch may have; 0 for no limit. Replies beyond it are cut.
+    /// Sets the size limit for a batch's replies, beyond which they are truncated; 0 means no limit.
     #[inline]
     pub fn limit_replies(&self, bytes: usize) {
         self.replies_max_bytes.store(bytes, Ordering::Relaxed);
     }
 
-    /// How long the execution of the last batch took, in nanoseconds. Another node tells it only if it was long.
+    /// Returns and resets the execution time of the last batch. Other nodes report it only if it was long.
     pub fn take_work_ns(&self) -> u64 {
         self.worked_ns.swap(0, Ordering::Relaxed)
     }
 
-    /// Notes how long the execution of a batch took; to be called before its replies are delivered.
+    /// Records a batch's execution time. Must be called before its replies are delivered.
     pub(crate) fn note_work(&self, time: Duration) {
         self.worked_ns.store(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
-    /// Names the tracker of the client, which may not want to hear of its own writes.
+    /// Sets the client's tracker, so that it can opt out of invalidations for its own writes.
     pub fn set_tracker(&self, tracker: TrackerId) {
         self.tracker.store(tracker.0, Ordering::Relaxed);
     }
 
-    /// The tracker of the client.
     #[inline]
     pub fn tracker(&self) -> TrackerId {
         TrackerId(self.tracker.load(Ordering::Relaxed))
     }
 
-    /// Says who is behind this mailbox, for the slow log.
+    /// Sets the client's identity, for the slow log.
     pub fn set_origin(&self, origin: Origin) {
         *self.origin.lock() = origin;
     }
 
-    /// The client that owns this mailbox.
+    /// Returns the identity of the client that owns this mailbox.
     pub fn origin(&self) -> Origin {
         let relay = self.relay.as_ref().map(|relay| Arc::clone(relay.get_or_init(Relay::default)));
         Origin { relay, ..self.origin.lock().clone() }
     }
 
-    /// Wakes the connection so that it looks around.
+    /// Wakes the connection so that it rechecks its state.
     pub fn poke(&self) {
         let waker = {
             let mut state = self.state.lock();
@@ -195,7 +195,7 @@ impl Mailbox {
         }
     }
 
-    /// Ready when the connection was poked; registers the task otherwise.
+    /// Returns `Ready` if the connection was poked, and otherwise registers the task's waker.
     pub fn poll_poked(&self, cx: &mut Context<'_>) -> Poll<()> {
         let mut state = self.state.lock();
         if std::mem::take(&mut state.poked) {
@@ -205,7 +205,7 @@ impl Mailbox {
         Poll::Pending
     }
 
-    /// Ready when the submitted batch is done. See [`wait_done`](crate::shard::wait_done).
+    /// Returns `Ready` when the submitted batch has finished. See [`wait_done`](crate::shard::wait_done).
     pub fn poll_done(&self, cx: &mut Context<'_>, out: &mut ReplyBuffer) -> Poll<Option<CommandOutcome>> {
         let mut state = self.state.lock();
         if std::mem::take(&mut state.done) {
@@ -216,13 +216,13 @@ impl Mailbox {
         Poll::Pending
     }
 
-    /// Where each command's reply ends in the replies of the batch that was done last, if the batch asked for it.
+    /// Returns the end offset of each reply of the last finished batch, if the batch requested them.
     pub fn take_ends(&self) -> Vec<usize> {
         std::mem::take(&mut self.state.lock().ends)
     }
 
-    /// Ends the batch without replies, and returns whom to wake. It was not executed and never will be, unless it may be in the
-    /// log behind the entry `lost_after`.
+    /// Finishes the batch without replies, and returns the waker to wake. If `lost_after` is `None`, the batch was not
+    /// executed and never will be. Otherwise it may be in the log after that index.
     pub(super) fn bounce(&self, turn: Turn, lost_after: Option<LogIndex>) -> Option<Waker> {
         let mut state = self.state_in(turn)?;
         lost_after.inspect(|after| self.lost.store(after.0 + 1, Ordering::Relaxed));
@@ -231,18 +231,19 @@ impl Mailbox {
         state.waker.take()
     }
 
-    /// Notes that a lock may be why the batch is not executed; to be called before it is bounced.
+    /// Records that a lock may have prevented the batch's execution. Must be called before the batch is bounced.
     pub(in crate::shard) fn note_lock(&self) {
         self.met_lock.store(true, Ordering::Relaxed);
     }
 
-    /// Whether a lock was [noted](Self::note_lock) since the last call.
+    /// Returns whether a lock was [recorded](Self::note_lock) since the last call.
     #[inline]
     pub(in crate::shard) fn take_met_lock(&self) -> bool {
         self.met_lock.load(Ordering::Relaxed) && self.met_lock.swap(false, Ordering::Relaxed)
     }
 
-    /// Notes how many requests at the end of a batch have no reply; to be called before the others are delivered.
+    /// Records how many requests at the end of the batch have no reply. Must be called before the other replies are
+    /// delivered.
     #[inline]
     pub(in crate::shard) fn hand_back(&self, requests: usize) {
         self.handed_back.store(requests, Ordering::Relaxed);
@@ -252,8 +253,8 @@ impl Mailbox {
         self.state_in(turn).inspect(|_| self.hand_back(requests));
     }
 
-    /// How many requests at the end of the last batch were not executed, because a script has left its slots. It is 1 after
-    /// [`serve_read`](crate::shard::Shard::serve_read) of such a script.
+    /// Returns and resets the number of requests at the end of the last batch that were not executed because a script
+    /// accessed other slots. It is 1 after [`serve_read`](crate::shard::Shard::serve_read) of such a script.
     #[inline]
     pub fn take_handed_back(&self) -> usize {
         let requests = self.handed_back.load(Ordering::Relaxed);
@@ -261,14 +262,14 @@ impl Mailbox {
         requests
     }
 
-    /// Puts down where the replies end; to be called before they are delivered.
+    /// Stores the end offset of each reply. Must be called before the replies are delivered.
     pub(crate) fn put_ends(&self, turn: Turn, ends: Vec<usize>) {
         if let Some(mut state) = self.state_in(turn) {
             state.ends = ends;
         }
     }
 
-    /// Lends an empty reply buffer to whoever executes the batch.
+    /// Returns an empty reply buffer for the batch's executor, reusing the mailbox's allocation.
     pub(crate) fn take_buffer(&self) -> ReplyBuffer {
         let mut state = self.state.lock();
         // A batch of an earlier turn must not take the unread replies of a later one.
@@ -277,7 +278,7 @@ impl Mailbox {
         replies
     }
 
-    /// Delivers the replies of the batch; returns whom to wake, so that it can be done without locks.
+    /// Delivers the batch's replies. Returns the waker, so that the caller can wake it after releasing its locks.
     pub(crate) fn deliver(&self, turn: Turn, replies: ReplyBuffer, outcome: CommandOutcome) -> Option<Waker> {
         let mut state = self.state_in(turn)?;
         state.replies = replies;

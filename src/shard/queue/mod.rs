@@ -1,9 +1,10 @@
-//! Commands that wait for the shard's next log entry, and the entries in flight.
+//! The queue of commands for the shard's next log entries, and the entries in flight.
 //!
-//! Most commands are decided when they are executed. Some are decided *before* they are in the log, by what is applied: transactions on a
-//! condition ([`Conditional`]), commands across engines ([`CrossEngineWrite`]), and what the shard itself has to write ([`Task`]). They
-//! wait apart. Only the proposer decides them ([`deciding`](crate::shard::write::deciding)), when no entry is in flight, and what they
-//! become is the next entry. So each decision has seen everything that is before it in the log.
+//! Most commands are simply logged, and their result is determined when they are applied. Three kinds of work are
+//! decided from the applied state *before* they are logged: transactions with watched keys ([`Conditional`]),
+//! cross-engine commands ([`CrossEngineWrite`]), and the shard's internal records ([`Task`]). They wait in separate
+//! queues. The proposer decides them ([`deciding`](crate::shard::write::deciding)) only while no entry is in flight,
+//! and the result becomes the next entry. So each decision reflects every earlier log entry.
 
 pub(super) mod command_batch;
 mod deciding;
@@ -54,20 +55,20 @@ use submitted::Submitted;
 
 #[derive(Default)]
 struct Waiting {
-    /// Room for the header, then command records.
+    /// Space for the header, followed by the records.
     log: Vec<u8>,
-    /// Expired keys are removed after all its commands.
+    /// Whether an expiry sweep follows the entry's commands.
     sweeps: bool,
-    /// Texts of scripts that it will probably have to bring.
+    /// The size of the script sources that the entry will probably have to include.
     text_bytes: usize,
-    /// The earliest time that it may have.
+    /// The earliest allowed time for the entry.
     not_before: UnixMs,
-    /// It is synced under any `appendfsync`.
+    /// Whether the entry is fsynced regardless of `appendfsync`.
     must_sync: bool,
     proposal: Proposal,
 }
 
-/// How large the last entry was. The next one makes as much room at once, instead of growing to it by copying.
+/// The size of the last entry, used to preallocate the next one.
 #[derive(Clone, Copy, Default)]
 struct Sizes {
     log_bytes: usize,
@@ -87,7 +88,7 @@ impl Waiting {
         self.proposal.ops.reserve(sizes.ops);
     }
 
-    /// Adds a batch, behind its guard if it has `needs`.
+    /// Adds a batch, preceded by a guard if `needs` is set.
     fn push(&mut self, mut submitted: Submitted, needs: Option<&Needs>, (log, local, ops): (&[u8], &[u8], &[Op])) {
         if let Some(needs) = needs {
             needs.encode(ops.iter().filter(|op| matches!(op, Op::Write { .. })).count(), &mut self.log);
@@ -100,48 +101,47 @@ impl Waiting {
     }
 }
 
-/// A callback for an entry, and a future that tells whether the entry was applied.
+/// Returns a `Done` callback, and a future that resolves to whether the entry was applied.
 pub(super) fn completion() -> (Done, impl Future<Output = bool>) {
     let (sender, receiver) = oneshot::channel();
     (Box::new(move |applied| _ = sender.send(applied)), async { receiver.await.unwrap_or(false) })
 }
 
-/// The queue of one shard.
 pub(crate) struct Queue {
     microseconds: microseconds::Microseconds,
-    /// Entries of other processes have another origin.
+    /// A random ID that distinguishes this process's entries from those of others.
     origin: u64,
-    /// Every entry has a fence: there are other replicas, which may lead.
+    /// Whether every entry gets a fence, because another replica may become leader.
     fences: AtomicBool,
-    /// The log shows that slots may migrate, although this node may not have heard of that level yet.
+    /// Set once the log shows that slots may migrate, possibly before this node learns of that feature level.
     knows_slots: AtomicBool,
-    /// A step of a transaction across shards has been submitted or applied.
+    /// Set once a step of a transaction across shards has been submitted or applied.
     knows_locks: AtomicBool,
-    /// Every batch has a guard: there are other replicas, or slots may be locked.
+    /// Whether every batch gets a guard, because the shard is replicated or slots may be locked.
     guards: AtomicBool,
-    /// What rides on the next entry.
+    /// `Forget` steps to append to the next entry.
     forgets: Mutex<Forgets>,
-    /// What the entries gathered here are executed with. To be locked after `waiting`.
+    /// The settings written into new entries. Lock order: `waiting` first, then this.
     settings: Mutex<Settings>,
-    /// The encoding settings follow the log; see [`encoding`].
+    /// Whether the encoding settings are taken from the log. See [`encoding`].
     inherits_encoding: AtomicBool,
-    /// The encoding settings have changed since the last [`encoding::log_change`].
+    /// Whether the encoding settings have changed since the last [`encoding::log_change`].
     has_new_encoding: AtomicBool,
-    /// The texts of scripts in the entries that are applied.
+    /// The script sources contained in applied entries.
     texts: Mutex<ScriptTexts>,
     waiting: Mutex<VecDeque<Waiting>>,
     last_sizes: Mutex<Sizes>,
     deciding: Mutex<Deciding>,
     under_way: Mutex<VecDeque<Proposal>>,
-    /// Entries that were taken and are neither applied nor given up.
+    /// The number of closed entries that are neither applied nor abandoned.
     in_flight: AtomicUsize,
-    /// Most keys that the next sweep removes.
+    /// The maximum number of keys that the next sweep removes.
     sweep_max_keys: AtomicU32,
-    /// Signalled when something was added or an entry is done.
+    /// Notified when work is queued or an entry finishes.
     changed: Notify,
-    /// Signalled when the queue has room again.
+    /// Notified when the queue has free capacity again.
     room: Notify,
-    /// Nothing is taken any more. Set with `waiting` and `deciding` locked.
+    /// Whether the queue rejects all new work. Set with `waiting` and `deciding` locked.
     closed: AtomicBool,
 }
 
@@ -171,7 +171,7 @@ impl Queue {
         }
     }
 
-    /// Whether the log has shown that slots may migrate.
+    /// Returns whether the log has shown that slots may migrate.
     pub(crate) fn knows_slots(&self) -> bool {
         self.knows_slots.load(Ordering::Relaxed)
     }
@@ -180,12 +180,11 @@ impl Queue {
         self.knows_slots.store(knows, Ordering::Relaxed);
     }
 
-    /// The texts of scripts in the applied entries.
     pub(crate) fn texts(&self) -> MutexGuard<'_, ScriptTexts> {
         self.texts.lock()
     }
 
-    /// Completes when something was added or an entry is done.
+    /// Completes when work is queued or an entry finishes.
     pub(crate) fn changed(&self) -> Notified<'_> {
         self.changed.notified()
     }
@@ -194,7 +193,7 @@ impl Queue {
         self.changed.notify_one();
     }
 
-    /// Completes when a full queue has room again.
+    /// Completes when the queue has free capacity again.
     pub(crate) fn room(&self) -> Notified<'_> {
         self.room.notified()
     }
@@ -203,8 +202,8 @@ impl Queue {
         self.sweep_max_keys.load(Ordering::Relaxed) as usize
     }
 
-    /// Makes the next sweeps shorter after a long one: keys whose rows have to be read from a disk take a thousand times longer
-    /// than others.
+    /// Adapts the sweep size to the duration of the last sweep. Keys whose rows must be read from disk take far longer
+    /// to remove than others.
     pub(crate) fn note_sweep(&self, removed: usize, took: Duration) {
         let before = self.sweep_max_keys.load(Ordering::Relaxed);
         let after = if took > EXPIRE_SWEEP_MAX {
@@ -217,12 +216,12 @@ impl Queue {
         self.sweep_max_keys.store(after, Ordering::Relaxed);
     }
 
-    /// Changes the settings of entries that are begun from now on.
+    /// Changes the settings for entries opened from now on.
     pub(crate) fn change_settings(&self, change: impl FnOnce(&mut Settings)) {
         change(&mut self.settings.lock());
     }
 
-    /// Changes the threshold of an encoding; `done` is called when an entry with it was applied or failed.
+    /// Changes an encoding threshold. `done` is called when an entry with the new value is applied or fails.
     pub(crate) fn submit_setting(&self, name: &str, value: &str, done: Done) {
         self.submit_own(done, |waiting| {
             self.settings.lock().encoding.set(name.as_bytes(), value.as_bytes());
@@ -230,14 +229,14 @@ impl Queue {
         });
     }
 
-    /// Gives every entry that is begun from now on a fence, because other replicas may lead.
+    /// Adds a fence to every entry opened from now on, because other replicas may become leader.
     pub(super) fn fence_entries(&self) {
         self.inherits_encoding.store(true, Ordering::Relaxed);
         self.guards.store(true, Ordering::Relaxed);
         self.fences.store(true, Ordering::Relaxed);
     }
 
-    /// Begins an entry. The term of its fence is known when it is closed.
+    /// Opens an entry. The term of its fence is filled in when it is closed.
     fn new_entry(&self, has_fence: bool) -> Waiting {
         let mut log = vec![0; HEADER_BYTES];
         let mut encoder = Encoder(&mut log);
@@ -250,7 +249,7 @@ impl Queue {
         entry
     }
 
-    /// The entry being gathered.
+    /// Returns the entry being gathered, opening a new one if there is none or it is full.
     fn tail<'w>(&self, waiting: &'w mut VecDeque<Waiting>) -> &'w mut Waiting {
         if waiting.back().is_none_or(|entry| entry.log.len() + entry.text_bytes >= ENTRY_TARGET_BYTES) {
             waiting.push_back(self.new_entry(self.fences.load(Ordering::Relaxed)));
@@ -262,7 +261,8 @@ impl Queue {
         sources.filter(|source| !self.texts.lock().will_have(&source.id)).map(|source| source.text.len()).sum()
     }
 
-    /// What the guard of a batch names. It is made at any level: the level of an entry is known when that is closed.
+    /// Returns the slots for a batch's guard. This ignores the feature level, because an entry's level is known only
+    /// when it is closed.
     #[inline]
     fn needs(&self, batch: &CommandBatch) -> Option<Needs> {
         self.guards.load(Ordering::Relaxed).then(|| self.guard_of(batch))
@@ -287,7 +287,7 @@ impl Queue {
         let mut needs = self.needs(&batch);
         let mut waiting = self.waiting.lock();
         if needs.is_none() && self.guards.load(Ordering::Relaxed) {
-            // The first lock was queued just now.
+            // The first lock was queued after the check above.
             needs = Some(self.guard_of(&batch));
         }
         if self.closed.load(Ordering::Relaxed) {
@@ -300,7 +300,8 @@ impl Queue {
         let entry = self.tail(&mut waiting);
         entry.text_bytes += self.new_text_bytes(batch.sources.values());
         let submitted = Submitted::new(&batch, mailbox, protocol, touch);
-        // A batch behind a guard may be skipped, and is then sent again.
+        // Take over a large batch's buffer only if it cannot be needed again. A guarded batch may be skipped and
+        // resubmitted.
         if let Submission::Given(batch) = &mut batch
             && batch.log.len() >= LARGE_WRITE_BYTES.max(entry.log.len())
             && needs.is_none()
@@ -316,7 +317,7 @@ impl Queue {
         Ok(())
     }
 
-    /// Calls `add`, unless the queue is closed. `done` is called when the entry that is then last was applied or has failed.
+    /// Calls `add` unless the queue is closed. `done` is called when the last entry after `add` is applied or fails.
     fn submit_own(&self, done: Done, add: impl FnOnce(&mut VecDeque<Waiting>)) {
         let mut waiting = self.waiting.lock();
         if self.closed.load(Ordering::Relaxed) {
@@ -329,12 +330,12 @@ impl Queue {
         self.changed.notify_one();
     }
 
-    /// Adds records that no client waits for; `done` is called when they were applied or failed.
+    /// Adds records that no client waits for. `done` is called when they are applied or fail.
     pub(crate) fn submit_records(&self, encode: impl FnOnce(&mut Encoder<'_>), done: Done) {
         self.submit_own(done, |waiting| encode(&mut Encoder(&mut self.tail(waiting).log)));
     }
 
-    /// Adds a step of a migration. It begins an entry, so the entry's place in the log names it.
+    /// Adds a migration step at the start of a new entry, so that the entry's position in the log identifies the step.
     pub(crate) fn submit_step(
         &self,
         encode: impl FnOnce(&mut Encoder<'_>),
@@ -349,33 +350,32 @@ impl Queue {
         });
     }
 
-    /// Queues a sweep of expired keys. Its cutoff is chosen when the entry is closed, because the shard's time may go back
-    /// first. `done` is called when it was applied or failed.
+    /// Queues a sweep of expired keys. Its cutoff is chosen when the entry is closed, because the shard's time may go
+    /// back first. `done` is called when the sweep is applied or fails.
     pub(crate) fn submit_sweep(&self, done: Done) {
         self.submit_own(done, |waiting| self.tail(waiting).sweeps = true);
     }
 
-    /// Whether nothing waits to be proposed.
+    /// Returns whether nothing is waiting to be proposed.
     pub(crate) fn is_empty(&self) -> bool {
         self.waiting.lock().is_empty() && !self.has_deciding()
     }
 
-    /// Whether nobody waits for anything here.
+    /// Returns whether nothing is queued or in flight.
     pub(crate) fn is_idle(&self) -> bool {
         self.under_way.lock().is_empty() && self.is_empty()
     }
 
-    /// Number of batches and calls of transactions that the next entry will have as things are.
+    /// Returns the number of batches and transaction calls currently in the next entry.
     pub(crate) fn next_batches(&self) -> usize {
         self.waiting.lock().front().map_or(0, |entry| entry.proposal.batches.len() + entry.proposal.calls.len())
     }
 
-    /// Bytes that wait to be proposed.
     pub(crate) fn waiting_bytes(&self) -> usize {
         self.waiting.lock().iter().map(|entry| entry.log.len()).sum()
     }
 
-    /// Everything that waits to be proposed, to be refused.
+    /// Removes and returns everything that is waiting to be proposed, for the caller to reject.
     pub(crate) fn refuse_waiting(&self) -> Vec<Proposal> {
         let mut refused: Vec<Proposal> = self.waiting.lock().drain(..).map(|entry| entry.proposal).collect();
         refused.extend(self.refuse_deciding());
@@ -383,7 +383,7 @@ impl Queue {
         refused
     }
 
-    /// Takes nothing any more. What waits is to be [refused](Self::refuse_waiting) afterwards.
+    /// Closes the queue permanently. The caller must then [reject](Self::refuse_waiting) what is still queued.
     pub(crate) fn close_for_good(&self) {
         let _nothing_is_added_now = (self.waiting.lock(), self.deciding.lock());
         self.closed.store(true, Ordering::Relaxed);
@@ -395,7 +395,8 @@ impl Queue {
         applied.await
     }
 
-    /// An empty sweep as the last entry: when it is applied, all before it are.
+    /// Logs an empty sweep as a barrier, and waits up to five seconds. Returns true if it was applied, and with it all
+    /// earlier entries.
     pub(crate) async fn submit_and_wait_bounded(&self) -> bool {
         let last = self.submit_and_wait(|encoder| encoder.expire(UnixMs(i64::MIN), 0));
         tokio::time::timeout(Duration::from_secs(5), last).await.unwrap_or(false)

@@ -1,4 +1,4 @@
-//! What the proposing node keeps of an entry: who waits for it, and for which replies.
+//! The proposing node's in-memory state for an entry: the waiting clients and their replies.
 
 use std::collections::VecDeque;
 
@@ -12,51 +12,51 @@ use crate::shard::Replies;
 use crate::shard::locks::PendingSteps;
 use crate::shard::slots::Answer;
 
-/// Called when an entry was applied, or failed.
+/// Called with `true` when an entry is applied, or with `false` when it fails.
 pub(crate) type Done = Box<dyn FnOnce(bool) + Send>;
 
-/// Who gets which reply.
+/// Precomputed replies, each with the batch that receives it.
 pub(crate) type Answers = Vec<(Submitted, Replies)>;
 
-/// What an entry does besides what its payload says: who waits for which replies.
+/// The unlogged state of an entry, kept only by its proposer.
 #[derive(Default)]
 pub(crate) struct Proposal {
     pub(crate) sequence: u64,
     pub(crate) moments: Moments,
     pub(crate) batches: Vec<Submitted>,
     pub(crate) ops: Vec<Op>,
-    /// The blocked clients that it may serve, in the order in which the entry has them.
+    /// The blocked clients that the entry may serve, in entry order.
     pub(crate) offers: Vec<Offer>,
-    /// Encoded reads that ride along.
+    /// The encoded reads of the batches.
     pub(crate) local: Vec<u8>,
-    /// Replies that are known already, to be given when the entry is applied.
+    /// Precomputed replies, delivered when the entry is applied.
     pub(crate) answers: Answers,
-    /// The events of the commands that these replies belong to.
+    /// The keyspace notifications of the commands in `answers`.
     pub(crate) notifications: Vec<Notification>,
     /// PUBLISH and SPUBLISH of scripts in a dry run, to be sent when the entry is applied.
     pub(crate) messages: Vec<Step>,
-    /// Receives the result of its migration step.
+    /// Receives the result of the entry's migration step.
     pub(crate) step: Option<oneshot::Sender<Answer>>,
-    /// The calls that wait for its transaction steps, in order. Records that nobody waits for come last.
+    /// The calls that wait for the entry's transaction steps, in order. Step records without a caller come last in the
+    /// entry.
     pub(in crate::shard) calls: VecDeque<PendingSteps>,
-    /// Called after the entry was applied or failed.
     pub(crate) done: Vec<Done>,
 }
 
 /// A blocked client whose command is in an entry.
 pub(crate) struct Offer {
-    /// Its place among those who wait.
+    /// The client's position in the wait queue.
     pub(crate) order: u64,
     pub(crate) submitted: Submitted,
 }
 
 impl Proposal {
-    /// Whether it has anything but the shard's own records.
+    /// Returns whether any client or driver waits for the entry.
     pub(crate) fn has_clients(&self) -> bool {
         !(self.batches.is_empty() && self.answers.is_empty() && self.offers.is_empty() && self.calls.is_empty())
     }
 
-    /// Everybody who waits for a reply.
+    /// Removes and returns all clients that wait for a reply.
     pub(crate) fn clients(&mut self) -> impl Iterator<Item = Submitted> {
         let answers = std::mem::take(&mut self.answers).into_iter().map(|(submitted, _)| submitted);
         let offers = std::mem::take(&mut self.offers).into_iter().map(|offer| offer.submitted);

@@ -3,24 +3,23 @@
 use crate::command::{CommandError, CommandOutcome};
 use crate::resp::{Protocol, ReplyBuffer, ReplyReader};
 
-/// The replies to a batch.
 #[derive(Debug, Default)]
 pub struct Replies {
-    /// As the client is sent them.
+    /// The replies, encoded as they are sent to the client.
     pub bytes: ReplyBuffer,
-    /// Where each ends. If there are fewer than requests, the others are handed back: nothing of them was executed.
+    /// The end offset of each reply. Requests beyond the last reply were handed back without taking effect.
     pub ends: Vec<usize>,
-    /// What became of the last command, or of the transaction that is the last.
+    /// The outcome of the last command or transaction.
     pub outcome: CommandOutcome,
 }
 
 impl Replies {
-    /// The reply to a single command.
+    /// Wraps the reply to a single command.
     pub(crate) fn single(bytes: ReplyBuffer, outcome: CommandOutcome) -> Self {
         Self { ends: vec![bytes.len()], bytes, outcome }
     }
 
-    /// What became of a command of which only the reply is known.
+    /// Derives a command's outcome from its encoded reply.
     pub fn outcome_of(reply: &[u8]) -> CommandOutcome {
         let reader = ReplyReader::new(reply);
         match reader.error() {
@@ -30,7 +29,7 @@ impl Replies {
         }
     }
 
-    /// The same error for every command.
+    /// Builds the same error reply for each of `commands` commands.
     pub fn error(text: &str, commands: usize, protocol: Protocol) -> Self {
         let mut replies = Self { outcome: failed(text), ..Self::default() };
         for _ in 0..commands {

@@ -1,8 +1,9 @@
-//! Whether the client of a request has given up on it.
+//! Detects whether a client has abandoned its request.
 //!
-//! A client that times out closes its connection and writes again, so a further attempt of its old write would overwrite the new
-//! one. But a client may also send and close without waiting, and that one must be served. So a closed connection counts only once
-//! the request is *delayed*: it has met a fault, or its client was seen waiting for the reply.
+//! A client that times out closes its connection and writes again, so a retry of its old write would overwrite the new
+//! one. But a client may also send a request and close without waiting, and that request must be executed. So a closed
+//! connection counts only once the request is *delayed*: it has hit a fault, or its client was seen waiting for the
+//! reply.
 
 use std::os::fd::{BorrowedFd, RawFd};
 use std::sync::Arc;
@@ -15,27 +16,27 @@ use tokio::sync::Notify;
 
 use crate::limits::REQUEST_DELAYED_AFTER;
 
-/// Only a client that has closed just its sending side can read this.
+/// Only a client that has half-closed its connection can receive this error.
 pub(crate) const CLIENT_LEFT: &str =
     "TRYAGAIN the client closed its connection while the command was delayed; the command was not executed";
 
 const ON_TIME: u8 = 0;
-/// The client was seen waiting. The server may only be slow.
+/// The client was seen waiting. The server may just be slow.
 const AWAITED: u8 = 1;
-/// The request has met a fault, or was dropped. Later requests share its fate.
+/// The request hit a fault or was dropped. If the client hangs up, its later requests are dropped too.
 const DISRUPTED: u8 = 2;
-/// The request runs to its end in any case.
+/// The request runs to completion even if the client hangs up.
 const UNSTOPPABLE: u8 = 3;
 
 tokio::task_local! {
     static CURRENT: Option<Arc<Requester>>;
 }
 
-/// The client of one connection, as the attempts of its requests see it.
+/// Tracks whether one connection's client is still waiting for its requests.
 pub(crate) struct Requester {
     socket: Mutex<Option<RawFd>>,
     state: AtomicU8,
-    /// When the current requests were read, by `clock::steady_us`.
+    /// When the current requests were read, as given by `clock::steady_us`.
     began_us: AtomicI64,
     delayed: Notify,
 }
@@ -51,7 +52,7 @@ impl Requester {
         *self.socket.lock() = None;
     }
 
-    /// Starts over for the connection's next requests.
+    /// Resets the state for the connection's next requests.
     #[inline]
     pub(crate) fn begin(&self, now_us: i64) {
         self.began_us.store(now_us, Relaxed);
@@ -72,7 +73,7 @@ impl Requester {
         }
     }
 
-    /// Takes note of the last failure of a shard that the request needs.
+    /// Marks the request as disrupted if a shard that it needs last failed, at `at_us`, after the request was read.
     #[inline]
     pub(crate) fn note_failure(&self, at_us: i64) {
         if at_us >= self.began_us.load(Relaxed) {
@@ -80,19 +81,21 @@ impl Requester {
         }
     }
 
-    /// Whether no further attempt may begin. Only a delayed request pays for a system call.
+    /// Returns whether the client has abandoned the request, so that no further attempt may begin. Only a delayed
+    /// request costs a system call.
     #[inline]
     pub(crate) fn has_given_up(&self) -> bool {
         matches!(self.state.load(Relaxed), AWAITED | DISRUPTED) && self.has_hung_up()
     }
 
-    /// The same for a caller that then drops a write, so that no later write of the connection runs without it.
+    /// Like `has_given_up`, for a caller that then drops a write. It also ensures that the connection's later writes
+    /// are dropped.
     #[inline]
     pub(crate) fn drops_write(&self) -> bool {
         self.has_given_up().then(|| self.note_fault()).is_some()
     }
 
-    /// Whether the rest of the connection's input must be dropped.
+    /// Returns whether the rest of the connection's input must be dropped.
     #[inline]
     pub(crate) fn drops_input(&self) -> bool {
         self.state.load(Relaxed) == DISRUPTED && self.has_hung_up()
@@ -108,7 +111,7 @@ impl Requester {
         }
     }
 
-    /// Lets a request of several writes run to its end. Returns false if the client has given up already.
+    /// Makes a request with several writes run to completion. Returns false if the client has already abandoned it.
     pub(crate) fn make_unstoppable(&self) -> bool {
         let may_begin = !self.drops_write();
         if may_begin {
@@ -117,7 +120,8 @@ impl Requester {
         may_begin
     }
 
-    /// Unlike a read, `POLLRDHUP` shows the end of the input behind unread requests.
+    /// Returns whether the client has closed its sending side. Unlike a read, `POLLRDHUP` detects this even if unread
+    /// requests remain.
     #[cold]
     pub(crate) fn has_hung_up(&self) -> bool {
         let socket = self.socket.lock();
@@ -128,12 +132,13 @@ impl Requester {
         rustix::io::retry_on_intr(|| poll(&mut polled, Some(&Timespec::default()))) == Ok(1)
     }
 
-    /// Runs a command that changes the metadata, whose transactions carry no mailbox.
+    /// Runs a command that changes the metadata with `requester` as a task-local, because metadata transactions have no
+    /// mailbox.
     pub(crate) fn scope<F: Future>(requester: Option<Arc<Self>>, command: F) -> impl Future<Output = F::Output> {
         CURRENT.scope(requester, command)
     }
 
-    /// The client of the enclosing [`scope`](Self::scope).
+    /// Returns the requester of the enclosing [`scope`](Self::scope).
     pub(crate) fn current() -> Option<Arc<Self>> {
         CURRENT.try_with(Clone::clone).ok().flatten()
     }

@@ -1,4 +1,4 @@
-//! The settings that a log entry carries, so that every replica executes it alike.
+//! The settings that a log entry carries, so that all replicas execute it identically.
 
 use std::sync::Arc;
 
@@ -14,18 +14,15 @@ use crate::storage::{EncodingSettings, StorageResult};
 use crate::types::NodeId;
 use crate::types::number::{parse_i64, parse_u64};
 
-/// Settings that decide what commands do.
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
-    /// How many databases there are.
     pub(crate) databases: u16,
-    /// The longest string that a command may build.
+    /// The maximum length of a string that a command may build.
     pub(crate) bulk_max_bytes: i64,
-    /// The thresholds of encodings.
     pub(crate) encoding: EncodingSettings,
-    /// The entry says whose rows are the shard's; see `history`.
+    /// The node whose state the entry declares authoritative. See `recovery/history.rs`.
     pub(crate) rows_of: Option<NodeId>,
-    /// The texts of scripts that the entry brings.
+    /// The script sources included in the entry.
     pub(crate) sources: Vec<Arc<Source>>,
     /// The keyspaces that are at their limit on the leader. Only entries with scripts carry them.
     pub(crate) full_keyspaces: FullKeyspaces,
@@ -33,9 +30,9 @@ pub(crate) struct Settings {
     pub(crate) waiters: Vec<u8>,
     /// The markers of the requests that may be undone, encoded.
     pub(crate) markers: Vec<u8>,
-    /// The labels of its requests, encoded.
+    /// The labels of the entry's requests, encoded.
     pub(crate) labels: Vec<u8>,
-    /// A defect that tests plant.
+    /// A panic injected by a test.
     pub(crate) planted: Option<PlantedPanic>,
 }
 
@@ -57,7 +54,7 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// The settings that an entry is executed with.
+    /// Decodes an entry's settings.
     pub(crate) fn of(entry: &[u8]) -> StorageResult<Self> {
         let (mut settings, mut full_keyspaces) = (Self::default(), Ok(FullKeyspaces::default()));
         settings_of(entry, |name, value| {

@@ -1,4 +1,4 @@
-//! A batch in the queue, which is answered exactly once.
+//! A queued batch, which gets exactly one response.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -13,31 +13,31 @@ use crate::script::Source;
 use crate::shard::log_entry::Marker;
 use crate::shard::outcomes::Attempt;
 
-/// The answer to commands that nobody has answered.
+/// Error for a batch that was dropped without a response.
 const FORGOTTEN: &str = "ERR outcome unknown: the server failed while the command was in flight; see its log";
 
-/// A submitted batch: where its replies go and how it is shaped. It is answered once: dropped without an answer, whatever the
-/// reason, it is [lost](Self::lose).
+/// The reply destination and layout of a submitted batch. If it is dropped without a response, for any reason, the
+/// batch is [lost](Self::lose).
 pub(crate) struct Submitted {
     pub(crate) mailbox: Arc<Mailbox>,
     turn: Turn,
     pub(crate) protocol: Protocol,
     pub(crate) touch: bool,
-    /// Whether the submitter must know where each reply ends.
+    /// Whether the submitter needs the end offset of each reply.
     pub(crate) wants_ends: bool,
-    /// Number of its operations in the proposal's list.
+    /// The number of the batch's operations in `Proposal::ops`.
     pub(crate) ops: usize,
-    /// The texts of its scripts.
+    /// The sources of the batch's scripts.
     pub(crate) sources: Vec<Arc<Source>>,
-    /// A guard stands before its commands in the entry.
+    /// Whether a guard precedes the batch's commands in the entry.
     pub(crate) is_guarded: bool,
     /// See [`CommandBatch::be_part`].
     pub(crate) is_part: bool,
-    /// Its requests that may be undone, by their numbers.
+    /// The undoable requests, each with its index in the batch.
     pub(crate) markers: Vec<(usize, Marker)>,
-    /// Number of its replies.
+    /// The number of replies.
     pub(crate) replies: usize,
-    /// Bytes of its reads in the proposal.
+    /// The size of the batch's reads in `Proposal::local`.
     pub(super) read_bytes: usize,
     pub(crate) attempt: Option<Attempt>,
     is_answered: Cell<bool>,
@@ -64,23 +64,23 @@ impl Submitted {
         }
     }
 
-    /// Delivers the replies; returns whom to wake, so that it can be done without locks.
+    /// Delivers the replies. Returns the waker, so that the caller can wake it after releasing its locks.
     pub(crate) fn deliver(&self, replies: ReplyBuffer, outcome: CommandOutcome) -> Option<Waker> {
         self.is_answered.set(true);
         self.mailbox.deliver(self.turn, replies, outcome)
     }
 
-    /// Says where each reply ends; to be called before they are delivered.
+    /// Stores the end offset of each reply. Must be called before the replies are delivered.
     pub(crate) fn put_ends(&self, ends: Vec<usize>) {
         self.mailbox.put_ends(self.turn, ends);
     }
 
-    /// Says how many of its last requests were not executed; to be called before the other replies are delivered.
+    /// Records how many requests at the end were not executed. Must be called before the other replies are delivered.
     pub(crate) fn hand_back(&self, requests: usize) {
         self.mailbox.hand_back_in(self.turn, requests);
     }
 
-    /// Whether its client has stopped waiting, and so gets no answer.
+    /// Returns whether the client has stopped waiting, so that a response would be discarded.
     pub(crate) fn is_given_up(&self) -> bool {
         self.mailbox.turn() != self.turn
     }
@@ -89,22 +89,23 @@ impl Submitted {
         self.is_answered.get()
     }
 
-    /// Drops it without an answer: its client goes on waiting.
+    /// Drops the batch without a response, so that its client keeps waiting.
     pub(crate) fn dismiss(self) {
         self.is_answered.set(true);
     }
 
-    /// Says that the batch was not executed here and never will be.
+    /// Reports that the batch was not executed here and never will be.
     pub(crate) fn bounce(&self) {
         self.give_back().into_iter().for_each(Waker::wake);
     }
 
-    /// The same; returns whom to wake, so that it can be done without locks.
+    /// Like `bounce`, but returns the waker, so that the caller can wake it after releasing its locks.
     pub(crate) fn give_back(&self) -> Option<Waker> {
         if self.is_answered.replace(true) { None } else { self.mailbox.bounce(self.turn, None) }
     }
 
-    /// Says that the batch may or may not be executed. Its node finds out if it has an ID; otherwise it gets an error.
+    /// Reports an unknown outcome. If the batch has an attempt ID, its node can query the outcome; otherwise the client
+    /// gets `text` as an error.
     pub(crate) fn lose(&self, text: &str) {
         match self.attempt.filter(|_| !self.is_answered.get()) {
             Some(attempt) => {
@@ -115,7 +116,7 @@ impl Submitted {
         }
     }
 
-    /// Answers every command with the same error, unless the batch has its replies.
+    /// Replies to every request with the same error, unless the batch already has a response.
     pub(crate) fn refuse(&self, text: &str) {
         if self.is_answered.get() {
             return;

@@ -13,7 +13,7 @@ fn set() -> CommandBatch {
     batch
 }
 
-/// Gathers one SET, and a sweep before it; returns the entry and the SET's mailbox.
+/// Queues a sweep and then a SET. Returns the closed entry and the SET's mailbox.
 fn gathered(queue: &Queue) -> (Vec<u8>, Arc<Mailbox>) {
     let mailbox = Mailbox::new();
     queue.submit_sweep(Box::new(|_applied| ()));
@@ -68,7 +68,7 @@ fn transactions_on_a_condition_have_a_bound() {
     for (verdict, is_decided) in [(Verdict::Later, false), (Verdict::Holds, true)] {
         let mut verdict = Some(verdict);
         let mut decide = |_: &Conditional| {
-            // Meanwhile all who wait may be refused.
+            // The queue may be drained concurrently while a decision runs.
             queue.refuse_waiting();
             verdict.take().expect("there is one")
         };

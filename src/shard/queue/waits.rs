@@ -1,29 +1,30 @@
-//! Divides the time before a log entry is executed among its causes.
+//! Breaks down the time before a log entry is executed by cause.
 //!
 //! ```text
 //! first command    entry closed    in the leader's log    committed    store locked
 //!       │──── queue ────│────── log ──────│───── quorum ─────│──── lock ────│
 //! ```
 //!
-//! The state machine hears of a commit only when it is done with the entry before. So that entry's execution counts as a wait
-//! for the lock, and not against the disk or the followers.
+//! The state machine is notified of a commit only after it has finished the previous entry. So that entry's execution
+//! time counts as a wait for the lock, and is not attributed to the disk or the followers.
 
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use crate::stats::waits::{Wait, Waited};
 
-/// The moments on an entry's way.
+/// The timestamps of an entry's stages.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Moments {
     pub(in crate::shard) opened: Option<Instant>,
     pub(in crate::shard) closed: Option<Instant>,
-    /// `None` if there are no followers, or if they were a majority before.
+    /// When the leader's log wrote the entry. `None` if there are no followers, or if they formed a majority first.
     pub(in crate::shard) logged: Option<Instant>,
 }
 
 impl Moments {
-    /// The waits of an entry that the state machine has got now. `busy` is the execution of the entry before.
+    /// Returns the waits of an entry that reaches the state machine at `now`. `busy` is the execution interval of the
+    /// previous entry.
     pub(in crate::shard) fn waited(&self, busy: Option<Range<Instant>>, now: Instant) -> Waited {
         let closed = self.closed.unwrap_or(now);
         let logged = self.logged.unwrap_or(now).max(closed).min(now);

@@ -1,9 +1,11 @@
-//! Moves a read that waits for the disk out of the store's lock.
+//! Runs reads that block on the disk without holding the store's lock.
 //!
-//! A prefetch cannot know all that a command will read. So a read is interrupted once it has gone to the disk, and begins again on a
-//! [view](Store::view), on a thread of its own. The next request for that command starts on a view, until one needs no disk.
+//! A prefetch cannot predict everything that a command will read. So a read is interrupted once it has accessed the
+//! disk, and restarts on a [view](Store::view), on its own thread. Later calls of that command start on a view, until
+//! one needs no disk access.
 //!
-//! A view has no keys of the hash engine. A read that may need those runs on it only to fill the caches, and then under the lock.
+//! A view does not include the hash engine. A read that may need its keys runs on the view only to warm the caches, and
+//! then again under the lock.
 
 use std::cell::Cell;
 use std::ops::Deref;
@@ -25,13 +27,14 @@ use crate::storage::EngineKind;
 use crate::storage::rows::{Stop, interruptible};
 use crate::storage::store::Store;
 
-/// Bounds the views of the process. Each takes a thread, and a copy of the rows that are not in the files yet.
+/// Limits the number of views in the process. Each needs a thread, and a copy of the rows that are not in the files
+/// yet.
 pub(in crate::shard) static VIEWS: Semaphore = Semaphore::const_new(32);
 
-/// The outcome of a read, its end, and its duration in nanoseconds.
+/// A read's outcome, end time and duration in nanoseconds.
 type Served = (CommandOutcome, Tick, u64);
 
-/// The commands whose last execution went to the disk, as bits by their index in the table.
+/// A bit set of the commands whose last execution accessed the disk, indexed by position in the command table.
 #[derive(Default)]
 pub(super) struct ColdCommands([AtomicU64; 16]);
 
@@ -55,14 +58,14 @@ impl ColdCommands {
 /// How a read is executed next.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Attempt {
-    /// Under the lock, unless it needs the disk.
+    /// Under the lock, but interrupted if it needs the disk.
     First,
     OnView,
     /// Under the lock, however long that takes.
     Last,
 }
 
-/// What the reads of a turn see.
+/// The store that a turn's reads use.
 pub(super) enum Source<'s> {
     Locked(RwLockReadGuard<'s, Store>),
     View(Box<Store>),
@@ -81,7 +84,8 @@ impl Deref for Source<'_> {
 }
 
 impl Attempt {
-    /// Exchanges the lock for a view, if the read is to run on one. Damaged files have none, and the read will report them.
+    /// Replaces the lock with a view if the read is to run on one. If corrupt files prevent that, the read keeps the
+    /// lock and reports the error.
     #[inline]
     pub(super) fn source<'s>(&mut self, store: RwLockReadGuard<'s, Store>) -> Source<'s> {
         if *self == Self::OnView {
@@ -93,7 +97,7 @@ impl Attempt {
         Source::Locked(store)
     }
 
-    /// Executes a read, or says how it is to be retried. Nothing of it counts then.
+    /// Executes a read, or returns how to retry it. An attempt that must be retried leaves no reply and is not counted.
     #[inline]
     pub(super) fn serve(
         self,
@@ -120,7 +124,8 @@ fn has_waited_for_disk() -> bool {
         && disk::thread_has_read()
 }
 
-/// [`Shard::serve_read`], or `None` without a reply if the read needs the disk. It then belongs in a batch.
+/// Like [`Shard::serve_read`], but returns `None` without a reply if the read needs the disk. The caller then adds it
+/// to a batch.
 #[inline]
 pub(crate) fn serve_unless_cold(
     shard: &Shard,
@@ -128,7 +133,7 @@ pub(crate) fn serve_unless_cold(
     reply: &mut Reply<'_>,
     (tally, mailbox): (&mut Tally, &Mailbox),
 ) -> Option<Served> {
-    // A script may have published a message by then.
+    // A script is never interrupted, because it may already have published a message.
     if !context.store.has_files() || read.spec.flags.has(Flags::SCRIPT) {
         return Some(shard.serve_read(read, context, reply, tally, mailbox));
     }
@@ -143,7 +148,7 @@ fn serve_from_files(
     (tally, mailbox): (&mut Tally, &Mailbox),
 ) -> Option<Served> {
     let (reads, start) = (&shard.reads, reply.len());
-    // The guess must not make a read wait that needs no disk.
+    // Check for a free view, so that a wrong guess does not delay a read that needs no disk access.
     if reads.prefetches_rows()
         && reads.cold.has(read.spec)
         && VIEWS.available_permits() > 0
@@ -181,7 +186,7 @@ fn serve_on_view(
     served
 }
 
-/// Whether the hash engine has no key that a read may look at.
+/// Returns whether the read cannot access any key in the hash engine.
 fn has_only_rows(&ReadContext { store, db, .. }: &ReadContext<'_>, &Read { spec, args, .. }: &Read<'_>) -> bool {
     let keys = keys_of(spec, args).unwrap_or_default();
     if keys.is_empty() || spec.reaches_undeclared_keys() {

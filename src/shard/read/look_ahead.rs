@@ -1,4 +1,4 @@
-//! Loads the keys of a batch of reads into the processor's caches, a few commands ahead.
+//! Prefetches the keys of a batch of reads into the CPU caches, a few commands ahead.
 
 use smallvec::SmallVec;
 
@@ -12,17 +12,17 @@ use crate::storage::{Address, LookUp};
 /// A second reader of a batch's records, which runs ahead of the one that executes them.
 pub(super) struct Prefetcher<'b> {
     ahead: Records<'b>,
-    /// Reads that are prefetched and not executed.
+    /// The number of reads that are prefetched but not yet executed.
     left: usize,
 }
 
 impl<'b> Prefetcher<'b> {
     pub(super) fn new(batch: &'b CommandBatch) -> Self {
-        // A single look-up has no other to overlap with.
+        // Skip the prefetch for a single lookup, which has no other cache miss to overlap with.
         Self { ahead: Records::over(&batch.local), left: usize::from(batch.ops.len() == 1) }
     }
 
-    /// To be called before each read. `args` is scratch space.
+    /// Call before each read. `args` is scratch space.
     #[inline]
     pub(super) fn advance(&mut self, store: &Store, args: &mut Vec<&'b [u8]>) {
         if self.left == 0 {

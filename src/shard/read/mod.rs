@@ -20,24 +20,24 @@ use crate::command::CommandOutcome;
 use crate::resp::ReplyBuffer;
 use crate::types::Db;
 
-/// What readers share while the store is busy.
+/// State shared by a shard's readers.
 #[derive(Default)]
 pub struct Reads {
-    /// Reads have found the store locked for a long time; see `store_lock`.
+    /// Set when reads have found the store locked for a long time. See `store_lock.rs`.
     busy: AtomicBool,
     free_again: Notify,
     stuck: Notify,
-    /// The last seen numbers of keys, and of keys that expire, by database.
+    /// The last observed number of keys and of keys with a TTL, by database.
     seen_keys: Mutex<BTreeMap<Db, (u64, u64)>>,
     seen_engines: Mutex<Vec<EngineReport>>,
     credit: prefetch::Credit,
     cold: cold::ColdCommands,
-    /// Batches with writes that wait for their rows.
+    /// The number of batches with writes that are waiting for their rows to be prefetched.
     prefetching_writes: AtomicU64,
 }
 
 impl Reads {
-    /// The machine is done with the store.
+    /// Wakes waiting readers after the state machine has released the store.
     #[inline]
     pub(super) fn note_free(&self) {
         if self.busy.load(Ordering::Relaxed) {
@@ -46,12 +46,14 @@ impl Reads {
         }
     }
 
-    /// This replica's disk is stalled and another replica leads, to which the waiting requests can go.
+    /// Releases waiting requests because this replica is *stuck*: its disk is stalled, and another replica leads and
+    /// can serve them.
     pub(super) fn note_stuck(&self) {
         self.stuck.notify_waiters();
     }
 
-    /// Runs work that waits for the store or the state machine. `None` if this replica turns out to be stuck meanwhile.
+    /// Awaits work that depends on the store or the state machine. Returns `None` if this replica is reported stuck
+    /// meanwhile.
     pub(crate) async fn unless_stuck<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
@@ -65,7 +67,8 @@ impl Reads {
     }
 }
 
-/// [`wait_done`] on a replica whose state machine may hang in the middle of the batch's entry. The batch is lost then.
+/// Like [`wait_done`], but treats the batch as lost if the replica gets stuck, possibly in the middle of the batch's
+/// entry.
 pub(crate) async fn wait_done_or_give_up(
     shard: &Shard,
     mailbox: &Mailbox,

@@ -1,11 +1,12 @@
-//! Reads rows from the disk before their commands run, so that nobody waits for the disk with the store locked.
+//! Reads rows from disk before their commands run, so that no command waits for the disk with the store locked.
 //!
-//! The look-ups of a batch are probed under the read lock. The rows that are not in memory are read in parallel by other
-//! threads, without any lock, while only the batch waits. Then the batch runs as always: a prefetch changes no result.
+//! A batch's lookups are probed under the read lock. Rows that are not in memory are then read in parallel by other
+//! threads, without any lock, while only that batch waits. The batch then runs as usual: a prefetch never changes a
+//! result.
 //!
-//! Probes cost time, and RocksDB cannot tell whether the page cache has a block. So a shard prefetches only while it has
-//! *credit*. A read that has really gone to the disk fills the credit; probes, and reads that found their row in the page cache,
-//! use it up.
+//! Probes cost time, and RocksDB cannot tell whether a block is in the page cache. So a shard prefetches only while it
+//! has *credit*. A read that really accesses the disk refills the credit. Probes, and reads that find their row in the
+//! page cache, use it up.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicI64, AtomicU64};
@@ -24,29 +25,29 @@ use crate::storage::rows::{RowRead, ValuePart};
 use crate::storage::store::Store;
 use crate::types::UnixMs;
 
-/// A command that took less has not waited for a disk.
+/// A command that took less time than this did not wait for the disk.
 pub(super) const DISK_READ_MIN_NS: u64 = 15_000;
-/// The probes that one read from the disk pays for.
+/// The number of probes that one disk read pays for.
 const FULL_CREDIT: i64 = 1 << 16;
-/// Above this, it is not worth a system call to learn whether a read went to the disk.
+/// Above this credit, checking for a disk read is not worth the system call.
 const NEARLY_FULL_CREDIT: i64 = FULL_CREDIT - 1024;
-/// What it costs, in probes, to hand a read to another thread.
+/// The cost, in probes, of handing a read to another thread.
 const NEEDLESS_READ_COST: i64 = 32;
-/// Most look-ups that are probed under one lock, and then read together.
+/// Maximum number of lookups that are probed under one lock and then read together.
 const ROUND_LOOK_UPS_MAX: usize = 128;
-/// Most reads, one after the other, for one look-up: its key, its member, and a path through a tree.
+/// Maximum number of sequential reads for one lookup: its key, its member, and a path through a tree.
 const ROUNDS_MAX: usize = 8;
-/// Most look-ups that are prefetched for one batch or entry.
+/// Maximum number of lookups prefetched for one batch or entry.
 const LOOK_UPS_MAX: usize = 1 << 16;
-/// The threads that read for one sweep of expired keys. The others stay free for clients.
+/// The number of threads that read for one expiry sweep. The others stay free for clients.
 const SWEEP_THREADS: usize = 16;
 
-/// How many more probes a shard makes if no read goes to the disk.
+/// The number of probes that a shard may still make without a disk read.
 #[derive(Clone, Default)]
 pub(super) struct Credit(Arc<AtomicI64>);
 
 impl Credit {
-    /// Fills the credit if this thread has read from the disk. Returns whether it did.
+    /// Refills the credit if it is not nearly full and this thread has read from disk. Returns whether it did.
     fn fill_if_disk_was_read(&self) -> bool {
         let has_read = self.0.load(Relaxed) < NEARLY_FULL_CREDIT && disk::thread_has_read();
         if has_read {
@@ -63,7 +64,7 @@ impl Credit {
         self.0.fetch_sub(probes, Relaxed);
     }
 
-    /// Starts the reads, on so many threads at most. `done` is dropped when all have ended.
+    /// Starts the reads on at most `threads_max` threads. `done` is dropped when all have finished.
     fn start(&self, mut reads: Vec<RowRead>, threads_max: usize, done: impl Send + Sync + 'static) {
         let (done, share) = (Arc::new(done), reads.len().div_ceil(threads_max));
         while !reads.is_empty() {
@@ -81,7 +82,7 @@ impl Credit {
         }
     }
 
-    /// The same, and blocks the thread until they have ended.
+    /// Like `start`, but blocks until the reads have finished.
     fn wait_for(&self, reads: Vec<RowRead>, threads_max: usize) {
         if !reads.is_empty() {
             let (done, ended) = mpsc::channel::<()>();
@@ -91,7 +92,7 @@ impl Credit {
     }
 }
 
-/// Counts as one for as long as it lives.
+/// Increments a counter until dropped.
 struct Counted<'a>(&'a AtomicU64);
 
 impl<'a> Counted<'a> {
@@ -109,14 +110,14 @@ impl Drop for Counted<'_> {
 
 type LookUp<'a> = (Address<'a>, ValuePart<'a>);
 
-/// The look-ups of some commands whose rows may not be in memory yet.
+/// The lookups whose rows may not be in memory yet.
 #[derive(Default)]
 struct LookUps<'a> {
     waiting: Vec<LookUp<'a>>,
-    /// Those that may need another read after the last round's.
+    /// The lookups that may need another read after the current round.
     unfinished: Vec<LookUp<'a>>,
     rounds: usize,
-    /// The time and the limit of a sweep among the records.
+    /// The cutoff time and limit of a sweep found among the records.
     sweep: Option<(UnixMs, u32)>,
 }
 
@@ -144,7 +145,7 @@ impl<'a> LookUps<'a> {
         self.waiting.is_empty() && self.unfinished.is_empty()
     }
 
-    /// The reads of the next round.
+    /// Probes the next round of lookups, and returns the reads that they need.
     fn probe(&mut self, store: &Store, credit: &Credit) -> Vec<RowRead> {
         if self.unfinished.is_empty() {
             self.unfinished.extend(self.waiting.drain(self.waiting.len().saturating_sub(ROUND_LOOK_UPS_MAX)..));
@@ -155,7 +156,7 @@ impl<'a> LookUps<'a> {
         let mut reads = Vec::new();
         self.unfinished.retain(|&(at, part)| {
             let Some(read) = store.missing_rows(at, part) else { return false };
-            // The members of a collection all need its key first.
+            // Deduplicate, because all members of a collection need the key's row first.
             if reads.last() != Some(&read) {
                 reads.push(read);
             }
@@ -183,7 +184,8 @@ impl Shard {
         }
     }
 
-    /// The same for an entry that another process has proposed, before the machine locks the store. It blocks the thread.
+    /// Like `prefetch_rows`, for an entry that another process proposed. Blocks the thread, before the state machine
+    /// locks the store.
     pub(in crate::shard) fn prefetch_entry(&self, payload: &[u8]) {
         let mut look_ups = LookUps::default();
         match Header::read(payload) {
@@ -202,18 +204,19 @@ impl Shard {
 }
 
 impl Reads {
-    /// Whether commands have had to wait for the disk lately, so that their rows should be [prefetched](Shard::prefetch_rows).
+    /// Returns whether commands have recently waited for the disk, so that their rows should be
+    /// [prefetched](Shard::prefetch_rows).
     #[inline]
     pub fn prefetches_rows(&self) -> bool {
         self.credit.0.load(Relaxed) > 0
     }
 
-    /// Starts the reads for a sweep of expired keys. `done` is dropped when all have ended.
+    /// Starts the reads for an expiry sweep. `done` is dropped when all have finished.
     pub(in crate::shard) fn prefetch_for_sweep(&self, reads: Vec<RowRead>, done: impl Send + Sync + 'static) {
         self.credit.start(reads, SWEEP_THREADS, done);
     }
 
-    /// To be called by a thread that has executed commands on the store, and may have waited for the disk.
+    /// Refills the credit if this thread has read from disk. Call after executing commands on the store.
     #[inline]
     pub(in crate::shard) fn note_disk_reads(&self, store: &Store) {
         if store.has_files() {
@@ -221,7 +224,7 @@ impl Reads {
         }
     }
 
-    /// Batches with writes that were admitted, and wait for their rows before they are submitted.
+    /// Returns the number of admitted batches with writes that are waiting for their rows before being submitted.
     pub fn prefetching_writes(&self) -> u64 {
         self.prefetching_writes.load(Relaxed)
     }

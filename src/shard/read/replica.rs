@@ -1,7 +1,7 @@
-//! A shard as one replica of several: who leads, what this replica has, and batches that come from elsewhere.
+//! A shard as one of several replicas: leadership, local state, and the general path for executing a batch.
 //!
-//! Commands of this node's connections take the fast path while this replica leads: [`Shard::read`] and [`Shard::submit`]. This
-//! is the slow path, which waits for the conditions that the fast path assumes.
+//! While this replica leads, local connections use the fast path: [`Shard::read`] and [`Shard::submit`]. This file is
+//! the slow path, which waits for the conditions that the fast path assumes.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -37,87 +37,87 @@ use crate::storage::value::EngineUsage;
 use crate::storage::{Address, EngineKind, StorageError, StorageResult, digest};
 use crate::types::{Db, LogIndex, NodeId, ReadPolicy, SlotSet, UnixMs};
 
-/// How long a batch of reads holds the store at a time.
+/// How long a batch of reads holds the store's lock at a time.
 const READ_TURN_MAX: Duration = Duration::from_nanos(TURN_MAX_NS);
 
-/// The room that is made at once for the reply to a read.
+/// Reply buffer capacity reserved per read.
 const TYPICAL_REPLY_BYTES: usize = 128;
 
-/// How the replies to a batch are made.
 #[derive(Clone, Copy, Debug)]
 pub struct ExecuteOptions {
-    /// RESP version.
     pub protocol: Protocol,
-    /// Whether look-ups leave a trace.
+    /// Whether lookups count as key accesses.
     pub touch: bool,
-    /// How reads make sure that they miss nothing.
+    /// The consistency guarantee for reads.
     pub policy: ReadPolicy,
-    /// Whether the commands are counted: parts of a command are not.
+    /// Whether the commands are counted in statistics. False for the parts of a split command.
     pub count: bool,
 }
 
-/// What became of a batch.
+/// The result of executing a batch.
 #[derive(Debug)]
 pub enum Executed {
-    /// The replies.
     Done(Replies),
-    /// Nothing was executed and nothing will be: this replica does not lead. Who does, if known.
+    /// Nothing was or will be executed, because this replica is not the leader. Contains the leader, if known.
     NotLeader(Option<NodeId>),
-    /// Nothing was executed: the answer to every command.
+    /// Nothing was executed. Every command gets this error.
     Refused(&'static str),
-    /// Nothing was executed and nothing will be: the shard does not own all slots of the batch, or [turns it away](Shard::turns_away).
+    /// Nothing was or will be executed, because the shard does not own all the batch's slots, or [turns it
+    /// away](Shard::turns_away).
     Moved(Moved),
-    /// It may or may not be in the log, behind this entry. Only for a batch with an ID, by which it can be resolved.
+    /// The batch may or may not be in the log after this index. Returned only for a batch with an attempt ID, by which
+    /// its outcome can be queried.
     Lost(LogIndex),
 }
 
-/// What one engine of a replica holds.
+/// Statistics of one engine of a replica.
 #[derive(Clone, Copy, Debug)]
 pub struct EngineReport {
-    /// The engine.
     pub kind: EngineKind,
-    /// The keys of all databases.
+    /// The number of keys in all databases.
     pub keys: u64,
-    /// Those with an expiry.
+    /// The number of keys with a TTL.
     pub expires: u64,
-    /// Its memory and its files.
     pub usage: EngineUsage,
 }
 
 impl Shard {
-    /// Whether this replica leads and may answer reads at once.
+    /// Returns whether this replica leads and may serve reads without a barrier.
     #[inline]
     pub fn leads(&self) -> bool {
         self.group().read_gate() && !self.lifecycle.is_out_of_service()
     }
 
-    /// Who leads, if known.
+    /// Returns the leader, if known.
     pub fn leader(&self) -> Option<NodeId> {
         self.group().leadership().borrow().leader
     }
 
-    /// Who leads, now and at each change.
+    /// Returns a receiver that tracks leadership changes.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.group().leadership()
     }
 
-    /// Whether this replica is the leader by the last it heard; [`Shard::leads`] also asks whether it may read.
+    /// Returns whether this replica believes that it is the leader. [`Shard::leads`] also checks that it may serve
+    /// reads.
     pub fn is_leader(&self) -> bool {
         self.group().leadership().borrow().role == Role::Leader
     }
 
-    /// Accepts that acknowledged entries are lost; see [`crate::raft::Group::trust_log`].
+    /// Accepts the loss of acknowledged entries. See [`crate::raft::Group::trust_log`].
     pub fn trust_log(&self) {
         self.recovery.accept_loss();
         self.group().trust_log();
     }
 
-    /// What this replica has, up to date or not. Whoever waits for it long, as while a snapshot is restored, holds up no other task.
+    /// Read-locks this replica's store, which may be stale. A long wait, as during a snapshot restore, does not block
+    /// other tasks.
     pub fn replica(&self) -> RwLockReadGuard<'_, Store> {
         self.store.try_read_for(READ_TIMEOUT).unwrap_or_else(|| block_in_place(|| self.store.read()))
     }
 
-    /// The same, or `None` if the store stays locked unusually long. After one caller times out, later ones do not wait.
+    /// Like `replica`, but returns `None` if the store stays locked unusually long. After one caller times out, later
+    /// ones do not wait.
     pub fn replica_unless_busy(&self) -> Option<RwLockReadGuard<'_, Store>> {
         if !self.reads.busy.load(Ordering::Relaxed) {
             return self.try_lock_for_read();
@@ -127,20 +127,20 @@ impl Shard {
         Some(store)
     }
 
-    /// [`Store::key_counts`], if this replica may answer reads now.
+    /// Returns [`Store::key_counts`], or `None` if this replica may not serve reads now.
     pub fn keys(&self, db: Db) -> Option<(u64, u64)> {
         self.read().map(|store| store.key_counts(db))
     }
 
-    /// Bytes that a key of this replica takes, judged by so many elements of a collection. `None` if the shard does not own
-    /// its slot.
+    /// Estimates a key's size in bytes from `samples` elements of a collection. Returns `None` if the shard does not
+    /// own its slot.
     pub fn memory_usage(&self, at: Address<'_>, samples: usize) -> Option<StorageResult<Option<u64>>> {
         let store = Some(self.replica()).filter(|store| store.owns(at.slot))?;
         let bytes = store.engine(at.db, at.key).memory_usage(at, samples, self.time.of_read(clock::now()));
         Some(bytes.map(|bytes| bytes.map(|bytes| bytes as u64)))
     }
 
-    /// [`Store::key_counts`] for display. While the store is busy, this repeats the last answer.
+    /// Returns [`Store::key_counts`] for display. While the store is busy, returns the previous result.
     pub fn replica_keys_about(&self, db: Db) -> (u64, u64) {
         let Some(store) = self.replica_unless_busy() else {
             return self.reads.seen_keys.lock().get(&db).copied().unwrap_or_default();
@@ -150,7 +150,8 @@ impl Shard {
         keys
     }
 
-    /// The engines in use. While the store is busy, a standalone server waits, and a node repeats its last answer.
+    /// Returns statistics for the engines in use. While the store is busy, a standalone server waits, and a cluster
+    /// node returns the previous result.
     pub fn engines_about(&self, databases: u16) -> Vec<EngineReport> {
         let awaited = if self.is_replicated() { None } else { self.read() };
         if let Some(store) = awaited.or_else(|| self.replica_unless_busy()) {
@@ -165,13 +166,13 @@ impl Shard {
         self.reads.seen_engines.lock().clone()
     }
 
-    /// An estimate of the size of this replica's data. While the store is busy, the last one.
+    /// Returns an estimate of this replica's data size. While the store is busy, returns the previous estimate.
     pub fn bytes_about(&self) -> u64 {
         self.sample_usage();
         self.stats.seen_bytes.load(Ordering::Relaxed)
     }
 
-    /// The same by engine.
+    /// Like `bytes_about`, but broken down by engine.
     pub fn usage_about(&self) -> ReplicaUsage {
         self.sample_usage();
         *self.stats.seen_usage.lock()
@@ -197,23 +198,24 @@ impl Shard {
         *self.stats.seen_usage.lock() = total;
     }
 
-    /// The digest of what this replica has, and up to which entry it has applied: what is there now, or was when that entry was
-    /// applied. The latter is the same wherever it is asked for.
+    /// Returns the applied index and the digest of this replica's data. Expiry is evaluated at `now`, or else at the
+    /// time of the last applied entry, which gives the same digest on every replica.
     pub fn replica_digest(&self, now: Option<UnixMs>) -> (LogIndex, Result<[u8; 20], StorageError>) {
         let store = self.store.read();
         let applied_at = || self.time.applied();
         (self.applied_index(), digest::digest_store(&store, now.map_or_else(applied_at, |now| self.time.of_read(now))))
     }
 
-    /// Waits until this replica, if it leads, has everything that was acknowledged before; returns whether it leads.
-    /// This trusts the lease. An answer to a client also has to pass the barrier of the request's policy.
+    /// Waits until this replica has applied all previously acknowledged writes. Returns false if it is not the leader.
+    /// This relies on the lease, so a reply to a client must also pass the barrier of the request's read policy.
     pub async fn read_barrier(&self) -> bool {
         self.barrier(ReadPolicy::Lease).await.is_ok()
     }
 
-    /// Waits until this replica has everything that was acknowledged before, whether it leads or not; returns whether it does.
+    /// Waits until this replica, leader or follower, has applied all previously acknowledged writes. Returns false if
+    /// that fails.
     pub async fn catch_up(&self) -> bool {
-        /// A stuck transaction must not keep the other keys from being saved.
+        /// A stuck transaction must not prevent the other keys from being saved.
         const PREPARED_WAIT_MAX: std::time::Duration = std::time::Duration::from_secs(1);
         if self.barrier(ReadPolicy::Follower).await.is_err() {
             return false;
@@ -222,7 +224,7 @@ impl Shard {
         true
     }
 
-    /// Waits until a read of this replica is what the policy promises. Returns the read's time, if the leader supplied one.
+    /// Waits until a read on this replica satisfies `policy`. Returns the read's time, if the leader supplied one.
     pub(crate) async fn barrier(&self, policy: ReadPolicy) -> Result<Option<UnixMs>, ReadError> {
         match policy {
             ReadPolicy::Stale => Ok(None),
@@ -236,8 +238,8 @@ impl Shard {
         }
     }
 
-    /// Whether a batch is one write, or one transaction, that reads one engine and changes another: it cannot be in the
-    /// log as it is.
+    /// Returns whether a batch is a single write or transaction that reads one engine and changes another, and so
+    /// cannot be logged as is.
     pub fn executes_alone(&self, batch: &CommandBatch) -> bool {
         self.keyspaces.are_several_engines() && batch.alone().is_some_and(|steps| self.spans(&steps))
     }
@@ -246,8 +248,8 @@ impl Shard {
         steps.iter().any(|step| self.spans_engines(step.spec, step.db, &step.borrowed()))
     }
 
-    /// Executes a batch, on whatever replica this is, and waits for its replies. On the leader, a batch that meets a locked slot
-    /// waits for its turn; on a follower it is not executed.
+    /// Executes a batch on this replica, and waits for its replies. On the leader, a batch that hits a locked slot
+    /// waits in line; on a follower it is not executed.
     pub async fn execute(
         self: &Arc<Self>,
         batch: &mut CommandBatch,
@@ -269,7 +271,7 @@ impl Shard {
         if let Some(watch) = batch.condition {
             batch.watched_slots = self.watched_slots(watch);
         }
-        // A write may have come through the log already, or be sure to be skipped there.
+        // Wait first if a guard has already skipped this write, or is certain to.
         let was_skipped = mailbox.take_met_lock();
         let mut must_wait = !batch.is_read_only() && (was_skipped || self.meets_lock(batch));
         let mut deadline = None;
@@ -302,16 +304,16 @@ impl Shard {
             if slots.is_empty() || !Box::pin(self.slots.wait_for_take(&slots)).await {
                 return executed;
             }
-            // Clients that have come with the slots take their places first.
+            // Let the blocked clients that migrated with the slots register first.
             drop(self.events.blocked().arriving.write().await);
         }
     }
 
-    /// The answer to a batch that was not executed, for lack of leadership or of a slot, or because of a lock.
+    /// Returns the result for a batch that was not executed because of lost leadership, a missing slot or a lock.
     fn not_executed(&self, batch: &CommandBatch) -> Executed {
         match self.moved(batch) {
             Some(moved) => Executed::Moved(moved),
-            // Its scope may have become a part of the shard, and must be computed again.
+            // The scope may now cover only part of the shard, so it must be recomputed.
             None if batch.only_whole && self.is_leader() => {
                 Executed::Moved(Moved { shard: self.id, slots: Vec::new() })
             }
@@ -319,7 +321,7 @@ impl Shard {
         }
     }
 
-    /// The batch keeps its `ticket` until no lock can overtake it.
+    /// Makes one attempt to execute a batch. `ticket` is held until no lock can overtake the batch.
     async fn execute_once(
         self: &Arc<Self>,
         batch: &mut CommandBatch,
@@ -334,7 +336,7 @@ impl Shard {
         if batch.is_read_only() {
             let watches = batch.condition.is_some();
             let policy = if watches { options.policy.stricter(ReadPolicy::Lease) } else { options.policy };
-            // Another may lead right after the barrier, and let a key live on.
+            // Take the time before the barrier: right after it, a new leader may extend a key's TTL.
             let asked_at = clock::now();
             let is_free = policy == ReadPolicy::Stale || (policy == ReadPolicy::Lease && self.leads());
             let barrier_at = (!is_free).then(clock::instant);
@@ -364,12 +366,13 @@ impl Shard {
             return Executed::Refused(OUT_OF_MEMORY);
         }
         if self.keyspaces.are_several_engines() && batch.alone().is_none() && self.spans(&batch.in_transactions()) {
-            // In the log, it would be executed in part. Whoever sent it does not know yet where the keys are now.
+            // If logged, the batch would be executed only in part. Its sender has an outdated view of which engines
+            // hold the keys.
             return Executed::Refused(KEYS_ARE_MOVING);
         }
         let mut steps =
             self.keyspaces.are_several_engines().then(|| batch.alone()).flatten().filter(|steps| self.spans(steps));
-        // A leader without a majority logs no write, whose outcome would be unknown.
+        // A leader without a majority must not log a write, because its outcome would be unknown.
         let may_skip_log = steps.is_some() || batch.only_polls();
         let policy = if may_skip_log { options.policy.stricter(ReadPolicy::Lease) } else { ReadPolicy::Lease };
         if let Err(error) = self.barrier(policy).await {
@@ -396,7 +399,7 @@ impl Shard {
             if mailbox.is_abandoned() || batch.attempt.is_some_and(|attempt| self.outcomes.is_cancelled(attempt)) {
                 return Executed::NotLeader(None);
             }
-            // `submit` counts the other batches itself.
+            // `submit` does the disk admission for other batches itself.
             let is_decided_later = steps.is_some() || batch.condition.is_some();
             let submitted = if is_decided_later && !self.space.admit_to_disk(batch) {
                 Err(Refusal::DiskFull)
@@ -414,7 +417,7 @@ impl Shard {
                 Err(Refusal::Stopped) => return Executed::NotLeader(None),
             }
         }
-        // What the proposer decides has no place in the log yet.
+        // A batch that the proposer must decide has no position in the log yet, so it keeps its ticket.
         let _ticket = ticket.filter(|_| steps.is_some() || batch.condition.is_some());
         let mut bytes = ReplyBuffer::default();
         match wait_done_or_give_up(self, mailbox, &mut bytes).await {
@@ -423,7 +426,7 @@ impl Shard {
         }
     }
 
-    /// Executes a batch of reads on what this replica has: at the time that the leader has told, or that it was when they were asked.
+    /// Executes a batch of reads on the local store, at the time `told` by the leader, or else at `asked_at`.
     async fn read_batch(
         self: &Arc<Self>,
         batch: &CommandBatch,
@@ -459,7 +462,7 @@ impl Shard {
             };
             waited[Wait::Lock] = contended_at.map(|at| at.elapsed()).unwrap_or_default();
             tally.note_waits(&self.counters, waited);
-            // By the time of the state that is read: the next entry may let the time go back.
+            // Compute the time under the lock, because the next entry may set the shard's time back.
             let now = told.unwrap_or_else(|| self.time.of_read(asked_at));
             if self.lifecycle.is_out_of_service() {
                 return Executed::NotLeader(None);
@@ -477,7 +480,7 @@ impl Shard {
             let store = attempt.source(store);
             let locked = clock::Tick::now();
             let mut begun = locked;
-            // A writer waits for at most one more command or transaction.
+            // After the turn, a waiting writer is delayed by at most one more command or transaction.
             while (inner > 0 || begun - locked < READ_TURN_MAX)
                 && let before = (ops.clone(), records.clone())
                 && let Some(op) = ops.next()
@@ -500,7 +503,7 @@ impl Shard {
                     let is_locked = scope.is_none() && owns_keys(&store, spec, &args, inner > 0);
                     let is_stale = options.policy == ReadPolicy::Stale && batch.condition.is_none();
                     if !(is_locked && is_stale) {
-                        // Reads can be repeated, so the replies so far are dropped.
+                        // Reads are safe to retry, so discard the replies so far.
                         drop(store);
                         if is_locked {
                             mailbox.note_lock();
@@ -512,7 +515,7 @@ impl Shard {
                 (context.touch, context.now, context.scope) = (options.touch, now, scope);
                 let read = Read { spec, args: &args, begun, is_counted: options.count };
                 let reply = &mut replies.reply(options.protocol);
-                // The reads of a transaction must all see one moment.
+                // The reads of a transaction must all see the same state, so they cannot be retried on a view.
                 let this = if inner > 0 { Attempt::Last } else { attempt };
                 let (executed, ended, _) = match this.serve(self, (&read, &context), reply, (&mut tally, mailbox)) {
                     Ok(served) => served,
@@ -523,7 +526,7 @@ impl Shard {
                 };
                 begun = ended;
                 if executed.has_left() {
-                    // Its request is handed back with those behind it.
+                    // Hand back this request and all that follow it.
                     let (start, is_cut) = (ends.last().copied().unwrap_or(0), replies.is_cut());
                     replies.take_back(start, is_cut);
                     mailbox.hand_back(batch.len() - ends.len());
@@ -556,30 +559,25 @@ impl Shard {
         Executed::Done(Replies { bytes: replies, ends, outcome })
     }
 
-    /// Whether a command reads one engine and changes another.
+    /// Returns whether a command reads one engine and changes another.
     pub fn spans_engines(&self, spec: &CommandSpec, db: Db, args: &[&[u8]]) -> bool {
         cross_engine::spans_engines(&self.keyspaces.lists(), self.shared().databases, spec, db, args)
     }
 
-    /// The digest of all data (`DEBUG DIGEST`).
-    ///
-    /// # Errors
-    /// When an engine cannot be read.
+    /// Returns the digest of all data (`DEBUG DIGEST`).
     pub fn digest(&self, now: UnixMs) -> Result<[u8; 20], StorageError> {
         let store = self.store.read();
         digest::digest_store(&store, self.time.of_read(now))
     }
 
-    /// The digest of the keys of slots that are live at a time, hidden or not. Reads all of them.
-    ///
-    /// # Errors
-    /// When an engine cannot be read.
+    /// Returns the digest of the keys in `slots` that are unexpired at `now`, including hidden ones. Reads all those
+    /// keys.
     pub fn digest_slots(&self, slots: &SlotSet, now: UnixMs) -> StorageResult<digest::Digest> {
         digest::digest_slots(&self.store.read(), slots, now)
     }
 
-    /// Whether a scope has so many keys that engines on disk may only drop them together. To remove them one by one they would
-    /// hold them all in memory. The leader decides it for all replicas: one that replays cannot count.
+    /// Returns whether a scope has too many keys for a disk engine to delete one by one, which would hold them all in
+    /// memory. The leader decides this for all replicas, because a replica cannot count keys during a replay.
     fn is_too_large_for_keys(&self, batch: &CommandBatch, scope: &SlotSet) -> bool {
         self.keyspaces.has_row_engines() && {
             let store = self.replica();

@@ -1,7 +1,7 @@
-//! Reads on what a replica has.
+//! Executes reads on a replica's store.
 //!
-//! Every read of a client is executed by [`Shard::serve_read`], or by the state machine when it has to see the writes before it
-//! in its batch. The caller must ensure that the replica may serve reads.
+//! Every client read goes through [`Shard::serve_read`], or through the state machine if it must see earlier writes of
+//! its batch. The caller must ensure that the replica may serve reads.
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -25,20 +25,16 @@ use crate::storage::{StorageError, StorageResult};
 use crate::types::rng::Rng;
 use crate::types::{Db, UnixMs};
 
-/// A read of a client.
 pub struct Read<'a> {
-    /// What to run.
     pub spec: &'static CommandSpec,
-    /// Its arguments, the name first.
+    /// The command's name, followed by its arguments.
     pub args: &'a [&'a [u8]],
-    /// When it began.
     pub begun: Tick,
-    /// Whether it counts as a command: a part of one does not.
+    /// Whether the read is counted in command statistics. False for a part of a split command.
     pub is_counted: bool,
 }
 
 impl Shard {
-    /// What a read sees of a store.
     pub fn read_context<'a>(&self, store: &'a Store, shared: &'a Shared, db: Db, now: UnixMs) -> ReadContext<'a> {
         ReadContext {
             store,
@@ -55,8 +51,8 @@ impl Shard {
         }
     }
 
-    /// Executes a read and counts it. Returns its outcome, its end time and its duration in nanoseconds. A script that leaves its slots has no
-    /// reply, and is [handed back](Mailbox::take_handed_back).
+    /// Executes a read and records its statistics. Returns its outcome, end time and duration in nanoseconds. A script
+    /// that accesses slots other than those of its keys gets no reply, and is [handed back](Mailbox::take_handed_back).
     #[inline]
     pub fn serve_read(
         &self,
@@ -96,7 +92,8 @@ impl Shard {
         (outcome, ended, nanos)
     }
 
-    /// Executes a read that may be dropped. Its `keymiss` events are added to `missed` instead of being published.
+    /// Executes a read whose result may be discarded. Its `keymiss` events are added to `missed` instead of being
+    /// published.
     #[inline]
     pub(in crate::shard) fn execute_read_quietly(
         &self,
@@ -119,7 +116,7 @@ impl Shard {
 
     /// Executes a read and counts its hits and misses.
     ///
-    /// An error of the command is its reply. So is a panic: the commands around it go on.
+    /// A command error or a panic becomes an error reply, and does not affect other commands.
     #[inline]
     pub(in crate::shard) fn execute_read(
         &self,
@@ -134,14 +131,14 @@ impl Shard {
             return Err(StorageError::Corrupt { what: "batch of commands", detail });
         };
         if reply.is_cut() {
-            // Nobody will see what it answers.
+            // The output limit is already exceeded, so the reply would be discarded.
             return Ok(CommandOutcome::Done);
         }
         let start = reply.len();
         let result = catch_unwind(AssertUnwindSafe(|| {
             assert!(!self.counters.planted.has(Bug::PanicInReads), "DEBUG PLANT: this read was to panic");
             if spec.flags.has(Flags::DANGEROUS) {
-                // It looks at all keys.
+                // Such a read scans all keys.
                 block_in_place(|| handler(context, args, reply))
             } else if spec.flags.has(Flags::SCRIPT) {
                 self.read_script(context, (spec, args), reply, tally)

@@ -1,9 +1,10 @@
-//! The store's lock: long work holds up only those who need the same store.
+//! Acquires the store's lock so that long work blocks only the users of the same store.
 //!
-//! In a cluster, raft's groups share their threads: a machine that waits for a store, or works long on an entry, would keep the leaders
-//! of all other shards from their followers. So it does both in `block_in_place`: another thread takes the runtime's other tasks. Reads
-//! do not queue up behind it on the threads that serve connections: while a store is busy they wait without a thread. On a standalone
-//! server they wait with one, and another takes its tasks: SCRIPT KILL must get through.
+//! In a cluster, raft groups share their threads. A state machine that waited for a store or spent long on an entry
+//! would stop the heartbeats of other shards. So it does both in `block_in_place`, where another thread takes over the
+//! runtime's other tasks. Reads must not block the connection threads either: while a store is busy, they wait
+//! asynchronously. On a standalone server they block in `block_in_place` instead, so that SCRIPT KILL still gets
+//! through.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -18,19 +19,19 @@ use crate::stats::counters::Tally;
 use crate::stats::waits::{Wait, Waited};
 use crate::storage::store::Store;
 
-/// How long the machine keeps its thread while it waits for the store.
+/// How long the state machine waits for the store before it switches to `block_in_place`.
 const MACHINE_TIMEOUT: Duration = Duration::from_millis(1);
-/// How long a read does: longer than nearly all entries take.
+/// How long a read blocks its thread for the store. This is longer than nearly all entries take.
 pub(super) const READ_TIMEOUT: Duration = Duration::from_millis(5);
-/// How often a read that waits looks for itself.
+/// How often a waiting read retries the lock without being notified.
 const BUSY_LOOK: Duration = Duration::from_millis(50);
 
-/// Whether a replica's disk is stalled and it does not lead, so that waiting requests had better go elsewhere.
+/// Returns whether this replica is a follower with a stalled disk, so that waiting requests should go elsewhere.
 pub(in crate::shard) fn is_stuck_follower(shard: &Shard) -> bool {
     shard.log.is_disk_stalled() && shard.is_replicated() && !shard.is_leader()
 }
 
-/// [`Shard::wait_for_read`] for callers that cannot await.
+/// Like [`Shard::wait_for_read`], for callers that cannot await.
 pub(in crate::shard) fn read_unless_stuck(shard: &Shard) -> Option<RwLockReadGuard<'_, Store>> {
     let mut store = shard.store.try_read_for(READ_TIMEOUT);
     while store.is_none() && !is_stuck_follower(shard) {
@@ -40,12 +41,13 @@ pub(in crate::shard) fn read_unless_stuck(shard: &Shard) -> Option<RwLockReadGua
 }
 
 impl Shard {
-    /// The store for the machine, however long that takes.
+    /// Write-locks the store for the state machine, without a timeout.
     pub(in crate::shard) fn lock_for_machine(&self) -> RwLockWriteGuard<'_, Store> {
         self.store.try_write_for(MACHINE_TIMEOUT).unwrap_or_else(|| block_in_place(|| self.store.write()))
     }
 
-    /// The store for a read, unless that takes too long: then the read has to wait for it without a thread.
+    /// Read-locks the store. In a cluster, returns `None` if that takes too long; the caller must then wait
+    /// asynchronously.
     #[inline]
     pub(in crate::shard) fn lock_for_read(&self) -> Option<RwLockReadGuard<'_, Store>> {
         if !self.is_replicated() {
@@ -55,7 +57,7 @@ impl Shard {
         if self.reads.busy.load(Relaxed) { None } else { self.try_lock_for_read() }
     }
 
-    /// [`Shard::read`] for clients: a wait for the lock is counted.
+    /// Like [`Shard::read`], but records the time spent waiting for the lock.
     #[inline]
     pub fn read_timed(&self, tally: &mut Tally) -> Option<RwLockReadGuard<'_, Store>> {
         if self.store.is_locked_exclusive() { self.read_contended(tally) } else { self.read() }
@@ -73,20 +75,21 @@ impl Shard {
     pub(super) fn try_lock_for_read(&self) -> Option<RwLockReadGuard<'_, Store>> {
         let store = self.store.try_read_for(READ_TIMEOUT);
         if store.is_none() {
-            // Those who come next need not try.
+            // Let later readers skip the attempt.
             self.reads.busy.store(true, Relaxed);
         }
         store
     }
 
-    /// The store for a read that can wait. `None` if this replica's disk is stalled and another leads, which the request should ask.
+    /// Read-locks the store, waiting asynchronously if necessary. Returns `None` if this replica is stuck, in which
+    /// case the request should go to the leader.
     pub(crate) async fn wait_for_read(&self) -> Option<RwLockReadGuard<'_, Store>> {
         loop {
             let free = self.reads.free_again.notified();
             if let Some(store) = self.lock_for_read() {
                 return Some(store);
             }
-            // Somebody may have found it busy just when it was free again.
+            // Retry after a timeout, because a reader may have set `busy` just after the store was released.
             if self.reads.unless_stuck(tokio::time::timeout(BUSY_LOOK, free)).await?.is_err()
                 && let Some(store) = self.try_lock_for_read()
             {
@@ -96,7 +99,7 @@ impl Shard {
         }
     }
 
-    /// The same with one of some permits, for which it waits without a lock or a thread.
+    /// Like `wait_for_read`, but also acquires one of `permits`, for which it waits without holding the lock.
     pub(in crate::shard) async fn wait_for_read_with(
         &self,
         permits: Option<&'static Semaphore>,
@@ -107,14 +110,14 @@ impl Shard {
             if let Some(store) = self.lock_for_read() {
                 return Some((permit, store));
             }
-            // One busy shard must not hold the permits of all.
+            // Release the permit while waiting, so that one busy shard cannot exhaust the permits of all shards.
             drop(permit);
             drop(self.wait_for_read().await?);
         }
     }
 
-    /// The store under its read lock, if this node may serve reads now and, in a cluster, nothing long is done to it. Not
-    /// to be held across an await.
+    /// Read-locks the store. Returns `None` if this replica may not serve reads now or, in a cluster, if the store is
+    /// busy. The guard must not be held across an await.
     #[inline]
     pub fn read(&self) -> Option<RwLockReadGuard<'_, Store>> {
         if !self.group().read_gate() {

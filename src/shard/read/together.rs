@@ -1,7 +1,8 @@
-//! Reads several shards that this process leads, at one moment and without the driver of transactions.
+//! Reads atomically from several shards that this process leads, without the transaction driver.
 //!
-//! While all their stores are locked and none of the slots is, no transaction on the keys is half committed. This is the only place
-//! that holds several stores. It locks them in the order of their shards, and only for reading.
+//! While all their stores are read-locked and none of the slots is locked by a transaction, no transaction on the keys
+//! is partly committed. This is the only code that holds several stores' locks. It takes only read locks, in shard
+//! order.
 
 use parking_lot::RwLockReadGuard;
 use smallvec::SmallVec;
@@ -17,7 +18,7 @@ use crate::stats::counters::Tally;
 use crate::storage::store::Store;
 use crate::types::{Db, UnixMs};
 
-/// One shard's part of a read that divides by key.
+/// One shard's part of a read that is split by key.
 struct LockedPart<'a> {
     shard: &'a Shard,
     store: RwLockReadGuard<'a, Store>,
@@ -25,14 +26,14 @@ struct LockedPart<'a> {
     time: UnixMs,
 }
 
-/// The stores of such a read, while they show one moment.
+/// The locked stores of such a read, which together form a consistent snapshot.
 pub struct Together<'a> {
     spec: &'static CommandSpec,
     db: Db,
     parts: SmallVec<[LockedPart<'a>; 8]>,
 }
 
-/// [`Shard::read`] that gives up soon on a standalone server too.
+/// Like [`Shard::read`], but with a short timeout on a standalone server too.
 fn try_read(shard: &Shard) -> Option<RwLockReadGuard<'_, Store>> {
     if shard.is_replicated() {
         return shard.read();
@@ -41,7 +42,8 @@ fn try_read(shard: &Shard) -> Option<RwLockReadGuard<'_, Store>> {
 }
 
 impl<'a> Together<'a> {
-    /// Locks the shards, which come in ascending order. `None` if a part would have to wait long, or its shard is not here.
+    /// Locks the shards, which must be in ascending order. Returns `None` if a part would have to wait long, or its
+    /// shard is not led by this process.
     pub fn lock(
         (spec, db): (&'static CommandSpec, Db),
         now: UnixMs,
@@ -49,27 +51,28 @@ impl<'a> Together<'a> {
     ) -> Option<Self> {
         let mut parts = SmallVec::<[LockedPart<'a>; 8]>::new();
         for (shard, args) in wanted {
-            // No other shard is to wait for this one's disk.
+            // Other shards must not wait for this shard's disk.
             let shard = shard.filter(|shard| !shard.keyspaces.has_row_engines())?;
-            // A read that is given up and repeated would announce its misses twice.
+            // A read that is abandoned and retried would publish its `keymiss` events twice.
             if shard.shared().events.has(EventClass::KeyMiss) {
                 return None;
             }
             let store = try_read(shard).filter(|store| serves_keys(store, spec, args, false))?;
             parts.push(LockedPart { shard, store, args, time: shard.time.of_read(now) });
         }
-        // An entry in flight holds its shard's time back.
+        // The shards' read times can differ, because an entry in flight holds its shard's time back.
         let latest = parts.iter().map(|part| part.time).max()?;
         let is_current = |LockedPart { shard, store, args, time }: &LockedPart<'_>| {
             let expires = |key| is_there(store, *time, db, key) && !is_there(store, latest, db, key);
             let keys = || keys_of(spec, args).unwrap_or_default();
-            // Its lease may have ended while the later stores were locked.
+            // The lease may have expired while the later stores were being locked.
             shard.leads() && (*time == latest || !keys().iter().any(|&(at, _)| expires(args[at])))
         };
         parts.iter().all(is_current).then_some(Self { spec, db, parts })
     }
 
-    /// Appends the parts' replies, and returns where each ends. `None` if one fails, or they exceed the buffer's limit.
+    /// Appends the parts' replies, and returns the end offset of each. Returns `None` if a part fails or the replies
+    /// exceed the buffer's limit.
     pub fn read(
         &self,
         options: ExecuteOptions,

@@ -1,8 +1,10 @@
-//! The last entry at which a shard's state departed from what a replay of its log gives. A backup must not cross it.
+//! Records the last entry at which a shard's state departed from the result of replaying its log. A backup must not
+//! replay across it.
 //!
-//! A state departs when a command panics or is left out, a script is cut off, a part of a migration fails, an engine's files hold
-//! entries that the log has lost, the replicas adopt one replica's rows, or a standalone server becomes a cluster. The log may be
-//! archived after a restart, so the index is on disk, in the file `last-departure`, before the entry counts as applied.
+//! A departure occurs when a command panics or is skipped, a script is cut off, a migration part fails, an engine's
+//! files contain entries that the log has lost, the replicas adopt one replica's state, or a standalone server becomes
+//! a cluster. The log may be archived after a restart, so the index is written to the file `last-departure` before the
+//! entry counts as applied.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -16,16 +18,16 @@ use crate::types::LogIndex;
 
 const FILE_NAME: &str = "last-departure";
 
-/// Why a replay of the log would give another state.
+/// A point at which replaying the log would produce a different state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Departure {
-    /// The first entry with which an image has all of the difference.
+    /// An image taken at or after this entry includes the whole difference.
     pub index: LogIndex,
-    /// What happened, for operators.
+    /// A description for operators.
     pub reason: String,
 }
 
-/// The contents of the file: the index, a space and the reason.
+/// The file's contents: the index, a space and the reason.
 pub(super) struct LastDeparture {
     path: PathBuf,
     last: Mutex<Option<Departure>>,
@@ -57,12 +59,12 @@ impl LastDeparture {
 }
 
 impl Recovery {
-    /// The last departure that this replica knows of.
+    /// Returns the last departure recorded on this replica.
     pub fn last_departure(&self) -> Option<Departure> {
         self.history.departure.last.lock().clone()
     }
 
-    /// Notes that a replay up to an entry does not give this replica's state.
+    /// Records that a replay up to `index` would not reproduce this replica's state.
     #[cold]
     pub(in crate::shard) fn note_departure(&self, index: LogIndex, reason: &str) {
         if let Err(error) = self.history.departure.note(index, reason) {

@@ -1,27 +1,25 @@
-//! Replicas whose state belongs to another history than the log.
+//! Detects and reconciles replicas whose state has diverged from the log.
 //!
-//! # Row engines
-//! The log is durable before the rows are, so an engine never holds what this node's own log has lost. But where a
-//! majority of the replicas lost the end of their logs at once, and an operator has accepted that (`CLUSTER FAILOVER
-//! TAKEOVER`), the group goes on from before entries that some engines hold. Such an engine shows it: its last entry has
-//! another term than the log's entry with the same index, or the log has a later term before that index. New entries up
-//! to there would go past it, as if it had applied them.
+//! # Causes
+//! The log is fsynced before the row engines, so a crash normally leaves no engine with entries that the log has lost.
+//! But if a majority of the replicas lose the ends of their logs at once, and an operator accepts that (`CLUSTER
+//! FAILOVER TAKEOVER`), the group continues from before entries that some engines contain. Such an engine is detected
+//! because its last entry has a different term than the log's entry at that index, or because the log has a later term
+//! before that index. The engine would otherwise skip new entries up to that index as already applied.
 //!
-//! # What was left out
-//! A replica that has left out something that panics (`panics`) or never ends (`slow_scripts`) has a state
-//! that the log does not lead to either.
+//! A replica also diverges if it skips something that panics (`panics`) or never terminates (`slow_scripts`).
 //!
-//! # What is done
-//! Such a replica serves nothing. It says so in its directory, because after a restart neither its files nor what is left of the log need show
-//! it. What becomes of it depends on who leads:
-//! - Another replica leads: this one is rebuilt from it. [`Shard::wants_rebuild`] says so.
-//! - It leads itself: it gives leadership to a replica whose rows are those of the log. Where all others say that theirs are
-//!   not either, its rows are the shard's from now on, with what the log lost; so they are where an operator accepts the loss of
-//!   what those have that do not answer. It uses up the indexes that its engines hold with empty entries, and then has the log
-//!   say that the rows are *its*. Every other replica that applies this has rows of another history. It is given a snapshot
-//!   with the rows, because the leader drops the log up to there.
-//! - The log has said whose rows count, and it leads nevertheless: it gives leadership to that replica. Its own rows count
-//!   instead only where that replica does not take it and an operator accepts the loss.
+//! # Reconciliation
+//! A diverged replica serves nothing. It records its state in a marker file, because after a restart neither its
+//! engines nor the remaining log may show the divergence. The next step depends on which replica leads:
+//! - If another replica leads, this one is rebuilt from it ([`Shard::wants_rebuild`]).
+//! - If this replica leads, it transfers leadership to one that has not diverged. Its own state becomes authoritative
+//!   instead if all others report that they have diverged too, or if an operator accepts losing the data of those that
+//!   do not respond. It then fills the log with empty entries up to its engines' index, and logs a `rows-of` entry that
+//!   names itself. Every other replica that applies this entry counts as diverged. It receives a snapshot with the
+//!   rows, because the leader purges the log up to that entry.
+//! - If this replica leads although the log names another as authoritative, it transfers leadership to that one. Its
+//!   own state wins only if the transfer fails and an operator accepts the loss.
 
 use std::fs::File;
 use std::io;
@@ -48,25 +46,26 @@ use crate::types::{LogIndex, NodeId, UnixMs};
 
 /// The delay between two attempts at reconciliation.
 const RETRY: Duration = Duration::from_millis(500);
-/// For how long it counts that an operator has accepted a loss.
+/// How long an operator's acceptance of data loss remains valid.
 const LOSS_ACCEPTED_FOR: Duration = Duration::from_secs(60);
-/// Most empty entries in flight at a time.
+/// Maximum number of empty entries in flight.
 const EMPTY_ENTRIES_IN_FLIGHT: usize = 4096;
-/// In the directory of a replica whose state is of another history.
+/// Name of the marker file in a diverged replica's directory.
 const MARKER: &str = "OTHER-HISTORY";
 
-/// What a replica knows of whose state counts.
+/// A replica's divergence and reconciliation state.
 pub(in crate::shard) struct History {
     marker: PathBuf,
-    /// The state here is of another history than the log.
+    /// Whether this replica's state has diverged from the log.
     pub(super) is_foreign: AtomicBool,
-    /// The node whose rows count by the log, or 0.
+    /// The node whose state the log names as authoritative, or 0.
     owner: AtomicU64,
-    /// The log up to this entry does not lead to the state that is here, so others must not get it; 0: there is no such entry.
+    /// The log up to this index does not reproduce the local state, so it must not be sent to other replicas; 0 if
+    /// there is no such index.
     withheld: AtomicU64,
-    /// Until when an operator accepts that data is lost.
+    /// When the operator's acceptance of data loss expires.
     loss_accepted_until: Mutex<Option<Instant>>,
-    /// A reconciliation is running.
+    /// Set while a reconciliation is running.
     is_busy: AtomicBool,
     pub(super) departure: LastDeparture,
 }
@@ -87,7 +86,7 @@ impl History {
         })
     }
 
-    /// Whether the replica's state has diverged from the log.
+    /// Returns whether the replica's state has diverged from the log.
     pub(in crate::shard) fn is_foreign(&self) -> bool {
         self.is_foreign.load(Ordering::Relaxed)
     }
@@ -106,13 +105,14 @@ impl History {
     }
 }
 
-/// Whether a replica that was asked to lead is there, and may do so a little later.
+/// Returns whether a replica that rejected a leadership transfer is reachable, and so may accept one later.
 fn is_there(error: &MembershipError) -> bool {
     !matches!(error, MembershipError::Unwilling { is_there: false, .. })
 }
 
-/// A leader's log has every committed entry, so rows beyond its end are of lost ones. Their terms need not show that: a log that
-/// was rolled back has lost its votes too.
+/// Marks a leader as diverged if its engines are ahead of its log. A leader's log has every committed entry, so such
+/// rows come from lost entries. Comparing terms may not reveal that, because a log that was rolled back has also lost
+/// its votes.
 pub(in crate::shard) fn check_rows_as_leader(shard: &Shard) {
     let ahead_until = shard.replica().ahead_until();
     if ahead_until > shard.log.view(shard.id).last_index().unwrap_or_default().max(shard.applied_index()).0 {
@@ -121,14 +121,13 @@ pub(in crate::shard) fn check_rows_as_leader(shard: &Shard) {
 }
 
 impl Shard {
-    /// Whether this replica's state is of another history than the shard's, and another node leads: a copy of the leader's
-    /// state is what helps.
+    /// Returns whether this replica has diverged and another node leads, so that it should be rebuilt from the leader.
     pub fn wants_rebuild(&self) -> bool {
         let other_leads = || self.leader().is_some_and(|leader| leader != self.node);
         self.recovery.history.is_foreign.load(Ordering::Acquire) && !self.is_leader() && other_leads()
     }
 
-    /// Notes whether the state is of another history than the log.
+    /// Sets whether this replica has diverged from the log, and persists that.
     pub(in crate::shard) fn set_rows_are_foreign(&self, are_foreign: bool) {
         if self.is_replicated() && self.recovery.history.is_foreign.swap(are_foreign, Ordering::AcqRel) != are_foreign {
             if are_foreign {
@@ -145,24 +144,24 @@ impl Shard {
         }
     }
 
-    /// The files of an engine hold entries up to `ahead_until` that are not those of the log.
+    /// Records that an engine's files contain entries up to `ahead_until` that differ from the log's.
     #[cold]
     pub(in crate::shard) fn note_rows_of_lost_entries(&self, ahead_until: u64) {
         self.recovery.note_departure(LogIndex(ahead_until), "an engine's files hold writes that the log has lost");
         self.set_rows_are_foreign(true);
     }
 
-    /// An entry says whose rows are the shard's.
+    /// Applies a `rows-of` entry, which declares `node`'s state authoritative.
     pub(in crate::shard) fn note_rows_of(&self, node: NodeId, index: LogIndex) {
         self.recovery.note_departure(index, "the replicas adopted a state that does not follow from their log");
         self.recovery.history.owner.store(node.0, Ordering::Relaxed);
-        // What was decided is done.
+        // The reconciliation that the operator allowed is complete.
         *self.recovery.history.loss_accepted_until.lock() = None;
         self.recovery.history.withheld.store(if node == self.node { index.0 } else { 0 }, Ordering::Relaxed);
         self.set_rows_are_foreign(node != self.node);
     }
 
-    /// A part of an entry was left out here, see `panics` and `slow_scripts`.
+    /// Records that part of an entry was skipped on this replica. See `panics` and `slow_scripts`.
     #[cold]
     pub(in crate::shard) fn note_left_out(&self, index: LogIndex) {
         self.recovery.note_departure(index, "a command was left out or a script was cut off");
@@ -190,8 +189,8 @@ impl Shard {
         });
     }
 
-    /// Uses up the indexes of entries that an engine's files hold and the log has lost: new entries would get indexes that the
-    /// engine takes for applied, and empty ones do no harm there. Returns whether it finished.
+    /// Fills the log with empty entries up to the index that the engines' files have reached, after the log has lost
+    /// those entries. The engines would otherwise skip new entries as already applied. Returns whether it finished.
     pub(in crate::shard) async fn pass_engines(&self) -> bool {
         let ahead_until = self.store.read().ahead_until();
         let missing = (ahead_until + 1).saturating_sub(self.applied_index().0);
@@ -214,11 +213,11 @@ impl Shard {
         true
     }
 
-    /// Writes so many entries that have no effect, many at a time. Returns whether all were applied.
+    /// Logs `count` no-op entries, many at a time. Returns whether all were applied.
     pub(in crate::shard) async fn write_nothing(&self, count: u64) -> bool {
         let mut entry = vec![0; HEADER_BYTES];
         Header { level: Level::FIRST, now: UnixMs(0), seed: 0, origin: 0, sequence: 0 }.write(&mut entry);
-        // No leader has this term.
+        // No leader has this term, so every replica skips the entry.
         Encoder(&mut entry).fence(u64::MAX);
         let entry = Bytes::from(entry);
         let (turns, failed) = (Arc::new(Semaphore::new(EMPTY_ENTRIES_IN_FLIGHT)), Arc::new(AtomicBool::new(false)));
@@ -239,23 +238,25 @@ impl Shard {
 }
 
 impl Recovery {
-    /// Whether nobody must get a copy of the state: it is of another history than the log, and nobody has accepted it instead.
+    /// Returns whether this replica must not send its state to others: it has diverged, and is either corrupt or not
+    /// accepted by an operator.
     pub(in crate::shard) fn withholds_state(&self) -> bool {
         self.history.is_foreign.load(Ordering::Acquire) && (!self.history.accepts_loss() || self.damage().is_some())
     }
 
-    /// When this replica leads, one that lacks an entry gets a snapshot instead.
+    /// Ensures that while this replica leads, a follower that lacks entries up to `index` gets a snapshot instead.
     pub(in crate::shard) fn withhold_up_to(&self, index: LogIndex) {
         self.history.withheld.fetch_max(index.0, Ordering::Relaxed);
     }
 
-    /// An operator accepts for a while that this replica's state counts, if no other that can be reached has a better one.
+    /// Records that an operator temporarily accepts this replica's state as authoritative, unless a reachable replica
+    /// has a better one.
     pub(in crate::shard) fn accept_loss(&self) {
         *self.history.loss_accepted_until.lock() = Some(clock::instant() + LOSS_ACCEPTED_FOR);
     }
 }
 
-/// One attempt of the leader to have all replicas agree on a state.
+/// One attempt by the leader to make all replicas agree on a state.
 struct Reconciliation<'a> {
     shard: &'a Arc<Shard>,
     history: &'a History,
@@ -287,8 +288,8 @@ impl Reconciliation<'_> {
         self.withhold_log().await
     }
 
-    /// Gives leadership to a replica whose state is that of the log. Returns false if no other is like that; an error when one
-    /// of them does not say, and that of one that is there rather than of one that is not.
+    /// Transfers leadership to a replica that has not diverged. Returns false if all others have diverged. Returns an
+    /// error if some replica's state is unknown, preferring the error of a reachable replica.
     async fn found_better(&self) -> Result<bool, MembershipError> {
         let mut problem: Option<MembershipError> = None;
         for voter in self.shard.status().voters.into_iter().filter(|voter| *voter != self.shard.node) {
@@ -302,7 +303,7 @@ impl Reconciliation<'_> {
         problem.map_or(Ok(false), Err)
     }
 
-    /// Makes the state of this replica, which leads, the shard's.
+    /// Declares this leader's state authoritative for the shard.
     async fn claim_rows(&self) -> Result<(), String> {
         const LOST: &str = "leadership was lost";
         tracing::warn!(
@@ -318,11 +319,12 @@ impl Reconciliation<'_> {
         if self.shard.queue.write_decided(say).await { Ok(()) } else { Err(LOST.to_owned()) }
     }
 
-    /// Drops the log that does not lead to the state here: who has not come as far gets a snapshot.
+    /// Purges the part of the log that does not reproduce the local state, so that lagging replicas get a snapshot.
     async fn withhold_log(&self) -> Result<(), String> {
         let Self { shard, history } = *self;
         let upto = LogIndex(history.withheld.load(Ordering::Relaxed));
-        // No other replica could be sent the log meanwhile, or could archive it later.
+        // Keep the log until it is archived. A standalone server has no other replica that could receive it meanwhile,
+        // or archive it later.
         if !shard.is_replicated() && shard.group().archive_lacks(upto) {
             return Ok(());
         }
@@ -338,7 +340,7 @@ impl Reconciliation<'_> {
         Ok(())
     }
 
-    /// Makes the rows durable, with the index and the term of the last entry.
+    /// Fsyncs the row engines, including the index and term of the last entry.
     async fn sync_rows(&self) -> StorageResult<()> {
         let mut jobs = Vec::new();
         self.shard.store.write().for_each_engine(|_, engine| {

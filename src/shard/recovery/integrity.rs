@@ -1,8 +1,9 @@
-//! What a replica does about damage, and how its B+ tree gains checksums.
+//! Handles a corrupt replica, and adds checksums to a B+ tree that lacks them.
 //!
-//! A replica is *damaged* once a read has found damage in an engine's files, or a majority has other data. If the shard has other
-//! voters, it then counts as one of another history (`history`): it serves nothing, hands leadership over, gives no copy, and is
-//! rebuilt when the others can do without it. Until then it keeps voting. The only replica goes on serving what is intact.
+//! A replica is *damaged* once a read finds corruption in an engine's files, or its data differs from the majority's.
+//! If the shard has other voters, the replica is then treated as diverged (`history`): it serves nothing, transfers
+//! leadership, sends no snapshots, and is rebuilt when the others can spare it. Until then it keeps voting. A shard's
+//! only replica keeps serving its intact data.
 
 use std::fs;
 use std::io::{self, Write};
@@ -21,22 +22,21 @@ use crate::level::Level;
 use crate::runtime::block_in_place;
 use crate::shard::Shard;
 
-/// Holds the reason in the directory of a replica that waits to be rebuilt. Rebuilding deletes it.
+/// Name of the file that holds the reason why a replica awaits a rebuild. The rebuild deletes it.
 const MARKER: &str = "DAMAGED";
-/// Rows that gain checksums in one step, with the store locked.
+/// The amount of row data that gets checksums in one step, with the store locked.
 const CONVERSION_STEP_BYTES: usize = 512 << 10;
-/// The pause after a step is this many times as long as the step.
+/// The pause after a step, as a multiple of the step's duration.
 const CONVERSION_PAUSE: u32 = 9;
-/// The pause after a step that found no room on the disk.
+/// The pause after a step that failed because the disk is full.
 const CONVERSION_RETRY: Duration = Duration::from_secs(10);
 
-/// What is known about the integrity of a replica.
 pub(in crate::shard) struct Integrity {
     pub(super) dir: PathBuf,
     damage: OnceLock<String>,
     lacks_checksums: AtomicBool,
     convert_at: Mutex<Instant>,
-    /// The scrub has not looked at the files since they were opened.
+    /// Set until the scrub has checked the files since they were opened.
     pub(super) is_unverified: AtomicBool,
     pub(super) digests: Digests,
 }
@@ -62,7 +62,7 @@ impl Integrity {
 }
 
 impl Shard {
-    /// The damage and the next step, for an operator.
+    /// Returns a description of the damage and the next step, for an operator.
     pub fn damage_problem(&self) -> Option<String> {
         let reason = self.recovery.damage()?;
         let next = if self.has_other_voters() {
@@ -73,7 +73,6 @@ impl Shard {
         Some(format!("the replica of shard {} is damaged ({reason}); {next}", self.id.0))
     }
 
-    /// Marks this replica as damaged.
     pub fn report_damage(&self, reason: &str) {
         if self.recovery.integrity.damage.set(reason.to_owned()).is_ok()
             && let Some(problem) = self.damage_problem()
@@ -90,7 +89,7 @@ impl Shard {
     /// Acts on damage that reads have found, and adds checksums. Called by the ticker.
     pub(in crate::shard) fn maintain_integrity(&self) {
         let (integrity, mut is_conversion_due) = (&self.recovery.integrity, false);
-        // A writer is busy: the next tick will do.
+        // If a writer holds the lock, retry on the next tick.
         if let Some(store) = self.store.try_read() {
             let found = store.damage().filter(|_| self.recovery.damage().is_none());
             found.into_iter().for_each(|it| self.report_damage(it));
@@ -140,12 +139,12 @@ impl Shard {
 }
 
 impl Recovery {
-    /// Why this replica is damaged, if it is.
+    /// Returns the reason why this replica is damaged, if it is.
     pub fn damage(&self) -> Option<&str> {
         self.integrity.damage.get().map(String::as_str)
     }
 
-    /// Whether some rows of its B+ tree have no checksum yet.
+    /// Returns whether some rows of the B+ tree have no checksum yet.
     pub fn lacks_checksums(&self) -> bool {
         self.integrity.lacks_checksums.load(Relaxed)
     }

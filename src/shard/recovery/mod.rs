@@ -12,7 +12,7 @@ use history::History;
 use integrity::Integrity;
 use panics::Panics;
 
-/// What a replica knows about its divergence, its damaged files and the commands that panicked.
+/// Tracks a replica's divergence from the log, its corrupt files and the commands that panicked.
 pub struct Recovery {
     shard: ShardId,
     history: History,
@@ -25,7 +25,7 @@ impl Recovery {
         Self { shard, history, integrity, panics }
     }
 
-    /// Whether the replica's state has diverged from the log.
+    /// Returns whether the replica's state has diverged from the log.
     pub(super) fn is_foreign(&self) -> bool {
         self.history.is_foreign()
     }

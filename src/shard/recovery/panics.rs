@@ -1,42 +1,43 @@
-//! Commands that panic while an entry is applied.
+//! Handles commands that panic while an entry is applied.
 //!
-//! That is a defect of the server. The entry is in the log, so without care the panic would come on every replica and at
-//! every start, and its clients would wait for ever.
+//! A panic is a bug in the server. The entry is already in the log, so without special handling it would panic on every
+//! replica and at every start, and its clients would wait forever.
 //!
-//! A handler parses, checks, then changes. Where it panics before it has asked for anything to change, the command answers an
-//! error, on every replica alike, and the entry goes on.
+//! A handler parses, checks, and only then changes the store. If it panics before any change, the command returns an
+//! error on every replica, and the rest of the entry is executed.
 //!
-//! Otherwise the store is half changed and cannot be trusted. The replica notes what panicked in the file `panics` of its
-//! directory and stops. Opened again it is as it was before the entry: snapshots and the files of row engines hold whole
-//! entries. What happens then depends on how often it has panicked, or prevented the opening since:
+//! Otherwise the store is partly modified and cannot be trusted. The replica records what panicked in the file `panics`
+//! in its directory, and stops. Reopening restores the state before the entry, because snapshots and row engine files
+//! contain only whole entries. What happens next depends on the recorded count, which each panic and each refused start
+//! increments:
 //!
-//! | times | standalone server | cluster |
+//! | count | standalone server | cluster |
 //! |---|---|---|
-//! | 1 | it is left out | it is retried: the cause may have been local to this process |
-//! | 2 | | the replica is damaged, which has it rebuilt if another one leads: that one has got past it |
-//! | 3 | | no other has: it is left out, as it will be on the others |
+//! | 1 | skipped | retried, because the cause may have been local to this process |
+//! | 2 | | the replica reports damage, and is rebuilt if another replica leads and so got past the entry |
+//! | 3 | | no other replica got past it, so it is skipped, as it will be on the others |
 //!
-//! # What may be left out
-//! Nothing that a client was told is done, as far as this replica can know. That leaves
-//! - a command that panicked when it was executed here for the first time, since its client has heard that the outcome is unknown.
-//!   One that was in the log already when the replica was opened may have been executed by the process before;
-//! - a sweep of expired keys, which no client sees any more. The replica proposes no other then: the file `lasting-no-sweeps` says so,
-//!   also after it was copied from another.
+//! # What may be skipped
+//! Nothing may be skipped that a client was told had succeeded, as far as this replica can tell. That leaves:
+//! - A command that panicked on its first execution here, because its client was told that the outcome is unknown. A
+//!   command that was already in the log when the replica was opened may have been executed by the previous process.
+//! - A sweep of expired keys, which clients cannot see anyway. The replica then proposes no more sweeps. The file
+//!   `lasting-no-sweeps` records that, and survives a rebuild.
 //!
-//! Whatever else panics is retried at every start, and in a cluster every other time the replica asks for a copy. Until then it
-//! stays closed.
+//! Anything else is retried at every start, and in a cluster the replica requests a rebuild at every second start.
+//! Until one of these succeeds, the replica stays closed.
 //!
-//! In a cluster, a replica that has left something out may differ from them. So it serves nobody until they have agreed on one
-//! state (`history`). A standalone server drops the log up to there.
+//! In a cluster, a replica that has skipped something may differ from the others. So it serves no requests until they
+//! have agreed on one state (`history`). A standalone server purges its log up to that entry.
 //!
 //! ```text
 //! line = entry ' ' part ' ' times ' ' name
-//! part = number           a command of the entry, from 1 on
-//!      | 'r' number       the same, and the process before may have executed it
-//!      | 'w' number       the command of a blocked client that the entry carries, from 0 on
-//!      | 'rw' number      the same, and the process before may have executed it
-//!      | 't' number       an operation of the transactions that the entry commits, from 1 on
-//!      | 'rt' number      the same, and the process before may have executed it
+//! part = number           a command of the entry, counted from 1
+//!      | 'r' number       the same, but the previous process may have executed it
+//!      | 'w' number       the command of one of the entry's blocked clients, counted from 0
+//!      | 'rw' number      the same, but the previous process may have executed it
+//!      | 't' number       an operation of the transactions that the entry commits, counted from 1
+//!      | 'rt' number      the same, but the previous process may have executed it
 //!      | 's' number       a sweep
 //!      | '-'              anything else; 0 in old files
 //! ```
@@ -54,58 +55,59 @@ use crate::storage::StorageError;
 use crate::types::LogIndex;
 
 const FILE_NAME: &str = "panics";
-/// There while the replica proposes no sweeps, because one has panicked.
+/// Name of the marker file that disables sweeps after one has panicked.
 const NO_SWEEPS: &str = "lasting-no-sweeps";
-/// Bytes of a command's arguments that the log shows.
+/// Maximum number of bytes of a command's key that are logged.
 const SHOWN_BYTES: usize = 80;
-/// After this many panics, a replica in a cluster skips the part if that is allowed.
+/// When the recorded count reaches this, a replica in a cluster skips the part if that is allowed.
 const TIMES_MAX: u32 = 3;
 
 /// A part of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::shard) enum Part {
-    /// A client's command, from 1 on.
+    /// A client's command, counted from 1.
     Command(u64),
     /// A blocked client's command, by its position among the entry's waiters.
     Waiter(usize),
-    /// An operation of the transactions that it commits, from 1 on.
+    /// An operation of the transactions that the entry commits, counted from 1.
     Operation(u64),
-    /// A sweep of expired keys, from 1 on.
+    /// A sweep of expired keys, counted from 1.
     Sweep(u64),
-    /// Anything else.
     Other,
 }
 
-/// Something that has panicked.
+/// The record of a part that has panicked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Known {
-    /// Its entry.
+    /// The index of the entry.
     index: u64,
     part: Part,
-    /// It was in the log when the replica was opened: the process before may have executed it.
+    /// Whether the entry was already in the log when the replica was opened, so that the previous process may have
+    /// executed it.
     is_old: bool,
     times: u32,
     name: String,
 }
 
-/// What has panicked in one replica.
+/// The panics recorded for one replica.
 pub(in crate::shard) struct Panics {
     path: PathBuf,
     replicated: bool,
     hinders_sweeps: bool,
-    /// The last entry that the log had when the replica was opened.
+    /// The index at which the log ended when the replica was opened.
     log_end: LogIndex,
-    /// As the file had it when the replica was opened.
+    /// The file's contents when the replica was opened.
     known: Vec<Known>,
-    /// As the file has it now.
+    /// The file's current contents.
     noted: Mutex<Vec<Known>>,
 }
 
 impl Panics {
-    /// Reads what is noted in a replica's directory. Small. `log_end` is the last entry of its log.
+    /// Reads the `panics` file in a replica's directory. `log_end` is the last index of its log.
     ///
     /// # Errors
-    /// When the file cannot be read or written; [`StorageError::Corrupt`] when a copy of another replica is what may help.
+    /// If the file cannot be read or written. Returns [`StorageError::Corrupt`] if a rebuild from another replica may
+    /// help.
     pub(in crate::shard) fn open(dir: &Path, replicated: bool, log_end: LogIndex) -> Result<Self, StorageError> {
         let path = dir.join(FILE_NAME);
         let text = match std::fs::read_to_string(&path) {
@@ -138,7 +140,7 @@ impl Panics {
         Ok(panics)
     }
 
-    /// Whether a part of an entry is to be left out.
+    /// Returns whether a part of an entry must be skipped.
     #[inline]
     pub(in crate::shard) fn leave_out(&self, index: LogIndex, part: Part) -> bool {
         !self.known.is_empty() && self.is_left_out(index, part)
@@ -151,13 +153,14 @@ impl Panics {
         self.known.iter().any(|known| is_it(known) && known.may_be_left_out())
     }
 
-    /// Whether sweeps have panicked, so that there should be no more.
+    /// Returns whether sweeps are disabled because one has panicked.
     #[inline]
     pub(in crate::shard) fn hinder_sweeps(&self) -> bool {
         self.hinders_sweeps
     }
 
-    /// Notes a panic after which the store may be half changed. Returns the part of the error message that says what happens next.
+    /// Records a panic that may have left the store partly modified. Returns the end of the error message, which
+    /// explains what happens next.
     fn note(&self, index: LogIndex, part: Part, spec: Option<&CommandSpec>) -> String {
         let mut noted = self.noted.lock();
         let position = noted.iter().position(|known| (known.index, known.part) == (index.0, part));
@@ -189,7 +192,7 @@ impl Panics {
 }
 
 impl Recovery {
-    /// Tells the log of a command that panicked.
+    /// Logs a command that panicked.
     #[cold]
     pub(in crate::shard) fn log_panic(&self, index: LogIndex, ordinal: u64, spec: &CommandSpec, args: &[&[u8]]) {
         let key = args.get(1).map_or(&[][..], |key| &key[..key.len().min(SHOWN_BYTES)]).escape_ascii();
@@ -204,7 +207,7 @@ impl Recovery {
         );
     }
 
-    /// Notes a panic that may have left the store half changed; the error stops the shard.
+    /// Records a panic that may have left the store partly modified. Returns the error that stops the shard.
     #[cold]
     pub(in crate::shard) fn note_panic(
         &self,
@@ -227,7 +230,7 @@ impl Recovery {
 }
 
 impl Known {
-    /// Whether no client was told that it is done.
+    /// Returns whether the part may be skipped, because no client was told that it succeeded.
     fn may_be_left_out(&self) -> bool {
         match self.part {
             Part::Command(_) | Part::Waiter(_) | Part::Operation(_) => !self.is_old,
@@ -282,7 +285,7 @@ mod tests {
 
     const COMMAND: Part = Part::Command(2);
 
-    /// A replica whose log ends with entry 5.
+    /// Opens the panics of a replica whose log ends at entry 5.
     fn open(dir: &Path, replicated: bool) -> Panics {
         Panics::open(dir, replicated, LogIndex(5)).expect("it can be read")
     }
@@ -329,7 +332,7 @@ mod tests {
             for (index, part) in [(5, COMMAND), (7, Part::Other)] {
                 let dir = tempfile::tempdir().unwrap();
                 for _ in 0..20 {
-                    // Every other time a copy of another replica may help.
+                    // In a cluster, every second start fails in order to request a rebuild.
                     let Ok(panics) = Panics::open(dir.path(), replicated, LogIndex(5)) else { continue };
                     assert!(!panics.leave_out(LogIndex(index), part));
                     panics.note(LogIndex(index), part, None);

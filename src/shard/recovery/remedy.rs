@@ -1,4 +1,4 @@
-//! Why a shard cannot be opened, and what helps.
+//! The errors that prevent a shard from opening, and their remedies.
 
 use std::error::Error;
 use std::io;
@@ -8,28 +8,24 @@ use crate::shard::Shard;
 use crate::storage::StorageError;
 use crate::types::is_damage;
 
-/// The shard cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum ShardError {
-    /// Its store cannot.
     #[error("cannot open the store: {0}")]
     Storage(#[from] StorageError),
-    /// Its raft group cannot.
     #[error("cannot open the raft group: {0}")]
     Group(#[from] GroupError),
 }
 
-/// What helps against an error.
+/// How to recover from an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Remedy {
-    /// The replica's own files are damaged or gone, or contradict one another: only a copy of another replica helps.
+    /// The replica's files are corrupt, missing or inconsistent, so it must be rebuilt from another replica.
     Rebuild,
     /// The error may be transient: lack of memory, disk space or file descriptors, or files that are still open.
     TryAgain,
 }
 
 impl ShardError {
-    /// What helps.
     pub fn remedy(&self) -> Remedy {
         let is_damage = match self {
             ShardError::Storage(error) => error.is_damage(),
@@ -41,10 +37,11 @@ impl ShardError {
 }
 
 impl Remedy {
-    /// What helps a shard that has stopped by itself. To be asked once it is closed: it stops before it tells why.
+    /// Returns the remedy for a shard that has stopped on its own. Call this only after it is closed, because the cause
+    /// is recorded after the stop.
     pub fn of(shard: &Shard) -> Self {
         let is_damage = shard.group().machine_failure(is_damage_of_machine);
-        // A panic of raft's own has no error: a copy may help against what it met.
+        // A panic inside raft leaves no error, and a rebuild may remove its cause.
         if is_damage.unwrap_or_else(|| !shard.lifecycle.has_stopped_in_passing()) {
             Self::Rebuild
         } else {
@@ -53,7 +50,8 @@ impl Remedy {
     }
 }
 
-/// The state machine wraps errors of the store, once or several times, in such of input and output.
+/// Returns whether a state machine error indicates corruption. The storage error may be wrapped in several layers of
+/// `io::Error`.
 fn is_damage_of_machine(error: &io::Error) -> bool {
     let Some(inner) = error.get_ref() else { return is_damage(error) };
     let mut next: Option<&(dyn Error + 'static)> = Some(inner);

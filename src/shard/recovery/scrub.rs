@@ -1,11 +1,12 @@
-//! A replica's part in the scrub: verifying its files, and digests of slots at a log entry.
+//! A replica's side of the scrub: verifies its files, and computes digests of slots at a given log entry.
 //!
 //! ```text
 //! setting "scrub" = id u64 | first slot u16 | last slot u16       little-endian; since level 5
 //! ```
 //!
-//! An entry with this setting changes nothing. Each replica that applies it holds on to those slots as they are after the entry,
-//! and digests them on another thread, at the entry's time. So equal replicas get equal digests, whenever they apply it.
+//! An entry with this setting changes nothing. Each replica that applies it freezes those slots as of that entry, and
+//! digests them on another thread, using the entry's time for expiry. So identical replicas get identical digests,
+//! whenever they apply the entry.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -28,24 +29,23 @@ use crate::storage::{EngineKind, StorageError, StorageResult};
 use crate::types::{LogIndex, SLOT_COUNT, Slot, SlotSet, UnixMs};
 
 const SETTING: &[u8] = b"scrub";
-/// Bytes that are read between two looks at the rate limit.
+/// The number of bytes read between two checks of the rate limit.
 const STEP_BYTES: usize = 256 << 10;
 
-/// How far a replica is with a digest.
+/// A replica's progress on a digest.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub enum DigestState {
-    /// It has not applied the entry.
+    /// The replica has not applied the entry yet.
     #[default]
     Unknown,
-    /// It is reading the slots.
     Running,
-    /// It cannot compute this digest.
+    /// The replica cannot compute this digest.
     Unavailable,
-    /// The digest, and the bytes that it took.
+    /// The digest, and the number of bytes read for it.
     Done(Digest, u64),
 }
 
-/// The latest digest, with its id. A newer request cancels an older one.
+/// The ID and state of the latest digest. A newer request cancels an older one.
 #[derive(Default)]
 pub(in crate::shard) struct Digests(Mutex<(u64, DigestState)>);
 
@@ -60,7 +60,8 @@ fn cancelled() -> StorageError {
 }
 
 impl Shard {
-    /// As the leader, asks all replicas for the digest of a range of slots. Returns its id once the entry is applied here.
+    /// Asks all replicas to digest a range of slots. Leader only. Returns the digest's ID once the entry is applied
+    /// locally.
     pub async fn request_digest(&self, first: Slot, last: Slot) -> Option<u64> {
         if !Level::INTEGRITY.is_in_force() || !self.leads() || self.space.is_full() {
             return None;
@@ -71,7 +72,7 @@ impl Shard {
         self.queue.write_decided(ask).await.then_some(id)
     }
 
-    /// Begins the digest that an entry asks for. To be called by the state machine, right after that entry.
+    /// Starts the digest that an entry requests, if any. The state machine calls this right after applying the entry.
     pub(in crate::shard) fn digest_if_asked(self: &Arc<Self>, index: LogIndex, now: UnixMs, payload: &[u8]) {
         let mut request = None;
         let read = settings_of(payload, |name, value| {
@@ -80,13 +81,13 @@ impl Shard {
             }
         });
         let (Ok(()), Some((id, slots))) = (read, request) else { return };
-        // Nobody waits for the digests of a replay.
+        // Skip digests during a replay, because no leader waits for them.
         if index <= self.applied.log_end_at_start() || self.group.get().is_none() {
             return;
         }
         let begun = crate::runtime::block_in_place(|| {
             let mut store = self.store.write();
-            // An engine whose files are ahead of the log shows a later state.
+            // An engine whose files are ahead of the log would show a later state.
             let is_comparable = store.ahead_until() == 0 && !self.lifecycle.is_out_of_service();
             is_comparable.then(|| SlotDigest::begin(&mut store, &slots, now).ok()).flatten()
         });
@@ -120,7 +121,7 @@ impl Shard {
             if may_go_on { Ok(()) } else { Err(cancelled()) }
         });
         match digest {
-            // The leader waits for the result, so the slowest node's rate limit holds for all.
+            // The leader waits for the result, so the slowest node's rate limit applies to all.
             Ok(digest) if self.counters.scrub.pace(unpaid, is_cancelled) => DigestState::Done(digest, total),
             Ok(_) => DigestState::Unavailable,
             Err(error) => {
@@ -142,7 +143,7 @@ impl Shard {
         }
     }
 
-    /// Returns where the next step starts.
+    /// Verifies one step's worth of rows, and returns where the next step starts.
     fn verify_step(&self, kind: EngineKind, start: &[u8]) -> StorageResult<Option<Vec<u8>>> {
         let is_cancelled = || self.lifecycle.is_out_of_service();
         let check = self.store.read().check_files(kind)?;
@@ -165,7 +166,7 @@ impl Shard {
 }
 
 impl Recovery {
-    /// How far this replica is with a digest.
+    /// Returns this replica's progress on digest `id`.
     pub fn digest_state(&self, id: u64) -> DigestState {
         let (latest, state) = *self.integrity.digests.0.lock();
         if latest == id { state } else { DigestState::Unknown }
@@ -178,12 +179,12 @@ impl Recovery {
         }
     }
 
-    /// Whether the scrub has not looked at the files since they were opened. Returns true once.
+    /// Returns true on the first call after the files were opened, so that the scrub verifies them.
     pub fn take_unverified(&self) -> bool {
         self.integrity.is_unverified.swap(false, Relaxed)
     }
 
-    /// The directory of this replica's files.
+    /// Returns the directory of this replica's files.
     pub fn dir(&self) -> &std::path::Path {
         &self.integrity.dir
     }

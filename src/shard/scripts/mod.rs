@@ -1,4 +1,4 @@
-//! Scripts in a shard: their execution, their limits and their texts.
+//! Scripts in a shard: their execution, limits and sources.
 
 pub(super) mod run;
 pub(super) mod script_growth;
@@ -12,9 +12,9 @@ use crate::level::Level;
 use script_texts::ScriptTexts;
 use slow_scripts::SlowScripts;
 
-/// What a replica knows about scripts outside its replicated state.
+/// A replica's script state that is not replicated.
 pub struct Scripts {
-    /// Texts of scripts from other nodes.
+    /// Script sources received from other nodes.
     received_texts: Mutex<ScriptTexts>,
     slow: SlowScripts,
 }
@@ -24,7 +24,7 @@ impl Scripts {
         Self { received_texts: Mutex::default(), slow }
     }
 
-    /// Keeps texts of scripts that another node has sent, so that it need not send them again.
+    /// Caches the script sources of a forwarded batch, so that the sender need not send them again.
     pub fn keep_sources(&self, batch: &CommandBatch) {
         self.received_texts.lock().add(&batch.sources.values().cloned().collect::<Vec<_>>(), Level::newest());
     }

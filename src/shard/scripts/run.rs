@@ -1,4 +1,4 @@
-//! Runs a script for a read, for a log entry or for a dry run, and watches its time.
+//! Runs a script for a read, a log entry or a dry run, and monitors its run time.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -27,17 +27,19 @@ use crate::storage::store::Store;
 use crate::types::Db;
 use crate::types::rng::Rng;
 
-/// After this time a script is long, and again after each it lets the other tasks of its thread go.
+/// A script counts as long after this time. At this interval it also hands its thread's other tasks to another thread.
 const TURN: Duration = Duration::from_millis(10);
-/// A script has escaped its budget when it has used the processor for so long for each step, and for [`ESCAPE_MIN`].
+/// A script has escaped its budget once its CPU time exceeds both this much per budgeted step and [`ESCAPE_MIN`].
 const ESCAPE_NS_PER_STEP: u64 = 60;
 pub(super) const ESCAPE_MIN: Duration = Duration::from_secs(10);
-/// A follower allows so many times as long: it should finish a script that its leader has answered.
+/// A follower allows this many times the leader's CPU time, because it should finish any script that the leader has
+/// acknowledged.
 const FOLLOWER_PATIENCE: u32 = 2;
-/// FUNCTION STATS shows so many arguments, and so many bytes of each.
+/// Maximum number of arguments, and bytes of each, that FUNCTION STATS shows.
 const SHOWN_MAX: usize = 128;
 
-/// A script's commands are counted at the latest when they are so many, even if it is handed back afterwards.
+/// Once this many of a script's commands are pending, they are added to the statistics, even if the script is handed
+/// back later.
 const UNCOUNTED_MAX: usize = 1024;
 
 const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
@@ -45,39 +47,40 @@ const TOO_SLOW: &str = "ERR the script was stopped: it took far more time than s
 const OTHER_ENGINE: &str =
     "ERR Script attempted to access keys of several storage engines: pass a key of each engine in KEYS";
 
-/// Bounds the interpreters that batches of reads use. A leader's own clients are held up while a script runs long.
+/// Limits the number of interpreters that read batches use. A leader's local clients are instead delayed while a script
+/// runs long.
 pub(in crate::shard) static READING_SCRIPTS: Semaphore = Semaphore::const_new(READING_SCRIPTS_MAX);
 
-/// Executes a read, a write, PUBLISH or SPUBLISH of a script.
+/// A callback that executes a script's read, write, PUBLISH or SPUBLISH.
 pub(in crate::shard) type Execute<'e> =
     dyn FnMut(&'static CommandSpec, Db, &[&[u8]], &mut Reply<'_>) -> Result<CommandOutcome, Abort> + 'e;
 
-/// The occasion of a run.
+/// The reason why a script is run.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::shard) enum Occasion {
     Read,
-    /// An entry that this process has proposed.
+    /// An entry that this process proposed.
     OwnEntry,
-    /// A script whose end this replica has noted before. No time ends it.
+    /// A script whose outcome this replica has already recorded. No time limit applies.
     Repetition,
-    /// Any other entry.
+    /// An entry from another process: on a follower, or after a restart.
     Replay,
     DryRun,
 }
 
 impl Occasion {
-    /// Whether the script's commands appear in statistics and in MONITOR.
+    /// Returns whether the script's commands appear in statistics and in MONITOR.
     fn is_counted(self) -> bool {
         matches!(self, Self::Read | Self::OwnEntry)
     }
 }
 
-/// The end of a run.
+/// The result of a run.
 pub(in crate::shard) struct Ran {
     pub(in crate::shard) result: CommandResult,
-    /// The error, if the time or a client has ended the script. Another run would end elsewhere.
+    /// The error if a time limit or SCRIPT KILL stopped the script. Another run would stop at a different point.
     pub(in crate::shard) interruption: Option<&'static str>,
-    /// Without its first steps.
+    /// The run time, measured from the first poll.
     pub(in crate::shard) took: Duration,
 }
 
@@ -86,16 +89,18 @@ struct Run<'r> {
     args: &'r [&'r [u8]],
     occasion: Occasion,
     execute: &'r mut Execute<'r>,
-    /// The time of the last command that the shard has executed.
+    /// The duration of the script's last command.
     command_ns: u64,
-    /// The beginnings of its first turn and of the current one.
+    /// The start times of the first turn and of the current one.
     began: Option<(Instant, Instant)>,
     interruption: Option<&'static str>,
-    /// Once it is long: its entry in the list, and the thread's CPU time at which it has escaped.
+    /// Set once the script is long: its entry in the list of long scripts, and the thread CPU time at which it counts
+    /// as escaped.
     long: Option<(Arc<LongScript>, Duration)>,
-    /// Its commands, with their times and whether they failed. They are not counted if the script is handed back.
+    /// The executed commands, with their durations and whether they failed. They are not counted if the script is
+    /// handed back.
     executed: SmallVec<[(&'r CommandStats, u64, bool); 8]>,
-    /// The same for its refused commands, and for the errors that it has caught.
+    /// Rejected commands and caught errors, deferred like `executed`.
     rejected: Vec<&'static CommandSpec>,
     errors: Vec<String>,
 }
@@ -129,7 +134,7 @@ impl Shard {
         Ran { result, interruption: run.interruption, took }
     }
 
-    /// Runs a script that only reads.
+    /// Runs a read-only script.
     pub(in crate::shard) fn read_script(
         &self,
         context: &ReadContext<'_>,
@@ -137,7 +142,7 @@ impl Shard {
         reply: &mut Reply<'_>,
         tally: &mut Tally,
     ) -> CommandResult {
-        // Only a stale read gets here while its own keys are locked.
+        // Only a stale read gets here while its declared keys are locked.
         let ignores_locks = context.store.has_locks() && !guard::serves_keys(context.store, spec, args, false);
         let seed = || context.with_rng(Rng::next_u64);
         let environment = Environment {
@@ -167,17 +172,18 @@ impl Shard {
     }
 }
 
-/// Holds a script in the log to one engine, which its first command chooses: no entry may read one engine to change another.
+/// Restricts a logged script to the engine of its first command, because no entry may read one engine to change
+/// another.
 #[derive(Default)]
 pub(in crate::shard) struct OneEngine(Option<EngineKind>);
 
 impl OneEngine {
-    /// Whether an error of [`admit`](Self::admit) is about the engine.
+    /// Returns whether an error from [`admit`](Self::admit) was caused by a second engine.
     pub(in crate::shard) fn has_refused(error: &CommandError) -> bool {
         matches!(error, CommandError::Static(OTHER_ENGINE))
     }
 
-    /// The engine of a command, if that is the script's.
+    /// Returns a command's engine, or an error if the command would use an engine other than the script's.
     pub(in crate::shard) fn admit(
         &mut self,
         store: &Store,
@@ -206,7 +212,7 @@ impl OneEngine {
 }
 
 impl Run<'_> {
-    /// Adds its commands so far to the statistics.
+    /// Adds the script's pending commands to the statistics.
     fn count(&mut self) {
         let counters = &self.shard.counters;
         for (stats, nanos, has_failed) in self.executed.drain(..) {
@@ -292,9 +298,9 @@ impl Host for Run<'_> {
         }
         let long = self.long.take().unwrap_or_else(|| self.become_long(began));
         let (script, escaped_at) = self.long.insert(long);
-        // A thread whose tasks were taken does not get them back.
+        // Hand this thread's other tasks to another thread. They do not come back afterwards.
         block_in_place(wait_for_relief);
-        // On a busy machine the wait may take longer than a turn.
+        // Restart the turn after the wait, which may take longer than a turn on a busy machine.
         self.began = Some((began, clock::instant()));
         if processor_time() > *escaped_at {
             self.interruption = Some(TOO_SLOW);

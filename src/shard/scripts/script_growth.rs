@@ -1,10 +1,12 @@
-//! Bounds what the commands of a script store and do beyond their arguments, for which the script pays in steps.
+//! Limits the data and work that a script's commands cause beyond their arguments, which are already charged in steps.
 //!
-//! `maxmemory` does not stop a script that has written. A loop of SETRANGE or COPY would use up the memory of every replica, and
-//! again after each restart. Sizes are those of the values and not of an engine's memory, so all replicas agree.
+//! `maxmemory` does not stop a script once it has written. A loop of SETRANGE or COPY would exhaust the memory of every
+//! replica, and again after each restart. Sizes are measured on the values, not on an engine's memory, so all replicas
+//! agree.
 //!
-//! A script may add as many bytes as it has steps. Before level 5 every stored copy counts in full, and the interpreter charges
-//! a price from the arguments. From level 5 on only growth counts, and the measured work has a bound of its own.
+//! A script may add as many bytes as it has steps in its budget. Below level 5, every stored copy counts in full, and
+//! the interpreter charges a cost estimated from the arguments. Since level 5, only growth counts, and the measured
+//! work has its own limit.
 
 use std::collections::BTreeMap;
 
@@ -18,11 +20,11 @@ use crate::storage::{Address, Kind, Object, StorageError, StorageResult};
 use crate::types::Db;
 use crate::types::extension::ExtensionId;
 
-/// The price of a command covers so many bytes.
+/// The number of bytes that a command's base cost covers.
 const FREE_BYTES: u64 = 256;
-/// Growth of at least this much is refunded when the script deletes the key. Keys with less are not worth remembering.
+/// Growth of at least this size is refunded if the script deletes the key. Smaller amounts are not worth tracking.
 const REFUND_MIN_BYTES: u64 = 4096;
-/// Bytes that are copied in one step.
+/// The number of copied bytes that cost one step.
 const BYTES_PER_STEP: u64 = 16;
 const STEPS_PER_READ_ELEMENT: u64 = 4;
 const STEPS_PER_STORED_ELEMENT: u64 = 16;
@@ -31,7 +33,6 @@ const STEPS_PER_HYPERLOGLOG: u64 = 2048;
 
 type Command<'c> = (&'c CommandSpec, Db, &'c [&'c [u8]]);
 
-/// The size of values.
 #[derive(Clone, Copy, Default)]
 struct Size {
     bytes: u64,
@@ -44,15 +45,16 @@ impl Size {
     }
 }
 
-/// What one run of a script has added and done.
+/// The growth and work of one script run.
 pub(in crate::shard) struct ScriptGrowth<'s> {
     request: &'s [&'s [u8]],
     environment: &'s Environment<'s>,
     added_bytes: u64,
     work_steps: u64,
-    /// The size of what the current command writes, if it may grow by more than the arguments.
+    /// The size of the current command's written keys before it runs; `None` unless they may grow by more than its
+    /// arguments.
     before: Option<Size>,
-    /// The part of `added_bytes` that deleting a key refunds.
+    /// For each key, the part of `added_bytes` that deleting it refunds.
     refunds: BTreeMap<(Db, Vec<u8>), u64>,
 }
 
@@ -75,7 +77,7 @@ impl<'s> ScriptGrowth<'s> {
         self.environment.level >= Level::INTEGRITY
     }
 
-    /// Looks at the store before a command.
+    /// Measures the store before a command.
     pub(in crate::shard) fn before(&mut self, store: &Store, command: Command<'_>) -> Result<(), Abort> {
         self.measure_before(store, command).map_err(Abort::Storage)
     }
@@ -93,7 +95,7 @@ impl<'s> ScriptGrowth<'s> {
         } else if !self.refunds.is_empty() && spec.deletes_keys() {
             for &key in &args[1..] {
                 if let Some(refund_bytes) = self.refunds.remove(&(db, key.to_vec())) {
-                    // The value may have been renamed since.
+                    // Cap the refund at the key's current size, because the value may have been renamed since.
                     self.added_bytes -= refund_bytes.min(self.size(store, db, key)?.bytes);
                 }
             }
@@ -101,7 +103,7 @@ impl<'s> ScriptGrowth<'s> {
         Ok(())
     }
 
-    /// Ends the script if it has added more bytes, or caused more work, than it has steps.
+    /// Measures the store after a command, and aborts the script if its added bytes or work exceed its step budget.
     pub(in crate::shard) fn after(
         &mut self,
         store: &Store,
@@ -173,7 +175,7 @@ impl<'s> ScriptGrowth<'s> {
         Ok(Size { bytes: object.nominal_bytes() as u64, elements: elements as u64 })
     }
 
-    /// The work of reading a command's sources, which its result does not show.
+    /// Returns the cost of reading a command's source keys, which the size of its result does not reflect.
     fn source_steps(&self, store: &Store, (spec, db, args): Command<'_>) -> StorageResult<u64> {
         let sources = keys_of(spec, args).unwrap_or_default().into_iter().filter(|&(_, access)| access == Access::Read);
         let each = sources.map(|(at, _)| self.scan_steps(store, db, args[at]));
@@ -181,10 +183,10 @@ impl<'s> ScriptGrowth<'s> {
         Ok(match spec.name {
             "SUNIONSTORE" | "ZUNIONSTORE" | "SORT" | "BITOP" => all()?.iter().sum(),
             "PFMERGE" => (args.len() as u64 - 1) * STEPS_PER_HYPERLOGLOG,
-            // These walk one source, and look each element up in the others.
+            // These iterate over one source, and look up each element in the others.
             "SINTERSTORE" | "ZINTERSTORE" => all()?.into_iter().min().unwrap_or(0),
             "SDIFFSTORE" | "ZDIFFSTORE" => all()?.first().copied().unwrap_or(0),
-            // The others read about what they store.
+            // Other commands read about as much as they store.
             _ => 0,
         })
     }

@@ -1,11 +1,12 @@
-//! The texts of scripts that a shard's log has had. They are part of its state, and of its snapshots.
+//! The script sources that have appeared in a shard's log. They are part of its replicated state and its snapshots.
 //!
-//! An entry carries a text only if the leader does not find it in the young generation. When that generation is full it becomes
-//! the old one, and the old one goes. The leader does not see the entries in flight. They are too few to end two generations,
-//! so a text that it has found is still there when its entry is applied.
+//! An entry includes a source only if the leader does not find it in the young generation. When that generation is
+//! full, it becomes the old one, and the previous old one is dropped. The leader does not see the effect of entries in
+//! flight, but there are too few of them to end two generations. So a source that the leader found still exists when
+//! its entry is applied.
 //!
-//! From level 5 on, libraries are counted apart, and a generation holds all that may be loaded at once. All shards share
-//! their memory, whereas scripts that an application generates may be different in each shard.
+//! Since level 5, function libraries are counted separately, and a generation can hold all libraries that may be loaded
+//! at once. All shards share the memory of libraries, whereas generated scripts may differ between shards.
 //!
 //! ```text
 //! texts      = additions varint | young | old
@@ -20,15 +21,16 @@ use crate::level::Level;
 use crate::limits::{LIBRARIES_MAX_BYTES, PROPOSALS_IN_FLIGHT_MAX, SCRIPT_GENERATION_BYTES};
 use crate::script::{Source, SourceId};
 
-/// A generation lasts for at least so many entries with texts.
+/// Minimum number of entries with sources in a generation.
 const GENERATION_MIN_ENTRIES: u64 = 8;
 const _: () = assert!(GENERATION_MIN_ENTRIES > 2 * PROPOSALS_IN_FLIGHT_MAX as u64);
 
-/// Texts of libraries in a generation. Replicas must agree on it, so a change needs a feature level.
+/// The size of the libraries at which a generation is full. Replicas must agree on it, so a change needs a feature
+/// level.
 const GENERATION_LIBRARY_BYTES: usize = 16 << 20;
 const _: () = assert!(GENERATION_LIBRARY_BYTES >= LIBRARIES_MAX_BYTES);
 
-/// Texts by their digests.
+/// Script sources by digest.
 pub(crate) type Sources = BTreeMap<SourceId, Arc<Source>>;
 
 #[derive(Default)]
@@ -36,19 +38,19 @@ pub(crate) struct ScriptTexts {
     young: Sources,
     old: Sources,
     young_bytes: usize,
-    /// The part of them that libraries take.
+    /// The part of `young_bytes` used by libraries.
     young_library_bytes: usize,
-    /// Entries that have added to the young generation.
+    /// The number of entries that have added to the young generation.
     additions: u64,
 }
 
 impl ScriptTexts {
-    /// Whether a new entry may leave a text out.
+    /// Returns whether a new entry may omit this source.
     pub(in crate::shard) fn will_have(&self, id: &SourceId) -> bool {
         self.young.contains_key(id)
     }
 
-    /// Takes the texts of an entry of a level.
+    /// Adds the sources of an entry with feature level `level`.
     pub(in crate::shard) fn add(&mut self, sources: &[Arc<Source>], level: Level) {
         if self.is_young_full(level) && self.additions >= GENERATION_MIN_ENTRIES {
             *self = Self { old: std::mem::take(&mut self.young), ..Self::default() };
@@ -69,7 +71,7 @@ impl ScriptTexts {
         }
     }
 
-    /// The bytes for a snapshot; `None` if the shard has never run a script.
+    /// Encodes the sources for a snapshot. Returns `None` if the shard has never run a script.
     pub(in crate::shard) fn encode(&self) -> Option<Vec<u8>> {
         let mut out = Vec::new();
         push_varint(&mut out, self.additions);
@@ -113,7 +115,8 @@ mod tests {
         assert!(Source::find(&id).is_none());
     }
 
-    /// The calls that log their library, of two rounds through so many libraries of 1 MB. A snapshot follows each round.
+    /// Calls each of `count` 1 MB libraries in two rounds, with a snapshot after each. Returns how many calls logged
+    /// their library.
     fn logged_calls(count: usize, level: Level) -> usize {
         let text = |number: usize| format!("#!lua name=l{number}\n{}", " ".repeat(1_000_000));
         let libraries: Vec<_> = (0..count).map(|number| Source::of(text(number).as_bytes())).collect();

@@ -1,12 +1,12 @@
-//! How the slow scripts of the log have ended on this replica.
+//! Records how slow logged scripts ended on this replica.
 //!
-//! A script that escapes its budget is cut off by the processor's time (`scripts`). A replay takes another time, so the
-//! replica notes the outcome in the file `slow-scripts` before anybody sees it.
+//! A script that escapes its budget is cut off based on CPU time (`run.rs`). CPU time differs in a replay, so the
+//! replica records the outcome in the file `slow-scripts` before any client can see it.
 //!
-//! - A slow script that has finished is never cut off in a replay, however long that takes.
-//! - On a standalone server, a script that is cut off keeps its writes. A replay ends it behind the last of them.
-//! - Other replicas would cut it off at another write. So a replica in a cluster stops, and leaves the whole script out when it
-//!   is opened again. It serves nobody until the replicas have agreed on one state (`history`).
+//! - A slow script that finished is never cut off in a replay, however long it takes.
+//! - On a standalone server, a script that is cut off keeps its writes. A replay ends it after the last of them.
+//! - In a cluster, other replicas would cut it off at a different write. So the replica stops, and skips the whole
+//!   script when it is reopened. It serves no requests until the replicas have agreed on one state (`history`).
 //!
 //! ```text
 //! line = entry ' ' command                 the last slow script that finished
@@ -31,24 +31,25 @@ use crate::storage::{StorageError, StorageResult};
 use crate::types::LogIndex;
 
 const FILE_NAME: &str = "slow-scripts";
-/// The end of a faster script is not noted. A replay would have to be a hundred times slower to cut it off.
+/// Faster scripts are not recorded. A replay would have to be a hundred times slower to cut them off.
 const SLOW: Duration = Duration::from_millis(100);
 const _: () = assert!(SLOW.as_millis() * 100 <= ESCAPE_MIN.as_millis());
-/// A slow script brings the next snapshot as much nearer as a log that takes as long to replay.
+/// Converts a slow script's run time into the amount of log that takes as long to replay, which counts towards the next
+/// snapshot.
 const REPLAYED_BYTES_PER_MS: u64 = 32 * 1024;
 
 const CUT_OFF: &str =
     "ERR the script was stopped: it took far more time than script-max-steps should allow; its writes so far are kept";
 const NOT_NOTED: &str = "ERR outcome unknown: the end of a slow script could not be written to the disk";
 
-/// An entry, and the number of a command in it.
+/// An entry's index, and the ordinal of a command in it.
 type Place = (LogIndex, u64);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Notes {
-    /// Every script up to here has finished, or is in `cut_off`.
+    /// Every script up to this position has finished, or is in `cut_off`.
     finished: Place,
-    /// The number of writes that count of each.
+    /// For each script that was cut off, the number of writes to keep.
     cut_off: BTreeMap<Place, u64>,
 }
 
@@ -72,17 +73,17 @@ impl Notes {
     }
 }
 
-/// The notes of one replica.
+/// The slow script records of one replica.
 pub(in crate::shard) struct SlowScripts {
     path: PathBuf,
-    /// As they were when the replica was opened.
+    /// The records when the replica was opened.
     known: Notes,
-    /// As they are now.
+    /// The current records.
     noted: Mutex<Notes>,
 }
 
 impl SlowScripts {
-    /// Reads the notes in a replica's directory. `log_end` is the last entry of its log.
+    /// Reads the records in a replica's directory. `log_end` is the last index of its log.
     pub(in crate::shard) fn open(dir: &Path, log_end: LogIndex) -> StorageResult<Self> {
         let path = dir.join(FILE_NAME);
         let text = match std::fs::read_to_string(&path) {
@@ -91,7 +92,7 @@ impl SlowScripts {
         };
         let damaged = || StorageError::Corrupt { what: "notes of slow scripts", detail: path.display().to_string() };
         let read = Notes::parse(&text).ok_or_else(damaged)?;
-        // A log that has lost its end gives those numbers to other entries.
+        // Drop records beyond the end of the log, because the indexes of lost entries are reused.
         let mut known = Notes { finished: read.finished.min((log_end, u64::MAX)), ..read.clone() };
         known.cut_off.retain(|&(entry, _), _| entry <= log_end);
         if known != read {
@@ -100,7 +101,7 @@ impl SlowScripts {
         Ok(Self { path, noted: Mutex::new(known.clone()), known })
     }
 
-    /// The notes for a log in which no script was cut off, so that no time ends one.
+    /// Returns records for a log in which no script was cut off, so that no time limit applies.
     pub(in crate::shard) fn all_finished(dir: &Path) -> Self {
         let known = Notes { finished: (LogIndex(u64::MAX), u64::MAX), ..Notes::default() };
         Self { path: dir.join(FILE_NAME), noted: Mutex::new(known.clone()), known }
@@ -113,7 +114,7 @@ impl SlowScripts {
     }
 }
 
-/// A script at its place in the log.
+/// A script and its position in the log.
 pub(in crate::shard) struct LoggedScript<'a> {
     pub(in crate::shard) shard: &'a Shard,
     pub(in crate::shard) place: Place,
@@ -121,7 +122,7 @@ pub(in crate::shard) struct LoggedScript<'a> {
 }
 
 impl LoggedScript<'_> {
-    /// Runs a script of the log, as far as it has run here before.
+    /// Runs a logged script. If an earlier run on this replica was cut off, stops at the same point.
     pub(in crate::shard) fn run(
         &self,
         (environment, occasion): (Environment<'_>, Occasion),
@@ -153,7 +154,7 @@ impl LoggedScript<'_> {
             return Err(CommandError::Static(CUT_OFF));
         }
         if ran.took >= ESCAPE_MIN {
-            // A slower replica that is rebuilt from the log would cut it off again.
+            // A slower replica that replays the log would cut this script off, so it must get a snapshot instead.
             shard.recovery.withhold_up_to(place.0);
         }
         if occasion != Occasion::Repetition
@@ -165,7 +166,7 @@ impl LoggedScript<'_> {
             if is_near_limit {
                 return Err(StorageError::Io(error).into());
             }
-            // One that has left its slots must be undone here as everywhere.
+            // Keep a `Left` result, because that script must be undone on every replica.
             if !matches!(ran.result, Err(CommandError::Left)) {
                 return Err(CommandError::Static(NOT_NOTED));
             }
@@ -173,7 +174,7 @@ impl LoggedScript<'_> {
         ran.result
     }
 
-    /// An error stops the replica.
+    /// Records that the script was cut off after `writes` writes. An error stops the replica.
     #[cold]
     fn note_cut_off(&self, writes: u64) -> StorageResult<()> {
         let Self { shard, place, args } = *self;

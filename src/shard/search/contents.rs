@@ -1,4 +1,4 @@
-//! The newest version of an index, and the keys that it is about to take in.
+//! The newest version of an index, and the keys that are waiting to be indexed.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
@@ -9,31 +9,31 @@ use crate::clock;
 use crate::search::{Definition, Index, Result, Source};
 use crate::types::{SlotSet, UnixMs};
 
-/// The most keys that are indexed in one step.
+/// Maximum number of keys indexed in one step.
 pub(super) const STEP_KEYS: usize = 512;
-/// Queries that take longer keep their version, and the pages that change meanwhile are copied.
+/// How long a writer waits for running queries. Slower queries keep their version, and changed pages are copied.
 const READERS_WAIT_MAX: Duration = Duration::from_millis(5);
 const READERS_POLL: Duration = Duration::from_micros(50);
 /// The weight of earlier keys in the average time per key.
 const REMEMBERED_KEYS: u32 = 16;
 
-/// What a backlog hands over.
+/// The changes taken from a backlog.
 pub(super) struct Changes {
     pub(super) definition: Arc<Definition>,
     pub(super) dirty: BTreeSet<Box<[u8]>>,
-    /// The shard's slots and the stale ones, if either have changed.
+    /// The owned slots and the stale slots, if either set has changed.
     pub(super) slots: Option<(SlotSet, SlotSet)>,
     pub(super) now: UnixMs,
 }
 
 pub(super) struct Contents {
     pub(super) index: Arc<Index>,
-    /// The snapshot that the index is exact for, if any.
+    /// The snapshot that the index reflects exactly, if any.
     pub(super) exact_at: Weak<Snapshot>,
     pub(super) pending: Vec<Box<[u8]>>,
-    /// What recent keys have taken to index.
+    /// Moving average of the time to index one key.
     pub(super) time_per_key: Duration,
-    /// The steps of work on its graphs since their file was read or written.
+    /// The number of graph edits since the graph file was read or written; `None` until it has been loaded.
     pub(super) unsaved: Option<u64>,
 }
 
@@ -62,7 +62,7 @@ impl Contents {
         self.pending.append(&mut keys);
     }
 
-    /// Indexes up to so many pending keys.
+    /// Indexes up to `count` pending keys.
     pub(super) fn step(&mut self, source: &dyn Source, count: usize) -> Result<()> {
         let (definition, mut pending, mut done) =
             (Arc::clone(&self.index.definition), std::mem::take(&mut self.pending), 0);
@@ -80,7 +80,7 @@ impl Contents {
         read
     }
 
-    /// How many keys can be indexed in some time.
+    /// Returns the estimated number of keys that can be indexed in `time`.
     pub(super) fn keys_in(&self, time: Duration) -> usize {
         (time.as_nanos() / self.time_per_key.as_nanos().max(1)).max(1) as usize
     }

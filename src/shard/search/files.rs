@@ -1,4 +1,5 @@
-//! The files of graphs. They only save time at a restart, so they are not synced, and no failure is more than a warning.
+//! Saves and loads vector graphs. The files only speed up a restart, so they are not fsynced, and failures are only
+//! warnings.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -21,7 +22,8 @@ pub(super) fn load(dir: &Path, index: &mut Index) {
     warn("load", &path, fs::read(&path).and_then(|bytes| index.load_graphs(&bytes)));
 }
 
-/// Also removes the files of all but the `defined` indexes, such as those that were dropped while the node was down.
+/// Saves an index's graphs. Also removes the files of indexes not in `defined`, such as those dropped while the node
+/// was down.
 pub(super) fn save(dir: &Path, id: u64, bytes: io::Result<Vec<u8>>, defined: &[u64]) {
     let (file, kept) = (path(dir, id), Vec::from_iter(defined.iter().map(|&id| path(dir, id))));
     let partial = file.with_extension("tmp");

@@ -1,4 +1,4 @@
-//! One index of a replica, and the changes that it lacks.
+//! One index of a replica, and its backlog of unindexed changes.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::AtomicBool;
@@ -16,45 +16,47 @@ use crate::shard::Space;
 use crate::storage::store::Store;
 use crate::types::{SlotSet, UnixMs};
 
-/// A search has to index the changed keys first, so writes are delayed while that would take longer.
+/// A search must index the changed keys first, so writes are delayed while that would take longer than this.
 const BACKLOG_TIME_MAX: Duration = Duration::from_millis(15);
-/// The next documents may be larger than the last ones.
+/// Upper limit on the backlog, because the next documents may be larger than the recent ones.
 const BACKLOG_KEYS_MAX: usize = 1000;
-/// During a build no search waits for the changed keys.
+/// The backlog limit during a build, when no search waits for the changed keys.
 const BUILDING_KEYS_MAX: usize = 10_000;
 
 pub(super) static CORES: LazyLock<usize> =
     LazyLock::new(|| std::thread::available_parallelism().map_or(1, usize::from));
 
-/// What the state machine shares with the index's threads. It is only locked briefly.
+/// The state that the state machine shares with the index's threads. It is locked only briefly.
 pub(super) struct Backlog {
     pub(super) definition: Arc<Definition>,
     pub(super) dirty: BTreeSet<Box<[u8]>>,
-    /// All documents of these slots have to be read again.
+    /// The slots whose documents must all be read again.
     pub(super) stale: Option<SlotSet>,
-    /// The number of the last walk whose keys it needs.
+    /// The number of the last walk that the index needs.
     pub(super) walk: u64,
-    /// Changes with each transaction across shards that touches the index, and with the shard's slots. It begins at random.
+    /// Starts at a random value. Changes with each transaction across shards that touches the index, and with the
+    /// shard's slots.
     pub(super) stamp: u64,
     pub(super) snapshots: Vec<Weak<Snapshot>>,
-    /// Arriving slots of which it has noted every key.
+    /// The arriving slots whose keys have all been recorded.
     pub(super) arriving: Option<SlotSet>,
-    /// The latest time by which documents were judged to have expired.
+    /// The latest time used to decide which documents have expired.
     pub(super) now: UnixMs,
-    /// These five describe the index after the last work on it.
+    /// This field and the next four describe the index as of the last work on it.
     pub(super) summary: Summary,
     pub(super) next_expiry: Option<UnixMs>,
     pub(super) has_graph_work: bool,
     pub(super) deferred: usize,
-    /// The most keys that may wait.
+    /// The backlog size above which writes are delayed.
     pub(super) keys_max: usize,
-    /// It awaits a walk, or did a moment ago.
+    /// Whether the index awaits a walk, or did until recently.
     pub(super) is_building: bool,
-    /// The build is the one that an FT.CREATE began.
+    /// Whether the current build is the first one after FT.CREATE.
     pub(super) is_new: bool,
-    /// Evicted keys that the index still has.
+    /// The number of evicted keys that are still in the index.
     evicted: u64,
-    /// What the memory budget counts for persistent and for volatile keys. `None` if eviction could not free it.
+    /// The bytes reported to the memory budget for persistent and for volatile keys. `None` if eviction could not free
+    /// them.
     reported_bytes: Option<[u64; 2]>,
 }
 
@@ -62,13 +64,13 @@ pub(super) struct Indexed {
     pub(super) id: u64,
     pub(super) contents: RwLock<Contents>,
     pub(super) backlog: Mutex<Backlog>,
-    /// Held by the query that brings the index up to date. Those behind it can share its snapshot.
+    /// Held by the query that brings the index up to date. Queries that wait for it can share its snapshot.
     pub(super) entrance: Mutex<()>,
-    /// Bounds the threads of its queries.
+    /// Limits the number of threads for this index's queries.
     pub(super) threads: Arc<Semaphore>,
-    /// For a short attempt while slow queries have all of those.
+    /// An extra thread for a short attempt while slow queries occupy all of `threads`.
     pub(super) spare_thread: Arc<Semaphore>,
-    /// Whether its last query was.
+    /// Whether the last query was fast enough to run inline.
     pub(super) was_quick: AtomicBool,
 }
 
@@ -79,7 +81,7 @@ impl Backlog {
         }
     }
 
-    /// Has whole slots read again, by the walk with this number.
+    /// Marks whole slots to be read again, by the walk numbered `walk`.
     pub(super) fn note_slots(&mut self, slots: &SlotSet, walk: u64) {
         self.is_building |= walk > self.walk;
         self.stale.get_or_insert_default().insert_all(slots);
@@ -93,12 +95,12 @@ impl Backlog {
     pub(super) fn take(&mut self, store: &Store) -> Changes {
         let (dirty, slots) =
             (std::mem::take(&mut self.dirty), self.stale.take().map(|stale| (store.owned().clone(), stale)));
-        // They hold writes back until they are indexed.
+        // The keys keep counting towards backpressure until they are indexed.
         self.summary.backlog += dirty.len() as u64;
         Changes { definition: Arc::clone(&self.definition), dirty, slots, now: self.now }
     }
 
-    /// The keys that a query would have to index.
+    /// Returns the number of keys that a query would have to index first.
     pub(super) fn waiting(&self) -> usize {
         self.dirty.len() + self.summary.backlog as usize
     }
@@ -107,7 +109,7 @@ impl Backlog {
         if self.is_building { self.dirty.len() > BUILDING_KEYS_MAX } else { self.waiting() > self.keys_max }
     }
 
-    /// Whether the index has all that was noted, and nothing that has expired.
+    /// Returns whether the index reflects all recorded changes and contains no expired documents.
     pub(super) fn is_empty(&self, now: UnixMs) -> bool {
         let has_due = self.next_expiry.is_some_and(|at| at < now);
         self.dirty.is_empty() && self.stale.is_none() && self.summary.backlog == 0 && !has_due
@@ -159,7 +161,8 @@ impl Indexed {
         }
     }
 
-    /// Describes the index to those who do not lock it. Must be called before its write lock is released.
+    /// Copies the index's statistics into the backlog, for readers that do not lock the index. Must be called before
+    /// its write lock is released.
     pub(super) fn publish(&self, contents @ Contents { index, pending, .. }: &Contents, space: &Space) {
         let (summary, backlog) = (index.summary(), &mut *self.backlog.lock());
         backlog.summary = Summary { backlog: pending.len() as u64, ..summary };
@@ -176,7 +179,7 @@ impl Indexed {
         backlog.report(space, backlog.summary.documents.saturating_sub(backlog.evicted));
     }
 
-    /// Takes it out of the memory budget.
+    /// Removes the index from the memory budget.
     pub(super) fn retire(&self, space: &Space) {
         let mut backlog = self.backlog.lock();
         backlog.report(space, 0);

@@ -1,4 +1,4 @@
-//! The background work on a replica's indexes: walks, changed keys and, when there are few of those, graphs.
+//! Background maintenance of a replica's indexes: walks, changed keys and, when there are few of those, vector graphs.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, LazyLock};
@@ -16,27 +16,28 @@ use crate::shard::Shard;
 use crate::types::SlotSet;
 use crate::{clock, runtime};
 
-/// After this time the other shards get a turn.
+/// After this time, the thread is released to other shards.
 const TURN: Duration = Duration::from_millis(10);
-/// A query may have to wait for one step.
+/// Target duration of one step, for which a query may have to wait.
 const STEP_TIME: Duration = Duration::from_millis(3);
-/// How long the work waits for a query that indexes keys itself.
+/// How long maintenance waits for a query that is indexing keys itself.
 const LOCK_WAIT: Duration = Duration::from_millis(50);
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(5);
-/// An index with so many changed keys, as on a slow follower, forgets them and reads all keys again.
+/// An index with more changed keys than this, as on a slow follower, drops them and rereads all keys.
 const DIRTY_KEPT_MAX: usize = 1_000_000;
-/// Smaller graphs are rebuilt in a moment.
+/// Smaller graphs are not saved, because they are quick to rebuild.
 const SAVED_DOCUMENTS_MIN: u64 = 1000;
 
-/// All shards together leave half of the cores to requests.
+/// Limits maintenance across all shards to half of the cores.
 static THREADS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(CORES.div_ceil(2)));
 
-/// Whether an index's build has to wait for memory. One that has answered before, here or on another replica, never does.
+/// Returns whether an index's build must wait for free memory. Only a first build does, not a rebuild of an index that
+/// has already served queries on any replica.
 pub(super) fn is_out_of_memory(shard: &Shard, indexed: &Indexed) -> bool {
     shard.counters.budget.is_full() && indexed.backlog.lock().is_new
 }
 
-/// Whether a walk is needed by an index that may grow.
+/// Returns whether an index that is allowed to grow needs a walk.
 fn may_walk(shard: &Shard, all: &[Arc<Indexed>]) -> bool {
     let watcher = &shard.search.watcher;
     let are_done = watcher.walks.lock().are_done();
@@ -96,7 +97,7 @@ async fn maintain(shard: &Arc<Shard>) {
             Ok(Err(error)) => break error.to_string(),
             Err(error) if error.is_cancelled() => return,
             Err(error) => {
-                // An index may be half changed.
+                // After a panic, an index may be partly modified.
                 shard.search.watcher.clear().iter().for_each(|indexed| indexed.retire(&shard.space));
                 break error.to_string();
             }
@@ -109,7 +110,7 @@ async fn maintain(shard: &Arc<Shard>) {
     }
 }
 
-/// Takes a step for each index. Returns whether more is left than the writes of this moment, which the next tick collects.
+/// Runs one step for each index. Returns whether work remains, apart from recent writes, which the next tick handles.
 fn pass(shard: &Shard, all: &[Arc<Indexed>]) -> Result<bool> {
     let mut is_busy = may_walk(shard, all);
     if is_busy {
@@ -127,7 +128,7 @@ fn pass(shard: &Shard, all: &[Arc<Indexed>]) -> Result<bool> {
     Ok(is_busy || !linked.is_empty())
 }
 
-/// Returns whether changes have piled up.
+/// Indexes one step of changes. Returns whether a backlog remains.
 fn index_changes(shard: &Shard, indexed: &Indexed) -> Result<bool> {
     if !has_keys_to_index(shard, indexed) {
         return Ok(false);
@@ -146,7 +147,7 @@ fn index_changes(shard: &Shard, indexed: &Indexed) -> Result<bool> {
     if let Some(changes) = changes {
         contents.take_on(changes);
     }
-    // They get half of a step, so that steady writes do not starve them.
+    // Deferred keys get half of each step, so that steady writes cannot starve them.
     let deferred = Vec::from_iter(contents.index.deferred_keys().take(count.div_ceil(2)).map(Box::from));
     contents.pending.extend(deferred);
     let stepped = contents.step(&view, count + 1);

@@ -1,19 +1,15 @@
-//! A replica's search indexes. The state machine only notes which keys change, and other threads index them.
+//! A replica's search indexes. The state machine only records which keys change, and background threads index them.
 //!
-//! | file | purpose |
-//! |---|---|
-//! | `indexed.rs`, `contents.rs` | one index, and the changes that it lacks |
-//! | `table.rs` | finds the indexes of a key, and hears of the store's changes |
-//! | `walk.rs` | finds the keys of whole slots |
-//! | `view.rs`, `snapshot.rs`, `records.rs` | read documents, as they are or as they were at a query's snapshot |
-//! | `query.rs` | runs one part of a query |
-//! | `uncommitted.rs` | indexes a transaction's own writes |
-//! | `maintenance.rs`, `files.rs` | the background work, and the files of graphs |
+//! `Watcher` (`table.rs`) observes the store, and adds each changed key to the backlog of every index that covers it
+//! (`indexed.rs`). `maintenance.rs` works through the backlogs, and through walks over whole slots (`walk.rs`). A query
+//! (`query.rs`) takes a snapshot, indexes the remaining changes and reads documents as of that snapshot (`view.rs`).
+//! See `docs/internals/search.md`.
 //!
 //! # Invariants
-//! - An index also has the keys of arriving slots, and for a while those of lost ones. Queries see only owned slots.
-//! - A running query holds a version of its index, and no lock.
-//! - The state machine never waits for an index. Locks are taken in this order: index, store, table, walks, backlog.
+//! - An index also contains the keys of arriving slots, and for a while those of lost slots. Queries see only owned
+//!   slots.
+//! - A running query holds a version of its index, but not the index's lock.
+//! - The state machine never waits for an index. Lock order: index, store, table, walks, backlog.
 
 mod contents;
 mod files;
@@ -48,11 +44,11 @@ use crate::types::{Db, UnixMs};
 use indexed::Backlog;
 use table::Watcher;
 
-/// The longest delay of a write to an index that is behind.
+/// Maximum delay of a write to an index that is behind.
 const DELAY_MAX: Duration = Duration::from_secs(1);
-/// A replica whose backlog is so many times too long leaves searches to the others.
+/// A replica whose backlog exceeds its limit by this factor leaves searches to the other replicas.
 const LAG_FACTOR_MAX: usize = 20;
-/// Scanning so many vectors costs about as much as a walk through a graph.
+/// Scanning this many vectors costs about as much as a graph search.
 const UNLINKED_MAX: u64 = 2000;
 const DELAY_POLL: Duration = Duration::from_millis(2);
 
@@ -62,11 +58,12 @@ pub(crate) struct Indexes {
     opened: UnixMs,
     shard: OnceLock<Weak<Shard>>,
     large_writes: tokio::sync::Mutex<()>,
-    /// Held by the background work.
+    /// Held while background maintenance runs.
     maintaining: Arc<tokio::sync::Mutex<()>>,
 }
 
-/// Gives a replica the indexes of a catalog, unless it has those of a later one. Returns false if its store is stuck.
+/// Installs a catalog's indexes on a replica, unless it already has a newer catalog. Returns false if the replica is
+/// stuck.
 pub(crate) async fn define(shard: &Arc<Shard>, catalog: &Catalog) -> bool {
     let watcher = &shard.search.watcher;
     if watcher.epoch() >= catalog.epoch || shard.lifecycle.is_stopped() {
@@ -81,7 +78,7 @@ pub(crate) async fn define(shard: &Arc<Shard>, catalog: &Catalog) -> bool {
     if !dropped.is_empty() {
         dropped.iter().for_each(|indexed| indexed.retire(&shard.space));
         let shard = Arc::clone(shard);
-        // Freeing an index takes long too.
+        // Freeing an index is slow too, so drop it on the blocking thread.
         crate::runtime::run_blocking(move || {
             dropped.into_iter().for_each(|it| files::remove(&shard.search.dir, it.id))
         });
@@ -102,23 +99,24 @@ impl Indexes {
         }
     }
 
-    /// Says whether the store's changes are those of a transaction across shards.
+    /// Sets whether the store's current changes belong to a transaction across shards.
     pub(super) fn set_is_committing(&self, is_committing: bool) {
         self.watcher.is_committing.store(is_committing, Relaxed);
     }
 
-    /// Of all indexes, as the last work on each has left it.
+    /// Returns the combined summary of all indexes, as of the last work on each.
     pub(crate) fn summary(&self) -> Summary {
         self.watcher.all().iter().map(|indexed| self.watcher.summary(indexed)).sum()
     }
 
-    /// The indexes that answer at about their full speed.
+    /// Returns the number of indexes that can serve queries at about full speed.
     pub(crate) fn built_count(&self) -> usize {
         let summaries = self.watcher.all().into_iter().map(|indexed| self.watcher.summary(&indexed));
         summaries.filter(|it| it.unread == 0.0 && it.unlinked <= UNLINKED_MAX.max(it.documents / 10)).count()
     }
 
-    /// The most urgent of its builds, which are all still to come if it has not been given the definitions yet.
+    /// Returns the most urgent build in progress. If the replica has not received the definitions yet, all of `catalog`
+    /// counts as pending.
     pub(crate) fn build(&self, catalog: &Catalog) -> Option<Build> {
         if self.shard.get().is_none() {
             return catalog.indexes().map(|definition| Build::of(definition, self.opened)).max();
@@ -126,7 +124,7 @@ impl Indexes {
         self.watcher.all().iter().filter_map(|indexed| self.watcher.build(indexed)).max()
     }
 
-    /// Whether an index can answer without a long wait.
+    /// Returns whether an index can serve a query without a long wait.
     pub(crate) fn is_built(&self, id: u64) -> bool {
         self.watcher.get(id).filter(|indexed| !self.watcher.awaits_walk(indexed)).is_some_and(|indexed| {
             let backlog = indexed.backlog.lock();
@@ -139,27 +137,28 @@ impl Indexes {
         self.watcher.get(index.id).map(|indexed| self.watcher.summary(&indexed))
     }
 
-    /// A key's share of the indexes.
+    /// Returns a key's estimated share of the indexes' memory.
     pub(super) fn bytes_of(&self, db: Db, key: &[u8]) -> u64 {
         let mut bytes = 0;
         self.watcher.table.read().for_each_of(key, |indexed| bytes += indexed.backlog.lock().bytes_per_key());
         if db == Db(0) { bytes } else { 0 }
     }
 
-    /// Counts that share as free at once, or eviction would go on until the indexes have caught up.
+    /// Counts an evicted key's share of the indexes as freed immediately. Otherwise eviction would continue until the
+    /// indexes catch up.
     pub(super) fn credit_eviction(&self, space: &Space, at: Address<'_>) {
         if at.db == Db(0) {
             self.watcher.table.read().for_each_of(at.key, |indexed| indexed.credit_eviction(space));
         }
     }
 
-    /// Whether writes may have outrun an index.
+    /// Returns whether an index may have fallen behind the writes.
     #[inline]
     pub(crate) fn is_behind(&self) -> bool {
         self.watcher.is_behind.load(Relaxed)
     }
 
-    /// Waits a while if a batch writes to an index that is behind.
+    /// Applies backpressure: delays a batch for up to `DELAY_MAX` if it writes to an index that is behind.
     pub(super) async fn delay_batch(&self, batch: &CommandBatch) {
         let steps = Vec::from_iter(batch.requests().into_iter().flat_map(|request| request.steps));
         let writes = steps.iter().filter(|step| step.db == Db(0) && step.spec.is_write());
@@ -170,7 +169,7 @@ impl Indexes {
         self.delay_while(batch.bytes(), || keys.iter().any(|key| self.watcher.is_behind_for(key))).await;
     }
 
-    /// The same for a transaction.
+    /// Like `delay_batch`, for a transaction's work.
     pub(super) async fn delay_work(&self, work: &Work) {
         self.delay_while(work.bytes(), || {
             !work.replaces_databases() && work.writes_to(|key| self.watcher.is_behind_for(key))
@@ -189,7 +188,7 @@ impl Indexes {
 
     async fn delay_while(&self, bytes: usize, is_behind: impl Fn() -> bool) {
         let waiting = async {
-            // Large writes go on one at a time, and each has a moment to reach the backlog.
+            // Large writes proceed one at a time, and each gets a moment to reach the backlog.
             let turn = if bytes >= LARGE_WRITE_BYTES { Some(self.large_writes.lock().await) } else { None };
             loop {
                 if let Some(shard) =

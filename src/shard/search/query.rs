@@ -1,4 +1,4 @@
-//! Runs one shard's part of a query. The types cross the bus, so new variants go at the end.
+//! Runs one shard's part of a query. These types are sent over the bus, so new variants must go at the end.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -17,38 +17,38 @@ use crate::shard::locks::SLOTS_LOCKED;
 use crate::types::{NodeId, ReadPolicy, ShardId, Slot, SlotSet};
 use crate::{clock, runtime};
 
-/// The most keys of [`Task::Keys`].
+/// Maximum number of keys that [`Task::Keys`] returns.
 pub(crate) const KEYS_PER_ANSWER: usize = 10_000;
-/// After so many snapshots were outdated, a query keeps the store locked.
+/// After this many outdated snapshots, a query keeps the store locked.
 const UNLOCKED_ATTEMPTS_MAX: u32 = 2;
-/// While an index's queries take less than this, they save the switch to a thread of their own.
+/// If an index's last query took less than this, the next runs inline, to save a thread switch.
 const QUICK: Duration = Duration::from_micros(150);
-/// Such a query starts over on a thread after this time.
+/// An inline query restarts on its own thread after this time.
 const INLINE_MAX: Duration = Duration::from_micros(500);
-/// Parsing and listing all documents do not check the time.
+/// Limits for inline queries, because parsing and listing all documents do not check the deadline.
 const INLINE_MAX_BYTES: usize = 1024;
 const INLINE_DOCUMENTS_MAX: u64 = 1_000_000;
-/// A query that has waited so long for a thread gets a short attempt on the spare one.
+/// A query that has waited this long for a thread gets a short attempt on the spare thread.
 const SPARE_THREAD_WAIT: Duration = Duration::from_millis(10);
 const SPARE_THREAD_MAX: Duration = Duration::from_millis(100);
 const BUILD_POLL: Duration = Duration::from_millis(2);
-/// After this, FT.INFO describes an index as it is, with the progress of its build.
+/// After this time, FT.INFO reports an index's current state and build progress.
 const SUMMARY_WAIT_MAX: Duration = Duration::from_millis(500);
 
 #[derive(Encode, Decode)]
 pub(crate) enum Task {
-    /// Those for the scores of a command.
+    /// Collects the term statistics for scoring a command.
     Statistics(Vec<Vec<u8>>),
-    /// A command, with the statistics of all shards if there are several.
+    /// Runs a command, using the statistics of all shards if there are several.
     Run(Vec<Vec<u8>>, Option<Statistics>),
-    /// The values of a field.
+    /// Lists the values of a tag field.
     Tags(Vec<u8>),
-    /// Some keys.
+    /// Lists up to `KEYS_PER_ANSWER` keys.
     Keys,
     Summary,
-    /// Since level 7, in place of `Run`.
+    /// Since level 7: replaces `Run`.
     RunPortion(Vec<Vec<u8>>, Scale, Portion),
-    /// Since level 8, in place of `RunPortion`: with the level at which the request began.
+    /// Since level 8: replaces `RunPortion`, adding the feature level at which the request began.
     RunAtLevel(Vec<Vec<u8>>, Scale, Portion, u8),
 }
 
@@ -58,9 +58,9 @@ pub(crate) enum Output {
     Part(Part),
     Words(Vec<Vec<u8>>),
     Summary(Summary),
-    /// The stamp is not the expected one, so the task was not run.
+    /// The stamp differs from the expected one, so the task was not run.
     Skipped,
-    /// Since level 7: a part that ends before this key.
+    /// Since level 7: a partial result that ends before this key.
     Stretch(Part, Vec<u8>),
 }
 
@@ -71,7 +71,7 @@ pub(crate) struct Question {
     /// The index's ID, and the version of its definition.
     pub(crate) index: (u64, usize),
     pub(crate) expected_stamp: Option<u64>,
-    /// If a transaction asks, the keys that it has written. They are left out.
+    /// If the query runs in a transaction, the keys that it has written. They are excluded from the results.
     pub(crate) written: Option<Vec<Vec<u8>>>,
     pub(crate) timeout: Duration,
     pub(crate) task: Arc<Task>,
@@ -79,14 +79,14 @@ pub(crate) struct Question {
 
 #[derive(Encode, Decode)]
 pub(crate) enum Answer {
-    /// With the index's stamp.
+    /// The index's stamp and the result.
     Done(u64, Output),
     Failed(SearchError),
-    /// This replica cannot answer. Who leads, if known.
+    /// This replica cannot serve the query. Contains the leader, if known.
     NotLeader(Option<NodeId>),
-    /// The shard lacks these slots. Each comes with the shard that got it from there last.
+    /// The shard does not own these slots. Each is paired with the shard to which it last went.
     Moved(Vec<(Slot, Option<ShardId>)>),
-    /// The replica does not know this definition, yet or any more.
+    /// The replica does not have this definition yet, or has dropped it.
     Undefined,
 }
 
@@ -120,7 +120,7 @@ impl Question {
             match attempt {
                 Ok(answer) => return answer,
                 Err(SearchError::Outdated) if clock::instant() < deadline => outdated += 1,
-                // A transaction holds up all other clients.
+                // A query in a transaction does not wait for the build, because its locks block all other clients.
                 Err(SearchError::Building) if self.written.is_none() && clock::instant() < deadline => {
                     was_building = true;
                     start_if_due(shard);
@@ -202,7 +202,7 @@ impl Question {
                 let lacking = self.scope.difference(&exact.snapshot.owned);
                 return Ok(Answer::Moved(lacking.iter().map(|slot| (slot, shard.slots.sent_to(slot))).collect()));
             }
-            // Each shard of a standalone server owns all slots, and has only its own keys.
+            // Each shard of a standalone server owns all slots, but holds only its own keys.
             let is_whole = !shard.is_replicated()
                 || exact.snapshot.owned.intersection(&exact.index.definition.slots()) == self.scope;
             self.run(&exact, is_whole, &Budget::until(deadline))

@@ -1,4 +1,4 @@
-//! Copies documents out of the store. That leaves no trace for eviction.
+//! Copies documents out of the store. These reads do not count as accesses for eviction.
 
 use std::any::Any;
 
@@ -9,10 +9,11 @@ use crate::types::extension::Extension as _;
 use crate::types::json::Document;
 use crate::types::{Db, UnixMs};
 
-/// The state machine copies no hash with more fields for a query.
+/// The state machine keeps no before-image of a hash with more fields than this.
 const IMAGE_FIELDS_MAX: u64 = 2048;
 
-/// The document of a key, if it has the index's type and the shard owns or receives it. Of a hash, only `fields` are read, or all.
+/// Returns a key's document, if it has the index's type and the shard owns or is receiving its slot. For a hash, reads
+/// only `fields`, or all fields if `None`.
 pub(super) fn read(
     store: &Store,
     index: &Definition,
@@ -64,11 +65,11 @@ fn of_hash(
     Ok(Some(Record { content: Content::Hash(found), expires_at }))
 }
 
-/// A document as it was before a write.
+/// A before-image: a document as it was before a write.
 #[derive(Clone)]
 pub(super) enum Image {
     Kept(Option<Record>),
-    /// It was too large or unreadable. A query that needs it starts over.
+    /// The document was too large or unreadable. A query that needs it restarts.
     Lost,
 }
 

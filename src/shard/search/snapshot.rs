@@ -1,4 +1,4 @@
-//! The state of the store between two log entries, which queries read while writes go on.
+//! A snapshot of the store between two log entries, which queries read while writes continue.
 
 use std::time::Instant;
 
@@ -11,10 +11,10 @@ use crate::search::Definition;
 use crate::storage::store::Store;
 use crate::types::{SlotSet, UnixMs};
 
-/// The most memory for the old documents of one snapshot.
+/// Memory limit for the before-images of one snapshot.
 const IMAGES_MAX_BYTES: usize = 64 << 20;
 
-/// The documents that have changed since a snapshot, as they were.
+/// The before-images of the documents that have changed since a snapshot.
 #[derive(Default)]
 struct Images {
     by_key: HashMap<Box<[u8]>, Image>,
@@ -26,7 +26,7 @@ pub(super) struct Snapshot {
     pub(super) now: UnixMs,
     pub(super) stamp: u64,
     pub(super) owned: SlotSet,
-    /// `None` once it cannot be read any more.
+    /// `None` once the snapshot is outdated.
     images: Mutex<Option<Images>>,
 }
 
@@ -41,7 +41,7 @@ impl Snapshot {
         }
     }
 
-    /// Keeps a document that is about to change.
+    /// Saves the before-image of a document that is about to change.
     pub(super) fn preserve(&self, store: &Store, index: &Definition, key: &[u8]) {
         self.images.lock().take_if(|images| {
             if !images.by_key.contains_key(key) {
@@ -57,7 +57,7 @@ impl Snapshot {
         *self.images.lock() = None;
     }
 
-    /// `None` if the store still has the document.
+    /// Returns a document's before-image, or `None` if it is unchanged in the store.
     pub(super) fn image(&self, key: &[u8]) -> Option<Image> {
         self.images.lock().as_ref().map_or(Some(Image::Lost), |images| images.by_key.get(key).cloned())
     }

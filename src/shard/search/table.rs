@@ -1,4 +1,4 @@
-//! Finds the indexes of a key, and passes the store's changes on to their backlogs.
+//! Finds the indexes that cover a key, and adds the store's changes to their backlogs.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -19,17 +19,17 @@ use crate::types::prefixes::prefixes_of;
 use crate::types::slot::slot_of;
 use crate::types::{Db, SlotSet, UnixMs};
 
-/// Why an index is incomplete, the less urgent cause first.
+/// The reason why an index is incomplete, in order of increasing urgency.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Build {
-    /// After FT.CREATE or FT.ALTER.
+    /// The first build after FT.CREATE or FT.ALTER.
     First,
-    /// The index has answered before, here or on another replica.
+    /// A rebuild of an index that has already served queries, here or on another replica.
     Repeated,
 }
 
 impl Build {
-    /// The build with which a replica begins an index.
+    /// Returns the kind of build with which a replica opened at `opened` starts an index.
     pub(super) fn of(definition: &Definition, opened: UnixMs) -> Self {
         let is_new = (opened.0..clock::now().0 + clock::SKEW_MAX_MS).contains(&definition.created_at().0);
         if is_new { Self::First } else { Self::Repeated }
@@ -38,7 +38,7 @@ impl Build {
 
 #[derive(Default)]
 pub(super) struct Table {
-    /// That of its catalog.
+    /// The epoch of the installed catalog.
     epoch: u64,
     by_id: BTreeMap<u64, Arc<Indexed>>,
     by_prefix: BTreeMap<Vec<u8>, Vec<Arc<Indexed>>>,
@@ -53,7 +53,7 @@ impl Table {
         prefixes_of(key, floor).flat_map(|(_, indexes)| indexes).for_each(|indexed| visit(indexed));
     }
 
-    /// It hears of no more writes, so it must never seem complete again.
+    /// Removes an index. It receives no more changes, so it is marked to never appear complete again.
     fn remove(&mut self, id: u64) -> Option<Arc<Indexed>> {
         let indexed = self.by_id.remove(&id)?;
         let mut backlog = indexed.backlog.lock();
@@ -135,14 +135,14 @@ impl Watcher {
         self.table.read().by_id.values().cloned().collect()
     }
 
-    /// Has an index read all keys of some slots again.
+    /// Schedules an index to reread all keys of `slots`.
     pub(super) fn reread(&self, indexed: &Indexed, slots: &SlotSet) {
         let (mut walks, mut backlog) = (self.walks.lock(), indexed.backlog.lock());
         let walk = walks.request(slots).max(backlog.walk);
         backlog.note_slots(slots, walk);
     }
 
-    /// Adds and alters indexes, and returns those that are gone.
+    /// Adds and alters indexes to match `catalog`, and returns those that were dropped.
     pub(super) fn define(&self, catalog: &Catalog, store: &Store, opened: UnixMs) -> Vec<Arc<Indexed>> {
         let table = &mut *self.table.write();
         if table.epoch >= catalog.epoch {
@@ -176,14 +176,14 @@ impl Watcher {
         gone.into_iter().filter_map(|id| table.remove(id)).collect()
     }
 
-    /// Removes all indexes. The next catalog has them built again.
+    /// Removes all indexes. The next `define` rebuilds them.
     pub(super) fn clear(&self) -> Vec<Arc<Indexed>> {
         let mut table = self.table.write();
         table.epoch = 0;
         std::iter::from_fn(|| table.by_id.keys().next().copied().and_then(|id| table.remove(id))).collect()
     }
 
-    /// Takes a step of a walk.
+    /// Runs one step of the current walk.
     pub(super) fn walk(&self, store: &Store) -> StorageResult<()> {
         let table = self.table.read();
         self.walks.lock().step(store, &mut |number, key| {

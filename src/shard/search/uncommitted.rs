@@ -1,4 +1,5 @@
-//! An index of the keys that a transaction has written so far. It yields one more part of the transaction's searches.
+//! An index of the keys that a transaction has written so far. The transaction's searches query it as an additional
+//! part.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,12 +24,12 @@ impl Uncommitted {
         Self { index: Index::new(Arc::clone(definition)), records: BTreeMap::new() }
     }
 
-    /// That of the index's documents.
+    /// Returns the type of the index's documents.
     pub(crate) fn kind(&self) -> Kind {
         if self.index.definition.is_json { Kind::Extension(Document::IDENTITY.id) } else { Kind::Hash }
     }
 
-    /// All written keys, with or without a document.
+    /// Returns all written keys, including those without a document.
     pub(crate) fn keys(&self) -> impl Iterator<Item = &Vec<u8>> {
         self.records.keys()
     }

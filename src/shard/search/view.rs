@@ -1,7 +1,8 @@
-//! An index and its documents at one log entry.
+//! A view of an index and its documents as of one log entry.
 //!
-//! A query takes a *snapshot*: it takes the changed keys, and from then on the state machine keeps the old document of each key
-//! that it changes. So the query can index those keys and load its results however fast writes come, without holding them up.
+//! A query takes a *snapshot*: it takes over the changed keys, and from then on the state machine keeps a before-image
+//! of each document that it changes. So the query can index those keys and load its results at any write rate, without
+//! blocking writes.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,18 +20,18 @@ use crate::shard::Shard;
 use crate::storage::store::Store;
 use crate::types::{Db, SlotSet, UnixMs};
 
-/// The store's lock is released after so much work.
+/// The store's lock is released after this much time or data.
 const BATCH_TIME_MAX: Duration = Duration::from_micros(200);
 const BATCH_MAX_BYTES: usize = 1 << 20;
 
-/// Reads the documents of an index: at a snapshot if it has one, and otherwise as they are now.
+/// Reads an index's documents, as of the snapshot if there is one, and otherwise in their current state.
 pub(super) struct View<'v> {
     shard: &'v Shard,
     snapshot: Option<Arc<Snapshot>>,
     definition: Arc<Definition>,
     now: UnixMs,
     deadline: Option<Instant>,
-    /// The last attempt of a query keeps the store locked, so that nothing can outdate it.
+    /// A query's last attempt keeps the store locked, so that its snapshot cannot become outdated.
     store: Option<RwLockReadGuard<'v, Store>>,
 }
 
@@ -77,19 +78,19 @@ impl Source for View<'_> {
     }
 }
 
-/// An index that is exact as of its snapshot.
+/// An index that exactly reflects its snapshot.
 pub(super) struct Exact<'e> {
     pub(super) view: View<'e>,
     pub(super) index: Arc<Index>,
     pub(super) snapshot: Arc<Snapshot>,
 }
 
-/// What a query needs of its snapshot.
+/// A query's requirements for its snapshot.
 #[derive(Clone, Copy)]
 pub(super) struct Demand<'d> {
     pub(super) shard: &'d Arc<Shard>,
     pub(super) indexed: &'d Arc<Indexed>,
-    /// It must have all that the replica had applied by then.
+    /// The snapshot must include everything that the replica had applied by this time.
     pub(super) since: Instant,
     pub(super) deadline: Instant,
     pub(super) mode: Mode,
@@ -97,14 +98,15 @@ pub(super) struct Demand<'d> {
 
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Mode {
-    /// On a thread that serves clients, where it indexes nothing.
+    /// Runs on a connection thread, and therefore indexes nothing.
     Inline,
     Aside,
     LockStore,
 }
 
 impl<'d> Demand<'d> {
-    /// Fails with `Building` while the index awaits a walk.
+    /// Takes or shares a snapshot, and brings the index up to date with it. Fails with `Building` while the index
+    /// awaits a walk.
     pub(super) fn meet(self) -> Result<Exact<'d>> {
         let Self { shard, indexed, deadline, .. } = self;
         let _entrance = indexed.entrance.try_lock_until(deadline).ok_or(SearchError::TimedOut)?;
@@ -146,7 +148,7 @@ impl<'d> Demand<'d> {
         View { snapshot: Some(Arc::clone(snapshot)), deadline: Some(self.deadline), ..current }
     }
 
-    /// Takes a snapshot, and the changes up to it. `None` if there are some, and the caller cannot index them.
+    /// Takes a snapshot, and the changes up to it. Returns `None` if there are changes and `can_index` is false.
     fn open(self, store: &Store, can_index: bool) -> Result<Option<(Arc<Snapshot>, Changes)>> {
         let (Self { shard, indexed, .. }, watcher) = (self, &self.shard.search.watcher);
         if shard.lifecycle.is_out_of_service() {
@@ -157,7 +159,7 @@ impl<'d> Demand<'d> {
         if !walks.has_finished(backlog.walk) {
             return Err(SearchError::Building);
         }
-        // The time was set back, so documents that were left out as expired may be alive.
+        // The time was set back, so documents that were dropped as expired may be live again.
         if now.0 + clock::SKEW_MAX_MS < backlog.now.0 {
             backlog.note_slots(&SlotSet::all(), walks.request(store.owned()));
             backlog.now = now;

@@ -1,4 +1,4 @@
-//! Walks over the keys of whole slots. One walk serves all indexes that need it.
+//! Scans the keys of whole slots. One walk serves all indexes that need it.
 
 use std::ops::RangeInclusive;
 
@@ -7,14 +7,14 @@ use crate::storage::{EngineKind, ScanCursor, StorageResult};
 use crate::types::slot::slot_of;
 use crate::types::{Db, Slot, SlotSet, UnixMs};
 
-/// Fewer than an index takes in a step, so a walk cannot outrun it.
+/// Fewer keys than an index processes per step, so that a walk cannot outrun it.
 const STEP_KEYS: usize = super::contents::STEP_KEYS / 2;
 
 /// Walks are numbered from 1.
 #[derive(Default)]
 pub(super) struct Walks {
     begun: u64,
-    /// What the current walk has yet to do, from the end.
+    /// The remaining ranges of the current walk, processed last to first.
     left: Vec<(EngineKind, RangeInclusive<Slot>, ScanCursor)>,
     slots_at_start: usize,
     next: Option<SlotSet>,
@@ -39,7 +39,7 @@ impl Walks {
         self.left.iter().map(|(_, range, _)| usize::from(range.end().0 - range.start().0) + 1).sum()
     }
 
-    /// The share of a walk that is left.
+    /// Returns the remaining fraction of walk `number`.
     pub(super) fn share_left(&self, number: u64) -> f64 {
         match self.has_finished(number) {
             true => 0.0,
@@ -48,7 +48,8 @@ impl Walks {
         }
     }
 
-    /// Visits the next keys, with the number of their walk. A key that moves to another engine meanwhile is noted as a write.
+    /// Calls `visit` with the walk's number for each of the next keys. A key that moves to another engine meanwhile is
+    /// not missed, because the move counts as a write.
     pub(super) fn step(&mut self, store: &Store, visit: &mut dyn FnMut(u64, &[u8])) -> StorageResult<()> {
         if let Some(slots) = self.next.take_if(|_| self.left.is_empty()) {
             for (kind, _) in store.engines_of(Db(0)) {

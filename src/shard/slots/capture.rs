@@ -1,11 +1,12 @@
-//! The writes that a source's leader applies to slots while it copies them.
+//! Captures the writes that the source's leader applies to slots while it copies them.
 //!
-//! The machine captures them below scripts and transactions, each with its time, its seed and its settings. So the target executes
-//! them exactly as the source did. Nothing of this is replicated: a new leader begins the copy again.
+//! The state machine captures individual commands, including those inside scripts and transactions, each with its time,
+//! seed and settings. So the target executes them exactly as the source did. The capture is not replicated: a new
+//! leader restarts the copy.
 //!
 //! ```text
 //! part = item*                                    the first is a context
-//! item = 0 | entry                                a context: a log entry with a header and settings only
+//! item = 0 | entry                                a context: a log entry with only a header and settings
 //!      | 1 | seed u64 | failed u8 | record        a command, a whole value or a removal, as in a log entry
 //!      | 2 | db u16 | key | field                 a field has expired
 //!      | 3 | db u16                                a database was flushed, or all of them (0xffff); since level 5
@@ -40,33 +41,34 @@ pub(super) const ALL_DATABASES: u16 = u16::MAX;
 /// The sizes at which a fragment is closed.
 const FRAGMENT_ARGS: usize = MIGRATION_SMALL_PART_ARGS / 8;
 const FRAGMENT_BYTES: usize = MIGRATION_PART_BYTES / 8;
-/// An item that is no command counts with the arguments of a SET.
+/// The argument count assumed for an item that is not a command, equal to that of a SET.
 const ITEM_ARGS: usize = 3;
 
 /// The reason why a copy cannot be completed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CopyEnded {
-    /// The captured writes have become too many.
+    /// The captured writes have exceeded their size limit.
     #[error("the slots are written faster than they are copied")]
     TooSlow,
-    /// Something has happened to the slots that no captured write expresses.
+    /// The slots changed in a way that captured writes cannot express.
     #[error("{0}")]
     Overtaken(&'static str),
 }
 
-/// A command that the machine has executed.
+/// A command that the state machine has executed.
 pub(in crate::shard) struct Write<'a> {
     pub(in crate::shard) spec: &'a CommandSpec,
     pub(in crate::shard) db: Db,
     pub(in crate::shard) args: &'a [&'a [u8]],
     pub(in crate::shard) seed: u64,
-    /// It has answered an error.
+    /// Whether the command returned an error.
     pub(in crate::shard) has_failed: bool,
-    /// The slots that a command about all keys names.
+    /// The slots to which a command on all keys is restricted.
     pub(in crate::shard) scope: Option<&'a SlotSet>,
 }
 
-/// Some items, of which the first is a context. Fragments are joined when a part is sent: only then its best size is known.
+/// A sequence of items that starts with a context. Fragments are joined only when a part is sent, because only then is
+/// its best size known.
 #[derive(Default)]
 struct Fragment {
     data: Vec<u8>,
@@ -79,24 +81,24 @@ pub(in crate::shard) struct Capture {
     fragments: VecDeque<Fragment>,
     bytes: usize,
     max_bytes: usize,
-    /// The context of the entry that is being applied.
+    /// The encoded context of the entry being applied.
     context: Vec<u8>,
-    /// The last fragment has that context.
+    /// Whether the last fragment already contains `context`.
     has_context: bool,
     /// The time of the last entry, or of the transaction that it commits.
     now: UnixMs,
     level: Level,
     databases: u16,
-    /// The time of the entry that has given the slots.
+    /// The time of the entry that gave the slots away.
     given_at: Option<UnixMs>,
     end: Option<CopyEnded>,
     scratch: Vec<u8>,
 }
 
 impl Capture {
-    /// Captures the writes behind an entry of this time.
+    /// Starts a capture after the entry with time `now`.
     pub(super) fn new(slots: SlotSet, now: UnixMs) -> Self {
-        // A single slot cannot be divided for the next attempt.
+        // A single slot gets a higher limit, because a retry cannot use fewer slots.
         let max_bytes = if slots.len() == 1 { MIGRATION_SLOT_TAIL_MAX_BYTES } else { MIGRATION_TAIL_MAX_BYTES };
         let (fragments, context, scratch) = Default::default();
         Self {
@@ -115,18 +117,18 @@ impl Capture {
         }
     }
 
-    /// Notes the entry that is applied next. Returns whether its writes are wanted.
+    /// Called before each entry is applied. Returns whether its writes must be captured.
     pub(super) fn begin_entry(&mut self, header: &Header, settings: &Settings) -> bool {
         if header.now < self.now {
-            // A key that has expired for clients would live again at the target.
+            // A key that clients have seen expire would be live again at the target.
             self.overtake("the shard's clock moved backwards");
         }
         self.set_context(header, settings);
         self.end.is_none() && self.given_at.is_none()
     }
 
-    /// Notes how the next writes are executed. A commit has an earlier time than its entry, which is no step back: nobody has
-    /// seen its slots since then.
+    /// Sets the time and settings of the following writes. A commit may have an earlier time than its entry. That is
+    /// safe, because its slots have been locked since that time.
     pub(in crate::shard) fn set_context(&mut self, header: &Header, settings: &Settings) {
         (self.now, self.level, self.databases) = (header.now, header.level, settings.databases);
         self.context.clear();
@@ -136,13 +138,13 @@ impl Capture {
         self.has_context = false;
     }
 
-    /// An empty capture for writes that may be undone. They count when it is [appended](Self::append).
+    /// Returns an empty capture for writes that may be undone. They count only once it is [appended](Self::append).
     pub(in crate::shard) fn stage(&self) -> Self {
         let (slots, context) = (self.slots.clone(), self.context.clone());
         Self { slots, context, fragments: VecDeque::new(), bytes: 0, has_context: false, scratch: Vec::new(), ..*self }
     }
 
-    /// Takes over what was [staged](Self::stage).
+    /// Appends a [staged](Self::stage) capture.
     pub(in crate::shard) fn append(&mut self, mut staged: Self) {
         if let Some(why) = staged.end {
             self.give_up(why);
@@ -154,7 +156,8 @@ impl Capture {
         }
     }
 
-    /// Whether a command changes a key of the slots and depends on one outside of them, so that it cannot be captured as it is.
+    /// Returns whether a command changes a key inside the slots and depends on one outside, so that it cannot be
+    /// captured as a command.
     pub(super) fn is_straddled_by(&self, spec: &CommandSpec, args: &[&[u8]]) -> bool {
         let is_inside = |key: &[u8]| self.slots.contains(slot_of(key));
         let keys = keys_of(spec, args).unwrap_or_default();
@@ -175,7 +178,7 @@ impl Capture {
         }
         let keys = keys_of(spec, args).unwrap_or_default();
         if spec.flags.has(Flags::READS_BY_PATTERN) {
-            // The target lacks the keys of other slots that it may have read.
+            // Capture the stored value, because the target lacks any keys of other slots that the command read.
             let mut stored = keys.iter().filter(|(_, access)| !matches!(access, Access::Read | Access::ReadMeta));
             return stored.try_for_each(|&(index, _)| self.value(store, Address::new(db, args[index])));
         }
@@ -202,7 +205,7 @@ impl Capture {
         Ok(())
     }
 
-    /// Captures FLUSHDB or FLUSHALL. Below level 5 they have ended the copy already.
+    /// Captures FLUSHDB or FLUSHALL. Below level 5, these have already aborted the copy.
     fn flush(&mut self, write: &Write<'_>) {
         let db = if matches!(write.spec.databases, Databases::All) { ALL_DATABASES } else { write.db.0 };
         match write.scope {
@@ -215,12 +218,11 @@ impl Capture {
         }
     }
 
-    /// Captures a command with these arguments.
     fn command(&mut self, write: &Write<'_>, args: &[&[u8]]) {
         self.record(args.len(), (write.seed, write.has_failed), |encoder| encoder.command(write.db, args));
     }
 
-    /// Captures a key as it is now.
+    /// Captures a key's current value, or its absence.
     fn value(&mut self, store: &Store, at: Address<'_>) -> StorageResult<()> {
         if !self.slots.contains(at.slot) {
             return Ok(());
@@ -236,21 +238,18 @@ impl Capture {
         Ok(())
     }
 
-    /// Captures a whole value.
     pub(in crate::shard) fn put(&mut self, db: Db, key: &[u8], expires_at: Option<UnixMs>, object: &[u8]) {
         if self.slots.contains(slot_of(key)) {
             self.record(ITEM_ARGS, (0, false), |encoder| encoder.put(db, key, expires_at, object));
         }
     }
 
-    /// Captures the removal of a key.
     pub(in crate::shard) fn remove(&mut self, db: Db, key: &[u8]) {
         if self.slots.contains(slot_of(key)) {
             self.record(ITEM_ARGS, (0, false), |encoder| encoder.remove(db, key));
         }
     }
 
-    /// Captures the removal of an expired field.
     pub(in crate::shard) fn remove_field(&mut self, db: Db, key: &[u8], field: &[u8]) {
         if self.slots.contains(slot_of(key)) {
             self.push(ITEM_ARGS, |data| {
@@ -262,12 +261,12 @@ impl Capture {
         }
     }
 
-    /// Ends the copy, unless its slots are given: then it is complete.
+    /// Aborts the copy, unless the slots were already given, in which case it is complete.
     pub(super) fn overtake(&mut self, why: &'static str) {
         self.give_up(CopyEnded::Overtaken(why));
     }
 
-    /// Notes that the shard has ceased to own some slots, by giving them or otherwise.
+    /// Records that the shard no longer owns `lost`, through `Give` (`is_given`) or otherwise.
     pub(super) fn note_loss(&mut self, lost: &SlotSet, is_given: bool) {
         if is_given && *lost == self.slots {
             self.given_at.get_or_insert(self.now);
@@ -276,12 +275,13 @@ impl Capture {
         }
     }
 
-    /// The time of the entry that has given the slots. No read of them was later.
+    /// Returns the time of the entry that gave the slots away. No read of them had a later time.
     pub(super) fn given_at(&self) -> Option<UnixMs> {
         self.given_at
     }
 
-    /// Takes the fragments of the next part, which is closed at so many arguments. Also answers the bytes that are left.
+    /// Removes the fragments for the next part, stopping once it has `args_max` arguments. Also returns the number of
+    /// bytes left.
     pub(super) fn take(&mut self, args_max: usize) -> Result<(Vec<Vec<u8>>, usize), CopyEnded> {
         self.check()?;
         let (mut fragments, mut bytes, mut args) = (Vec::new(), 0, 0);
@@ -296,7 +296,7 @@ impl Capture {
         Ok((fragments, self.bytes))
     }
 
-    /// Tells whether the copy can still be completed.
+    /// Returns an error if the copy can no longer be completed.
     pub(super) fn check(&self) -> Result<(), CopyEnded> {
         self.end.map_or(Ok(()), Err)
     }

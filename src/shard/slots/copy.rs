@@ -1,4 +1,4 @@
-//! A copy of slots at their source: an image as of one entry, and the writes behind that entry.
+//! The source's copy of migrating slots: an image as of one entry, and the writes after that entry.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -19,23 +19,23 @@ use crate::storage::hash::ClockCursor;
 use crate::storage::store::{SlotImage, Store};
 use crate::types::{SlotSet, UnixMs};
 
-/// For so long an image is read ahead before each part.
+/// How long the image is read ahead before each part.
 const READ_AHEAD: Duration = Duration::from_millis(20);
 
-/// A copy in progress. A shard has one at most, which captures writes until it is dropped.
+/// A copy in progress. A shard has at most one, which captures writes until it is dropped.
 pub struct SlotCopy {
     shard: Arc<Shard>,
-    /// `None` once it is read.
+    /// `None` once it has been read completely.
     pub(super) image: Option<SlotImage>,
-    /// What is read of the image ahead of its parts, if it has a B+ tree.
+    /// Chunks of the image that were read ahead. Used only if the image includes a B+ tree.
     pub(super) spool: Option<Spool>,
-    /// The access clocks that are still to follow the image.
+    /// The keys' access clocks that remain to be sent after the image.
     clocks: Option<(SlotSet, ClockCursor)>,
 }
 
 impl Shard {
-    /// Whether a batch has a write with keys both inside and outside the slots that are being copied. Its values would be captured
-    /// whole, so it is better executed as a transaction, whose writes have one key each.
+    /// Returns whether a batch has a write with keys both inside and outside the slots being copied. Its values would
+    /// have to be captured whole, so it is better run as a transaction, whose writes have one key each.
     #[inline]
     pub fn turns_away(&self, batch: &CommandBatch) -> bool {
         self.slots.is_copying() && self.straddles_copy(batch)
@@ -43,7 +43,7 @@ impl Shard {
 
     #[cold]
     fn straddles_copy(&self, batch: &CommandBatch) -> bool {
-        // A watch and a blocked client's place would be lost in the conversion.
+        // Conditional and blocking commands are exempt: converting them would lose the watch or the queue position.
         if !self.queue.takes_lock_steps() || batch.condition.is_some() || self.slots.holdings.read().owned().is_all() {
             return false;
         }
@@ -61,10 +61,8 @@ impl Shard {
 }
 
 impl SlotCopy {
-    /// Begins a copy of slots; `None` if the shard does not own them, or has another copy. Waits for the store.
-    ///
-    /// # Errors
-    /// When an engine's files cannot be written or read.
+    /// Starts a copy of `slots`, blocking until the store is free. Returns `None` if the shard does not own them, is
+    /// out of service or has another copy.
     pub fn begin(shard: &Arc<Shard>, slots: &SlotSet) -> StorageResult<Option<Self>> {
         let mut store = shard.store.write();
         let mut capture = shard.slots.capture.lock();
@@ -83,10 +81,7 @@ impl SlotCopy {
         Ok(Some(Self { shard: Arc::clone(shard), image: Some(image), spool, clocks }))
     }
 
-    /// The data of the next part of the image; `None` behind the last. May wait for a disk.
-    ///
-    /// # Errors
-    /// When an engine cannot be read.
+    /// Returns the next part of the image, or `None` after the last. May block on the disk.
     pub fn next_of_image(&mut self) -> StorageResult<Option<Vec<u8>>> {
         self.read_ahead()?;
         let spooled = self.spool.as_mut().map_or(Ok(None), Spool::pop)?;
@@ -110,12 +105,12 @@ impl SlotCopy {
         Some(part)
     }
 
-    /// Reads some chunks into the spool, if there is one and the disk has room. The chunks of other engines
-    /// come first, so they pass through it too.
+    /// Reads chunks into the spool, if there is one and the disk has space. Other engines' chunks precede the B+
+    /// tree's, so they are spooled too.
     fn read_ahead(&mut self) -> StorageResult<()> {
         let Some(spool) = &mut self.spool else { return Ok(()) };
         let (until, mut count) = (clock::instant() + READ_AHEAD, 0);
-        // One chunk leaves with each part, so only a second one is a gain.
+        // Each part consumes one chunk, so at least two must be read to get ahead.
         while (count < 2 || clock::instant() < until)
             && spool.has_room()
             && let Some(chunk) = Self::read(&mut self.image, &self.shard)?
@@ -126,7 +121,7 @@ impl SlotCopy {
         Ok(())
     }
 
-    /// Reads the next chunk, and closes the image behind the last.
+    /// Reads the next chunk, and closes the image after the last.
     fn read(image: &mut Option<SlotImage>, shard: &Shard) -> StorageResult<Option<Vec<u8>>> {
         let Some(open) = image else { return Ok(None) };
         let chunk = open.next(&|read: &mut dyn FnMut(&Store)| read(&shard.store.read()))?;
@@ -136,19 +131,13 @@ impl SlotCopy {
         Ok(chunk)
     }
 
-    /// Tells whether the copy can still be completed.
-    ///
-    /// # Errors
-    /// The reason why it cannot.
+    /// Returns an error if the copy can no longer be completed.
     pub fn check(&self) -> Result<(), CopyEnded> {
         self.with_capture(|capture| capture.check())
     }
 
-    /// The data of the next part of captured writes, if there are any, and the bytes of those that are left. The part is closed at
-    /// so many arguments. It is to follow the whole image.
-    ///
-    /// # Errors
-    /// When the copy has ended.
+    /// Returns the next part of captured writes, if any, and the number of bytes left. The part is closed once it has
+    /// `args_max` arguments. It must be sent after the whole image.
     pub fn next_of_captured(&self, args_max: usize) -> Result<(Option<Vec<u8>>, usize), CopyEnded> {
         let (mut fragments, left_bytes) = self.with_capture(|capture| capture.take(args_max))?;
         let part = (!fragments.is_empty()).then(|| {
@@ -158,10 +147,7 @@ impl SlotCopy {
         Ok((part, left_bytes))
     }
 
-    /// The same for all captured writes, in parts of the full size.
-    ///
-    /// # Errors
-    /// When the copy has ended.
+    /// Returns all captured writes, in full-size parts.
     pub fn take_captured(&self) -> Result<Vec<Vec<u8>>, CopyEnded> {
         let mut parts = Vec::new();
         loop {
@@ -173,7 +159,7 @@ impl SlotCopy {
         }
     }
 
-    /// The time at which this replica has given the slots. From then on nothing more is captured.
+    /// Returns the time at which this replica gave the slots away. Nothing is captured after that.
     pub fn given_at(&self) -> Option<UnixMs> {
         self.with_capture(|capture| capture.given_at())
     }

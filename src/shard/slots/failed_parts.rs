@@ -1,10 +1,11 @@
-//! The parts of migrations that this replica could not execute, in the file `failed-parts` of its directory.
+//! Records the migration parts that this replica failed to apply, in the file `failed-parts` in its directory.
 //!
-//! A replay skips an engine whose files already hold the entry, so it would not meet the failure again. The replica would then
-//! take the slots without some of their data. So a failure is on disk before the engine's files hold its entry.
+//! A replay skips an engine whose files already contain the entry, so it would not hit the failure again. The replica
+//! would then take the slots with data missing. So a failure is written to disk before the engine's files include its
+//! entry.
 //!
 //! ```text
-//! line = source ' ' term ' ' index        the first part that has failed of the last such arrival from that source
+//! line = source ' ' term ' ' index        the first failed part of the latest failed migration from that source
 //! ```
 
 use std::io;
@@ -18,15 +19,14 @@ use crate::types::ShardId;
 
 const FILE_NAME: &str = "failed-parts";
 
-/// The contents of the file.
 pub(in crate::shard) struct FailedParts {
     path: PathBuf,
-    /// By source, the place of the part in the log.
+    /// For each source, the log position of the failed part.
     places: VecMap<ShardId, MigrationId>,
 }
 
 impl FailedParts {
-    /// Reads the file of a replica, if it has one.
+    /// Reads a replica's file, if it exists.
     pub(in crate::shard) fn open(dir: &Path) -> StorageResult<Self> {
         let path = dir.join(FILE_NAME);
         let text = match std::fs::read_to_string(&path) {
@@ -42,12 +42,12 @@ impl FailedParts {
         Ok(Self { path, places })
     }
 
-    /// Whether the part at a place in the log has failed before.
+    /// Returns whether the part at log position `place` has failed before.
     pub(super) fn contains(&self, source: ShardId, place: MigrationId) -> bool {
         self.places.get(&source) == Some(&place)
     }
 
-    /// Notes a failure durably. One that a replay meets does not replace a later one.
+    /// Records a failure durably. An earlier failure that recurs in a replay does not replace a later one.
     pub(super) fn note(&mut self, source: ShardId, place: MigrationId) -> io::Result<()> {
         if self.places.get(&source) >= Some(&place) {
             return Ok(());

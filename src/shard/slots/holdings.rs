@@ -1,128 +1,109 @@
 //! The slots that a shard holds, and the steps that change them.
 //!
-//! Only steps in the logs of the two shards decide who owns a slot: the source gives it, then the target takes it. A step whose
-//! condition does not hold does nothing, on every replica alike.
+//! Only steps in the two shards' logs determine who owns a slot: the source gives it, and then the target takes it. A
+//! step whose precondition fails is a no-op on every replica.
 //!
 //! ```text
-//! source   ── image, captured writes ──► Give ═══ nobody serves ═══╗              Close ─ Clear … Cleared
+//! source   ── image, captured writes ──► Give ═════ no owner ══════╗              Close ─ Clear … Cleared
 //! target   Expect ─ Part ─ Part …                       last Part ─ Take ──► serves ──┘
 //! ```
 //!
-//! The driver on the source's leader keeps these rules:
-//! - It sends `Take` only after its own machine has applied `Give`, and after every part was answered with `Done`.
-//! - It closes a migration as taken after the answer `Taken`, and as not taken only after the answer `NotTaken`, which only `Settle`
-//!   gives. A `Take` that was refused or not answered says nothing: another copy of it may still succeed.
-//! - A leader that finds a migration open which it has not begun asks `Settle`.
+//! The source's leader drives the migration, and follows these rules:
+//! - It sends `Take` only after its own state machine has applied `Give`, and every part was answered with `Done`.
+//! - It closes a migration as taken after the answer `Taken`, and as not taken only after `NotTaken`, which only
+//!   `Settle` returns. A refused or unanswered `Take` proves nothing, because a duplicate of it may still succeed.
+//! - If it finds an open migration that it did not start, it sends `Settle`.
 //!
-//! Nothing here depends on what the engines hold. Their files may be ahead of the entry that is replayed.
+//! Nothing here depends on the engines' contents, because their files may be ahead of the entry being replayed.
 
 use std::collections::BTreeMap;
 
 use crate::codec::{Decode, Encode};
 use crate::types::{ShardId, Slot, SlotSet};
 
-/// Names a migration: the term and the index of its `Expect` in the target's log.
+/// Identifies a migration by the term and index of its `Expect` in the target's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct MigrationId(pub u64, pub u64);
 
-/// A shard's claim to a slot. Of two claims the greater is the newer.
+/// A shard's claim to a slot. The greater of two claims is the newer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct Claim {
-    /// Grows with each hand-over of the slot; 0 for its first owner.
+    /// Increases with each hand-over of the slot; 0 for its first owner.
     pub generation: u64,
-    /// The shard.
     pub owner: ShardId,
 }
 
-/// A migration, as both sides know it.
+/// The description of a migration that source and target share.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
 pub struct Migration {
-    /// Its name.
     pub id: MigrationId,
-    /// Its slots.
     pub slots: SlotSet,
-    /// The generation that they have once they are taken.
+    /// The slots' generation once they are taken.
     pub generation: u64,
 }
 
-/// A step in a shard's log.
+/// A migration step in a shard's log.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
 pub enum Step {
-    /// The target begins an arrival, if the slots are free. It declines an older arrival from the same source.
+    /// The target starts an incoming migration, if the slots are free. This aborts any older one from the same source.
     Expect {
-        /// The source.
         source: ShardId,
-        /// The slots.
         slots: SlotSet,
-        /// The generation that they will have.
+        /// The slots' generation once they are taken.
         generation: u64,
     },
-    /// The target accepts a part of the image or of the captured writes, if it is the next one.
+    /// The target accepts a part of the image or of the captured writes, if it is the next in sequence.
     Part {
-        /// The source.
         source: ShardId,
-        /// The migration.
         id: MigrationId,
-        /// The number of parts before it.
+        /// The number of earlier parts.
         number: u64,
     },
-    /// The source stops serving slots, if it owns them and has no other migration to the target open.
+    /// The source stops serving the slots, if it owns them and has no other open migration to the target.
     Give {
-        /// The target.
         target: ShardId,
-        /// The migration.
         migration: Migration,
     },
-    /// The target begins to serve an arrival, if it has all parts.
+    /// The target starts serving the slots, if it has received all parts.
     Take {
-        /// The source.
         source: ShardId,
-        /// The migration.
         id: MigrationId,
-        /// The number of parts.
+        /// The total number of parts.
         parts: u64,
     },
-    /// The target declines an arrival that it has not taken, and tells which of the two it has done.
+    /// The target aborts the migration unless it has already taken the slots, and answers `Taken` or `NotTaken`.
     Settle {
-        /// The source.
         source: ShardId,
-        /// The migration.
         id: MigrationId,
     },
-    /// The source ends a migration: the slots are leftover if they were taken, else it owns them again.
+    /// The source ends a migration. If the slots were taken, they become leftover; otherwise the source owns them
+    /// again.
     Close {
-        /// The target.
         target: ShardId,
-        /// The migration.
         id: MigrationId,
-        /// The target's answer.
+        /// Whether the target answered `Taken`.
         is_taken: bool,
     },
-    /// The engines remove some keys of leftover slots.
+    /// The engines delete some keys of leftover slots.
     Clear {
-        /// The most keys of each engine.
+        /// Maximum number of keys to delete per engine.
         limit: u32,
     },
-    /// Leftover slots are free.
+    /// Marks leftover slots as free.
     Cleared {
-        /// The slots.
         slots: SlotSet,
     },
-    /// The shard bows to a newer claim in the metadata. It meets one only after it has lost entries of its log.
+    /// The shard adopts a newer claim from the metadata. Such a claim exists only if the shard has lost log entries.
     Learn {
-        /// The slots.
         slots: SlotSet,
-        /// The claim to each of them.
         claim: Claim,
     },
-    /// The shard expects nothing any more, if it has no slots.
+    /// The shard permanently stops accepting migrations, if it has no slots.
     Retire,
-    /// The source ends a migration that the target took and then lost from its log. It owns the slots again, except those
-    /// that the target had passed on. Needs feature level 5.
+    /// Since level 5: the source ends a migration that the target took and then lost from its log. The source owns the
+    /// slots again, except those that the target had passed on.
     Reclaim {
-        /// The target.
         target: ShardId,
-        /// The migration.
         id: MigrationId,
         /// The slots that have a newer claim than the migration's. They become leftover.
         passed_on: SlotSet,
@@ -134,61 +115,61 @@ pub enum Step {
 pub enum Answer {
     /// The step has taken effect.
     Done,
-    /// Its condition does not hold.
+    /// The step's precondition failed.
     Refused,
-    /// The arrival has begun.
+    /// The incoming migration has started, with this ID.
     Expected(MigrationId),
-    /// The target has taken the slots, now or before.
+    /// The target has taken the slots, now or earlier.
     Taken,
     /// The target has not taken the slots and never will.
     NotTaken,
 }
 
-/// The slots of one shard. A slot is owned, given, arriving, leftover or free.
+/// The slots of one shard. Each slot is owned, given, arriving, leftover (its keys await deletion) or free.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
 pub struct Holdings {
     shard: ShardId,
     owned: SlotSet,
-    /// By target.
+    /// Keyed by target.
     given: BTreeMap<ShardId, Migration>,
-    /// By source, with the number of parts so far.
+    /// Keyed by source, with the number of parts received.
     arriving: BTreeMap<ShardId, (Migration, u64)>,
     leftover: SlotSet,
-    /// By source, the last migration that was taken. A source gives nothing more to a target before it has closed that.
+    /// For each source, the last migration that was taken. One is enough, because a source gives nothing more to a
+    /// target until it has closed that migration.
     taken: BTreeMap<ShardId, MigrationId>,
-    /// By slot, the newest claim that the shard knows, unless that is its own first one.
+    /// For each slot, the newest claim known to this shard, except for its own initial claims.
     claims: BTreeMap<u16, Claim>,
     is_retired: bool,
 }
 
 impl Holdings {
-    /// The holdings with which a shard begins.
     pub fn new(shard: ShardId, owned: SlotSet) -> Self {
         let (given, arriving, taken, claims) = Default::default();
         Self { shard, owned, given, arriving, leftover: SlotSet::new(), taken, claims, is_retired: false }
     }
 
-    /// The slots for which the shard executes commands.
+    /// Returns the slots for which the shard executes commands.
     pub fn owned(&self) -> &SlotSet {
         &self.owned
     }
 
-    /// By target, the migrations that are given and not closed.
+    /// Returns the migrations that are given but not closed, by target.
     pub fn given(&self) -> &BTreeMap<ShardId, Migration> {
         &self.given
     }
 
-    /// The migrations that arrive, each with its source and the number of its parts so far.
+    /// Returns each incoming migration with its source and the number of parts received.
     pub fn arrivals(&self) -> impl Iterator<Item = (ShardId, &Migration, u64)> {
         self.arriving.iter().map(|(source, (migration, parts))| (*source, migration, *parts))
     }
 
-    /// The slots whose keys are to be removed.
+    /// Returns the slots whose keys await deletion.
     pub fn leftover(&self) -> &SlotSet {
         &self.leftover
     }
 
-    /// The slots that are not owned and may have keys.
+    /// Returns the slots that are not owned but may still have keys.
     pub fn hidden(&self) -> SlotSet {
         let mut hidden = self.leftover.clone();
         let open = self.given.values().chain(self.arriving.values().map(|(migration, _)| migration));
@@ -196,39 +177,39 @@ impl Holdings {
         hidden
     }
 
-    /// Whether a slot is arriving.
     pub fn is_arriving(&self, slot: Slot) -> bool {
         self.arrivals().any(|(_, migration, _)| migration.slots.contains(slot))
     }
 
-    /// Whether no slot is given, arriving or leftover.
+    /// Returns whether no slot is given, arriving or leftover.
     pub fn is_quiet(&self) -> bool {
         self.given.is_empty() && self.arriving.is_empty() && self.leftover.is_empty()
     }
 
-    /// Whether the shard will never have a slot again.
+    /// Returns whether the shard will never own a slot again.
     pub fn is_retired(&self) -> bool {
         self.is_retired
     }
 
-    /// The newest claim to a slot that the shard knows.
+    /// Returns the newest claim to a slot that this shard knows.
     pub fn claim(&self, slot: Slot) -> Option<Claim> {
         let is_first = || self.owned.contains(slot) || self.given.values().any(|given| given.slots.contains(slot));
         self.claims.get(&slot.0).copied().or_else(|| is_first().then_some(Claim { generation: 0, owner: self.shard }))
     }
 
-    /// The shard that got a slot from this one last, if this one does not own it. It may have passed it on.
+    /// For a slot that this shard does not own, returns the shard to which it last went. That shard may have passed it
+    /// on.
     pub fn sent_to(&self, slot: Slot) -> Option<ShardId> {
         let given = self.given.iter().find(|(_, migration)| migration.slots.contains(slot)).map(|(target, _)| *target);
         given.or_else(|| Some(self.claims.get(&slot.0)?.owner).filter(|owner| *owner != self.shard))
     }
 
-    /// The lowest generation that slots may have after their next hand-over.
+    /// Returns the lowest generation that `slots` may have after their next hand-over.
     pub fn next_generation(&self, slots: &SlotSet) -> u64 {
         slots.iter().filter_map(|slot| self.claims.get(&slot.0)).map(|claim| claim.generation).max().unwrap_or(0) + 1
     }
 
-    /// Takes a step. `place` is its place in the log, which no other step has.
+    /// Applies a step. `place` is its position in the log, which is unique to it.
     pub fn apply(&mut self, step: &Step, place: MigrationId) -> Answer {
         let done_if = |holds| if holds { Answer::Done } else { Answer::Refused };
         match *step {
@@ -265,14 +246,14 @@ impl Holdings {
         }
     }
 
-    /// Declines all arrivals. The target may do that at any time.
+    /// Aborts all incoming migrations, which a target may do at any time.
     pub fn decline_all(&mut self) {
         while let Some(&source) = self.arriving.keys().next() {
             self.decline(source);
         }
     }
 
-    /// Whether [`Step::Learn`] would change something for a slot.
+    /// Returns whether [`Step::Learn`] with `claim` would change anything for a slot.
     pub fn is_news(&self, slot: Slot, claim: Claim) -> bool {
         let is_free = || {
             let is_given = self.given.values().any(|migration| migration.slots.contains(slot));
@@ -320,7 +301,7 @@ impl Holdings {
         if self.taken.get(&source) == Some(&id) { Answer::Taken } else { Answer::Refused }
     }
 
-    /// Ends a migration. Its slots in `gone` become leftover, and the others are owned again.
+    /// Ends a migration. Its slots in `gone` become leftover, and the rest are owned again.
     fn close(&mut self, target: ShardId, id: MigrationId, gone: &SlotSet) -> bool {
         let is_open = self.given.get(&target).is_some_and(|migration| migration.id == id);
         let Some(Migration { slots, generation, .. }) = is_open.then(|| self.given.remove(&target)).flatten() else {
@@ -329,7 +310,8 @@ impl Holdings {
         let (gone, kept) = (slots.intersection(gone), slots.difference(gone));
         self.leftover.insert_all(&gone);
         self.note(&gone, Claim { generation, owner: target });
-        // A target that has lost its log may have claimed them before. The keys are here.
+        // Raise the generation, because a target that has lost its log may already have claimed these slots. Their keys
+        // are here.
         self.owned.insert_all(&kept);
         self.note(&kept, Claim { generation: generation + 1, owner: self.shard });
         true
@@ -364,7 +346,7 @@ mod tests {
         SlotSet::range(Slot(first), Slot(last))
     }
 
-    /// Shard 3, which has given its ten slots away in generation 2.
+    /// Returns shard 3 after it has given away its ten slots with generation 2.
     fn after_give() -> Holdings {
         let mut source = Holdings::new(ShardId(3), slots(0, 9));
         let migration = Migration { id: ID, slots: slots(0, 9), generation: 2 };

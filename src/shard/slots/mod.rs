@@ -1,4 +1,4 @@
-//! A shard's part in the migration of slots. `docs/internals/migration.md` tells the whole.
+//! A shard's side of slot migration. See `docs/internals/migration.md` for the protocol.
 
 mod capture;
 mod copy;
@@ -34,22 +34,22 @@ use crate::limits::TAKE_WAIT_MAX;
 use crate::storage::store::Store;
 use crate::types::{ShardId, Slot, SlotSet};
 
-/// What a replica knows of its slots.
+/// A replica's slot ownership and migration state.
 pub struct Slots {
-    /// Only the machine changes them, with the store's write lock.
+    /// Changed only under the store's write lock.
     holdings: RwLock<Holdings>,
-    /// The holdings with which the shard began. A snapshot does not hold these.
+    /// The shard's initial holdings, which snapshots do not include.
     first: RwLock<Holdings>,
     changed: watch::Sender<()>,
-    /// The arrivals whose source is about to give them.
+    /// The incoming migrations whose source has announced the hand-over.
     announced: Mutex<Vec<MigrationId>>,
-    /// The arrivals of which this replica could not execute a part.
+    /// The incoming migrations for which this replica failed to apply a part.
     spoilt: Mutex<Vec<MigrationId>>,
-    /// The parts that have spoilt them, for a replay.
+    /// The durable record of those failed parts, for a replay.
     failed_parts: Mutex<FailedParts>,
-    /// To be locked after the store.
+    /// Lock order: the store first, then this.
     capture: Mutex<Option<Capture>>,
-    /// There is a capture. It becomes true only under the store's write lock.
+    /// Whether `capture` is set. It turns true only under the store's write lock.
     is_copying: AtomicBool,
     /// The replica's directory, for the spool of a copy.
     dir: PathBuf,
@@ -70,26 +70,26 @@ impl Slots {
         }
     }
 
-    /// Notes the entry that is applied next. Returns whether its writes are to be captured.
+    /// Called before each entry is applied. Returns whether its writes must be captured.
     #[inline]
     pub(super) fn begin_entry(&self, header: &Header, settings: &Settings) -> bool {
         self.is_copying.load(Relaxed)
             && self.with_capture(|capture| capture.begin_entry(header, settings)) == Some(true)
     }
 
-    /// Does something with the capture, if there is one.
+    /// Runs `act` on the capture, if there is one.
     #[cold]
     pub(super) fn with_capture<T>(&self, act: impl FnOnce(&mut Capture) -> T) -> Option<T> {
         self.capture.lock().as_mut().map(act)
     }
 
-    /// The holdings and the spoilt arrivals, for a snapshot; `None` while they are the first ones.
+    /// Encodes the holdings and `spoilt` for a snapshot. Returns `None` while the holdings are still the initial ones.
     pub(super) fn encode(&self) -> std::io::Result<Option<Vec<u8>>> {
         let holdings = self.holdings.read();
         (*holdings != *self.first.read()).then(|| crate::codec::encode(&(&*holdings, &*self.spoilt.lock()))).transpose()
     }
 
-    /// Takes over the holdings of a snapshot.
+    /// Replaces the holdings with those of a snapshot.
     pub(super) fn restore(&self, store: &mut Store, read: Option<(Holdings, Vec<MigrationId>)>, events: &Events) {
         self.with_capture(|capture| capture.overtake("a snapshot has replaced the keys"));
         let (holdings, spoilt) = read.unwrap_or_else(|| (self.first.read().clone(), Vec::new()));
@@ -102,7 +102,7 @@ impl Slots {
         }
     }
 
-    /// Tells the store, and all who wait, what the holdings have become.
+    /// Propagates the current holdings to the store, and notifies waiters.
     fn show_holdings(&self, store: &mut Store) {
         let holdings = self.holdings.read();
         store.set_slots(holdings.owned().clone(), holdings.hidden(), !holdings.given().is_empty());
@@ -113,7 +113,8 @@ impl Slots {
         self.changed.send_replace(());
     }
 
-    /// Notes that the source of an arrival is about to give it. It is refused if there is no such arrival.
+    /// Records that the source of an incoming migration is about to hand over. Returns `Refused` if there is no such
+    /// migration.
     pub fn announce(&self, id: MigrationId) -> Answer {
         let holdings = self.holdings.read();
         if !holdings.arrivals().any(|(_, migration, _)| migration.id == id) {
@@ -123,20 +124,20 @@ impl Slots {
         Answer::Done
     }
 
-    /// Whether no step has changed the holdings yet.
+    /// Returns whether the holdings are still the initial ones.
     pub fn has_first_holdings(&self) -> bool {
         *self.holdings.read() == *self.first.read()
     }
 
-    /// The slots with which the shard began.
+    /// Returns the slots that the shard owned initially.
     pub(super) fn first_slots(&self) -> SlotSet {
         self.first.read().owned().clone()
     }
 
-    /// Replaces the first slots of a shard that has taken part in no migration.
+    /// Replaces the initial slots of a shard that has never taken part in a migration.
     pub(super) fn begin_with(&self, store: &mut Store, first: Holdings) {
         {
-            // Both at once: a snapshot would hold holdings that differ from the first ones.
+            // Change both under one lock, or a concurrent snapshot would see them differ and store the holdings.
             let mut holdings = self.holdings.write();
             *self.first.write() = first.clone();
             *holdings = first;
@@ -145,22 +146,22 @@ impl Slots {
         self.show_holdings(store);
     }
 
-    /// A copy of the holdings, as far as this replica has applied its log.
+    /// Returns a copy of the holdings in this replica's applied state.
     pub fn holdings(&self) -> Holdings {
         self.holdings.read().clone()
     }
 
-    /// The slots that the shard owns, as far as this replica has applied its log.
+    /// Returns the owned slots in this replica's applied state.
     pub fn owned(&self) -> SlotSet {
         self.holdings.read().owned().clone()
     }
 
-    /// Whether this replica has keys of slots that are about to be removed.
+    /// Returns whether there are slots whose keys await deletion.
     pub fn has_leftover_slots(&self) -> bool {
         !self.holdings.read().leftover().is_empty()
     }
 
-    /// Whether the shard owns a slot, as far as this replica has applied its log.
+    /// Returns whether the shard owns a slot in this replica's applied state.
     pub fn owns(&self, slot: Slot) -> bool {
         self.holdings.read().owned().contains(slot)
     }
@@ -170,42 +171,42 @@ impl Slots {
         self.holdings.read().sent_to(slot)
     }
 
-    /// Whether a slot is arriving, and its source has told this replica that the hand-over begins.
+    /// Returns whether a slot is arriving, and its source has announced the hand-over to this replica.
     pub fn is_about_to_take(&self, slot: Slot) -> bool {
         let holdings = self.holdings.read();
         let mut arrivals = holdings.arrivals().map(|(_, migration, _)| migration);
         arrivals.any(|migration| migration.slots.contains(slot) && self.announced.lock().contains(&migration.id))
     }
 
-    /// Is marked as changed whenever the holdings change from now on.
+    /// Returns a receiver that is notified of every later change to the holdings.
     pub fn holdings_changed(&self) -> watch::Receiver<()> {
         self.changed.subscribe()
     }
 
-    /// Waits, with a timeout, while any of the slots is being handed over to this shard. Returns whether it owns all of them
-    /// then.
+    /// Waits, with a timeout, while any of `slots` is being handed over to this shard. Returns whether the shard then
+    /// owns all of them.
     pub(super) async fn wait_for_take(&self, slots: &[Slot]) -> bool {
         let mut changed = self.holdings_changed();
         let taking =
             async { while slots.iter().any(|&slot| self.is_about_to_take(slot)) && changed.changed().await.is_ok() {} };
-        // The source may have lost its leader before it gave them.
+        // The timeout is needed because the source may lose its leader before it gives the slots.
         let _ = tokio::time::timeout(TAKE_WAIT_MAX, taking).await;
         slots.iter().all(|&slot| self.owns(slot))
     }
 
-    /// Whether this replica is copying slots. Another leader would have to begin again.
+    /// Returns whether this replica is copying slots. A new leader would have to restart the copy.
     pub fn is_copying(&self) -> bool {
         self.is_copying.load(Relaxed)
     }
 
-    /// Ends the migrations that have not handed over, because something happens to all keys.
+    /// Aborts all migrations that have not reached the hand-over, because an operation affects all keys.
     #[cold]
     pub(super) fn end_copies(&self, store: &mut Store, why: &'static str) {
         self.with_capture(|capture| capture.overtake(why));
         self.decline_arrivals(store);
     }
 
-    /// Ends the migrations to this shard that have not handed over.
+    /// Aborts the incoming migrations that have not reached the hand-over.
     #[cold]
     pub(super) fn decline_arrivals(&self, store: &mut Store) {
         if self.holdings.read().arrivals().next().is_some() {

@@ -1,13 +1,17 @@
-//! The protocol of a migration in all orders of events, over the real [`Holdings`].
+//! A model checker that runs the migration protocol in all event orders, using the real [`Holdings`].
 //!
-//! Two shards are plain values. Each has holdings, one number as the data of each slot, a queue and a driver. A write adds to the
-//! number, and so does each part that arrives. So a write that is lost or doubled, or keys that were not cleared, change the sum.
+//! There are two shards. Each has holdings, one number as the data of each slot, a queue and a driver. Each write adds
+//! to the number, and so does each arriving part. So a lost or duplicated write, or keys that were not cleared, change
+//! the sum.
 //!
-//! - The network keeps every request for ever. It delivers each at any time, any number of times, or never, and may lose the answer.
-//! - A leader may crash or be deposed at any time. Its queue is lost. A deposed driver goes on, but cannot give slots.
-//! - The driver sends `Take` together with the last part. That includes all orders of a driver which waits between the two.
+//! - The network keeps every request forever. It may deliver a request at any time, any number of times, or never, and
+//!   may lose the response.
+//! - A leader may crash or be deposed at any time, which loses its queue. A deposed driver keeps running, but cannot
+//!   give slots.
+//! - The driver sends `Take` together with the last part. This covers all event orders of a driver that waits between
+//!   the two.
 //!
-//! The search is breadth first, so a violation is shown with a shortest way to it.
+//! The search is breadth-first, so each violation is reported with a shortest trace.
 
 use std::hash::Hash;
 
@@ -24,17 +28,18 @@ fn shard_id(side: Side) -> ShardId {
     ShardId(side as u32 + 1)
 }
 
-/// The events that may still happen. They make the number of states finite.
+/// How many events of each kind may still occur. This keeps the state space finite.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Budget {
     attempts: u8,
     writes: u8,
     lost_leaders: u8,
-    /// Repeated deliveries of an `Expect`, each of which begins an arrival, and arrivals that a target declines by itself.
+    /// Duplicate deliveries of an `Expect`, each of which starts a migration, and migrations that a target aborts on
+    /// its own.
     upsets: u8,
 }
 
-/// A mistake that the search has to find.
+/// An injected bug that the search must find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mistake {
     TakeBeforeGiveIsApplied,
@@ -49,7 +54,8 @@ enum Violation {
     TwoOwners,
     LostWrite,
     DoubledWrite,
-    /// The metadata would believe another than the owner, or [`Step::Learn`] would change something although no log was lost.
+    /// The metadata would prefer a shard other than the owner, or [`Step::Learn`] would change something although no
+    /// log was lost.
     OldClaim,
     NoWayToAnOwner,
 }
@@ -99,21 +105,21 @@ impl Record {
     }
 }
 
-/// A record that is proposed to a shard but not logged yet.
+/// A record that was sent to a shard but is not logged yet.
 type Request = (Side, Record);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Phase {
     Expecting,
-    /// The latest part is not answered yet.
+    /// The latest part is not acknowledged yet.
     Sending {
         sum: u8,
     },
-    /// All parts so far are answered.
+    /// All parts so far are acknowledged.
     Copying,
     /// `Give` is proposed.
     Giving,
-    /// The driver's own machine has applied `Give`.
+    /// The driver's own state machine has applied `Give`.
     Given,
     Taking,
     Settling,
@@ -122,14 +128,14 @@ enum Phase {
     },
 }
 
-/// What a leader knows of its migration beyond the holdings.
+/// A leader's in-memory state of its migration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Driver {
     side: Side,
     phase: Phase,
     attempt: Attempt,
     parts: u8,
-    /// The sum of the writes that are captured and not sent.
+    /// The sum of the writes that are captured but not sent.
     captured: u8,
 }
 
@@ -138,7 +144,7 @@ impl Driver {
         Self { side, phase, attempt, parts: 0, captured: 0 }
     }
 
-    /// The request whose answer the driver waits for.
+    /// Returns the request whose response the driver awaits.
     fn request(&self) -> Option<Request> {
         let attempt = self.attempt;
         let record = match self.phase {
@@ -152,11 +158,11 @@ impl Driver {
     }
 }
 
-/// What a leader has proposed and not committed. Nothing else needs a place in the queue: a guard decides about a client's write when
-/// it is applied, so that write may as well come at any time.
+/// A record that a leader has proposed but not committed. Ordinary writes need no queue position: their guards are
+/// checked when they are applied, so the model lets them occur at any time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Proposal {
-    /// The effects of a command across engines. They were decided while the slot was owned, and have no guard.
+    /// The effects of a cross-engine command. They were decided while the slot was owned, and have no guard.
     Effects {
         slot: u8,
     },
@@ -167,13 +173,13 @@ enum Proposal {
 struct Shard {
     holdings: u32,
     sums: [u8; 2],
-    /// The number of arrivals so far, which names the next one.
+    /// The number of incoming migrations so far, used as the next one's ID.
     arrivals: u8,
-    /// The front comes first.
+    /// Index 0 is the front.
     queue: [Option<Proposal>; 2],
 }
 
-/// The drivers of the two leaders have the indexes of their shards. This is the one of the leader that was deposed last.
+/// The driver index of the most recently deposed leader. The two current leaders' drivers use their shards' indexes.
 const DEPOSED: usize = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -181,7 +187,7 @@ struct World {
     shards: [Shard; 2],
     drivers: [Option<Driver>; 3],
     network: u32,
-    /// By slot, the sum of the acknowledged writes.
+    /// For each slot, the sum of the acknowledged writes.
     acknowledged: [u8; 2],
     budget: Budget,
 }
@@ -205,7 +211,7 @@ enum Event {
 }
 
 impl Event {
-    /// Whether the leaders can rely on the event once the faults have ended.
+    /// Returns whether the event is guaranteed to be possible once faults have stopped.
     fn is_reliable(self) -> bool {
         match self {
             Self::Resume(_) | Self::ProposeGive(_) | Self::Commit(_) => true,
@@ -216,7 +222,7 @@ impl Event {
     }
 }
 
-/// Gives each distinct value a number.
+/// Interns values: gives each distinct value a number.
 struct Numbered<T> {
     values: Vec<T>,
     numbers: HashMap<T, u32>,
@@ -235,7 +241,7 @@ impl<T: Clone + Eq + Hash> Numbered<T> {
     }
 }
 
-/// What the search asks of holdings about one slot.
+/// The properties of one slot in some holdings that the search inspects.
 #[derive(Clone, Copy)]
 struct Facts {
     is_owned: bool,
@@ -261,14 +267,14 @@ impl Facts {
     }
 }
 
-/// Holdings are large and few. So a world has only their numbers, and each step on them is computed once.
+/// The search state. Holdings are large and few, so they are interned, and each step on them is memoized.
 struct Search {
     slots: u8,
     mistake: Option<Mistake>,
     holdings: Numbered<Holdings>,
     facts: Vec<[Facts; 2]>,
     steps: HashMap<(u32, Record, u8), (u32, Answer)>,
-    /// Each is sorted.
+    /// Each list of requests is sorted.
     networks: Numbered<Vec<Request>>,
 }
 
@@ -316,7 +322,7 @@ impl Search {
         world.network = self.networks.number(requests);
     }
 
-    /// Gives a driver its next state, and sends the request that belongs to it.
+    /// Moves a driver to its next state, and sends that state's request.
     fn advance(&mut self, world: &mut World, who: usize, driver: Driver) {
         world.drivers[who] = Some(driver);
         if let Some(request) = driver.request() {
@@ -333,7 +339,7 @@ impl Search {
 
     /// Executes and acknowledges a write.
     fn write(world: &mut World, side: Side, slot: u8) {
-        // No sum of other writes is the same, even if they are doubled.
+        // Choose an amount that no combination of earlier writes equals, even if they are duplicated.
         let amount = 2 * world.acknowledged[slot as usize] + 1;
         world.shards[side].sums[slot as usize] += amount;
         world.acknowledged[slot as usize] += amount;
@@ -386,7 +392,7 @@ impl Search {
             }
             offer(is_idle && is_open && !self.has(Mistake::SuccessorDoesNotSettle), Event::Resume(side));
             offer(shard.queue[0].is_some(), Event::Commit(side));
-            // An idle leader has nothing to lose but a write that is not acknowledged.
+            // Losing an idle leader is not modelled, because it could lose only an unacknowledged write.
             for goes_on in [false, true] {
                 offer(!is_idle && budget.lost_leaders > 0, Event::LoseLeader { side, goes_on });
             }
@@ -538,15 +544,15 @@ impl Search {
     }
 }
 
-/// What a search without a violation has seen.
+/// The summary of a search that found no violation.
 #[derive(Debug)]
 struct Explored {
     states: usize,
-    /// Whether the first slot has migrated there and back on some way.
+    /// Whether the first slot migrated away and back in some trace.
     came_back: bool,
 }
 
-/// Visits every world that can be reached. The shard with the index of a slot owns it at first.
+/// Visits every reachable state. Initially, shard `n` owns slot `n`.
 fn explore(slots: u8, budget: Budget, mistake: Option<Mistake>) -> Result<Explored, (Violation, Vec<Event>)> {
     let (holdings, facts, steps, networks) = (Numbered::new(), Vec::new(), HashMap::new(), Numbered::new());
     let mut search = Search { slots, mistake, holdings, facts, steps, networks };
@@ -558,7 +564,7 @@ fn explore(slots: u8, budget: Budget, mistake: Option<Mistake>) -> Result<Explor
     let (mut worlds, network) = (Numbered::new(), search.networks.number(Vec::new()));
     worlds.number(World { shards, drivers: [None; 3], network, acknowledged: [1; 2], budget });
 
-    // By world: the first way to it, and the worlds from which a reliable event leads to it.
+    // For each state: the edge by which it was first reached, and its predecessors over reliable events.
     let (mut ways, mut reliable) = (vec![None], vec![Vec::<usize>::new()]);
     let way_to = |ways: &[Option<(usize, Event)>], number: usize| {
         let back: Vec<_> = std::iter::successors(ways[number], |(before, _)| ways[*before]).collect();
@@ -592,7 +598,7 @@ fn explore(slots: u8, budget: Budget, mistake: Option<Mistake>) -> Result<Explor
     if let Some(number) = has_way.iter().position(|has_way| !has_way) {
         return Err((Violation::NoWayToAnOwner, way_to(&ways, number)));
     }
-    // The second shard knows a claim of the first only after it has handed the slot back.
+    // The second shard has a claim by the first only after it has handed the slot back.
     let came_back = worlds
         .values
         .iter()

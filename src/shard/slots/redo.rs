@@ -1,6 +1,6 @@
-//! The target executes the writes that the source has [captured](super::capture).
+//! Executes on the target the writes that the source has [captured](super::capture).
 //!
-//! No client sees the keys yet, so nobody is told of a change, and nothing is counted.
+//! The keys are not visible to clients yet, so no events are sent and no statistics are recorded.
 
 use super::capture::{ALL_DATABASES, CONTEXT, EXPIRED_FIELD, FLUSH, RECORD};
 use crate::codec::Reader;
@@ -16,16 +16,16 @@ use crate::types::slot::slot_of;
 use crate::types::{Db, SlotSet, UnixMs};
 
 const WHAT: &str = "captured writes";
-/// A key that is due has to go as well.
+/// A time at which no key has expired, so that expired keys are removed too.
 const BEFORE_ALL_TIME: UnixMs = UnixMs(i64::MIN);
-/// What is kept of a reply. Nobody reads it.
+/// Buffer limit for a reply, which is discarded.
 const REPLY_MAX_BYTES: usize = 1024;
 
 fn corrupt(detail: &str) -> StorageError {
     StorageError::Corrupt { what: WHAT, detail: detail.to_owned() }
 }
 
-/// Executes one part on the keys of some slots. It leaves the store with the source's thresholds of encodings.
+/// Executes one part on the keys of `slots`. Leaves the store with the source's encoding thresholds.
 pub(super) fn redo(store: &mut Store, slots: &SlotSet, part: &[u8]) -> StorageResult<()> {
     let mut reader = Reader::new(part, WHAT);
     let (mut context, mut args) = (None, Vec::new());
@@ -74,7 +74,7 @@ fn within<'k>(slots: &SlotSet, db: Db, key: &'k [u8]) -> StorageResult<Address<'
     Some(Address::new(db, key)).filter(|at| slots.contains(at.slot)).ok_or_else(|| corrupt("a key of another slot"))
 }
 
-/// Executes a command, which has to fail if and only if it has failed at the source.
+/// Executes a command, which must fail if and only if it failed on the source.
 fn execute(mut context: WriteContext<'_>, slots: &SlotSet, args: &[&[u8]], has_failed: bool) -> StorageResult<()> {
     let spec = args.first().and_then(|name| find(name)).filter(|spec| spec.arity.accepts(args.len()));
     let spec = spec.ok_or_else(|| corrupt("an unknown command"))?;
@@ -83,7 +83,8 @@ fn execute(mut context: WriteContext<'_>, slots: &SlotSet, args: &[&[u8]], has_f
     if keys.is_empty() || !keys.iter().all(|&(index, _)| slots.contains(slot_of(args[index]))) {
         return Err(corrupt("a command on keys of other slots"));
     }
-    // In a replay, an engine whose files hold the part already shows no keys. Other engines may still need the command.
+    // In a replay, an engine whose files already contain the part appears empty. Other engines may still need the
+    // command.
     let is_replayed = keys.iter().any(|&(index, _)| context.store.is_ahead_for(context.db, args[index]));
     let mut replies = ReplyBuffer::default();
     replies.limit(REPLY_MAX_BYTES);

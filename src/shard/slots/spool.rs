@@ -1,7 +1,7 @@
-//! Chunks of an image that are read and not sent yet, in a file without a name.
+//! Buffers image chunks that were read but not yet sent, in an anonymous temporary file.
 //!
-//! While an image of a B+ tree is open, LMDB reuses no page. So its file grows by some pages with each write, and it never shrinks.
-//! An image can be read many times faster than a target can load it.
+//! While an image of a B+ tree is open, LMDB reuses no pages. So its file grows with each write, and never shrinks. An
+//! image can be read much faster than a target can load it, so spooling lets the image be closed sooner.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -15,12 +15,12 @@ use rustix::fs::{FallocateFlags, fallocate};
 pub(super) struct Spool {
     file: File,
     dir: PathBuf,
-    /// The place and the size of each chunk in the file.
+    /// The offset and size of each chunk in the file.
     chunks: VecDeque<(u64, usize)>,
     end: u64,
-    /// The room on the disk that the spool leaves to others: half of what there was.
+    /// The free disk space that the spool must leave: half of the amount at its creation.
     pub(super) reserved_bytes: u64,
-    /// The chunk that could not be written. None follows it.
+    /// A chunk that could not be written to the file. It is always the last.
     unwritten: Option<Vec<u8>>,
 }
 
@@ -40,12 +40,13 @@ impl Spool {
         }
     }
 
-    /// Whether a chunk may be pushed.
+    /// Returns whether a chunk may be pushed.
     pub(super) fn has_room(&self) -> bool {
         self.unwritten.is_none() && free_bytes(&self.dir) > self.reserved_bytes
     }
 
-    /// Appends a chunk. A full disk must not end a migration, which may be what makes room on it.
+    /// Appends a chunk, keeping it in memory if the write fails. A full disk must not abort a migration, which may be
+    /// what frees space on it.
     pub(super) fn push(&mut self, chunk: Vec<u8>) {
         debug_assert!(self.unwritten.is_none());
         if self.file.write_all_at(&chunk, self.end).is_ok() {
@@ -56,12 +57,13 @@ impl Spool {
         }
     }
 
-    /// Takes the oldest chunk.
+    /// Removes and returns the oldest chunk.
     pub(super) fn pop(&mut self) -> io::Result<Option<Vec<u8>>> {
         let Some((place, size)) = self.chunks.pop_front() else { return Ok(self.unwritten.take()) };
         let mut chunk = vec![0; size];
         self.file.read_exact_at(&mut chunk, place)?;
-        // A file system that has no holes gives the room back in the end. The hole begins at 0 to take in blocks that chunks share.
+        // Without hole punching, the space is freed only when the file is closed. The hole starts at 0 to cover blocks
+        // that chunks share.
         let _ = fallocate(&self.file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, 0, place + size as u64);
         Ok(Some(chunk))
     }
@@ -91,7 +93,7 @@ mod tests {
         let mut spool = Spool::over(file.reopen().unwrap(), &std::env::temp_dir());
         spool.push(b"first".to_vec());
         spool.push(b"second".to_vec());
-        // This one can only be read.
+        // Swap in a read-only handle, so that the next write fails.
         spool.file = File::open(file.path()).unwrap();
         spool.push(b"third".to_vec());
         assert!(!spool.has_room());

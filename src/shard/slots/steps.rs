@@ -1,15 +1,17 @@
-//! Steps of migrations in the log: how a leader proposes one, and what the machine does beside changing the holdings.
+//! Migration steps in the log: how a leader proposes them, and their effects beyond changing the holdings.
 //!
 //! ```text
 //! step = the proposer's term and the `Step`, encoded by `codec`
 //! data = of `Expect`, the source's list of keyspaces
 //!      | of `Part`, 0 | a chunk of the image
 //!      | of `Part`, 1 | captured writes
+//!      | of `Part`, 2 | access clocks
 //! ```
 //!
-//! Bytes from another shard never stop this one. A part that cannot be executed is counted like any other, because a replay may not
-//! meet the same failure. Only its answer tells of it, and the source then gives the migration up. If only a follower has failed,
-//! it stops when the slots are taken. It remembers the failure across a restart (`failed_parts`).
+//! Invalid data from another shard never stops this one. A part that fails is counted like any other, because a replay
+//! may not hit the same failure. Only its answer reports the failure, and the source then aborts the migration. If only
+//! a follower failed, that replica stops when the slots are taken. The failure is remembered across a restart
+//! (`failed_parts`).
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -33,13 +35,14 @@ pub(super) const CAPTURED: u8 = 1;
 /// Access clocks of the image's keys; since level 5.
 pub(super) const CLOCKS: u8 = 2;
 
-/// Whether the data of a part are a chunk of the image.
+/// Returns whether a part's data is a chunk of the image.
 pub fn is_of_image(data: &[u8]) -> bool {
     data.first() == Some(&IMAGE)
 }
 
 impl Shard {
-    /// Proposes a step as the leader of a term, behind all that is queued. Returns `None` if its outcome is unknown.
+    /// Proposes a step as the leader of `term`, after everything already queued. Returns `None` if its outcome is
+    /// unknown.
     pub async fn take_step(&self, term: u64, step: &Step, data: &[u8]) -> Option<Answer> {
         let mut ticket = None;
         if let Step::Give { migration, .. } = step
@@ -51,7 +54,8 @@ impl Shard {
                 return Some(Answer::Refused);
             }
         }
-        // A prepared flush or swap concerns the slots that the shard has now. Their source may have executed it already.
+        // A prepared flush or swap must apply only to the shard's current slots, because the source of the arriving
+        // slots may already have executed it.
         if matches!(step, Step::Take { .. })
             && !(self.read_barrier().await && self.outwait_prepared(Work::replaces_databases).await)
         {
@@ -68,7 +72,7 @@ impl Shard {
         if applied.await { answered.await.ok() } else { None }
     }
 
-    /// Has the shard expect no slots any more, if this replica leads and the shard has none. Returns whether it is retired.
+    /// Retires the shard, if this replica leads and the shard has no slots. Returns whether it is retired.
     pub async fn retire(&self) -> bool {
         let term = self.leadership().borrow().term;
         self.take_step(term, &Step::Retire, &[]).await == Some(Answer::Done)
@@ -76,7 +80,7 @@ impl Shard {
 }
 
 impl Execution<'_, '_> {
-    /// Executes a step at a place in the log. `is_own` says that this process has proposed it.
+    /// Executes the step at log position `place`. `is_own` is whether this process proposed it.
     pub(in crate::shard) fn apply_step(
         &mut self,
         step: &[u8],
@@ -108,7 +112,7 @@ impl Execution<'_, '_> {
                 let leftover = shard.slots.holdings.read().leftover().clone();
                 return self.store.clear_slots(&leftover, None, limit as usize).map(|_removed| answer);
             }
-            // The leader saw no keys there. A replica that still has some must not show them later.
+            // The leader saw no keys in these slots. A replica that still has some must not expose them later.
             Step::Cleared { ref slots } if answer == Answer::Done => {
                 self.store.clear_slots(slots, None, usize::MAX)?;
             }
@@ -126,7 +130,8 @@ impl Execution<'_, '_> {
         Ok(answer)
     }
 
-    /// Whether no transaction stands in a step's way. Transactions are named by shard, so they never move.
+    /// Returns whether no transaction blocks a step. Transactions identify their participants by shard, so they cannot
+    /// migrate.
     fn suits_locks(&self, step: &Step) -> bool {
         match step {
             Step::Give { migration, .. } => !self.store.has_locks() || migration.slots.is_subset(self.store.served()),
@@ -168,7 +173,7 @@ impl Execution<'_, '_> {
         let mut spoilt = shard.slots.spoilt.lock();
         if !spoilt.contains(&id) {
             shard.recovery.note_departure(LogIndex(place.1), "a chunk of a migration could not be applied");
-            // The hash engine has no files that could be ahead.
+            // Only row engines need the durable record, because the hash engine is never ahead of the log.
             if store.row_engine_bits() != 0 {
                 shard.slots.failed_parts.lock().note(source, place)?;
             }
@@ -178,7 +183,8 @@ impl Execution<'_, '_> {
     }
 }
 
-/// Whether the keys of a step's slots are in the engines in which the other shard has them.
+/// Returns whether the keyspace configuration allows a step: it must not be changing, and both shards must assign keys
+/// to the same engines.
 fn suits_engines(store: &Store, step: &Step, data: &[u8]) -> bool {
     let placement = store.placement();
     match step {
@@ -186,7 +192,7 @@ fn suits_engines(store: &Store, step: &Step, data: &[u8]) -> bool {
             placement.change().is_none()
                 && KeyspaceRules::decode(data).is_ok_and(|theirs| placement.lists().all(|own| own.places_as(&theirs)))
         }
-        // A change of keyspaces passes over hidden keys, and these may be owned again.
+        // A keyspace change skips hidden keys, and the given slots may be owned again later.
         Step::Give { .. } => placement.change().is_none(),
         _ => true,
     }

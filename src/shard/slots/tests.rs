@@ -1,4 +1,4 @@
-//! Arrivals across restarts, and holdings in snapshots. The tests play the source's driver.
+//! Tests of incoming migrations across restarts, and of holdings in snapshots. The tests act as the source's driver.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ const SOURCE: ShardId = ShardId(2);
 const OPTIONS: ExecuteOptions =
     ExecuteOptions { protocol: Protocol::Resp2, touch: false, policy: ReadPolicy::Lease, count: false };
 
-/// The slot of all keys here.
+/// Returns the slot of all keys in these tests.
 fn slots() -> SlotSet {
     [slot_of(b"t")].into_iter().collect()
 }
@@ -38,7 +38,8 @@ async fn step(shard: &Shard, step: Step, data: &[u8]) -> Option<Answer> {
     shard.take_step(shard.status().term, &step, data).await
 }
 
-/// The parts of a copy: an image with a list, and a write that fails without that list. Then the digest of the slot.
+/// Returns the parts of a copy, and the slot's digest. The image contains a list, and the captured write fails without
+/// that list.
 async fn copy(dir: &Path, engine: EngineKind) -> (Vec<Vec<u8>>, crate::storage::digest::Digest) {
     let source = open_with_slots(&dir.join("source"), engine, SlotSet::all()).await;
     assert_eq!(run(&source, &[b"RPUSH", b"{t}list", b"old"]).await, ":1\r\n");
@@ -52,7 +53,7 @@ async fn copy(dir: &Path, engine: EngineKind) -> (Vec<Vec<u8>>, crate::storage::
     (parts, digest)
 }
 
-/// Begins an arrival and sends parts. Returns the step that takes it, and the answer to the last part.
+/// Starts a migration and sends `parts`. Returns its `Take` step, and the answer to the last part.
 async fn send(target: &Shard, parts: &[Vec<u8>]) -> (Step, Option<Answer>) {
     let expect = Step::Expect { source: SOURCE, slots: slots(), generation: 1 };
     let expected = step(target, expect, &target.keyspaces.settled_list().unwrap()).await;
@@ -64,7 +65,7 @@ async fn send(target: &Shard, parts: &[Vec<u8>]) -> (Step, Option<Answer>) {
     (Step::Take { source: SOURCE, id, parts: parts.len() as u64 }, answer)
 }
 
-/// Has a new target take the slot with these parts, compares it with the source, and closes both.
+/// Migrates the slot to a new target using `parts`, compares the target with the source, and closes both.
 async fn assert_arrives(source: Arc<Shard>, dir: &Path, engine: EngineKind, parts: &[Vec<u8>]) {
     let target = open_target(dir, engine).await;
     let (take, _) = send(&target, parts).await;
@@ -75,7 +76,7 @@ async fn assert_arrives(source: Arc<Shard>, dir: &Path, engine: EngineKind, part
     close(target).await;
 }
 
-/// Opens a target again whose row engine has its whole log.
+/// Reopens a target after writing its whole log to the row engine's files.
 async fn restart(target: Arc<Shard>, dir: &Path, engine: EngineKind) -> Arc<Shard> {
     drop(Machine::new(Arc::clone(&target)).begin_whole_snapshot(None).unwrap());
     close(target).await;
@@ -101,7 +102,7 @@ async fn a_part_that_has_failed_is_not_forgotten_in_a_replay() {
     for engine in EngineKind::ALL {
         let dir = tempfile::tempdir().unwrap();
         let ((parts, _), target) = (copy(dir.path(), engine).await, open_target(dir.path(), engine).await);
-        // The write comes without its list.
+        // Send only the write, without the image that contains its list.
         let (take, answer) = send(&target, &parts[parts.len() - 1..]).await;
         assert_eq!(answer, Some(Answer::Refused), "{engine}");
         let target = restart(target, dir.path(), engine).await;
@@ -117,7 +118,7 @@ async fn captured_writes_are_joined_into_parts_of_any_size() {
         let source = open_with_slots(&dir.path().join("source"), engine, SlotSet::all()).await;
         let mut copy = SlotCopy::begin(&source, &slots()).unwrap().unwrap();
         let mut parts: Vec<_> = std::iter::from_fn(|| copy.next_of_image().unwrap()).collect();
-        // One entry has all writes, so parts begin in the middle of it.
+        // All writes share one entry, so parts begin in the middle of it.
         let (mut batch, write_args) = (CommandBatch::default(), 3);
         for number in 0..3 * MIGRATION_PART_BYTES / 100 {
             let element = format!("{number:99}");
@@ -169,7 +170,7 @@ async fn a_flush_without_a_scope_belongs_to_each_shard_until_slots_migrate() {
     let mut batch = CommandBatch::default();
     batch.push(crate::command::find(b"FLUSHALL").unwrap(), Db(0), &[b"FLUSHALL"]);
     assert_eq!(run(&shard, &[b"SET", b"other", b"value"]).await, "+OK\r\n");
-    // As below level 4.
+    // Simulate a level below 4.
     shard.queue.set_knows_slots(false);
     assert_eq!(shard.moved(&batch), None);
     send(&shard, &[]).await;
@@ -177,7 +178,7 @@ async fn a_flush_without_a_scope_belongs_to_each_shard_until_slots_migrate() {
     close(shard).await;
 }
 
-/// Whether a FLUSHALL is executed.
+/// Returns whether a FLUSHALL is executed.
 async fn flushes(shard: &Arc<Shard>, scope: Option<&SlotSet>) -> bool {
     let mut batch = CommandBatch::default();
     batch.push(crate::command::find(b"FLUSHALL").unwrap(), Db(0), &[b"FLUSHALL"]);
@@ -225,12 +226,12 @@ async fn a_reader_whose_consumer_was_not_made_comes_to_the_target_as_a_new_one()
     let args: Vec<_> = "XREADGROUP GROUP group me BLOCK 0 STREAMS {t}stream >".split(' ').map(str::as_bytes).collect();
     let (mut batch, call_off, target) = (CommandBatch::default(), CallOff::default(), ShardId(3));
     batch.push(crate::command::find(args[0]).unwrap(), Db(0), &args);
-    // One whose first run was executed keeps its place, however soon its time is over.
+    // A reader whose first attempt was executed keeps its position, however soon it times out.
     let mut order = None;
     let blocked =
         shard.execute_blocking(&mut batch, OPTIONS, Some(crate::clock::instant()), &mut order, &call_off, 0).await;
     assert!(matches!(blocked, Blocked::Unserved(Unserved::TimedOut)) && order.is_some(), "{blocked:?}");
-    // The reader has to enter while the step is in the log and not applied yet.
+    // Retry until the reader registers while the step is logged but not yet applied.
     for attempt in 1..100 {
         run(&shard, &[b"XGROUP", b"DELCONSUMER", b"{t}stream", b"group", b"me"]).await;
         let (id, mut order) = (MigrationId(5, attempt), None);
@@ -265,7 +266,7 @@ async fn a_reader_whose_consumer_was_not_made_comes_to_the_target_as_a_new_one()
     panic!("the reader never came at that moment");
 }
 
-/// The format is on disks. To make fixtures of the present versions, name their directory in `KEEP_FIXTURE`.
+/// This format is stored on disk. To write fixtures of the current versions, set `KEEP_FIXTURE` to their directory.
 #[tokio::test(flavor = "multi_thread")]
 async fn snapshots_with_holdings_are_readable() {
     for (version, engine) in [(7, EngineKind::Hash), (8, EngineKind::Lsm)] {

@@ -1,25 +1,26 @@
-//! Snapshots of a shard: taken beside service, without fork and without a copy of the data.
+//! Writes and restores a shard's snapshots. They are taken while the shard serves requests, without forking or copying
+//! the data set.
 //!
 //! ```text
 //! body    = version u8 = 3 | now_ms i64 | engines u8 | placement | chunk* | 0 u32
 //!         | version u8 = 4 | now_ms i64 | engines u8 | placement | chunk* | 0 u32 | rows* | 255 u8
-//!         | versions 5 and 6: as 3 and 4, with `chunk | 0 u32` of the `script_texts` behind the placement
-//!         | versions 7 and 8: as 5 and 6, with `chunk | 0 u32` of the holdings behind those; since level 4
-//!         | versions 9 and 10: as 7 and 8, with `chunk | 0 u32` of the locks behind those; since level 5
+//!         | versions 5 and 6: like 3 and 4, plus `chunk | 0 u32` of the `script_texts` after the placement
+//!         | versions 7 and 8: like 5 and 6, plus `chunk | 0 u32` of the holdings after those; since level 4
+//!         | versions 9 and 10: like 7 and 8, plus `chunk | 0 u32` of the locks after those; since level 5
 //! engines = bit 1: the LSM engine can hold keys, bit 2: the B+ tree engine can
-//! placement = length u32 | bytes        which engine keeps which key, as `storage::placement` draws it
-//! chunk   = length u32 | bytes          as the hash engine writes them, one or a part of a slot
+//! placement = length u32 | bytes        the assignment of keys to engines; see `storage::placement`
+//! chunk   = length u32 | bytes          written by the hash engine: a slot or a part of one
 //!         | 2^32-1 u32 | length u64 | bytes
-//! rows    = engine u8 | chunk* | 0 u32  all rows of a row engine, as `storage::rows` copies them
+//! rows    = engine u8 | chunk* | 0 u32  all rows of a row engine, as copied by `storage::rows`
 //! ```
-//! The body holds the hash engine. The row engines keep their own files: before a snapshot counts,
-//! they are made durable up to its index at least, so that the log before it can go. `engines` tells a restart
-//! which of them must have files that reach so far. Another replica has no such files: what is sent to it is a
-//! body of version 4, made for it, which holds their rows too. Versions 1 and 2 are the same without a placement; they
-//! are of a time when keys stayed where the shard had begun to keep them.
+//! The body contains the hash engine's data. The row engines keep their own files, which are fsynced at least up to the
+//! snapshot's index before it becomes valid, so that the log before it can be purged. `engines` tells a restart which
+//! engines must have such files. Another replica does not have these files, so it is sent a *whole* body (an even
+//! version), which is created on demand and includes the rows. Versions 1 and 2 are like 3 and 4 without a placement:
+//! their keys are in the engines with which the shard was created.
 //!
-//! With the log in memory (`appendonly no`) a snapshot only lets the log go: it holds nothing, and nothing
-//! is synced.
+//! With an in-memory log (`appendonly no`), a snapshot only allows the log to be purged. It contains no keys, and
+//! nothing is fsynced.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek, SeekFrom, Write};
@@ -40,49 +41,49 @@ use crate::storage::{Engine, EngineKind, Placement, StorageError, StorageResult,
 use crate::types::LogIndex;
 
 const BODY_VERSION: u8 = 3;
-/// With the rows of the row engines.
+/// Includes the rows of the row engines.
 const WHOLE_BODY_VERSION: u8 = 4;
-/// The same with texts of scripts. A shard that has run none writes the older ones.
+/// Versions that add script sources. A shard that has never run a script writes an older version.
 const SCRIPTED_BODY_VERSION: u8 = 5;
 const SCRIPTED_WHOLE_BODY_VERSION: u8 = 6;
-/// The same with holdings. A shard whose slots have never changed writes the older ones.
+/// Versions that add holdings. A shard whose slots have never changed writes an older version.
 const MIGRATED_BODY_VERSION: u8 = 7;
 const MIGRATED_WHOLE_BODY_VERSION: u8 = 8;
-/// The same with locks. A shard that knows no transaction and is in its first lock epoch writes the older ones.
+/// Versions that add locks. A shard with no transactions that is in its first lock epoch writes an older version.
 const LOCKED_BODY_VERSION: u8 = 9;
 const LOCKED_WHOLE_BODY_VERSION: u8 = 10;
-/// The same without a placement.
+/// Versions without a placement.
 const UNPLACED_BODY_VERSION: u8 = 1;
 const UNPLACED_WHOLE_BODY_VERSION: u8 = 2;
-/// Longest placement that is believed: more than any configuration file has room for.
+/// Sanity limit on the size of a placement, larger than any configuration can produce.
 const PLACEMENT_MAX_BYTES: usize = 64 << 20;
-/// Where the number of a row engine could stand: there is none any more.
+/// Replaces an engine number to mark the end of the rows.
 const END_OF_ROWS: u8 = 255;
-/// Version, time and engines.
+/// The size of the version, time and engines fields.
 const HEADER_BYTES: usize = 10;
-/// Stands for a length that follows: a single value may have more than 4 GiB.
+/// Signals that a 64-bit length follows, because a single value may exceed 4 GiB.
 const LONG_CHUNK: u32 = u32::MAX;
-/// How often a snapshot looks whether the B+ tree's commit has ended.
+/// Polling interval while a snapshot waits for the B+ tree's commit.
 const COMMIT_LOOK: Duration = Duration::from_millis(2);
 
 /// A snapshot being written.
 pub(in crate::shard) struct Job {
     shard: Arc<Shard>,
-    /// `None` when nothing is to be kept.
+    /// `None` with an in-memory log, where no keys are written.
     snapshot: Option<HashSnapshot>,
     now_ms: i64,
     engines: u8,
-    /// Which engine keeps which key.
+    /// The encoded assignment of keys to engines.
     placement: Vec<u8>,
     texts: Option<Vec<u8>>,
     holdings: Option<Vec<u8>>,
     locks: Option<Vec<u8>>,
     sync: Vec<SyncJob>,
-    /// The rows of row engines, by the engine's number, if they are to be in the body.
+    /// The rows of each row engine with its number; `None` unless the body includes them.
     rows: Option<Vec<(u8, Box<dyn FrozenRows>)>>,
 }
 
-/// Freezes the state. The store must be between two entries.
+/// Freezes the state for a snapshot. Must be called between two entries.
 pub(in crate::shard) fn begin(shard: &Arc<Shard>) -> StorageResult<Job> {
     let mut store = shard.lock_for_machine();
     store.check_open()?;
@@ -111,8 +112,8 @@ pub(in crate::shard) fn begin(shard: &Arc<Shard>) -> StorageResult<Job> {
     })
 }
 
-/// A job that makes the B+ tree durable up to the entry that is applied now. The tree's own thread commits the rows, so the store
-/// is not locked meanwhile.
+/// Returns a job that makes the B+ tree durable up to the current applied index. The tree's own thread commits the
+/// rows, so the store is not locked meanwhile.
 fn sync_btree(shard: &Arc<Shard>) -> SyncJob {
     let (shard, index) = (Arc::clone(shard), shard.applied_index().0);
     Box::new(move || {
@@ -129,7 +130,7 @@ fn sync_btree(shard: &Arc<Shard>) -> SyncJob {
     })
 }
 
-/// Begins the snapshot of the hash engine, in a form that all builds of the cluster read.
+/// Starts the hash engine's snapshot, in a format that all builds in the cluster can read.
 fn begin_hash(store: &mut Store) -> HashSnapshot {
     store.hash_engine_mut().begin_snapshot().with_whole_values(!Level::SLOTS.is_in_force())
 }
@@ -140,7 +141,7 @@ fn placement_of(store: &Store) -> Vec<u8> {
     placement
 }
 
-/// Freezes the state with the rows of the row engines, for another replica. The store must be between two entries.
+/// Freezes the state including the row engines' rows, for another replica. Must be called between two entries.
 pub(in crate::shard) fn begin_whole(shard: &Arc<Shard>) -> StorageResult<Job> {
     let mut store = shard.lock_for_machine();
     store.check_open()?;
@@ -183,7 +184,7 @@ impl SnapshotJob for Job {
         out.write_all(&[engines])?;
         out.write_all(&u32::try_from(placement.len()).map_err(io::Error::other)?.to_le_bytes())?;
         out.write_all(&placement)?;
-        // Each version has the sections of those before it, which may be empty.
+        // Each version includes the sections of earlier versions, which may be empty.
         let sections = [texts, holdings, locks];
         let count = sections.iter().rposition(Option::is_some).map_or(0, |last| last + 1);
         for section in sections.into_iter().take(count) {
@@ -233,7 +234,7 @@ fn write_chunk(out: &mut dyn Write, chunk: &[u8]) -> io::Result<u64> {
     Ok(head + chunk.len() as u64)
 }
 
-/// Writes what stands before a chunk; returns how much that is.
+/// Writes a chunk's length prefix, and returns the prefix's size.
 fn write_length(out: &mut dyn Write, length: u64) -> io::Result<u64> {
     match u32::try_from(length) {
         Ok(short) if short != LONG_CHUNK => {
@@ -248,7 +249,7 @@ fn write_length(out: &mut dyn Write, length: u64) -> io::Result<u64> {
     }
 }
 
-/// Reads what [`write_length`] wrote.
+/// Reads a length prefix written by [`write_length`].
 fn read_length(input: &mut impl Read) -> io::Result<u64> {
     let mut short = [0u8; 4];
     input.read_exact(&mut short)?;
@@ -262,7 +263,7 @@ fn read_length(input: &mut impl Read) -> io::Result<u64> {
     }
 }
 
-/// Whether a snapshot is good only for a node that has the files of the row engines.
+/// Returns whether a snapshot depends on the row engines' files, so that it is useless to another node.
 pub(in crate::shard) fn rests_on_files(body: &Path, body_offset: u64) -> io::Result<bool> {
     let mut header = [0u8; HEADER_BYTES];
     File::open(body)?.read_exact_at(&mut header, body_offset)?;
@@ -272,7 +273,8 @@ pub(in crate::shard) fn rests_on_files(body: &Path, body_offset: u64) -> io::Res
     ) && header[9] != 0)
 }
 
-/// Replaces the contents of the hash engine by a snapshot's, and checks that the row engines reach as far.
+/// Restores a snapshot. The row engines are replaced if the body includes their rows, and otherwise checked to have
+/// reached its index.
 pub(in crate::shard) fn restore(
     shard: &Shard,
     (index, term): (LogIndex, u64),
@@ -330,11 +332,11 @@ pub(in crate::shard) fn restore(
         store.hash_engine_mut().load_chunk(chunk)
     })?;
     let has_new_rows = whole && restore_rows(&mut store, &mut input, (index, term))?;
-    // Rows may be of later entries than the rest: their sender had them in its files when it started.
+    // The rows may be ahead of the snapshot's index, if the sender's files were ahead of its log when it started.
     store.note_files();
     shard.slots.restore(&mut store, holdings, &shard.events);
     shard.restore_locks(&mut store, locks);
-    // Once the shard is open, its snapshots come from the leader.
+    // Once the shard is open, any snapshot that it restores comes from the leader.
     let is_all_new = has_new_rows || (header[9] == 0 && shard.group.get().is_some());
     if is_all_new {
         shard.set_rows_are_foreign(false);
@@ -358,7 +360,7 @@ fn read_placement(input: &mut impl Read) -> io::Result<Placement> {
     Placement::decode(&bytes).map_err(io::Error::other)
 }
 
-/// Replaces the contents of the row engines by what another replica has frozen. Returns false when they had been before.
+/// Replaces the row engines' contents with another replica's rows. Returns false if they already had those rows.
 fn restore_rows(store: &mut Store, input: &mut impl Read, (index, term): (LogIndex, u64)) -> io::Result<bool> {
     let mut is_new = false;
     loop {
@@ -372,7 +374,7 @@ fn restore_rows(store: &mut Store, input: &mut impl Read, (index, term): (LogInd
         })?;
         let is_behind = engine.applied().is_none_or(|applied| applied < index.0);
         if !is_behind && (engine.applied_term() == 0 || engine.applied_term() >= term) {
-            // A restart: they were copied before.
+            // This is a restart, and the rows were copied earlier.
             read_chunks(input, |_| Ok(()))?;
             continue;
         }
@@ -383,7 +385,7 @@ fn restore_rows(store: &mut Store, input: &mut impl Read, (index, term): (LogInd
     }
 }
 
-/// Reads chunks up to the end of their list.
+/// Reads chunks up to the zero length that ends their list.
 fn read_chunks(input: &mut impl Read, mut take: impl FnMut(&[u8]) -> StorageResult<()>) -> io::Result<()> {
     let mut chunk = Vec::new();
     loop {
@@ -392,7 +394,7 @@ fn read_chunks(input: &mut impl Read, mut take: impl FnMut(&[u8]) -> StorageResu
             return Ok(());
         }
         chunk.clear();
-        // Grows as bytes arrive: a damaged length costs no memory.
+        // Grow the buffer as bytes arrive, so that a corrupt length causes no large allocation.
         let read = input.by_ref().take(length).read_to_end(&mut chunk)?;
         if read as u64 != length {
             return Err(corrupt("it ends in the middle of a chunk".to_owned()));

@@ -9,25 +9,25 @@ use crate::raft::types::LogId;
 use crate::shard::Shard;
 use crate::shard::offline::Origin;
 
-/// A state from which a replay of the later entries gives the shard's later states.
+/// A frozen state. Replaying the later entries on it reproduces the shard's later states.
 pub struct Frozen {
-    /// The last entry that it contains.
+    /// The last entry that the state includes.
     pub last: LogId,
-    /// What else a replay needs.
+    /// The other parameters that a replay needs.
     pub origin: Origin,
     job: Box<Job>,
 }
 
 impl Frozen {
-    /// Freezes the state of this replica, which leads.
+    /// Freezes the state of this replica, which must be the leader.
     ///
     /// # Errors
-    /// When the replica is out of service, or an engine's files cannot be written or read.
+    /// If the replica is out of service, or an engine's files cannot be written or read.
     pub async fn of(shard: &Arc<Shard>) -> io::Result<Self> {
         let departed = shard.recovery.last_departure().map_or(0, |departure| departure.index.0);
         let missing = departed.saturating_sub(shard.applied_index().0);
         if missing > 0 {
-            // An idle shard would never get there. A failure shows below.
+            // Advance the log past the departure, which an idle shard would never reach. `begin` detects a failure.
             shard.write_nothing(missing).await;
         }
         let own = Arc::clone(shard);
@@ -37,10 +37,8 @@ impl Frozen {
         Ok(Self { last: last.ok_or_else(|| io::Error::other("no entry is applied yet"))?, origin, job })
     }
 
-    /// Writes the body of a snapshot with all rows. Until it returns, writes keep what they change in memory. Blocking.
-    ///
-    /// # Errors
-    /// Those of `out`, and when an engine's files cannot be read.
+    /// Writes a snapshot body that includes all rows. Blocks on I/O. Until it returns, concurrent writes retain the old
+    /// versions of their data in memory.
     pub fn write(self, out: &mut dyn io::Write) -> io::Result<()> {
         self.job.write(out)
     }
@@ -54,7 +52,7 @@ impl Frozen {
             let store = shard.store.read();
             (store.ahead_until(), store.is_in_cluster())
         };
-        // After a restart, an engine's files hold entries that the rest of the state does not have yet.
+        // After a restart, an engine's files may contain entries that the rest of the state does not have yet.
         if ahead_until > applied.0 || shard.recovery.last_departure().is_some_and(|last| last.index > applied) {
             return Err(io::Error::other("this replica has not finished replaying its log"));
         }

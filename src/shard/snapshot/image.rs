@@ -1,7 +1,7 @@
-//! A shard's values as of one moment, read beside service: what SAVE and BGSAVE write.
+//! A point-in-time image of a shard's values, read while the shard serves requests. SAVE and BGSAVE use it.
 //!
-//! The hash engine's slots are serialised as for a snapshot, and each chunk is loaded into an engine of its own, which
-//! knows how to give out values. The row engines are read through a snapshot of their files.
+//! The hash engine's slots are serialised as for a snapshot, and each chunk is loaded into a temporary engine from
+//! which the values are read. The row engines are read through a snapshot of their files.
 
 use std::io;
 use std::ops::Bound::Unbounded;
@@ -15,18 +15,18 @@ use crate::storage::stored::Stored;
 use crate::storage::{Address, EncodingSettings, Engine, Object, ScanCursor, StorageResult};
 use crate::types::{Db, SlotSet, UnixMs};
 
-/// Keys of a row engine that are looked up before their values are read.
+/// The number of keys scanned before their values are read.
 const STEP_KEYS: usize = 256;
 
 /// Called with the database, the key, its expiry and its value.
 pub type VisitValue<'v> = dyn FnMut(Db, &[u8], Option<UnixMs>, &Object) -> io::Result<()> + 'v;
 
-/// The same with a value that may still be in its engine.
+/// Like `VisitValue`, but the value may still be in its engine.
 type VisitStored<'v> = dyn FnMut(Db, &[u8], Option<UnixMs>, Stored<'_>) -> io::Result<()> + 'v;
-/// Called with a key and the engine that has it.
+/// Called with a key and the engine that holds it.
 type VisitKey<'v> = dyn FnMut(&dyn Engine, Address<'_>) -> io::Result<()> + 'v;
 
-/// All values of a shard as of one moment, without those of hidden slots.
+/// A point-in-time image of all of a shard's values, except those in hidden slots.
 pub struct ShardImage {
     shard: Arc<Shard>,
     hash: HashSnapshot,
@@ -34,15 +34,15 @@ pub struct ShardImage {
     encoding: EncodingSettings,
     databases: u16,
     now: UnixMs,
-    /// Keys of other slots are left out.
+    /// The slots whose keys are included.
     slots: SlotSet,
 }
 
 impl ShardImage {
-    /// Holds on to the values as they are now. The feed gets all later changes.
+    /// Takes an image of the current values. `feed` receives all later changes.
     ///
     /// # Errors
-    /// When an engine's files cannot be written or read, and when the shard has stopped.
+    /// If an engine's files cannot be written or read, or the shard has stopped.
     pub fn of(shard: &Arc<Shard>, feed: Option<&Arc<Feed>>) -> StorageResult<Self> {
         let databases = shard.shared().databases;
         let mut store = shard.store.write();
@@ -50,7 +50,7 @@ impl ShardImage {
             shard.events.feeds().add(feed, store.owned());
         }
         if shard.lifecycle.is_stopped() {
-            // There may be half an entry.
+            // The store may contain a partly applied entry.
             return Err(io::Error::other("the shard has stopped").into());
         }
         Ok(Self {
@@ -64,26 +64,22 @@ impl ShardImage {
         })
     }
 
-    /// The thresholds of the compact encodings.
     pub fn encoding(&self) -> &EncodingSettings {
         &self.encoding
     }
 
-    /// Leaves out the slots that other images have `covered`, and adds its own to those.
+    /// Excludes the slots that other images have already `covered`, and adds this image's slots to that set.
     pub fn cover(&mut self, covered: &mut SlotSet) {
         self.slots.remove_all(covered);
         covered.insert_all(&self.slots);
     }
 
-    /// Leaves out the keys and fields that have expired by a later time.
+    /// Also excludes the keys and fields that have expired by `now`.
     pub(crate) fn advance_to(&mut self, now: UnixMs) {
         self.now = self.now.max(now);
     }
 
-    /// Visits every value, each once. Slow; not to be called on a thread that serves.
-    ///
-    /// # Errors
-    /// Those of `visit`, and when an engine's files cannot be read.
+    /// Visits every value once. This is slow, and must not run on a thread that serves requests.
     pub fn for_each(self, visit: &mut VisitValue<'_>) -> io::Result<()> {
         let now = self.now;
         self.for_each_key(&mut |engine, at| {
@@ -92,7 +88,7 @@ impl ShardImage {
         })
     }
 
-    /// The same without copies of large collections.
+    /// Like `for_each`, but without copying large collections.
     pub(crate) fn for_each_stored(self, visit: &mut VisitStored<'_>) -> io::Result<()> {
         let now = self.now;
         self.for_each_key(&mut |engine, at| {
@@ -125,15 +121,15 @@ impl ShardImage {
             hash.drain().try_for_each(&mut loaded)?;
         }
         hash.finish().try_for_each(&mut loaded)?;
-        // Each engine is released as soon as it is read, so that its files may shrink again.
+        // Release each engine as soon as it is read, so that its files can shrink again.
         rows.into_iter().try_for_each(|engine| for_each_of(&engine, databases, now, visit))
     }
 }
 
-/// Visits every key of an engine that nobody changes.
+/// Visits every key of an engine that is not being modified.
 fn for_each_of(engine: &dyn Engine, databases: u16, now: UnixMs, visit: &mut VisitKey<'_>) -> io::Result<()> {
     for db in (0..databases).map(Db).filter(|&db| engine.len(db) > 0) {
-        // A B+ tree reads ahead only in the order of its keys.
+        // Prefer key order, because a B+ tree reads ahead only in that order.
         let mut visited = Ok(());
         let in_order = engine.range(db, Unbounded, Unbounded, false, now, &mut |key, _kind| {
             visited = visit(engine, Address::new(db, key));

@@ -16,10 +16,10 @@ use crate::types::LogIndex;
 
 pub(super) use body::{begin, begin_whole, restore, rests_on_files};
 
-/// The voters' snapshots are spread over this last part of the limits.
+/// The voters' snapshot thresholds are spread over this last fraction of the limits.
 const STAGGER: f64 = 1.0 / 3.0;
 
-/// How much the log has grown since the last snapshot, and the limits that trigger the next.
+/// Tracks log growth since the last snapshot, and the limits that trigger the next one.
 pub struct SnapshotSchedule {
     /// Bytes of payload applied since the last snapshot.
     applied_bytes: AtomicU64,
@@ -27,7 +27,7 @@ pub struct SnapshotSchedule {
     entries_limit: AtomicU64,
     /// Index of the last entry in the last snapshot.
     last_index: AtomicU64,
-    /// Size at which a log that is in memory only is trimmed.
+    /// The size at which an in-memory log is truncated.
     memory_log_max_bytes: AtomicU64,
     is_requested: AtomicBool,
     running: AtomicBool,
@@ -46,13 +46,12 @@ impl SnapshotSchedule {
         }
     }
 
-    /// Counts bytes towards the next snapshot.
     #[inline]
     pub(super) fn add_applied_bytes(&self, bytes: u64) {
         self.applied_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// Makes a snapshot due, however short the log is.
+    /// Requests a snapshot regardless of the log's size.
     pub(super) fn request(&self) {
         self.is_requested.store(true, Ordering::Relaxed);
     }
@@ -61,28 +60,25 @@ impl SnapshotSchedule {
         self.last_index.store(index, Ordering::Relaxed);
     }
 
-    /// Sets how long a log may grow that is kept in memory only.
     pub fn set_memory_log_max_bytes(&self, max_bytes: u64) {
         self.memory_log_max_bytes.store(max_bytes, Ordering::Relaxed);
     }
 
-    /// Changes when snapshots are taken.
     pub fn set_limits(&self, log_bytes: u64, log_entries: u64) {
         self.bytes_limit.store(log_bytes, Ordering::Relaxed);
         self.entries_limit.store(log_entries, Ordering::Relaxed);
     }
 
-    /// Whether a snapshot is being taken.
     pub fn is_running(&self) -> bool {
         self.running.load(Ordering::Relaxed)
     }
 }
 
 impl Shard {
-    /// Takes a snapshot now and drops the log before it.
+    /// Takes a snapshot now and purges the log before it.
     ///
     /// # Errors
-    /// When one is being taken already, or its file cannot be written.
+    /// If a snapshot is already in progress, or its file cannot be written.
     pub async fn snapshot(&self) -> Result<LogIndex, SnapshotError> {
         let guard = SingleFlightGuard::take(&self.snapshots.running).ok_or(SnapshotError::InProgress)?;
         self.stats.snapshot_begins(clock::now());
@@ -99,8 +95,8 @@ impl Shard {
     }
 }
 
-/// The part of the limits at which this replica takes its snapshot. It differs between the voters, because snapshots on a majority
-/// at once would hold up the log's syncs.
+/// Returns the fraction of the limits at which this replica takes its snapshot. It differs between voters, because
+/// simultaneous snapshots on a majority would delay the log's fsyncs.
 fn share_of_limits(shard: &Shard) -> f64 {
     let (own, voters) = (shard.group().node(), shard.status().voters);
     1.0 - STAGGER * voters.range(..own).count() as f64 / (voters.len() + usize::from(!voters.contains(&own))) as f64
@@ -109,7 +105,7 @@ fn share_of_limits(shard: &Shard) -> f64 {
 pub(super) fn start_snapshot_if_due(shard: &Arc<Shard>) {
     let bytes = shard.snapshots.applied_bytes.load(Ordering::Relaxed);
     let entries = shard.applied_index().0.saturating_sub(shard.snapshots.last_index.load(Ordering::Relaxed));
-    // A snapshot writes everything: it must not come round more often than the data is rewritten.
+    // A snapshot rewrites all data, so wait until the log is at least as large as the last snapshot.
     let bytes_limit = shard.snapshots.bytes_limit.load(Ordering::Relaxed).max(shard.stats.snapshot_bytes());
     let entries_limit = shard.snapshots.entries_limit.load(Ordering::Relaxed);
     let bytes_limit = if shard.is_cache() && shard.log.bytes_since_purge(shard.id) > 0 {

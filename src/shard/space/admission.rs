@@ -1,7 +1,8 @@
-//! Decides whether a node has room for a write. Nothing in the log can be refused, so every write passes here before.
+//! Decides whether a node has the memory and disk space for a write. A logged write cannot be rejected, so every write
+//! is checked here first.
 //!
-//! The client's node asks first. The shard's leader asks again for what other nodes and transactions send it, and counts
-//! the bytes against the disk when it queues them (`full_disk.rs`).
+//! The client's node checks first. The shard's leader checks again for writes from other nodes and from transactions,
+//! and counts their bytes against the free disk space when it queues them (`full_disk.rs`).
 
 use std::time::Duration;
 
@@ -24,7 +25,7 @@ const REQUEST_COPIES: u64 = 4;
 const DOCUMENT_COPIES: u64 = 5;
 /// A string that grows doubles its capacity.
 const STRING_COPIES: u64 = 2;
-/// The longest wait for the size of a value.
+/// Maximum wait for the store's lock to get a value's size.
 const STORE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// A command with its database and its arguments.
@@ -35,23 +36,23 @@ pub type Write<'w> = (&'w CommandSpec, Db, &'w [&'w [u8]]);
 pub struct Admission<'a> {
     /// The node's memory limits; `None` for writes that Redis exempts from `maxmemory`.
     pub budget: Option<&'a Budget>,
-    /// Its replica of the shard that stores the write, if it has one.
+    /// The node's replica of the shard that stores the write, if it has one.
     pub shard: Option<&'a Shard>,
 }
 
 impl<'a> Admission<'a> {
-    /// The check with all limits of a replica.
+    /// Returns a check that applies all limits of a replica.
     pub fn of(shard: &'a Shard) -> Self {
         Self { budget: Some(&shard.counters.budget), shard: Some(shard) }
     }
 
-    /// The error for a write that does not fit.
+    /// Returns the error for a write that does not fit, or `None` if it is admitted.
     #[inline]
     pub fn refusal(self, write: Write<'_>) -> Option<&'static str> {
         if self.is_limited() { self.judge(write) } else { None }
     }
 
-    /// The error for the first write of a batch that does not fit.
+    /// Returns the error for the first write of a batch that does not fit, if any.
     pub fn refusal_of_batch(self, batch: &CommandBatch) -> Option<&'static str> {
         let (mut records, mut args) = (Records::over(&batch.log), Vec::new());
         while self.is_limited() {
@@ -78,7 +79,7 @@ impl<'a> Admission<'a> {
         if self.budget.is_some_and(|budget| (adds_data && budget.is_full()) || budget.refuses(spec, db, args)) {
             return Some(OUT_OF_MEMORY);
         }
-        // A follower's full disk does not stop its shard.
+        // Check the disk only on the leader, because one follower's full disk does not stop the shard.
         if let Some(shard) = self.shard.filter(|shard| shard.space.lacks_disk_for(judged) && shard.leads()) {
             return Some(shard.space.refusal());
         }
@@ -88,7 +89,8 @@ impl<'a> Admission<'a> {
             .then_some(NO_ADDRESS_SPACE)
     }
 
-    /// An estimate of the memory that a write allocates until it is in a snapshot. A failed allocation would end the process.
+    /// Estimates the peak memory that a write allocates until it is in a snapshot. A failed allocation would abort the
+    /// process.
     fn peak_bytes(self, write @ (spec, _, args): Write<'_>) -> u64 {
         let request_bytes: u64 = args.iter().map(|arg| arg.len() as u64).sum();
         let value_bytes = match spec.growth {
@@ -107,9 +109,9 @@ impl<'a> Admission<'a> {
         REQUEST_COPIES * request_bytes + value_bytes
     }
 
-    /// The size of the values that a write names.
+    /// Returns the total stored size of a write's keys.
     fn stored_bytes(self, (spec, db, args): Write<'_>) -> u64 {
-        // The caller may hold the lock for its reads.
+        // Lock recursively, because the caller may already hold the read lock.
         let Some(store) = self.shard.and_then(|shard| shard.store.try_read_recursive_for(STORE_TIMEOUT)) else {
             return 0;
         };

@@ -1,10 +1,11 @@
-//! A shard's part of eviction: it reports its data, its leader offers keys and logs the victims, and every replica removes them.
+//! A shard's side of eviction: it reports its memory usage, its leader offers candidates and logs the victims, and
+//! every replica removes them.
 //!
-//! Only the leader sees the reads, so only it can rank keys. The log names each victim, so replicas agree. The evictor of the
-//! node that is full (`cluster/relay/evictor.rs`) compares the offers of several shards.
+//! Only the leader sees the reads, so only it can rank keys. The log names each victim, so replicas agree. The evictor
+//! of the node that is full (`cluster/relay/evictor.rs`) compares the offers of several shards.
 //!
-//! Eviction concerns the hash engine only. Writes go on between the offer and the entry. So a record says whether it holds only
-//! for a key with a time to live, and it spares a key that has moved to an engine on disk.
+//! Only keys in the hash engine are evicted. Writes continue between the offer and the entry. So an eviction record
+//! states whether it applies only to a key with a TTL, and it spares a key that has moved to a disk engine.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -30,54 +31,54 @@ use crate::types::rng::Rng;
 use crate::types::slot::slot_of;
 use crate::types::{Db, UnixMs};
 
-/// Asks a leader for keys to evict.
+/// A request to a leader for eviction candidates.
 #[derive(Clone, Copy, Debug, crate::codec::Encode, crate::codec::Decode)]
 pub struct Inquiry {
     /// The scope that is full; see [`budget`](crate::stats::budget).
     pub scope: usize,
-    /// Only keyspaces whose policies have this order take part.
+    /// Only keyspaces whose policies use this order are sampled.
     pub order: Order,
-    /// One of so many keys is looked at.
+    /// One in `stride` keys is sampled.
     pub stride: u64,
-    /// Most keys that are offered.
+    /// Maximum number of candidates.
     pub keys_max: usize,
 }
 
-/// A key that a leader offers.
+/// A key offered for eviction.
 #[derive(Debug, crate::codec::Encode, crate::codec::Decode)]
 pub struct Candidate {
     db: u16,
     key: Vec<u8>,
-    /// The memory that its eviction frees.
+    /// The memory that evicting the key frees.
     pub bytes: u64,
-    /// Keys of a higher rank are evicted first.
+    /// Keys with a higher rank are evicted first.
     pub rank: u64,
 }
 
-/// A leader's answer to an [`Inquiry`].
+/// A leader's response to an [`Inquiry`].
 #[derive(Debug, crate::codec::Encode, crate::codec::Decode)]
 pub struct Offer {
-    /// The shard's bytes in the scope.
+    /// The shard's memory usage in the scope.
     pub bytes: u64,
-    /// The keys that it misses least.
+    /// The highest-ranked keys of the sample.
     pub candidates: Vec<Candidate>,
 }
 
-/// The data of a replica as the node's budget knows them. They leave the budget with the replica.
+/// The usage that a replica has reported to the node's memory budget. It is subtracted again on drop.
 pub(in crate::shard) struct Reported {
     counters: Arc<Counters>,
     usage: Mutex<(Usage, SeenAmounts)>,
 }
 
 impl Reported {
-    /// Begins to meter a store that has no keys yet.
+    /// Starts metering a store that has no keys yet.
     pub(in crate::shard) fn new(counters: &Arc<Counters>, store: &mut Store) -> Self {
         store.hash_engine_mut().meter(counters.budget.keyspaces().iter().map(|keyspace| &keyspace.prefix[..]));
         let usage = smallvec![Default::default(); counters.budget.keyspaces().len() + 1];
         Self { counters: Arc::clone(counters), usage: Mutex::new((usage, SeenAmounts::default())) }
     }
 
-    /// Tells the budget what the store holds.
+    /// Reports changes in the store's usage to the budget.
     pub(super) fn update(&self, store: &Store) {
         let budget = &self.counters.budget;
         let (usage, seen) = &mut *self.usage.lock();
@@ -106,7 +107,7 @@ impl Drop for Reported {
 }
 
 impl Shard {
-    /// Tells the budget what this replica holds, unless the store is being changed.
+    /// Reports this replica's usage to the budget, unless the store is write-locked.
     pub fn report_memory(&self) {
         if let Some(store) = self.store.try_read() {
             self.space.report(&store);
@@ -119,7 +120,8 @@ impl Shard {
 
     /// Offers keys for eviction. Returns `None` if this replica cannot evict now.
     ///
-    /// `configured` are the node's keyspaces. A key that they give to a disk is spared while it waits for its move.
+    /// `configured` is the node's keyspace configuration. A key that it assigns to a disk engine is spared while it
+    /// waits to be moved.
     pub async fn offer(&self, inquiry: Inquiry, configured: &KeyspaceRules) -> Option<Offer> {
         let Inquiry { scope, order, stride, keys_max } = inquiry;
         if !self.may_evict() {
@@ -161,7 +163,7 @@ impl Shard {
         Some(Offer { bytes: self.space.reported_bytes(scope), candidates })
     }
 
-    /// Logs the eviction of keys that were offered. Returns whether the entry was applied.
+    /// Logs the eviction of previously offered keys. Returns whether the entry was applied.
     pub async fn evict(&self, victims: &[Candidate]) -> bool {
         let budget = &self.counters.budget;
         let policies = budget.policies();
@@ -181,7 +183,8 @@ impl Shard {
 }
 
 impl Space {
-    /// Counts an index as data of the keyspace of a prefix. The bytes are those for persistent keys and for volatile ones.
+    /// Reports a search index's memory as data of the keyspace of `prefix`. Each pair holds the bytes for persistent
+    /// and for volatile keys.
     pub(in crate::shard) fn report_index(&self, prefix: &[u8], before: [u64; 2], after: [u64; 2]) {
         let (budget, (usage, _)) = (&self.reported.counters.budget, &mut *self.reported.usage.lock());
         let keyspace = budget.keyspace_of(Db(0), prefix);
@@ -193,13 +196,13 @@ impl Space {
         budget.note_changes(&changes);
     }
 
-    /// The bytes of this replica in a scope, as they were reported last.
+    /// Returns this replica's last reported usage in a scope.
     pub fn reported_bytes(&self, scope: usize) -> u64 {
         let (usage, _) = &*self.reported.usage.lock();
         if scope < usage.len() { bytes_in(usage, scope) } else { 0 }
     }
 
-    /// Whether a batch has to wait for [`Budget::room`](crate::stats::budget::Budget::room).
+    /// Returns whether a batch must wait for [`Budget::room`](crate::stats::budget::Budget::room).
     #[inline]
     pub fn must_wait_for_eviction(&self, batch: &CommandBatch) -> bool {
         let budget = &self.reported.counters.budget;
@@ -208,7 +211,7 @@ impl Space {
 }
 
 impl Execution<'_, '_> {
-    /// Executes the record of an eviction. Returns whether the key has gone.
+    /// Executes an eviction record. Returns whether the key was removed.
     pub(in crate::shard) fn evict(&mut self, at: Address<'_>, only_volatile: bool, now: UnixMs) -> StorageResult<bool> {
         let (shard, events) = (self.shard, self.shared.events);
         // The slot may have been given away or locked since the offer.

@@ -1,4 +1,4 @@
-//! What a shard does on a full disk: which writes it still takes, and how its engines give space back.
+//! Handles a full disk: which writes a shard still accepts, and how its engines release space.
 
 use std::path::PathBuf;
 use std::sync::atomic::Ordering::Relaxed;
@@ -11,18 +11,18 @@ use crate::storage::StorageResult;
 use crate::storage::rows::{Demand, Fill, RowEngine};
 use crate::storage::store::{Footprint, Store};
 
-/// Most live rows that are copied to shrink an engine's files while the shard still takes writes.
+/// Maximum size of the live rows that are copied to shrink an engine's files while the shard still accepts writes.
 const BACKGROUND_COPY_MAX_BYTES: u64 = 4 << 20;
 
-/// What the compactions of a replica need of the disk. It does not wait for the store.
+/// Returns the disk space that a replica's compactions need. If the store is locked, returns the previous value.
 pub(crate) fn disk_demand(shard: &Shard) -> Demand {
     let mut demand = shard.space.demand.lock();
     *demand = shard.store.try_read().map_or(*demand, |store| store.demand());
     *demand
 }
 
-/// Has compactions free the space of deleted values, from when the disk is full until it has plenty of room. To be called every few
-/// seconds. Blocking.
+/// Makes compactions free the space of deleted values, from when the disk fills up until it has plenty of free space.
+/// Call this every few seconds. Blocks on I/O.
 pub(crate) fn reclaim_deleted(shard: &Shard) {
     match shard.log.reserve().has_plenty() {
         _ if shard.space.is_full() => reclaim(shard, Fill::Full),
@@ -31,14 +31,14 @@ pub(crate) fn reclaim_deleted(shard: &Shard) {
     }
 }
 
-/// Begins that work before the disk is full. Blocking.
+/// Starts that reclaiming before the disk is full. Blocks on I/O.
 pub(crate) fn begin_reclaiming(shard: &Shard) {
     reclaim(shard, Fill::Full);
 }
 
 fn reclaim(shard: &Shard, fill: Fill) {
     let job = shard.store.try_read().and_then(|store| store.reclaim_job(fill));
-    // The job takes effect even if RocksDB has no room for its options file.
+    // The job takes effect even if RocksDB has no space for its options file.
     if let Some(Err(error)) = job.map(|job| job())
         && !error.is_storage_full()
     {
@@ -47,17 +47,18 @@ fn reclaim(shard: &Shard, fill: Fill) {
 }
 
 impl Shard {
-    /// What the replica's data means for the disk. Blocking.
+    /// Returns the disk footprint of the replica's data. Blocks until the store is free.
     pub fn footprint(&self) -> Footprint {
         self.store.read().footprint()
     }
 
-    /// The bytes of the replica's data, in memory or in files. Blocking.
+    /// Returns the size of the replica's data, in memory or in files. Blocks until the store is free.
     pub fn data_bytes(&self) -> u64 {
         self.store.read().data_bytes()
     }
 
-    /// Replaces the files of row engines that are mostly dead space, if their live rows fit into `room_bytes`. Blocking.
+    /// Rewrites the files of row engines that are mostly dead space, if their live rows fit into `room_bytes`. Blocks
+    /// on I/O.
     pub fn shrink_files(&self, room_bytes: u64) {
         self.shrink_engines(|store| store.shrink_files(room_bytes));
     }
@@ -70,10 +71,10 @@ impl Shard {
         if self.lifecycle.is_out_of_service() || self.lifecycle.is_stopped() {
             return;
         }
-        // Their forks have the files open.
+        // The trials' forks keep the files open.
         self.locks.drop_trials();
         if let Err(error) = shrink(&mut store) {
-            // An engine may be closed now: nobody must get to the store.
+            // An engine may be closed now, so stop the shard before releasing the lock.
             self.stop();
             drop(store);
             self.fail("replacing an engine's files failed", &error);
@@ -102,7 +103,7 @@ impl Shard {
         }
     }
 
-    /// Gives back the disk space of flushed databases and of large deletions, if that is much. Blocking.
+    /// Releases the disk space of flushed databases and large deletions, if the amount is significant. Blocks on I/O.
     pub fn release_dead_space(&self) {
         let Some(estimation) = self.store.try_read().map(|store| store.estimation_job()) else { return };
         if let Some(Err(error)) = estimation.map(|job| job()) {
@@ -115,7 +116,7 @@ impl Shard {
         let (is_sparse, has_waiting_batch) = (store.is_due_for_shrinking(room_bytes), store.has_waiting_batch());
         let directories = store.row_directories();
         drop(store);
-        // A crash may have left them.
+        // A crash may have left replaced files behind.
         self.remove_replaced_files(&directories);
         if reserve.is_tight() {
             self.shrink_files(BACKGROUND_COPY_MAX_BYTES.min(room_bytes));
@@ -144,29 +145,31 @@ impl Shard {
 }
 
 impl Space {
-    /// Whether a write is refused for lack of disk space. As with `maxmemory`, commands that add no data are let through.
+    /// Returns whether a write is rejected for lack of disk space. As with `maxmemory`, commands that add no data are
+    /// allowed.
     #[inline]
     pub(super) fn lacks_disk_for(&self, spec: &CommandSpec) -> bool {
         self.refuses_growth() && !self.takes_from_reserve(spec)
     }
 
-    /// The same for a batch.
+    /// Like `lacks_disk_for`, for a batch.
     pub(in crate::shard) fn lacks_disk_for_batch(&self, batch: &CommandBatch) -> bool {
         self.refuses_growth() && !self.takes_batch_from_reserve(batch)
     }
 
-    /// Counts a batch against the free space; returns whether it may be logged.
+    /// Counts a batch against the free space, and returns whether it may be logged.
     #[inline]
     pub(in crate::shard) fn admit_to_disk(&self, batch: &CommandBatch) -> bool {
         self.admit_bytes(batch.log.len(), || self.takes_batch_from_reserve(batch))
     }
 
-    /// The same for the steps of a transaction, or the effects of a dry run. What adds no data is let through like a deletion.
+    /// Like `admit_to_disk`, for transaction steps or the effects of a dry run. Records that add no data may use the
+    /// reserve, as deletions do.
     pub(in crate::shard) fn admit_steps_to_disk(&self, bytes: usize, adds_data: bool) -> bool {
         self.admit_bytes(bytes, || !adds_data && self.takes_deletions())
     }
 
-    /// Whether a flush can be logged. It may use the last of the reserve.
+    /// Returns whether a flush can be logged. A flush may use more of the reserve than other deletions.
     pub(in crate::shard) fn admits_flush(&self, bytes: usize) -> bool {
         self.log.is_stalled().is_none() && self.log.fits_reserve(bytes)
     }
@@ -176,18 +179,18 @@ impl Space {
         (!self.refuses_growth() && self.log.admit(bytes)) || (may_use_reserve() && self.log.fits_reserve(bytes))
     }
 
-    /// Whether the reserve has ample room for locks on all slots.
+    /// Returns whether the reserve has ample space to log locks on all slots.
     pub fn takes_locks(&self) -> bool {
         self.takes_deletions() && self.log.fits_reserve(1 << 20)
     }
 
-    /// Whether deletions can be logged: those of clients, expiry and eviction.
+    /// Returns whether deletions by clients, expiry and eviction can be logged.
     pub(in crate::shard) fn takes_deletions(&self) -> bool {
         self.log.is_stalled().is_none() && self.log.reserve().covers_deletions()
     }
 
-    /// Notes that no majority of the voters has disk space. Ordinary writes would then use up the reserve of a replica without which
-    /// no deletion can commit.
+    /// Sets whether no majority of the voters has disk space. Ordinary writes are then rejected, because they would use
+    /// up the reserve of a replica that is needed to commit deletions.
     pub fn set_majority_is_full(&self, is_full: bool) {
         self.majority_is_full.store(is_full, Relaxed);
     }

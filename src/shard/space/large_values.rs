@@ -1,7 +1,8 @@
-//! Refuses a write that would need more memory than the process has, because it copies or takes much of a large value on disk.
+//! Rejects a write that would exhaust the process's memory by copying or removing much of a large value on disk.
 //!
-//! In the log, such a write would end every replica, and again at each start. What it needs depends on its arguments and on the data,
-//! so the leader first executes it on a [view](Store::view), and gives up once that has taken a share of the free memory.
+//! Once logged, such a write would crash every replica, and again at each start. Its memory use depends on its
+//! arguments and on the data. So the leader first executes it on a [view](Store::view), and rejects it if that uses
+//! more than a fraction of the free memory.
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -29,22 +30,22 @@ use crate::types::{Db, UnixMs};
 const NO_MEMORY: &str = "OOM a command would copy or take more of a value on disk than the server's free memory holds; \
                          it was not executed, nor were the commands that were sent with it; work on the value in parts";
 
-/// Values below this part of the process's memory fit, however small their elements are.
+/// Values smaller than the process's memory divided by this always fit, however small their elements are.
 const SMALL_DIVISOR: u64 = 64;
-/// What a command has read may take this part of the free memory. Its rows can take four times as much again.
+/// A command's reads may use the free memory divided by this. Its written rows can need four times as much again.
 const READ_DIVISOR: u64 = 6;
-/// A write's rows are in the overlay, in a batch and in a memtable. Across engines, values are copied as often.
+/// A write's rows are copied into the overlay, a batch and a memtable. Cross-engine commands copy values equally often.
 const COPIES: u64 = 4;
 const SAMPLED_ELEMENTS: usize = 16;
-/// A write that takes next to nothing is admitted however little is free, like those that need no trial.
+/// Lower bound on the assumed free memory, so that a tiny write is always admitted, like those that need no trial.
 const FREE_MIN_BYTES: u64 = 16 << 20;
 const PURGED_MIN_BYTES: i64 = 4 << 20;
 
 pub(super) static MEMORY_BYTES: LazyLock<u64> = LazyLock::new(machine::allowed_total);
-/// Each trial counts on all of the free memory, so one runs at a time.
+/// Each trial assumes that all free memory is available to it, so only one runs at a time.
 static TRIALS: Semaphore = Semaphore::const_new(1);
 
-/// Whether a batch may have to be [refused](refusal).
+/// Returns whether a batch must be checked with `refusal`.
 #[inline]
 pub(crate) fn needs_trial(shard: &Shard, batch: &CommandBatch) -> bool {
     let is_candidate =
@@ -54,7 +55,8 @@ pub(crate) fn needs_trial(shard: &Shard, batch: &CommandBatch) -> bool {
 
 fn may_outgrow_memory(shard: &Shard, batch: &CommandBatch) -> bool {
     let holds = |test: &dyn Fn(&Store) -> bool| shard.replica_unless_busy().is_none_or(|store| test(&store));
-    // After a large value is renamed or its group is moved, the store no longer tells what a later command will find.
+    // After a command renames a large value or changes its consumer group, the store no longer shows what later
+    // commands will find.
     let (mut records, mut args, mut is_unforeseen) = (Records::over(&batch.log), Vec::new(), false);
     while let Some((spec, db)) = next_write(&mut records, &mut args) {
         let write = (spec, db, &args[..]);
@@ -73,7 +75,8 @@ fn may_outgrow_memory(shard: &Shard, batch: &CommandBatch) -> bool {
     false
 }
 
-/// Whether it is a read of a consumer group that has few entries to deliver. Consumers poll all the time, many without COUNT.
+/// Returns whether the command is a consumer group read with few entries to deliver. Consumers poll constantly, often
+/// without COUNT.
 fn is_caught_up(store: &Store, (spec, db, args): Write<'_>) -> bool {
     if spec.multi_key != MultiKey::ReadStreams {
         return false;
@@ -90,7 +93,7 @@ fn is_caught_up(store: &Store, (spec, db, args): Write<'_>) -> bool {
     keys.iter().all(|&(at, _)| has_few(args[at]) == Some(true))
 }
 
-/// The next command with a valid number of arguments.
+/// Returns the next command that has a valid number of arguments.
 fn next_write<'a>(records: &mut Records<'a>, args: &mut Vec<&'a [u8]>) -> Option<(&'static CommandSpec, Db)> {
     loop {
         if let Record::Command { db } = records.next(args).ok()??
@@ -101,7 +104,7 @@ fn next_write<'a>(records: &mut Records<'a>, args: &mut Vec<&'a [u8]>) -> Option
     }
 }
 
-/// About how many bytes the values on disk take that a command names.
+/// Estimates the total size of a command's values in disk engines.
 fn row_bytes(store: &Store, (spec, db, args): Write<'_>) -> u64 {
     let keys = keys_of(spec, args).unwrap_or_default();
     let on_disk = keys.iter().map(|&(at, _)| Address::new(db, args[at])).filter(|at| !store.is_in_memory(db, at.key));
@@ -109,7 +112,7 @@ fn row_bytes(store: &Store, (spec, db, args): Write<'_>) -> u64 {
     on_disk.filter_map(bytes).sum::<usize>() as u64
 }
 
-/// The error for a batch that does not fit into the memory. It is only for the leader.
+/// Runs a trial of the batch, and returns an error if it does not fit into memory. Leader only.
 pub(in crate::shard) async fn refusal(shard: &Shard, batch: &CommandBatch) -> Option<&'static str> {
     let (_permit, store) = shard.wait_for_read_with(Some(&TRIALS)).await?;
     let view = store.view().ok();
@@ -118,10 +121,10 @@ pub(in crate::shard) async fn refusal(shard: &Shard, batch: &CommandBatch) -> Op
         PEAK_BYTES.set(thread_allocated_bytes());
         let fits = catch_unwind(AssertUnwindSafe(|| view.is_none_or(|view| fits(shard, batch, view))));
         if PEAK_BYTES.get() - thread_allocated_bytes() > PURGED_MIN_BYTES {
-            // The state machine allocates from another arena.
+            // Release the trial's memory, because the state machine allocates from another arena.
             purge_allocator();
         }
-        // The state machine has its own remedy for a panic.
+        // Admit a batch that panicked: the state machine has its own panic handling.
         matches!(fits, Ok(false)).then_some(NO_MEMORY)
     })
 }
@@ -131,14 +134,14 @@ thread_local! {
     static PEAK_BYTES: Cell<i64> = const { Cell::new(0) };
 }
 
-/// The bytes that this thread has allocated, less those that it has freed.
+/// Returns the bytes that this thread has allocated, minus those that it has freed.
 fn thread_allocated_bytes() -> i64 {
     let allocated = tikv_jemalloc_ctl::thread::allocatedp::read().map_or(0, |counter| counter.get());
     let freed = tikv_jemalloc_ctl::thread::deallocatedp::read().map_or(0, |counter| counter.get());
     allocated.wrapping_sub(freed).cast_signed()
 }
 
-/// The same, noted for the peak.
+/// Like `thread_allocated_bytes`, but also updates `PEAK_BYTES`.
 fn allocated_bytes() -> i64 {
     let bytes = thread_allocated_bytes();
     PEAK_BYTES.set(PEAK_BYTES.get().max(bytes));
@@ -162,7 +165,7 @@ fn fits(shard: &Shard, batch: &CommandBatch, mut view: Store) -> bool {
     allocated_bytes() - before <= (free_bytes / COPIES).cast_signed()
 }
 
-/// The error for commands across engines that do not fit. They are executed on whole copies of their values.
+/// Returns an error if cross-engine commands do not fit into memory. They are executed on whole copies of their values.
 pub(in crate::shard) fn refusal_across_engines(shard: &Shard, batch: &CommandBatch) -> Option<&'static str> {
     let (store, steps) = (shard.replica(), batch.alone()?);
     let bytes: u64 = steps.iter().map(|step| row_bytes(&store, (step.spec, step.db, &step.borrowed()))).sum();

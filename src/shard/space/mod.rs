@@ -20,16 +20,16 @@ use crate::storage::store::Store;
 use crate::types::ShardId;
 use eviction::Reported;
 
-/// The memory that a shard has reported, and whether it has disk space.
+/// A shard's reported memory usage and its disk space state.
 pub struct Space {
     shard: ShardId,
     log: Arc<SharedLog>,
     reported: Reported,
-    /// The files of a row engine cannot grow: the disk is full. The ticker retries.
+    /// Set while a row engine's files cannot grow because the disk is full. The ticker retries.
     engine_full: AtomicBool,
     /// See [`Space::set_majority_is_full`].
     majority_is_full: AtomicBool,
-    /// As of the last time that the store was not locked.
+    /// The store's disk demand, as of the last time that it could be read without waiting.
     demand: Mutex<Demand>,
     stalls: stalls::Stalls,
 }
@@ -63,19 +63,19 @@ impl Space {
         self.engine_full.load(Ordering::Relaxed)
     }
 
-    /// Whether ordinary writes are refused because the disk is full.
+    /// Returns whether ordinary writes are rejected because the disk is full.
     #[inline]
     pub fn is_full(&self) -> bool {
         self.log.is_disk_full() || self.is_engine_full()
     }
 
-    /// The error for a write that the disk does not take.
+    /// Returns the error for a write that cannot be logged, for lack of disk space or file descriptors.
     pub fn refusal(&self) -> &'static str {
         const NO_FILES: &str = "MISCONF the server has too many open files; the write was not executed; raise 'ulimit -n' or lower maxclients";
         if self.log.is_stalled() == Some(crate::raft::StallReason::TooManyFiles) { NO_FILES } else { super::DISK_FULL }
     }
 
-    /// Notes that a row engine could not write its files for lack of room; passes on any other error.
+    /// Turns a row engine's disk-full error into the `engine_full` state, and passes any other result through.
     pub(super) fn engine_result(&self, result: Result<(), StorageError>) -> Result<(), StorageError> {
         match result {
             Err(error) if error.is_storage_full() => {

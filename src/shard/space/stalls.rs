@@ -1,4 +1,4 @@
-//! Writes that wait for the LSM engine's flushes and compactions.
+//! Write stalls: waits for the LSM engine's flushes and compactions.
 
 use std::time::{Duration, Instant};
 
@@ -9,19 +9,19 @@ use crate::runtime::block_in_place;
 use crate::shard::Shard;
 use crate::storage::rows::BEHIND_POLL;
 
-/// Shorter waits are how any bulk load is paced.
+/// Shorter waits are normal backpressure during a bulk load.
 const LONG_WAIT: Duration = Duration::from_secs(2);
-/// How long such a wait is reported after its end.
+/// How long a long wait is still reported after it ends.
 const REPORT_LASTS: Duration = Duration::from_secs(30);
 
-/// The waits of one replica.
+/// The write stalls of one replica.
 #[derive(Default)]
 pub(crate) struct Stalls(Mutex<Waits>);
 
 #[derive(Default)]
 struct Waits {
     total: Duration,
-    /// The latest long wait: when it was last seen, and its length by then.
+    /// The latest long wait: when it was last observed, and its duration at that point.
     long: Option<(Instant, Duration)>,
 }
 
@@ -30,13 +30,14 @@ impl Stalls {
         self.0.lock().total
     }
 
-    /// The length of a long wait that goes on or has just ended.
+    /// Returns the duration of a long wait that is in progress or ended recently.
     pub(crate) fn recent_long_wait(&self) -> Option<Duration> {
         self.0.lock().long.filter(|(at, _)| at.elapsed() < REPORT_LASTS).map(|(_, wait)| wait)
     }
 }
 
-/// Holds the next entry back while an engine is behind. Reads go on meanwhile. On a full disk the engine may never catch up.
+/// Delays the next entry while an engine is behind. Reads continue meanwhile. Does not wait on a full disk, where the
+/// engine may never catch up.
 pub(in crate::shard) fn wait_for_compactions(shard: &Shard) {
     let must_wait = || shard.replica().is_behind() && !shard.space.is_full() && !shard.lifecycle.is_stopped();
     if !must_wait() {

@@ -1,12 +1,12 @@
-//! The times of the entries in flight: reads must not see a later one.
+//! Tracks the times of the entries in flight, so that reads never use a later time.
 //!
-//! An entry is executed at the time that was chosen when it was closed, and that may be a while ago: an earlier entry takes long, or
-//! a sync does. A read between the two that went by the clock would find a key expired that the entry finds alive and keeps. So
-//! reads go by the clock only up to the time of the oldest entry in flight. The time stands still for them until that entry is
-//! executed; nothing is found expired too early, and nobody sees a key come back.
+//! An entry executes at the time chosen when it was closed, which may be a while ago if an earlier entry or an fsync
+//! was slow. A read in between that used the clock could see a key as expired that the entry finds live and keeps. So a
+//! read's time is capped at the time of the oldest entry in flight, until that entry is executed. No key appears to
+//! expire early, and none comes back.
 //!
-//! That holds without a lock, because each side looks at the clock first and at the other second: a time is published
-//! before the entry's own is read, and a reader reads the clock before it looks whether there is one.
+//! Readers need no lock for this. The proposer publishes a lower bound before it reads the clock for the entry's time,
+//! and a reader reads the clock before it checks for a published time.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -20,9 +20,9 @@ const NONE: i64 = i64::MAX;
 
 /// The times of a shard's entries in flight.
 pub(in crate::shard) struct EntryTimes {
-    /// In ms, or [`NONE`].
+    /// The time of the oldest entry in ms, or [`NONE`].
     oldest: AtomicI64,
-    /// By sequence number, oldest first.
+    /// The sequence number and time of each entry, oldest first.
     all: Mutex<VecDeque<(u64, UnixMs)>>,
 }
 
@@ -33,7 +33,7 @@ impl Default for EntryTimes {
 }
 
 impl EntryTimes {
-    /// Chooses the time of an entry, by a clock that does not go back.
+    /// Chooses and registers an entry's time. `clock` must never go back.
     pub(in crate::shard) fn choose(&self, sequence: u64, clock: impl Fn() -> UnixMs) -> UnixMs {
         let mut all = self.all.lock();
         let is_oldest = all.is_empty();
@@ -48,14 +48,14 @@ impl EntryTimes {
         time
     }
 
-    /// An entry has been executed, or never will be.
+    /// Removes an entry that has been executed, or never will be.
     pub(in crate::shard) fn forget(&self, sequence: u64) {
         let mut all = self.all.lock();
         all.retain(|&(other, _)| other != sequence);
         self.oldest.store(all.front().map_or(NONE, |(_, time)| time.0), Ordering::SeqCst);
     }
 
-    /// The latest time that a read may go by. To be asked after the clock was read.
+    /// Returns the latest time that a read may use. Must be called after reading the clock.
     #[inline]
     pub(in crate::shard) fn latest(&self) -> UnixMs {
         UnixMs(self.oldest.load(Ordering::SeqCst))
@@ -81,12 +81,11 @@ mod tests {
         assert_eq!(times.latest(), UnixMs(NONE));
     }
 
-    /// No entry has an earlier time than a read that went before it.
     #[test]
     fn no_entry_is_older_than_a_read_before_it() {
         let (times, now, ended) = (EntryTimes::default(), AtomicI64::new(0), AtomicBool::new(false));
         let clock = || UnixMs(now.fetch_add(1, Ordering::SeqCst));
-        // What the reader went by, and what is executed; both under a lock, as the store's.
+        // The latest read time and the last executed entry, under a mutex that stands in for the store's lock.
         let state = Mutex::new((UnixMs(0), 0u64));
         std::thread::scope(|scope| {
             scope.spawn(|| {

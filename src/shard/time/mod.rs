@@ -1,4 +1,4 @@
-//! The time of a shard: what entries carry and what reads see.
+//! A shard's time: the timestamps of its entries and reads.
 
 mod entry_times;
 
@@ -18,7 +18,7 @@ pub(super) const TICK: Duration = Duration::from_millis(50);
 pub struct Time {
     /// The time of the last applied entry, in ms.
     applied_now: AtomicI64,
-    /// When it was applied, on the monotonic clock in ms, if that was before the time was known.
+    /// When that entry was applied, in ms on the monotonic clock. Used while the real time is not yet known.
     applied_at: AtomicI64,
     /// The monotonic time since which the last entry has been ahead of the wall clock, or 0.
     ahead_since_us: AtomicI64,
@@ -32,26 +32,24 @@ impl Time {
         Self { applied_now, applied_at, ahead_since_us, entries, counters }
     }
 
-    /// The time of the last applied entry.
     #[inline]
     pub(super) fn applied(&self) -> UnixMs {
         UnixMs(self.applied_now.load(Ordering::Relaxed))
     }
 
-    /// The times of the entries in flight.
     #[inline]
     pub(super) fn entries(&self) -> &EntryTimes {
         &self.entries
     }
 
-    /// The time that a read sees that has read the clock: `now`, but never before what was applied, nor after what is being
-    /// applied.
+    /// Returns the time for a read that took `now` from the clock. It is never earlier than the last applied entry, and
+    /// otherwise no later than the oldest entry in flight.
     #[inline]
     pub fn of_read(&self, now: UnixMs) -> UnixMs {
         self.not_before_applied(self.of_entry(now).min(self.entries.latest()))
     }
 
-    /// The time of an entry that is closed now.
+    /// Returns the time for an entry that is closed at `now`.
     #[inline]
     pub fn of_entry(&self, now: UnixMs) -> UnixMs {
         let applied = self.applied();
@@ -59,27 +57,28 @@ impl Time {
         now.min(self.counters.import.latest()).max(applied)
     }
 
-    /// A time, or that of the last applied entry if that is later.
+    /// Returns the later of `now` and the time of the last applied entry.
     pub(super) fn not_before_applied(&self, now: UnixMs) -> UnixMs {
         now.max(self.applied())
     }
 
-    /// The time while this machine's clock may be wrong: it goes on from the last entry.
+    /// Extrapolates the time from the last entry, for use while this machine's clock may be wrong.
     #[cold]
     fn since(&self, applied: UnixMs, now: UnixMs) -> UnixMs {
         let passed = clock::steady_us() / 1_000 - self.applied_at.load(Ordering::Relaxed);
         clock::go_on(applied, passed, now)
     }
 
-    /// Notes the time of the last applied entry. To be called with the store locked: a reader must not see it before the entry.
+    /// Records the time of the last applied entry. The caller must hold the store's lock, so that no reader sees the
+    /// time before the entry's changes.
     pub(super) fn note_applied(&self, now: UnixMs) {
         self.applied_now.store(now.0, Ordering::Relaxed);
-        // Whether the time is known may change at any moment.
+        // Always record this, because the clock can become untrusted at any moment.
         self.applied_at.store(clock::steady_us() / 1_000, Ordering::Relaxed);
     }
 
-    /// Whether the last entry is so far ahead of the clock that the shard's time should go back. It may be the clock that
-    /// is wrong, after this machine was held: in a cluster, the others are asked first.
+    /// Returns whether the last entry is so far ahead of the clock that the shard's time should be set back. The clock
+    /// itself may be wrong after this machine was suspended, so in a cluster the other nodes must confirm it first.
     pub(super) fn is_ahead_of(&self, now: UnixMs) -> bool {
         let since = self.ahead_since_us.load(Ordering::Relaxed);
         if self.applied().0 - now.0 <= clock::SKEW_MAX_MS || !clock::is_known() {

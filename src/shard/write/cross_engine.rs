@@ -1,21 +1,20 @@
-//! Commands that read one engine and change another.
+//! Cross-engine commands: those that read one engine and change another.
 //!
-//! The engines of a shard become durable each at its own pace: after a crash the files of one may hold log entries that another
-//! still has to replay. A command in the log must therefore not read one engine to decide what to write to another. RENAME,
-//! COPY, SINTERSTORE and others do that when their keys are in different engines; they take a separate path instead: with no
-//! entry in flight, the leader executes them in a dry run on a scratch store, and the effects (whole values and removals) are
-//! what goes into the log, as the next entry. Nothing can come between: nobody but the proposer decides, and the entry carries
-//! the leader's term as a fence ([`log_entry`](crate::shard::log_entry)).
+//! A shard's engines become durable independently. After a crash, one engine's files may contain log entries that
+//! another still has to replay. So a logged command must not read one engine to decide what to write to another.
+//! RENAME, COPY, SINTERSTORE and others would do that if their keys are in different engines. Instead, while no entry
+//! is in flight, the leader executes them in a *dry run* on a scratch store, and logs their effects (whole values and
+//! removals) as the next entry. Nothing can come in between, because only the proposer decides, and the entry is fenced
+//! with the leader's term ([`log_entry`](crate::shard::log_entry)).
 //!
-//! All that wait are in one dry run, one behind the other on the same scratch store, so that each sees what those
-//! before it did, and their effects are one entry. A client is answered when that entry is applied.
+//! Waiting commands run in sequence on the same scratch store, so each sees the effects of the earlier ones, and they
+//! share one entry. Their clients get their replies when that entry is applied.
 //!
-//! The scratch store has a hash engine only, and holds the keys that the commands look at. Which these are shows when they run:
-//! a key that was asked for and is not there yet is loaded, and the dry run restarts with the same time and random numbers. So
-//! the command's own handler makes the reply, whatever the command is, and keys that its arguments do not name (`SORT … BY`)
-//! are found as well.
+//! The scratch store has only a hash engine, and holds only the keys that the commands access. If a command looks up a
+//! key that is not loaded yet, the key is loaded and the dry run restarts with the same time and seed. So every
+//! command's normal handler produces its reply, and keys that its arguments do not name (`SORT … BY`) are found too.
 //!
-//! Values are copied whole: for each entry, this path costs time, memory and log space in proportion to the values involved.
+//! Values are copied whole, so each entry costs time, memory and log space in proportion to the values involved.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -55,25 +54,25 @@ use crate::types::rng::Rng;
 use crate::types::slot::slot_of;
 use crate::types::{Db, UnixMs};
 
-/// How often a dry run may restart because a command asked for more keys. Each time the keys are found by the contents of
-/// others; no command goes further than from a key to another by its contents and on to a third.
+/// Maximum number of dry runs for commands that keep requesting more keys. Each restart follows one more level of key
+/// references, and no built-in command follows more than two.
 const DRY_RUNS_MAX: usize = 16;
 
 const ALL_KEYS_IN_SCRIPT: CommandError =
     CommandError::Static("ERR This Redis command is not allowed from a script with keys in several storage engines");
 
-/// What is to be written.
+/// A change to log.
 enum Effect {
     Put { db: Db, key: Vec<u8>, expires_at: Option<UnixMs>, object: Vec<u8> },
     Remove { db: Db, key: Vec<u8> },
 }
 
-/// A key of a database.
 type Key = (Db, Vec<u8>);
-/// A value and its expiry.
+/// A value and its expiry time, or `None` if the key is absent.
 type Value = Option<(Object, Option<UnixMs>)>;
 
-/// The answers to the first of those that waited, and what is to be written before they are given.
+/// The result of a dry run: the replies to a prefix of the waiting commands, and the effects to apply before they are
+/// delivered.
 #[derive(Default)]
 struct Plan {
     effects: Vec<Effect>,
@@ -83,15 +82,15 @@ struct Plan {
     messages: Vec<Step>,
 }
 
-/// Why a dry run did not finish.
+/// The reason why a dry run did not finish.
 enum Stop {
-    /// A command asked for keys that are not on the scratch store.
+    /// A command looked up keys that are not loaded into the scratch store.
     Asks(BTreeSet<Key>),
-    /// In words.
+    /// The run failed with this message.
     Fails(String),
-    /// Nothing is executed, and this is the reply.
+    /// Nothing is executed, and the client gets this error.
     Refused(&'static str),
-    /// A script has left its slots. Nothing is executed, and there is no reply.
+    /// A script must be handed back to the transaction driver. Nothing is executed, and there is no reply.
     Left,
 }
 
@@ -100,9 +99,9 @@ struct WorkingSet<'a> {
     store: &'a Store,
     now: UnixMs,
     scratch: Store,
-    /// The values as they are in the store.
+    /// The original values of the loaded keys.
     before: BTreeMap<Key, Value>,
-    /// The keys that its commands have changed.
+    /// The keys that the commands have changed.
     changed: BTreeSet<Key>,
 }
 
@@ -114,19 +113,19 @@ pub(in crate::shard) struct Changes {
     keys: BTreeSet<Key>,
     notifications: Vec<Notification>,
     messages: Vec<Step>,
-    /// The error of a script that was killed or took too long. None of the changes counts then.
+    /// The error of a script that was killed or took too long. If set, the changes are discarded.
     interruption: Option<&'static str>,
-    /// A script has left its slots. None of the changes counts then either.
+    /// Whether a script must be handed back. If set, the changes are discarded.
     has_left: bool,
 }
 
-/// Whether a command may read one engine and change another. `databases` is how many there are.
+/// Returns whether a command may read one engine and change another. `databases` is the number of databases.
 pub fn spans_engines(lists: &KeyspaceLists, databases: u16, spec: &CommandSpec, db: Db, args: &[&[u8]]) -> bool {
     let engines = Engines { for_key: &|db, key| lists.engines_for(db, key), of_db: &|db| lists.engines_of(db) };
     may_span_engines(spec) && engines.are_spanned(databases, spec, db, args)
 }
 
-/// Whether a command can have several keys, or one in two databases.
+/// Returns whether a command can have several keys, or one key in two databases.
 #[inline]
 pub(in crate::shard) fn may_span_engines(spec: &CommandSpec) -> bool {
     match spec.keys {
@@ -136,28 +135,26 @@ pub(in crate::shard) fn may_span_engines(spec: &CommandSpec) -> bool {
     }
 }
 
-/// The engines in which keys are, or may be.
+/// Callbacks that return the engines in which keys are, or may be, stored.
 pub(in crate::shard) struct Engines<'e> {
-    /// Those of a key.
     pub(in crate::shard) for_key: &'e dyn Fn(Db, &[u8]) -> EngineSet,
-    /// Those of all keys of a database.
     pub(in crate::shard) of_db: &'e dyn Fn(Db) -> EngineSet,
 }
 
 impl Engines<'_> {
-    /// Whether a command reads one engine and changes another.
+    /// Returns whether a command reads one engine and changes another.
     pub(in crate::shard) fn are_spanned(&self, databases: u16, spec: &CommandSpec, db: Db, args: &[&[u8]]) -> bool {
-        // What a command that can be divided does to a key does not depend on any other.
+        // A command that can be split by key treats each key independently.
         if !matches!(spec.handler, Handler::Write(_)) || matches!(spec.shards, Shards::ByKey { .. }) {
             return false;
         }
         let Ok(keys) = keys_of(spec, args) else { return false };
         let all = || keys.iter().map(|&(index, _)| (self.for_key)(db, args[index])).reduce(EngineSet::or);
-        // What the arguments do not name rightly, the handler refuses.
+        // An invalid destination can be ignored, because the handler rejects it.
         let destination = match spec.databases {
             Databases::Destination(of) => of(db, databases, args).ok(),
             _ if keys.len() < 2 => return false,
-            // Its patterns may name any key.
+            // The command's patterns may refer to any key.
             _ if spec.flags.has(Flags::READS_BY_PATTERN) && reads_by_pattern(args) => {
                 return all().unwrap_or_default().or((self.of_db)(db)).are_several();
             }
@@ -174,7 +171,7 @@ fn reads_by_pattern(args: &[&[u8]]) -> bool {
     })
 }
 
-/// The state and the entry for which commands across engines are decided.
+/// The applied state and entry parameters with which cross-engine commands are decided.
 struct DryRun<'a> {
     shard: &'a Shard,
     store: &'a Store,
@@ -184,7 +181,7 @@ struct DryRun<'a> {
 }
 
 impl DryRun<'_> {
-    /// Executes on scratch values as many of those that wait as one entry takes, and at least the first.
+    /// Executes on a scratch store as many waiting commands as fit into one entry, and at least the first.
     fn run(&self, waiting: &[CrossEngineWrite]) -> Plan {
         let mut waiting = &waiting[..waiting.len().min(DRY_RUN_MAX_COMMANDS)];
         let mut asked = BTreeSet::new();
@@ -193,7 +190,8 @@ impl DryRun<'_> {
         for run in 1..=DRY_RUNS_MAX {
             match self.run_once(waiting, &asked) {
                 Ok(plan) => return plan,
-                // Those before it are decided without it. What it did is on the scratch store, so they are run again.
+                // Decide only the commands before the one that stopped. They must run again, because it may have
+                // changed the scratch store.
                 Err((position, _)) if position > 0 => waiting = &waiting[..position],
                 Err((_, Stop::Asks(more))) if run < DRY_RUNS_MAX || !may_leave => asked.extend(more),
                 Err((_, Stop::Refused(text))) => {
@@ -215,7 +213,7 @@ impl DryRun<'_> {
         Plan { replies: vec![refusal], ..Plan::default() }
     }
 
-    /// `Err` has the position of the one at which it ended.
+    /// Makes one attempt. `Err` contains the index of the command that stopped it.
     fn run_once(&self, waiting: &[CrossEngineWrite], asked: &BTreeSet<Key>) -> Result<Plan, (usize, Stop)> {
         let Self { shard, store, now, seed, term } = *self;
         let mut scratch = Store::scratch(store.encoding());
@@ -226,13 +224,14 @@ impl DryRun<'_> {
         let mut plan = Plan::default();
         let fails = |error: crate::storage::StorageError| Stop::Fails(error.to_string());
         for (position, CrossEngineWrite { steps, transaction, submitted, .. }) in waiting.iter().enumerate() {
-            // All but the first are retried after a stop, so a script can be killed only in the first position.
+            // A script runs only in the first position, because later commands are retried after a stop, which would
+            // defeat SCRIPT KILL.
             if position > 0 && steps.iter().any(|step| step.spec.flags.has(Flags::SCRIPT)) {
                 break;
             }
             let begun = Tick::now();
             let stops = |stop| (position, stop);
-            // It takes no more than its client may be sent.
+            // The mailbox's buffer enforces the client's reply limit.
             let mut replies = submitted.mailbox.take_buffer();
             if let Some(Some(watch)) = *transaction {
                 if !shard.watch_holds(watch, store, now, term) {
@@ -241,7 +240,7 @@ impl DryRun<'_> {
                     continue;
                 }
                 if shard.events.watches().keys(watch).iter().any(|key| working_set.changed.contains(key)) {
-                    // Whether it holds is seen when those before it are applied.
+                    // The watch can be checked only after the earlier commands are applied.
                     break;
                 }
             }
@@ -255,7 +254,7 @@ impl DryRun<'_> {
             }
             let seed = seed.wrapping_add((position as u64) << 32);
             let is_transaction = transaction.is_some();
-            // What a handler leaves behind when it panics is on the scratch store only.
+            // A handler that panics can corrupt only the scratch store.
             let executed = catch_unwind(AssertUnwindSafe(|| {
                 let reply = replies.reply(submitted.protocol);
                 ScratchRun::new(shard, &mut working_set.scratch, now).run_steps(seed, steps, is_transaction, reply)
@@ -284,7 +283,8 @@ impl DryRun<'_> {
             if changes.has_left {
                 return Err(stops(Stop::Left));
             }
-            // RENAME and its like take no memory in one engine, so the dispatcher lets them pass.
+            // RENAME and similar commands need no memory within one engine, so the dispatcher has not checked them
+            // against `maxmemory`.
             if shard.counters.budget.is_full() && changes.keys.iter().any(|key| working_set.grows_in_memory(key)) {
                 return Err(stops(Stop::Refused(OUT_OF_MEMORY)));
             }
@@ -306,7 +306,7 @@ impl DryRun<'_> {
             }
         }
         plan.effects = working_set.effects().map_err(|error| (0, fails(error)))?;
-        // Even a RENAME logs its whole value.
+        // Check the disk space, because even a RENAME logs its whole value here.
         let bytes_of = |effect: &Effect| if let Effect::Put { object, .. } = effect { object.len() } else { 0 };
         let bytes: usize = plan.effects.iter().map(bytes_of).sum();
         if bytes > 0 && !shard.space.admit_steps_to_disk(bytes, true) {
@@ -317,8 +317,8 @@ impl DryRun<'_> {
 }
 
 impl Proposer {
-    /// Decides commands across engines that wait. Returns the payload of an entry with the effects of as many as one entry
-    /// takes, if they have any.
+    /// Decides waiting cross-engine commands. Returns the payload of an entry with the effects of as many as fit, or
+    /// `None` if they have no effects.
     pub(super) fn decide_cross_engine(&self, header: Header, term: Option<u64>) -> Option<Vec<u8>> {
         let shard = &*self.shard;
         let mut waiting = shard.queue.take_cross_engine();
@@ -328,7 +328,7 @@ impl Proposer {
             return None;
         };
         if !waiting.is_empty() {
-            // Their effects are the next entry, so no hand-over and no lock comes between.
+            // The effects become the next entry, so no hand-over or lock can come between this check and them.
             let store = shard.store.read();
             waiting.retain(|commands| {
                 let is_served = commands.needs.are_served(&store);
@@ -379,7 +379,8 @@ impl<'a> ScratchRun<'a> {
         Self { shard, scratch, now, changes: Changes::default() }
     }
 
-    /// Runs commands on a scratch store. Returns their changes, and the outcome of the last command or of the transaction.
+    /// Runs commands on the scratch store. Returns their changes, and the outcome of the last command or of the
+    /// transaction.
     pub(in crate::shard) fn run_steps(
         mut self,
         seed: u64,
@@ -470,7 +471,7 @@ impl<'a> ScratchRun<'a> {
                     rng: std::cell::Cell::new(Rng::new(seed)),
                     ..shard.read_context(self.scratch, &silent, db, now)
                 };
-                // A dry run may be repeated, so its look-ups do not count and publish nothing.
+                // A dry run may be repeated, so its lookups are not counted and publish nothing here.
                 let read = shard.execute_read(spec, &context, args, reply, &mut Tally::default())?;
                 if shared.events.has(EventClass::KeyMiss) {
                     self.changes.notifications.extend(misses_of_read(&context, spec, args));
@@ -488,7 +489,7 @@ impl<'a> ScratchRun<'a> {
 }
 
 impl WorkingSet<'_> {
-    /// Puts the value of a key on the scratch store, unless it is there.
+    /// Copies a key's value into the scratch store, unless it is already loaded.
     fn load(&mut self, key: Key) -> StorageResult<()> {
         if self.before.contains_key(&key) {
             return Ok(());
@@ -502,7 +503,7 @@ impl WorkingSet<'_> {
         Ok(())
     }
 
-    /// Whether a key of the hash engine is new on the scratch store, or larger than it was.
+    /// Returns whether a key that belongs to the hash engine was created or has grown on the scratch store.
     fn grows_in_memory(&self, key: &Key) -> bool {
         let size = |value: &Value| {
             let mut bytes = Vec::new();
@@ -514,7 +515,7 @@ impl WorkingSet<'_> {
             && after().is_ok_and(|after| size(&after) > self.before.get(key).map_or(0, size))
     }
 
-    /// What makes the store of what it was before into what the scratch store is.
+    /// Returns the effects that turn the original values into those of the scratch store.
     fn effects(&self) -> StorageResult<Vec<Effect>> {
         let mut effects = Vec::new();
         for (key, before) in &self.before {
@@ -537,7 +538,8 @@ impl WorkingSet<'_> {
     }
 }
 
-/// Why a transaction with a command across engines is not executed, if it is not.
+/// Returns the error for a cross-engine transaction that also has a command on all keys, which the scratch store cannot
+/// execute.
 pub(in crate::shard) fn refusal(steps: &[Step]) -> Option<String> {
     let concerns_all = |step: &&Step| keys_of(step.spec, &step.borrowed()).is_ok_and(|keys| keys.is_empty());
     steps.iter().find(concerns_all).map(|step| {
@@ -549,12 +551,11 @@ pub(in crate::shard) fn refusal(steps: &[Step]) -> Option<String> {
     })
 }
 
-/// Whether a request is a script that the driver of transactions may take over.
+/// Returns whether a request is a script that may be handed back to the transaction driver.
 fn is_undoable(spec: &CommandSpec, args: &[&[u8]]) -> bool {
     spec.flags.has(Flags::SCRIPT) && crate::script::Invocation::split(args).is_some_and(|(it, _)| it.is_undoable)
 }
 
-/// Gives a client its reply.
 fn answer(batch: &Submitted, replies: Replies) {
     batch.put_ends(replies.ends);
     if let Some(waker) = batch.deliver(replies.bytes, replies.outcome) {
@@ -562,8 +563,8 @@ fn answer(batch: &Submitted, replies: Replies) {
     }
 }
 
-/// Whether a value is what it was. The order of a set's members depends on the engine: a set of numbers that a command only
-/// reads has another one in the scratch store than in a row engine.
+/// Returns whether a value is unchanged. Sets are compared regardless of order, because even an unmodified set of
+/// numbers is ordered differently in the scratch store than in a row engine.
 fn is_same(before: &Value, after: &Value) -> bool {
     match (before, after) {
         (Some((Object::Set(before), before_expiry)), Some((Object::Set(after), after_expiry))) => {

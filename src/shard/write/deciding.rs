@@ -1,11 +1,11 @@
-//! What the leader decides by its state before it is in the log.
+//! Work that the leader decides from its applied state before logging it.
 //!
-//! A decision must have seen everything that is before it in the log. So only the proposer decides, when no entry is in flight
-//! and one of this term has been applied here; what was decided is the next entry. The entry carries the term as a fence
-//! ([`log_entry`](crate::shard::log_entry)): should another leader have come between, no replica executes it.
+//! A decision must reflect every earlier log entry. So only the proposer decides, and only when no entry is in flight
+//! and an entry of the current term has been applied. The result becomes the next entry, fenced with the term
+//! ([`log_entry`](crate::shard::log_entry)). If another leader comes in between, no replica executes it.
 //!
-//! There are three kinds, and each has its turn: [transactions on a condition](crate::shard::write::transactions), [commands across
-//! engines](crate::shard::write::cross_engine), and records of the shard itself.
+//! Three kinds of work take turns: [transactions with watched keys](crate::shard::write::transactions), [cross-engine
+//! commands](crate::shard::write::cross_engine), and the shard's internal records.
 
 use super::proposer::Proposer;
 use crate::raft::Role;
@@ -17,12 +17,11 @@ use crate::types::UnixMs;
 pub(in crate::shard) type Header = (u64, UnixMs, u64);
 
 impl Proposer {
-    /// Decides what waits. Returns the payload of an entry with what is to be executed, if there is anything. To be called by
-    /// the proposer, with no entry in flight.
+    /// Decides waiting work, and returns the payload of the resulting entry, if any. No entry may be in flight.
     pub(super) fn decide(&self, header: Header) -> Option<Vec<u8>> {
         let leadership = *self.shard.leadership().borrow();
         if leadership.role == Role::Leader && self.shard.group().applied_term() != leadership.term {
-            // Something of another term may still have to be applied.
+            // Entries of an earlier term may not be applied yet.
             return None;
         }
         let term = (leadership.role == Role::Leader).then_some(leadership.term);
@@ -30,8 +29,9 @@ impl Proposer {
         (0..kinds.len()).find_map(|kind| kinds[(kind + self.turn) % kinds.len()](self, header, term))
     }
 
-    /// Lets the shard's time go back to that of the header, from the time of the last entry. Keys whose time had come by then are
-    /// removed: to reads they were gone. It waits until no slot is locked. To be called by the proposer, with no entry in flight.
+    /// Returns an entry that sets the shard's time back to that of `header`. It first removes the keys that had expired
+    /// by the last entry's time, because reads have already seen them as gone. Returns `None` while a slot is locked or
+    /// expiry is paused. No entry may be in flight.
     pub(super) fn decide_to_go_back(&self, header: Header) -> Option<Vec<u8>> {
         let shard = &*self.shard;
         let leadership = *shard.leadership().borrow();

@@ -16,10 +16,7 @@ use crate::resp::Protocol;
 use crate::stats::planted::Bug;
 
 impl Shard {
-    /// Submits a batch; its replies come through the mailbox.
-    ///
-    /// # Errors
-    /// When the shard takes no writes now.
+    /// Submits a batch. Its replies are delivered to `mailbox`.
     pub fn submit<'b>(
         &self,
         batch: impl Into<Submission<'b>>,
@@ -53,12 +50,12 @@ impl Shard {
         Ok(())
     }
 
-    /// Waits until the queue may have room.
+    /// Waits until the queue has free capacity, or for at most 100 ms.
     pub async fn room(&self) {
         let _ = tokio::time::timeout(std::time::Duration::from_millis(100), self.queue.room()).await;
     }
 
-    /// Bytes of commands that wait for the next entry.
+    /// Returns the size of the queued entries.
     pub fn waiting_bytes(&self) -> usize {
         self.queue.waiting_bytes()
     }
@@ -70,14 +67,14 @@ impl Shard {
         applied.await
     }
 
-    /// Waits a while until everything that was sent before is applied, where this replica leads.
+    /// On the leader, waits with a timeout until everything submitted so far is applied.
     pub async fn apply_all(&self) {
         if self.is_leader() {
             self.queue.submit_and_wait_bounded().await;
         }
     }
 
-    /// Whether this replica has seen in its log that slots may migrate.
+    /// Returns whether this replica's log has shown that slots may migrate.
     pub fn knows_migrations(&self) -> bool {
         self.queue.knows_slots()
     }

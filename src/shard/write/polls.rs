@@ -1,4 +1,4 @@
-//! A pop that finds nothing is a read, and needs no log entry.
+//! Serves pops that find nothing as reads, without a log entry.
 
 use crate::clock::{self, Tick};
 use crate::command::streams::is_empty_poll;
@@ -14,12 +14,12 @@ use crate::storage::store::Store;
 use crate::storage::{Address, EncodingSettings};
 use crate::types::UnixMs;
 
-/// Answers a batch that has only pops that find nothing. `None` if it has to go through the log.
+/// Replies to a batch that consists only of pops that find nothing. Returns `None` if the batch must be logged.
 pub(super) fn answer(shard: &Shard, batch: &CommandBatch, mailbox: &Mailbox, protocol: Protocol) -> Option<()> {
     if !batch.only_polls() || !finds_nothing(shard, batch) {
         return None;
     }
-    // The handlers check the arguments and make the replies.
+    // Run the handlers on an empty store, to validate the arguments and build the replies.
     let (mut nothing, now) = (Store::scratch(&EncodingSettings::DEFAULT), clock::now());
     let (mut replies, mut ends, mut tally) = (mailbox.take_buffer(), Vec::new(), Tally::default());
     let mut outcome = CommandOutcome::Done;
@@ -45,7 +45,7 @@ pub(super) fn answer(shard: &Shard, batch: &CommandBatch, mailbox: &Mailbox, pro
     Some(())
 }
 
-/// Whether a linearizable read finds nothing for the pops to do. That includes removing an expired key.
+/// Returns whether a linearizable read shows that the pops have nothing to do, not even removing an expired key.
 fn finds_nothing(shard: &Shard, batch: &CommandBatch) -> bool {
     let Some(store) = shard.store.try_read().filter(|_| shard.leads()) else { return false };
     let (mut records, mut args) = (Records::over(&batch.log), Vec::new());

@@ -1,4 +1,4 @@
-//! Drains the queue into log entries, one after the other.
+//! The proposer drains the queue into successive log entries.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,18 +17,18 @@ use crate::shard::recovery::history::check_rows_as_leader;
 use crate::shard::time::TICK;
 use crate::types::{LogIndex, UnixMs};
 
-/// A sync that takes this long, in microseconds, is worth waiting a little to share.
+/// An fsync that takes at least this long is worth a short wait to share it among more clients.
 const SLOW_SYNC_US: u64 = 1000;
-/// How often the other tasks get a turn before an entry is closed.
+/// Maximum number of yields to other tasks before an entry is closed.
 const JOIN_ROUNDS_MAX: usize = 8;
-/// After an entry with more batches, further clients are likely to have sent theirs since the last poll.
+/// After an entry with more batches than this, more clients have probably sent theirs since the last poll.
 const FEW_BATCHES_MAX: usize = 4;
-/// How long an entry waits for more commands at most.
+/// Maximum time that an entry waits for more commands.
 const GATHER_MAX: Duration = Duration::from_millis(1);
-/// Writes that outrun the files wait here, where no reader waits with them.
+/// Polling interval while a row engine applies backpressure. Waiting in the proposer does not block readers.
 const WRITE_PAUSE: Duration = Duration::from_millis(1);
 
-/// How long a shard that was just opened writes nothing because its time is not known yet.
+/// Maximum time for which a newly opened shard delays writes until the cluster's time is known.
 const CLOCK_TIMEOUT: Duration = Duration::from_secs(4);
 pub(in crate::shard) const OUTCOME_UNKNOWN: &str =
     "ERR outcome unknown: leadership was lost while the command was in flight; it may or may not be executed";
@@ -38,7 +38,7 @@ pub(in crate::shard) struct Proposer {
     pub(in crate::shard) shard: Arc<Shard>,
     /// Selects the kind of waiting decision that goes first, so that the kinds take turns.
     pub(super) turn: usize,
-    /// The last entry has blocked clients that it may not serve, and the next may need them.
+    /// Set if the last entry was offered blocked clients that it may not serve, and that the next entry may need.
     holds_clients: bool,
 }
 
@@ -50,7 +50,7 @@ impl Proposer {
     /// Turns what connections submit into log entries until the shard stops.
     pub(in crate::shard) async fn run(mut self) {
         let (shard, mut sequence, mut last_now) = (Arc::clone(&self.shard), 0u64, UnixMs(0));
-        // How many batches the last entry had: so many connections have just been answered, or will be.
+        // The number of batches in the last entry, and so the number of connections expected to send again soon.
         let mut expected = 0;
         let mut leadership = shard.leadership();
         let (begun, mut checked_term) = (clock::instant(), 0);
@@ -69,7 +69,7 @@ impl Proposer {
             if shard.is_replicated() {
                 shard.log.rounds.wait(shard.id()).await;
             }
-            // A yield costs a system call, which is little beside a sync.
+            // A yield costs a system call, which is negligible compared with an fsync.
             let few = if shard.log.policy() == FsyncPolicy::Always { 1 } else { FEW_BATCHES_MAX };
             if expected > few || !runtime::has_waited_in_queue() {
                 let_others_join(&shard).await;
@@ -77,21 +77,23 @@ impl Proposer {
             gather(&shard, expected).await;
             while shard.queue.in_flight() < PROPOSALS_IN_FLIGHT_MAX {
                 if shard.lifecycle.is_stopped() {
-                    // What was being decided when the shard stopped has come back to the queue.
+                    // Work that was being decided when the shard stopped has returned to the queue.
                     return refuse_all(&shard);
                 }
                 let Leadership { role, term, .. } = *leadership.borrow_and_update();
                 if shard.is_replicated() && role == Role::Leader && shard.group().applied_term() != term {
-                    // What the leaders before this one wrote is still to be applied: their time may be ahead of the time here.
+                    // Wait until earlier leaders' entries are applied, because their time may be ahead of this node's
+                    // clock.
                     let _ = tokio::time::timeout(TICK, leadership.changed()).await;
                     continue;
                 }
                 if shard.is_replicated() && !clock::is_settled_on() && begun.elapsed() < CLOCK_TIMEOUT {
-                    // The others' clocks are being asked for.
+                    // Wait until the other nodes have reported their clocks.
                     tokio::time::sleep(TICK).await;
                     continue;
                 }
-                // Should this replica begin to lead just now, the entry does not count.
+                // A non-leader uses term 0 as the fence, so that the entry is skipped if this replica becomes leader
+                // just now.
                 let term = if role == Role::Leader { term } else { 0 };
                 if shard.is_replicated() && term > std::mem::replace(&mut checked_term, term) {
                     check_rows_as_leader(&shard);
@@ -99,14 +101,16 @@ impl Proposer {
                 if shard.is_replicated()
                     && std::mem::replace(&mut outage_mark, shard.group().outage_mark()) != outage_mark
                 {
-                    // Their outcome may have been reported as unknown, and reads wait only for the entries in flight.
+                    // After an outage, the queued batches' outcomes may have been reported as unknown. They must not
+                    // run now, because reads wait only for entries in flight.
                     shard.queue.refuse_waiting().into_iter().for_each(bounce);
                 }
                 let full_keyspaces = shard.counters.budget.full_keyspaces();
                 shard.queue.change_settings(|settings| settings.full_keyspaces = full_keyspaces);
                 sequence += 1;
                 if shard.queue.in_flight() == 0 {
-                    // What was applied says how late it is; another leader may have let the time go back since.
+                    // Rely on the applied time alone, because another leader may have set the time back since the last
+                    // proposal.
                     last_now = UnixMs(0);
                 }
                 let machine_now = clock::now();
@@ -126,7 +130,7 @@ impl Proposer {
                     shard.time.entries().choose(sequence, || shard.time.of_entry(clock::now()).max(last_now))
                 };
                 if shard.queue.has_deciding() {
-                    // Entries in flight may change what they depend on.
+                    // Entries in flight may change the state on which the decisions depend.
                     if shard.queue.in_flight() > 0 {
                         break;
                     }
@@ -139,14 +143,15 @@ impl Proposer {
                     } else {
                         shard.time.entries().forget(sequence);
                     }
-                    // Those that have to wait must not hold up all others.
+                    // Go on to an ordinary entry, so that deferred decisions cannot starve other writes.
                     sequence += 1;
                 }
                 if self.holds_clients && shard.queue.in_flight() > 0 {
                     break;
                 }
                 expected = shard.queue.next_batches();
-                // Not before the commands are taken: none is executed at a time before it was sent.
+                // Choose the time only after the commands are taken, so that none executes at a time before it was
+                // sent.
                 let header = |not_before: UnixMs| {
                     last_now = choose(sequence, last_now.max(not_before));
                     (sequence, last_now, clock_seed(last_now, sequence))
@@ -155,7 +160,7 @@ impl Proposer {
                 self.holds_clients = self.offer_blocked_clients(&mut payload, false);
                 propose(&shard, sequence, payload).await;
                 if shard.queue.in_flight() == 0 {
-                    // It is applied already. Its clients get their turn before the next.
+                    // The entry is already applied. Let its clients run before closing the next one.
                     break;
                 }
             }
@@ -163,8 +168,8 @@ impl Proposer {
     }
 }
 
-/// Lets the connections that are ready add their commands to the next entry, again as long as that brings more. An entry
-/// costs as much as several commands with their system calls. Nobody who is not ready is waited for.
+/// Yields so that ready connections can add their commands to the next entry, and repeats while more arrive. An entry
+/// costs as much as several commands with their system calls. Connections that are not ready are not waited for.
 async fn let_others_join(shard: &Shard) {
     let begun = clock::instant();
     for _ in 0..JOIN_ROUNDS_MAX {
@@ -176,9 +181,9 @@ async fn let_others_join(shard: &Shard) {
     }
 }
 
-/// Where a sync is slow, waits for those whose last commands were just answered, so that one sync does for all
-/// of them. Without this the first few to come back get a sync for themselves, all others wait for it, and
-/// half of the syncs are nearly empty.
+/// Group commit: if fsyncs are slow, waits for the clients that were just answered, so that one fsync covers all of
+/// them. Otherwise the first few to return would get an fsync to themselves while all others wait, and half of the
+/// fsyncs would be nearly empty.
 async fn gather(shard: &Shard, expected: usize) {
     if shard.log.policy() != FsyncPolicy::Always || shard.log.stats().last_fsync_us < SLOW_SYNC_US {
         return;
@@ -194,17 +199,17 @@ async fn gather(shard: &Shard, expected: usize) {
     let _ = tokio::time::timeout(GATHER_MAX, all_are_back).await;
 }
 
-/// Seeds differ between entries; that they can be guessed does no harm.
+/// Returns a seed that differs between entries. It need not be unpredictable.
 fn clock_seed(now: UnixMs, sequence: u64) -> u64 {
     now.0.unsigned_abs().rotate_left(32) ^ sequence.wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 
-/// Adds the labels to a closed entry. If one of its requests must not be executed, the entry gets a fence that no leader has, so
-/// all are sent again.
+/// Adds the labels to a closed entry. If one of its requests must not be executed, gives the entry a fence that matches
+/// no term, so that all its requests are resubmitted.
 fn label(shard: &Shard, sequence: u64, payload: &mut Vec<u8>) {
     let now = Position { term: fence_of(payload).unwrap_or(0), index: shard.applied_index() };
     let labels = shard.queue.with_proposal(sequence, |proposal| {
-        // Clients may have been queued before the replica knew that it has diverged.
+        // Clients may have been queued before the replica detected that it has diverged.
         proposal.labels(now).filter(|_| !(shard.recovery.is_foreign() && proposal.has_clients()))
     });
     match labels.flatten() {
@@ -229,7 +234,7 @@ async fn propose(shard: &Arc<Shard>, sequence: u64, mut payload: Vec<u8>) {
             round.inspect(|&round| shard.log.rounds.leave(round));
         }
     };
-    // On an error `done` has run already.
+    // On an error, `done` has already run.
     let _ = shard.group().propose(Bytes::from(payload), done).await;
 }
 
@@ -245,7 +250,7 @@ fn abandon(shard: &Shard, sequence: u64, error: &ProposeError) {
     refuse(proposal, text);
 }
 
-/// Gives every batch of a proposal back: another replica may execute it.
+/// Bounces every batch of a proposal, so that it can be retried on another replica.
 pub(in crate::shard) fn bounce(mut proposal: Proposal) {
     for batch in proposal.clients() {
         batch.bounce();
@@ -258,7 +263,7 @@ pub(in crate::shard) fn bounce(mut proposal: Proposal) {
     }
 }
 
-/// Answers every command of a proposal that has no answer yet with the same error.
+/// Replies with the same error to every command of a proposal that has no reply yet.
 pub(in crate::shard) fn refuse(mut proposal: Proposal, text: &str) {
     for batch in proposal.clients() {
         batch.refuse(text);
@@ -268,13 +273,13 @@ pub(in crate::shard) fn refuse(mut proposal: Proposal, text: &str) {
     }
 }
 
-/// Gives up on a proposal that may still be committed. Batches without an ID get the error.
+/// Abandons a proposal that may still be committed. Batches without an attempt ID get `text` as an error.
 pub(in crate::shard) fn lose(mut proposal: Proposal, text: &str) {
     proposal.clients().for_each(|batch| batch.lose(text));
     refuse(proposal, text);
 }
 
-/// Turns away all commands that wait for a shard that has stopped.
+/// Bounces or rejects all commands queued on a shard that has stopped.
 pub(in crate::shard) fn refuse_all(shard: &Shard) {
     for proposal in shard.queue.refuse_waiting() {
         if shard.is_replicated() {
@@ -285,5 +290,5 @@ pub(in crate::shard) fn refuse_all(shard: &Shard) {
     }
 }
 
-/// The answer to writes on a full disk.
+/// Error for a write on a full disk.
 pub const DISK_FULL: &str = "MISCONF the disk is full; the write was not executed; writes resume once space is freed";

@@ -1,4 +1,4 @@
-//! Transactions on a condition: they are executed only if no watched key has changed.
+//! Conditional transactions, which are executed only if no watched key has changed.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -16,42 +16,41 @@ use crate::storage::store::Store;
 use crate::types::slot::slot_of;
 use crate::types::{Db, NodeId, UnixMs};
 
-/// How long a WATCH waits for a locked slot. After that it begins anyway, and its transaction may be answered nil.
+/// How long a WATCH waits for a locked slot. After that the watch starts anyway, and its EXEC may get nil.
 const WATCH_WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// What became of a WATCH.
+/// The result of a WATCH.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Watched {
-    /// The keys are watched.
     Yes(WatchId),
-    /// The watch that they should be added to is gone: its transaction will not be executed.
+    /// The watch to extend no longer exists, so its transaction will not be executed.
     Gone,
-    /// They would be too many for one watch. It is as it was.
+    /// The keys would exceed the watch's size limit. The watch is unchanged.
     TooMany,
-    /// This replica does not lead. Who does, if known.
+    /// This replica is not the leader. Contains the leader, if known.
     NotLeader(Option<NodeId>),
     /// The shard does not own the slot of the first key.
     Moved(SentTo),
 }
 
-/// What the transactions of one entry change, as far as their arguments say it.
+/// The keys that the transactions of one entry may change, according to their arguments.
 enum Changes {
     Keys(HashSet<(Db, Vec<u8>)>),
     Anything,
 }
 
 impl Shard {
-    /// Watches keys, or adds them to a watch, if this replica may answer reads at once. `lasts` bounds the time that
-    /// the watch is kept.
+    /// Like `watch`, but returns `None` instead of waiting for a barrier or a lock.
     pub fn watch_now(&self, db: Db, keys: &[&[u8]], to: Option<WatchId>, lasts: Option<Duration>) -> Option<Watched> {
         let term = self.leadership().borrow().term;
         let store = self.read().filter(|store| !has_locked_key(store, keys))?;
         Some(self.watch_keys(&store, term, db, keys, to, lasts))
     }
 
-    /// Watches keys, or adds them to a watch.
+    /// Watches `keys`, or adds them to the watch `to`. `lasts` limits the watch's lifetime.
     pub async fn watch(&self, db: Db, keys: &[&[u8]], to: Option<WatchId>, lasts: Option<Duration>) -> Watched {
-        // The commit would count as a change, although the client may have seen it on another shard already.
+        // Wait for locks first: their commit would count as a change, although the client may already have seen it on
+        // another shard.
         let is_locked =
             self.locks.has_locks() && self.wait_for_read().await.is_some_and(|it| has_locked_key(&it, keys));
         let _ticket = if is_locked {
@@ -65,7 +64,7 @@ impl Shard {
             return Watched::NotLeader(self.leader());
         }
         let Some(store) = self.wait_for_read().await else { return Watched::NotLeader(self.leader()) };
-        // What another leader has changed meanwhile is in another term.
+        // If another leader has changed keys meanwhile, the term has changed too, which invalidates the watch.
         self.watch_keys(&store, term, db, keys, to, lasts)
     }
 
@@ -82,7 +81,7 @@ impl Shard {
         if !store.owns_all()
             && let Some(at) = keys.iter().position(|key| !store.owns(slot_of(key)))
         {
-            // Keys of several slots were let in while one shard had all.
+            // Keys in several slots were accepted while one shard owned all slots.
             return if at == 0 { Watched::Moved(SentTo(self.slots.sent_to(slot_of(keys[0])))) } else { Watched::Gone };
         }
         if !self.events.watches().has_room(to, keys) {
@@ -92,7 +91,7 @@ impl Shard {
         self.events.watches().watch(to, term, lasts, keys).map_or(Watched::Gone, Watched::Yes)
     }
 
-    /// Whether nothing that is watched has changed, by what is applied.
+    /// Returns whether no watched key has changed in the applied state.
     pub(in crate::shard) fn watch_holds(&self, watch: WatchId, store: &Store, now: UnixMs, term: u64) -> bool {
         let now = self.time.of_read(now);
         self.events.watches().holds(watch, term, |db, key| is_there(store, now, db, key))
@@ -100,8 +99,7 @@ impl Shard {
 }
 
 impl Proposer {
-    /// Decides the transactions that wait on a condition. Returns the payload of an entry with those that are to be executed,
-    /// if there are any.
+    /// Decides the waiting conditional transactions. Returns the payload of an entry with those that pass, if any.
     pub(super) fn decide_conditional(&self, header: Header, term: Option<u64>) -> Option<Vec<u8>> {
         let shard = &*self.shard;
         let mut failed = Vec::new();
@@ -111,7 +109,7 @@ impl Proposer {
             let databases = shard.shared().databases;
             let mut changes = Changes::Keys(HashSet::new());
             let mut decide = |transaction: &Conditional| {
-                // A watch that ends in between does not hold.
+                // If the watch is removed between these two calls, `watch_holds` returns false.
                 let keys = shard.events.watches().keys(transaction.watch);
                 if !term.is_some_and(|term| shard.watch_holds(transaction.watch, &store, now, term)) {
                     return Verdict::Fails;
@@ -156,7 +154,7 @@ impl Changes {
         while let Ok(Some(Record::Command { db })) = records.next(&mut args) {
             let Some(spec) = args.first().and_then(|name| find(name)) else { continue };
             match (&mut *self, changed_keys(spec, db, databases, &args)) {
-                // A script may change keys that it has not named.
+                // A script may change undeclared keys.
                 (Self::Keys(changed), ChangedKeys::Keys(keys)) if !spec.flags.has(Flags::SCRIPT) => {
                     changed.extend(keys.into_iter().map(|(db, key)| (db, key.to_vec())));
                 }

@@ -1,8 +1,8 @@
-//! The places of clients that wait for keys in several slots, among all who wait for one key.
+//! Claims: the queue positions of clients that wait for keys in several slots.
 //!
-//! Such a client waits on its own node. For each key, that node holds a *claim* with the arrival time of its first client.
-//! Nobody who came later gets an element until the node has moved or withdrawn its claim. Claims only decide the order, so
-//! one that is outdated or lost costs a short delay or a turn, and never an element.
+//! Such a client waits on its own node. For each key, that node holds a *claim* with the arrival time of its first
+//! client. Clients that arrived later get no element until the node moves or withdraws its claim. Claims only determine
+//! the order, so a stale or lost claim can cause a short delay or a skipped turn, but never a lost element.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,10 +16,11 @@ use crate::shard::Shard;
 use crate::storage::Kind;
 use crate::types::Db;
 
-/// How long anybody waits for an earlier client while there is an element.
+/// Maximum time to wait for an earlier client while an element is available.
 pub const PATIENCE: Duration = Duration::from_secs(1);
 
-/// The place of a client that arrives now. It compares across nodes as well as their clocks agree.
+/// Returns the queue position of a client that arrives now. Positions from different nodes are comparable to the extent
+/// that their clocks agree.
 pub fn arrival_order() -> u64 {
     let micros = clock::now_micros().unsigned_abs();
     ((micros / 1000) << 20) | ((micros % 1000) << 10)
@@ -28,25 +29,25 @@ pub fn arrival_order() -> u64 {
 /// A client's position among the waiters of a key. Probes carry it over the bus.
 #[derive(Clone, Copy, Debug, Encode, Decode)]
 pub struct QueuePosition {
-    /// The client's node, which orders its clients itself.
+    /// The client's node, which orders its own clients.
     pub node: u64,
-    /// The client's [place](arrival_order), or [`Self::NOBODY`].
+    /// The client's position from `arrival_order`, or [`Self::NOBODY`].
     pub order: u64,
-    /// The claim to make or to move.
+    /// The ID of the claim to create or move.
     pub claim: Option<u64>,
 }
 
 impl QueuePosition {
-    /// A claim with this order is withdrawn.
+    /// The position behind all clients. Moving a claim to this position withdraws it.
     pub const NOBODY: u64 = u64::MAX;
 
-    /// The turn of a command that does not block, and arrives now.
+    /// Returns the position of a non-blocking command that arrives now.
     pub fn behind_all() -> Self {
         Self { node: u64::MAX, order: arrival_order(), claim: None }
     }
 }
 
-/// What clients compete for: a key with a type and, for a stream, a consumer group.
+/// The resource that clients compete for: a key, a type and, for a stream, a consumer group.
 pub(super) type Wanted<'w> = (Db, &'w [u8], Kind, Option<&'w [u8]>);
 
 struct Claim {
@@ -61,12 +62,13 @@ struct Claim {
 pub(super) struct Claims(BTreeMap<(Db, Vec<u8>), Vec<Claim>>);
 
 impl Claims {
-    /// The type and the consumer group of each claim on a key.
+    /// Returns the type and consumer group of each claim on a key.
     pub(super) fn on(&self, db: Db, key: &[u8]) -> impl Iterator<Item = (Kind, Option<&[u8]>)> {
         self.0.get(&(db, key.to_vec())).into_iter().flatten().map(|claim| (claim.kind, claim.group.as_deref()))
     }
 
-    /// Whether a consumer in its place has to leave the next entry of a stream to an earlier one of its group.
+    /// Returns whether the consumer at position `order` must leave the stream's next entry to an earlier claim of its
+    /// group.
     pub(super) fn precede_consumer(&self, db: Db, key: &[u8], order: u64, client: &BlockedClient) -> bool {
         client.group.is_some()
             && client.stage == Stage::Idle
@@ -74,7 +76,7 @@ impl Claims {
             && !client.reads.as_ref().is_some_and(may_claim)
     }
 
-    /// The earliest place that is claimed, not counting one node.
+    /// Returns the earliest claimed position, ignoring the claims of node `except`.
     pub(super) fn first(&self, (db, key, kind, group): Wanted<'_>, except: Option<u64>) -> u64 {
         let claims = if self.0.is_empty() { None } else { self.0.get(&(db, key.to_vec())) };
         let rivals = claims
@@ -91,7 +93,7 @@ impl BlockedClients {
         self.has_claims.load(Relaxed)
     }
 
-    /// The earliest place of those who wait for a key, not counting one node's claims.
+    /// Returns the earliest position among a key's competing clients and claims, ignoring the claims of `node`.
     pub(super) fn first_rival(&self, at @ (db, key, kind, group): Wanted<'_>, node: u64) -> u64 {
         let state = self.state.lock();
         let competes = |client: &BlockedClient| client.kind == kind && client.group.as_deref() == group;
@@ -99,7 +101,8 @@ impl BlockedClients {
         state.claims.first(at, Some(node)).min(first.copied().unwrap_or(QueuePosition::NOBODY))
     }
 
-    /// The earliest place of all who wait to take from a key, for any type or group. Without a claim, none needs a pause.
+    /// Returns the earliest position of any client or claim that waits to take from a key, for any type or group.
+    /// Returns `NOBODY` if the key has no claim, because only claims make pipelines pause.
     pub(super) fn first_waiter(&self, db: Db, key: &[u8]) -> u64 {
         let state = self.state.lock();
         let claimed = state.claims.0.get(&(db, key.to_vec())).into_iter().flatten().map(|claim| claim.turn.order).min();
@@ -107,7 +110,7 @@ impl BlockedClients {
         claimed.map_or(QueuePosition::NOBODY, |claimed| own.map_or(claimed, |&own| own.min(claimed)))
     }
 
-    /// Removes the claims of silent nodes. Returns their keys.
+    /// Removes the claims that were not renewed in time, and returns their keys.
     pub(super) fn expire_claims(&self) -> Vec<(Db, Vec<u8>)> {
         let (mut state, now, mut keys) = (self.state.lock(), clock::instant(), Vec::new());
         state.claims.0.retain(|key, claims| {
@@ -119,7 +122,7 @@ impl BlockedClients {
     }
 }
 
-/// Makes, moves or withdraws a claim. Its node must renew it soon after `until`.
+/// Creates, moves or withdraws a claim. Its node must renew it within `PATIENCE` after `until`.
 pub(super) fn claim(shard: &Arc<Shard>, (db, key, kind, group): Wanted<'_>, turn: QueuePosition, until: Instant) {
     let (blocked, at) = (&shard.events.blocked, (db, key.to_vec()));
     let mut state = blocked.state.lock();
@@ -136,7 +139,8 @@ pub(super) fn claim(shard: &Arc<Shard>, (db, key, kind, group): Wanted<'_>, turn
     }
 }
 
-/// A claim as it stood when its probe ended. Until its node renews it, the claim holds up others without a probe to take its turn.
+/// A claim whose probe has ended. Until its node renews it, the claim blocks later clients although no probe is waiting
+/// for its turn.
 pub struct IdleClaim {
     shard: Arc<Shard>,
     at: (Db, Vec<u8>),
@@ -155,13 +159,13 @@ impl IdleClaim {
         claim.turn.claim == Some(self.id) && claim.until == self.until
     }
 
-    /// Whether it was not renewed, moved or withdrawn since, and has not expired.
+    /// Returns whether the claim is unexpired and has not been renewed, moved or withdrawn.
     pub fn stands(&self) -> bool {
         let state = self.shard.events.blocked.state.lock();
         clock::instant() < self.until && state.claims.0.get(&self.at).into_iter().flatten().any(|it| self.is(it))
     }
 
-    /// Lets those behind it go first.
+    /// Removes the claim, so that later clients can proceed.
     pub fn revoke(&self) {
         let Self { shard, at, .. } = self;
         if let Some(claims) = shard.events.blocked.state.lock().claims.0.get_mut(at) {

@@ -1,10 +1,10 @@
-//! The leader offers a log entry the commands of the blocked clients that its writes may serve.
+//! Offers: the leader adds to a log entry the commands of the blocked clients that the entry's writes may serve.
 //!
-//! The state machine of every replica executes them as soon as a request has made their key ready (`apply::waiters`). An
-//! offered client counts as being served until the entry is applied. If it got nothing, it waits on in its place.
+//! Every replica executes such a command as soon as a request has made its key ready (`apply::waiters`). An offered
+//! client counts as being served until the entry is applied. If it got nothing, it keeps its position.
 //!
-//! A client is offered to one entry at a time. So unless an entry will almost certainly serve all its clients, the next entry is
-//! closed only when that one is applied.
+//! A client is offered to one entry at a time. So unless an entry is almost certain to serve all its clients, the next
+//! entry is closed only after that one is applied.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -22,10 +22,10 @@ use crate::shard::queue::{Offer, Proposal};
 use crate::shard::write::proposer::Proposer;
 use crate::types::Db;
 
-/// Clients that are offered for a write whose arguments do not tell how much it adds, or where.
+/// The number of clients offered for a write whose arguments do not show how many elements it adds, or to which keys.
 const GUESSED_CLIENTS: usize = 16;
 
-/// How many clients of a key some writes may serve; of a stream, so many of each group.
+/// How many of a key's clients some writes may serve. For a stream, the number applies to each consumer group.
 #[derive(Clone, Copy, Default)]
 struct Supply {
     clients: usize,
@@ -35,13 +35,13 @@ struct Supply {
 impl Supply {
     const UNKNOWN: Self = Self { clients: GUESSED_CLIENTS, is_guess: true };
 
-    /// The supply of one write to a key that `operands` arguments follow.
+    /// Returns one write's supply for a key. `operands` is the number of arguments after the key.
     fn of(spec: &CommandSpec, access: Access, operands: usize) -> Option<Self> {
         match (spec.group, access) {
             (_, Access::Take | Access::Remove | Access::Read | Access::ReadMeta) => None,
             _ if spec.is_plain_push() => Some(Self { clients: spec.pushed_elements(operands), is_guess: false }),
             _ if spec.manages_consumer_groups() => Some(Self::UNKNOWN),
-            // Such as XACK and EXPIRE.
+            // For example XACK and EXPIRE.
             (Group::Stream, _) | (Group::Generic, Access::Update) => None,
             (Group::List, _) => Some(Self { clients: spec.pushed_elements(operands), is_guess: true }),
             _ => Some(Self::UNKNOWN),
@@ -49,16 +49,16 @@ impl Supply {
     }
 }
 
-/// Whether a write can end a wait at all.
+/// Returns whether a write of this kind can unblock a client.
 fn may_serve(spec: &CommandSpec) -> bool {
     !matches!(spec.group, Group::String | Group::Hash | Group::Set | Group::Bitmap | Group::Hyperloglog)
 }
 
-/// What the writes of an entry or a commit may add to keys that clients wait for.
+/// The supply of an entry or a commit for each key that clients wait for.
 #[derive(Default)]
 pub(in crate::shard) struct Supplies {
     by_key: BTreeMap<(Db, Vec<u8>), Supply>,
-    /// The number of the last write of each request that may add something.
+    /// The ordinal of the last write of each request that may add elements.
     points: Vec<u64>,
 }
 
@@ -104,7 +104,8 @@ impl Supplies {
         supplies
     }
 
-    /// Returns whether the write may serve anybody. `is_followed` says that its batch goes on.
+    /// Adds a write's supply, and returns whether it may serve any client. `is_followed` means that more commands
+    /// follow in its batch.
     fn add_write(
         &mut self,
         state: &State,
@@ -113,7 +114,7 @@ impl Supplies {
         is_followed: bool,
     ) -> bool {
         let keys = keys_of(spec, args).unwrap_or_default();
-        // A script may also use keys that it does not name.
+        // A script may also use undeclared keys.
         let uses_any_key = keys.is_empty() || (is_followed && spec.flags.has(Flags::SCRIPT));
         let mut supplies_any = false;
         if uses_any_key && state.keys.len() <= GUESSED_CLIENTS {
@@ -152,9 +153,11 @@ fn next_command<'a>(records: &mut Records<'a>, args: &mut Vec<&'a [u8]>) -> Db {
 }
 
 impl Proposer {
-    /// Adds blocked clients to the entry that was closed last. Returns whether the next entry has to wait for this one.
+    /// Adds blocked clients to the entry that was just closed. Returns whether the next entry must wait until this one
+    /// is applied.
     ///
-    /// In an entry that `is_decided`, they come behind all transactions: they might change keys that a later one watches.
+    /// If the entry `is_decided`, the clients run after all its transactions, because they might change keys that a
+    /// later transaction watches.
     pub(in crate::shard) fn offer_blocked_clients(&self, payload: &mut Vec<u8>, is_decided: bool) -> bool {
         let shard = &*self.shard;
         if !shard.events.blocked.any() || shard.counters.import.is_held() {
@@ -197,7 +200,8 @@ impl Proposer {
 }
 
 impl State {
-    /// Marks the first idle clients of each key as being served. Returns them, and whether any of them is a guess.
+    /// Marks the first idle clients of each key as being served. Returns their positions, and whether any was chosen
+    /// from a guessed supply.
     fn choose(&mut self, shard: &Shard, mut supplies: VecDeque<((Db, Vec<u8>), Supply)>) -> (Vec<u64>, bool) {
         let State { clients, keys, busy, claims, .. } = self;
         let (mut chosen, mut bytes, mut is_guess) = (Vec::new(), 0, false);
@@ -225,7 +229,7 @@ impl State {
                 client.stage = Stage::Served;
                 busy.insert(*order);
                 chosen.push(*order);
-                // Every client is chosen once at most, so circles end.
+                // Each client is chosen at most once, so cycles of moves terminate.
                 let moved = Supply { clients: 1, ..supply };
                 supplies.extend(client.batch.pushes().into_iter().map(|push| ((push.db, push.key), moved)));
             }

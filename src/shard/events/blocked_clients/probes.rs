@@ -1,7 +1,7 @@
-//! Probes: whether a key has something for a blocking command whose keys are in several slots.
+//! Probes check whether a key has data for a blocking command whose keys are in several slots.
 //!
-//! Such a client waits on its own node. A probe takes nothing and is not logged. It may wait until there is
-//! something, and it answers the state of the key, not a change. So a probe that was lost can simply be repeated, at any leader.
+//! Such a client waits on its own node. A probe pops nothing and is not logged. It may wait until there is data, and it
+//! returns the key's state rather than a change. So a lost probe can simply be retried, at any leader.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,55 +31,54 @@ use crate::storage::store::Store;
 use crate::types::slot::slot_of;
 use crate::types::{Db, NodeId, Slot};
 
-/// The longest wait of a probe.
+/// Maximum time that a probe waits.
 pub const PROBE_WAIT_MAX: Duration = Duration::from_secs(5);
-/// How often a key is checked that may become ready without a change.
+/// Polling interval for a key that may become ready without a write.
 const RECHECK: Duration = Duration::from_millis(100);
 
-/// A question to the leader of a key's shard. It crosses the bus, as its answer does.
+/// A request to the leader of a key's shard. Requests and responses are sent over the bus.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Probe {
-    /// The database.
     pub db: Db,
-    /// A blocking command that waits for one key, or [just a key](Self::of_claims).
+    /// A blocking command on a single key, or [just a key](Self::of_claims).
     pub args: Vec<Vec<u8>>,
-    /// The client does not wait yet: wrong arguments and a value of another type are errors, and `$` is resolved.
+    /// Whether the client is not blocked yet. If so, invalid arguments and a wrong type are errors, and `$` is
+    /// resolved.
     pub is_first: bool,
-    /// How long to wait while there is nothing.
+    /// How long to wait for data.
     pub wait_ms: u64,
 }
 
-/// What a key has for a command.
+/// The state of a key as seen by a blocking command.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Finding {
-    /// Nothing.
     Nothing,
-    /// Nothing at the first probe of a stream. The command is to wait with this id.
+    /// The first probe of a stream found nothing. The command must wait for entries after this ID.
     NothingAfter(Vec<u8>),
-    /// So many elements, at least one. A stream has `usize::MAX`, also if reading it fails.
+    /// The number of elements, at least one. For a stream this is `usize::MAX`, even if reading it fails.
     Elements(usize),
     /// The command would fail.
     Error,
-    /// The answer to a claim: so many elements, for the node's clients that came before this place.
+    /// The response to a claim: the number of elements, granted to the node's clients that arrived before the given
+    /// position.
     Granted(usize, u64),
-    /// The answer to [`Probe::of_claims`]: the earliest place of those who still wait.
+    /// The response to [`Probe::of_claims`]: the earliest position that is still waiting.
     FirstWaiter(u64),
 }
 
-/// The answer to a [`Probe`].
 #[derive(Clone, Debug, Encode, Decode)]
 pub enum Probed {
     /// The key was checked while its slot was unlocked.
     Found(Finding),
-    /// This replica does not lead. Who does, if known.
+    /// This replica is not the leader. Contains the leader, if known.
     NotLeader(Option<NodeId>),
     /// The shard does not own the key's slot.
     Moved(SentTo),
-    /// The slot has stayed locked for too long.
+    /// Timed out waiting for the slot's lock.
     Locked,
 }
 
-/// The probes that wait at a shard.
+/// The probes that are waiting at a shard.
 #[derive(Default)]
 pub(in crate::shard) struct Probes {
     count: AtomicUsize,
@@ -129,7 +128,7 @@ impl KeySubscriber for Probes {
     }
 }
 
-/// While it lives, a probe is told of the changes of its key.
+/// Subscribes a probe to changes of its key until dropped.
 struct Subscription<'a> {
     probes: &'a Probes,
     db: Db,
@@ -147,7 +146,7 @@ impl Drop for Subscription<'_> {
     }
 }
 
-/// The command of a probe, with its key and the type that it waits for.
+/// Returns a probe's command, its key and the type that it waits for.
 fn parse(probe: &Probe) -> Option<(Step, Vec<u8>, Kind)> {
     let spec = find(probe.args.first()?).filter(|spec| spec.arity.accepts(probe.args.len()))?;
     let step = Step { spec, db: probe.db, args: probe.args.clone() };
@@ -157,31 +156,31 @@ fn parse(probe: &Probe) -> Option<(Step, Vec<u8>, Kind)> {
 }
 
 impl Probe {
-    /// Since level 6: a probe that lets the claimants of a key take what it has.
+    /// Creates a probe that waits until the claimants of a key have popped its elements. Requires level 6.
     pub fn of_claims(db: Db, key: &[u8]) -> Self {
         Self { db, args: vec![key.to_vec()], is_first: false, wait_ms: 0 }
     }
 
-    /// The consumer group of a read of new entries. Pending ones, which CLAIM takes too, differ by consumer.
+    /// Returns the consumer group if the command reads only new entries. Reads of pending entries, including CLAIM,
+    /// differ by consumer.
     pub fn group(&self) -> Option<Vec<u8>> {
         let (step, ..) =
             parse(self).filter(|(step, ..)| step.args.last().is_some_and(|id| id == b">") && !may_claim(step))?;
         consumer_group(&step.borrowed())
     }
 
-    /// The slot of its key.
     pub fn slot(&self) -> Option<Slot> {
         parse(self).map(|(_, key, _)| slot_of(&key))
     }
 
-    /// The claim that the probe has left with a turn.
+    /// Returns the claim that this probe left for `turn`, if it still exists.
     pub fn idle_claim(&self, shard: &Arc<Shard>, turn: QueuePosition) -> Option<IdleClaim> {
         let id = turn.claim?;
         IdleClaim::find(shard, (self.db, parse(self)?.1), id)
     }
 
-    /// Answers the probe at a replica of its shard. With a `turn`, it finds elements only after those who came earlier. The
-    /// future may be dropped at any time.
+    /// Executes the probe on a replica of its shard. With a `turn`, elements are reported only after earlier clients
+    /// have been served. The future may be dropped at any time.
     pub async fn answer(&self, shard: &Arc<Shard>, turn: Option<QueuePosition>) -> Probed {
         let [key] = &self.args[..] else { return self.find(shard, turn).await };
         if !shard.is_leader() {
@@ -191,7 +190,7 @@ impl Probe {
         Probed::Found(Finding::FirstWaiter(shard.events.blocked.first_waiter(self.db, key)))
     }
 
-    /// Answers a probe that has a command.
+    /// Executes a probe that contains a command.
     pub(super) async fn find(&self, shard: &Arc<Shard>, turn: Option<QueuePosition>) -> Probed {
         let Some((step, key, kind)) = parse(self) else { return Probed::Found(Finding::Error) };
         if self.is_first && kind != Kind::Stream && shard.wrong_arguments(&step, Protocol::Resp2).is_some() {
@@ -199,7 +198,7 @@ impl Probe {
         }
         let until = clock::instant() + Duration::from_millis(self.wait_ms).min(PROBE_WAIT_MAX);
         let (slot, changed, mut leadership) = (slot_of(&key), Arc::new(Notify::new()), shard.leadership());
-        // It begins before the store is read, so no change is missed.
+        // Subscribe before reading the store, so that no change is missed.
         let _subscription =
             (self.wait_ms > 0 || turn.is_some()).then(|| shard.events.probes.subscribe(step.db, &key, &changed));
         let group = if kind == Kind::Stream { self.group() } else { None };
@@ -227,7 +226,7 @@ impl Probe {
                 return Probed::Moved(SentTo(shard.slots.sent_to(slot)));
             }
             let Some(finding) = finding else {
-                // The key may seem empty although other shards show the transaction that fills it.
+                // The key may look empty although the transaction that fills it is already visible on other shards.
                 ticket = shard.wait_in_line(vec![slot], Mode::Shared, clock::instant() + LOCK_WAIT_MAX).await;
                 if ticket.is_none() && shard.is_leader() {
                     return Probed::Locked;
@@ -262,10 +261,10 @@ impl Probe {
         }
     }
 
-    /// What a key has for a command. It counts no hit and no miss.
+    /// Checks a key's state for a command, without counting a hit or miss.
     fn examine(&self, shard: &Shard, store: &Store, step: &Step, (key, kind): (&[u8], Kind)) -> Finding {
         if !self.is_first && step.spec.is_write() && shard.counters.import.is_held() {
-            // A pop would take an element that the source still has.
+            // During an import, a pop would take an element that the source server still has.
             return Finding::Nothing;
         }
         let (shared, args) = (shard.shared(), step.borrowed());

@@ -1,4 +1,4 @@
-//! Blocked readers of streams. XREAD is not logged, so only the leader answers it, between the requests of an entry.
+//! Blocked stream readers. XREAD is not logged, so only the leader executes it, between the requests of an entry.
 
 use super::{BlockedClients, Stage, State};
 use crate::command::ReadContext;
@@ -11,7 +11,7 @@ use crate::storage::Kind;
 use crate::types::Db;
 
 impl BlockedClients {
-    /// Marks the readers for whom the changes since the last call have something as being served, and returns them.
+    /// Returns the readers that the changes since the last call have made ready, and marks them as being served.
     pub(in crate::shard) fn take_ready_readers<'c>(
         &self,
         context_of: impl Fn(Db) -> ReadContext<'c>,
@@ -51,14 +51,14 @@ impl BlockedClients {
         ready
     }
 
-    /// The keys of the clients that can become ready without a write, each once.
+    /// Returns the distinct keys of the clients that can become ready without a write.
     pub(super) fn claimed_keys(&self) -> Vec<(Db, Vec<u8>)> {
         let state = self.state.lock();
         let clients = state.claimers.iter().filter_map(|order| state.clients.get(order));
         clients.flat_map(|client| &client.keys).into_set().into_iter().cloned().collect()
     }
 
-    /// Number of keys whose deletion would end a wait: those that consumer groups read.
+    /// Returns the number of keys whose deletion would unblock a client, that is, those read by consumer groups.
     pub fn keys_waited_by_groups(&self) -> usize {
         let state = self.state.lock();
         let clients = state.clients.values().filter(|client| client.group.is_some());

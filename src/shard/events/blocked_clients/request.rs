@@ -27,32 +27,29 @@ use crate::storage::{EncodingSettings, Kind};
 use crate::types::slot::slot_of;
 use crate::types::{Db, LogIndex, NodeId, ReadPolicy};
 
-/// Why a client stops waiting without having been served.
+/// The reason why a client stopped waiting without being served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unserved {
-    /// Its time is over.
     TimedOut,
-    /// Its wait was cancelled.
     Cancelled,
-    /// This replica does not lead any more, or never did. Who does, if known.
+    /// This replica is not the leader. Contains the leader, if known.
     NotLeader(Option<NodeId>),
-    /// The shard does not own the slot of its first key, or has given away another.
+    /// The shard does not own the first key's slot, or has given away the slot of another key.
     Moved {
-        /// Where to ask next.
+        /// The shard to try next.
         sent_to: SentTo,
-        /// The shard owned the slot when the client came.
+        /// Whether the shard owned the slot when the client arrived.
         has_waited: bool,
     },
 }
 
-/// What became of a request that may wait.
+/// The result of a blocking request.
 #[derive(Debug)]
 pub enum Blocked {
-    /// The reply, which may be cut.
+    /// The reply, possibly truncated at the output limit.
     Served(ReplyBuffer),
-    /// The answer is this error.
+    /// The request was rejected with this error.
     Refused(&'static str),
-    /// It stopped waiting.
     Unserved(Unserved),
     /// See [`Executed::Lost`].
     Lost(LogIndex),
@@ -66,14 +63,12 @@ pub struct CallOff {
 }
 
 impl CallOff {
-    /// Cancels the wait.
     pub fn call_off(&self) {
         self.done.store(true, Ordering::Release);
         self.changed.notify_waiters();
         self.changed.notify_one();
     }
 
-    /// Whether the wait was cancelled.
     pub fn is_off(&self) -> bool {
         self.done.load(Ordering::Acquire)
     }
@@ -86,7 +81,7 @@ impl CallOff {
     }
 }
 
-/// A client that waits; dropped, it waits no more.
+/// A blocked client's registration. Dropping it unregisters the client.
 struct Place<'a> {
     shard: &'a Arc<Shard>,
     order: u64,
@@ -94,14 +89,15 @@ struct Place<'a> {
     mailbox: Arc<Mailbox>,
     wake: Arc<Notify>,
     given: Arc<Notify>,
-    /// False for a reader of streams that had something to read at once: its `$` is not resolved.
+    /// False for a stream reader that had data to read immediately, so its `$` was not resolved.
     is_prepared: bool,
-    /// Its command was executed here at least once.
+    /// Whether the command has been executed here at least once.
     has_run: AtomicBool,
 }
 
 impl Place<'_> {
-    /// An outdated claim must not let a client time out beside an element.
+    /// Makes a final attempt that ignores claims, so that a stale claim cannot make the client time out while an
+    /// element is available.
     fn take_last_look(&self) {
         let blocked = &self.shard.events.blocked;
         if blocked.has_claims() {
@@ -110,7 +106,7 @@ impl Place<'_> {
         }
     }
 
-    /// Lets the command of a client that has met a lock run again; returns whether there was room for it.
+    /// Resubmits the command of a client that hit a lock. Returns false if the queue is full.
     fn serve_in_turn(&self) -> bool {
         let mut state = self.shard.events.blocked.state.lock();
         state.clients.get_mut(&self.order).is_some_and(|client| client.serve(self.shard))
@@ -119,7 +115,7 @@ impl Place<'_> {
 
 impl Drop for Place<'_> {
     fn drop(&mut self) {
-        // What it was to be served, or has left, is for the next. Readers take nothing.
+        // Any element reserved for or left by this client goes to the next one. Readers consume nothing.
         if self.shard.events.blocked.leave(self.order).is_some_and(|left| left.stage == Stage::Served && !left.is_read)
         {
             self.shard.serve_keys(&self.keys, None);
@@ -131,8 +127,8 @@ impl Drop for Place<'_> {
 }
 
 impl Shard {
-    /// Executes a request that may wait, at the leader, and waits. `order` is the place that it had before, at this
-    /// leader or the one before it. A reply beyond `reply_max_bytes` is cut; 0 is no limit.
+    /// Executes a blocking request at the leader and waits for its result. `order` is the client's previous queue
+    /// position, at this leader or an earlier one. The reply is truncated at `reply_max_bytes`; 0 means no limit.
     pub async fn execute_blocking(
         self: &Arc<Self>,
         batch: &mut CommandBatch,
@@ -153,7 +149,7 @@ impl Shard {
         }
     }
 
-    /// The reply to a request that fails on an empty store. There, only the arguments can be wrong.
+    /// Runs a request on an empty store, where only its arguments can be wrong. Returns the error reply if it fails.
     pub(super) fn wrong_arguments(&self, step: &Step, protocol: Protocol) -> Option<ReplyBuffer> {
         let (mut nothing, now) = (Store::scratch(&EncodingSettings::DEFAULT), self.time.of_read(clock::now()));
         let mut replies = ReplyBuffer::default();
@@ -181,7 +177,7 @@ impl<'a> BlockingRequest<'a> {
         if !shard.is_leader() || shard.barrier(self.options.policy.stricter(ReadPolicy::Lease)).await.is_err() {
             return Some(self.not_leader());
         }
-        // A client that returns to its place was already admitted.
+        // A client that returns to its queue position was already admitted.
         if shard.space.lacks_disk_for_batch(self.batch) && self.order.is_none() {
             return Some(Blocked::Refused(shard.space.refusal()));
         }
@@ -204,7 +200,7 @@ impl<'a> BlockingRequest<'a> {
         }
         let mut ticket = None;
         if self.order.is_none() && shard.meets_lock(self.batch) {
-            // Its keys may seem empty although other shards show the transaction that fills them.
+            // The keys may look empty although the transaction that fills them is already visible on other shards.
             let turn = shard.wait_in_line(self.batch.needs().to_vec(), Mode::Shared, clock::instant() + LOCK_WAIT_MAX);
             ticket = tokio::select! {
                 ticket = turn => ticket,
@@ -215,7 +211,7 @@ impl<'a> BlockingRequest<'a> {
             }
         }
         if call_off.is_off() {
-            // It went while nobody knew whether this replica leads.
+            // The client left while this replica was confirming its leadership.
             return Some(Blocked::Unserved(Unserved::Cancelled));
         }
         let makes_consumer = self.order.is_none() && consumer_group(&step.borrowed()).is_some();
@@ -235,28 +231,28 @@ impl<'a> BlockingRequest<'a> {
         drop((arriving, ticket));
         let blocked = self.wait_until_served(&place, leadership).await;
         if makes_consumer && !place.has_run.load(Ordering::Relaxed) {
-            // With a place it would not make the consumer at its next shard or leader either.
+            // Clear the position, or the retry at the next shard or leader would not create the consumer either.
             *self.order = None;
         }
         blocked
     }
 
-    /// Sends a client on to the leader, if one is known.
+    /// Redirects the client to the leader, if one is known.
     fn not_leader(&self) -> Blocked {
         Blocked::Unserved(Unserved::NotLeader(self.shard.leader().filter(|_| !self.shard.is_leader())))
     }
 
-    /// Sends a client on to the shard that got the slot of its first key.
+    /// Redirects the client to the shard that received the slot of its first key.
     fn moved_away(&self, keys: &[(Db, Vec<u8>)], has_waited: bool) -> Unserved {
         let (id, slots) = (self.shard.id, &self.shard.slots);
         let slot = keys.first().map(|(_, key)| slot_of(key));
-        // If this shard has that slot, the client comes back and is told what is wrong.
+        // If this shard still owns that slot, the client retries here and gets the proper error.
         let sent_to = slot.and_then(|slot| if slots.owns(slot) { Some(id) } else { slots.sent_to(slot) });
         Unserved::Moved { sent_to: SentTo(sent_to), has_waited }
     }
 
-    /// Enters a client among those who wait for its keys, if the shard owns them. The store's lock keeps entries from being
-    /// applied between the look at the keys and the entering.
+    /// Registers the client for its keys, if the shard owns them. Holding the store's lock prevents entries from being
+    /// applied between checking the keys and registering.
     fn block(
         &mut self,
         store: &Store,
@@ -276,7 +272,8 @@ impl<'a> BlockingRequest<'a> {
             if keys.first().is_some_and(|(_, key)| !store.owns(slot_of(key))) {
                 return Err(Blocked::Unserved(self.moved_away(&keys, false)));
             }
-            // Keys of several slots were let in while one shard had all. It may not wait for all of them, as BLMOVE.
+            // Keys in several slots were accepted while one shard owned all slots. This also checks keys that are not
+            // waited for, such as BLMOVE's destination.
             if !self.batch.needs().are_owned(store) {
                 return Err(Blocked::Refused(CROSS_SLOT));
             }
@@ -295,8 +292,8 @@ impl<'a> BlockingRequest<'a> {
                 } else if self.order.is_some() && !may_claim(step) {
                     (first, stage) = (Some(batch_of(step, self.batch.attempt)), Stage::Idle);
                 } else {
-                    // The consumer is made whether or not there is anything to read, once. So is a claimer's index,
-                    // which this replica may lack.
+                    // Run the command once even if there is nothing to read. That creates the consumer, and for CLAIM
+                    // an index that this replica may lack.
                     later = Some(batch_of(step, self.batch.attempt));
                 }
             }
@@ -322,7 +319,7 @@ impl<'a> BlockingRequest<'a> {
         Ok((Place { shard, order, keys, mailbox, wake, given, is_prepared, has_run: AtomicBool::new(false) }, stage))
     }
 
-    /// Waits until a client is served or stops waiting. `None` when it has to enter again.
+    /// Waits until the client is served or stops waiting. Returns `None` if it must register again.
     async fn wait_until_served(
         &mut self,
         place: &Place<'_>,
@@ -332,9 +329,9 @@ impl<'a> BlockingRequest<'a> {
         let options = ExecuteOptions { policy: ReadPolicy::Lease, ..options };
         let mut replies = ReplyBuffer::default();
         let mut end: Option<Unserved> = None;
-        // With a ticket it counts as being served, but its command is not in flight.
+        // While the client holds a ticket, it counts as being served, but its command is not in flight.
         let mut ticket: Option<Ticket> = None;
-        // There may be something for a client that has met a lock, so its time does not run out before this.
+        // A client that hit a lock may have an element waiting, so it does not time out before this.
         let mut held_until: Option<Instant> = None;
         loop {
             if let Some(end) = end.filter(|_| ticket.is_some() || shard.events.blocked.leave_at_rest(place.order)) {
@@ -360,7 +357,7 @@ impl<'a> BlockingRequest<'a> {
             };
             let other_leads = async {
                 let _ = leadership.wait_for(|now| now.role != Role::Leader).await;
-                // Asked afterwards: the shard may have joined a cluster during the wait.
+                // Check this only after the wait, because the shard may have joined a cluster meanwhile.
                 if end.is_some() || !shard.is_replicated() {
                     std::future::pending::<()>().await;
                 }
@@ -432,18 +429,19 @@ impl<'a> BlockingRequest<'a> {
             };
             held_until = None;
             place.has_run.store(true, Ordering::Relaxed);
-            // A value of another kind is no answer then, unless it still is one when it is looked at.
+            // Do not return WRONGTYPE from a speculative attempt. The keys are checked again below instead.
             let is_refused = shard.events.blocked.was_speculative(place.order) && outcome.is_wrong_type();
             if !is_refused && !matches!(outcome, CommandOutcome::Nothing) {
                 return Some(Blocked::Served(replies));
             }
             replies = ReplyBuffer::default();
             if let Some(end) = end {
-                // There was nothing after all. Until it has left, it counts as served, so that nobody serves it again.
+                // The attempt found nothing. The client stays marked as being served until it is removed, so it is not
+                // served again.
                 return Some(Blocked::Unserved(end));
             }
             if !place.is_prepared {
-                // What there was is gone again. What `$` stands for is still to be found out.
+                // The entries are gone again, and `$` has not been resolved yet, so start over.
                 return None;
             }
             if shard.events.blocked.set_idle(place.order) || is_refused {
@@ -453,7 +451,6 @@ impl<'a> BlockingRequest<'a> {
     }
 }
 
-/// A batch of one command.
 fn batch_of(step: &Step, attempt: Option<Attempt>) -> CommandBatch {
     let mut batch = CommandBatch::default();
     batch.attempt = attempt;

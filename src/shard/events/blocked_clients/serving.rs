@@ -1,4 +1,4 @@
-//! Serves the blocked clients whose keys have something for them.
+//! Serves the blocked clients whose keys have data.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -24,7 +24,7 @@ impl Shard {
         }
     }
 
-    /// Retries the clients that found the queue full, and those that may now claim an idle entry.
+    /// Retries the clients that found the queue full, and those whose XREADGROUP with CLAIM may now find an idle entry.
     pub(in crate::shard) fn serve_again(self: &Arc<Self>) {
         // The ticker must not wait for a store that a stalled disk keeps locked.
         if (self.events.blocked.any() || self.events.blocked.has_claims()) && self.replica_unless_busy().is_none() {
@@ -40,14 +40,14 @@ impl Shard {
         }
     }
 
-    /// Serves the clients blocked on `keys`, or `only` one of them, if data is available. Returns whether there was room in the
-    /// queue.
+    /// Serves the clients blocked on `keys`, or `only` one of them, if data is available. Returns false if the queue is
+    /// full.
     pub(super) fn serve_keys(self: &Arc<Self>, keys: &[(Db, Vec<u8>)], only: Option<u64>) -> bool {
         if keys.is_empty() || !self.events.blocked.any() {
             return true;
         }
         if self.counters.import.is_held() {
-            // A pop would take an element that the source still has.
+            // During an import, a pop would take an element that the source server still has.
             self.events.blocked.retry.store(true, Ordering::Relaxed);
             return true;
         }
@@ -57,7 +57,8 @@ impl Shard {
         let now = self.time.of_read(clock::now());
         let mut state = self.events.blocked.state.lock();
         let State { clients, keys: waiting, busy, readers, claims, .. } = &mut *state;
-        // Whether there is something for a reader of streams. That is a look at all its keys, and it may wait for each of these.
+        // Caches whether each stream reader has data. That check covers all the reader's keys, several of which may be
+        // in `keys`.
         let mut news: BTreeMap<u64, bool> = BTreeMap::new();
         for (db, key) in keys {
             let Some(orders) = waiting.get(*db, key) else { continue };
@@ -72,7 +73,7 @@ impl Shard {
             let served = busy_here.into_iter().filter(|client| client.stage == Stage::Served);
             left = left.saturating_sub(served.clone().count());
             let mut groups: BTreeSet<Vec<u8>> = served.filter_map(|client| client.group.clone()).into_set();
-            // Clients that already wait come before a new one. Readers of streams take nothing from each other.
+            // Clients that are already waiting go before a new one. Stream readers do not compete for elements.
             let takes = left > 0 && kind.is_some_and(|kind| kind != Kind::Stream);
             let claimed = kind.map_or(u64::MAX, |kind| claims.first((*db, key, kind, None), None));
             let first = only.filter(|_| !takes).unwrap_or(0);
@@ -90,14 +91,15 @@ impl Shard {
                 if is_behind && kind == Some(client.kind) && !client.is_leaving {
                     continue;
                 }
-                // The next of a group is looked at when the one before it is done.
+                // A consumer group's next client is checked when the previous one has finished.
                 let is_idle = client.stage == Stage::Idle;
                 if is_idle && client.group.as_ref().is_some_and(|group| groups.contains(group)) {
                     continue;
                 }
-                // At first a value of another kind is an answer too; so is, for a group's reader, a stream that is gone.
+                // A new client also gets a reply if the value has the wrong type, and a group's reader if its stream
+                // was deleted.
                 let mut is_ready = || match &client.reads {
-                    // A reader without a group waits on when the stream has become something else.
+                    // A reader without a group keeps waiting if the stream was replaced by another type.
                     Some(step) => {
                         (kind == Some(Kind::Stream) || matches!(step.spec.handler, Handler::Write(_)))
                             && *news.entry(*order).or_insert_with(|| has_work(&context, &step.borrowed()))
@@ -124,7 +126,8 @@ impl Shard {
         true
     }
 
-    /// Below level 5: queues the commands of those who wait for keys that a batch pushes to, right behind the batch.
+    /// Queues the commands of clients blocked on keys that `batch` pushes to, directly after the batch. Used below
+    /// level 5.
     pub(in crate::shard) fn serve_behind(&self, batch: &CommandBatch) {
         let mut pushes: VecDeque<Push> = batch.pushes().into();
         if pushes.is_empty() || self.counters.import.is_held() {
@@ -150,7 +153,7 @@ impl Shard {
                 busy.insert(*order);
                 client.is_speculative = true;
                 left -= 1;
-                // Every client is served once at the most, so circles end.
+                // Each client is served at most once, so cycles of moves terminate.
                 pushes.extend(client.batch.pushes());
             }
         }
@@ -158,7 +161,7 @@ impl Shard {
 }
 
 impl BlockedClient {
-    /// Lets a client's command run; returns whether there was room for it.
+    /// Starts the client's command. Returns false if the queue is full.
     pub(super) fn serve(&mut self, shard: &Shard) -> bool {
         let options = self.options;
         if self.has_own_task(shard) {
@@ -170,13 +173,13 @@ impl BlockedClient {
         true
     }
 
-    /// Whether a client's own task runs its command: it is a read, or reads one engine and changes another.
+    /// Returns whether the client's own task must run its command, because it is a read or a cross-engine command.
     pub(super) fn has_own_task(&self, shard: &Shard) -> bool {
         self.is_read || shard.executes_alone(&self.batch)
     }
 }
 
-/// The kind of a key's value, and how many clients it has something for.
+/// Returns the type of a key's value, and the number of clients that it can serve.
 pub(super) fn available(context: &ReadContext<'_>, key: &[u8]) -> (Option<Kind>, usize) {
     let kind = context.meta(key).ok().flatten().map(|meta| meta.kind);
     let len = match kind {

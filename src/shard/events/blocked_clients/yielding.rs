@@ -1,4 +1,4 @@
-//! Commands let a client that has [claimed](super::claims) an element pop it before they look at its key.
+//! Makes commands wait until clients that have [claimed](super::claims) a key have popped their elements.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,7 +17,8 @@ use crate::shard::queue::command_batch::{CommandBatch, Op};
 use crate::storage::Kind;
 use crate::types::Db;
 
-/// Whether a command may read or take the elements that a blocked client would take. Blocking pops wait for their turn anyway.
+/// Returns whether a command may read or remove elements that a blocked client would take. Blocking pops are excluded,
+/// because they wait for their turn anyway.
 #[inline]
 pub fn sees_elements(spec: &CommandSpec) -> bool {
     match spec.group {
@@ -28,7 +29,7 @@ pub fn sees_elements(spec: &CommandSpec) -> bool {
     }
 }
 
-/// Whether a command may add elements that a blocked client would take.
+/// Returns whether a command may add elements that a blocked client would take.
 pub fn adds_elements(spec: &CommandSpec) -> bool {
     match spec.group {
         Group::List | Group::SortedSet | Group::Geo | Group::Generic => {
@@ -39,7 +40,7 @@ pub fn adds_elements(spec: &CommandSpec) -> bool {
     }
 }
 
-/// The declared keys to which a command may add elements.
+/// Returns the declared keys to which a command may add elements.
 pub fn pushed_keys<'a>(spec: &CommandSpec, db: Db, args: &[&'a [u8]]) -> Vec<(Db, &'a [u8])> {
     if !adds_elements(spec) {
         return Vec::new();
@@ -54,13 +55,14 @@ pub fn pushed_keys<'a>(spec: &CommandSpec, db: Db, args: &[&'a [u8]]) -> Vec<(Db
         .collect()
 }
 
-/// In a transaction, blocking commands do not wait.
+/// Returns whether a command must yield to claims. Inside a transaction this includes blocking commands, which do not
+/// queue there.
 fn yields(spec: &CommandSpec, is_in_transaction: bool) -> bool {
     sees_elements(spec) || spec.flags.has(Flags::SCRIPT) || (is_in_transaction && spec.waits.is_some())
 }
 
 impl BlockedClients {
-    /// Whether a batch may meet an element that is claimed.
+    /// Returns whether a batch may access a claimed element.
     #[inline]
     pub fn may_be_overtaken_by(&self, batch: &CommandBatch) -> bool {
         let mut has_transaction = false;
@@ -71,7 +73,7 @@ impl BlockedClients {
             })
     }
 
-    /// Whether a client that waits for several slots has claimed a key of a command.
+    /// Returns whether any key of a command is claimed.
     pub fn has_claim_on(&self, spec: &CommandSpec, db: Db, args: &[&[u8]]) -> bool {
         self.has_claims()
             && keys_of(spec, args).unwrap_or_default().iter().any(|&(at, _)| self.is_claimed(db, args[at]))
@@ -82,7 +84,7 @@ impl BlockedClients {
     }
 }
 
-/// The claimed keys that some commands name.
+/// The claimed keys among those that some commands use.
 #[derive(Default)]
 pub(in crate::shard) struct Contested(pub(in crate::shard) BTreeSet<(Db, Vec<u8>)>);
 
@@ -111,7 +113,8 @@ impl Contested {
         join_all(waits).await;
     }
 
-    /// For each key that may have an element, a probe that is answered once the earlier clients have had their turn.
+    /// Returns a probe for each key that may have an element. The probe completes once the earlier clients have had
+    /// their turn.
     pub(in crate::shard) async fn probes(self, shard: &Shard, may_be_prepared: bool) -> Vec<Probe> {
         if self.0.is_empty() {
             return Vec::new();
@@ -139,7 +142,7 @@ impl Contested {
     }
 }
 
-/// A blocking command that competes with a claim.
+/// Builds a blocking command that competes with a claim of this type and group.
 fn wait_for(key: &[u8], kind: Kind, group: Option<&[u8]>) -> Vec<Vec<u8>> {
     let args: &[&[u8]] = match (kind, group) {
         (_, Some(group)) => &[b"XREADGROUP", b"BLOCK", b"0", b"GROUP", group, b"", b"STREAMS", key, b">"],
@@ -161,7 +164,7 @@ pub(in crate::shard) async fn yield_to_claims(shard: &Arc<Shard>, batch: &Comman
     contested.outwait(shard).await;
 }
 
-/// The same for a blocking XREADGROUP, which runs once before it takes its place.
+/// Like `yield_to_claims`, for a blocking XREADGROUP, which runs once before it joins the queue.
 pub(super) async fn yield_to_consumers(shard: &Arc<Shard>, batch: &CommandBatch) {
     let Some(step) = batch.single() else { return };
     let (db, args) = (step.db, step.borrowed());

@@ -1,7 +1,7 @@
-//! Holds the parts of a transaction across shards back until all have arrived.
+//! Holds back the parts of a transaction across shards until all have arrived.
 //!
-//! What a shard sends behind a held part may depend on it, and is held too. Shards can commit transactions in different
-//! orders, so several may have to be released together.
+//! A shard's later changes may depend on a held part, so they are held too. Shards can commit transactions in different
+//! orders, so several transactions may have to be released together.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -35,7 +35,7 @@ impl Joining {
         self.queues.entry(source).or_default().push_back((whole, requests));
     }
 
-    /// Takes the longest beginning of each queue such that no transaction is divided.
+    /// Removes and returns the longest prefix of each queue such that no transaction is split.
     pub(super) fn release(&mut self) -> Requests {
         let mut queues = Vec::from_iter(self.queues.values_mut());
         let mut places = BTreeMap::<Whole, Vec<(usize, usize)>>::new();

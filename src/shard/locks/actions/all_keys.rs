@@ -1,7 +1,7 @@
-//! Reads about all keys in a trial.
+//! Reads of all keys in a trial.
 //!
-//! All of them see the trial's flushes and swaps. KEYRANGE and KEYCOUNT also see its other writes; for the rest, the driver
-//! corrects the replies.
+//! All such reads see the trial's flushes and swaps. KEYRANGE and KEYCOUNT also see its other writes. For the remaining
+//! commands, the driver corrects the replies.
 
 use super::{Setting, Trial, failed};
 use crate::command::visit_key_range;
@@ -41,7 +41,7 @@ impl Trial {
                 .and_then(|()| visit((fork.store(), db), &mut |_key| add(true)));
             return conclude(counted.map(|()| reply.integer(count)), false, reply, 0).map(drop).map_err(failed);
         }
-        // With these, the fork has every key that the reply can name.
+        // Add these keys to the fork, so that it has every key that can appear in the reply.
         let mut missing = Vec::new();
         let visited = visit(stored, &mut |key| {
             let is_missing = !fork.has(db, key);

@@ -22,16 +22,16 @@ impl Client {
         members(shards).for_each(|shard| (self.awaited[shard], self.answers[shard]) = (Some(request), None));
     }
 
-    /// Sends a request to all shards, and awaits no answer.
+    /// Sends a request to all shards without awaiting responses.
     fn post(&mut self, request: Request) {
         members(self.shards()).for_each(|shard| self.attempts[self.number].late[shard] |= request.bit());
     }
 
-    /// Stops waiting for an answer. The request may still be executed.
+    /// Stops waiting for a response. The request may still be executed.
     fn abandon(&mut self, shard: usize) {
         self.attempts[self.number].late[shard] |= match self.awaited[shard].take() {
             Some(Request::Queue) => Request::Lock.bit(),
-            // Its `Settle` may arrive at any time anyway.
+            // Only the `Abort` needs recording, because a `Settle` can arrive at any time anyway.
             Some(Request::ConfirmedAbort) => Request::Abort.bit(),
             Some(request) if Request::LATE.contains(&request) => request.bit(),
             _ => 0,
@@ -48,7 +48,7 @@ impl Client {
         self.send(self.shards(), request);
     }
 
-    /// Gives the id up, in the belief that nothing was written.
+    /// Aborts the attempt on the assumption that nothing was written, and retries if the plan allows.
     fn retry(&mut self, plan: Plan) {
         self.post(Request::Abort);
         let has_more = self.number + 1 < plan.attempts;
@@ -58,7 +58,7 @@ impl Client {
 }
 
 impl Search {
-    /// Routes by the owners and epochs of this moment. They may have changed when a request arrives.
+    /// Starts an attempt using the current slot owners and epochs, which may change before its requests arrive.
     pub(super) fn begin(&self, world: &World, client: &mut Client, plan: Plan) {
         let (attempt, is_direct) = (
             &mut client.attempts[client.number],
@@ -116,7 +116,7 @@ impl Search {
             Answer::CommittedAlone { time } if self.has(Mistake::LoneCommitDecides) => Answer::Committed { time },
             other => other,
         };
-        // The answers to `Lock` are kept until they become the bases.
+        // Keep the answers to `Lock`, because the bases of `Prepare` are built from them.
         if request != Some(Request::Try) || answer != Answer::Done {
             client.answers[shard] = Some(answer);
         }
@@ -161,7 +161,7 @@ impl Search {
         Ok(())
     }
 
-    /// A shard has answered the abort of its part, or has timed out.
+    /// Handles a shard's response to the abort of its part, or its timeout.
     fn go_on_aborting(&self, client: &mut Client, plan: Plan, shard: usize) {
         if !is_aborted(client.answers[shard].take()) && !self.has(Mistake::RepeatsUnconfirmedPart) {
             client.unknown |= client.attempts[client.number].slots[shard];
@@ -173,7 +173,8 @@ impl Search {
         }
     }
 
-    /// A driver waits at a shard only while all its locks are on lower ones.
+    /// Continues locking. To avoid deadlock, a driver waits at a shard only while all its locks are on lower-numbered
+    /// shards.
     fn go_on_locking(&self, client: &mut Client) {
         let held = client.shards_with(|answer| matches!(answer, Some(Answer::Locked { .. })));
         let busy = client.shards_with(|answer| matches!(answer, Some(Answer::Busy { .. })));

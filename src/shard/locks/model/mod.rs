@@ -1,19 +1,23 @@
-//! Transactions across shards in all orders of events, over the real `Locks`, `Holdings` and decisions.
+//! A model checker that runs transactions across shards in all event orders, using the real `Locks`, `Holdings` and
+//! decision rules.
 //!
-//! Up to three shards are plain values, and each owns one slot at first. The data of a slot is the list of those who wrote it.
-//! A transaction takes effect in the serial order when its first shard commits, and a reader at its last read. A client may be
-//! answered before that, but its slots stay locked in between. So data and reads that agree with that order are strictly serializable.
+//! There are up to three shards, each initially owning one slot. A slot's data is the list of its writers. In the
+//! serial order, a transaction takes effect when its first shard commits, and a reader at its last read. A client may
+//! get its reply earlier, but its slots stay locked until then. So if all data and reads agree with that order, the
+//! history is strictly serializable.
 //!
-//! - A request is executed and answered in one event. A late answer is the same as a driver that acts late.
-//! - After a timeout the request stays in the network, and is executed at any later time or never. That includes a lost answer.
-//! - Timers fire at any moment. A `Settle` may arrive at any time after the first `Prepare` was sent, any number of times.
-//! - A driver or leader that dies is one that never acts again, and whose proposals are late or lost. So the way to a state
-//!   without locks may use only what a new leader does by itself.
-//! - A pipeline stays atomic, and so in order, unless the scenario has an outage. Even then no part is executed twice, or lost
-//!   after its reply.
-//! - Faults strike only the clients that a scenario marks, which keeps it small.
+//! - A request is executed and answered in one event. A late response is equivalent to a driver that acts late.
+//! - After a timeout the request stays in the network, and is executed at any later time or never. This also covers
+//!   lost responses.
+//! - Timers can fire at any moment. A `Settle` may arrive any number of times, at any point after the first `Prepare`
+//!   was sent.
+//! - A crashed driver or leader never acts again, and its proposals are late or lost. So a state without locks must be
+//!   reachable through the actions of a new leader alone.
+//! - A pipeline stays atomic, and therefore ordered, unless the scenario has an outage. Even then, no part is executed
+//!   twice or lost after its reply.
+//! - Faults affect only the clients that a scenario marks, which keeps the state space small.
 //!
-//! The search is breadth first, so a violation is shown with a shortest way to it.
+//! The search is breadth-first, so each violation is reported with a shortest trace.
 
 mod drivers;
 mod search;
@@ -23,7 +27,7 @@ mod world;
 use search::explore;
 use world::{Mistake, Plan, Scenario, Violation, Way};
 
-/// A client of the first two slots that meets no fault, and does not retry.
+/// Returns a client that uses the first two slots, has no faults and does not retry.
 const fn healthy(way: Way) -> Plan {
     Plan { way, slots: 0b11, attempts: 1, has_faults: false }
 }

@@ -1,4 +1,4 @@
-//! The search through all worlds, and the invariants of each.
+//! The search over all reachable states, and the invariants checked in each.
 
 use super::super::state::Phase;
 use super::shards::{Facts, Place, Shards};
@@ -72,7 +72,7 @@ impl Search {
             if !waits || facts.locked & attempt.slots[shard] == 0 {
                 offer(Action::Answer);
             }
-            // The others are repeated, or change nothing.
+            // Timeouts of other requests are not modelled, because those are retried or change nothing.
             if has_faults
                 && matches!(
                     request,
@@ -113,7 +113,7 @@ impl Search {
         }
     }
 
-    /// Whether an event still happens once the faults have ended, and the drivers that they struck are dead.
+    /// Returns whether an event can still occur after faults have stopped and the affected drivers have crashed.
     fn is_reliable(&self, event: Event) -> bool {
         match event {
             Event::At(_, _, Action::Settle { is_late, .. }) => !is_late,
@@ -196,7 +196,7 @@ impl Search {
         }
     }
 
-    /// Nothing but its `Commit` changes a slot that a transaction holds.
+    /// Checks that a locked slot is changed only by its holder's `Commit`.
     fn check_change(&self, before: &World, after: &World) -> Result<(), Violation> {
         for shard in (0..COUNT).filter(|shard| before.shards[*shard] != after.shards[*shard]) {
             let (old, new) = (self.facts(before, shard), self.facts(after, shard));
@@ -215,7 +215,7 @@ impl Search {
         let require = |holds: bool, violation| if holds { Ok(()) } else { Err(violation) };
         let facts = [0, 1, 2].map(|shard| self.facts(world, shard));
         let is_atomic = !self.scenario.has_outage;
-        // By client, the clients for whose locks it waits.
+        // For each client, the set of clients whose locks it waits for.
         let mut waits_for = [0u8; COUNT];
         let answered_from = if self.has(Mistake::AnswersBeforeTheVotes) { Stage::Preparing } else { Stage::Committing };
         for (index, plan) in self.scenario.clients.iter().enumerate() {
@@ -257,7 +257,8 @@ impl Search {
         }
         for (shard, facts) in facts.iter().enumerate() {
             for slot in members(facts.owned) {
-                // A locked slot lacks the write of its holder at most, and only after another shard has committed it.
+                // A locked slot may lack only its holder's write, and only after another shard has committed the
+                // transaction.
                 let holder = facts.holders[slot];
                 let pending = holder.filter(|id| {
                     let executed = self.client(world, id.client).attempts[id.number].executed;
@@ -271,20 +272,20 @@ impl Search {
     }
 }
 
-/// What a search without a violation has seen.
+/// The summary of a search that found no violation.
 pub(super) struct Explored {
     pub(super) states: usize,
-    /// Whether there is a world in which every client has succeeded at its last attempt.
+    /// Whether some state has every client succeeding on its last attempt.
     pub(super) all_succeed: bool,
 }
 
-/// Visits every world that can be reached.
+/// Visits every reachable state. On a violation, returns it with the trace that leads to it.
 pub(super) fn explore(scenario: Scenario, mistake: Option<Mistake>) -> Result<Explored, (Violation, Vec<Event>)> {
     let mut search = Search { scenario, mistake, shards: Shards::new(), clients: Numbered::new() };
     let (mut worlds, idle) = (Numbered::new(), search.clients.number(Client::default()));
     worlds.number(World { shards: [0, 1, 2], clients: [idle; COUNT], ..World::default() });
 
-    // By world: the first way to it, and the worlds from which a reliable event leads to it.
+    // For each state: the edge by which it was first reached, and its predecessors over reliable events.
     let (mut ways, mut reliable) = (vec![None], vec![Vec::<usize>::new()]);
     let way_to = |ways: &[Option<(usize, Event)>], number: usize, last: Option<Event>| {
         let back: Vec<_> = std::iter::successors(ways[number], |(before, _)| ways[*before]).collect();

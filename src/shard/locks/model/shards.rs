@@ -1,4 +1,4 @@
-//! The shards of the model: their logs, and their leaders' settling.
+//! The shards of the model: their logs, and how their leaders settle transactions.
 
 use hashbrown::HashMap;
 
@@ -30,20 +30,20 @@ struct Shard {
     data: [Data; COUNT],
 }
 
-/// What the search asks of a shard.
+/// The properties of a shard state that the search inspects.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Facts {
     pub(super) data: [Data; COUNT],
     pub(super) owned: Set,
     pub(super) locked: Set,
     pub(super) holders: [Option<Id>; COUNT],
-    /// By client and attempt.
+    /// Indexed by client and attempt.
     pub(super) phases: [[Option<Phase>; ATTEMPTS]; COUNT],
     pub(super) epoch: u64,
     pub(super) is_empty: bool,
 }
 
-/// All states of shards so far. Each step on one is computed once.
+/// All shard states seen so far, with memoized transitions.
 pub(super) struct Shards {
     states: Numbered<Shard>,
     holdings: Numbered<Holdings>,
@@ -53,7 +53,7 @@ pub(super) struct Shards {
 }
 
 impl Shards {
-    /// Each shard begins in the state with its own number.
+    /// Shard `n` starts in state number `n`.
     pub(super) fn new() -> Self {
         let (facts, steps, hand_overs) = Default::default();
         let mut shards = Self { states: Numbered::new(), holdings: Numbered::new(), facts, steps, hand_overs };
@@ -92,7 +92,7 @@ impl Shards {
         self.states.values[world.shards[shard] as usize].locks.get(transaction_id(id)).unwrap()
     }
 
-    /// The clock of each shard stands still at its index.
+    /// Applies a step. Each shard's clock is fixed at the shard's index.
     fn apply(&mut self, world: &mut World, shard: usize, step: Step) -> Answer {
         let key = (world.shards[shard], step);
         let (next, answer) = self.steps.get(&key).copied().unwrap_or_else(|| {
@@ -116,7 +116,8 @@ impl Shards {
         world.serial[0] = world.serial[0].with(PLAIN_WRITER);
     }
 
-    /// Takes the migration of the first slot to its next stage. The model of migrations covers the orders within one.
+    /// Advances the first slot's migration to its next stage. The migration model in `slots` covers the event orders
+    /// within a stage.
     pub(super) fn migrate(&mut self, world: &mut World, is_taken: bool) {
         let (source, target, id, stage) = (ShardId(0), ShardId(1), MIGRATION, world.migration);
         let image = self.facts[world.shards[0] as usize].data[0];
@@ -147,7 +148,7 @@ impl Shards {
 }
 
 impl Attempt {
-    /// Notes a decision to commit.
+    /// Records a decision to commit, and checks that all decisions use the same time.
     pub(super) fn commit_at(&mut self, time: UnixMs) -> Result<(), Violation> {
         if *self.time.get_or_insert(time) == time { Ok(()) } else { Err(Violation::TwoTimes) }
     }
@@ -197,7 +198,7 @@ pub(super) struct Place<'a> {
 }
 
 impl Search {
-    /// Executes a request. Those outside the log answer `Done` or `No`.
+    /// Executes a request. Requests that are not logged answer `Done` or `No`.
     pub(super) fn execute(&mut self, at: &mut Place<'_>, request: Request) -> Result<Answer, Violation> {
         let (facts, slots) = (self.facts(at.world, at.shard), at.attempt.slots[at.shard]);
         if matches!(request, Request::Try | Request::Observe | Request::Validate) {
@@ -225,7 +226,7 @@ impl Search {
             _ => {}
         }
         let answer = self.log(at, step)?;
-        // A single shard gets both steps in one entry.
+        // A single-shard transaction logs `Prepare` and `Commit` in one entry.
         if request == Request::Prepare
             && at.attempt.shards == 1 << at.shard
             && self.execute(at, Request::Commit)? == Answer::Done
@@ -286,7 +287,7 @@ impl Search {
         Ok(answer)
     }
 
-    /// A leader's timer fires.
+    /// Models a leader whose timer for an overdue transaction fires.
     pub(super) fn settle(&mut self, at: &mut Place<'_>, asks: Option<usize>, is_late: bool) -> Result<(), Violation> {
         let (shard, own) = (at.shard, self.shards.transaction(at.world, at.shard, at.id));
         let (id, phase, time, shards) = (own.id, own.phase, own.time, own.shards.clone());
@@ -319,7 +320,7 @@ impl Search {
             Step::Commit { .. } => Request::Commit.bit(),
             Step::Abort { .. } => Request::Abort.bit(),
             Step::Forget { is_by_leader: true, .. } => Request::ForgetByLeader.bit(),
-            // It may arrive at any time anyway.
+            // A `Settle` can arrive at any time anyway.
             Step::Settle { .. } => 0,
             _ => unreachable!("a leader proposes {step:?}"),
         };

@@ -7,11 +7,11 @@ use hashbrown::HashMap;
 use super::super::step::{Answer, Basis};
 use crate::types::UnixMs;
 
-/// The number of shards, of slots, and of clients at most.
+/// The maximum number of shards, slots and clients.
 pub(super) const COUNT: usize = 3;
-/// The attempts of a client at most.
+/// The maximum number of attempts per client.
 pub(super) const ATTEMPTS: usize = 2;
-/// The writer of plain writes. A client writes its index.
+/// The writer ID of non-transactional writes. Each client uses its index.
 pub(super) const PLAIN_WRITER: usize = COUNT;
 
 /// A set of shards or slots, as bits.
@@ -44,13 +44,13 @@ pub(super) enum Way {
     ValidatedRead,
 }
 
-/// What a client wants.
+/// A client's workload.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Plan {
     pub(super) way: Way,
     pub(super) slots: Set,
     pub(super) attempts: usize,
-    /// Whether its requests time out, its driver dies, and leaders settle its transactions.
+    /// Whether the client's requests can time out, its driver can crash, and leaders can settle its transactions.
     pub(super) has_faults: bool,
 }
 
@@ -61,11 +61,11 @@ pub(super) struct Scenario {
     pub(super) writes: u8,
     /// Whether the first slot may migrate to the second shard.
     pub(super) migrates: bool,
-    /// Whether shards commit pipelines alone. Each slot then has a serial order of its own.
+    /// Whether shards may commit pipelines alone. Each slot then has its own serial order.
     pub(super) has_outage: bool,
 }
 
-/// A mistake that the search has to find.
+/// An injected bug that the search must find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Mistake {
     TimerAborts,
@@ -91,24 +91,25 @@ pub(super) enum Mistake {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Violation {
-    /// A shard has committed or the client is answered, and a shard has neither committed nor holds the slots.
+    /// One shard has committed or the client has its reply, but another shard has neither committed nor kept its locks.
     PartialCommit,
     LockedSlotChanged,
     NoIsNotFinal,
-    /// A client has read something else than the serial order has at its place.
+    /// A client's reads differ from the data at its position in the serial order.
     NotSerial,
-    /// A slot differs from the serial order.
+    /// A slot's data differs from the serial order.
     WrongData,
     DoubledWrite,
-    /// The client heard of a success that is not applied everywhere, or of a failure that has written.
+    /// The client was told of a success that is not applied on all shards, or of a failure although something was
+    /// written.
     WrongReply,
     TwoTimes,
-    /// Two drivers wait for each other, until a timer fires.
+    /// Two drivers wait for each other until a timeout.
     Deadlock,
     StuckLocks,
 }
 
-/// A request to a shard. Its attempt has the arguments.
+/// A request to a shard. The arguments are stored in its `Attempt`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Request {
     Lock,
@@ -123,14 +124,14 @@ pub(super) enum Request {
     ForgetByLeader,
     Withdraw,
     ConfirmedAbort,
-    /// The read of a trial, which does not look at locks.
+    /// A trial's read, which ignores locks.
     Try,
     Observe,
     Validate,
 }
 
 impl Request {
-    /// Those that are kept in [`Attempt::late`].
+    /// The requests that can be stored in [`Attempt::late`].
     pub(super) const LATE: [Self; 8] = [
         Self::Lock,
         Self::Release,
@@ -147,28 +148,28 @@ impl Request {
     }
 }
 
-/// Names an attempt.
+/// Identifies an attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Id {
     pub(super) client: usize,
     pub(super) number: usize,
 }
 
-/// The arguments of an attempt's requests, and what the checks remember of it.
+/// The arguments of an attempt's requests, and its history for the invariant checks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Attempt {
     pub(super) shards: Set,
-    /// By shard.
+    /// Indexed by shard.
     pub(super) slots: [Set; COUNT],
-    /// By shard, once `Prepare` is sent.
+    /// Indexed by shard; set once `Prepare` is sent.
     pub(super) bases: [Option<Basis>; COUNT],
-    /// By slot.
+    /// Indexed by slot.
     pub(super) reads: [Option<Data>; COUNT],
     /// The time of the first decision to commit.
     pub(super) time: Option<UnixMs>,
-    /// By shard, the requests in flight whose responses nobody awaits.
+    /// For each shard, a bit set of the requests in flight whose responses are no longer awaited.
     pub(super) late: [u16; COUNT],
-    /// By shard, the answer of another shard with which its leader could not decide yet.
+    /// For each shard, another shard's answer that its leader has received but could not yet decide on.
     pub(super) heard: [Option<(usize, Answer)>; COUNT],
     pub(super) executed: Set,
     pub(super) said_no: Set,
@@ -180,7 +181,7 @@ pub(super) enum Stage {
     Idle,
     Locking,
     Reading,
-    /// A reader asks whether its reads count. They have to be those of the serial order if so.
+    /// A reader is validating its reads. If validation succeeds, they must match the serial order.
     Confirming {
         is_serial: bool,
     },
@@ -197,14 +198,14 @@ pub(super) enum Stage {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Client {
     pub(super) stage: Stage,
-    /// Its current attempt.
+    /// The index of the current attempt.
     pub(super) number: usize,
     pub(super) met_conflict: bool,
-    /// The slots of a pipeline whose outcome it has reported as unknown.
+    /// The pipeline's slots for which an unknown outcome was reported.
     pub(super) unknown: Set,
-    /// By shard.
+    /// Indexed by shard.
     pub(super) awaited: [Option<Request>; COUNT],
-    /// By shard, in this stage.
+    /// Indexed by shard; reset with each stage.
     pub(super) answers: [Option<Answer>; COUNT],
     pub(super) attempts: [Attempt; ATTEMPTS],
 }
@@ -217,27 +218,27 @@ pub(super) enum Migration {
     Closed,
 }
 
-/// Shards and clients are large and few, so a world has only their numbers.
+/// A global state. Shard and client states are large and few, so they are interned and stored as numbers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct World {
     pub(super) shards: [u32; COUNT],
     pub(super) clients: [u32; COUNT],
-    /// By slot, the data after the serial order so far.
+    /// For each slot, the data that the serial order has produced so far.
     pub(super) serial: [Data; COUNT],
     pub(super) writes: u8,
     pub(super) migration: Migration,
 }
 
-/// Something that happens to an attempt at a shard.
+/// An event that affects one attempt at one shard.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Action {
     /// The awaited request is executed and answered.
     Answer,
     TimeOut,
-    /// A request arrives whose answer nobody awaits.
+    /// A request arrives whose response is no longer awaited.
     Late(Request),
     CommitAlone,
-    /// The leader acts on an overdue transaction, after the answer of another shard if it has one.
+    /// The leader acts on an overdue transaction, after querying the shard `asks` if that is set.
     Settle {
         asks: Option<usize>,
         is_late: bool,
@@ -253,7 +254,7 @@ pub(super) enum Event {
     Close { is_taken: bool },
 }
 
-/// Gives each distinct value a number.
+/// Interns values: gives each distinct value a number.
 pub(super) struct Numbered<T> {
     pub(super) values: Vec<T>,
     numbers: HashMap<T, u32>,

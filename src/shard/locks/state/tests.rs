@@ -1,4 +1,4 @@
-//! Tests of single steps. The model covers their orders.
+//! Tests of individual steps. The model in `locks/model` covers their interleavings.
 
 use super::super::step::Operation;
 use super::*;

@@ -1,4 +1,4 @@
-//! Reads the commands of a batch back from their records.
+//! Decodes the commands of a batch from their records.
 
 use super::{CommandBatch, Op};
 use crate::command::{Access, CommandSpec, Flags, Group, keys_of};
@@ -19,24 +19,25 @@ impl Step {
     }
 }
 
-/// A command or a transaction: it has one reply.
+/// A single command or a MULTI block, which has one reply.
 pub struct Request {
     pub(crate) steps: Vec<Step>,
     pub(crate) is_transaction: bool,
 }
 
-/// A key that a command adds to.
+/// A key to which a command adds elements.
 pub(in crate::shard) struct Push {
     pub(in crate::shard) db: Db,
     pub(in crate::shard) key: Vec<u8>,
-    /// Of what kind its value will be.
+    /// The type that the key's value will have.
     pub(in crate::shard) kind: Kind,
-    /// So many waiting clients are served right behind it; it may add more, for others when it is applied.
+    /// The number of blocked clients to serve directly after the command. If it adds more elements, further clients are
+    /// served when it is applied.
     pub(in crate::shard) elements_max: usize,
 }
 
 impl CommandBatch {
-    /// The commands, if the batch is one write or one transaction.
+    /// Returns the commands if the batch is exactly one write or one MULTI block.
     pub(crate) fn alone(&self) -> Option<Vec<Step>> {
         match self.ops[..] {
             [Op::Write { .. }] => {}
@@ -58,7 +59,7 @@ impl CommandBatch {
         Some(steps)
     }
 
-    /// Its commands and transactions.
+    /// Decodes the batch into its requests.
     pub(crate) fn requests(&self) -> Vec<Request> {
         let (mut log, mut local) = (Records::over(&self.log), Records::over(&self.local));
         let (mut requests, mut args, mut left) = (Vec::with_capacity(self.len()), Vec::new(), 0u32);
@@ -83,7 +84,7 @@ impl CommandBatch {
         requests
     }
 
-    /// The requests behind the last one that writes.
+    /// Returns a batch of the requests that follow the last one that writes.
     pub(crate) fn trailing_reads(&self) -> Self {
         let mut reads = Self { scope: self.scope.clone(), ..Self::default() };
         for Request { steps, is_transaction } in self.requests().into_iter().skip(Op::up_to_last_write(&self.ops).1) {
@@ -95,13 +96,13 @@ impl CommandBatch {
         reads
     }
 
-    /// The commands of its transactions.
+    /// Returns the commands inside the batch's MULTI blocks.
     pub(crate) fn in_transactions(&self) -> Vec<Step> {
         let transactions = self.requests().into_iter().filter(|request| request.is_transaction);
         transactions.flat_map(|request| request.steps).collect()
     }
 
-    /// The command, if there is one only and no transaction.
+    /// Returns the command if the batch is exactly one command outside a MULTI block.
     pub(crate) fn single(&self) -> Option<Step> {
         let [op] = self.ops[..] else { return None };
         let (spec, records) = match op {
@@ -118,7 +119,7 @@ impl CommandBatch {
         }
     }
 
-    /// What its commands of lists and sorted sets add to, in their order.
+    /// Returns the keys to which the batch's list and sorted set commands add elements, in order.
     pub(in crate::shard) fn pushes(&self) -> Vec<Push> {
         let (mut records, mut args, mut pushes) = (Records::over(&self.log), Vec::new(), Vec::new());
         for op in &self.ops {

@@ -1,4 +1,5 @@
-//! The requests of a batch that are handed back if one of their scripts leaves its slots.
+//! Finds the requests of a batch that are handed back if one of their scripts accesses slots other than those of its
+//! keys.
 
 use std::ops::Range;
 
@@ -6,13 +7,14 @@ use super::{CommandBatch, Op};
 use crate::shard::log_entry::Marker;
 
 impl CommandBatch {
-    /// Whether it may get fewer replies than it has requests.
+    /// Returns whether the batch may get fewer replies than it has requests.
     #[inline]
     pub fn may_be_handed_back(&self) -> bool {
         !self.undoable.is_empty()
     }
 
-    /// Notes that the scripts of the first `answered` requests have stayed in their slots on another node.
+    /// Records that the scripts of the first `answered` requests stayed within their slots when another node executed
+    /// them.
     #[inline]
     pub fn note_stayed(&self, answered: usize) {
         if self.may_be_handed_back() {
@@ -21,7 +23,7 @@ impl CommandBatch {
         }
     }
 
-    /// The positions of each request's operations.
+    /// Returns each request's range of indexes in `ops`.
     fn request_ranges(&self) -> impl Iterator<Item = Range<usize>> {
         let mut end = 0;
         std::iter::from_fn(move || {
@@ -34,7 +36,7 @@ impl CommandBatch {
         })
     }
 
-    /// Those requests by their numbers, with markers as if the batch began its entry.
+    /// Returns the index and marker of each undoable request. The markers count from the start of the batch.
     #[inline(never)]
     pub(in crate::shard) fn markers(&self) -> Vec<(usize, Marker)> {
         let writes_in = |ops: &[Op]| ops.iter().filter(|op| matches!(op, Op::Write { .. })).count() as u64;
@@ -67,7 +69,7 @@ mod tests {
     use crate::script::Invocation;
     use crate::types::Db;
 
-    /// `MULTI n` begins a transaction of n commands.
+    /// `MULTI n` starts a transaction of n commands.
     fn markers(commands: &[&str]) -> Vec<(usize, [u64; 3], bool)> {
         let invocation = Invocation { is_undoable: true, ..Invocation::default() }.encode();
         let mut batch = CommandBatch::default();

@@ -8,7 +8,7 @@ use crate::shard::log_entry::{Record, Records};
 use crate::types::Db;
 
 impl CommandBatch {
-    /// Appends the commands, to be sent to another node; `cluster::forwarding` says how.
+    /// Encodes the batch for another node. `cluster::forwarding` describes the format.
     pub fn encode(&self, out: &mut Vec<u8>) {
         push_varint(out, self.ops.len() as u64);
         for op in &self.ops {
@@ -33,11 +33,8 @@ impl CommandBatch {
         push_sized(out, &self.local);
     }
 
-    /// Reads what [`encode`](Self::encode) wrote, and checks that every command is one, of its kind, and has as
-    /// many arguments as it must.
-    ///
-    /// # Errors
-    /// When it is not so.
+    /// Decodes the output of [`encode`](Self::encode). Checks that every command exists, is a read or write as
+    /// declared, and has a valid number of arguments.
     pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         const ROOM_AT_ONCE_MAX: u64 = 256;
         let commands = reader.varint()?;
@@ -45,7 +42,7 @@ impl CommandBatch {
         let room = commands.min(ROOM_AT_ONCE_MAX) as usize;
         let mut databases = Vec::with_capacity(room);
         batch.ops.reserve(room);
-        // Commands that the transaction lacks, and where each begins.
+        // The commands still expected in the current transaction, and the start and length of each transaction.
         let (mut lacking, mut transactions) = (0, Vec::new());
         for _ in 0..commands {
             let kind = reader.u8()?;

@@ -5,10 +5,10 @@ use std::ops::Deref;
 use crate::shard::log_entry::{Encoder, HEADER_BYTES};
 use crate::types::Db;
 
-/// More than a record needs for itself, and for the length of each argument.
+/// Upper bound on the framing overhead of a record, and of each argument.
 const FRAMING_MAX_BYTES: usize = 8;
 
-/// Room for an entry's header, then command records; or nothing.
+/// Either empty, or space for an entry's header followed by command records.
 #[derive(Clone, Default)]
 pub(crate) struct Writes(pub(super) Vec<u8>);
 
@@ -20,7 +20,7 @@ impl Writes {
     #[inline]
     pub(super) fn push(&mut self, db: Db, args: &[&[u8]]) {
         if self.0.is_empty() {
-            // An option behind a large value must not make the buffer move.
+            // Reserve everything up front, so that an option after a large value does not cause a reallocation.
             let bytes: usize = args.iter().map(|arg| arg.len() + FRAMING_MAX_BYTES).sum();
             self.0.reserve(HEADER_BYTES + FRAMING_MAX_BYTES + bytes);
             self.0.extend_from_slice(&[0; HEADER_BYTES]);
@@ -28,7 +28,8 @@ impl Writes {
         Encoder(&mut self.0).command(db, args);
     }
 
-    /// Appends the records to an entry by giving it the buffer. They stay in place if the entry has only its header.
+    /// Appends the records to `entry` by making this buffer the entry's. They are not copied if the entry has only its
+    /// header.
     pub(in crate::shard) fn move_into(&mut self, entry: &mut Vec<u8>) {
         let front = std::mem::replace(entry, std::mem::take(&mut self.0));
         entry.reserve_exact(front.len() - HEADER_BYTES);
