@@ -1,7 +1,7 @@
 //! Encoding of control-plane values: a version byte, then bincode.
 //!
-//! Hot formats (log records, log entries, snapshots) are encoded by hand where they are used, from the pieces
-//! in `reader`. Bincode is named here only, so that it can be replaced.
+//! Performance-critical formats (log records, log entries, snapshots) have their own encoders, built from the
+//! primitives in `reader`. No other module names bincode, so that it can be replaced.
 
 mod reader;
 
@@ -22,36 +22,31 @@ pub(crate) use reader::{Reader, VARINT_MAX_BYTES, push_sized, push_varint, read_
 const VERSION: u8 = 1;
 const CONFIGURATION: Configuration = bincode::config::standard();
 
-/// Bytes up to which a value is short: memory is taken for what it announces before that is read, so a short one may
-/// announce little.
+/// Inputs up to this size get a lower memory limit, because the decoder allocates for a declared length before it reads
+/// the data.
 const SHORT_BYTES: usize = 64 * 1024;
-/// Memory that a short value may announce. A byte of ours stands for some 20 at most: an empty string in a list.
+/// The memory limit for decoding a short input. One input byte expands to a few dozen at most, for an empty string in a
+/// list.
 const SHORT_MEMORY_MAX_BYTES: usize = 64 * SHORT_BYTES;
-/// The same for all others.
+/// The memory limit for decoding longer inputs.
 const MEMORY_MAX_BYTES: usize = 512 * 1024 * 1024;
 
-/// Encodes a value.
-///
-/// # Errors
-/// When the value cannot be encoded, which no type used here can cause.
+/// Encodes a value. This cannot fail for the types that kvorum uses.
 pub fn encode<T: Encode>(value: &T) -> io::Result<Vec<u8>> {
     let mut bytes = vec![VERSION];
     bytes.extend(bincode::encode_to_vec(value, CONFIGURATION).map_err(io::Error::other)?);
     Ok(bytes)
 }
 
-/// Decodes a value; bytes after it are ignored.
+/// Decodes a value, ignoring trailing bytes.
 ///
 /// # Errors
-/// When the bytes are not a value of this type and version, or announce more than any value has.
+/// Fails if the bytes are not a value of this type and version, or if they declare lengths beyond the memory limit.
 pub fn decode<T: Decode<()>>(bytes: &[u8]) -> io::Result<T> {
     decode_within(bytes, if bytes.len() <= 1 + SHORT_BYTES { SHORT_MEMORY_MAX_BYTES } else { MEMORY_MAX_BYTES })
 }
 
-/// Decodes a value of any size, from bytes that have passed a checksum and that a node has encoded.
-///
-/// # Errors
-/// When the bytes are not a value of this type and version.
+/// Decodes a value of any size. Use only for bytes that a node has encoded and that have passed a checksum.
 pub fn decode_large<T: Decode<()>>(bytes: &[u8]) -> io::Result<T> {
     if bytes.len() > 1 + MEMORY_MAX_BYTES / 64 { decode_within(bytes, usize::MAX) } else { decode(bytes) }
 }
@@ -60,7 +55,8 @@ fn decode_within<T: Decode<()>>(bytes: &[u8], memory_max_bytes: usize) -> io::Re
     let Some((&VERSION, rest)) = bytes.split_first() else {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "unknown version of a control-plane value"));
     };
-    // Each limit in bincode's configuration would compile all decoders again, so there is one, and the excess is used up first.
+    // Each distinct limit in bincode's configuration would compile all decoders again. So use one limit, and claim the
+    // excess up front.
     let mut decoder = DecoderImpl::new(SliceReader::new(rest), CONFIGURATION.with_limit::<{ usize::MAX }>(), ());
     let limited = decoder.claim_bytes_read(usize::MAX - memory_max_bytes);
     limited.and_then(|()| T::decode(&mut decoder)).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
@@ -84,7 +80,7 @@ mod tests {
     #[test]
     fn lengths_that_are_not_there_cost_no_memory() {
         for announced in [1u64 << 23, 1 << 31, 1 << 50, u64::MAX] {
-            // 253 says that eight bytes follow.
+            // In bincode's varint encoding, 253 means that eight bytes follow.
             let bytes = [&[VERSION, 253][..], &announced.to_le_bytes(), b"x"].concat();
             assert!(decode::<String>(&bytes).is_err(), "{announced}");
             assert!(decode::<Vec<u8>>(&bytes).is_err(), "{announced}");

@@ -1,97 +1,97 @@
-//! Fail points: named steps at which a test has the process killed or stopped (`DEBUG FAIL`), and a read from the disk
-//! that takes as long as a test wants (`DEBUG HOLD-READ`).
+//! Fault injection for tests: named points at which the process kills or stops itself (`DEBUG FAIL`), and a disk read
+//! that blocks until it is released (`DEBUG HOLD-READ`).
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use parking_lot::{Condvar, Mutex};
 use rustix::process::Signal;
 
-/// A step of a change of members, of a migration of slots, or of a transaction across shards.
+/// A step in a membership change, a slot migration, a conversion to a cluster or a cross-shard transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FailPoint {
-    /// A node has joined, and the metadata does not have it yet.
+    /// A node has accepted its invitation, but is not in the metadata yet.
     NodeInvited,
-    /// The metadata has a new move.
+    /// A replica move has been started or aborted in the metadata.
     ReplicasChanged,
     /// A shard has a new learner.
     LearnerAdded,
-    /// Half of a snapshot is sent.
+    /// Half of a snapshot has been sent.
     SnapshotHalf,
     /// A joint membership is committed.
     Joint,
-    /// A shard has its new voters, and the metadata does not know it yet.
+    /// A shard has its new voters, but the metadata is not updated yet.
     VotersChanged,
-    /// A node has learnt that its replica is no member any more.
+    /// A node has learnt that its replica is no longer a member.
     LeaverAsked,
-    /// A replica's directory is put aside, and the log still has its entries.
+    /// A replica's directory has been renamed for deletion, but the log still has its entries.
     ReplicaHalfDeleted,
-    /// A source has frozen its image.
+    /// A migration's source has frozen its image.
     ImageBegun,
-    /// A chunk of an image is at the target.
+    /// A chunk of the image has reached the target.
     LoadSent,
-    /// The whole image is at the target.
+    /// The whole image has reached the target.
     ImageSent,
     /// The target has caught up, and the source still owns the slots.
     BeforeGive,
     /// The source's leader is about to apply its `Give`.
     GiveCommitted,
-    /// The source has given the slots, and has sent nothing since.
+    /// The source has given up the slots, and has sent nothing since.
     GiveApplied,
     /// The source has asked the target to take the slots.
     TakeSent,
-    /// The source knows that the slots are taken.
+    /// The source has learnt that the target took the slots.
     TakenKnown,
-    /// The source has closed a migration that was taken.
+    /// The source has closed a migration whose slots were taken.
     Closed,
-    /// Some keys of leftover slots are removed.
+    /// The source has deleted some keys of the migrated slots.
     Clearing,
-    /// All keys of leftover slots are removed, and the slots are not free yet.
+    /// The source has deleted all keys of the migrated slots, but the slots are not marked as cleared yet.
     BeforeCleared,
-    /// A target has begun an arrival.
+    /// A target has applied `Expect`, which starts a migration.
     Expected,
     /// A target has loaded a chunk of an image.
     LoadApplied,
     /// A target has executed captured writes.
     RedoApplied,
-    /// A target has taken slots, and has not answered.
+    /// A target has taken the slots, but has not responded.
     TakeCommitted,
-    /// A target has settled a migration, and has not answered.
+    /// A target has settled a migration, but has not responded.
     Settled,
     /// A shard is about to write its claims into the metadata.
     OwnerUnwritten,
     /// The metadata has a shard's claims.
     OwnerCommitted,
-    /// A standalone server has its cluster's metadata and its new name, and is no node yet.
+    /// A standalone server has its cluster's metadata and its new ID, but is not a node yet.
     ConversionPrepared,
-    /// Its directory is that of a node, and its groups have no bus yet.
+    /// The converting server's directory is now a node's, but its groups have no bus yet.
     ConversionDecided,
-    /// The first of its groups has elected a raft core.
+    /// The first group of the converting server has elected its raft core.
     ConversionElected,
-    /// A leader has locked slots, and has not answered.
+    /// A leader has locked slots, but has not responded.
     TransactionLocked,
-    /// A replica has run a part of a trial, and has not answered.
+    /// A replica has run its part of a trial, but has not responded.
     TransactionTried,
-    /// A leader has prepared a transaction, and has not answered.
+    /// A leader has prepared a transaction, but has not responded.
     TransactionPrepared,
-    /// A leader has been told to commit, and has not proposed it.
+    /// A leader has received a `Commit`, but has not proposed it.
     TransactionDecided,
-    /// A leader has committed a transaction, and has not answered.
+    /// A leader has committed a transaction, but has not responded.
     TransactionCommitted,
-    /// A leader has applied a `Settle`, and has not answered.
+    /// A leader has applied a `Settle`, but has not responded.
     TransactionSettling,
-    /// A leader has forgotten a committed transaction.
+    /// A leader has dropped its record of a committed transaction.
     TransactionForgotten,
     /// A transaction's driver has all its locks.
     DriverLocked,
-    /// It has finished the trial, and has sent no `Prepare`.
+    /// The driver has finished the trial, but has sent no `Prepare`.
     DriverTried,
-    /// It has the first answer to a `Prepare`.
+    /// The driver has the first response to a `Prepare`.
     DriverFirstPrepared,
-    /// It knows that all shards have prepared, and has sent no `Commit`.
+    /// All shards have prepared, but the driver has sent no `Commit`.
     DriverAllPrepared,
-    /// It has the first answer to a `Commit`.
+    /// The driver has the first response to a `Commit`.
     DriverFirstCommitted,
-    /// It knows that all shards have committed, and has not answered its client.
+    /// All shards have committed, but the driver has not replied to its client.
     DriverAllCommitted,
 }
 
@@ -140,10 +140,11 @@ const NAMES: &[(&str, FailPoint)] = &[
     ("driver-all-committed", FailPoint::DriverAllCommitted),
 ];
 
-/// The signal for each of [`NAMES`].
+/// The armed signal, if any, for each entry of [`NAMES`].
 static ARMED: Mutex<[Option<Signal>; NAMES.len()]> = Mutex::new([None; NAMES.len()]);
 
-/// Makes the process signal itself when it next reaches the fail point of this name. Returns whether there is one.
+/// Makes the process send itself `signal` when it next reaches the named fail point. `None` disarms it. Returns false
+/// for an unknown name.
 pub fn arm(name: &str, signal: Option<Signal>) -> bool {
     let index = NAMES.iter().position(|(known, _)| known.eq_ignore_ascii_case(name));
     index.inspect(|&index| ARMED.lock()[index] = signal).is_some()
@@ -164,7 +165,7 @@ impl FailPoint {
 
 enum HeldRead {
     None,
-    /// The next read of a row that ends with these bytes is to be held.
+    /// The next read of a row that ends with these bytes will block.
     Wanted(Vec<u8>),
     Held,
 }
@@ -173,19 +174,19 @@ static HELD_READ: Mutex<HeldRead> = Mutex::new(HeldRead::None);
 static WANTS_READ: AtomicBool = AtomicBool::new(false);
 static READ_RELEASED: Condvar = Condvar::new();
 
-/// Releases the read that is held, and holds the next one of a key or member with this name, if any.
+/// Releases the blocked read, if any. With a `name`, makes the next read of that key or member block.
 pub fn hold_read(name: Option<&[u8]>) {
     *HELD_READ.lock() = name.map_or(HeldRead::None, |name| HeldRead::Wanted(name.to_vec()));
     WANTS_READ.store(name.is_some(), Relaxed);
     READ_RELEASED.notify_all();
 }
 
-/// Whether a read is being held.
+/// Returns whether a read is blocked.
 pub fn holds_read() -> bool {
     matches!(*HELD_READ.lock(), HeldRead::Held)
 }
 
-/// To be called where a row is read from an engine's files.
+/// Blocks if `hold_read` has selected this row. Called wherever a row is read from an engine's files.
 #[inline]
 pub fn reach_read(row: &[u8]) {
     if WANTS_READ.load(Relaxed) {

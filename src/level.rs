@@ -1,112 +1,137 @@
-//! Feature levels: builds of different age work together, and nobody uses what one of them does not know.
+//! Feature levels, which let different builds work together in one cluster.
 //!
-//! A level is a number that stands for everything that is written and sent. A build knows the levels up to its newest. The level *in
-//! force* is what a process may use now: for a standalone server its newest, in a cluster the one in the metadata, which is raised when
-//! the builds of all nodes know a higher one (`cluster/shared/levels.rs`). It never falls.
+//! A level is a single version number for all stored formats and messages. A build supports all levels up to its
+//! newest. The level *in force* is the highest that a process may use now. For a standalone server it is the newest. In
+//! a cluster it is stored in the metadata, and is raised when all nodes support a higher one
+//! (`cluster/shared/levels.rs`). It never decreases.
 //!
-//! | where a level stands | what it says |
+//! | where a level is recorded | meaning |
 //! |---|---|
 //! | first byte of a log entry | how its commands are executed, on every replica and in every replay |
-//! | `VERSION` in the data directory | what a build has to know to open it |
-//! | greeting of the bus | the level in force, and the newest: nodes that have none in common do not talk |
+//! | `VERSION` in the data directory | the level that a build must support to open it |
+//! | bus handshake | the range from the level in force to the newest; the nodes' ranges must overlap |
 //! | `cluster/level` in the metadata | the level in force |
 //!
-//! | level | what came with it |
-//! |---|---|
-//! | 1 | all that there was before |
-//! | 2 | conditions on the value of a string: `SET key value IFEQ value`, `DELIFEQ`; bounds on what RESTORE and `SORT … STORE` make; stored distances that no machine computes otherwise; the limit of a sweep is for engines on disk; a set that is stored in the place of another keeps its order |
-//! | 3 | nodes join and leave, and replicas move: jobs, moves and details of nodes in the metadata; reports on the bus; eviction, scripts, users, pub/sub, tracking; the commands of Redis 8 |
-//! | 4 | slots migrate: steps and guards in the log, holdings in snapshots, claims in the metadata; shards come and go; balance by load |
-//! | 5 to 8 | see below |
+//! Level 1 is the baseline.
 //!
-//! Level 5 brought:
+//! Level 2 adds:
 //!
-//! - Scripts hash whole strings, reuse freed memory and pay for measured work. Their entries name the full keyspaces.
-//! - B+ tree rows have checksums. An entry can ask all replicas for a digest, which the scrub compares.
-//! - Nodes compare their histories to detect a restored directory, probe each other, and report memory, disk and problems.
-//! - Migrations reserve room, are relayed around a cut link, capture flushes and carry access clocks. The step `Reclaim`; a
-//!   hand-over raises a slot's generation by two.
-//! - Commands answer as in Redis 8: the text of doubles, encodings, cursors, options and errors. RESTORE takes the payloads of
-//!   Redis 8 and Valkey 9, and ACL rules take their names. SENTINEL, FAILOVER, RESTORE-ASKING.
+//! - Conditions on a string's value: `SET key value IFEQ value` and `DELIFEQ`.
+//! - Size limits on the values that RESTORE and `SORT … STORE` create.
+//! - Stored distances that are identical on all machines. A set that overwrites another keeps its order.
+//! - The limit of an expiry sweep applies to the disk engines.
+//!
+//! Level 3 adds:
+//!
+//! - Adding and removing nodes, and moving replicas: jobs, moves and node details in the metadata, and reports on the
+//!   bus.
+//! - Eviction, scripts, users, pub/sub, client tracking and the commands of Redis 8.
+//!
+//! Level 4 adds:
+//!
+//! - Slot migration: steps and guards in the log, holdings in snapshots, and claims in the metadata.
+//! - Adding and retiring shards, and balancing by load.
+//!
+//! Level 5 adds:
+//!
+//! - Scripts hash whole strings, reuse freed memory and are charged for measured work. Their entries list the full
+//!   keyspaces.
+//! - B+ tree rows have checksums. An entry can request a digest from all replicas, which the scrub compares.
+//! - Nodes compare their histories to detect a restored directory, probe each other, and report memory, disk and
+//!   problems.
+//! - Migrations reserve space, are relayed around a broken link, capture flushes and carry access clocks. The step
+//!   `Reclaim`. A hand-over raises a slot's generation by two.
+//! - Commands reply as in Redis 8: the formatting of doubles, encodings, cursors, options and errors. RESTORE accepts
+//!   the payloads of Redis 8 and Valkey 9, and ACL rules accept their names. SENTINEL, FAILOVER and RESTORE-ASKING.
 //! - Streams store released entries, an index for `CLAIM`, and idempotent producers.
-//! - Scripts have Redis 8's libraries, and may call blocking commands, WAIT, INFO, PUBSUB and MEMORY USAGE. An invocation carries
-//!   INFO, subscriptions and renamed commands. Entries carry the blocked clients that they may serve.
-//! - New shards enter the ring together, and each takes its slots from few others.
-//! - Member ports in the metadata and the probes. Forwarded batches return their slow log entries. The service `FLUSH_MESSAGES`.
-//! - Transactions across shards: locks in the log and in snapshots, scripts that are undone, batches that are handed back, and the
+//! - Scripts have Redis 8's libraries, and may call blocking commands, WAIT, INFO, PUBSUB and MEMORY USAGE. An
+//!   invocation carries INFO, subscriptions and renamed commands. Entries carry the blocked clients that they may
+//!   serve.
+//! - New shards enter the ring together, and each takes its slots from as few others as possible.
+//! - Member ports in the metadata and the probes. Forwarded batches return their slow log entries. The service
+//!   `FLUSH_MESSAGES`.
+//! - Cross-shard transactions: locks in the log and in snapshots, undoing scripts, handing back batches, and the
 //!   service `TRANSACT`.
-//! - The coordinator answers a question for the load of all slots.
-//! - Idle raft groups quiesce, with the service `COALESCED_HEARTBEAT`.
-//! - Backups: the record `backup/record` in the metadata, the services `BACKUP_…`, and the command BACKUP.
-//!   The command RESTORING and the record `cluster/restore` close a target during a restore.
+//! - The coordinator can be queried for the load of all slots.
+//! - Idle raft groups quiesce, using the service `COALESCED_HEARTBEAT`.
+//! - Backups: the record `backup/record` in the metadata, the services `BACKUP_…`, and the command BACKUP. The command
+//!   RESTORING and the record `cluster/restore` close a target during a restore.
 //! - Extension types in rows, snapshots, objects and RESTORE, and their commands.
 //!
-//! Level 6 brought:
+//! Level 6 adds:
 //!
-//! - Search. Bloom filters in Valkey's layout. JSON: exact arithmetic above 2^63, lower charges for repetitions in filters, and
-//!   JSON.DEBUG MEMORY of packed arrays.
-//! - Backups have one writer (`backup/writer` in the metadata), numbered chains, kept marks and encryption.
-//! - Transactions take SWAPDB, flushes, key ranges and prepared commands with several keys, and their events name fields. Drivers
-//!   renew their locks. Transactions yield to blocked clients, and commits serve them. Requests are undone across engines.
-//! - CLIENT PAUSE reaches all nodes. Forwarded blocks carry their messages. Messages and invocations carry counts of subscribers.
-//!   The services `CLIENTS`, `KEY_TURN` and `AWAITED_KEYS`.
+//! - Search. Bloom filters in Valkey's layout. JSON: exact arithmetic above 2^63, lower charges for repetitions in
+//!   filters, and JSON.DEBUG MEMORY of packed arrays.
+//! - Backups have one writer (`backup/writer` in the metadata), numbered chains, retained marks and encryption.
+//! - Transactions support SWAPDB, flushes, key ranges and prepared commands with several keys, and their events name
+//!   fields. Drivers renew their locks. Transactions yield to blocked clients, and commits serve them. Requests can be
+//!   undone across engines.
+//! - CLIENT PAUSE reaches all nodes. Forwarded blocks carry their messages. Messages and invocations carry subscriber
+//!   counts. The services `CLIENTS`, `KEY_TURN` and `AWAITED_KEYS`.
 //! - Shards on demand, with `cluster/client-node` and the service `REQUESTS`. Cluster-wide settings can be unset.
-//! - `hash-tag-prefixes` in handshakes and images. Reports suggest prefixes, count error replies, and name the bugs of `DEBUG PLANT`.
-//! - A write removes a hash without live fields. Short SCAN cursors. LTRIM and HGETEX without effect count for WATCH as in Redis.
-//! - Invocations and feeds name a script's tracker. A script's TIME has microseconds.
+//! - `hash-tag-prefixes` in handshakes and images. Reports suggest prefixes, count error replies, and list the bugs
+//!   injected by `DEBUG PLANT`.
+//! - A write removes a hash without live fields. Short SCAN cursors. A no-op LTRIM or HGETEX affects WATCH as in Redis.
+//! - Invocations and feeds identify the client that tracks a script's keys. A script's TIME has microseconds.
 //!
-//! Level 7 brought:
+//! Level 7 adds:
 //!
 //! - Vote requests name the leader that transfers its leadership.
-//! - Writes have IDs in requests, entries and prepared work. The service `RESOLVE`. Signs of life carry applied indexes.
-//! - Plain pipelines can withdraw their votes, or be committed by one shard alone. KEYS validates its read instead of locking.
-//! - Nodes tell each other of gaps in published messages.
+//! - Writes have IDs in requests, entries and prepared work. The service `RESOLVE`. Liveness responses carry applied
+//!   indexes.
+//! - Plain pipelines can withdraw their votes, or be committed by one shard alone. KEYS validates its read instead of
+//!   locking.
+//! - Nodes notify each other of gaps in published messages.
 //! - The rule `Chosen` for the number of shards. Reports count the requests that cross slots.
-//! - Reports have problems with codes. The service `WITHDRAW_PAUSES`. The metadata's `backup/keys` and `backup/retention-error`.
-//! - Searches ask for portions of rows, and ask other replicas during a build. FT.HYBRID, the `search-*` settings, and FT.CREATE's
-//!   FILTER, SCORE_FIELD, NOOFFSETS, NOFIELDS and NOFREQS.
+//! - Reports have problems with codes. The service `WITHDRAW_PAUSES`. The metadata's `backup/keys` and
+//!   `backup/retention-error`.
+//! - Searches fetch rows in portions, and query other replicas during an index build. FT.HYBRID, the `search-*`
+//!   settings, and FT.CREATE's FILTER, SCORE_FIELD, NOOFFSETS, NOFIELDS and NOFREQS.
 //!
-//! Level 8 brought:
+//! Level 8 adds:
 //!
-//! - Searches name their level, keep the digits of numbers, and ask for the size and the count of a cursor's rows.
-//! - The encoding settings are in the metadata and in backups. The service `ENCODINGS`, which is called just before the level rises.
+//! - Searches state their level, preserve the digits of numbers, and request the size and count of a cursor's rows.
+//! - The encoding settings are in the metadata and in backups. The service `ENCODINGS`, which is called just before the
+//!   level is raised.
 //! - Reports have problems for stalled disks, slow links and overload.
-//! - The garbage row for the trimmed entries of a stream. The pages of long strings.
-//! - SCAN walks a prefix of the B+ tree in key order, with its own cursors. The journal of the B+ tree's slot index.
+//! - The garbage row for the trimmed entries of a stream. Long strings are stored in pages.
+//! - SCAN iterates over a prefix of the B+ tree in key order, with its own cursors. The journal of the B+ tree's slot
+//!   index.
 //!
-//! `CONTRIBUTING.md` tells how to add one.
+//! `CONTRIBUTING.md` explains how to add a level.
 
 use std::fmt;
 use std::sync::LazyLock;
 use std::sync::atomic::AtomicU8;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// A feature level, known here or not.
+/// A feature level, which this build may or may not support.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Level(pub u8);
 
-/// A process is one server or one node.
+/// The level in force. It can be global because a process runs only one server or node.
 static IN_FORCE: AtomicU8 = AtomicU8::new(Level::FIRST.0);
 
-/// `max-feature-level`
+/// The value of `max-feature-level`.
 static HELD: AtomicU8 = AtomicU8::new(u8::MAX);
 
-/// With this variable, tests make this build act as an older one.
+/// Tests set `KVORUM_NEWEST_LEVEL` to make this build act as an older one.
 static NEWEST: LazyLock<Level> = LazyLock::new(|| {
     let older = std::env::var("KVORUM_NEWEST_LEVEL").ok().and_then(|text| text.parse().ok()).map(Level);
     older.map_or(Level::OF_BUILD, |older| older.clamp(Level::FIRST, Level::OF_BUILD))
 });
 
 impl Level {
-    /// What every build knows.
+    /// The baseline that every build supports.
     pub const FIRST: Self = Self(1);
-    /// Conditions on the value of a string.
+    /// Conditional writes that compare a string's value.
     pub const VALUE_CONDITIONS: Self = Self(2);
     /// Nodes join and leave, and replicas move.
     pub const MEMBERSHIP: Self = Self(3);
-    /// The needs of existing programs: scripts, pub/sub, tracking, users, eviction, the commands of Redis 8.
+    /// Features that existing applications need: scripts, pub/sub, tracking, users, eviction and the commands of Redis
+    /// 8.
     pub const PROGRAMS: Self = Self(3);
-    /// Slots migrate between shards, and shards come and go.
+    /// Slots migrate between shards, and shards can be added and retired.
     pub const SLOTS: Self = Self(4);
     /// Stored data is verified, and plans respect capacity.
     pub const INTEGRITY: Self = Self(5);
@@ -118,26 +143,27 @@ impl Level {
     pub const BACKUP: Self = Self(5);
     /// New shards take their slots from as few shards as possible.
     pub const FEW_MIGRATIONS: Self = Self(5);
-    /// A node's report names its planted bugs.
+    /// A node's report lists the bugs injected by `DEBUG PLANT`.
     pub const PLANTED_BUGS: Self = Self(6);
     /// Archives record their writer, the order of their chains and more settings, and can be encrypted.
     pub const ARCHIVE_WRITER: Self = Self(6);
-    /// JSON arithmetic is exact above 2^63, and JSON.GET refuses FORMAT.
+    /// JSON arithmetic is exact above 2^63, and JSON.GET rejects FORMAT.
     pub const JSON_UNSIGNED: Self = Self(6);
-    /// A single shard hands the scripts and blocks that it cannot run across its engines to the driver of transactions.
+    /// A single shard passes the scripts and MULTI blocks that it cannot run across its engines to the transaction
+    /// driver.
     pub const ENGINE_TRANSACTIONS: Self = Self(6);
 
     /// A hash whose fields have all expired is absent, even before a sweep removes it.
     pub const EXPIRED_HASHES: Self = Self(6);
     /// SCAN's cursors have at most 14 digits.
     pub const SCAN_CURSORS: Self = Self(6);
-    /// LTRIM and HGETEX without effect count for WATCH as in Redis.
+    /// A no-op LTRIM or HGETEX affects WATCH as in Redis.
     pub const NO_OP_WRITES: Self = Self(6);
     /// A repetition in a JSON filter's pattern is charged only for the copies that can be active.
     pub const JSON_REPETITIONS: Self = Self(6);
     /// The keys that a script reads are tracked for its client's cache.
     pub const SCRIPT_TRACKING: Self = Self(6);
-    /// Scripts of one millisecond get different replies from TIME.
+    /// Scripts within one millisecond get different replies from TIME.
     pub const SCRIPT_MICROSECONDS: Self = Self(6);
     /// CLIENT PAUSE and UNPAUSE reach all nodes.
     pub const CLUSTER_PAUSE: Self = Self(6);
@@ -145,11 +171,11 @@ impl Level {
     pub const DEMAND: Self = Self(6);
     /// Key prefixes can act as hash tags. Handshakes and backup images name them.
     pub const TAG_PREFIXES: Self = Self(6);
-    /// Transactions across shards renew their locks, and prepare flushes and commands with several keys as they are.
+    /// Cross-shard transactions renew their locks, and prepare flushes and multi-key commands unchanged.
     pub const LONG_TRANSACTIONS: Self = Self(6);
-    /// Pipelines, the messages of blocks, and blocked clients keep their order across shards.
+    /// Pipelines, messages published in MULTI blocks, and blocked clients keep their order across shards.
     pub const ORDER: Self = Self(6);
-    /// Nodes tell each other of their clients, subscribers and cached scripts.
+    /// Nodes share information about their clients, subscribers and cached scripts.
     pub const ALL_CLIENTS: Self = Self(6);
     /// RDB files, Redis replicas and `INFO keyspace` can include the shards of other nodes.
     pub const CLUSTER_SCOPE: Self = Self(6);
@@ -162,17 +188,18 @@ impl Level {
     /// Keyspace notifications name the fields of hashes, and have Redis 8's classes.
     pub const SUBKEY_EVENTS: Self = Self(6);
 
-    /// CLUSTER ADOPT and ACCEPT-LOSS; CLUSTER UNSET, by which settings leave the metadata.
+    /// CLUSTER ADOPT and ACCEPT-LOSS, and CLUSTER UNSET, which removes settings from the metadata.
     pub const RECOVERY_COMMANDS: Self = Self(6);
     /// A vote request names the leader that transfers its leadership.
     pub const NAMED_TRANSFERS: Self = Self(7);
     /// Requests have IDs by which lost replies are recovered, and a failed node or shard affects fewer clients.
     pub const FAILOVER: Self = Self(7);
-    /// The number of shards follows the traffic and the room, and a split may relieve full nodes.
+    /// The number of shards follows the traffic and the free capacity, and a split may relieve full nodes.
     pub const GROWTH: Self = Self(7);
     /// Reports have problems with codes, a pause ends with its node, and the metadata records the keys and the retention of backups.
     pub const PROBLEMS: Self = Self(7);
-    /// Searches take several rounds, and any replica with a built index answers. FT.HYBRID, FT.CONFIG and more options of FT.CREATE.
+    /// Searches take several rounds, and any replica with a built index can serve them. FT.HYBRID, FT.CONFIG and more
+    /// options of FT.CREATE.
     pub const LARGE_INDEXES: Self = Self(7);
     /// Numbers in the rows of a search keep their digits, and an unsorted cursor is a snapshot if its rows fit.
     pub(crate) const EXACT_ROWS: Self = Self(8);
@@ -180,50 +207,48 @@ impl Level {
     pub(crate) const SHARED_ENCODINGS: Self = Self(8);
     /// Reports have the problems `disk-stalled`, `slow-link`, `overloaded` and `compaction-behind`.
     pub(crate) const SLOWNESS: Self = Self(8);
-    /// A long trim leaves the rows of a stream's entries to the sweep.
+    /// A large stream trim leaves the deletion of its rows to the background sweep.
     pub(crate) const SWEPT_TRIMS: Self = Self(8);
     /// The disk engines store a long string in pages.
     pub(crate) const PAGED_STRINGS: Self = Self(8);
-    /// SCAN walks a prefix of the B+ tree in key order.
+    /// SCAN iterates over a prefix of the B+ tree in key order.
     pub(crate) const PREFIX_WALKS: Self = Self(8);
     /// The B+ tree's file has a journal of its slot index.
     pub(crate) const SLOT_JOURNAL: Self = Self(8);
 
-    /// The newest level that is implemented. It is open to changes; all earlier ones are released.
+    /// The newest level that this build implements. It may still change; all earlier levels are released.
     pub const OF_BUILD: Self = Self(8);
 
-    /// The newest level that this process supports: [`Self::OF_BUILD`], unless `max-feature-level` or `KVORUM_NEWEST_LEVEL` lowers it.
+    /// Returns the newest level that this process supports: [`Self::OF_BUILD`], unless `max-feature-level` or
+    /// `KVORUM_NEWEST_LEVEL` lowers it.
     pub fn newest() -> Self {
         Self(NEWEST.0.min(HELD.load(Relaxed)))
     }
 
-    /// Keeps this process from supporting any later level. Call it before a level is enforced.
+    /// Limits this process to this level. Must be called before any level is enforced.
     pub fn hold(self) {
         HELD.store(self.0, Relaxed);
     }
 
-    /// What this process may use now.
+    /// Returns the highest level that this process may use now.
     #[inline]
     pub fn in_force() -> Self {
         Self(IN_FORCE.load(Relaxed))
     }
 
-    /// Whether what came with this level may be used now.
+    /// Returns whether this level's features may be used now.
     #[inline]
     pub fn is_in_force(self) -> bool {
         self <= Self::in_force()
     }
 
-    /// From now on, what came with this level may be used.
+    /// Raises the level in force to at least this level.
     pub fn enforce(self) {
         assert!(self <= Self::newest(), "this build does not know level {self}");
         IN_FORCE.fetch_max(self.0, Relaxed);
     }
 
-    /// The level, if this build knows it.
-    ///
-    /// # Errors
-    /// When it does not.
+    /// Returns the level, or an error if this process does not support it.
     pub fn known(self) -> Result<Self, UnknownLevel> {
         if (Self::FIRST..=Self::newest()).contains(&self) { Ok(self) } else { Err(UnknownLevel(self)) }
     }
@@ -241,7 +266,7 @@ impl fmt::Display for Level {
     }
 }
 
-/// Something needs a level that this build does not know. The words follow the name of what needs it.
+/// A required level is not supported. The message is meant to follow the name of whatever requires the level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "needs feature level {0}, and {limit} levels up to {newest}",

@@ -1,38 +1,40 @@
 //! kvorum: a Redis-protocol distributed cache and store that loses no acknowledged write.
 //!
-//! **These modules are not meant as an API.** They are public for kvorum's own binary, tests and benchmarks, and can change in
-//! any release. The stable interfaces are the Redis protocol, the command line, the settings and the stored formats.
+//! **These modules are not a stable API.** They are public for kvorum's own binary, tests and benchmarks, and can
+//! change in any release. The stable interfaces are the Redis protocol, the command line, the settings and the stored
+//! formats.
 //!
-//! The layers, lowest first; each may use those above it in this list and itself:
+//! The layers, lowest first. A layer never imports one that is listed after it.
 //!
-//! | module | what it is |
+//! | module | purpose |
 //! |---|---|
 //! | [`types`] | pure values: slots, numbers, globs |
 //! | [`clock`] | the expiry clock |
-//! | [`datadir`] | a node's directory: whose it is, and what may open it |
-//! | [`backup`] | the archive of backups, in a directory or an S3 bucket |
+//! | [`datadir`] | a node's data directory: its lock, identity and format version |
+//! | [`backup`] | the backup archive, in a directory or an S3 bucket |
 //! | [`bus`] | connections between nodes |
-//! | [`resp`] | bytes to requests, replies to bytes |
-//! | [`pubsub`] | pushes to clients: messages of channels, invalidations of cached keys |
+//! | [`resp`] | parsing requests and encoding replies |
+//! | [`pubsub`] | push messages to clients: channel messages and cache invalidations |
 //! | [`storage`] | a shard's typed store, with three engines |
-//! | [`command`] | the table of all commands and their handlers |
+//! | [`command`] | the command table and the handlers |
 //! | [`acl`] | users and their permissions |
+//! | `script` | Lua scripts and functions |
 //! | [`search`] | indexes and queries of `FT.*` |
-//! | [`raft`] | the shared write-ahead log and raft groups |
-//! | [`settings`] | the settings, their files and their checks |
-//! | [`stats`] | what is counted and timed |
+//! | [`raft`] | raft groups and their shared write-ahead log |
+//! | [`settings`] | the settings, their files and their validation |
+//! | [`stats`] | counters, the slow log and latency statistics |
 //! | [`metrics`] | the HTTP port for Prometheus and health checks |
-//! | [`shard`] | a raft state machine made of commands and storage |
-//! | [`cluster`] | who is where: metadata, ring, routes, forwarding, joining |
-//! | [`server`] | the process: connections, dispatch, commands about itself |
-//! | [`cli`] | `kvorum …`: command lines, and what an operator does to a cluster with them |
+//! | [`shard`] | one replica: a raft state machine that executes commands on a store |
+//! | [`cluster`] | metadata, the ring, routing, forwarding and membership |
+//! | [`server`] | the process: connections, dispatch and server commands |
+//! | [`cli`] | the `kvorum` subcommands for operators |
 //!
-//! [`certificates`], [`codec`], [`disk`], [`fail_point`], [`level`], [`limits`], `ordered` and [`runtime`] are leaves that every
-//! layer may use.
+//! Every layer may use [`certificates`], [`codec`], [`disk`], [`fail_point`], [`level`], [`limits`], `ordered` and
+//! [`runtime`].
 //!
-//! `ARCHITECTURE.md` tells how a request passes through them.
+//! `ARCHITECTURE.md` describes how a request passes through the layers.
 
-// The layout of a future includes all that it awaits, down to the channels inside the Raft library.
+// Computing a future's layout recurses through everything that it awaits, down to the channels inside the Raft library.
 #![recursion_limit = "256"]
 
 pub mod acl;

@@ -1,4 +1,4 @@
-//! The `kvorum` program: reads the command line and the settings, and does what they say.
+//! The `kvorum` binary: parses the command line, and runs a subcommand or the server.
 
 use std::process::ExitCode;
 
@@ -7,23 +7,24 @@ use kvorum::cli::terminal::{print, print_error};
 use kvorum::cli::{EXIT_ERROR, EXIT_OK, EXIT_USAGE, secrets};
 use kvorum::server::process::{daemon, restart, runtime_files};
 
-/// jemalloc keeps fragmentation low over months; INFO and MEMORY read its statistics.
+/// jemalloc keeps fragmentation low in a long-running process. INFO and MEMORY read its statistics.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// What jemalloc does with memory that is free: a thread of its own gives it back to the system, after
-/// a second, so that the threads that serve requests need not. A large allocation gets no page more than it asks
-/// for: the engine's slabs and the chunks of replies are as long as they are on purpose.
+/// jemalloc's configuration. The environment variable `_RJEM_MALLOC_CONF` overrides it.
 ///
-/// There is one arena, because a shard's writes change threads: in several, each would keep the room that evictions free in it.
-/// Slabs of a few regions get four pages, because jemalloc never releases the 128 bytes that describe a slab.
-///
-/// `_RJEM_MALLOC_CONF` overrides it.
+/// - A background thread returns free memory to the system after a second, so that request threads need not.
+/// - Large allocations get no extra page, because the sizes of the engine's slabs and of reply chunks are chosen
+///   deliberately.
+/// - There is one arena, because a shard's writes move between threads. With several, each would keep the memory that
+///   evictions free in it.
+/// - Size classes with few regions per slab get four-page slabs, because jemalloc never releases a slab's 128 bytes of
+///   metadata.
 mod allocator {
     #![allow(unsafe_code, reason = "jemalloc looks its configuration up by the name of a symbol")]
 
-    // SAFETY: the symbol is jemalloc's own, which declares it weak for programs to define as a pointer
-    // to a string that ends with a zero byte; a reference to an array is such a pointer.
+    // SAFETY: jemalloc declares this symbol as weak, for programs to define as a pointer to a NUL-terminated string. A
+    // reference to a byte array that ends with NUL is such a pointer.
     #[unsafe(export_name = "_rjem_malloc_conf")]
     static MALLOC_CONF: &[u8; 149] =
         b"background_thread:true,dirty_decay_ms:1000,muzzy_decay_ms:0,cache_oblivious:false,\

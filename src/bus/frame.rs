@@ -1,52 +1,49 @@
-//! The bytes on a bus connection.
+//! The wire format of the bus.
 //!
-//! A connection carries frames, little endian throughout:
+//! A connection carries frames. All integers are little endian:
 //!
 //! ```text
 //! offset
 //!  0  length    u32   bytes that follow
 //!  4  version   u8    = 1
 //!  5  kind      u8    see `Kind`
-//!  6  service   u8    who handles it; 0 in the kinds that need none
+//!  6  service   u8    selects the handler; 0 for kinds without one
 //!  7  reserved  u8    = 0
-//!  8  group     u32   raft group, or what the service makes of it
-//! 12  request   u64   chosen by who asks, repeated by who answers
+//!  8  group     u32   raft group, or a service-specific value
+//! 12  request   u64   request ID, chosen by the caller and echoed in the response
 //! 20  payload
 //! ```
 //!
-//! The first frames of a connection are its greeting; see `greeting`. Its versions are about everything that is sent
-//! after it; the version above is about the form of a frame.
+//! The first frames of a connection are its handshake; see `greeting`. The version above covers only the frame layout.
+//! The feature levels in the handshake cover the payloads.
 
 use bytes::Bytes;
 
 use crate::codec::{DecodeError, Reader};
 
-/// The version of the form of frames.
 pub(super) const VERSION: u8 = 1;
-/// Bytes of a frame before its payload.
 pub(super) const HEADER_BYTES: usize = 20;
-/// Bytes of the length field, which does not count itself.
+/// The size of the length field, which is not included in the length.
 pub(super) const LENGTH_BYTES: usize = 4;
 
-/// What a frame is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum Kind {
-    /// Part of the greeting.
+    /// Part of the handshake.
     Hello = 0,
-    /// Wants an answer.
+    /// Expects a response.
     Request = 1,
-    /// The answer.
+    /// A successful response.
     Answer = 2,
-    /// The answer is no; the payload says why.
+    /// An error response. The payload is the message.
     Refusal = 3,
-    /// Wants no answer.
+    /// A request without a response.
     OneWay = 4,
-    /// Asks for a `Pong`: is anybody there?
+    /// A liveness check, which expects a `Pong`.
     Ping = 5,
-    /// Answers a `Ping`.
+    /// The response to a `Ping`. Also sent unsolicited to show that the node is alive.
     Pong = 6,
-    /// The answer is that nobody here serves such a request, or not for this peer; the payload says why.
+    /// The service does not exist, or is not offered to this peer. The payload is the reason.
     Unserved = 7,
 }
 
@@ -66,7 +63,6 @@ impl Kind {
     }
 }
 
-/// What a frame says before its payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Header {
     pub(super) kind: Kind,
@@ -80,7 +76,7 @@ impl Header {
         Self { kind, service: 0, group: 0, request: 0 }
     }
 
-    /// The header's bytes for a payload of a length that was checked against the limit.
+    /// Encodes the header. The caller must have checked `payload_bytes` against the frame size limit.
     pub(super) fn encode(&self, payload_bytes: usize) -> [u8; HEADER_BYTES] {
         let length = u32::try_from(HEADER_BYTES - LENGTH_BYTES + payload_bytes).expect("a frame's length fits in u32");
         let mut out = [0; HEADER_BYTES];
@@ -93,7 +89,7 @@ impl Header {
         out
     }
 
-    /// Reads what follows the length.
+    /// Decodes the part of the header after the length field.
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes, "bus frame");
         if reader.u8()? != VERSION {
@@ -130,24 +126,20 @@ impl OutFrame {
 pub struct Body(pub(super) smallvec::SmallVec<[Bytes; 2]>);
 
 impl Body {
-    /// Adds a piece.
     pub fn push(&mut self, piece: Bytes) {
         if !piece.is_empty() {
             self.0.push(piece);
         }
     }
 
-    /// The pieces, in order.
     pub fn pieces(&self) -> impl Iterator<Item = &Bytes> {
         self.0.iter()
     }
 
-    /// Bytes of all pieces.
     pub fn len(&self) -> usize {
         self.0.iter().map(Bytes::len).sum()
     }
 
-    /// There is no byte.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

@@ -1,6 +1,6 @@
-//! How two nodes find out who they are to each other, before anything else is said on a connection.
+//! The handshake, in which two nodes authenticate each other before any other frame is sent.
 //!
-//! Four frames of the kind `Hello`; the side that dialled begins, and they take turns. Little endian:
+//! It consists of four `Hello` frames. The dialling side starts, and the sides alternate. Integers are little endian:
 //!
 //! ```text
 //! 1, 2  opening       magic 8 bytes "kvorumNB" | level in force u8 | newest level u8 | class u8 | nonce 32 bytes
@@ -8,22 +8,24 @@
 //! 3, 4  introduction  proofs u8 | for each: 32 bytes | cluster u128, 0: none | node u64
 //! ```
 //!
-//! Instead of the second or the fourth the side that was dialled may send a `Refusal`, whose payload says why in UTF-8, and
-//! close.
+//! Instead of the second or fourth frame, the listener may send a `Refusal` with the reason in UTF-8, and close the
+//! connection.
 //!
-//! **Levels.** Each side names the feature levels that it can work at (`crate::level`): from the one in force to the newest that its
-//! build knows. Nodes that have none in common do not talk. This form is the one thing that no level changes, but later ones may
-//! say more at the end of each payload: it is passed over here.
+//! **Levels.** Each side states its range of feature levels (`crate::level`), from the level in force to the newest
+//! that its build supports. The handshake fails if the ranges do not overlap. No level may change this format, except
+//! by appending fields to a payload, which older builds ignore.
 //!
-//! **Proofs.** A proof is an HMAC-SHA-256 with a secret of the cluster over: the side that makes it, what its TLS session alone
-//! has, both openings, for the fourth frame also the third, and the introduction itself behind the proofs. So it is good for
-//! this connection, this side and this introduction only: it can neither be replayed nor sent back, and nobody in between
-//! can change what was said. The side that dialled proves a secret first; an unauthenticated caller gets nothing that
-//! it could test guessed secrets against. It sends a proof for each secret that it knows, the other answers with the one in common.
+//! **Proofs.** A proof is an HMAC-SHA-256, keyed with a cluster secret, over: the sender's role, the TLS channel
+//! binding, both openings, the third frame (in the fourth frame only), and the fields that follow the proofs. So it is
+//! valid only for this connection, role and introduction. It cannot be replayed or reflected, and a man in the middle
+//! cannot alter the handshake.
 //!
-//! **Which node.** A node's claimed identity is trusted: any holder of the secret or a certificate could ruin the cluster in
-//! any case, because raft has no defence against members that lie. A second node of one's own id, from a copied data
-//! directory, is refused.
+//! The dialling side sends its proofs first, one for each secret that it knows. So an unauthenticated caller receives
+//! nothing against which it could test guessed secrets. The listener responds with a proof for the common secret.
+//!
+//! **Node IDs.** An authenticated node's claimed ID is trusted. Raft does not tolerate malicious members, so any holder
+//! of the secret or a certificate could corrupt the cluster anyway. A peer with this node's own ID, as from a copied
+//! data directory, is rejected.
 
 use std::io;
 use std::ops::RangeInclusive;
@@ -45,46 +47,44 @@ use crate::types::NodeId;
 use crate::types::tag_prefixes::TagPrefixes;
 
 const MAGIC: &[u8; 8] = b"kvorumNB";
-/// Longest payload of a frame of the greeting.
+/// The maximum payload size of a handshake frame.
 pub(super) const GREETING_MAX_BYTES: usize = 1024;
-/// Bytes that only the two ends of a TLS session know; zeros without TLS.
+/// The TLS channel binding: bytes known only to the two ends of a session. Zeros without TLS.
 pub(super) type Binding = [u8; 32];
 
-/// What a node brings into a greeting.
+/// This node's inputs to a handshake.
 pub(super) struct Own<'a> {
-    /// 0: in no cluster yet.
+    /// 0 if the node is not in a cluster yet.
     pub(super) cluster: u128,
     pub(super) node: NodeId,
     pub(super) secrets: &'a Secrets,
     pub(super) binding: Binding,
 }
 
-/// Who is at the other end.
+/// The peer, as identified by the handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Peer {
     pub(super) node: NodeId,
-    /// What the side that dialled wants the connection for.
+    /// The class that the dialling side requested.
     pub(super) class: Class,
-    /// Both are in the same cluster. If not, one of them is in none yet.
+    /// Both nodes are in the same cluster. If false, at least one is not in a cluster yet.
     pub(super) is_member: bool,
-    /// The newest feature level that its build knows.
+    /// The newest feature level that the peer's build supports.
     pub(super) newest_level: Level,
 }
 
 impl Peer {
-    /// Longest payload of its frames, in bytes.
+    /// Returns the maximum payload size that is accepted from this peer.
     pub(super) fn frame_max_bytes(&self) -> usize {
         if self.is_member { BUS_FRAME_MAX_BYTES } else { BUS_GUEST_FRAME_MAX_BYTES }
     }
 }
 
-/// Why two nodes do not talk.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum GreetingError {
-    /// The connection broke.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// One of them does not want to. The words are understood on both sides.
+    /// One side rejected the other. The message is worded to make sense on either side.
     #[error("{0}")]
     Refused(String),
 }
@@ -132,7 +132,7 @@ impl Opening {
         Ok(Self { levels, class, nonce, tag_prefixes })
     }
 
-    /// Refuses the other side if it computes other slots, or there is no level at which both can work.
+    /// Rejects a peer that maps keys to different slots, or has no feature level in common with this node.
     fn check_fits(&self, theirs: &Self) -> Result<(), GreetingError> {
         if self.tag_prefixes != theirs.tag_prefixes {
             return refused("the nodes have different values of hash-tag-prefixes: set the same on all nodes");
@@ -149,14 +149,14 @@ impl Opening {
     }
 }
 
-/// The side that makes a proof.
+/// The role of a proof's sender. `Dialled` is the side that dialled, and `WasDialled` is the listener.
 #[derive(Clone, Copy)]
 enum Side {
     Dialled,
     WasDialled,
 }
 
-/// All that was said on a connection, for proofs.
+/// The handshake transcript, which the proofs authenticate.
 struct Said(Vec<u8>);
 
 impl Said {
@@ -165,7 +165,7 @@ impl Said {
     }
 
     fn add(&mut self, payload: &[u8]) {
-        // With their lengths, no two conversations have the same bytes.
+        // The length prefix keeps different transcripts from having the same bytes.
         self.0.extend_from_slice(&(payload.len() as u64).to_le_bytes());
         self.0.extend_from_slice(payload);
     }
@@ -183,7 +183,7 @@ struct Introduction<'a> {
     proofs: Vec<Proof>,
     cluster: u128,
     node: NodeId,
-    /// What the proofs are about.
+    /// The bytes after the proofs, which the proofs cover.
     proven: &'a [u8],
 }
 
@@ -206,7 +206,7 @@ impl<'a> Introduction<'a> {
 const NO_SECRET: &str = "one of the two nodes has no secret: set cluster-secret on all nodes";
 const OTHER_SECRET: &str = "the nodes have different secrets: set the same cluster-secret on all nodes";
 
-/// The secret in common, if there have to be any.
+/// Verifies the peer's proofs, and returns the common secret. Returns an empty set if neither side has a secret.
 fn check_secret(own: &Secrets, said: &[u8], proofs: &[Proof]) -> Result<Secrets, GreetingError> {
     if own.is_empty() && proofs.is_empty() {
         return Ok(Secrets::default());
@@ -217,7 +217,7 @@ fn check_secret(own: &Secrets, said: &[u8], proofs: &[Proof]) -> Result<Secrets,
     own.shared(said, proofs).ok_or_else(|| GreetingError::Refused(OTHER_SECRET.to_owned()))
 }
 
-/// Whether both are in the same cluster. Nodes of different ones do not talk.
+/// Returns whether both nodes are in the same cluster. Fails if they are in different clusters or have the same ID.
 fn check_cluster(own: &Own<'_>, cluster: u128, node: NodeId) -> Result<bool, GreetingError> {
     if node == own.node && node.0 != 0 {
         return refused(
@@ -232,7 +232,7 @@ fn check_cluster(own: &Own<'_>, cluster: u128, node: NodeId) -> Result<bool, Gre
     }
 }
 
-/// Greets as the side that dialled.
+/// Runs the dialling side of the handshake.
 pub(super) async fn greet<R, W>(
     reader: &mut FrameReader<R>,
     writer: &mut W,
@@ -263,13 +263,14 @@ where
     Ok(Peer { node: theirs.node, class, is_member, newest_level: *opening.levels.end() })
 }
 
-/// Bounds one round trip of a dial. A bound on the whole dial, which takes four with TLS, would shut out distant nodes.
+/// Applies a timeout to one round trip of a dial. One timeout for the whole dial, which takes four round trips with
+/// TLS, would exclude distant nodes.
 pub(super) async fn within_step<T, E: From<io::Error>>(step: impl Future<Output = Result<T, E>>) -> Result<T, E> {
     const STEP_MAX: std::time::Duration = std::time::Duration::from_secs(1);
     tokio::time::timeout(STEP_MAX, step).await.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut).into()))
 }
 
-/// Runs the listener's side of the handshake. A refused peer is told the reason.
+/// Runs the listener's side of the handshake. Sends the reason to a rejected peer.
 pub(super) async fn answer<R, W>(
     reader: &mut FrameReader<R>,
     writer: &mut W,
@@ -318,7 +319,8 @@ async fn send(writer: &mut (impl AsyncWrite + Unpin), kind: Kind, payload: Vec<u
     write_frames(writer, &[frame].into(), || {}).await.map(|_bytes| ())
 }
 
-/// Reads the next handshake payload, on either side. Only the listener may send a refusal: the caller is not trusted yet.
+/// Reads the next handshake payload, on either side. Only the listener may send a refusal, because the dialling side is
+/// not trusted yet.
 async fn receive(reader: &mut FrameReader<impl AsyncRead + Unpin>, own: Side) -> Result<Bytes, GreetingError> {
     match reader.next(|_| {}, |_| true).await {
         Ok(Some((Header { kind: Kind::Hello, .. }, Some(payload)))) => Ok(payload),
@@ -327,9 +329,9 @@ async fn receive(reader: &mut FrameReader<impl AsyncRead + Unpin>, own: Side) ->
         }
         Ok(Some(_)) => refused("the peer did not complete the handshake"),
         Ok(None) => Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
-        // With TLS 1.3, the verdict on the dialler's certificate arrives after its handshake has ended.
+        // With TLS 1.3, the rejection of the dialler's certificate arrives after its TLS handshake has completed.
         Err(error) if Failure::of(&error) == Failure::RejectedByPeer => refused(Failure::explain(error).to_string()),
-        // It speaks something else.
+        // The peer uses a different protocol.
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
             refused(format!("invalid handshake: {error}; check that tls-cluster is the same on all nodes"))
         }

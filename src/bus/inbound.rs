@@ -1,5 +1,5 @@
-//! The side that was dialled: accepts connections, checks who they are from, hands requests to services
-//! and sends the answers back in whatever order they come.
+//! The listening side: accepts and authenticates connections, passes requests to their handlers, and sends the
+//! responses in completion order.
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -34,36 +34,39 @@ use crate::limits::{
 use crate::ordered::IntoTree;
 use crate::types::NodeId;
 
-/// Pause after the operating system refused to accept: there are no file descriptors, say.
+/// The pause after a failed `accept`, for example for lack of file descriptors.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
-/// How often a node sends a pong unasked while pings cannot reach it: behind a backlog of data, or while it reads nothing.
+/// The interval of unsolicited pongs. They are sent while the peer's pings cannot be read: behind a backlog of data, or
+/// while the limit on requests in flight is reached.
 const SIGN_OF_LIFE: Duration = Duration::from_millis(250);
-/// For how long a node that reads nothing sends them.
+/// How long unsolicited pongs are sent while the limit on requests in flight is reached.
 const FULL_MAX: Duration = Duration::from_secs(10);
 
-/// A connection that another node dialled.
+/// An incoming connection.
 pub(super) struct Inbound {
     pub(super) node: NodeId,
     pub(super) address: SocketAddr,
     pub(super) class: Class,
     pub(super) since: Instant,
     pub(super) counters: Counters,
-    /// When the last frame came, in ms since it was connected.
+    /// When data last arrived, in ms after `since`.
     heard_ms: AtomicU64,
-    /// Since when the reader has had input without a break, on the same clock. `u64::MAX` while it waits for more.
+    /// When the reader last started to have input without a pause, in ms after `since`. `u64::MAX` while it is waiting
+    /// for input.
     behind_since_ms: AtomicU64,
-    /// Checks for silence since then. Unlike time, they stop while this process does.
+    /// The number of silence checks since data last arrived. Unlike elapsed time, this does not advance while this
+    /// process is paused.
     silent_checks: AtomicU32,
     outbox: Outbox,
-    /// It is from a node of the same cluster; others are guests.
+    /// The peer is in the same cluster. Otherwise it is a guest.
     is_member: bool,
     has_ended: Arc<watch::Sender<bool>>,
 }
 
 impl Inbound {
-    /// Whether the other was there a moment ago. The system may take a quarter of an hour to notice that a machine is gone; nodes ask
-    /// each other for a sign of life every second.
+    /// Returns whether the peer has sent data recently. Nodes poll each other every second, whereas TCP may take a
+    /// quarter of an hour to detect a dead machine.
     pub(super) fn is_alive(&self) -> bool {
         let heard = Duration::from_millis(self.heard_ms.load(Relaxed));
         self.since.elapsed().saturating_sub(heard) < BUS_INBOUND_SILENCE_MAX
@@ -77,7 +80,7 @@ impl Inbound {
         let mut reading = pin!(reading);
         std::future::poll_fn(|context| {
             let polled = reading.as_mut().poll(context);
-            // Without budget, a socket is pending even if it has input.
+            // When tokio's task budget is exhausted, a socket is pending even if it has input.
             if polled.is_pending() && has_budget_remaining() {
                 self.behind_since_ms.store(u64::MAX, Relaxed);
             }
@@ -102,20 +105,21 @@ impl Inbound {
 
     fn reply(&self, request: &Header, kind: Kind, body: Body, urgency: Urgency) {
         let header = Header { kind, ..*request };
-        // A closed outbox: nobody is there to be answered.
+        // If the outbox is closed, the connection has ended and the response is dropped.
         self.outbox.push(OutFrame::new(&header, body), urgency);
     }
 }
 
 impl Bus {
-    /// For how long the forwarded requests of some node have been queuing in its connection without a break.
+    /// Returns the longest time for which any incoming forwarding connection has had a continuous backlog of input.
     pub(crate) fn forward_backlog_age(&self) -> Option<Duration> {
         let age =
             |it: &Arc<Inbound>| it.since.elapsed().checked_sub(Duration::from_millis(it.behind_since_ms.load(Relaxed)));
         self.shared.inbound.lock().iter().filter(|it| it.class == Class::Forward).filter_map(age).max()
     }
 
-    /// Ends the forwarding connections of the nodes that have sent nothing, on any connection, since so many earlier calls.
+    /// Closes the incoming forwarding connections of nodes that have sent nothing, on any connection, during the last
+    /// `calls` calls of this method.
     pub fn end_forwarding_of_silent_nodes(&self, calls: u32) {
         let all = self.shared.inbound.lock();
         let heard = all.iter().filter(|it| it.silent_checks.fetch_add(1, Relaxed) < calls);
@@ -126,9 +130,9 @@ impl Bus {
     }
 }
 
-/// Which peers are admitted, and how many.
+/// The limits on incoming connections, for each kind of peer.
 struct Doors {
-    /// Connections that have not greeted yet.
+    /// Connections that have not completed the handshake.
     greetings: Arc<Lobby>,
     guests: Arc<Lobby>,
     members: Semaphore,
@@ -163,7 +167,7 @@ pub(super) async fn accept(shared: Arc<Shared>, listener: Listener) {
 
 /// Runs the handshake, and serves an admitted connection until it ends.
 async fn receive(shared: Arc<Shared>, doors: Arc<Doors>, socket: Socket, address: SocketAddr) {
-    // Taken before the handshake: a change may revoke the peer that it admitted.
+    // Subscribe before the handshake, because an identity change during it may invalidate its result.
     let changes = shared.changes();
     let from = address.ip();
     let place = doors.greetings.enter(from);
@@ -206,7 +210,7 @@ async fn receive(shared: Arc<Shared>, doors: Arc<Doors>, socket: Socket, address
     }
 }
 
-/// A connection while it is listed.
+/// Closes and unregisters a connection on drop.
 struct Listed<'a>(&'a Shared, &'a Arc<Inbound>);
 
 impl Drop for Listed<'_> {
@@ -226,7 +230,7 @@ async fn serve(
 ) {
     shared.add_inbound(&inbound);
     let _listed = Listed(&shared, &inbound);
-    // Its own task, so that neither direction waits for the other; ended with this one.
+    // Read on a separate task, so that neither direction blocks the other.
     let reading = AbortOnDrop(crate::runtime::spawn(read(Arc::clone(&shared), Arc::clone(&inbound), reader)));
     let writing = async {
         while let Some(frames) = inbound.outbox.take().await {
@@ -264,7 +268,7 @@ async fn greet(shared: &Shared, socket: Socket) -> Result<Greeted, GreetingError
 async fn read(shared: Arc<Shared>, inbound: Arc<Inbound>, mut reader: FrameReader<ReadHalf<BusStream>>) {
     let places_max = if inbound.is_member { BUS_REQUESTS_IN_FLIGHT_MAX } else { BUS_GUEST_REQUESTS_IN_FLIGHT_MAX };
     let places = Arc::new(Semaphore::new(places_max));
-    // When data last began to arrive, and how many frames had been sent by then.
+    // When data started to arrive without any frame being sent, and the count of sent frames at that time.
     let (mut arriving_since, mut frames_sent) = (Duration::ZERO, u64::MAX);
     loop {
         let count_bytes = |count: usize| {
@@ -290,9 +294,9 @@ async fn read(shared: Arc<Shared>, inbound: Arc<Inbound>, mut reader: FrameReade
             }
             Err(_) => return,
         };
-        // One read can bring thousands of frames.
+        // Yield regularly, because one read can deliver thousands of frames.
         consume_budget().await;
-        // Answers that nobody reads are not piled up.
+        // Backpressure: stop reading while the peer does not read its responses.
         std::future::poll_fn(|context| inbound.outbox.poll_room(context)).await;
         let is_request = match header.kind {
             Kind::Request => true,
@@ -315,7 +319,7 @@ async fn read(shared: Arc<Shared>, inbound: Arc<Inbound>, mut reader: FrameReade
         let incoming =
             Incoming { node: inbound.node, address: inbound.address, group: header.group, payload, has_ended };
         let mut handling = Handling((service.handler)(incoming));
-        // The first step is taken here: requests begin in the order in which they were sent.
+        // Poll once on the reader, so that requests start in the order in which they were sent.
         let first_step: Pin<&mut Handling> = Pin::new(&mut handling);
         if let Poll::Ready(answer) = poll_once(first_step) {
             if is_request {
@@ -333,8 +337,8 @@ async fn read(shared: Arc<Shared>, inbound: Arc<Inbound>, mut reader: FrameReade
             }
             tokio::select! {
                 place = Arc::clone(&places).acquire_owned() => break Some(place.expect("the semaphore is never closed")),
-                // Nobody reads pings meanwhile, and the other is not to take this node for dead. If nothing ends for so long, a new
-                // connection with new places is better.
+                // Pings are not read during this wait, so send pongs to keep the peer from timing out. Stop after
+                // `FULL_MAX`: if no request has completed by then, it is better for the peer to reconnect.
                 () = tokio::time::sleep(SIGN_OF_LIFE), if full_since.elapsed() < FULL_MAX => inbound.pong(),
             }
         };
@@ -354,7 +358,7 @@ async fn read(shared: Arc<Shared>, inbound: Arc<Inbound>, mut reader: FrameReade
     }
 }
 
-/// A task that ends with its owner.
+/// A task that is aborted when its handle is dropped.
 struct AbortOnDrop<T>(tokio::task::JoinHandle<T>);
 
 impl<T> Future for AbortOnDrop<T> {
@@ -371,7 +375,7 @@ impl<T> Drop for AbortOnDrop<T> {
     }
 }
 
-/// A request being handled. A defect of its service costs this request, and not the connection with all others on it.
+/// A request that is being handled. A panic in the handler fails only this request, not the whole connection.
 struct Handling(BoxFuture<Answer>);
 
 impl Future for Handling {
@@ -384,6 +388,6 @@ impl Future for Handling {
 }
 
 fn poll_once<T>(future: Pin<&mut (dyn Future<Output = T> + Send)>) -> Poll<T> {
-    // A future that this waker wakes is polled again anyway, by the task that takes the future over.
+    // A no-op waker is enough, because a pending future is moved to a task that polls it again.
     future.poll(&mut Context::from_waker(Waker::noop()))
 }

@@ -1,9 +1,10 @@
-//! The dialling side: one connection to a peer, made when something is to be sent.
+//! The dialling side: one connection to a peer, opened on demand.
 //!
-//! A link is idle until the first call, then dials. When the connection breaks, everything that is
-//! unanswered fails, and calls fail immediately until it is time to dial again; the first call after that
-//! dials. A connection on which an answer is due but nothing arrives, not even the answer to a ping, is
-//! given up: TCP alone takes minutes to notice that the other side is gone.
+//! A link dials on its first call. When the connection breaks, all requests in flight fail. Further calls fail at once
+//! during a backoff, and the first call after it dials again.
+//!
+//! If a response is outstanding and nothing arrives, not even a pong, the link closes the connection. TCP alone would
+//! take minutes to detect a dead peer.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -30,31 +31,31 @@ use crate::limits::BUS_FRAME_MAX_BYTES;
 use crate::runtime::spawn_on;
 use crate::types::NodeId;
 
-/// Time after a failure before the peer is dialled again; doubled with each failure in a row.
+/// The initial backoff after a failure. It doubles with each consecutive failure.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
-/// How often a link looks whether a peer that was asked something is alive.
+/// How often a link checks for a silent peer.
 const WATCH_INTERVAL: Duration = Duration::from_millis(250);
-/// Silence after a request, answered in time or not, after which the connection is given up. Half of it after which
-/// the peer is asked for a sign of life.
+/// How long the peer may stay silent after a request before the connection is closed, even if the caller has timed out.
+/// A ping is sent after half of this time.
 const SILENCE_MAX: Duration = Duration::from_millis(1000);
-/// The same while a write waits for the peer to take bytes.
+/// How long a write may make no progress before the connection is closed.
 const STALLED_WRITE_MAX: Duration = Duration::from_secs(10);
 
 type Reply = Result<Bytes, BusError>;
 
-/// One side's view of a connection that it dials.
+/// The outgoing connection for one target and class, across reconnects.
 pub(super) struct Link {
     pub(super) target: Target,
     pub(super) class: Class,
     outbox: Outbox,
     state: Mutex<State>,
-    /// Ends the connection there is.
+    /// Closes the current connection.
     hang_up: tokio::sync::Notify,
     pub(super) counters: Counters,
 }
 
-/// Bytes of a connection, both ways.
+/// Traffic counters of a connection.
 #[derive(Default)]
 pub(super) struct Counters {
     pub(super) bytes_in: AtomicU64,
@@ -69,27 +70,27 @@ struct State {
     last_request: u64,
     is_running: bool,
     connected: Option<(Instant, Peer)>,
-    /// When the oldest request was sent after which nothing was received. Its caller may have given up since, which
-    /// says nothing about the peer.
+    /// The start of the peer's current silence while a response is due. A caller that cancels its request does not
+    /// reset this.
     silent_since: Option<Instant>,
-    /// A write is waiting for the peer to take more bytes since.
+    /// When the running write last made progress.
     writing: Option<Instant>,
     retry_at: Option<Instant>,
     failures: u32,
     last_error: Option<BusError>,
-    /// When a connection last ended with unanswered requests, unless the peer has answered or dialled since.
+    /// When a connection last ended with requests in flight. Cleared when the peer responds or dials this node.
     lost_requests_at: Option<Instant>,
-    /// The last wrong node that answered at the peer's address.
+    /// The last unexpected node that was found at the peer's address.
     wrong_node: Option<NodeId>,
 }
 
 impl State {
-    /// Data has arrived from the peer. Restarts the timeout of pending requests.
+    /// Restarts the silence timer, because the peer has shown activity.
     fn note_sign_of_life(&mut self) {
         self.silent_since = (!self.pending.is_empty()).then(Instant::now);
     }
 
-    /// Leaves out of the peer's silence a time in which the link's task did not run, as behind a long command.
+    /// Excludes from the peer's silence a period in which this task did not run, for example behind a long command.
     fn excuse(&mut self, absence: Duration) {
         let now = Instant::now();
         for since in [&mut self.silent_since, &mut self.writing].into_iter().flatten() {
@@ -110,7 +111,7 @@ impl Link {
         })
     }
 
-    /// Sends a request; the answer is what the returned future yields.
+    /// Queues a request, and returns a future for its response.
     pub(super) fn start(
         self: &Arc<Self>,
         shared: &Arc<Shared>,
@@ -131,7 +132,7 @@ impl Link {
         Ok(PendingCall { receiver, link: Arc::downgrade(self), request })
     }
 
-    /// Sends a frame that nobody answers. It is lost with the connection.
+    /// Queues a one-way message. It is lost if the connection breaks.
     pub(super) fn send(
         self: &Arc<Self>,
         shared: &Arc<Shared>,
@@ -162,7 +163,7 @@ impl Link {
         let mut state = self.state.lock();
         if !state.is_running {
             if state.retry_at.is_some_and(|at| Instant::now() < at) {
-                // Whatever ended the connection before: this request was not sent.
+                // Always report that this request was not sent, whatever ended the previous connection.
                 let why = state.last_error.clone().unwrap_or(BusError::Disconnected);
                 return Err(if why.is_unsent() {
                     why
@@ -176,12 +177,12 @@ impl Link {
         Ok(state)
     }
 
-    /// Ready when less than the bound is queued.
+    /// Returns `Ready` when the outbox is below its size limit.
     pub(super) fn poll_room(&self, context: &mut Context<'_>) -> Poll<()> {
         self.outbox.poll_room(context)
     }
 
-    /// Ends the connection, and lets the next call dial immediately.
+    /// Closes the connection and clears the backoff.
     pub(super) fn reset(&self) {
         let mut state = self.state.lock();
         state.retry_at = None;
@@ -193,7 +194,7 @@ impl Link {
         }
     }
 
-    /// The peer shows signs of life: the next call dials immediately.
+    /// Clears the backoff, so that the next call dials at once.
     pub(super) fn retry_now(&self) {
         let mut state = self.state.lock();
         state.retry_at = None;
@@ -201,7 +202,8 @@ impl Link {
         state.lost_requests_at = None;
     }
 
-    /// A loss counts only while callers keep retrying: nothing else would show that the link works again.
+    /// Returns whether requests were lost with a connection. An old loss counts only while callers keep retrying,
+    /// because nothing else would show that the link has recovered.
     pub(super) fn is_losing_requests(&self) -> bool {
         let state = self.state.lock();
         state.lost_requests_at.is_some_and(|at| !state.pending.is_empty() || at.elapsed() < 2 * BACKOFF_MAX)
@@ -215,14 +217,14 @@ impl Link {
         self.state.lock().connected.map(|(since, peer)| (since.elapsed(), peer))
     }
 
-    /// The node that answered the last attempt to connect, if it was not the one that was dialled.
+    /// Returns the node that responded to the last connection attempt, if it was not the expected one.
     pub(super) fn wrong_node(&self) -> Option<NodeId> {
         let state = self.state.lock();
         let is_current = state.connected.is_none() && matches!(state.last_error, Some(BusError::Stranger(_)));
         state.wrong_node.filter(|_| is_current)
     }
 
-    /// Why the last attempt to connect has failed, if that was in the handshake.
+    /// Returns the error of the last connection attempt, if it failed in the handshake.
     pub(super) fn handshake_error(&self) -> Option<String> {
         let state = self.state.lock();
         match &state.last_error {
@@ -248,7 +250,8 @@ impl Link {
             state.is_running = false;
             state.failures = if was_connected { 1 } else { state.failures.saturating_add(1) };
             let backoff = BACKOFF_MIN.saturating_mul(1 << state.failures.min(10).saturating_sub(1)).min(BACKOFF_MAX);
-            // An attempt that has timed out has waited long enough, and a stall may end at any moment.
+            // Count a failed dial's backoff from its start: after a timeout it has waited long enough, and a stall may
+            // end at any time.
             state.retry_at = Some(if was_connected { Instant::now() } else { dialled } + backoff);
             state.silent_since = None;
             state.writing = None;
@@ -261,12 +264,12 @@ impl Link {
         };
         tracing::debug!(target = %self.target, class = ?self.class, error = %outcome, "bus connection ended");
         for sender in pending.into_values() {
-            // Who waited may have given up.
+            // The caller may have been cancelled.
             drop(sender.send(Err(outcome.clone())));
         }
     }
 
-    /// Returns why the connection ended.
+    /// Dials and runs the connection. Returns the error that ended it.
     async fn connect_and_serve(self: &Arc<Self>, shared: &Arc<Shared>) -> BusError {
         let (reader, mut writer, peer) = match self.dial(shared).await {
             Ok(greeted) => greeted,
@@ -290,13 +293,15 @@ impl Link {
                 let mut state = self.state.lock();
                 state.writing = None;
                 if begun.elapsed() > WATCH_INTERVAL {
-                    // It has taken bytes all the time, and could not answer what it did not have.
+                    // The peer accepted data throughout the long write, and could not respond to requests that it had
+                    // not received.
                     state.note_sign_of_life();
                 }
             }
             io::ErrorKind::NotConnected.into()
         };
-        // One task: whatever holds up the reader holds up the watch too, which then does not blame the peer.
+        // Run these on one task, so that anything that delays the reader also delays the watchdog, which then does not
+        // blame the peer.
         let error = tokio::select! {
             error = self.read(reader) => error,
             error = writing => error,
@@ -322,7 +327,7 @@ impl Link {
         }
         let stream = within_step(BusStream::dialled(socket, shared.tls.as_ref())).await;
         let stream = stream.map_err(|error| match error.kind() {
-            // It does not speak TLS, or its certificate is from another CA.
+            // The peer does not use TLS, or its certificate is from another CA.
             io::ErrorKind::InvalidData => stranger(format!("{address}: {error}")),
             _ => unreachable(error),
         })?;
@@ -347,7 +352,7 @@ impl Link {
         Ok((reader, writer, peer))
     }
 
-    /// Returns why there is nothing more to read.
+    /// Passes responses to their callers. Returns the error that ended the connection.
     async fn read(&self, mut reader: FrameReader<tokio::io::ReadHalf<BusStream>>) -> io::Error {
         loop {
             let heard = |count: usize| {
@@ -355,7 +360,7 @@ impl Link {
                 self.counters.frames_in.fetch_add(1, Relaxed);
                 self.state.lock().note_sign_of_life();
             };
-            // An answer that nobody waits for any more is not kept.
+            // Skip a large response whose caller was cancelled.
             let is_wanted = |header: &Header| self.state.lock().pending.contains_key(&header.request);
             let (header, payload) = match reader.next(heard, is_wanted).await {
                 Ok(Some(frame)) => frame,
@@ -385,13 +390,13 @@ impl Link {
                 waiting
             };
             if let Some(sender) = waiting {
-                // Who waited may have given up.
+                // The caller may have been cancelled.
                 drop(sender.send(reply));
             }
         }
     }
 
-    /// Ends when the peer has been silent for too long.
+    /// Pings a silent peer, and returns when the peer has been silent or a write has stalled for too long.
     async fn watch(&self) {
         loop {
             let due = Instant::now() + WATCH_INTERVAL;
@@ -417,7 +422,7 @@ impl Link {
     }
 }
 
-/// A request that was sent; yields the answer. Dropped, it forgets the answer.
+/// A future for the response to a request. Dropping it discards the response, but does not cancel the request.
 pub struct PendingCall {
     receiver: oneshot::Receiver<Reply>,
     link: Weak<Link>,
@@ -429,7 +434,7 @@ impl Future for PendingCall {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Reply> {
         let reply = std::task::ready!(Pin::new(&mut self.receiver).poll(context));
-        // The link has forgotten the request.
+        // The link has already removed the request, so `drop` has nothing to do.
         self.link = Weak::new();
         Poll::Ready(reply.unwrap_or(Err(BusError::Disconnected)))
     }

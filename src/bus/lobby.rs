@@ -1,7 +1,7 @@
-//! Places for connections of whom nobody knows yet where they are from: they are few, and nobody keeps one for long.
+//! A bounded pool of slots for unauthenticated connections, each with a time limit.
 //!
-//! Every connection is admitted, so a flood of unauthenticated peers cannot lock a node out. When the lobby is full, it evicts
-//! the oldest connection of the address that has the most.
+//! Every new connection is admitted, so a flood of unauthenticated peers cannot lock a node out. A full lobby evicts
+//! the oldest connection from the address that has the most connections.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -12,11 +12,10 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// The places.
 pub(crate) struct Lobby {
     places_max: usize,
     stay_max: Duration,
-    /// In the order in which they came.
+    /// Oldest first.
     visitors: Mutex<Vec<Visitor>>,
 }
 
@@ -25,7 +24,7 @@ struct Visitor {
     leave: Arc<Notify>,
 }
 
-/// A place that is taken; dropped, it is free.
+/// An occupied slot, which is freed on drop.
 pub(crate) struct Place {
     lobby: Arc<Lobby>,
     leave: Arc<Notify>,
@@ -37,7 +36,7 @@ impl Lobby {
         Arc::new(Self { places_max, stay_max, visitors: Mutex::default() })
     }
 
-    /// Takes a place, another's if need be.
+    /// Takes a slot, evicting another connection if the lobby is full.
     pub(crate) fn enter(self: &Arc<Self>, from: IpAddr) -> Place {
         let leave = Arc::new(Notify::new());
         let mut visitors = self.visitors.lock();
@@ -61,9 +60,8 @@ fn one_of_the_largest_crowd(visitors: &[Visitor]) -> usize {
 }
 
 impl Place {
-    /// Waits until the visitor has to go.
+    /// Waits until the connection must be closed, because it was evicted or its time is up.
     pub(crate) async fn is_lost(&self) {
-        // Whichever comes first.
         let _ = tokio::time::timeout_at(self.until, self.leave.notified()).await;
     }
 }

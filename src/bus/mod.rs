@@ -1,45 +1,40 @@
-//! The bus: how the nodes of a cluster talk to each other.
+//! The cluster bus: request/response messaging between nodes. It knows nothing about raft or the cluster's state.
 //!
-//! One TCP connection for each peer and [`Class`], made by the side that has something to ask; the other
-//! side answers on it. Requests of all groups and services share it: each carries an id, many are under
-//! way at a time, and answers come back in any order. `frame` draws the bytes.
+//! # Connections
+//! A node has one TCP connection per peer and [`Class`] of messages, so that a heartbeat never waits behind bulk data.
+//! The caller dials on first use (`link`), and the peer responds on the same connection (`inbound`). All groups and
+//! services share it. Each request has an ID, many can be in flight, and responses arrive in any order. `frame`
+//! describes the wire format. Outgoing frames wait in a bounded queue, and are written in batches (`outbox`). The
+//! dialling side detects a dead peer with its own pings, because TCP would take minutes.
 //!
-//! | part | what it is |
-//! |---|---|
-//! | `frame` | the bytes of frames |
-//! | `greeting` | how two nodes find out whether they may talk |
-//! | `secret` | what they prove to each other |
-//! | `lobby` | a bounded set of unauthenticated connections |
-//! | `stream` | frames out of a stream, with TLS or without |
-//! | `socket` | where connections come from |
-//! | `tls` | who may connect, by certificate |
-//! | `outbox` | the bounded queue before a connection's writer, which writes everything queued in one batch |
-//! | `link` | the side that dials |
-//! | `inbound` | the side that is dialled |
-//! | `error` | why a call has no answer |
-//! | `status`, `strangers` | connection status, and the log of refused connections |
+//! The bus runs on raft's threads. The exception is the forwarding connections that a node dials, which run on the
+//! threads that serve its clients.
 //!
-//! # Who may talk
-//! Nodes that have a secret in common, and with TLS a certificate from the cluster's CA. With neither, any peer that reaches the
-//! port: the server wants the loopback interface for that. Nodes of different clusters refuse each other. Where one of two is in
-//! no cluster yet, the connection is a *guest's*: it reaches only services that were registered with
-//! [`Bus::serve_guests`], which is how nodes join. When a node joins a cluster ([`Bus::set_identity`]),
-//! all its connections are re-established.
+//! # Delivery
+//! Nothing is sent twice. When a connection breaks, a request may or may not have been handled:
+//! [`BusError::Disconnected`] and [`BusError::Timeout`] mean that the outcome is unknown. The handlers for one
+//! connection's requests *start* in the order in which the requests were sent.
 //!
-//! # What unauthenticated peers can do
-//! Take one of a few hundred places for some seconds, and lose it to the next who comes; so they do not keep nodes out. Guests have still fewer places.
-//! What either sends and leaves unread is bounded by a few kilobytes. A member's frame may have
-//! [`BUS_FRAME_MAX_BYTES`](crate::limits::BUS_FRAME_MAX_BYTES); memory is taken for what has arrived, and only when a service wants it.
+//! # Authentication
+//! In the handshake (`greeting`), both nodes prove that they know a shared secret. With TLS, both also present a
+//! certificate from the cluster's CA (`tls`). With neither, any peer that reaches the port is admitted, so the server
+//! then requires the loopback interface.
 //!
-//! # Newer and older nodes
-//! Services, classes and forms that came with a feature level are used when it is in force (`crate::level`). Using them
-//! earlier by mistake does no harm: a class that is not known is served like any other, and a request for a service that is not
-//! known is answered with that ([`BusError::Unserved`]).
+//! Nodes of different clusters reject each other. If either node is not in a cluster yet, the connection is a *guest*
+//! connection. It can call only the services registered with [`Bus::serve_guests`], which is how nodes join. When a
+//! node joins a cluster ([`Bus::set_identity`]), all its connections are re-established.
 //!
-//! # What is not promised
-//! A frame may be lost with its connection, before or after it was handled: [`BusError::Disconnected`] and
-//! [`BusError::Timeout`] mean that nobody knows. Nothing is sent twice. Requests of one connection *begin*
-//! in the order in which they were sent: their handlers are started sequentially.
+//! # Limits for untrusted peers
+//! An unauthenticated connection holds one of a few hundred slots for a few seconds, and newer connections evict it
+//! (`lobby`), so a flood cannot lock members out. Guests have fewer slots. Both can make the node buffer only a few
+//! kilobytes. A member's frame may be up to [`BUS_FRAME_MAX_BYTES`](crate::limits::BUS_FRAME_MAX_BYTES) long, but
+//! memory is allocated only as the bytes arrive, and only for a registered service.
+//!
+//! # Mixed versions
+//! Services, classes and formats that belong to a feature level are used only once it is in force (`crate::level`). An
+//! unknown class is served like any other, and a request for an unknown service fails with [`BusError::Unserved`].
+//!
+//! See "The bus" in `docs/internals/cluster.md`.
 
 mod error;
 mod frame;
@@ -92,7 +87,7 @@ use inbound::Inbound;
 use link::Link;
 use strangers::Strangers;
 
-/// The services of raft; see `raft::peers`. Other layers number theirs from [`SERVICE_FIRST_FREE`].
+/// Raft's service numbers; see `raft::peers`. Other layers start at [`SERVICE_FIRST_FREE`].
 pub(crate) mod services {
     pub(crate) const APPEND: u8 = 1;
     pub(crate) const HEARTBEAT: u8 = 2;
@@ -106,24 +101,25 @@ pub(crate) mod services {
     pub(crate) const COALESCED_HEARTBEAT: u8 = 10;
 }
 
-/// The lowest service number that raft leaves to other layers.
+/// The lowest service number that is not reserved for raft.
 pub const SERVICE_FIRST_FREE: u8 = 32;
 
-/// What a connection is for. Each has its own, so that a snapshot does not hold up a heartbeat.
+/// A class of messages. Each class has its own connection, so that a snapshot does not delay a heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Class {
-    /// Heartbeats, votes, probes, and other messages that are as small and as urgent.
+    /// Heartbeats, votes, probes and other small, urgent messages.
     Raft = 0,
-    /// Commands of clients, and invalidations.
+    /// Forwarded client commands and cache invalidations.
     Forward = 1,
-    /// Snapshots, and whatever is long.
+    /// Snapshots and other large transfers.
     Bulk = 2,
-    /// Published messages, which must not wait for a busy worker. The other node sees a second connection of [`Class::Forward`].
+    /// Published messages, which must not wait for a busy worker. The peer sees a second connection of
+    /// [`Class::Forward`].
     Publish,
-    /// Log entries, behind which no heartbeat may wait. The other node sees a second connection of [`Class::Raft`].
+    /// Log entries, which must not delay heartbeats. The peer sees a second connection of [`Class::Raft`].
     Append,
-    /// Whatever a newer node that dialled wants it for.
+    /// An unknown class, dialled by a newer node.
     Other = 255,
 }
 
@@ -145,7 +141,7 @@ impl Class {
         }
     }
 
-    /// Its name in INFO.
+    /// Returns the name shown in INFO.
     pub fn name(self) -> &'static str {
         match self {
             Class::Raft | Class::Append => "raft",
@@ -156,10 +152,10 @@ impl Class {
     }
 }
 
-/// Whom to call.
+/// The destination of a call.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Target {
-    /// A node, wherever [`Bus::set_address`] says that it is. Another node that answers there is refused.
+    /// A node, at the address given to [`Bus::set_address`]. The call fails if a different node is at that address.
     Node(NodeId),
     /// Any node that listens at `host:port`.
     Address(String),
@@ -180,27 +176,25 @@ impl From<NodeId> for Target {
     }
 }
 
-/// A request as a service sees it.
+/// A request, as passed to a service's handler.
 #[derive(Clone, Debug)]
 pub struct Incoming {
-    /// Who asks, by its own words.
+    /// The node ID that the sender claimed in the handshake.
     pub node: NodeId,
-    /// Where the connection comes from.
     pub address: SocketAddr,
-    /// The group, or whatever the service takes it for.
+    /// The raft group. Other services may use this field freely.
     pub group: u32,
-    /// The payload, a slice of a larger buffer: copy what is kept for long.
+    /// A slice of a larger buffer. Copy any part that is kept for long.
     pub payload: Bytes,
-    /// Tells whether the connection has ended, so that nobody will have the answer.
+    /// Becomes true when the connection ends, after which the response cannot be delivered.
     pub has_ended: Arc<watch::Sender<bool>>,
 }
 
-/// What a service returns: bytes, or why not.
+/// A handler's result: the response payload, or an error message.
 pub type Answer = Result<Body, String>;
-/// A future in a box, as services return it.
 pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
-/// A service. It is called on the connection's reader, one request after the other, and so is the first
-/// poll of the future it returns: neither may block or take long. The rest runs on a task of its own.
+/// A service's handler. The call and the first poll of the returned future run on the connection's reader, one request
+/// at a time, so neither may block or take long. The rest runs on a separate task.
 pub type Handler = Arc<dyn Fn(Incoming) -> BoxFuture<Answer> + Send + Sync>;
 
 #[derive(Clone)]
@@ -208,25 +202,22 @@ struct Service {
     handler: Handler,
     urgency: Urgency,
     is_for_guests: bool,
-    /// Its requests count towards those that a connection may have in flight.
+    /// Whether its requests count towards the connection's limit on requests in flight.
     takes_place: bool,
 }
 
-/// What a bus is started with.
 pub struct BusOptions {
-    /// This node.
     pub node: NodeId,
-    /// Where peers connect to.
     pub listener: Listener,
-    /// The cluster; 0 when the node is in none yet.
+    /// The cluster ID, or 0 if the node is not in a cluster yet.
     pub cluster: u128,
-    /// How connections are encrypted, and who may make them; `None` for neither.
+    /// The certificates for mutual TLS, or `None` for plain TCP.
     pub tls: Option<Tls>,
-    /// What peers have to know; nothing if it is empty.
+    /// The secrets of which peers must know one. If empty, no secret is required.
     pub secrets: Secrets,
 }
 
-/// Who this node is to others.
+/// The identity that this node presents in handshakes.
 #[derive(Clone, Copy)]
 struct Identity {
     cluster: u128,
@@ -234,14 +225,14 @@ struct Identity {
 }
 
 struct Shared {
-    /// Where connections are served, whichever side opens them.
+    /// The runtime that serves incoming and outgoing connections.
     runtime: Handle,
-    /// Where the connections of [`Class::Forward`] that this node dials are served instead.
+    /// If set, serves the outgoing connections of [`Class::Forward`] instead of `runtime`.
     forward_runtime: OnceLock<Handle>,
     /// Runs the requests that arrive on connections of [`Class::Forward`].
     forward_queue: OnceLock<Arc<RunQueue>>,
     identity: RwLock<Identity>,
-    /// Counts the changes of identity. All connections end at a change.
+    /// Incremented when the identity changes or the bus shuts down. Every change closes all connections.
     changes: watch::Sender<u64>,
     closed: std::sync::atomic::AtomicBool,
     services: RwLock<VecMap<u8, Service>>,
@@ -250,7 +241,7 @@ struct Shared {
     links: RwLock<VecMap<(Target, Class), Arc<Link>>>,
     inbound: Mutex<Vec<Arc<Inbound>>>,
     strangers: Mutex<Strangers>,
-    /// When a guest last came with raft's messages.
+    /// When a peer last opened a raft connection while this node was not in a cluster.
     missed_at: Mutex<Option<Instant>>,
     tls: Option<Tls>,
     secrets: Secrets,
@@ -261,7 +252,7 @@ impl Shared {
         self.closed.load(Relaxed)
     }
 
-    /// Where a connection that this node dials is served.
+    /// Returns the runtime for an outgoing connection of `class`.
     fn runtime_for(&self, class: Class) -> &Handle {
         self.forward_runtime.get().filter(|_| class == Class::Forward).unwrap_or(&self.runtime)
     }
@@ -286,7 +277,8 @@ impl Shared {
         }
     }
 
-    /// Learns the address of a member that has answered at that of another, unless it is reachable at its own.
+    /// Updates the address of `found`, which responded at the address of `wanted`, unless it is reachable at its known
+    /// address.
     fn note_found_instead(&self, found: NodeId, wanted: NodeId, address: &str) {
         let target = Target::Node(found);
         let is_reachable = self.links.read().iter().any(|((to, _), link)| *to == target && link.connected().is_some());
@@ -304,14 +296,14 @@ impl Shared {
         self.inbound.lock().push(Arc::clone(inbound));
     }
 
-    /// The next call to a peer dials immediately, and does not repeat why the last one failed.
+    /// Clears the backoff for a peer, so that the next call dials at once instead of returning the last error.
     fn dial_again(&self, target: &Target) {
         for (_, link) in self.links.read().iter().filter(|((other, _), _)| other == target) {
             link.retry_now();
         }
     }
 
-    /// A node has connected to this one: it need not be waited for any longer.
+    /// Clears the backoff for a node that has just connected to this one.
     fn is_back(&self, node: NodeId) {
         self.dial_again(&Target::Node(node));
     }
@@ -321,17 +313,17 @@ impl Shared {
     }
 }
 
-/// A node's end of the bus. Dropped, it is shut down.
+/// A node's end of the bus. Dropping it shuts it down.
 pub struct Bus {
     shared: Arc<Shared>,
     local_address: SocketAddr,
-    /// Bytes per second that snapshots may take.
+    /// The rate limit for sending snapshots, in bytes per second.
     snapshot_rate: AtomicU64,
-    /// Bytes of snapshots that were sent.
+    /// The total bytes of snapshots sent.
     snapshot_bytes: AtomicU64,
-    /// When the next bytes of a snapshot may be sent.
+    /// When the rate limit allows the next snapshot chunk.
     snapshot_free_at: Mutex<Instant>,
-    /// What the layer above keeps with it.
+    /// State that the raft layer stores with the bus.
     pub(crate) attachment: OnceLock<Arc<dyn Any + Send + Sync>>,
 }
 
@@ -370,24 +362,23 @@ impl Bus {
         }))
     }
 
-    /// Where it listens.
     pub fn local_address(&self) -> SocketAddr {
         self.local_address
     }
 
-    /// The runtime it was started on: its own tasks belong there, and those of raft's groups.
+    /// Returns the runtime on which the bus was started. Raft's tasks run there too.
     pub fn runtime(&self) -> &Handle {
         &self.shared.runtime
     }
 
-    /// Serves the connections of [`Class::Forward`] that this node dials on the runtime of their callers, so that neither a request
-    /// nor its answer wakes another thread. The first call counts.
+    /// Serves the outgoing connections of [`Class::Forward`] on their callers' runtime, so that neither a request nor
+    /// its response wakes another thread. Only the first call has an effect.
     pub fn forward_on(&self, runtime: Handle) {
         self.shared.forward_runtime.get_or_init(|| runtime);
     }
 
-    /// Gives the requests of [`Class::Forward`] a queue of their own, which takes turns with the runtime's other tasks. Otherwise a
-    /// heartbeat waits behind all of them, and an entry can make thousands ready at once.
+    /// Runs incoming requests of [`Class::Forward`] on a separate queue, which alternates with the runtime's other
+    /// tasks. One log entry can make thousands of them ready, and a heartbeat would otherwise wait behind them all.
     pub(crate) fn queue_forwarded_requests(&self) -> std::io::Result<()> {
         RunQueue::start(self.runtime()).map(|queue| drop(self.shared.forward_queue.set(queue)))
     }
@@ -396,29 +387,28 @@ impl Bus {
         self.shared.forward_queue.get()
     }
 
-    /// This node.
     pub fn node(&self) -> NodeId {
         self.shared.identity.read().node
     }
 
-    /// When a cluster last looked for one of its members at this address, while this node was in none.
+    /// Returns when a cluster last tried to reach a member at this address while this node was not in a cluster.
     pub fn missed_at(&self) -> Option<Instant> {
         *self.shared.missed_at.lock()
     }
 
-    /// The cluster this node is in; 0 when in none.
+    /// Returns the cluster ID, or 0 if this node is not in a cluster.
     pub fn cluster(&self) -> u128 {
         self.shared.identity.read().cluster
     }
 
-    /// The node has joined a cluster, or left it (0). All connections are re-established; what was unanswered
-    /// on them fails.
+    /// Changes this node's identity after it joins a cluster, or leaves one (`cluster` is 0). All connections are
+    /// closed, and their requests in flight fail.
     pub fn set_identity(&self, cluster: u128, node: NodeId) {
         *self.shared.identity.write() = Identity { cluster, node };
         self.shared.changes.send_modify(|count| *count += 1);
     }
 
-    /// Says where a node is, `host:port`. A connection to another address is given up.
+    /// Sets a node's `host:port`. If the address has changed, closes the connections to the old one.
     pub fn set_address(&self, node: NodeId, address: &str) {
         let before = self.shared.addresses.write().insert(node, address.to_owned());
         if before.is_some_and(|before| before != address) && !self.shared.overrides.read().contains_key(&node) {
@@ -426,25 +416,25 @@ impl Bus {
         }
     }
 
-    /// The same, but only of a node that nobody has placed yet: a group's membership may be older than what the
-    /// cluster knows.
+    /// Like `set_address`, but only if no address is known. A group's membership may be older than the cluster's
+    /// metadata.
     pub(super) fn suggest_address(&self, node: NodeId, address: &str) {
         if !address.is_empty() {
             self.shared.addresses.write().entry(node).or_insert_with(|| address.to_owned());
         }
     }
 
-    /// The next call to a peer dials immediately, and does not repeat why the last one failed.
+    /// Clears the backoff for a peer, so that the next call dials at once instead of returning the last error.
     pub fn dial_again(&self, target: &Target) {
         self.shared.dial_again(target);
     }
 
-    /// Where [`Bus::set_address`] said that a node is.
+    /// Returns a node's known address, ignoring any override.
     pub fn address(&self, node: NodeId) -> Option<String> {
         self.shared.addresses.read().get(&node).cloned()
     }
 
-    /// The other nodes whose address is known, in order.
+    /// Returns the other nodes whose address is known, sorted by ID.
     pub fn known_nodes(&self) -> Vec<NodeId> {
         let own = self.node();
         let mut nodes: Vec<NodeId> = self.shared.addresses.read().keys().copied().filter(|node| *node != own).collect();
@@ -452,18 +442,18 @@ impl Bus {
         nodes
     }
 
-    /// Forgets the address of a node that has left the cluster. Open connections to it stay until they end.
+    /// Removes the address of a node that has left the cluster. Open connections to it are not closed.
     pub fn forget(&self, node: NodeId) {
         self.shared.addresses.write().remove(&node);
     }
 
-    /// Whether peers have to prove something: a secret or a certificate.
+    /// Returns whether peers must authenticate with a secret or a certificate.
     pub fn is_guarded(&self) -> bool {
         self.shared.tls.is_some() || !self.shared.secrets.is_empty()
     }
 
-    /// Reaches a node by another address than the cluster knows, through a proxy or another network. `None`
-    /// takes that back. Connections to the node are given up.
+    /// Overrides a node's address, for example to use a proxy or another network. `None` removes the override. Closes
+    /// the outgoing connections to the node.
     pub fn override_address(&self, node: NodeId, address: Option<String>) {
         match address {
             Some(address) => self.shared.overrides.write().insert(node, address),
@@ -478,18 +468,18 @@ impl Bus {
         }
     }
 
-    /// Registers a service for members of the cluster. The later of two with a number counts.
+    /// Registers a service for members of the cluster, replacing any service with the same number.
     pub fn serve(&self, service: u8, handler: Handler) {
         self.register(service, Service { handler, urgency: Urgency::Now, is_for_guests: false, takes_place: true });
     }
 
-    /// Registers a service for members whose requests wait for long. They never keep the connection from being read, so the
-    /// service has to bound their number itself.
+    /// Registers a service for members whose requests may wait for a long time. They are exempt from the connection's
+    /// limit on requests in flight, so the service must bound them itself.
     pub(crate) fn serve_waiting(&self, service: u8, handler: Handler) {
         self.register(service, Service { handler, urgency: Urgency::Now, is_for_guests: false, takes_place: false });
     }
 
-    /// Registers a service that also nodes in no cluster may ask, and that a node in no cluster offers.
+    /// Registers a service that is also available on guest connections, where either node is not in a cluster yet.
     pub fn serve_guests(&self, service: u8, handler: Handler) {
         self.register(service, Service { handler, urgency: Urgency::Now, is_for_guests: true, takes_place: true });
     }
@@ -512,10 +502,10 @@ impl Bus {
         Arc::clone(links.entry(key).or_insert_with(|| Link::new(target.clone(), class)))
     }
 
-    /// Asks, and waits for the answer. Waits too while the queue to the peer is full.
+    /// Sends a request and waits for the response. Also waits while the queue to the peer is full.
     ///
     /// # Errors
-    /// See [`BusError`]; only some kinds mean that nothing was done.
+    /// The request may have been handled despite an error; see `BusError::is_unsent`.
     pub async fn call(
         &self,
         target: &Target,
@@ -532,12 +522,11 @@ impl Bus {
         tokio::time::timeout(timeout, asking).await.unwrap_or(Err(BusError::Timeout))
     }
 
-    /// Sends a request without waiting: many calls can be in flight, and each future yields its own answer. It has no
-    /// time-out, but fails when the connection breaks. The queue's bound is not enforced here: see
-    /// [`Bus::poll_room`].
+    /// Queues a request and returns a future for its response, so that many calls can be in flight. The future has no
+    /// timeout, but fails if the connection breaks. The queue's size limit is not enforced; see [`Bus::poll_room`].
     ///
     /// # Errors
-    /// When the peer was unreachable a moment ago. Otherwise the future tells.
+    /// Fails at once if the link is in backoff, the request is too large or the bus is closed.
     pub fn start_call(
         &self,
         target: &Target,
@@ -550,10 +539,7 @@ impl Bus {
         self.link(target, class).start(&self.shared, service, group, payload, urgency)
     }
 
-    /// Sends what nobody answers: it may be lost.
-    ///
-    /// # Errors
-    /// When the peer was unreachable a moment ago.
+    /// Queues a one-way message, which may be lost. Fails in the same cases as `start_call`.
     pub fn send(
         &self,
         target: &Target,
@@ -566,32 +552,32 @@ impl Bus {
         self.link(target, class).send(&self.shared, service, group, payload, urgency)
     }
 
-    /// Whether a request would be sent without waiting for a new connection.
+    /// Returns whether a request would be sent without waiting for a new connection.
     pub(crate) fn has_link(&self, target: &Target, class: Class) -> bool {
         self.link(target, class).is_connected()
     }
 
-    /// Whether requests of a class are lost with their connections, and none has been answered since.
+    /// Returns whether a connection of `class` recently ended with requests in flight, and the peer has neither
+    /// responded nor dialled since.
     pub(crate) fn is_losing_requests(&self, node: NodeId, class: Class) -> bool {
         self.shared.links.read().get(&(node.into(), class)).is_some_and(|link| link.is_losing_requests())
     }
 
-    /// Ready when the queue to a peer is below its bound.
+    /// Returns `Ready` when the queue to a peer is below its size limit.
     pub fn poll_room(&self, target: &Target, class: Class, context: &mut Context<'_>) -> Poll<()> {
         self.link(target, class).poll_room(context)
     }
 
-    /// Bytes per second at which this node sends snapshots, all together.
+    /// Returns the rate limit for all snapshots that this node sends, in bytes per second.
     pub fn snapshot_rate(&self) -> u64 {
         self.snapshot_rate.load(Relaxed)
     }
 
-    /// Changes the rate at which this node sends snapshots, in bytes per second.
     pub fn set_snapshot_rate(&self, bytes_per_second: u64) {
         self.snapshot_rate.store(bytes_per_second.max(1), Relaxed);
     }
 
-    /// Waits until as many bytes of a snapshot may be sent.
+    /// Waits until the rate limit allows `bytes` of a snapshot to be sent.
     pub(super) async fn take_snapshot_turn(&self, bytes: u64) {
         let duration = Duration::from_nanos(bytes.saturating_mul(1_000_000_000) / self.snapshot_rate());
         let turn = {
@@ -604,12 +590,12 @@ impl Bus {
         self.snapshot_bytes.fetch_add(bytes, Relaxed);
     }
 
-    /// Bytes of snapshots that this node has sent.
+    /// Returns the total bytes of snapshots that this node has sent.
     pub fn snapshot_bytes(&self) -> u64 {
         self.snapshot_bytes.load(Relaxed)
     }
 
-    /// Closes all connections, and the listener. Calls fail from now on.
+    /// Closes the listener and all connections. Later calls fail.
     pub fn shutdown(&self) {
         self.shared.closed.store(true, Relaxed);
         self.shared.changes.send_modify(|count| *count += 1);

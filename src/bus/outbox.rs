@@ -13,16 +13,15 @@ use tokio::time::Instant;
 use super::frame::OutFrame;
 use crate::limits::{BUS_GATHER_US, BUS_QUEUE_MAX_BYTES};
 
-/// Slices given to one vectored write; the operating system takes 1024 at most.
+/// The maximum number of slices per vectored write. The operating system accepts at most 1024.
 const SLICES_MAX: usize = 512;
 
-/// When a frame has to leave.
+/// How soon a frame must be sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Urgency {
-    /// Now.
     Now,
-    /// With the next frame that is urgent, and within a couple of milliseconds: heartbeats of many
-    /// groups and their answers leave together, in one write.
+    /// With the next urgent frame, or after at most `BUS_GATHER_US`. This lets the heartbeats of many groups, and their
+    /// responses, share one write.
     Gather,
 }
 
@@ -32,13 +31,13 @@ struct Inner {
     bytes: usize,
     urgent: bool,
     closed: bool,
-    /// Wakers of those who wait for room.
+    /// The tasks that are waiting for free space.
     waiting: Vec<Waker>,
 }
 
 /// Outgoing frames, in order.
 pub(super) struct Outbox {
-    /// Bytes up to which there is room.
+    /// The soft limit on queued bytes.
     max_bytes: usize,
     inner: Mutex<Inner>,
     work: Notify,
@@ -55,8 +54,8 @@ impl Outbox {
         Self { max_bytes, inner: Mutex::default(), work: Notify::new() }
     }
 
-    /// Queues a frame, above the bound too: who can wait asks for room first. Returns whether
-    /// the outbox takes frames.
+    /// Queues a frame, even above the size limit. Callers that can wait use `poll_room` first. Returns false if the
+    /// outbox is closed.
     pub(super) fn push(&self, frame: OutFrame, urgency: Urgency) -> bool {
         let mut inner = self.inner.lock();
         if inner.closed {
@@ -74,7 +73,7 @@ impl Outbox {
         true
     }
 
-    /// Ready when less than the bound is queued, or nothing ever will be again.
+    /// Returns `Ready` when the queue is below its size limit, or closed.
     pub(super) fn poll_room(&self, context: &mut Context<'_>) -> Poll<()> {
         let mut inner = self.inner.lock();
         if inner.bytes < self.max_bytes || inner.closed {
@@ -86,12 +85,11 @@ impl Outbox {
         Poll::Pending
     }
 
-    /// Bytes that wait.
     pub(super) fn queued_bytes(&self) -> usize {
         self.inner.lock().bytes
     }
 
-    /// Waits for frames and takes all there are. `None` when closed.
+    /// Waits until frames are due, and takes all queued frames. Returns `None` if the outbox is closed.
     pub(super) async fn take(&self) -> Option<VecDeque<OutFrame>> {
         let mut gathered_at = None;
         loop {
@@ -109,22 +107,23 @@ impl Outbox {
             if is_empty {
                 gathered_at = None;
                 self.work.notified().await;
-                // tokio runs the task that was woken last first, so each frame would get a system call of its own.
+                // Let the other ready tasks queue their frames first. tokio runs the most recently woken task next, so
+                // each frame would otherwise get its own system call.
                 crate::runtime::yield_to_ready().await;
             } else {
                 let at = *gathered_at.get_or_insert_with(|| Instant::now() + Duration::from_micros(BUS_GATHER_US));
-                // Whether it is time or something came, the queue is looked at.
+                // Check the queue again after either a timeout or a notification.
                 drop(tokio::time::timeout_at(at, self.work.notified()).await);
             }
         }
     }
 
-    /// Drops what is queued.
+    /// Discards the queued frames.
     pub(super) fn clear(&self) {
         drop(self.inner.lock().take_all());
     }
 
-    /// Drops what is queued and takes nothing any more.
+    /// Discards the queued frames, and rejects later ones.
     pub(super) fn close(&self) {
         let mut inner = self.inner.lock();
         inner.closed = true;
@@ -143,8 +142,8 @@ impl Inner {
     }
 }
 
-/// Writes frames with as few calls as the operating system allows. `go_on` is called when some of their bytes were taken and more are
-/// to follow.
+/// Writes frames with as few system calls as possible, and returns the bytes written. Calls `go_on` after each partial
+/// write.
 pub(super) async fn write_frames(
     stream: &mut (impl AsyncWrite + Unpin),
     frames: &VecDeque<OutFrame>,

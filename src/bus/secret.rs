@@ -1,40 +1,35 @@
-//! The secret that the nodes of a cluster share, and how a node proves that it knows it without telling it.
+//! The cluster's shared secret, and proofs that a node knows it without revealing it.
 
 use ring::hmac;
 use ring::rand::{SecureRandom, SystemRandom};
 
-/// Bytes of a [`Proof`].
 pub(super) const PROOF_BYTES: usize = 32;
-/// Bytes of a [`Nonce`].
 pub(super) const NONCE_BYTES: usize = 32;
 
-/// HMAC-SHA-256 over what both sides have said, both their nonces included: it fits no other connection.
+/// An HMAC-SHA-256 over the handshake transcript. It covers both nonces, so it is valid for only one connection.
 pub(super) type Proof = [u8; PROOF_BYTES];
-/// Random bytes that are used once.
 pub(super) type Nonce = [u8; NONCE_BYTES];
 
-/// The secrets that a node knows: one, or two while the nodes change from one to the other. Two nodes talk
-/// when they have one in common. A node that knows none admits any peer.
+/// A node's secrets: one, or two during a rotation. Two nodes can connect if they have a secret in common, or if
+/// neither has any.
 #[derive(Clone, Debug, Default)]
 pub struct Secrets(Vec<hmac::Key>);
 
 impl Secrets {
-    /// Takes the secrets' texts.
     pub fn new<'a>(texts: impl IntoIterator<Item = &'a str>) -> Self {
         Self(texts.into_iter().map(|text| hmac::Key::new(hmac::HMAC_SHA256, text.as_bytes())).collect())
     }
 
-    /// The node knows none.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// A proof for each secret.
+    /// Returns a proof over `said` for each secret.
     pub(super) fn prove(&self, said: &[u8]) -> Vec<Proof> {
         self.0.iter().map(|key| proof(key, said)).collect()
     }
 
-    /// The secret that one of the proofs was made with, alone.
+    /// Returns a set with only the secret that matches one of `proofs`, if there is one.
     pub(super) fn shared(&self, said: &[u8], proofs: &[Proof]) -> Option<Self> {
         let made = |key: &&hmac::Key| proofs.iter().any(|proof| hmac::verify(key, said, proof).is_ok());
         self.0.iter().find(made).map(|key| Self(vec![key.clone()]))
@@ -46,7 +41,6 @@ fn proof(key: &hmac::Key, said: &[u8]) -> Proof {
     tag.as_ref().try_into().expect("SHA-256 has 32 bytes")
 }
 
-/// Draws a nonce.
 pub(super) fn nonce() -> std::io::Result<Nonce> {
     let mut nonce = Nonce::default();
     let filled = SystemRandom::new().fill(&mut nonce);

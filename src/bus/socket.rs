@@ -1,15 +1,12 @@
-//! Where connections come from: the operating system, or, in tests, a simulated network.
+//! Listeners and sockets, either from the operating system or, in tests, from a simulated network.
 
 use std::io;
 use std::net::SocketAddr;
 
 use tokio::net::{TcpListener, TcpStream};
 
-/// Where peers connect to.
 pub enum Listener {
-    /// A port of the machine.
     Os(TcpListener),
-    /// A port of a simulated machine.
     #[cfg(test)]
     Simulated(turmoil::net::TcpListener),
 }
@@ -28,7 +25,6 @@ impl From<turmoil::net::TcpListener> for Listener {
 }
 
 impl Listener {
-    /// Where it listens.
     pub(super) fn local_addr(&self) -> io::Result<SocketAddr> {
         match self {
             Listener::Os(listener) => listener.local_addr(),
@@ -37,7 +33,6 @@ impl Listener {
         }
     }
 
-    /// The next connection.
     pub(super) async fn accept(&self) -> io::Result<(Socket, SocketAddr)> {
         Ok(match self {
             Listener::Os(listener) => {
@@ -53,7 +48,6 @@ impl Listener {
     }
 }
 
-/// One end of a connection.
 pub(super) enum Socket {
     Os(TcpStream),
     #[cfg(test)]
@@ -61,7 +55,7 @@ pub(super) enum Socket {
 }
 
 impl Socket {
-    /// Makes closing the socket drop what the peer has not received. The kernel would go on sending it for minutes.
+    /// Makes a close discard unsent data, which the kernel would otherwise keep sending for minutes.
     pub(super) fn reset_on_close(&self) -> io::Result<()> {
         match self {
             Socket::Os(stream) => socket2::SockRef::from(stream).set_linger(Some(std::time::Duration::ZERO)),
@@ -70,7 +64,7 @@ impl Socket {
         }
     }
 
-    /// Dials `host:port`.
+    /// Connects to `host:port`.
     pub(super) async fn connect(address: &str) -> io::Result<Self> {
         #[cfg(test)]
         if turmoil::in_simulation() {

@@ -1,4 +1,4 @@
-//! What the bus tells of its connections.
+//! Status and statistics of the bus's connections.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
@@ -9,33 +9,27 @@ use crate::level::Level;
 use crate::ordered::IntoTree;
 use crate::types::NodeId;
 
-/// One connection, for INFO and CLUSTER LINKS.
+/// The statistics of one connection, for INFO and CLUSTER LINKS. The counters of an outgoing connection accumulate
+/// across reconnects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerStats {
-    /// Who is at the other end; `None` while not connected to an address.
+    /// The peer. `None` for a link to a plain address that is not connected.
     pub node: Option<NodeId>,
-    /// Where.
     pub address: String,
-    /// What the connection is for.
     pub class: Class,
-    /// The peer dialled it.
     pub is_inbound: bool,
-    /// How long it has been connected; `None` when it is not.
+    /// `None` while disconnected.
     pub connected_for: Option<Duration>,
-    /// Bytes received, over all connections of this link.
     pub bytes_in: u64,
-    /// Bytes sent, over all connections of this link.
     pub bytes_out: u64,
-    /// Frames received, or parts of large ones, over all connections of this link.
+    /// Counts socket reads, each of which may return several frames or part of one.
     pub frames_in: u64,
-    /// Frames sent, over all connections of this link.
     pub frames_out: u64,
-    /// Bytes that wait to be sent.
     pub queued_bytes: u64,
 }
 
 impl Bus {
-    /// The nodes to which this one has dialled a connection that is open, with their addresses.
+    /// Returns the nodes to which this node has an open outgoing connection, with their addresses.
     pub fn dialled(&self) -> BTreeMap<NodeId, String> {
         let links = self.shared.links.read();
         let open = links.iter().filter_map(|((target, _), link)| match target {
@@ -45,7 +39,7 @@ impl Bus {
         open.filter_map(|node| Some((node, self.address(node)?))).into_map()
     }
 
-    /// All connections, and those that were.
+    /// Returns the statistics of all outgoing links, connected or not, and of all open incoming connections.
     pub fn peers(&self) -> Vec<PeerStats> {
         let mut stats = BTreeMap::new();
         for ((target, class), link) in self.shared.links.read().iter() {
@@ -84,33 +78,34 @@ impl Bus {
         stats.into_values().chain(inbound).collect()
     }
 
-    /// The newest feature level that a node's build knows; `None` while this node is not connected to it.
+    /// Returns the newest feature level that a node's build supports, or `None` without an outgoing connection to it.
     pub fn newest_level_of(&self, node: NodeId) -> Option<Level> {
         let links = self.shared.links.read();
         let of_node = links.iter().filter(|((target, _), _)| *target == Target::Node(node));
-        // The node may have been restarted with another build, and an old connection not be given up yet.
+        // Use the newest connection. The node may have restarted with another build while an old connection still seems
+        // open.
         let newest = of_node.filter_map(|(_, link)| link.connected()).min_by_key(|&(age, _)| age);
         newest.map(|(_, peer)| peer.newest_level)
     }
 
-    /// Whether this node has tried to dial another and has no connection that it dialled.
+    /// Returns whether this node has tried to dial `node`, but has no open outgoing connection to it.
     pub fn is_out_of_reach(&self, node: NodeId) -> bool {
         let links = self.shared.links.read();
         let mut of_node = links.iter().filter(|((target, _), _)| *target == Target::Node(node)).peekable();
         of_node.peek().is_some() && of_node.all(|(_, link)| link.connected().is_none())
     }
 
-    /// The other node that answers at a node's address, as the last call of a class has found.
+    /// Returns the other node that the last dial of `class` found at `node`'s address, if any.
     pub fn found_instead_of(&self, node: NodeId, class: Class) -> Option<NodeId> {
         self.shared.links.read().get(&(Target::Node(node), class))?.wrong_node()
     }
 
-    /// Why the handshake with the process at a node's address failed, as the last call of a class has found.
+    /// Returns the handshake error of the last dial of `class` to `node`, if any.
     pub fn handshake_error_of(&self, node: NodeId, class: Class) -> Option<String> {
         self.shared.links.read().get(&(Target::Node(node), class))?.handshake_error()
     }
 
-    /// Whether there is a connection to a node, in either direction.
+    /// Returns whether there is a live connection to or from `node`.
     pub fn is_connected(&self, node: NodeId) -> bool {
         let links = self.shared.links.read();
         let mut of_node = links.iter().filter(|((target, _), _)| *target == Target::Node(node));

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::Shared;
 use crate::limits::BUS_STRANGERS_LOGGED_MAX;
 
-/// Who was refused since when, and why.
+/// The addresses and reasons that have been logged since `since`.
 pub(super) struct Strangers {
     since: Instant,
     named: HashSet<(String, String)>,
@@ -21,7 +21,8 @@ impl Default for Strangers {
 }
 
 impl Shared {
-    /// Says once who was refused and why; again only after many others, and not within an hour.
+    /// Logs a rejected connection, once per address and reason. The record is reset only when it is full and at least
+    /// an hour old.
     pub(super) fn log_stranger(&self, address: &str, why: &str) {
         const HOUR: Duration = Duration::from_secs(3600);
         const WHY_MAX_CHARS: usize = 400;

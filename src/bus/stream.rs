@@ -1,4 +1,4 @@
-//! A connection's bytes, with TLS or without.
+//! A connection's byte stream, with or without TLS, and the reader that splits it into frames.
 
 use std::future::poll_fn;
 use std::io;
@@ -19,25 +19,22 @@ use crate::certificates::Failure;
 use crate::limits::{BUS_READ_CHUNK_BYTES, BUS_SHORT_FRAME_BYTES};
 use crate::runtime::block_in_place;
 
-/// A connected stream.
 pub(super) enum BusStream {
-    /// TCP as it is.
     Plain(TcpStream),
-    /// Both sides have shown a certificate.
+    /// Mutual TLS.
     Tls(Box<TlsStream<TcpStream>>),
-    /// On a simulated network.
     #[cfg(test)]
     Simulated(turmoil::net::TcpStream),
 }
 
 impl BusStream {
-    /// The end of the side that dialled.
+    /// Sets up the dialling side of a connection, including the TLS handshake.
     pub(super) async fn dialled(socket: Socket, tls: Option<&Tls>) -> io::Result<Self> {
         match socket {
             Socket::Os(stream) => {
                 tune(&stream)?;
                 let Some(tls) = tls else { return Ok(BusStream::Plain(stream)) };
-                // Names are not checked; see `tls`.
+                // The server name is not verified; see `tls`.
                 let name = ServerName::from(stream.peer_addr()?.ip());
                 Ok(BusStream::Tls(Box::new(
                     tls.connector().connect(name, stream).await.map_err(Failure::explain)?.into(),
@@ -48,14 +45,15 @@ impl BusStream {
         }
     }
 
-    /// The end of the side that was dialled.
+    /// Sets up the listening side of a connection, including the TLS handshake.
     pub(super) async fn accepted(socket: Socket, tls: Option<&Tls>) -> io::Result<Self> {
         match socket {
             Socket::Os(stream) => {
                 tune(&stream)?;
                 let Some(tls) = tls else { return Ok(BusStream::Plain(stream)) };
                 let mut accepting = pin!(tls.acceptor().accept(stream));
-                // It costs a signature, and an unauthenticated peer may request many: heartbeats do not wait for them.
+                // The handshake costs a signature, and an unauthenticated peer can request many. They must not delay
+                // heartbeats.
                 let stream = poll_fn(|context| block_in_place(|| accepting.as_mut().poll(context))).await;
                 Ok(BusStream::Tls(Box::new(stream.map_err(Failure::explain)?.into())))
             }
@@ -64,7 +62,7 @@ impl BusStream {
         }
     }
 
-    /// What only the two ends of this connection know; zeros without TLS.
+    /// Returns the TLS channel binding, or zeros without TLS.
     pub(super) fn binding(&self) -> io::Result<Binding> {
         let BusStream::Tls(stream) = self else { return Ok(Binding::default()) };
         let label = b"EXPORTER-kvorum-bus";
@@ -76,7 +74,7 @@ impl BusStream {
     }
 }
 
-/// Small frames leave immediately, and a peer that vanished is noticed even when nothing is asked of it.
+/// Disables Nagle's algorithm, and enables TCP keepalive so that a dead peer is detected on an idle connection.
 fn tune(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let keepalive = socket2::TcpKeepalive::new()
@@ -148,27 +146,29 @@ impl AsyncWrite for BusStream {
     }
 }
 
-/// Finds frames in a stream.
+/// Splits a byte stream into frames.
 pub(super) struct FrameReader<R> {
     stream: R,
     buffer: BytesMut,
-    /// The largest accepted payload.
     limit: usize,
 }
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
-    /// A reader that lets no payload in that is longer than `limit`.
+    /// Creates a reader that rejects payloads longer than `limit`.
     pub(super) fn new(stream: R, limit: usize) -> Self {
         Self { stream, buffer: BytesMut::new(), limit }
     }
 
-    /// Changes the largest accepted payload, now that the peer is authenticated.
+    /// Changes the payload size limit, once the peer is authenticated.
     pub(super) fn set_limit(&mut self, limit: usize) {
         self.limit = limit;
     }
 
-    /// The next frame; `None` when the stream ends between two. `read` is told of every read's bytes. `is_wanted` is asked about
-    /// long frames before they are here: those that are not wanted are passed over, and come without their payload.
+    /// Returns the next frame, or `None` if the stream ends between frames. `read` is called with the size of each
+    /// read.
+    ///
+    /// `is_wanted` is called before a large payload is buffered. If it returns false, the payload is skipped and the
+    /// frame is returned without it.
     pub(super) async fn next(
         &mut self,
         mut read: impl FnMut(usize),
@@ -203,10 +203,10 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                     }
                 }
             }
-            // Memory grows with what arrives, not with what is announced.
+            // Allocate as data arrives, not for the declared length.
             let missing = wanted.saturating_sub(self.buffer.len());
             let chunk = self.limit.saturating_add(HEADER_BYTES).min(BUS_READ_CHUNK_BYTES);
-            // While a frame of the buffer is in use, more room means a new buffer.
+            // Reserve only when space is low: while a returned frame is still in use, reserving allocates a new buffer.
             if self.buffer.capacity() - self.buffer.len() < missing.clamp(chunk / 4, 16 * chunk) {
                 self.buffer.reserve(missing.clamp(chunk, 16 * chunk));
             }
@@ -218,7 +218,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         }
     }
 
-    /// Reads the rest of a frame that begins the buffer, and keeps nothing of it.
+    /// Reads and discards the rest of the frame at the start of the buffer.
     async fn pass_over(&mut self, frame_bytes: usize, mut read: impl FnMut(usize)) -> io::Result<()> {
         let mut left = frame_bytes - self.buffer.len();
         while left > 0 {
@@ -294,7 +294,7 @@ mod tests {
         }
     }
 
-    /// A stream that hands out `step` bytes at a time.
+    /// Returns a stream that yields at most `step` bytes per read.
     fn tokio_stream_of(bytes: &[u8], step: usize) -> impl AsyncRead + Unpin {
         struct Steps(std::io::Cursor<Vec<u8>>, usize);
         impl AsyncRead for Steps {

@@ -1,4 +1,4 @@
-//! Two buses over loopback.
+//! Tests with two buses over loopback.
 
 use std::sync::atomic::AtomicUsize;
 
@@ -129,7 +129,7 @@ async fn clusters_and_nodes_do_not_mix() {
     let other = bus(1, 8).await;
     other.set_address(NodeId(2), &b.local_address().to_string());
     assert!(matches!(ask(&other, ECHO, b"x").await, Err(BusError::Stranger(_))));
-    // Another node than the one that was meant.
+    // A different node is at the address.
     a.set_address(NodeId(3), &b.local_address().to_string());
     let wrong = a.call(&NodeId(3).into(), Class::Raft, ECHO, 0, Bytes::new(), SOON).await;
     assert!(matches!(wrong, Err(BusError::Stranger(_))), "{wrong:?}");
@@ -146,7 +146,7 @@ async fn a_node_in_no_cluster_reaches_only_what_strangers_may() {
     assert_eq!(call(JOIN).await, Ok(Bytes::from_static(b"me")));
     assert_eq!(call(ECHO).await, Err(BusError::Unserved("not in the same cluster".to_owned())));
     guest.set_identity(7, NodeId(3));
-    // The connection of before ends; the next one is a member's.
+    // The guest connection is closed, and the next one is a member connection.
     let deadline = tokio::time::Instant::now() + SOON;
     while call(ECHO).await != Ok(Bytes::from_static(b"me")) {
         assert!(tokio::time::Instant::now() < deadline, "it never became a member");
@@ -154,7 +154,7 @@ async fn a_node_in_no_cluster_reaches_only_what_strangers_may() {
     }
 }
 
-/// A connection that has greeted by hand.
+/// A raw connection on which a test writes frames directly.
 struct Raw {
     reader: FrameReader<tokio::io::ReadHalf<TcpStream>>,
     writer: tokio::io::WriteHalf<TcpStream>,
@@ -175,7 +175,7 @@ impl Raw {
         self.writer.write_all(&[&head[..], payload].concat()).await.expect("sent");
     }
 
-    /// The next frame; `None` when the connection has ended.
+    /// Returns the next frame, or `None` if the connection has ended.
     async fn next(&mut self) -> Option<(frame::Kind, Bytes)> {
         let next = tokio::time::timeout(SOON, self.reader.next(|_| {}, |_| true)).await.expect("something happens");
         next.ok().flatten().map(|(header, payload)| (header.kind, payload.expect("wanted")))
@@ -191,12 +191,12 @@ async fn whoever_does_not_greet_is_not_talked_to() {
         let mut stream = TcpStream::connect(b.local_address()).await.expect("connects");
         stream.write_all(greeting).await.expect("writes");
         let mut answer = Vec::new();
-        // Whether it is closed or reset, it is not talked to.
+        // Either a close or a reset is acceptable.
         drop(tokio::time::timeout(SOON, stream.read_to_end(&mut answer)).await.expect("it is closed"));
         assert!(answer.is_empty() || answer[5] == frame::Kind::Refusal as u8);
     }
     assert!(b.peers().is_empty());
-    // A member that sends nonsense loses its connection.
+    // A member that sends an invalid frame is disconnected.
     let mut member = Raw::greet(&b, 7).await;
     member.writer.write_all(&[0xff; 100]).await.expect("writes");
     assert_eq!(member.next().await, None);
@@ -299,7 +299,8 @@ async fn a_silent_peer_is_given_up_also_when_nobody_waits_for_long() {
     let (a, _b) = pair().await;
     silence_node_2(&a).await;
     let deadline = tokio::time::Instant::now() + 2 * SOON;
-    // As elections ask: again and again, each time briefly. When a network is whole again, that must come through.
+    // Repeat calls with a short timeout, as elections do. They must still lead to a reconnect, so that they succeed
+    // after a partition heals.
     let brief = Duration::from_millis(100);
     while a.call(&NodeId(2).into(), Class::Raft, ECHO, 0, Bytes::new(), brief).await == Err(BusError::Timeout) {
         assert!(tokio::time::Instant::now() < deadline, "the connection is kept");
@@ -327,7 +328,7 @@ async fn a_slow_service_is_not_taken_for_a_dead_peer() {
     assert_eq!(hasty, Err(BusError::Timeout));
 }
 
-/// It reads no pings while all places are taken.
+/// The peer reads no pings while its limit on requests in flight is reached.
 #[tokio::test]
 async fn a_peer_that_is_asked_too_much_is_not_taken_for_dead() {
     let (a, b) = pair().await;
@@ -347,7 +348,7 @@ async fn a_peer_that_is_asked_too_much_is_not_taken_for_dead() {
 async fn waiting_requests_leave_room_for_others() {
     const WAITING: usize = BUS_REQUESTS_IN_FLIGHT_MAX + 10;
     let (a, b) = pair().await;
-    // No request is answered before all have begun.
+    // No request completes until all have started.
     let all_have_begun = Arc::new(tokio::sync::Barrier::new(WAITING));
     b.serve_waiting(
         SLOW,
@@ -382,7 +383,7 @@ impl Authority {
         Self { key, dir }
     }
 
-    /// Signs a certificate; the node may be told to trust a different CA.
+    /// Issues a node certificate from this CA. The node trusts `trusted`, which may be a different CA.
     fn sign(&self, trusted: &Authority) -> Result<Tls, TlsError> {
         let key = rcgen::KeyPair::generate().expect("a key");
         let params = rcgen::CertificateParams::new(vec!["a node".to_owned()]).expect("parameters");
@@ -417,11 +418,12 @@ async fn with_tls_only_certificates_of_the_authority_are_let_in() {
     assert!(answer == Ok(large), "a member is let in");
     let why = |answer: Result<Bytes, BusError>| answer.expect_err("refused").to_string();
     let small = Bytes::from_static(b"x");
-    // Each of these fails alone: no certificate at all, one of an unknown CA, and a peer that we do not trust.
+    // Each of these must fail: no TLS, a certificate from an unknown CA, and a dialler that does not trust the
+    // listener's CA.
     let plain = why(ask_from(None, small.clone()).await);
     let unknown_ca = why(ask_from(Some(other.sign(&ours).expect("usable")), small.clone()).await);
     let untrusted = why(ask_from(Some(ours.sign(&other).expect("usable")), small).await);
-    // Depending on which bytes arrive before the end of the connection.
+    // The error depends on which bytes arrive before the connection closes.
     let is_closed = |text: &str| text.contains("invalid handshake") || text.contains("cannot connect");
     assert!(is_closed(&plain) && is_closed(&unknown_ca), "{plain}; {unknown_ca}");
     assert!(untrusted.contains("invalid peer certificate"), "{untrusted}");

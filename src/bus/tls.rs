@@ -1,8 +1,8 @@
-//! Mutual TLS on the bus: both sides show a certificate, and each checks that of the other.
+//! Mutual TLS on the bus: each side presents a certificate and verifies the other's.
 //!
-//! A peer is authenticated if the cluster's CA signed its certificate. The names in a certificate are
-//! not compared with addresses: nodes move, are reached by several addresses, and the greeting says which node it is. So a
-//! CA that signs node certificates must sign nothing else, unless the nodes have a secret too.
+//! A peer is authenticated if the cluster's CA signed its certificate. Host names are not verified, because nodes move
+//! and have several addresses, and the bus handshake identifies the node. So a CA that signs node certificates must
+//! sign nothing else, unless the nodes also have a secret.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,18 +14,16 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::certificates::{Authorities, FileError, Identity, Names, Source};
 
-/// Why the files cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// A file cannot be read, or holds something else.
+    /// A file cannot be read, or has invalid content.
     #[error(transparent)]
     File(#[from] FileError),
-    /// The files do not belong together.
     #[error("tls-cert-file, tls-key-file and tls-ca-cert-file cannot be used together")]
     Together(#[from] rustls::Error),
 }
 
-/// What a node shows to its peers and demands of them. Clones are handles to the same.
+/// A node's TLS configuration for both directions. Clones share the configuration.
 #[derive(Clone)]
 pub struct Tls(Arc<RwLock<(TlsConnector, TlsAcceptor)>>);
 
@@ -38,17 +36,16 @@ impl Tls {
         self.0.read().1.clone()
     }
 
-    /// Uses other certificates for the connections that are made from now on.
+    /// Replaces the certificates for new connections.
     pub fn replace(&self, other: &Self) {
         let new = other.0.read().clone();
         *self.0.write() = new;
     }
 
-    /// Reads PEM files: this node's certificate with its chain, its private key, and the
-    /// CA certificates.
+    /// Loads this node's certificate chain, its private key and the CA certificates from PEM files.
     ///
     /// # Errors
-    /// When a file cannot be read, or the key is not that of the certificate.
+    /// Fails if a file cannot be read, or the key does not match the certificate.
     pub fn load(certificate: &Path, key: &Path, authority: &Path) -> Result<Self, TlsError> {
         let Identity { chain, key } =
             Identity::read(Source("tls-cert-file", certificate), Source("tls-key-file", key))?;

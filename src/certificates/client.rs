@@ -1,4 +1,4 @@
-//! The client's side of TLS, for the CLI and for a live import.
+//! TLS client configuration for the CLI and for live imports.
 
 use std::io;
 use std::path::PathBuf;
@@ -13,7 +13,7 @@ use super::{Authorities, Identity, Names, Source};
 const SYSTEM_BUNDLES: [&str; 3] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/ca-bundle.pem"];
 
-/// The file with the CAs that the system trusts.
+/// Returns the path of the system's CA bundle.
 pub fn system_authorities() -> PathBuf {
     let named = std::env::var_os("SSL_CERT_FILE").map(PathBuf::from).into_iter();
     named
@@ -22,10 +22,7 @@ pub fn system_authorities() -> PathBuf {
         .unwrap_or_else(|| SYSTEM_BUNDLES[0].into())
 }
 
-/// Reads the CA file, and the files of a client certificate and its key. Blocking.
-///
-/// # Errors
-/// When a file cannot be used.
+/// Builds a client configuration from a CA file and, optionally, a client certificate and its key. Blocking.
 pub fn client_config(
     authorities: Source<'_>,
     names: Names,

@@ -1,10 +1,9 @@
-//! The causes of failed handshakes, in an operator's words.
+//! Classifies failed TLS handshakes, with messages for operators.
 
 use std::io::{self, ErrorKind};
 
 use tokio_rustls::rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
 
-/// Why a handshake failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 #[expect(missing_docs, reason = "the text of each says what it is")]
 pub enum Failure {
@@ -41,7 +40,7 @@ pub enum Failure {
 }
 
 impl Failure {
-    /// The cause of the error with which a handshake ended.
+    /// Classifies the error of a failed handshake.
     pub fn of(error: &io::Error) -> Self {
         match error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
             None if error.kind() == ErrorKind::TimedOut => Self::TimedOut,
@@ -68,7 +67,7 @@ impl Failure {
             Why::NotValidForName | Why::NotValidForNameContext { .. } => Self::WrongName,
             Why::UnsupportedSignatureAlgorithmContext { .. }
             | Why::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => Self::UnsupportedSignature,
-            // rustls does not export the type of these errors.
+            // rustls does not export the type of these errors, so match their debug output.
             Why::Other(other) if format!("{other:?}").contains("CaUsedAsEndEntity") => Self::MarkedAsCa,
             Why::Other(other) if format!("{other:?}").contains("UnsupportedCertVersion") => Self::Version1,
             _ => Self::InvalidCertificate,
@@ -90,7 +89,7 @@ impl Failure {
         }
     }
 
-    /// Puts the cause before the text of an error of rustls. Other errors stay as they are.
+    /// Prefixes a rustls error with its cause. Other errors are returned unchanged.
     pub fn explain(error: io::Error) -> io::Error {
         match Self::of(&error) {
             Self::Closed | Self::TimedOut => error,

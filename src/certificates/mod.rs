@@ -1,7 +1,11 @@
-//! Certificates and keys for TLS, as the client port, the cluster bus and the CLI all use them.
+//! TLS certificates and keys, shared by the client port, the cluster bus and the CLI.
 //!
-//! [`Identity`] and [`Authorities`] are read from PEM files, and errors name the file and the cause. The verifiers are those of
-//! rustls, with one addition: a self-signed certificate that is itself in the CA file is trusted, as by OpenSSL.
+//! [`Identity`] is a certificate chain with its private key, and [`Authorities`] is a CA file. Both are read from PEM
+//! files (`pem`), and errors name the setting, the file and the cause. `Failure` classifies failed handshakes in terms
+//! that an operator can act on.
+//!
+//! Verification is that of rustls, with one exception: as with OpenSSL, a self-signed certificate is trusted if the CA
+//! file contains it byte for byte (`verify`).
 
 mod client;
 mod failure;
@@ -20,10 +24,10 @@ pub use verify::{Authorities, Names, check_server};
 use x509_cert::der::Decode;
 use x509_cert::{Certificate, Version};
 
-/// The largest PEM file. A bundle of all public CAs has a few hundred kilobytes.
+/// The maximum size of a PEM file. A bundle of all public CAs has a few hundred kilobytes.
 const FILE_MAX_BYTES: u64 = 16 << 20;
 
-/// A file, and the setting or option that names it.
+/// The name of a setting or option, and the file that it specifies.
 #[derive(Clone, Copy, Debug)]
 pub struct Source<'a>(pub &'static str, pub &'a Path);
 
@@ -33,7 +37,6 @@ impl Source<'_> {
     }
 }
 
-/// A file that cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[error("{setting} {path}: {problem}")]
 pub struct FileError {
@@ -42,7 +45,7 @@ pub struct FileError {
     problem: Problem,
 }
 
-/// What is wrong with a file. No text quotes it: it may hold a key.
+/// The reason why a file cannot be used. Messages never quote the file, because it may contain a key.
 #[derive(Debug, thiserror::Error)]
 enum Problem {
     #[error("{0}")]
@@ -90,19 +93,18 @@ const KEY_TYPES: &str = "RSA with 2048 to 4096 bits, ECDSA with P-256 or P-384, 
 
 /// A certificate with its intermediate certificates, and its private key.
 pub struct Identity {
-    /// The own certificate is the first.
+    /// Starts with the end-entity certificate.
     pub chain: Vec<CertificateDer<'static>>,
-    /// It belongs to that certificate.
     pub key: PrivateKeyDer<'static>,
 }
 
 impl Identity {
-    /// Reads two PEM files, which may be the same.
+    /// Reads a certificate chain and its key from two PEM files, which may be the same.
     ///
     /// # Errors
-    /// When a file cannot be read, rustls does not support its contents, or the key is not that of the certificate.
+    /// Fails if a file cannot be read, rustls does not support its content, or the key does not match the certificate.
     pub fn read(certificate_file: Source<'_>, key_file: Source<'_>) -> Result<Self, FileError> {
-        /// The object identifier 1.3.132.0.35 in DER.
+        /// The DER encoding of the object identifier 1.3.132.0.35, the curve P-521.
         const P521: &[u8] = b"\x06\x05\x2b\x81\x04\x00\x23";
         let entries = pem::certificates(certificate_file.1).map_err(|problem| certificate_file.error(problem))?;
         let chain: Vec<_> = entries.into_iter().map(|entry| entry.der).collect();
@@ -124,7 +126,7 @@ impl Identity {
 }
 
 impl Problem {
-    /// rustls calls every certificate the peer's.
+    /// Converts a rustls error, dropping its prefix that calls every certificate the peer's.
     fn rejected(error: &Error) -> Self {
         match error {
             Error::InvalidCertificate(why) => Self::Rejected(why.to_string()),

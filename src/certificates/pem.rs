@@ -1,4 +1,4 @@
-//! Reads PEM files as OpenSSL writes them and editors leave them.
+//! Reads PEM files, tolerating OpenSSL's section variants and byte order marks.
 
 use std::fs::File;
 use std::io::Read;
@@ -18,12 +18,14 @@ const REJECTED_TAG: u8 = 0xa0;
 /// A certificate with the trust settings that follow it in a `TRUSTED CERTIFICATE` section.
 pub(super) struct Entry {
     pub(super) der: CertificateDer<'static>,
-    /// The only purposes for which it is trusted, if they are listed.
+    /// If listed, the only purposes for which the certificate is trusted.
     trusted: Option<Vec<ObjectIdentifier>>,
     rejected: Vec<ObjectIdentifier>,
 }
 
 impl Entry {
+    /// Parses a section with this layout:
+    ///
     /// ```text
     /// certificate
     /// SEQUENCE { SEQUENCE OF purpose (trusted), [0] SEQUENCE OF purpose (rejected), others }    all optional
@@ -52,7 +54,7 @@ impl Entry {
     }
 }
 
-/// The encoded elements of a constructed DER value.
+/// Splits a constructed DER value into its encoded elements.
 fn elements(encoded: &[u8]) -> der::Result<Vec<&[u8]>> {
     let mut reader = SliceReader::new(AnyRef::from_der(encoded)?.value())?;
     let mut elements = Vec::new();
@@ -62,7 +64,7 @@ fn elements(encoded: &[u8]) -> der::Result<Vec<&[u8]>> {
     Ok(elements)
 }
 
-/// The certificates of a file; at least one.
+/// Reads all certificates in a file. Fails if there are none.
 pub(super) fn certificates(path: &Path) -> Result<Vec<Entry>, Problem> {
     let text = read(path)?;
     let text = text.replace(" TRUSTED CERTIFICATE-", " CERTIFICATE-").replace(" X509 CERTIFICATE-", " CERTIFICATE-");
@@ -73,7 +75,7 @@ pub(super) fn certificates(path: &Path) -> Result<Vec<Entry>, Problem> {
     if entries.is_empty() { Err(Problem::NoCertificate) } else { Ok(entries) }
 }
 
-/// The first private key of a file.
+/// Reads the first private key in a file.
 pub(super) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, Problem> {
     let text = read(path)?;
     PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| match error {
@@ -83,12 +85,13 @@ pub(super) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, Problem> {
     })
 }
 
-/// Why a section cannot be decoded. The older form of an encrypted key has header lines, which are not Base64.
+/// Classifies a section that cannot be decoded. A key in the legacy encrypted format has header lines, which are not
+/// Base64.
 fn damage(text: &str) -> Problem {
     if text.contains("Proc-Type: 4,ENCRYPTED") { Problem::EncryptedKey } else { Problem::Damaged }
 }
 
-/// The text of a file without byte order marks, of which concatenated files have several.
+/// Reads a file as text, and removes all byte order marks. Concatenated files may have several.
 fn read(path: &Path) -> Result<String, Problem> {
     let mut bytes = Vec::new();
     File::open(path)

@@ -1,10 +1,11 @@
-//! Verifies the certificates of peers against a CA file.
+//! Verifies peers' certificates against a CA file.
 //!
-//! `openssl req -x509` marks its certificate as a CA, and rustls refuses a CA's certificate from a peer. Such a certificate is
-//! accepted here if it is self-signed and the CA file has it byte for byte. Its dates, purposes and names are still checked,
-//! and the handshake proves that the peer has its key. That key could sign any certificate, so nobody else gains access.
+//! `openssl req -x509` marks its certificate as a CA, and rustls rejects a CA certificate from a peer. This module
+//! accepts such a certificate if it is self-signed and the CA file contains it byte for byte. Its dates, purposes and
+//! names are still checked, and the handshake proves that the peer has its key. That key is already trusted to sign any
+//! certificate, so this grants no additional access.
 //!
-//! A listed certificate that says `CA:FALSE` is accepted in the same way, and its key vouches for no other certificate.
+//! A listed certificate with `CA:FALSE` is accepted in the same way, but certificates signed by its key are not.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -29,19 +30,16 @@ use super::{Failure, FileError, Problem, Source};
 const SERVER_AUTH: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.5.5.7.3.1");
 const CLIENT_AUTH: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.5.5.7.3.2");
 
-/// Whether a server's certificate must have the name by which the server was reached.
+/// Whether a server's certificate must match the host name that was dialled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Names {
-    /// It must.
     Checked,
-    /// Any certificate of the CA will do.
+    /// Any certificate from the CA is accepted.
     Ignored,
 }
 
-/// Verifies what every client checks of a server's certificate, whichever CAs it trusts.
-///
-/// # Errors
-/// When its dates or its purposes rule it out.
+/// Checks the validity period and the extended key usage of a server's certificate, as every client does whichever CAs
+/// it trusts.
 pub fn check_server(file: Source<'_>, chain: &[CertificateDer<'_>]) -> Result<(), FileError> {
     let Some(parsed) = chain.first().and_then(|der| Certificate::from_der(der).ok()) else { return Ok(()) };
     let (signed, now) = (parsed.tbs_certificate(), UnixTime::now().as_secs());
@@ -62,24 +60,18 @@ pub struct Authorities {
 }
 
 impl Authorities {
-    /// Reads a PEM file.
-    ///
-    /// # Errors
-    /// When it cannot be read, or has no certificate.
+    /// Reads a PEM file, which must contain at least one certificate.
     pub fn read(file: Source<'_>) -> Result<Self, FileError> {
         let entries = pem::certificates(file.1).map_err(|problem| file.error(problem))?;
         Ok(Self { setting: file.0, path: file.1.to_owned(), entries })
     }
 
-    /// All of them.
     pub fn certificates(&self) -> impl Iterator<Item = &CertificateDer<'static>> {
         self.entries.iter().map(|entry| &entry.der)
     }
 
-    /// The verifier of clients. Unless `is_mandatory`, a client may present no certificate.
-    ///
-    /// # Errors
-    /// When no certificate can be used for that.
+    /// Returns a verifier for client certificates. Unless `is_mandatory`, a client may present none. Fails if no CA is
+    /// trusted for client authentication.
     pub fn of_clients(&self, is_mandatory: bool) -> Result<Arc<dyn ClientCertVerifier>, FileError> {
         let (roots, listed) = self.trusted_for(CLIENT_AUTH);
         let chains = WebPkiClientVerifier::builder_with_provider(roots, Arc::new(ring::default_provider())).build();
@@ -87,10 +79,7 @@ impl Authorities {
         Ok(Arc::new(ClientVerifier { chains, listed, is_mandatory }))
     }
 
-    /// The verifier of servers.
-    ///
-    /// # Errors
-    /// When no certificate can be used for that.
+    /// Returns a verifier for server certificates. Fails if no CA is trusted for server authentication.
     pub fn of_servers(&self, names: Names) -> Result<Arc<dyn ServerCertVerifier>, FileError> {
         let (roots, listed) = self.trusted_for(SERVER_AUTH);
         let chains = WebPkiServerVerifier::builder_with_provider(roots, Arc::new(ring::default_provider())).build();
@@ -98,10 +87,7 @@ impl Authorities {
         Ok(Arc::new(ServerVerifier { chains, listed, names }))
     }
 
-    /// Verifies a node's own chain as its peers do, in both roles.
-    ///
-    /// # Errors
-    /// When a peer with the same CA file would refuse it.
+    /// Verifies a node's own chain as a peer with the same CA file would, both as a server and as a client.
     pub fn check_node(&self, file: Source<'_>, chain: &[CertificateDer<'_>]) -> Result<(), FileError> {
         let (own, rest) = chain.split_first().ok_or_else(|| file.error(Problem::NoCertificate))?;
         let (now, any_name) = (UnixTime::now(), ServerName::from(std::net::Ipv4Addr::UNSPECIFIED));
@@ -117,14 +103,15 @@ impl Authorities {
         })
     }
 
-    /// A certificate that rustls cannot parse is left out: a system's bundle may have one.
+    /// Returns the roots and the listed certificates for a purpose. Skips roots that rustls cannot parse, which a
+    /// system bundle may contain.
     fn trusted_for(&self, purpose: ObjectIdentifier) -> (Arc<RootCertStore>, Listed) {
         let trusted = self.entries.iter().filter(|entry| entry.is_trusted_for(purpose));
         let certificates: Vec<_> = trusted.map(|entry| entry.der.clone()).collect();
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(certificates.iter().filter(|der| is_no_authority(der)).cloned());
-        // rustls lets every root sign, so these lose their keys. Their names stay: clients choose a certificate by them, and
-        // rustls refuses an empty store.
+        // rustls treats every root as a signer, so remove the keys of the `CA:FALSE` certificates. Keep their names:
+        // clients choose a certificate by them, and rustls rejects an empty store.
         for root in &mut roots.roots {
             root.subject_public_key_info = Der::from_slice(&[]);
         }
@@ -145,7 +132,8 @@ struct Listed {
 }
 
 impl Listed {
-    /// Checks a certificate whose chain was refused with `refusal`, which stands unless it is self-signed and listed.
+    /// Accepts a certificate that failed chain verification if it is self-signed, listed and valid. Returns `refusal`
+    /// if it is not self-signed and listed.
     fn check(&self, der: &CertificateDer<'_>, now: UnixTime, refusal: Error) -> Result<Certificate, Error> {
         let is_listed = self.certificates.iter().any(|listed| listed[..] == der[..]);
         let Some(certificate) = is_listed.then(|| Certificate::from_der(der).ok()).flatten() else {
@@ -155,7 +143,7 @@ impl Listed {
         if signed.subject() != signed.issuer() {
             return Err(refusal);
         }
-        // It refuses version 1, and critical extensions that it does not know.
+        // This rejects X.509 version 1 and unknown critical extensions.
         ParsedCertificate::try_from(der)?;
         if now.as_secs() < signed.validity().not_before.to_unix_duration().as_secs() {
             return Err(CertificateError::NotValidYet.into());
@@ -174,14 +162,14 @@ impl Listed {
     }
 }
 
-/// Whether a certificate says `CA:FALSE`.
+/// Returns whether a certificate has `CA:FALSE`.
 fn is_no_authority(der: &CertificateDer<'_>) -> bool {
     let Ok(certificate) = Certificate::from_der(der) else { return false };
     let constraints = certificate.tbs_certificate().get_extension::<BasicConstraints>();
     matches!(constraints, Ok(Some((_, BasicConstraints { ca: false, .. }))))
 }
 
-/// Whether a certificate says nothing of the hosts that it is for.
+/// Returns whether a certificate has neither subject alternative names nor name constraints.
 fn has_no_names(certificate: &Certificate) -> bool {
     let signed = certificate.tbs_certificate();
     matches!(
@@ -190,7 +178,7 @@ fn has_no_names(certificate: &Certificate) -> bool {
     )
 }
 
-/// The methods that both verifiers leave to rustls.
+/// Implements the methods that both verifiers delegate to rustls.
 macro_rules! delegate_signatures {
     () => {
         fn verify_tls12_signature(
@@ -265,7 +253,7 @@ impl ServerCertVerifier for ServerVerifier {
     ) -> Result<ServerCertVerified, Error> {
         match self.chains.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now) {
             Ok(_) => {}
-            // The name is the last thing that it looks at: a certificate that fails by it has passed all else.
+            // rustls checks the name last, so a name error means that all other checks have passed.
             Err(Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
             )) if self.names == Names::Ignored => {}

@@ -10,7 +10,7 @@ use std::time::Duration;
 use crate::clock;
 
 const NAME: &str = "clock";
-/// How often the clock is looked at.
+/// How often the clock's offset is checked.
 const PERIOD: Duration = Duration::from_secs(1);
 /// Smaller changes are not worth a write.
 const CHANGE_MIN_US: i64 = 100_000;
@@ -35,8 +35,8 @@ impl ClockFile {
         Self { path, boot_id, written_us }
     }
 
-    /// Writes the file if the clock has moved, except soon after boot, when the wall clock may be wrong: the
-    /// next process should start from the wall clock of its own time.
+    /// Writes the file if the offset has changed. A no-op soon after boot, when the wall clock may still be wrong, so
+    /// that the next process starts from the wall clock.
     pub fn update(&mut self) {
         if !clock::is_settled() {
             return;
@@ -53,7 +53,7 @@ impl ClockFile {
         }
     }
 
-    /// Does so periodically, and never returns.
+    /// Calls `update` periodically, and logs wall clock jumps. Never returns.
     pub async fn follow(mut self) {
         let mut is_off = false;
         loop {
@@ -87,7 +87,7 @@ mod tests {
         }
         let dir = tempfile::tempdir().unwrap();
         let mut file = ClockFile::resume(dir.path(), "boot".to_owned());
-        // A minute after the start of the machine.
+        // Pretend that the machine booted a minute ago.
         clock::pretend_hold(clock::steady_us() / 1_000 - 60_000);
         clock::begin_anew();
         clock::now();

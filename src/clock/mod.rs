@@ -1,40 +1,46 @@
-//! The expiry clock, and the only place that reads the wall clock.
+//! The clock by which keys expire. Apart from certificate checks, only this module reads the wall clock.
 //!
 //! # Why not the wall clock
-//! It jumps when an operator sets it, NTP corrects it, or a virtual machine is moved. Keys would expire early, all together, or
-//! never. Log entries carry their time, so the error would repeat on every replica and after every restart.
+//! The wall clock jumps when an operator sets it, NTP corrects it, or a virtual machine is moved. Keys would then
+//! expire early, all at once, or never. Log entries carry their time, so the error would repeat on every replica and
+//! after every restart.
 //!
-//! # What [`now`] is
-//! It advances with the monotonic clock, which counts from boot and includes suspension. It starts at the wall clock and is
-//! then slewed towards it: by a step of at most [`LEAP_MAX_MS`], and beyond that by a tenth of the elapsed time. A TTL is
-//! therefore accurate to one second plus 10 %, whatever the wall clock does, and a correction of a few milliseconds applies
-//! immediately. After a correction of one hour, absolute times (EXAT) are accurate again ten hours later. The next process on
-//! the same boot resumes the clock (`file`), because expiry times are relative to it. Two changes apply immediately:
-//! - a wall clock that is set in the first minutes after boot (`SETTLES_WITHIN`): machines without a battery boot with a wrong
-//!   time, which NTP then corrects;
-//! - the time that passed while the process was down.
+//! # The expiry clock
+//! [`now`] advances with the monotonic clock, which counts from boot and includes suspension. It starts at the wall
+//! clock and is then slewed towards it: by a step of at most [`LEAP_MAX_MS`], and beyond that by a tenth of the elapsed
+//! time. So a TTL is accurate to one second plus 10%, whatever the wall clock does, and a small correction applies at
+//! once. After a jump of one hour, absolute times (EXAT) are accurate again ten hours later.
 //!
-//! After a reboot the clock starts from the wall clock again. It also does if a new process finds it off by more than
-//! [`RESUME_MAX_MS`], which slewing would take too long to correct.
+//! Expiry times are relative to this clock, so the next process on the same boot resumes it (`file`), including the
+//! time for which the process was down. The clock starts from the wall clock after a reboot, or if a new process finds
+//! it off by more than [`RESUME_MAX_MS`]. In the first minutes after boot (`SETTLES_WITHIN`), it follows wall clock
+//! jumps at once, because a machine without a battery boots with a wrong time.
 //!
 //! # In a cluster
-//! Nodes poll each other's wall clocks (`cluster::shared::clocks`), and each follows the time on which a majority agrees within
-//! [`SKEW_MAX_MS`]. Until the first round completes, a shard's time continues from its last entry at the rate of the monotonic
-//! clock, and new leaders wait briefly before they write. If no peer replies, a node falls back to its own clock. If no majority
-//! of wall clocks agrees, the time that a majority has followed so far applies. So in a cluster of two, a node whose wall clock
-//! jumps is not followed. If the two have differed since boot, neither is known to be right: shards continue from their last
-//! entries, which keeps TTLs accurate, and the log asks the operator to fix the wrong clock.
+//! Nodes poll each other's wall clocks (`cluster::shared::clocks`), and follow the time on which a majority agrees
+//! within [`SKEW_MAX_MS`]. Until the first poll completes, a shard's time continues from its last entry at the rate of
+//! the monotonic clock, and new leaders wait briefly before they write. If no peer replies, a node falls back to its
+//! own clock.
 //!
-//! Nodes also exchange their expiry clocks. A node that differs from a majority by more than [`SKEW_MAX_MS`] adopts their time
-//! immediately: its machine was paused, as virtual machines can be, and its monotonic clock with it. After the next poll, a
-//! change of leader therefore shifts no TTL by more than that.
+//! If no majority of wall clocks agrees, the nodes keep the time that a majority has followed so far. So in a cluster
+//! of two, a jump on one node is ignored. If the two have differed since boot, shards continue from their last entries,
+//! which keeps TTLs accurate, and a log message asks the operator to fix the wrong clock.
+//!
+//! Nodes also exchange their expiry clocks. A node that differs from a majority by more than [`SKEW_MAX_MS`] adopts
+//! their time at once, because its virtual machine was paused together with its monotonic clock. So after the next
+//! poll, a change of leader shifts no TTL by more than that.
 //!
 //! # Entries from the future
-//! A shard's time never goes back by itself. It pauses while the last entry is ahead of [`now`], and a new leader writes
-//! nothing until it has applied the entries of earlier leaders (`proposer`). The pause is short, unless an entry was written
-//! before a wrong clock could be detected, for example at boot. If the entry is ahead by more than [`SKEW_MAX_MS`] and the other
-//! nodes confirm that, the leader rewinds the time with an entry that first removes all expired keys, so that none reappears
-//! (`proposer`). Keys that were given a TTL in the meantime live longer by the difference, as in Redis.
+//! A shard's time pauses while its last entry is ahead of [`now`], and a new leader writes nothing until it has applied
+//! the entries of earlier leaders. The pause is short, unless an entry was written before a wrong clock could be
+//! detected. If the entry is ahead by more than [`SKEW_MAX_MS`] and the other nodes confirm that, the leader rewinds
+//! the time with an entry that first removes all expired keys, so that none reappears. Keys that were given a TTL in
+//! the meantime live longer by the difference, as in Redis.
+//!
+//! # Timing commands
+//! `Tick` times single commands with the processor's time-stamp counter. No lease, timeout or expiry uses it.
+//!
+//! See "Time" in `docs/internals/log.md`.
 
 pub mod file;
 #[allow(unsafe_code, reason = "reads the time-stamp counter; see the module")]
@@ -52,23 +58,23 @@ pub use tick::Tick;
 
 /// The largest step by which the clock follows a wall clock jump, in milliseconds.
 pub const LEAP_MAX_MS: i64 = 1_000;
-/// Beyond that, the clock slews by the elapsed time divided by this.
+/// Beyond `LEAP_MAX_MS`, the clock slews by the elapsed time divided by this.
 pub const PULL_DIVISOR: i64 = 10;
-/// Clocks that differ by no more than this agree, in milliseconds.
+/// Two clocks agree if they differ by at most this.
 pub const SKEW_MAX_MS: i64 = 2_000;
 /// A process resumes its predecessor's clock if that is within this distance of the wall clock.
 pub const RESUME_MAX_MS: i64 = 24 * 3_600_000;
 /// The wall clock may be wrong for this long after boot.
 const SETTLES_WITHIN: Duration = Duration::from_secs(600);
-/// Shorter intervals are skipped.
+/// The minimum interval between two slewing steps.
 const PULL_PERIOD_US: i64 = 10_000;
 
-/// There is nothing yet.
+/// A sentinel for a value that has not been set.
 const UNSET: i64 = i64::MIN;
-/// The nodes of the cluster have not agreed yet.
+/// A sentinel for `AGREED_US`: the cluster's nodes have not agreed on a time yet.
 const DISPUTED: i64 = i64::MIN + 1;
 
-/// The offset from the monotonic clock, in microseconds.
+/// The expiry clock's offset from the monotonic clock.
 static OFFSET_US: AtomicI64 = AtomicI64::new(UNSET);
 /// The lowest time to report, in microseconds. After a small backward correction the clock pauses until it has
 /// caught up, so that a key that was seen as expired never reappears.
@@ -77,11 +83,11 @@ static FLOOR_US: AtomicI64 = AtomicI64::new(i64::MIN);
 static AGREED_US: AtomicI64 = AtomicI64::new(UNSET);
 /// The offset was inherited from the previous process.
 static IS_RESUMED: AtomicBool = AtomicBool::new(false);
-/// No other node has answered for a while.
+/// No peer has responded recently.
 static IS_ALONE: AtomicBool = AtomicBool::new(false);
 /// When the last poll that reached agreement was sent, on the monotonic clock.
 static CONFIRMED_US: AtomicI64 = AtomicI64::new(i64::MIN);
-/// The injected pause of the machine, in microseconds.
+/// The total simulated pause of the machine (see `pretend_hold`).
 static HELD_US: AtomicI64 = AtomicI64::new(0);
 static PULL: Mutex<Pull> = Mutex::new(Pull { last_us: 0, credit_us: LEAP_MAX_MS * 1_000 });
 /// The injected error of the wall clock, in milliseconds.
@@ -89,13 +95,13 @@ static PRETENDED_MS: AtomicI64 = AtomicI64::new(0);
 /// Treats the wall clock as settled. Tests set this when they start injecting errors.
 static IS_SETTLED: AtomicBool = AtomicBool::new(false);
 
-/// Shifts the wall clock forward or backward: a fault for tests.
+/// Shifts the wall clock forward or backward. For fault injection in tests.
 pub fn set_offset_ms(offset_ms: i64) {
     IS_SETTLED.store(true, Ordering::Relaxed);
     PRETENDED_MS.store(offset_ms, Ordering::Relaxed);
 }
 
-/// Simulates a pause of the machine that it did not notice: a fault for tests.
+/// Simulates a pause of the machine that stopped its monotonic clock. For fault injection in tests.
 pub fn pretend_hold(ms: i64) {
     let mut pull = PULL.lock();
     pull.last_us -= ms * 1_000;
@@ -103,7 +109,7 @@ pub fn pretend_hold(ms: i64) {
     HELD_US.fetch_add(ms * 1_000, Ordering::Relaxed);
 }
 
-/// As if the process had just started: for tests.
+/// Resets the clock as if the process had just started. For tests.
 pub fn begin_anew() {
     IS_RESUMED.store(false, Ordering::Relaxed);
     AGREED_US.store(UNSET, Ordering::Relaxed);
@@ -112,7 +118,7 @@ pub fn begin_anew() {
     IS_ALONE.store(false, Ordering::Relaxed);
 }
 
-/// The expiry clock, in milliseconds.
+/// Returns the time of the expiry clock.
 #[inline]
 pub fn now() -> UnixMs {
     let offset = OFFSET_US.load(Ordering::Relaxed);
@@ -130,12 +136,12 @@ fn begin() -> i64 {
     }
 }
 
-/// The offset from the monotonic clock, in microseconds, for the next process on the same boot.
+/// Returns the expiry clock's offset from the monotonic clock, which the next process on the same boot can resume.
 pub fn offset_us() -> Option<i64> {
     Some(OFFSET_US.load(Ordering::Relaxed)).filter(|&offset| offset != UNSET)
 }
 
-/// The target offset that the cluster has agreed on.
+/// Returns the target offset that the cluster has agreed on, if any.
 pub fn agreed_us() -> Option<i64> {
     Some(AGREED_US.load(Ordering::Relaxed)).filter(|&agreed| agreed != UNSET && agreed != DISPUTED)
 }
@@ -149,25 +155,26 @@ pub fn resume(offset_us: i64) {
     }
 }
 
-/// This cluster node's expiry clock, in microseconds, if it rests on more than the local wall clock.
+/// Returns this node's expiry clock, if it was agreed with the cluster or resumed from the previous process.
 pub fn cluster_time_us() -> Option<i64> {
     let has_agreed = !matches!(AGREED_US.load(Ordering::Relaxed), UNSET | DISPUTED);
     let offset = offset_us().filter(|_| has_agreed || IS_RESUMED.load(Ordering::Relaxed))?;
     Some(steady_us() + offset)
 }
 
-/// The time as people read it: that of the machine, or of a cluster's majority. Unlike [`now`], it follows a step at once.
+/// Returns the time to show to users: the machine's wall clock, or that of the cluster's majority. Unlike [`now`], it
+/// follows a jump at once.
 pub fn wall() -> UnixMs {
     UnixMs(now().0.saturating_add(pending_step_ms()))
 }
 
-/// How far [`wall`] is ahead of [`now`]. A difference that the next [`pull`] removes counts as none.
+/// Returns how far [`wall`] is ahead of [`now`]. Returns 0 for a small difference that the next [`pull`] removes.
 pub fn pending_step_ms() -> i64 {
     let gap_us = target_us(steady_us()).zip(offset_us()).map_or(0, |(target, offset)| target.saturating_sub(offset));
     if gap_us.saturating_abs() > PULL_PERIOD_US { gap_us / 1_000 } else { 0 }
 }
 
-/// How far the expiry clock is ahead of the wall clock, in milliseconds.
+/// Returns how far the expiry clock is ahead of the local wall clock.
 pub fn ahead_ms() -> i64 {
     now().0 - time_of_day_us().div_euclid(1_000)
 }
@@ -190,12 +197,12 @@ pub fn pull() {
     }
 }
 
-/// Whether the machine has been up long enough for its wall clock to have been set.
+/// Returns whether the machine has been up long enough for its wall clock to have been set.
 pub fn is_settled() -> bool {
     IS_SETTLED.load(Ordering::Relaxed) || steady_us() > SETTLES_WITHIN.as_micros() as i64
 }
 
-/// The target offset from the monotonic clock; `None` while it is unknown.
+/// Returns the target offset from the monotonic clock, or `None` while it is unknown.
 fn target_us(steady_us: i64) -> Option<i64> {
     match AGREED_US.load(Ordering::Relaxed) {
         UNSET => Some(time_of_day_us() - steady_us),
@@ -204,19 +211,19 @@ fn target_us(steady_us: i64) -> Option<i64> {
     }
 }
 
-/// How long it takes until the clock is where it should be, if nothing else happens, in seconds. An instant at which a key
-/// expires is missed by no more than a tenth of that.
+/// Returns how long slewing will take to reach the current target. Until then, absolute expiry times are off by about a
+/// tenth of that.
 pub fn settles_in_s() -> i64 {
     let gap_us = target_us(steady_us()).zip(offset_us()).map_or(0, |(target, offset)| target.saturating_sub(offset));
     (gap_us.saturating_abs() / 1_000 - LEAP_MAX_MS).max(0) * PULL_DIVISOR / 1_000
 }
 
-/// Whether this machine follows its own wall clock, because it has no peers to ask.
+/// Returns whether the clock follows the local wall clock rather than a cluster.
 pub fn is_own() -> bool {
     AGREED_US.load(Ordering::Relaxed) == UNSET
 }
 
-/// The name of the time source, for INFO.
+/// Returns the name of the time source, for INFO.
 pub fn source() -> &'static str {
     match AGREED_US.load(Ordering::Relaxed) {
         UNSET => "machine",
@@ -225,9 +232,9 @@ pub fn source() -> &'static str {
     }
 }
 
-/// The allowance for moving a clock.
+/// A token bucket that limits the slewing rate.
 struct Pull {
-    /// When it was last updated, on the monotonic clock.
+    /// When the credit was last updated, on the monotonic clock.
     last_us: i64,
     /// The largest step that is currently allowed.
     credit_us: i64,
@@ -255,48 +262,48 @@ pub fn ask_others() {
     let _ = AGREED_US.compare_exchange(UNSET, DISPUTED, Ordering::Relaxed, Ordering::Relaxed);
 }
 
-/// Whether the time is known: there are no others to ask, or they have answered once.
+/// Returns whether the time is known: the server is standalone, or the cluster has agreed at least once.
 #[inline]
 pub fn is_known() -> bool {
     AGREED_US.load(Ordering::Relaxed) != DISPUTED
 }
 
-/// Whether no peer has replied for a while. The local clock is then used: a shard whose time continued from its
-/// last entry would omit the downtime, and every key written in the meantime would expire too early by that
-/// amount.
+/// Sets whether no peer has responded recently. The local clock is then used. If a shard's time continued from its last
+/// entry instead, it would omit the downtime, and keys written in the meantime would expire too early by that amount.
 pub fn set_alone(is_alone: bool) {
     IS_ALONE.store(is_alone, Ordering::Relaxed);
 }
 
-/// Whether new entries can be timestamped: the time is known, or no peer is expected to reply soon.
+/// Returns whether new entries can be timestamped: the time is known, or no peer is expected to respond soon.
 pub fn is_settled_on() -> bool {
     is_known() || IS_ALONE.load(Ordering::Relaxed)
 }
 
-/// The time of a shard whose last entry was applied some milliseconds ago, while `now` may be wrong. Not after `now` if that can
-/// be helped, so that it does not go back when `now` turns out to be right.
+/// Returns a shard's time while `now` may be wrong, by continuing from its last entry, which was applied `passed_ms`
+/// ago. Stays at or before `now` where possible, so that the time need not go back if `now` proves right.
 pub fn go_on(applied: UnixMs, passed_ms: i64, now: UnixMs) -> UnixMs {
     let at_its_pace = UnixMs(applied.0.saturating_add(passed_ms.max(0)));
     let is_possible = (0..=RESUME_MAX_MS).contains(&(now.0 - applied.0));
     if applied.0 == 0 || (is_possible && IS_ALONE.load(Ordering::Relaxed)) {
         now
     } else if now.0 < applied.0 - SKEW_MAX_MS {
-        // It is certainly not right.
+        // `now` is far behind the last entry, so ignore it.
         at_its_pace
     } else {
         now.min(at_its_pace).max(applied)
     }
 }
 
-/// Whether the time was confirmed after this point of the monotonic clock: there are no peers, or they were
-/// asked since.
+/// Returns whether the time was confirmed after the monotonic time `steady_us`, by a poll that reached agreement.
+/// Always true for a standalone server.
 pub fn is_confirmed_since(steady_us: i64) -> bool {
     AGREED_US.load(Ordering::Relaxed) == UNSET || CONFIRMED_US.load(Ordering::Relaxed) > steady_us
 }
 
-/// Records a poll of the cluster: for each node that replied, how far its wall clock is ahead of this machine's
-/// monotonic clock, in microseconds, and the same for its expiry clock, if known. `nodes` is how many were asked,
-/// and `asked_us` when. Returns whether a majority agrees.
+/// Records the result of polling `nodes` nodes at `asked_us`, and returns whether a majority agrees.
+///
+/// `days` has the wall clock of each node that responded, and `clocks` their expiry clocks where known. Both are
+/// offsets from this machine's monotonic clock, in microseconds.
 pub fn take_answers(days: &[i64], clocks: &[i64], nodes: usize, asked_us: i64) -> bool {
     // Prevents concurrent slewing.
     let _pull = PULL.lock();
@@ -315,7 +322,7 @@ pub fn take_answers(days: &[i64], clocks: &[i64], nodes: usize, asked_us: i64) -
     true
 }
 
-/// The middle of the clocks of a majority that are close together.
+/// Returns the median of the closest majority of clocks, if they agree within `SKEW_MAX_MS`.
 fn agree(answers: &[i64], nodes: usize) -> Option<i64> {
     let majority = nodes / 2 + 1;
     let mut sorted = answers.to_vec();
@@ -326,35 +333,35 @@ fn agree(answers: &[i64], nodes: usize) -> Option<i64> {
     (spread <= SKEW_MAX_MS * 1_000).then(|| closest[closest.len() / 2])
 }
 
-/// Microseconds since boot, including time spent suspended.
+/// Returns the microseconds since boot, including time spent suspended.
 pub fn steady_us() -> i64 {
     let time = clock_gettime(ClockId::Boottime);
     time.tv_sec * 1_000_000 + time.tv_nsec / 1_000 - HELD_US.load(Ordering::Relaxed)
 }
 
-/// The wall clock in microseconds, including any error injected by tests.
+/// Returns the wall clock, including any error injected by tests.
 pub fn time_of_day_us() -> i64 {
     now_micros().saturating_add(PRETENDED_MS.load(Ordering::Relaxed).saturating_mul(1_000))
 }
 
-/// The wall clock in microseconds.
+/// Returns the real wall clock, in microseconds since the Unix epoch.
 #[expect(clippy::disallowed_methods, reason = "this is the one place that reads the clock")]
 pub fn now_micros() -> i64 {
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     i64::try_from(since_epoch.as_micros()).unwrap_or(i64::MAX)
 }
 
-/// A point of the monotonic clock, to measure durations.
+/// Returns the monotonic time, for measuring durations.
 pub fn instant() -> std::time::Instant {
     std::time::Instant::now()
 }
 
-/// The CPU time of this thread.
+/// Returns this thread's CPU time.
 pub fn processor_time() -> Duration {
     clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
 }
 
-/// 64 random bits from the operating system.
+/// Returns 64 random bits from the operating system. Falls back to the time and the process ID.
 pub fn entropy() -> u64 {
     let mut bytes = [0u8; 8];
     match std::fs::File::open("/dev/urandom").and_then(|mut file| std::io::Read::read_exact(&mut file, &mut bytes)) {
@@ -370,7 +377,7 @@ mod tests {
     const SECOND: i64 = 1_000_000;
     const HOUR: i64 = 3_600 * SECOND;
 
-    /// How far a clock that is off by `gap` moves in some seconds, with an update every 50 ms.
+    /// Returns how far a clock that is off by `gap` moves in `seconds`, with an update every 50 ms.
     fn moved(gap: i64, seconds: i64) -> i64 {
         let mut pull = Pull { last_us: 0, credit_us: LEAP_MAX_MS * 1_000 };
         let mut moved = 0;

@@ -1,19 +1,19 @@
-//! The clock that times single commands.
+//! A cheap clock for timing single commands.
 //!
-//! It is read once for every command. `clock_gettime` waits for all earlier instructions before it reads the processor's
-//! time-stamp counter, so the cache misses of consecutive commands cannot overlap. This clock reads the counter directly, on
-//! machines whose kernel keeps its own time by it: the kernel has checked that it runs at one rate on all cores. Elsewhere it
-//! is the monotonic clock.
+//! It is read once per command. `clock_gettime` waits for all earlier instructions before it reads the processor's
+//! time-stamp counter, which keeps the cache misses of consecutive commands from overlapping. This clock reads the
+//! counter directly if the kernel uses it as its clock source, because the kernel has then verified that it runs at one
+//! rate on all cores. Otherwise it uses the monotonic clock.
 //!
-//! Only statistics and the length of turns use it. No lease, timeout or expiry does.
+//! It is used only for statistics and to limit the length of turns, never for leases, timeouts or expiry.
 
 use std::ops::Sub;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
-/// The time for which the counter is compared with the monotonic clock.
+/// How long the counter is calibrated against the monotonic clock.
 const CALIBRATION: Duration = Duration::from_micros(500);
-/// Binary places of the counter's rate.
+/// The number of fractional bits in the counter's rate.
 const RATE_BITS: u32 = 32;
 const CLOCK_SOURCE: &str = "/sys/devices/system/clocksource/clocksource0/current_clocksource";
 
@@ -24,13 +24,12 @@ static SOURCE: LazyLock<Source> = LazyLock::new(|| Source::of(&std::fs::read(CLO
 pub struct Tick(u64);
 
 impl Tick {
-    /// The present.
     #[inline]
     pub fn now() -> Self {
         SOURCE.now()
     }
 
-    /// Nanoseconds since an earlier point; 0 if that is later, as it can be by a little on another core.
+    /// Returns the nanoseconds since `earlier`, or 0 if that is later, as it can be when read on another core.
     #[inline]
     pub fn nanos_since(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0)
@@ -47,7 +46,7 @@ impl Sub for Tick {
 }
 
 enum Source {
-    /// The time-stamp counter, with the nanoseconds of one count as a fixed-point number.
+    /// The time-stamp counter. `rate` is the nanoseconds per count, as a fixed-point number.
     Counter {
         rate: u64,
     },
@@ -57,7 +56,7 @@ enum Source {
 }
 
 impl Source {
-    /// The source for the kernel's clock source of this name.
+    /// Chooses a source, given the name of the kernel's clock source.
     fn of(name: &[u8]) -> Self {
         let rate = (name == b"tsc\n").then(calibrate).flatten();
         rate.map_or_else(|| Self::Monotonic { origin: Instant::now() }, |rate| Self::Counter { rate })
@@ -72,7 +71,7 @@ impl Source {
     }
 }
 
-/// The rate of the counter, if it advances.
+/// Measures the counter's rate. Returns `None` if it does not advance.
 fn calibrate() -> Option<u64> {
     let (begun, first) = read_both()?;
     while begun.elapsed() < CALIBRATION {
@@ -83,7 +82,8 @@ fn calibrate() -> Option<u64> {
     rate.try_into().ok()
 }
 
-/// The monotonic clock and the counter at one moment: the closest of some attempts, since the thread may be preempted in one.
+/// Reads the monotonic clock and the counter together. Takes the fastest of several attempts, in case the thread is
+/// preempted.
 fn read_both() -> Option<(Instant, u64)> {
     const ATTEMPTS: usize = 8;
     let attempts = (0..ATTEMPTS).map(|_| (counter(), Instant::now(), counter()));
@@ -111,7 +111,7 @@ mod tests {
     fn every_source_keeps_the_pace_of_the_monotonic_clock() {
         for name in [std::fs::read(CLOCK_SOURCE).unwrap_or_default(), b"hpet\n".to_vec()] {
             let source = Source::of(&name);
-            // The two outer and the two inner readings enclose the ticks, however long the thread is held up.
+            // The outer and inner readings bound the measured interval, however long the thread is preempted.
             let (outer, first, inner) = (Instant::now(), source.now(), Instant::now());
             std::thread::sleep(Duration::from_millis(5));
             let (least, last, most) = (inner.elapsed(), source.now(), outer.elapsed());

@@ -1,22 +1,22 @@
-//! The small pieces that formats encoded by hand are made of, and a reader of bytes that may be damaged.
+//! Primitives for custom binary formats, and a bounds-checked reader for input that may be corrupt.
 //!
 //! ```text
-//! varint := seven bits a byte, lowest first; the high bit says that another byte follows
+//! varint := seven bits per byte, lowest first; the high bit is set if another byte follows
 //! run    := length: varint | length bytes
 //! ```
 
-/// Longest varint of 64 bits.
+/// The maximum encoded length of a 64-bit varint.
 pub(crate) const VARINT_MAX_BYTES: usize = 10;
 
-/// Bytes that a varint takes.
+/// Returns the encoded length of a varint.
 pub(crate) fn varint_bytes(value: u64) -> usize {
     (64 - (value | 1).leading_zeros() as usize).div_ceil(7)
 }
 
-/// Writes a varint to the beginning of `out` and returns its length.
+/// Writes a varint to the start of `out` and returns its length.
 ///
 /// # Panics
-/// When it does not fit.
+/// If `out` is too short.
 #[inline]
 pub(crate) fn write_varint(out: &mut [u8], mut value: u64) -> usize {
     let mut used = 0;
@@ -29,7 +29,6 @@ pub(crate) fn write_varint(out: &mut [u8], mut value: u64) -> usize {
     used + 1
 }
 
-/// Appends a varint.
 #[inline]
 pub(crate) fn push_varint(out: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
@@ -39,14 +38,15 @@ pub(crate) fn push_varint(out: &mut Vec<u8>, mut value: u64) {
     out.push(value as u8);
 }
 
-/// Appends bytes behind their length.
+/// Appends `bytes` with a varint length prefix.
 #[inline]
 pub(crate) fn push_sized(out: &mut Vec<u8>, bytes: &[u8]) {
     push_varint(out, bytes.len() as u64);
     out.extend_from_slice(bytes);
 }
 
-/// The varint at the beginning of `bytes` and its length; `None` when it is cut off or too long.
+/// Decodes the varint at the start of `bytes`, and returns its value and length. Returns `None` if it is truncated or
+/// exceeds 64 bits.
 #[inline]
 pub(crate) fn read_varint(bytes: &[u8]) -> Option<(u64, usize)> {
     match bytes.first() {
@@ -69,19 +69,18 @@ fn read_long_varint(bytes: &[u8]) -> Option<(u64, usize)> {
     None
 }
 
-/// The bytes are not what the format says.
+/// The input does not match its format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{what}: {reason}, before byte {offset}")]
 pub struct DecodeError {
-    /// What was read.
+    /// The name of the format.
     pub what: &'static str,
-    /// What is wrong, in words.
     pub reason: &'static str,
-    /// How far reading came.
+    /// The number of bytes consumed before the error.
     pub offset: usize,
 }
 
-/// Reads bytes that may be damaged, from the front.
+/// A bounds-checked cursor over bytes that may be corrupt. Integers are little endian.
 #[derive(Clone, Debug)]
 pub(crate) struct Reader<'a> {
     what: &'static str,
@@ -90,35 +89,32 @@ pub(crate) struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// Reads `bytes`; `what` names them in errors.
+    /// Creates a reader. `what` names the format in errors.
     #[inline]
     pub(crate) fn new(bytes: &'a [u8], what: &'static str) -> Self {
         Self { what, rest: bytes, total: bytes.len() }
     }
 
-    /// What is read.
+    /// Returns the name of the format.
     pub(crate) fn what(&self) -> &'static str {
         self.what
     }
 
-    /// An error at the place reached.
+    /// Returns an error at the current offset.
     #[cold]
     pub(crate) fn error(&self, reason: &'static str) -> DecodeError {
         DecodeError { what: self.what, reason, offset: self.offset() }
     }
 
-    /// Bytes read.
     pub(crate) fn offset(&self) -> usize {
         self.total - self.rest.len()
     }
 
-    /// Bytes left.
     #[inline]
     pub(crate) fn remaining(&self) -> usize {
         self.rest.len()
     }
 
-    /// The next `count` bytes.
     #[inline]
     pub(crate) fn bytes(&mut self, count: usize) -> Result<&'a [u8], DecodeError> {
         let Some((taken, rest)) = self.rest.split_at_checked(count) else {
@@ -128,13 +124,11 @@ impl<'a> Reader<'a> {
         Ok(taken)
     }
 
-    /// All bytes that are left.
     #[inline]
     pub(crate) fn take_rest(&mut self) -> &'a [u8] {
         std::mem::take(&mut self.rest)
     }
 
-    /// The next `N` bytes.
     #[inline]
     pub(crate) fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
         let Some((taken, rest)) = self.rest.split_first_chunk() else {
@@ -144,43 +138,37 @@ impl<'a> Reader<'a> {
         Ok(*taken)
     }
 
-    /// The next byte.
     #[inline]
     pub(crate) fn u8(&mut self) -> Result<u8, DecodeError> {
         self.array().map(u8::from_le_bytes)
     }
 
-    /// The next two bytes, a little-endian number.
     #[inline]
     pub(crate) fn u16(&mut self) -> Result<u16, DecodeError> {
         self.array().map(u16::from_le_bytes)
     }
 
-    /// The next four bytes, a little-endian number.
     #[inline]
     pub(crate) fn u32(&mut self) -> Result<u32, DecodeError> {
         self.array().map(u32::from_le_bytes)
     }
 
-    /// The next eight bytes, a little-endian number.
     #[inline]
     pub(crate) fn u64(&mut self) -> Result<u64, DecodeError> {
         self.array().map(u64::from_le_bytes)
     }
 
-    /// The next sixteen bytes, a little-endian number.
     #[inline]
     pub(crate) fn u128(&mut self) -> Result<u128, DecodeError> {
         self.array().map(u128::from_le_bytes)
     }
 
-    /// The next eight bytes, a little-endian number with a sign.
     #[inline]
     pub(crate) fn i64(&mut self) -> Result<i64, DecodeError> {
         self.array().map(i64::from_le_bytes)
     }
 
-    /// The next byte, 0 or 1.
+    /// Reads a byte that must be 0 or 1.
     pub(crate) fn flag(&mut self) -> Result<bool, DecodeError> {
         match self.u8()? {
             0 => Ok(false),
@@ -189,7 +177,6 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The next varint.
     #[inline]
     pub(crate) fn varint(&mut self) -> Result<u64, DecodeError> {
         let Some((value, used)) = read_varint(self.rest) else { return Err(self.error("a damaged number")) };
@@ -197,15 +184,15 @@ impl<'a> Reader<'a> {
         Ok(value)
     }
 
-    /// The next bytes that stand behind their length.
+    /// Reads bytes with a varint length prefix.
     #[inline]
     pub(crate) fn sized(&mut self) -> Result<&'a [u8], DecodeError> {
         let length = self.varint()?;
-        // A length beyond the address space is beyond the bytes as well.
+        // A length that overflows `usize` also exceeds the input.
         self.bytes(usize::try_from(length).unwrap_or(usize::MAX))
     }
 
-    /// Refuses bytes that are left over.
+    /// Fails if any bytes remain.
     pub(crate) fn end(&self) -> Result<(), DecodeError> {
         if self.rest.is_empty() { Ok(()) } else { Err(self.error("bytes are left over")) }
     }

@@ -1,4 +1,4 @@
-//! The data in a data directory, and the starts that delete it or set it aside. Files of other names stay where they are.
+//! Finds, deletes and sets aside the data in a data directory. Files that kvorum did not create are left in place.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,28 +12,28 @@ use crate::level::Level;
 use crate::types::ShardId;
 use crate::types::tag_prefixes::TagPrefixes;
 
-/// A marker's name and content. Only the content proves that a server wrote it.
+/// A marker file's name and content. Only the content proves that kvorum wrote it.
 type Marker = (&'static str, &'static str);
 const CACHE: Marker = ("CACHE", "the data here is a cache, and is deleted at every start");
 const SAVE_POINTS: Marker = ("SAVE-POINTS", "the data here is set aside at a start without save points or appendonly");
 
-/// Names the folder to which the data is being moved. Half of the data must not be opened.
+/// Names the folder to which the data is being moved, so that a partly moved directory is never opened.
 const SETTING_ASIDE: &str = "SETTING-ASIDE";
 const TAG_PREFIXES: &str = "kvorum-tag-prefixes";
 
-/// Each is replaced through a file with `.tmp` after its name.
+/// kvorum's top-level files. Each may also exist with the suffix `.tmp` while it is being replaced.
 const FILES: &str = "BOOT CACHE CLEAN IMPORT LOCK RDB-IDS RDB-LOADING REPLACED RESTORED SAVE-POINTS VERSION clock \
                      cluster-id cluster-users history kvorum-backup-place kvorum-identity kvorum-instance \
                      kvorum-memory-checked kvorum-redis-files kvorum-tag-prefixes node-id ADOPTED SETTING-ASIDE";
 
-/// Whether a server may create, replace or delete an entry of this name in its data directory.
+/// Returns whether a server may create, replace or delete an entry with this name in its data directory.
 pub fn is_reserved(name: &str) -> bool {
     FILES.split(' ').any(|own| own == name.strip_suffix(".tmp").unwrap_or(name))
         || is_data_folder(name)
         || name.starts_with(UNFINISHED_RDB_PREFIX)
 }
 
-/// The shard that a folder of this name holds, possibly half deleted.
+/// Returns the shard that a folder with this name belongs to, even if it is partly deleted.
 pub fn shard_of(name: &str) -> Option<ShardId> {
     let digits = name.strip_suffix(".removed").unwrap_or(name).strip_prefix("shard-")?;
     digits.parse().ok().map(ShardId).filter(|id| id.0.to_string() == digits)
@@ -64,24 +64,24 @@ fn own_entries(folder: &Path) -> Result<Vec<PathBuf>, DataDirError> {
 pub(super) fn delete(directory: &Path) -> Result<(), DataDirError> {
     for folder in folders(directory)? {
         own_files::remove(&folder, own_files::is_own).map_err(failed("delete the data in", &folder))?;
-        // It stays if it has other files, or is a mount point or a link.
+        // This fails, as intended, if the folder has other files or is a mount point or a symbolic link.
         let _ = fs::remove_dir(folder);
     }
     sync_directory(directory)
 }
 
 impl DataDir {
-    /// Whether the last server here was a cache.
+    /// Returns whether the last server that used the directory was a cache.
     pub fn was_cache(&self) -> Result<bool, DataDirError> {
         is_cache(&self.path)
     }
 
-    /// Whether it has a log, a snapshot or an engine's files.
+    /// Returns whether the directory has a log, a snapshot or an engine's files.
     pub fn holds_data(&self) -> Result<bool, DataDirError> {
         folders(&self.path)?.iter().try_fold(false, |found, folder| Ok(found || !own_entries(folder)?.is_empty()))
     }
 
-    /// Refuses to make a cache of data that was written under `appendonly yes`.
+    /// Rejects starting as a cache on data that was written under `appendonly yes`.
     pub fn check_persistence(&self, persistence: Persistence) -> Result<(), DataDirError> {
         let may_start_empty = self.was_cache()? || is_marked(&self.path, SAVE_POINTS)? || !self.holds_data()?;
         if persistence == Persistence::None && !may_start_empty {
@@ -90,7 +90,8 @@ impl DataDir {
         Ok(())
     }
 
-    /// Makes the directory ready for a server with this persistence. A cache starts empty, and so does whatever follows one.
+    /// Prepares the directory for a server with this persistence. A cache starts empty, and so does any server that
+    /// follows a cache.
     pub fn prepare(&self, persistence: Persistence) -> Result<(), DataDirError> {
         self.check_persistence(persistence)?;
         if self.was_cache()? {
@@ -102,17 +103,17 @@ impl DataDir {
         if persistence != Persistence::SavePoints || !self.holds_data()? {
             self.mark(SAVE_POINTS, persistence == Persistence::SavePoints)?;
         }
-        // Before there is any data, so that a cache can never be taken for more than it is.
+        // Set the marker before any data is written, so that a cache's data is never mistaken for durable data.
         self.mark(CACHE, persistence == Persistence::None)
     }
 
-    /// Records `hash-tag-prefixes` while there is no data, and refuses another value afterwards.
+    /// Records `hash-tag-prefixes` while there is no data, and rejects a different value afterwards.
     pub fn check_tag_prefixes(&self, configured: &str, clustered: bool) -> Result<(), DataDirError> {
         let stored = self.read(TAG_PREFIXES)?.unwrap_or_default();
         if stored == configured {
             return Ok(());
         }
-        // A node has a log before it has a cluster.
+        // A node has a log even before it joins a cluster, but no keys.
         if self.holds_data()? && (!clustered || self.cluster_id()?.is_some()) {
             return Err(DataDirError::TagPrefixesChanged { stored, configured: configured.to_owned() });
         }
@@ -152,7 +153,7 @@ impl DataDir {
         self.finish_setting_aside().map(|()| place)
     }
 
-    /// Completes [`Self::set_aside`], if that has begun.
+    /// Completes [`Self::set_aside`]. A no-op if none has started.
     pub(super) fn finish_setting_aside(&self) -> Result<(), DataDirError> {
         let place =
             self.read(SETTING_ASIDE)?.filter(|name| name.starts_with("before-")).map(|name| self.path.join(name));

@@ -1,4 +1,4 @@
-//! Operators' changes to the identity of a data directory.
+//! Changes to a data directory's identity that an operator requests.
 
 use std::path::Path;
 
@@ -13,10 +13,7 @@ use crate::types::NodeId;
 const ADOPTED: &str = "ADOPTED";
 const RENAMED: &str = "kvorum-identity";
 
-/// Makes an empty directory that of a lost node, from the next start on. Blocking.
-///
-/// # Errors
-/// When the directory cannot be written.
+/// Gives an empty directory the identity of a lost node, from the next start on. Blocking.
 pub fn adopt_identity(
     directory: &Path,
     name: &str,
@@ -24,15 +21,12 @@ pub fn adopt_identity(
     peers: &[(NodeId, String)],
 ) -> Result<(), DataDirError> {
     write_marker(directory, ADOPTED)?;
-    // With the name alone, the directory is still that of an empty node.
+    // Write the node ID first: without a cluster ID, the directory is still a valid empty node.
     write_file(directory, NODE_ID, name)?;
     set_cluster_id(directory, cluster, peers)
 }
 
-/// The new and the former ID from the last [`DataDir::renew_identity`].
-///
-/// # Errors
-/// When the file cannot be read.
+/// Returns the new and the former ID from the last [`DataDir::renew_identity`], if there was one.
 pub fn renewed_identity(directory: &Path) -> Result<Option<(u128, u128)>, DataDirError> {
     let path = directory.join(RENAMED);
     let Some(line) = read_line(&path)? else { return Ok(None) };
@@ -42,7 +36,8 @@ pub fn renewed_identity(directory: &Path) -> Result<Option<(u128, u128)>, DataDi
 }
 
 impl DataDir {
-    /// Whether the node has [adopted](adopt_identity) its identity. The first start with shards is the last to say so. Blocking.
+    /// Returns whether the node has just [adopted](adopt_identity) its identity. The first call with `has_shards`
+    /// removes the marker, and is the last to return true. Blocking.
     pub fn is_newly_adopted(&self, has_shards: bool) -> Result<bool, DataDirError> {
         let is_marked = has_marker(&self.path, ADOPTED);
         if is_marked && has_shards {
@@ -51,8 +46,11 @@ impl DataDir {
         Ok(is_marked)
     }
 
-    /// Separates a copy from its original, and returns its new and its former ID. All copies of a cluster's nodes get the same
-    /// ID from the same label. Until such a node starts, a repetition replaces the label. Blocking.
+    /// Gives a copied directory a new ID, to separate it from its original. Returns the new and the former ID.
+    /// Blocking.
+    ///
+    /// The copies of all nodes of a cluster get the same ID from the same `label`. Until such a node starts, a repeated
+    /// call replaces the earlier label.
     pub fn renew_identity(&self, label: &str) -> Result<(u128, u128), DataDirError> {
         let (cluster, has_not_started) = (self.cluster_id()?, is_restored(&self.path)?);
         let former = match (renewed_identity(&self.path)?, cluster) {
@@ -63,7 +61,7 @@ impl DataDir {
         let id = id_of(&format!("{former:032x} {label}"));
         write_file(&self.path, RENAMED, &format!("{id:032x} {former:032x}"))?;
         if self.has_peers()? {
-            // Snapshots of the nodes' volumes are of different moments.
+            // The nodes' volume snapshots were taken at different times, so treat each as restored.
             note_restored(&self.path, true)?;
         }
         if cluster.is_some() {

@@ -1,13 +1,13 @@
 //! Finds a server's data directory in `dir`, which it may share with other servers and with other people's files.
 //!
-//! The data directory is `dir` itself, or a folder `kvorum-DBFILENAME.data` in it. Redis tells the data of its instances apart
-//! by the names of their files, so each data directory records those names, one on each line of `kvorum-instance`:
+//! The data directory is `dir` itself, or a folder `kvorum-DBFILENAME.data` in it. Redis instances that share a
+//! directory differ by the names of their files, so each data directory records those names in `kvorum-instance`:
 //!
 //! ```text
 //! port 6379
 //! aof "appendonlydir/appendonly.aof"     only with appendonly yes
 //! rdb "dump.rdb"                         dbfilename at the last start
-//! rdb "other.rdb"                        other values that it has had, the newest first
+//! rdb "other.rdb"                        other values of dbfilename, newest first
 //! ```
 
 use std::fs::File;
@@ -25,37 +25,34 @@ use super::{
 use crate::disk::{self, own_files};
 
 const RECORD: &str = "kvorum-instance";
-/// A backup script may set a new `dbfilename` every day.
+/// The number of `dbfilename` values that are remembered. Bounded, because a backup script may set a new one every day.
 const RDB_NAMES_MAX: usize = 16;
 /// How long a start waits for other starts in the same `dir`. The wait is bounded because any program may lock a directory.
 const TURN_ATTEMPTS: u32 = 500;
 const TURN_PAUSE: Duration = Duration::from_millis(10);
 
-/// The settings that say which data is a server's.
+/// The settings that identify a server's data directory.
 #[derive(Debug)]
 pub struct Instance {
-    /// `dir`
     pub dir: PathBuf,
     /// `dbfilename`
     pub rdb_name: String,
     /// `appenddirname/appendfilename`
     pub aof_name: String,
-    /// `port`
     pub port: i64,
-    /// What makes the data outlive the process.
     pub persistence: Persistence,
-    /// The configuration has Redis's format, so `dir` is probably not the server's alone.
+    /// The configuration is in Redis's format, so `dir` may be shared with other servers.
     pub is_redis_format: bool,
 }
 
-/// Why a data directory is taken for a server's, the best reason first.
+/// How well a data directory matches a server's settings, best first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Match {
     SameNames,
-    /// `appendonly` was switched.
+    /// Only `appendonly` has changed.
     SameRdbName,
     EarlierRdbName,
-    /// A release before 0.6.0 used it last.
+    /// The directory was last used by a release before 0.6.0, which recorded no names.
     Unrecorded,
     Renamed,
 }
@@ -65,20 +62,21 @@ fn line(kind: &str, name: &str) -> String {
 }
 
 impl Instance {
-    /// The server's data directory, if it has one. Blocking.
+    /// Returns the server's data directory, if it has one. Blocking.
     pub fn find(&self) -> Result<Option<PathBuf>, DataDirError> {
         let _turn = take_turn(&self.dir);
         self.best_match()
     }
 
-    /// Claims the server's data directory, or a new one. Blocking.
+    /// Locks the server's data directory, creating one if there is none. Blocking.
     pub fn open(&self) -> Result<DataDir, DataDirError> {
         disk::create_dir_all(&self.dir).map_err(failed("create the directory", &self.dir))?;
         let _turn = take_turn(&self.dir);
         if let Some(path) = self.best_match()? {
             return DataDir::open(&path);
         }
-        // Without Redis's format, `dir` alone names the data, unless there is another instance's file to load.
+        // With kvorum's own configuration format, `dir` alone identifies the data, unless it has another instance's RDB
+        // file to load.
         let is_alone =
             !self.is_redis_format && self.persistence != Persistence::None && !self.dir.join(&self.rdb_name).exists();
         for other in data_directories(&self.dir) {
@@ -95,7 +93,7 @@ impl Instance {
         Ok(data_dir)
     }
 
-    /// Has later starts with these settings find a data directory. Blocking.
+    /// Records these settings in `data_dir`, so that later starts find it. Blocking.
     pub fn record(&self, data_dir: &DataDir) -> Result<(), DataDirError> {
         let (before, own) = (data_dir.read(RECORD)?.unwrap_or_default(), line("rdb", &self.rdb_name));
         let earlier = before.lines().filter(|it| it.starts_with("rdb ") && *it != own).take(RDB_NAMES_MAX - 1);
@@ -116,7 +114,8 @@ impl Instance {
         format!("port {}", self.port)
     }
 
-    /// Whether this is a cache, and would set aside writes that a crashed server on another port has only in its log.
+    /// Returns whether this server is a cache that would set aside the log of a crashed server on another port, with
+    /// writes that exist nowhere else.
     fn would_displace(&self, path: &Path, record: &str) -> bool {
         self.persistence == Persistence::None
             && !record.lines().any(|it| it == self.port_line() || it.starts_with("aof "))
@@ -138,7 +137,8 @@ impl Instance {
         for path in candidates(&self.dir)? {
             let is_usual = path == self.dir || path == self.folder(1);
             match is_data_directory(&path) {
-                // Another user's instance may be unreadable, but this server's data must not be overlooked.
+                // Another user's instance may be unreadable, but an error at the usual paths could hide this server's
+                // own data.
                 Err(error) if is_usual => return Err(error),
                 Err(_) | Ok(false) => continue,
                 Ok(true) => {}
@@ -149,7 +149,8 @@ impl Instance {
                 None => is_usual.then_some(Match::Unrecorded),
             };
             let (Some(found), was_cache) = (found, contents::is_cache(&path)?) else { continue };
-            // Caches have no files, so Redis needs no names to tell them from other instances.
+            // A Redis cache has no files, so its file names may equal another instance's. Skip such a match, or a
+            // renamed one, if it is in use.
             let may_be_another = is_cache || was_cache || found == Match::Renamed;
             if !(may_be_another && is_in_use(&path)) {
                 matches.push((found >= Match::Unrecorded, was_cache != is_cache, found, path));
@@ -163,7 +164,8 @@ impl Instance {
         let aof = record.lines().find(|it| it.starts_with("aof "));
         let position = record.lines().filter(|it| it.starts_with("rdb ")).position(|it| it == own_rdb);
         let is_same_aof = aof.zip(own_aof.as_deref()).map(|(recorded, own)| recorded == own);
-        // Without Redis's format, `dir` alone names the data, unless there is another instance's file to load.
+        // With kvorum's own configuration format, `dir` alone identifies the data, unless it has another instance's RDB
+        // file to load.
         let owns_dir = is_dir_itself && !self.is_redis_format;
         match (position, is_same_aof) {
             (Some(_), Some(false)) => owns_dir.then_some(Match::Renamed),
@@ -189,7 +191,8 @@ impl Instance {
 }
 
 impl DataDir {
-    /// Has a start find this directory under a new `dbfilename` too, because the configuration may or may not get it. Blocking.
+    /// Lets a later start find this directory under a new `dbfilename` as well as the old one, because the
+    /// configuration file may or may not be updated. Blocking.
     pub fn add_rdb_name(&self, name: &str) -> Result<(), DataDirError> {
         let (record, new) = (self.read(RECORD)?.unwrap_or_default(), line("rdb", name));
         let mut lines: Vec<&str> = record.lines().collect();
@@ -204,7 +207,7 @@ impl DataDir {
     }
 }
 
-/// The readable data directories of all servers that use a `dir`.
+/// Returns the readable data directories of all servers that use `dir`.
 pub fn data_directories(dir: &Path) -> Vec<PathBuf> {
     candidates(dir).into_iter().flatten().filter(|path| is_data_directory(path).unwrap_or(false)).collect()
 }
@@ -217,7 +220,8 @@ fn candidates(dir: &Path) -> Result<Vec<PathBuf>, DataDirError> {
     Ok(paths)
 }
 
-/// Whether a server has used a directory. Any one proof is enough, so that damage never leads to a new, empty directory.
+/// Returns whether a server has used a directory. Any one sign is enough, so that corruption never causes a start with
+/// a new, empty directory.
 fn is_data_directory(path: &Path) -> Result<bool, DataDirError> {
     let first_line = |name: &str| {
         let is_other = path.join(name).metadata().is_ok_and(|found| !found.is_file());
@@ -230,7 +234,7 @@ fn is_data_directory(path: &Path) -> Result<bool, DataDirError> {
         || ([LOCK, BOOT].iter().all(|name| path.join(name).is_file()) && first_line(VERSION)?.parse::<u8>().is_ok()))
 }
 
-/// Whether there is nothing at a path, or an empty directory.
+/// Returns whether `path` does not exist, or is a directory that has nothing but `lost+found`.
 fn is_vacant(path: &Path) -> bool {
     match path.read_dir() {
         Ok(mut entries) => entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == "lost+found")),
@@ -246,7 +250,8 @@ fn is_in_use(path: &Path) -> bool {
     File::open(path.join(LOCK)).is_ok_and(|file| is_locked(&file))
 }
 
-/// Keeps servers that start together from choosing the same directory, until the result is dropped.
+/// Locks `dir` until the result is dropped, so that servers that start concurrently do not choose the same data
+/// directory.
 fn take_turn(dir: &Path) -> Option<File> {
     let file = File::open(dir).ok()?;
     (0..TURN_ATTEMPTS).take_while(|_| is_locked(&file)).for_each(|_| std::thread::sleep(TURN_PAUSE));

@@ -1,38 +1,42 @@
-//! The data directory: one process at a time, one format, one node. It is `dir`, or a folder in it ([`Instance`]).
+//! A node's data directory: its lock, format version, identity and marker files.
+//!
+//! The data directory is `dir` itself, or a folder in it ([`Instance`]). `dir` may also hold other people's files and
+//! other servers' data, so only names that kvorum creates are ever deleted or moved (`contents`, `disk::own_files`).
+//!
+//! One process at a time uses a directory. The operating system releases the lock when the process ends, so the mere
+//! presence of a `LOCK` file means nothing. `node-id` and `cluster-id` are the node's identity: with only these, it can
+//! find its cluster and recover everything else.
+//!
+//! `CLEAN` and `BOOT` tell a starting process whether unsynced writes may have been lost. They were not if the last
+//! process shut down cleanly, or if the machine has not rebooted since.
 //!
 //! | file | content |
 //! |---|---|
-//! | `LOCK` | held with an advisory lock while a process uses the directory; its process id, in decimal |
-//! | `VERSION` | the feature level that a build has to know to open the directory, in decimal (`crate::level`) |
-//! | `node-id` | the name of the node, made once: 40 hexadecimal digits. A standalone server that becomes a node puts its number into the first 16 |
-//! | `CACHE` | only where nothing outlives the process (`appendonly no`): the data here may be deleted |
-//! | `SAVE-POINTS` | only where the data was never written under `appendonly yes`: a cache may move it to `before-cache-N` |
-//! | `cluster-id` | only on a node that is in a cluster: the cluster's number, 32 hexadecimal digits; then a line for each node, its number in 16 hexadecimal digits and where its bus listens |
-//! | `cluster-secret` | only if an operator has put it there: the secret of the bus, where no setting gives one |
+//! | `LOCK` | locked (`flock`) while a process uses the directory; its process ID, in decimal |
+//! | `VERSION` | the feature level that a build must support to open the directory, in decimal (`crate::level`) |
+//! | `node-id` | the node's ID: 40 hexadecimal digits. A standalone server that becomes a node puts its number into the first 16 |
+//! | `CACHE` | only without persistence: the data here may be deleted |
+//! | `SAVE-POINTS` | only if the data was never written under `appendonly yes`: a cache may move it to `before-cache-N` |
+//! | `cluster-id` | only in a cluster: its ID in 32 hexadecimal digits, then a line for each node with its number in 16 hexadecimal digits and its bus address |
+//! | `cluster-secret` | optional, created by an operator: the bus secret, unless a setting gives one |
 //! | `cluster-users` | only in a cluster whose users were changed: a copy of them (`cluster/shared/users.rs`) |
-//! | `history` | only in a cluster: tells a restored copy of the directory from the original (`cluster/restore`) |
-//! | `RESTORED` | only until the next start: the directory is an older copy |
-//! | `REPLACED` | only until the next start: the node has left its cluster, and starts as a new one |
-//! | `ADOPTED` | only after `kvorum cluster recover`: the node has the identity of a lost one |
-//! | `SETTING-ASIDE` | only while the data is moved to `before-cache-N` or `before-load-N`: that name |
+//! | `history` | only in a cluster: distinguishes a restored copy of the directory from the original (`cluster/restore`) |
+//! | `RESTORED` | until the next start: the directory is an older copy |
+//! | `REPLACED` | until the next start: the node has left its cluster, and starts with a new identity |
+//! | `ADOPTED` | only after `kvorum cluster recover`: the node has taken the identity of a lost node |
+//! | `SETTING-ASIDE` | while the data is moved to `before-cache-N` or `before-load-N`: the name of that folder |
 //! | `IMPORT` | only on a standalone server during a live import: keys may be missing |
-//! | `RDB-IDS`, `RDB-LOADING` | empty markers: which RDB files may be replaced, and that one is being loaded (`server/persistence/save`) |
-//! | `kvorum-backup-place` | only with backups: tells a copy of the directory from the original (`cluster/backup/writer.rs`) |
+//! | `RDB-IDS`, `RDB-LOADING` | empty markers that govern replacing RDB files, and show that one is being loaded (`server/persistence/save`) |
+//! | `kvorum-backup-place` | only with backups: distinguishes a copy of the directory from the original (`cluster/backup/writer.rs`) |
 //! | `kvorum-identity` | only after `kvorum repair --new-identity`: the new and the former ID, in 32 hexadecimal digits each |
 //! | `kvorum-instance` | the names of the RDB and append-only files by which a server finds this directory |
 //! | `kvorum-memory-checked` | only at the feature level of 0.6.0: the start since which the data is known to fit `maxmemory` (`server/process/upgrade.rs`) |
-//! | `kvorum-redis-files` | Redis's files, as they were when they were loaded or ignored (`server/persistence/save/known.rs`) |
-//! | `kvorum-tag-prefixes` | only with `hash-tag-prefixes`: the value by which the keys here got their slots |
-//! | `BOOT` | the boot id of the machine at the last start |
-//! | `CLEAN` | only between a clean shutdown and the next start: the boot id of the machine |
+//! | `kvorum-redis-files` | the state of Redis's files when they were loaded or ignored (`server/persistence/save/known.rs`) |
+//! | `kvorum-tag-prefixes` | only with `hash-tag-prefixes`: the value with which the stored keys were assigned to slots |
+//! | `BOOT` | the machine's boot ID at the last start |
+//! | `CLEAN` | only between a clean shutdown and the next start: the machine's boot ID |
 //!
-//! Each file but `cluster-id`, `history`, `cluster-users` and `kvorum-*` is one line. `node-id` and `cluster-id` are a node's identity: with them it finds its cluster
-//! again, and gets back from it whatever else is lost. The operating system drops the lock with the process, however it ends, so
-//! a `LOCK` file that is there means nothing by itself.
-//!
-//! The clean marker answers one question at the start: may the tail of the files be trusted? It may
-//! if the marker is there (everything was synced before it was written) or if the machine has
-//! not rebooted since (the operating system has written what the process gave it).
+//! Each file except `cluster-id`, `history`, `cluster-users` and `kvorum-*` has at most one line.
 
 mod contents;
 mod identity;
@@ -63,18 +67,18 @@ const IMPORT: &str = "IMPORT";
 const BOOT: &str = "BOOT";
 const RESTORED: &str = "RESTORED";
 const REPLACED: &str = "REPLACED";
-/// The file by which a node tells a restored copy of its directory from the original.
+/// The file that distinguishes a restored copy of a node's directory from the original.
 pub const HISTORY: &str = "history";
 /// The file with a node's copy of its cluster's users.
 const CLUSTER_USERS: &str = "cluster-users";
 
-/// Digits of a node's name; as many as Redis's run ids and replication ids have.
+/// The length of a node ID, the same as that of Redis's run IDs and replication IDs.
 const NODE_ID_DIGITS: usize = 40;
 
-/// What makes the data outlive the process.
+/// How the data is persisted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Persistence {
-    /// Nothing: the server is a cache.
+    /// Not at all: the server is a cache.
     None,
     /// Save points, with `appendonly no`.
     SavePoints,
@@ -82,151 +86,126 @@ pub enum Persistence {
     AppendOnly,
 }
 
-/// Why a data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum DataDirError {
-    /// Another process uses it.
     #[error("the data directory {} is in use by process {holder}", path.display())]
     InUse {
-        /// The directory.
         path: PathBuf,
-        /// What the lock file says of the process: its id, or that it is unknown.
+        /// The process ID from the lock file, or "(unknown)".
         holder: String,
     },
-    /// The server would start empty beside data that is probably its own.
+    /// The server would start empty next to data that is probably its own.
     #[error(
         "{} holds data that was written with another dbfilename or appendfilename. To serve it, set the names that its \
          file kvorum-instance lists; to start empty, use another 'dir'",
         .0.display()
     )]
     OtherNames(PathBuf),
-    /// A newer version of the server made it.
+    /// The directory needs a newer feature level than this process supports.
     #[error("the data directory {} {needs}: start it with the build that used it last, or a newer one", path.display())]
     TooNew {
-        /// The directory.
         path: PathBuf,
-        /// What it needs.
         needs: UnknownLevel,
     },
-    /// A file in it does not hold what it should.
     #[error("{} is damaged: {reason}", path.display())]
     Damaged {
-        /// The file.
         path: PathBuf,
-        /// What is wrong.
         reason: String,
     },
-    /// A node has lost one of the two files that identify it.
+    /// A cluster node has lost `node-id` or `cluster-id`.
     #[error(
         "{} is missing, although the directory holds the data of a cluster node. {advice}; or empty the directory and use \
          'kvorum cluster replace'",
         path.display()
     )]
     NoIdentity {
-        /// The file.
         path: PathBuf,
-        /// How to get it back.
+        /// How to restore the file.
         advice: &'static str,
     },
-    /// It holds data that a cache would delete.
     #[error(
         "the data directory {} holds persistent data, which would be lost with 'appendonly no': set 'dir' to \
          another directory, set 'appendonly yes' or a save point, or delete the data yourself",
         path.display()
     )]
     HoldsData {
-        /// The directory.
         path: PathBuf,
     },
-    /// It belongs to a server that is in no cluster.
     #[error(
         "the data directory {} holds the data of a standalone server: start it with 'cluster-enabled no', and list \
          it first in 'kvorum cluster create' to make it a node; or set 'dir' to another directory",
         path.display()
     )]
     Standalone {
-        /// The directory.
         path: PathBuf,
     },
-    /// It belongs to a node of a cluster.
     #[error(
         "the data directory {} belongs to a node of cluster {cluster}: start it with 'cluster-enabled yes', or set \
          'dir' to another directory",
         path.display()
     )]
     Clustered {
-        /// The directory.
         path: PathBuf,
-        /// The cluster's number.
         cluster: String,
     },
-    /// Its keys would be looked for in other slots.
+    /// With the configured prefixes, stored keys would map to different slots.
     #[error(
         "hash-tag-prefixes is {configured:?}, but the keys in this data directory were stored with {stored:?}; restore \
          the setting, or start with an empty data directory and import the data"
     )]
     TagPrefixesChanged {
-        /// What the directory has.
         stored: String,
-        /// What the configuration says.
         configured: String,
     },
-    /// A new rule looks unintended, and could never be changed.
+    /// A new rule looks like a mistake, and could not be changed later.
     #[error(
         "hash-tag-prefixes has {rule:?} as a prefix; put a comment on a line of its own, and leave out the quotes. To join a \
          cluster or restore a backup that has these prefixes, first write them into {}",
         file.display()
     )]
     TagPrefixMistake {
-        /// The rule.
         rule: String,
-        /// Where the directory keeps its rules.
         file: PathBuf,
     },
-    /// The operating system refuses something.
     #[error("cannot {action} {}", path.display())]
     Io {
-        /// What was tried.
         action: &'static str,
-        /// With which file.
         path: PathBuf,
-        /// Why not.
         source: io::Error,
     },
 }
 
 impl DataDirError {
-    /// What the operating system has refused, if that is the cause.
+    /// Returns the kind of the underlying I/O error, if there is one.
     pub fn io_kind(&self) -> Option<io::ErrorKind> {
         if let Self::Io { source, .. } = self { Some(source.kind()) } else { None }
     }
 }
 
-/// The proof that everything was on disk when the last process ended.
+/// Proof that everything was on disk when the last process exited.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CleanMarker {
-    /// The boot of the machine in which it was written; see [`boot_id`].
+    /// The boot in which the marker was written; see [`boot_id`].
     pub boot_id: String,
 }
 
-/// A data directory in use by this process, until it is dropped.
+/// A data directory that this process has locked, until it is dropped.
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
     node_id: String,
-    /// Its lock is the process's claim on the directory.
     lock: LockedFile,
-    /// The [start mark](Self::start_mark) of the process that had the directory before.
+    /// The [start mark](Self::start_mark) of the previous process that used the directory.
     pub(crate) previous_start_mark: Option<String>,
 }
 
 impl DataDir {
-    /// Whether a server has kept data in a directory.
+    /// Returns whether a server has stored data in `path`.
     pub fn has_data(path: &Path) -> bool {
         path.join(NODE_ID).exists() && ["log", "metadata"].iter().any(|name| path.join(name).is_dir())
     }
 
-    /// Claims a directory, and creates it when it is missing.
+    /// Locks a data directory, creating it if it is missing.
     pub fn open(path: &Path) -> Result<Self, DataDirError> {
         disk::create_dir_all(path).map_err(failed("create the directory", path))?;
         let previous_start_mark = start_mark(fs::metadata(path.join(LOCK)));
@@ -242,39 +221,38 @@ impl DataDir {
         opened.finish_setting_aside().map(|()| opened)
     }
 
-    /// The directory.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// A text that is different after each start of any release, because all of them rewrite the lock file.
+    /// Returns a value that changes with every start of any release, because all releases rewrite the lock file.
     pub(crate) fn start_mark(&self) -> Option<String> {
         start_mark(self.lock.metadata())
     }
 
-    /// The name of this node: 40 hexadecimal digits that stay the same for the life of the directory.
+    /// Returns this node's ID: 40 hexadecimal digits that persist across restarts.
     pub fn node_id(&self) -> &str {
         &self.node_id
     }
 
-    /// The name that a standalone server has as the first node of a cluster.
+    /// Returns the ID that this standalone server gets when it becomes the first node of a cluster.
     pub fn first_node_id(&self) -> String {
         let number = format!("{:016x}", NodeId::STANDALONE.0);
         format!("{number}{}", &self.node_id[number.len()..])
     }
 
-    /// Gives the node [that name](Self::first_node_id) from the next start on. Blocking.
+    /// Changes the node's ID to `first_node_id` from the next start on. Blocking.
     pub fn rename_to_first_node(&self) -> Result<(), DataDirError> {
         write_file(&self.path, NODE_ID, &self.first_node_id())
     }
 
-    /// Whether a directory is that of a standalone server which has become a node of a cluster.
+    /// Returns whether `path` belongs to a standalone server that has been converted to a cluster node.
     pub fn is_converted(path: &Path) -> bool {
         let name = read_line(&path.join(NODE_ID)).ok().flatten();
         name.is_some_and(|name| NodeId::STANDALONE.is_named(&name)) && path.join(CLUSTER_ID).exists()
     }
 
-    /// The number of the cluster that this node belongs to.
+    /// Returns the ID of this node's cluster, or `None` if it is not in one.
     pub fn cluster_id(&self) -> Result<Option<u128>, DataDirError> {
         let path = self.path.join(CLUSTER_ID);
         let Some(text) = read_line(&path)? else { return Ok(None) };
@@ -285,7 +263,7 @@ impl DataDir {
         }
     }
 
-    /// The nodes of the cluster, and where their buses listened when this node last heard of it. None before it first had
+    /// Returns the cluster's nodes and their last known bus addresses. Empty until this node has first received the
     /// metadata.
     pub fn peers(&self) -> Result<Vec<(NodeId, String)>, DataDirError> {
         let path = self.path.join(CLUSTER_ID);
@@ -298,12 +276,12 @@ impl DataDir {
         peers.ok_or_else(|| DataDirError::Damaged { path, reason: "a line has no valid node ID".to_owned() })
     }
 
-    /// Whether other nodes of a cluster may have copies of what is here.
+    /// Returns whether the cluster has other nodes, which may have replicas of this node's data.
     pub fn has_peers(&self) -> Result<bool, DataDirError> {
         Ok(self.peers()?.len() > 1)
     }
 
-    /// Refuses to use a node's data outside its cluster, and a standalone server's data in one.
+    /// Rejects a cluster node's data in standalone mode, and a standalone server's data in cluster mode.
     pub fn check_cluster(&self, clustered: bool) -> Result<(), DataDirError> {
         match (self.cluster_id()?, clustered) {
             (Some(id), false) => {
@@ -316,14 +294,14 @@ impl DataDir {
         }
     }
 
-    /// Whether the machine went down while the directory was in use, so that what was not synced is lost. `clean` is
-    /// whether the last process ended cleanly.
+    /// Returns whether the machine crashed while the directory was in use, so that unsynced writes may be lost. `clean`
+    /// is whether the last process shut down cleanly.
     pub fn was_in_use_at_a_crash(&self, clean: bool) -> Result<bool, DataDirError> {
         let before = read_line(&self.path.join(BOOT))?;
         Ok(!clean && before.is_some_and(|before| Some(before) != boot_id()))
     }
 
-    /// Notes the machine's boot, after which nobody knows any more that there was another.
+    /// Records the current boot ID. After this, an earlier machine crash can no longer be detected.
     pub fn note_boot(&self) -> Result<(), DataDirError> {
         let now = boot_id().unwrap_or_else(|| "unknown".to_owned());
         if read_line(&self.path.join(BOOT))?.as_ref() == Some(&now) {
@@ -332,8 +310,7 @@ impl DataDir {
         write_file(&self.path, BOOT, &now)
     }
 
-    /// Takes the marker of a clean shutdown, if there is one; once this returns, it is gone from the
-    /// disk, so that a crash from here on is seen as one.
+    /// Returns and durably deletes the clean shutdown marker, if there is one, so that a later crash is detected.
     pub fn take_clean_marker(&self) -> Result<Option<CleanMarker>, DataDirError> {
         let file = self.path.join(CLEAN);
         let Some(boot_id) = read_line(&file)? else { return Ok(None) };
@@ -342,12 +319,12 @@ impl DataDir {
         Ok((!boot_id.is_empty()).then_some(CleanMarker { boot_id }))
     }
 
-    /// Is true if a live import has begun and not ended.
+    /// Returns whether a live import has started and not finished.
     pub fn has_import(&self) -> Result<bool, DataDirError> {
         Ok(read_line(&self.path.join(IMPORT))?.is_some())
     }
 
-    /// Notes that a live import begins or has ended. Blocking.
+    /// Records that a live import has started, or has finished. Blocking.
     pub fn note_import(&self, begins: bool) -> Result<(), DataDirError> {
         if begins {
             return write_file(&self.path, IMPORT, "a live import has not ended; keys may be missing");
@@ -359,26 +336,23 @@ impl DataDir {
         sync_directory(&self.path)
     }
 
-    /// The content of a small text file in it. Blocking.
+    /// Reads a small text file in the directory. Returns `None` if it does not exist. Blocking.
     pub fn read(&self, name: &str) -> Result<Option<String>, DataDirError> {
         read_line(&self.path.join(name))
     }
 
-    /// Replaces a small text file in it atomically, unless it has that content. Blocking.
+    /// Atomically replaces a small text file in the directory, unless its content is unchanged. Blocking.
     pub fn update(&self, name: &str, text: &str) -> Result<(), DataDirError> {
         if self.read(name)?.as_deref() == Some(text) { Ok(()) } else { write_file(&self.path, name, text) }
     }
 
-    /// Marks a clean shutdown. The caller has synced everything else before.
+    /// Records a clean shutdown. The caller must have synced everything else.
     pub fn write_clean_marker(&self) -> Result<(), DataDirError> {
         write_file(&self.path, CLEAN, &boot_id().unwrap_or_else(|| "unknown".to_owned()))
     }
 }
 
-/// Notes in a data directory that it belongs to a node of a cluster, and where the nodes of that are. Blocking.
-///
-/// # Errors
-/// When the file cannot be written.
+/// Records the cluster's ID and its nodes' addresses in a data directory. Blocking.
 pub fn set_cluster_id(directory: &Path, cluster: u128, peers: &[(NodeId, String)]) -> Result<(), DataDirError> {
     let mut text = format!("{cluster:032x}");
     for (node, address) in peers {
@@ -387,18 +361,12 @@ pub fn set_cluster_id(directory: &Path, cluster: u128, peers: &[(NodeId, String)
     write_file(directory, CLUSTER_ID, &text)
 }
 
-/// Whether a data directory is marked as an older copy.
-///
-/// # Errors
-/// When the directory cannot be read.
+/// Returns whether a data directory is marked as an older copy.
 pub fn is_restored(directory: &Path) -> Result<bool, DataDirError> {
     Ok(read_line(&directory.join(RESTORED))?.is_some())
 }
 
 /// Marks a data directory as an older copy, or removes the mark. Blocking.
-///
-/// # Errors
-/// When the directory cannot be written.
 pub fn note_restored(directory: &Path, is_restored: bool) -> Result<(), DataDirError> {
     if is_restored {
         return write_marker(directory, RESTORED);
@@ -407,15 +375,13 @@ pub fn note_restored(directory: &Path, is_restored: bool) -> Result<(), DataDirE
     sync_directory(directory)
 }
 
-/// Has the next start give the directory a new identity outside any cluster. It must hold no shard. Blocking.
-///
-/// # Errors
-/// When the directory cannot be written.
+/// Makes the next start give the directory a new identity outside any cluster. The directory must hold no shard.
+/// Blocking.
 pub fn note_replaced(directory: &Path) -> Result<(), DataDirError> {
     write_marker(directory, REPLACED)
 }
 
-/// Carries out [`note_replaced`]. The marker goes last, so an interrupted start is completed by the next.
+/// Carries out [`note_replaced`]. The marker is deleted last, so that the next start completes an interrupted reset.
 fn forget_replaced_node(directory: &Path) -> Result<(), DataDirError> {
     if !has_marker(directory, REPLACED) {
         return Ok(());
@@ -429,7 +395,8 @@ fn forget_replaced_node(directory: &Path) -> Result<(), DataDirError> {
     sync_directory(directory)
 }
 
-/// Refuses a node's data without its identity. With a new one, the node would be unknown to its own cluster.
+/// Rejects a cluster node's data if its identity is missing. With a new identity, its own cluster would not recognise
+/// it.
 fn check_identity(directory: &Path) -> Result<(), DataDirError> {
     let has = |name: &str| !matches!(directory.join(name).try_exists(), Ok(false));
     let has_log = || own_files::list(&directory.join("log"), own_files::is_segment).is_ok_and(|it| !it.is_empty());
@@ -445,7 +412,7 @@ fn check_identity(directory: &Path) -> Result<(), DataDirError> {
     Err(DataDirError::NoIdentity { path: directory.join(name), advice })
 }
 
-/// Whether there is an empty file of this name. A file with content is somebody else's.
+/// Returns whether an empty file with this name exists. A non-empty file was not created by kvorum.
 pub fn has_marker(directory: &Path, name: &str) -> bool {
     directory.join(name).metadata().is_ok_and(|found| found.is_file() && found.len() == 0)
 }
@@ -464,13 +431,13 @@ fn remove_if_present(path: &Path) -> Result<(), DataDirError> {
     }
 }
 
-/// The identity of the machine's current boot, where the operating system tells it.
+/// Returns the machine's boot ID, if the operating system provides one.
 pub fn boot_id() -> Option<String> {
     let text = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
     Some(text.trim().to_owned())
 }
 
-/// How the name of an RDB file begins that is being written; the process's number comes behind it.
+/// The name prefix of an RDB file that is being written. The process ID follows it.
 pub const UNFINISHED_RDB_PREFIX: &str = "temp-kvorum-";
 
 /// Deletes RDB files that a process was writing when it was killed.
@@ -479,7 +446,7 @@ fn remove_unfinished_files(directory: &Path) {
     for name in entries.map(|entry| entry.file_name()) {
         let number = name.to_str().and_then(|name| name.strip_prefix(UNFINISHED_RDB_PREFIX)?.strip_suffix(".rdb"));
         if number.is_some_and(|number| number.parse::<u32>().is_ok()) {
-            // One that stays takes room, no more.
+            // A file that cannot be deleted only wastes space.
             let _ = fs::remove_file(directory.join(&name));
         }
     }
@@ -497,7 +464,7 @@ fn claim(directory: &Path) -> Result<LockedFile, DataDirError> {
         let holder = Some(holder.trim()).filter(|it| !it.is_empty()).unwrap_or("(unknown)").to_owned();
         return Err(DataDirError::InUse { path: directory.to_owned(), holder });
     };
-    // It is for people only: a full disk must not keep the process from waiting for room.
+    // The process ID is only informational, so a full disk must not prevent the start.
     match file.set_len(0).and_then(|()| writeln!(&*file, "{}", std::process::id())) {
         Err(error) if error.kind() != io::ErrorKind::StorageFull => return Err(failed("write", &path)(error)),
         _ => {}
@@ -505,7 +472,7 @@ fn claim(directory: &Path) -> Result<LockedFile, DataDirError> {
     Ok(file)
 }
 
-/// The feature level that a directory needs; `None` when it does not say so.
+/// Returns the feature level that a directory requires, or `None` if it has no `VERSION` file.
 pub(crate) fn level(directory: &Path) -> Result<Option<Level>, DataDirError> {
     let path = directory.join(VERSION);
     let Some(line) = read_line(&path)? else { return Ok(None) };
@@ -518,13 +485,10 @@ pub(crate) fn level(directory: &Path) -> Result<Option<Level>, DataDirError> {
     }
 }
 
-/// Keeps builds that do not know a feature level from opening a data directory, from now on. Must be called before anything is
-/// written there that they could not read. Blocking.
-///
-/// # Errors
-/// When the file cannot be written.
+/// Prevents builds that do not support level `needed` from opening a data directory. Must be called before writing
+/// anything that they could not read. Blocking.
 pub fn require_level(directory: &Path, needed: Level) -> Result<(), DataDirError> {
-    /// Two writers would share a temporary file.
+    /// Concurrent writers would share a temporary file.
     static ONE_AT_A_TIME: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
     let _turn = ONE_AT_A_TIME.lock();
     if level(directory)? >= Some(needed) { Ok(()) } else { write_file(directory, VERSION, &needed.to_string()) }
@@ -544,7 +508,7 @@ fn node_id(directory: &Path) -> Result<String, DataDirError> {
     }
 }
 
-/// Whether a text can be the name of a node.
+/// Returns whether `text` is a valid node ID.
 pub fn is_node_id(text: &str) -> bool {
     is_hex(text, NODE_ID_DIGITS)
 }
@@ -553,7 +517,7 @@ fn is_hex(text: &str, digits: usize) -> bool {
     text.len() == digits && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
 
-/// A random name for a node or for a run of the server: 40 hexadecimal digits.
+/// Returns a random node ID or run ID: 40 hexadecimal digits.
 pub fn random_id() -> io::Result<String> {
     let mut bytes = [0; NODE_ID_DIGITS / 2];
     File::open("/dev/urandom")?.read_exact(&mut bytes)?;
@@ -564,7 +528,7 @@ pub fn random_id() -> io::Result<String> {
     Ok(id)
 }
 
-/// The trimmed content of a file; `None` when there is no file.
+/// Returns the trimmed content of a file, or `None` if it does not exist.
 fn read_line(path: &Path) -> Result<Option<String>, DataDirError> {
     match fs::read(path) {
         Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).trim().to_owned())),
@@ -573,7 +537,7 @@ fn read_line(path: &Path) -> Result<Option<String>, DataDirError> {
     }
 }
 
-/// Writes a file so that after a crash it is there whole or not at all.
+/// Replaces a file atomically and durably.
 fn write_file(directory: &Path, name: &str, line: &str) -> Result<(), DataDirError> {
     let path = directory.join(name);
     let temporary = directory.join(format!("{name}.tmp"));

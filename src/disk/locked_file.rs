@@ -1,4 +1,4 @@
-//! An advisory lock on a file, for one owner at a time.
+//! An exclusive advisory lock on a file.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -33,7 +33,8 @@ impl Deref for LockedFile {
 }
 
 impl Drop for LockedFile {
-    /// Closing is not enough: a child process shares the descriptor, and so the lock, between its fork and its exec.
+    /// Unlocks explicitly. Closing is not enough, because a child process shares the descriptor and its lock between
+    /// fork and exec.
     fn drop(&mut self) {
         let _ = flock(&self.0, FlockOperation::Unlock);
     }

@@ -1,4 +1,17 @@
-//! What every layer needs of a file system: its free space, durable directories, and the node's reserve.
+//! File system helpers that every layer may use.
+//!
+//! The functions here measure free space, and create and sync directories so that they survive a power loss.
+//!
+//! Deleting keys takes disk space at first, because the deletion must be logged and the data compacted. So each node
+//! keeps a preallocated `Reserve`. When the disk is full, ordinary writes are rejected, and the reserve lets the node
+//! still log deletions and compact its files. See "A full disk" in `docs/internals/log.md`.
+//!
+//! A read from an engine's files may block on the disk. `read_in_background` runs prefetches on a separate thread pool,
+//! so that they do not block the threads that serve clients. `thread_has_read` tells whether a thread's reads have
+//! missed the page cache.
+//!
+//! A data directory may contain other people's files. `own_files` recognises the names that kvorum creates, and only
+//! those are deleted or moved.
 
 mod locked_file;
 pub mod own_files;
@@ -17,19 +30,18 @@ pub use reserve::{Purpose, Reserve};
 pub use usage::thread_has_read;
 pub(crate) use usage::thread_reads;
 
-/// The size of a file system.
+/// The free and total space of a file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Space {
-    /// Bytes that an unprivileged process can still allocate. The node's reserve is allocated, so it is not among them.
+    /// Bytes that an unprivileged process can still allocate. Excludes the node's reserve, which is already allocated.
     pub free_bytes: u64,
-    /// Its capacity.
     pub total_bytes: u64,
 }
 
-/// Measures the file system that holds a path. Quotas are not taken into account.
+/// Returns the space of the file system that contains `path`. Ignores quotas.
 ///
 /// # Errors
-/// When the path does not exist, or the file system reports no capacity, as some FUSE file systems do.
+/// Fails if the path does not exist, or the file system reports no capacity, as some FUSE file systems do.
 pub fn space(path: &Path) -> io::Result<Space> {
     let stats = rustix::fs::statvfs(path)?;
     if stats.f_blocks == 0 {
@@ -41,32 +53,27 @@ pub fn space(path: &Path) -> io::Result<Space> {
     })
 }
 
-/// The free bytes of [`space`], or `None` if they are unknown.
+/// Returns the free bytes from [`space`], or `None` if they are unknown.
 pub fn free_bytes(path: &Path) -> Option<u64> {
     space(path).ok().map(|space| space.free_bytes)
 }
 
-/// Makes the names in a directory durable.
-///
-/// # Errors
-/// When the directory cannot be opened or synced.
+/// Makes a directory's entries durable.
 pub fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
 /// Creates a directory and its missing ancestors so that they survive a power loss.
 ///
-/// The parent is synced even if the directory exists: an earlier process may have died between the two steps.
-///
-/// # Errors
-/// When a directory cannot be created or synced.
+/// The parent is synced even if the directory exists, because an earlier process may have died before the sync.
 pub fn create_dir_all(dir: &Path) -> io::Result<()> {
     let dir = std::path::absolute(dir)?;
     let missing = dir.ancestors().take_while(|ancestor| !ancestor.exists()).count();
     fs::create_dir_all(&dir)?;
     for parent in dir.ancestors().skip(1).take(missing.max(1)) {
         match sync_dir(parent) {
-            // The parent of an existing directory may be unreadable, or on a read-only image that has no sync.
+            // The parent of an existing directory may be unreadable, or on a read-only image that does not support
+            // syncing.
             Err(error)
                 if missing == 0
                     && matches!(

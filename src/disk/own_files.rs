@@ -1,23 +1,24 @@
-//! The names of the files in the folders `log`, `metadata` and `shard-N`.
+//! Recognises the files that kvorum creates in the folders `log`, `metadata` and `shard-N`.
 //!
-//! Those folders have common names, and may be in a directory that people use too. So they are never deleted or moved as a whole.
+//! These folder names are common, and the folders may contain other people's files. So they are never deleted or moved
+//! as a whole.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use crate::ordered::ColdSort;
 
-/// Markers and small records. Each may have a temporary file, whose name ends in `.tmp`.
+/// The names of marker files and other small files. Each may also exist with the suffix `.tmp`.
 const RECORDS: &str = "DAMAGED FORGOTTEN LOCK MOUNT OTHER-HISTORY OUTDATED REBUILD RESTORED RESTORED-ALONE UNTRUSTED \
                        failed-parts last-departure lasting-no-sweeps panics reserve slow-scripts";
 
-/// Whether the name is that of a log segment, finished or not.
+/// Returns whether `name` is a log segment, including a temporary, spare or damaged one.
 pub fn is_segment(name: &str) -> bool {
     let Some((number, "log" | "tmp" | "spare.tmp" | "damaged")) = name.split_once('.') else { return false };
     number.len() == 16 && number.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-/// Whether the name is that of a search index's graphs, finished or not.
+/// Returns whether `name` is the graph file of a search index, including a temporary one.
 pub fn is_graph_file(name: &str) -> bool {
     let Some((id, "kvg" | "tmp")) = name.strip_prefix("graphs-").and_then(|it| it.split_once('.')) else {
         return false;
@@ -25,7 +26,7 @@ pub fn is_graph_file(name: &str) -> bool {
     id.len() == 16 && id.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-/// Whether the log, a raft group or an engine creates an entry of this name.
+/// Returns whether the log, a raft group or an engine creates a file or directory with this name.
 pub fn is_own(name: &str) -> bool {
     let (stem, extension) = name.split_once('.').unwrap_or((name, ""));
     if let Some(index) = stem.strip_prefix("snapshot-") {
@@ -38,10 +39,7 @@ pub fn is_own(name: &str) -> bool {
         || is_segment(name)
 }
 
-/// The entries of a directory whose names pass a test. A missing directory has none.
-///
-/// # Errors
-/// When it cannot be read.
+/// Returns the sorted entries of `dir` whose names match `is_wanted`. A missing directory has no entries.
 pub fn list(dir: &Path, is_wanted: fn(&str) -> bool) -> io::Result<Vec<PathBuf>> {
     let entries = match fs::read_dir(dir) {
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
@@ -60,10 +58,7 @@ pub fn list(dir: &Path, is_wanted: fn(&str) -> bool) -> io::Result<Vec<PathBuf>>
     Ok(found)
 }
 
-/// Deletes the entries of a folder whose names pass a test, durably.
-///
-/// # Errors
-/// When it cannot be read or written.
+/// Durably deletes the entries of `dir` whose names match `is_wanted`.
 pub fn remove(dir: &Path, is_wanted: fn(&str) -> bool) -> io::Result<()> {
     let paths = list(dir, is_wanted)?;
     for path in &paths {

@@ -1,4 +1,4 @@
-//! The threads that wait for the disk in the place of those that serve clients.
+//! A thread pool for disk reads, so that they do not block the threads that serve clients.
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
-/// Most threads of the process, and so the most reads that the disk gets at a time.
+/// The maximum size of the pool, which bounds the number of concurrent reads.
 const THREADS_MAX: usize = 64;
-/// A thread ends after so long without work.
+/// A thread exits after being idle for this long.
 const IDLE_MAX: Duration = Duration::from_secs(10);
 
 struct Pool {
@@ -22,7 +22,8 @@ struct Pool {
 static POOL: Mutex<Pool> = Mutex::new(Pool { jobs: VecDeque::new(), threads: 0, idle: 0 });
 static HAS_JOBS: Condvar = Condvar::new();
 
-/// Runs a job that waits for the disk on another thread. If the system refuses to start any, the job is dropped.
+/// Runs a job that reads from disk on a pool thread. The job is dropped if the pool has no thread and none can be
+/// started.
 pub fn read_in_background(job: impl FnOnce() + Send + 'static) {
     let mut pool = POOL.lock();
     pool.jobs.push_back(Box::new(job));
@@ -42,7 +43,7 @@ fn work() {
     let mut pool = POOL.lock();
     loop {
         while let Some(job) = pool.jobs.pop_front() {
-            // The panic hook has reported it.
+            // The panic hook has already logged any panic.
             MutexGuard::unlocked(&mut pool, || drop(catch_unwind(AssertUnwindSafe(job))));
         }
         pool.idle += 1;

@@ -1,20 +1,20 @@
-//! Disk space that a node keeps allocated, so that it can still delete data when the disk is full.
+//! Preallocated disk space that lets a node delete data when the disk is full.
 //!
-//! The reserve is a file of length zero with blocks allocated behind its end: backups copy nothing, and other programs cannot take
-//! the space. The node is *low on disk* from the moment the free space runs out until the reserve is whole again with some
-//! room to spare. Meanwhile it refuses ordinary writes, and spends the reserve in this order:
+//! The reserve is a zero-length file with blocks allocated beyond its end, so backups copy nothing and other programs
+//! cannot take the space. A node is *low on disk* from when the free space runs out until the reserve is fully
+//! restored, with some margin. During that time it rejects ordinary writes, and spends the reserve by priority:
 //!
-//! | use | may take the reserve down to |
+//! | use | may reduce the reserve to |
 //! |---|---|
 //! | compaction of shards that have keys | 3/8 |
 //! | deletions by clients | 1/4 |
 //! | any other write to the log: flushes, metadata, votes, replicated entries | 1/8 |
-//! | compaction of empty shards, and what lets the log drop segments | 0 |
+//! | compaction of empty shards, and records that let the log drop segments | 0 |
 //!
-//! So no number of deletions can keep a flush from being logged, or its space from coming back.
+//! So deletions can never use up the space needed to log a flush and reclaim its data.
 //!
-//! Compactions of an LSM tree need far more room than the log, so the reserve can grow with the tree's files (`growth`). It lends that
-//! room for as long as compactions ask for it.
+//! LSM compactions need far more space than the log, so the reserve can grow with the LSM files (`growth`). It lends
+//! that space for as long as compactions need it.
 
 mod growth;
 
@@ -32,28 +32,27 @@ use tokio::sync::Notify;
 
 use growth::Growth;
 
-/// Before any growth, the reserve takes at most this fraction of the file system.
+/// Without growth, the reserve takes at most the file system's size divided by this.
 const DISK_FRACTION: u64 = 16;
-/// The unit of its size: a multiple of all block sizes in use.
+/// The reserve's size is a multiple of this, which is a multiple of all common block sizes.
 const UNIT_BYTES: u64 = 64 << 10;
-/// Free space of this many times the reserve is plenty.
+/// Free space counts as plenty from this multiple of the reserve's size on.
 const PLENTY_FACTOR: u64 = 4;
-/// With more free space than this, writes are not counted against it between two refreshes.
+/// Above this much free space, writes are not deducted from it between refreshes.
 const AMPLE_BYTES: i64 = 1 << 30;
 
-/// What space is taken from the reserve for.
+/// The purpose for which space is taken from the reserve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
     /// Snapshots and engine files of shards that have keys.
     Compaction,
-    /// A write to the log.
     Log,
-    /// Work that is sure to free more than it takes.
+    /// Work that is certain to free more space than it uses.
     Recovery,
 }
 
 impl Purpose {
-    /// The eighths of the reserve that it leaves untouched.
+    /// Returns how many eighths of the reserve this purpose must leave untouched.
     fn eighths_kept(self) -> u64 {
         match self {
             Purpose::Compaction => 3,
@@ -63,37 +62,37 @@ impl Purpose {
     }
 }
 
-/// A node's reserve. All methods that are not marked otherwise are cheap.
+/// A node's disk reserve. Methods that are not marked as blocking are cheap.
 pub struct Reserve {
     path: PathBuf,
-    /// 0 once it is closed.
+    /// 0 after `close`.
     max_bytes: AtomicU64,
-    /// Kept open: a full disk may have no room for a new directory entry.
+    /// Kept open, because a full disk may have no space for a new directory entry.
     file: Mutex<Option<File>>,
-    /// The size that the file should have; 0 without a reserve.
+    /// The target size, or 0 without a reserve.
     size_bytes: AtomicU64,
-    /// The same without its growth.
+    /// The target size without growth.
     base_bytes: AtomicU64,
     held_bytes: AtomicU64,
-    /// The most that it has held, up to its size. A process that starts on a full disk divides what it could get.
+    /// The most that the reserve has held, up to its target size. The fractions refer to this, because a process that
+    /// starts on a full disk gets less than the target.
     peak_bytes: AtomicU64,
     /// Free space at the last refresh.
     free_bytes: AtomicU64,
-    /// What ordinary writes may add until the next refresh.
+    /// The bytes that ordinary writes may add before the next refresh.
     headroom_bytes: AtomicI64,
-    /// The size of the write that found too little headroom.
+    /// The size of the last write that was rejected for lack of headroom.
     refused_bytes: AtomicU64,
-    /// Free pages inside of engine files.
+    /// The size of the free pages inside engine files.
     reusable_bytes: AtomicU64,
     growth: Mutex<Option<Growth>>,
-    /// See [`Reserve::set_compaction_bytes`].
     compaction_bytes: AtomicU64,
     is_low: AtomicBool,
     became_low: Notify,
 }
 
 impl Reserve {
-    /// Allocates a reserve of at most `max_bytes` in a file, as far as there is room. Blocking.
+    /// Allocates a reserve of at most `max_bytes` at `path`, as far as space allows. Blocking.
     pub fn open(path: &Path, max_bytes: u64) -> Self {
         let reserve = Self {
             path: path.to_owned(),
@@ -116,59 +115,58 @@ impl Reserve {
         reserve
     }
 
-    /// Whether ordinary writes have to wait for space.
+    /// Returns whether the node is low on disk, so that ordinary writes are rejected.
     #[inline]
     pub fn is_low(&self) -> bool {
         self.is_low.load(Relaxed)
     }
 
-    /// Waits until the node has become low on disk since the last call. For one caller only.
+    /// Waits until the node has become low on disk since the last call. Supports only one waiter.
     pub async fn until_low(&self) {
         self.became_low.notified().await;
     }
 
-    /// The size that the reserve should have.
+    /// Returns the target size, which may exceed the size currently held.
     pub fn size_bytes(&self) -> u64 {
         self.size_bytes.load(Relaxed)
     }
 
-    /// The size that it has.
     pub fn held_bytes(&self) -> u64 {
         self.held_bytes.load(Relaxed)
     }
 
-    /// The free space at the last refresh.
     pub fn free_bytes(&self) -> u64 {
         self.free_bytes.load(Relaxed)
     }
 
-    /// Whether the last refresh found so much free space that the next one is not urgent.
+    /// Returns whether the last refresh found so much free space that the next one is not urgent.
     pub fn is_ample(&self) -> bool {
         self.headroom_bytes.load(Relaxed) >= AMPLE_BYTES && !self.is_low()
     }
 
-    /// Whether the free space is down to twice the reserve without its growth, so that files kept for speed should go.
+    /// Returns whether the node is low on disk, or the free space is below twice the reserve's base size. Files that
+    /// are kept only for speed should then be deleted.
     pub fn is_tight(&self) -> bool {
         self.is_low() || self.free_bytes() < 2 * self.base_bytes.load(Relaxed)
     }
 
-    /// Whether the space of deleted values can wait for the usual compactions.
+    /// Returns whether there is enough free space to leave deleted values to the regular compactions.
     pub(crate) fn has_plenty(&self) -> bool {
         self.free_bytes() / PLENTY_FACTOR >= self.size_bytes()
     }
 
-    /// Whether another file may grow by so many bytes, and still leave ordinary writes the size of the reserve. Blocking.
+    /// Returns whether a file may grow by `bytes` and still leave as much free space as the reserve's size. Blocking.
     pub fn can_spare(&self, bytes: usize) -> bool {
         self.space().is_none_or(|space| space.free_bytes >= bytes as u64 + self.size_bytes())
     }
 
-    /// Whether enough is left to log deletions by clients.
+    /// Returns whether enough of the reserve is left to log deletions by clients.
     pub fn covers_deletions(&self) -> bool {
         !self.is_low() || self.held_bytes() >= self.peak_bytes.load(Relaxed) / 4
     }
 
-    /// Counts an ordinary write against the free space; returns whether it fits. Refusing it here keeps a burst of large writes from
-    /// using up the reserve before the next refresh.
+    /// Deducts an ordinary write from the free space, and returns whether it fits. This keeps a burst of large writes
+    /// from using up the reserve before the next refresh.
     #[inline]
     pub fn admit(&self, bytes: usize) -> bool {
         let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
@@ -178,7 +176,7 @@ impl Reserve {
         if self.headroom_bytes.fetch_update(Relaxed, Relaxed, |left| (left >= bytes).then(|| left - bytes)).is_ok() {
             return true;
         }
-        // One huge write, or a burst, is no reason to refuse all others while much space is left.
+        // While much space is left, one huge write or a burst must not cause all other writes to be rejected.
         if self.is_tight() {
             self.refused_bytes.store(bytes.unsigned_abs().min(self.size_bytes()), Relaxed);
             self.set_low(true);
@@ -186,7 +184,7 @@ impl Reserve {
         false
     }
 
-    /// Releases space after a write of so many bytes has found the disk full. Returns whether there was any to release. Blocking.
+    /// Releases space after a write of `bytes` has failed on a full disk. Returns whether any was released. Blocking.
     pub fn draw(&self, bytes: u64, purpose: Purpose) -> bool {
         let mut file = self.file.lock();
         self.set_low(self.size_bytes() > 0);
@@ -198,7 +196,8 @@ impl Reserve {
         self.held_bytes() < held
     }
 
-    /// Releases all that a purpose may take, until the next refresh. Returns the free space. Blocking.
+    /// Releases all the space that `purpose` may use, until the next refresh. Returns the resulting free space.
+    /// Blocking.
     pub fn lend(&self, purpose: Purpose) -> u64 {
         let mut file = self.file.lock();
         let kept = self.kept_bytes(purpose);
@@ -208,15 +207,16 @@ impl Reserve {
         self.space().map_or(0, |space| space.free_bytes)
     }
 
-    /// Notes how many bytes the engines can write without growing their files. Up to half of the reserve is then given to the
-    /// log: a file that never shrinks must not keep a node read-only after its keys are deleted.
+    /// Records how many bytes the engines can write without growing their files. On a nearly full disk, this shrinks
+    /// the reserve by up to half. Otherwise a file that never shrinks would keep the node read-only after its keys are
+    /// deleted.
     pub fn set_reusable(&self, bytes: u64) {
         self.reusable_bytes.store(bytes, Relaxed);
     }
 
-    /// Lets the reserve grow with the files of LSM trees, beginning with its size in the last run. Blocking.
+    /// Lets the reserve grow with the LSM files, starting from its size in the previous run. Blocking.
     pub(crate) fn allow_growth(&self) {
-        // Without preallocation, the reserve is made of written zeros.
+        // A non-empty file means that the file system lacks preallocation, and the reserve consists of written zeros.
         if fs::metadata(&self.path).is_ok_and(|file| file.len() == 0) {
             *self.growth.lock() = Some(Growth::open(self.path.with_extension("")));
             self.refresh();
@@ -227,13 +227,13 @@ impl Reserve {
         self.growth.lock().iter_mut().for_each(|growth| growth.set_lsm_bytes(bytes));
     }
 
-    /// Notes the free space that compactions need now. If less is free, the reserve makes up for it.
-    /// `None` says that they fail: they get all that they may have, and the node is low on disk.
+    /// Records how much free space compactions need now. The reserve lends any shortfall. `None` means that compactions
+    /// are failing: they then get their full share, and the node is low on disk.
     pub(crate) fn set_compaction_bytes(&self, bytes: Option<u64>) {
         self.compaction_bytes.store(bytes.unwrap_or(u64::MAX), Relaxed);
     }
 
-    /// Measures the free space, takes back what was released, and decides whether the node is low on disk. Blocking.
+    /// Measures the free space, reallocates released space, and decides whether the node is low on disk. Blocking.
     pub fn refresh(&self) {
         let mut file = self.file.lock();
         let max_bytes = self.max_bytes.load(Relaxed);
@@ -246,7 +246,7 @@ impl Reserve {
         let grown = self.growth.lock().as_mut().map_or(0, |it| it.update(base, available, space.total_bytes));
         let base = round_down(base - self.reusable_bytes.load(Relaxed).min(base) / 2);
         let size = base + grown;
-        // Left free for small files, so that they need not know of the reserve.
+        // Left free for small files, so that their writers need not draw on the reserve.
         let margin = base / 16;
         let kept = self.kept_bytes(Purpose::Compaction);
         let compaction_bytes = self.compaction_bytes.load(Relaxed);
@@ -265,7 +265,7 @@ impl Reserve {
         self.base_bytes.store(base, Relaxed);
         self.peak_bytes.store(self.peak_bytes.load(Relaxed).max(held).min(size), Relaxed);
         self.free_bytes.store(available.saturating_sub(held), Relaxed);
-        // Ordinary writes do not get what is lent.
+        // Space that is lent to compactions is not available to ordinary writes.
         self.headroom_bytes.store(i64::try_from(available.saturating_sub(size + margin)).unwrap_or(i64::MAX), Relaxed);
         let needed = if self.is_low() { 4 * margin + self.refused_bytes.load(Relaxed) } else { margin };
         self.set_low(held < wanted || available < size + needed || compaction_bytes == u64::MAX);
@@ -276,7 +276,7 @@ impl Reserve {
         let mut file = self.file.lock();
         self.max_bytes.store(0, Relaxed);
         if file.take().is_some() {
-            // One that stays is deleted by the next start.
+            // If this fails, the next start deletes the file.
             drop(fs::remove_file(&self.path));
         }
         self.held_bytes.store(0, Relaxed);
@@ -315,7 +315,7 @@ impl Reserve {
         let bytes = round_down(bytes);
         let held = match allocate(file, bytes, self.held_bytes()) {
             Ok(()) => bytes,
-            // A quota, or another program was quicker. File systems differ in whether they keep a part.
+            // A quota applies, or another program took the space first. Some file systems keep a partial allocation.
             Err(_) => round_down(allocated_bytes(file).min(bytes)),
         };
         self.held_bytes.store(held, Relaxed);
@@ -330,7 +330,7 @@ fn allocated_bytes(file: &File) -> u64 {
     file.metadata().map_or(0, |file| file.blocks() * 512)
 }
 
-/// Changes the space of a file from `held` bytes to `bytes`.
+/// Changes the space allocated to a file from `held` to `bytes`.
 fn allocate(mut file: &File, bytes: u64, held: u64) -> io::Result<()> {
     let length = file.metadata()?.len();
     if bytes < held {
@@ -338,7 +338,8 @@ fn allocate(mut file: &File, bytes: u64, held: u64) -> io::Result<()> {
         if length == 0 && fallocate(file, hole, bytes, held - bytes).is_ok() && allocated_bytes(file) <= bytes {
             return Ok(());
         }
-        // On ext4, blocks behind the end of a file can only be freed all together. Others may take them before the rest is allocated again.
+        // On ext4, blocks beyond the end of a file can only be freed all at once. Another process may take them before
+        // the remainder is allocated again.
         file.set_len(length.min(bytes))?;
     }
     if bytes <= length {

@@ -1,10 +1,11 @@
-//! Whether a thread's reads have gone to a device or were served by the page cache.
+//! Detects whether a thread's reads went to a device or were served from the page cache.
 //!
-//! `/proc/thread-self/io` has the same count, but reading it takes three system calls, and this is asked after every log entry.
+//! `/proc/thread-self/io` has the same count, but reading it takes three system calls, and this check runs after every
+//! log entry.
 
 use std::cell::Cell;
 
-/// Whether this thread has read from a device since it last asked.
+/// Returns whether this thread has read from a device since its last call.
 pub fn thread_has_read() -> bool {
     thread_local! {
         static SEEN: Cell<libc::c_long> = const { Cell::new(0) };
@@ -13,14 +14,14 @@ pub fn thread_has_read() -> bool {
     SEEN.replace(reads) != reads
 }
 
-/// A count that changes whenever this thread reads from a device.
+/// Returns a counter that changes whenever this thread reads from a device.
 pub(crate) fn thread_reads() -> libc::c_long {
-    // SAFETY: all zeros is a valid `rusage`, and the call writes nothing else. If it fails, the zeros stay.
+    // SAFETY: all zeros is a valid `rusage`, and the call writes only to it. If the call fails, the zeros remain.
     let usage = unsafe {
         let mut usage: libc::rusage = std::mem::zeroed();
         libc::getrusage(libc::RUSAGE_THREAD, &raw mut usage);
         usage
     };
-    // A kernel without I/O accounting still counts the faults of mapped files.
+    // A kernel without I/O accounting still counts major page faults in mapped files.
     usage.ru_inblock.wrapping_add(usage.ru_majflt)
 }

@@ -1,4 +1,4 @@
-//! The metrics of commands and of their waits.
+//! Metrics for commands, errors and wait times.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -27,7 +27,7 @@ pub fn write_counters(page: &mut Exposition, counters: &Counters) {
         "wait",
         waits,
     );
-    // A script may begin an error with its data.
+    // A script can start an error with arbitrary data, which must not appear in metrics.
     let is_code = |code: &str| code.bytes().all(|byte| byte.is_ascii_uppercase());
     let errors = counters.errors.by_code().into_iter().filter(|(code, _)| is_code(code));
     page.labelled("errors_total", "Error replies, by error code.", "code", errors);

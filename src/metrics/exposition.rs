@@ -6,7 +6,8 @@ use crate::stats::counters::{BUCKETS, CommandStats, bucket_bound};
 use crate::stats::problems::Problems;
 use crate::types::text;
 
-/// The first bucket that is shown: a microsecond. Every second one follows, because each is a series for Prometheus.
+/// The first exported histogram bucket, about one microsecond. Only every second bucket is exported, because each is a
+/// Prometheus series.
 const FIRST_BUCKET: usize = 3;
 
 /// A page of metrics. All names get the prefix `kvorum_`.
@@ -16,13 +17,13 @@ pub struct Exposition {
 }
 
 impl Exposition {
-    /// A metric without labels. It is a counter if its name ends with `_total`, else a gauge.
+    /// Writes a metric without labels. It is a counter if its name ends with `_total`, and otherwise a gauge.
     pub fn single(&mut self, name: &str, help: &str, value: impl Display) {
         self.head(name, help, kind_of(name));
         self.line(format_args!("kvorum_{name} {value}"));
     }
 
-    /// The same with a sample for each value of a label.
+    /// Like `single`, with one sample for each value of `label`.
     pub fn labelled<L: Display, V: Display>(
         &mut self,
         name: &str,
@@ -36,7 +37,7 @@ impl Exposition {
         }
     }
 
-    /// The verdict, and a sample for every code of a problem.
+    /// Writes the overall health, and the count of problems for each code.
     pub(super) fn problems(&mut self, problems: &Problems) {
         self.single("healthy", "1 if the status is healthy, 0 if it is DEGRADED.", u8::from(problems.is_healthy()));
         self.head("problems", "Problems in the status.", "gauge");
@@ -46,7 +47,7 @@ impl Exposition {
         }
     }
 
-    /// A histogram of durations for each value of a label.
+    /// Writes a histogram of durations for each value of `label`.
     pub(super) fn histograms<'s, L: Display>(
         &mut self,
         name: &str,
@@ -57,7 +58,7 @@ impl Exposition {
         self.head(name, help, "histogram");
         for (of, stats) in all {
             let (label, counts) = (pair(label, of), stats.histogram());
-            // The last bucket has no bound.
+            // The last bucket has no upper bound, and is covered by `+Inf`.
             for bucket in (FIRST_BUCKET..BUCKETS - 1).step_by(2) {
                 let (bound, count) = (bucket_bound(bucket) as f64 / 1e9, counts[..=bucket].iter().sum::<u64>());
                 self.line(format_args!("kvorum_{name}_bucket{{{label},le=\"{bound}\"}} {count}"));

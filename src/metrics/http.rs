@@ -1,4 +1,5 @@
-//! `/metrics`, `/healthz`, `/readyz` and further [`Pages`]. A connection carries one request, and has a bounded time for it.
+//! Serves `/metrics`, `/healthz`, `/readyz` and additional [`Pages`]. Each connection carries one request and has a
+//! time limit.
 
 use std::convert::Infallible;
 use std::io;
@@ -24,42 +25,38 @@ use crate::limits::{HTTP_CONNECTIONS_MAX, HTTP_REQUEST_MAX_BYTES, HTTP_TIMEOUT};
 use crate::runtime::{self, spawn_on};
 use crate::stats::problems::Problems;
 
-/// The pause after the operating system refused to accept.
+/// The pause after a failed `accept`.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
-/// The process as the port sees it. No method waits for long.
+/// Supplies the port's data. No method may wait for long.
 pub trait Source: Send + Sync + 'static {
-    /// Writes all metrics.
     fn write_metrics(&self, page: &mut Exposition);
-    /// The problems that the status would show, if they are known yet.
+    /// Returns the problems that the status would show, or `None` if they are not known yet.
     fn problems(&self) -> BoxFuture<'_, Option<Problems>>;
-    /// The reason why the process needs a restart, if it does.
+    /// Returns the reason why the process needs a restart, if any. Used by `/healthz`.
     fn why_broken(&self) -> Option<String>;
-    /// The reason why clients should go elsewhere, if they should.
+    /// Returns the reason why clients should use another node, if any. Used by `/readyz`.
     fn why_not_ready(&self) -> Option<String>;
 }
 
-/// Further paths of the port. Their futures run on the port's thread, so they must not block it.
+/// Additional paths on the port. Their futures run on the port's thread, so they must not block.
 pub trait Pages: Send + Sync + 'static {
-    /// Whether a request is for one of these paths.
+    /// Returns whether a request is for one of these paths.
     fn serves(&self, request: &Request<Incoming>) -> bool;
-    /// Answers such a request.
+    /// Handles a request for which `serves` returned true.
     fn answer(self: Arc<Self>, peer: IpAddr, request: Request<Incoming>) -> BoxFuture<'static, Response<String>>;
-    /// Background work, for as long as the port is open.
+    /// Runs background work for as long as the port is open.
     fn run(self: Arc<Self>) -> BoxFuture<'static, ()>;
 }
 
-/// The port. It is served until it is dropped.
+/// The HTTP server. Dropping it stops the server.
 pub struct HttpPort {
     stop: Arc<Notify>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl HttpPort {
-    /// Moves a listener to a thread of its own.
-    ///
-    /// # Errors
-    /// When the operating system has no thread or no file descriptor left.
+    /// Starts to serve `listener` on a new thread.
     pub fn start(listener: TcpListener, source: Arc<dyn Source>, pages: Option<Arc<dyn Pages>>) -> io::Result<Self> {
         let listener = listener.into_std()?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -80,7 +77,7 @@ impl HttpPort {
 impl Drop for HttpPort {
     fn drop(&mut self) {
         self.stop.notify_one();
-        // A panic is in the log already.
+        // Any panic has already been logged.
         let _ = self.thread.take().map(JoinHandle::join);
     }
 }
@@ -109,7 +106,7 @@ async fn accept_forever(listener: TcpListener, source: Arc<dyn Source>, pages: O
                 () = place.is_lost() => {}
             }
         });
-        // A connection that has lost its place gives its file descriptor back.
+        // Yield, so that an evicted connection can release its file descriptor.
         tokio::task::yield_now().await;
     }
 }

@@ -1,10 +1,14 @@
-//! The HTTP port for Prometheus and for health checks, and Prometheus's text format.
+//! The HTTP port for Prometheus and health checks.
 //!
-//! This layer knows no shard. The server says through [`Source`] what there is to tell, and adds its console as [`Pages`].
+//! `HttpPort` serves `/metrics`, `/healthz` and `/readyz`. `Exposition` builds a page in Prometheus's text format. This
+//! module knows nothing about shards: the server supplies the data through [`Source`], and adds its web console as
+//! [`Pages`].
 //!
 //! # Invariants
+//! - The port has its own thread, so it responds even while long commands occupy all workers. A long command therefore
+//!   fails no health check.
 //! - No request changes anything. Metrics and health checks contain no key, value or secret.
-//! - The port has a thread of its own, so it answers while long commands hold all workers.
+//! - The number of connections, their duration and the size of a request are bounded.
 
 mod commands;
 mod exposition;

@@ -1,7 +1,12 @@
-//! Maps and sorts that generate little code.
+//! Maps and sorts that generate little machine code.
 //!
-//! The standard library compiles a whole B-tree for each pair of key and value types, and a whole sort for each comparison,
-//! including each `collect()` into a B-tree. That pays only where a request handles many items.
+//! The standard library compiles a whole B-tree for each pair of key and value types, and a whole sort for each
+//! comparison function, including one for each `collect()` into a B-tree. That is worthwhile only where a request
+//! handles many items. Elsewhere, use `VecMap`, `ColdSort` and `IntoTree` (see "Keep generated code small" in
+//! `CONTRIBUTING.md`).
+//!
+//! A `VecMap` has the same order and encoding as a `BTreeMap`. Its insertions take linear time, so clients must not be
+//! able to control its size.
 
 mod sort;
 mod vec_map;
@@ -11,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(crate) use sort::ColdSort;
 pub(crate) use vec_map::VecMap;
 
-/// `collect()` into B-trees, by inserting instead of sorting.
+/// Collects into a B-tree by inserting each item, which avoids the sort that `collect()` instantiates.
 pub(crate) trait IntoTree: IntoIterator + Sized {
     fn into_set(self) -> BTreeSet<Self::Item>
     where

@@ -1,4 +1,4 @@
-//! One compiled sort for all types.
+//! A sort that is compiled once for all element types.
 
 use std::cmp::Ordering;
 
@@ -34,7 +34,7 @@ fn sorted_positions(len: usize, compare: &mut dyn FnMut(usize, usize) -> Orderin
     positions
 }
 
-/// Brings the item at `sources[n]` to position `n`, one cycle at a time.
+/// Moves the item at `sources[n]` to position `n`, one cycle at a time.
 #[inline(never)]
 fn permute(mut sources: Vec<usize>, swap: &mut dyn FnMut(usize, usize)) {
     for start in 0..sources.len() {

@@ -73,7 +73,6 @@ impl Leadership {
 pub(super) struct Gate {
     /// The term in which this node is the leader, or 0.
     pub(super) leader_term: AtomicU64,
-    /// The term of the last applied entry.
     pub(super) applied_term: AtomicU64,
     /// The index of the last applied entry plus 1, or 0 if there is none.
     pub(super) applied_next: AtomicU64,

@@ -22,11 +22,11 @@ pub(super) struct Proposals {
 #[derive(Default)]
 struct Counts {
     in_flight: usize,
-    /// Proposals of earlier generations are overdue.
+    /// Incremented by `hold_reads`. Reads wait for the proposals of earlier generations.
     generation: u64,
 }
 
-/// Dropped when a proposal has been applied, or has failed.
+/// A guard for one proposal. Dropped when the proposal has been applied, or has failed.
 pub(super) struct InFlight(Arc<Proposals>, u64);
 
 impl Proposals {
@@ -43,7 +43,7 @@ impl Proposals {
         self.overdue.store(counts.in_flight, SeqCst);
     }
 
-    /// Changes with each call of [`Self::hold_reads`].
+    /// Returns a counter that changes with each call of [`Self::hold_reads`].
     pub(super) fn generation(&self) -> u64 {
         self.counts.lock().generation
     }

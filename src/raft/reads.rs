@@ -88,7 +88,7 @@ impl Rounds {
         };
         if is_first {
             let member = Arc::clone(member);
-            // A separate task, because the first caller may be cancelled.
+            // Run the rounds on a separate task, because the first caller may be cancelled.
             let runtime = member.bus.runtime().clone();
             spawn_on(&runtime, async move {
                 loop {

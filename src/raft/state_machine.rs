@@ -62,7 +62,7 @@ pub struct Adapter {
     current: Current,
     /// A locally written snapshot is waiting for openraft to request it.
     is_prepared: bool,
-    /// The current snapshot was verified when the group was opened.
+    /// The current snapshot was verified when the group was opened, so its first install need not verify it again.
     verified: bool,
     pub(super) gate: Arc<Gate>,
     /// Keeps the state machine's error, because openraft passes on only its text.

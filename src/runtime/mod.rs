@@ -1,4 +1,14 @@
-//! What every layer may ask of the runtime.
+//! tokio's threads, task scheduling and allocator housekeeping, for use by every layer.
+//!
+//! tokio wakes an idle thread whenever two tasks are ready, which costs more than a short request. So connections and
+//! proposers run on a `RunQueue` instead. A few short requests share one thread, in order of arrival. More or longer
+//! ones are spread over several threads.
+//!
+//! As a result, a task that blocks would delay all tasks queued behind it. Blocking work on a runtime thread must
+//! therefore use this module's `block_in_place`, which first moves those tasks to another runner, and not tokio's.
+//!
+//! `spawn`, `spawn_blocking` and `join_all` box their arguments, so that tokio's task code is not compiled again for
+//! each type of future.
 
 mod run_queue;
 mod tasks;
@@ -16,13 +26,10 @@ pub use run_queue::{RunQueue, has_waited_in_queue, queued};
 pub(crate) use tasks::{join_all, run_blocking, spawn_on};
 pub use tasks::{spawn, spawn_blocking};
 
-/// The name of the threads of the bus and of raft's groups.
+/// The name of the threads that run the bus and the raft groups.
 pub const RAFT_THREADS: &str = "kvorum-raft";
 
-/// Starts a runtime with so many threads of a name.
-///
-/// # Errors
-/// When the operating system refuses.
+/// Starts a runtime with `threads` workers named `name`.
 pub fn start_threads(name: &str, threads: usize) -> io::Result<Runtime> {
     Builder::new_multi_thread()
         .worker_threads(threads)
@@ -36,8 +43,8 @@ pub fn start_threads(name: &str, threads: usize) -> io::Result<Runtime> {
 
 static FLUSH_REQUESTS: AtomicU64 = AtomicU64::new(0);
 
-/// Asks the runtimes' threads to empty their allocator caches between two jobs. jemalloc trims a cache only while its thread
-/// allocates, and after a mass deletion each cached block keeps another slab alive.
+/// Asks the runtimes' threads to flush their allocator caches between jobs. jemalloc trims a cache only while its
+/// thread allocates, and after a mass deletion each cached block keeps a different slab alive.
 pub fn flush_allocator_caches() {
     FLUSH_REQUESTS.fetch_add(1, Relaxed);
 }
@@ -49,30 +56,31 @@ fn flush_cache_if_asked() {
     let requests = FLUSH_REQUESTS.load(Relaxed);
     if SERVED.replace(requests) != requests {
         #[expect(unsafe_code, reason = "jemalloc's control interface is untyped")]
-        // SAFETY: this name neither reads nor writes a value. It fails only for a thread without a cache.
+        // SAFETY: this control neither reads nor writes a value. It fails only for a thread without a cache.
         let _ = unsafe {
             tikv_jemalloc_sys::mallctl(c"thread.tcache.flush".as_ptr(), null_mut(), null_mut(), null_mut(), 0)
         };
     }
 }
 
-/// Gives free pages of all arenas back to the operating system.
+/// Returns the free pages of all arenas to the operating system.
 ///
-/// Of the names that jemalloc documents for all arenas at once, `purge` and `decay` are; a decay time can
-/// be set for one arena only, and jemalloc does not check that it is one.
+/// jemalloc documents `purge` and `decay` for all arenas at once. A decay time can be set only for a single arena, and
+/// jemalloc does not validate that index.
 pub(crate) fn purge_allocator() {
     // 4096 is MALLCTL_ARENAS_ALL.
     const PURGE: &std::ffi::CStr = c"arena.4096.purge";
     #[expect(unsafe_code, reason = "jemalloc's control interface is untyped")]
-    // SAFETY: the name is a C string, and `arena.<i>.purge` neither reads nor writes a value, which is
-    // said by null pointers and a length of 0.
+    // SAFETY: the name is a valid C string. `arena.<i>.purge` neither reads nor writes a value, so null pointers and a
+    // length of 0 are correct.
     let status = unsafe { tikv_jemalloc_sys::mallctl(PURGE.as_ptr(), null_mut(), null_mut(), null_mut(), 0) };
     if status != 0 {
         tracing::warn!(status, "the allocator failed to release its free pages");
     }
 }
 
-/// Goes behind the tasks that are ready. Unlike tokio's `yield_now`, this asks the operating system for no events.
+/// Yields to the tasks that are already ready. Unlike tokio's `yield_now`, this does not poll the operating system for
+/// events.
 pub async fn yield_to_ready() {
     let mut is_back = false;
     std::future::poll_fn(|context| {
@@ -85,9 +93,10 @@ pub async fn yield_to_ready() {
     .await;
 }
 
-/// Does work that may take long; the other tasks of the thread go on elsewhere.
+/// Runs blocking work, while the thread's other tasks continue on another thread.
 ///
-/// Unlike tokio's function of this name, it does not panic on a runtime with one thread.
+/// Unlike tokio's `block_in_place`, this also releases the run queue's tasks, and does not panic on a current-thread
+/// runtime.
 pub fn block_in_place<T>(work: impl FnOnce() -> T) -> T {
     run_queue::release_others();
     match Handle::try_current() {
@@ -96,11 +105,12 @@ pub fn block_in_place<T>(work: impl FnOnce() -> T) -> T {
     }
 }
 
-/// Within [`block_in_place`], waits until another thread has very probably taken this one's tasks.
+/// Inside [`block_in_place`], waits until another thread has very probably taken over this thread's tasks.
 ///
-/// If the work ends before that, the tasks stay here. The pool starts its jobs in order, and taking them over is an earlier job.
+/// If the blocking work ends before that, the tasks stay on this thread. The blocking pool starts jobs in order, so the
+/// takeover starts before the job submitted here.
 pub fn wait_for_relief() {
-    /// All threads of the pool may be busy.
+    /// Bounds the wait if all threads of the pool are busy.
     const TIMEOUT: std::time::Duration = std::time::Duration::from_millis(10);
     if Handle::try_current().is_ok() {
         let (begun, has_begun) = std::sync::mpsc::channel::<()>();

@@ -1,12 +1,13 @@
-//! Runs the connections and proposers that are ready one after the other, on as few threads as their work needs.
+//! Runs ready connections and proposers in sequence, on as few threads as their work needs.
 //!
-//! tokio wakes an idle thread whenever two tasks are ready, which costs more than a request. So these tasks have a queue of their
-//! own, and tokio sees one *runner* for all that are ready. A runner with much to do gives half of it to another, which tokio
-//! moves to an idle thread. The bus has a second queue for forwarded requests, so that raft's tasks do not wait for all of them.
+//! tokio wakes an idle thread whenever two tasks are ready, which costs more than a request. So these tasks have their
+//! own queue, and tokio sees one *runner* task for all that are ready. A busy runner gives half of its tasks to a new
+//! runner, so that tokio can use an idle thread. The bus has a second queue for forwarded requests, so that raft's
+//! tasks do not wait behind them all.
 //!
 //! # Invariants
-//! - A runner polls its tasks in the order of their wake-ups. For connections that is the order in which their input arrived.
-//! - While the inbox has a task, a runner is about to take it, or the eventfd has been written.
+//! - A runner polls its tasks in wake-up order. For connections, that is the order in which their input arrived.
+//! - While the inbox has a task, either a runner is about to take it or the eventfd has been written.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -24,12 +25,14 @@ use tokio::io::{Interest, unix::AsyncFd};
 use tokio::runtime::Handle;
 use tokio::task::coop::has_budget_remaining;
 
-/// More tasks than this, or more work by their last polls, are worth another thread.
+/// A runner splits its queue if it has more tasks than this, or if their last polls took more than `UNSHARED_MAX_US` in
+/// total.
 const UNSHARED_TASKS_MAX: usize = 8;
 const UNSHARED_MAX_US: u32 = 250;
-/// Tasks that keep waking each other let the sockets be polled after this time.
+/// After this long, tasks that keep waking each other must wait until the sockets have been polled.
 const RUN_MAX: Duration = Duration::from_micros(500);
-/// So many ordinary polls fit into the budget that tokio gives a task. A poll that finds it empty loses its place.
+/// A runner yields after this many polls, which normally fit into tokio's cooperative budget. A task that finds the
+/// budget exhausted loses its position in the queue.
 const POLLS_PER_BUDGET: usize = 24;
 
 type Ready = async_task::Runnable<Arc<Task>>;
@@ -42,20 +45,17 @@ thread_local! {
     static CURRENT: RefCell<Option<Runner>> = const { RefCell::new(None) };
 }
 
-/// A queue on one runtime.
+/// A run queue on one tokio runtime.
 pub struct RunQueue {
     runtime: Handle,
     has_several_threads: bool,
     inbox: Mutex<Inbox>,
-    /// Wakes the one thread that waits for sockets. A task spawned from outside the runtime would wake two.
+    /// Wakes only the thread that polls the sockets. Spawning a task from outside the runtime would wake two threads.
     event: AsyncFd<OwnedFd>,
 }
 
 impl RunQueue {
-    /// Starts the queue that [`queued`] uses in this process.
-    ///
-    /// # Errors
-    /// When the operating system refuses.
+    /// Starts the process-wide queue that [`queued`] uses.
     pub fn install(runtime: &Handle) -> io::Result<()> {
         Self::start(runtime).map(|queue| drop(INSTALLED.set(queue)))
     }
@@ -74,7 +74,7 @@ impl RunQueue {
         });
         let this = Arc::clone(&queue);
         super::spawn(async move {
-            // Each write is an edge for epoll, so the counter is never read.
+            // epoll is edge-triggered and reports every write, so the counter never needs to be read.
             while let Ok(mut ready) = this.event.readable().await {
                 ready.clear_ready();
                 this.wake_runner();
@@ -96,7 +96,7 @@ impl RunQueue {
         })
     }
 
-    /// Runs work to its end, with nobody waiting for it.
+    /// Runs `work` to completion in the background.
     pub(crate) fn spawn_detached(self: &Arc<Self>, work: Work) {
         self.start_task(work).detach();
     }
@@ -121,11 +121,12 @@ impl RunQueue {
             });
             (is_late, std::ptr::from_ref(&*current).addr())
         });
-        // A thread that is ending has no runner.
+        // Thread-locals are unavailable on an exiting thread, which has no runner.
         let (Some(task), (must_poll_sockets, thread)) = (left, here.unwrap_or_default()) else { return };
         let mut inbox = self.inbox.lock();
         inbox.tasks.push_back(task);
-        // The runner that another thread has woken may have to wait for that thread.
+        // Skip the wake-up only if this thread also queued the previous task. A runner that another thread has woken
+        // may have to wait for that thread.
         if inbox.last_thread.replace(thread) == Some(thread) {
             return;
         }
@@ -142,7 +143,7 @@ impl RunQueue {
         idle.map_or_else(|| self.start_runner(VecDeque::new()), |(_, waker)| waker.wake());
     }
 
-    /// Without tasks, the runner takes what is in the inbox when it begins.
+    /// Starts a runner. If `tasks` is empty, it takes the inbox when it first runs.
     fn start_runner(self: &Arc<Self>, tasks: VecDeque<Ready>) {
         let mut runner = Runner { queue: Arc::clone(self), tasks, polls: 0, is_late: false };
         self.runtime.spawn(async move {
@@ -154,7 +155,7 @@ impl RunQueue {
         });
     }
 
-    /// Waits for the next wake-up. Returns false at once if another runner does.
+    /// Parks this runner until the next wake-up. Returns false at once if another runner is already parked.
     async fn stand_by(&self) -> bool {
         let (own, mut has_waited) = (tokio::task::id(), false);
         std::future::poll_fn(|context| match &mut self.inbox.lock().idle {
@@ -169,17 +170,17 @@ impl RunQueue {
     }
 }
 
-/// The tasks that were woken outside any runner.
+/// The tasks that were woken outside a runner, or by a late one.
 #[derive(Default)]
 struct Inbox {
     tasks: VecDeque<Ready>,
-    /// The thread that has added the last of them.
+    /// The thread that added the last task.
     last_thread: Option<usize>,
     idle: Option<(tokio::task::Id, Waker)>,
 }
 
 struct Task {
-    /// `None` once it is cancelled.
+    /// `None` once the task is cancelled.
     work: Mutex<Option<Work>>,
     last_poll_us: AtomicU32,
 }
@@ -195,7 +196,7 @@ impl Task {
     }
 }
 
-/// Drops a task's work with itself. A shard that has aborted its proposer relies on that.
+/// Drops a task's future synchronously when it is dropped. A shard that aborts its proposer relies on this.
 struct Owner(Arc<Task>);
 
 impl Drop for Owner {
@@ -209,12 +210,12 @@ struct Runner {
     queue: Arc<RunQueue>,
     tasks: VecDeque<Ready>,
     polls: usize,
-    /// It takes no more tasks.
+    /// The runner has exceeded `RUN_MAX`, so newly woken tasks go to the inbox.
     is_late: bool,
 }
 
 impl Runner {
-    /// Polls until no task is left. `None` if one has blocked.
+    /// Polls tasks until none is left. Returns `None` if a task blocked and so released the others.
     async fn run(mut self) -> Option<Self> {
         if self.tasks.is_empty() {
             let mut inbox = self.queue.inbox.lock();
@@ -225,7 +226,8 @@ impl Runner {
         loop {
             while self.queue.has_several_threads && self.has_much_to_do() {
                 self.queue.start_runner(self.tasks.split_off(self.tasks.len() / 2));
-                // No other thread can steal the task that was spawned last, so it is this one that moves.
+                // Other threads cannot steal the most recently spawned task. Yield, so that they can steal this runner
+                // instead.
                 super::yield_to_ready().await;
             }
             let Some(task) = self.tasks.pop_front() else { return Some(self) };
@@ -251,7 +253,8 @@ impl Runner {
     }
 }
 
-/// Runs work as a task of the [`RunQueue`], if this runtime has one. A panic reaches the caller, and a drop cancels the work.
+/// Runs `work` on the [`RunQueue`], if this runtime has one. A panic propagates to the caller, and dropping the
+/// returned future cancels the work.
 pub fn queued(work: impl Future<Output = ()> + Send + 'static) -> Work {
     match INSTALLED.get().filter(|queue| queue.is_on_own_runtime()) {
         Some(queue) => queue.spawn(Box::pin(work)),
@@ -259,13 +262,13 @@ pub fn queued(work: impl Future<Output = ()> + Send + 'static) -> Work {
     }
 }
 
-/// Whether this task has waited for others in the queue, so that a yield would let few more go first. It is true at most
-/// once in a poll: afterwards the tasks that this one has woken are behind it.
+/// Returns whether other tasks ran before this one in the queue, so that a yield would let few more go first. Returns
+/// true at most once per poll, because this task may then wake others that are behind it.
 pub fn has_waited_in_queue() -> bool {
     CURRENT.with_borrow_mut(|current| current.as_mut().is_some_and(|runner| std::mem::take(&mut runner.polls) > 0))
 }
 
-/// Gives the tasks behind this one to another runner, because this one is about to block.
+/// Moves the tasks behind the current one to a new runner, because the current one is about to block.
 pub(super) fn release_others() {
     if let Some(runner) = CURRENT.take().filter(|runner| !runner.tasks.is_empty()) {
         runner.queue.start_runner(runner.tasks);

@@ -10,7 +10,6 @@ use futures_util::future::{BoxFuture, FutureExt, MaybeDone, maybe_done};
 use tokio::runtime::Handle;
 use tokio::task::{JoinError, JoinHandle};
 
-/// Starts a task.
 pub fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
     spawn_on(&Handle::current(), task)
 }
@@ -27,7 +26,7 @@ fn spawn_boxed<T: Send + 'static>(runtime: &Handle, task: BoxFuture<'static, T>)
     runtime.spawn(task)
 }
 
-/// Runs blocking work on a thread of its own.
+/// Runs `work` on tokio's blocking thread pool.
 pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
     let work = move || {
         super::flush_cache_if_asked();
@@ -36,12 +35,12 @@ pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
     tokio::task::spawn_blocking(Box::new(work) as Box<dyn FnOnce() -> T + Send>)
 }
 
-/// [`spawn_blocking`] with the result in a box too, so that all blocking work shares one type of task.
+/// Like [`spawn_blocking`], but also boxes the result, so that all blocking work shares one task type.
 pub(crate) fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Blocking<T> {
     Blocking(spawn_blocking(|| Box::new(work()) as Box<dyn Any + Send>), PhantomData)
 }
 
-/// The result of [`run_blocking`]. The work goes on if this is dropped.
+/// The future returned by [`run_blocking`]. Dropping it does not cancel the work.
 pub(crate) struct Blocking<T>(JoinHandle<Box<dyn Any + Send>>, PhantomData<fn() -> T>);
 
 impl<T: 'static> Future for Blocking<T> {

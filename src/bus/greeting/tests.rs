@@ -17,7 +17,7 @@ fn own(node: u64, cluster: u128, secrets: &Secrets) -> Own<'_> {
     Own { cluster, node: NodeId(node), secrets, binding: Binding::default() }
 }
 
-/// What both sides make of each other, the one that dialled first.
+/// Runs a handshake, and returns the results of the dialling side and the listener.
 async fn meet(dials: &Own<'_>, is_dialled: &Own<'_>) -> [Result<Peer, String>; 2] {
     let (a, b) = duplex(GREETING_MAX_BYTES);
     let (mut a, mut b) = (ends(a), ends(b));
@@ -51,7 +51,7 @@ async fn nodes_talk_when_they_have_a_secret_in_common() {
     let secrets = |texts: &[&'static str]| Secrets::new(texts.iter().copied());
     for (ours, theirs, refusal) in [
         (vec!["new"], vec!["new"], None),
-        // While it is changed, node by node.
+        // During a rolling rotation of the secret.
         (vec!["old"], vec!["new", "old"], None),
         (vec!["new", "old"], vec!["old"], None),
         (vec!["new", "old"], vec!["new"], None),
@@ -77,11 +77,11 @@ async fn what_is_proven_is_bound_to_the_tls_session() {
     assert_eq!((dialled.is_err(), was_dialled.is_err()), (true, true));
 }
 
-/// One payload after the other, whatever the other side says. Returns what it said, up to a refusal.
+/// Sends fixed payloads to a listener. Returns its responses up to any refusal, and its result.
 async fn recite(payloads: &[Vec<u8>], is_dialled: &Own<'_>) -> (Vec<Bytes>, Result<Peer, GreetingError>) {
     let (a, b) = duplex(GREETING_MAX_BYTES);
     let (mut a, mut b) = (ends(a), ends(b));
-    // Who has said all hangs up.
+    // Moves the stream in, so that it is closed after the last payload.
     let speak = async move {
         let mut heard = Vec::new();
         for payload in payloads {
@@ -99,7 +99,7 @@ async fn a_greeting_that_was_overheard_is_good_for_nothing() {
     let secrets = Secrets::new(["secret"]);
     let (node, other) = (own(1, CLUSTER, &secrets), own(2, CLUSTER, &secrets));
     let opening = Opening::new(0).expect("random").encode();
-    // What node 1 says to the opening of node 2.
+    // Build a valid introduction for one of node 2's openings, and replay it on a new connection.
     let mut said = Said::new(&Binding::default());
     said.add(&opening);
     let (heard, _) = recite(std::slice::from_ref(&opening), &other).await;
@@ -143,7 +143,7 @@ async fn newer_builds_are_understood_as_far_as_they_want_to_be() {
     let newer =
         |in_force| Opening { levels: Level(in_force)..=Level(99), ..Opening::new(200).expect("random") }.encode();
     let introduction = Introduction::encode(7, NodeId(1), |_| Vec::new());
-    // Whatever else they say comes behind.
+    // Newer builds may append fields to each payload.
     let words = [newer(1), introduction].map(|said| [&said[..], b"and more"].concat());
     let (_, met) = recite(&words, &own(2, 7, &none)).await;
     assert_eq!(

@@ -1,17 +1,18 @@
-//! The part of the reserve that follows the size of the node's LSM trees.
+//! The part of the reserve that grows with the node's LSM trees.
 //!
-//! It grows only while the disk has room, so it never turns a disk that takes writes into a full one. A file records it, or a restart on a
-//! full disk would give most of it to ordinary writes.
+//! It grows only while there is free space, so it never fills a disk that still accepts writes. Its size is saved in a
+//! file; otherwise a restart on a full disk would release most of it to ordinary writes.
 
 use std::fs;
 use std::path::PathBuf;
 
-/// Bounds of the whole reserve.
+/// The whole reserve is limited to this, and to the file system's size divided by `DISK_FRACTION`.
 const MAX_BYTES: u64 = 8 << 30;
 const DISK_FRACTION: u64 = 20;
-/// A small tree is compacted as a whole, in the five eighths of the reserve that are lent.
+/// The reserve grows to this multiple of the LSM files' size, so that the five eighths that it lends suffice for a full
+/// compaction of a small tree.
 const LSM_FACTOR: u64 = 2;
-/// It takes at most this fraction of the space that ordinary writes could use.
+/// The growth takes at most the space available to ordinary writes divided by this.
 const FREE_FRACTION: u64 = 4;
 const STEP_BYTES: u64 = 16 << 20;
 
@@ -31,7 +32,8 @@ impl Growth {
         self.lsm_bytes = bytes;
     }
 
-    /// The bytes to hold beyond `base_bytes`. `available_bytes` are the free space and the reserve together. Blocking.
+    /// Returns the bytes to hold in addition to `base_bytes`. `available_bytes` is the free space plus the reserve.
+    /// Blocking.
     pub(super) fn update(&mut self, base_bytes: u64, available_bytes: u64, total_bytes: u64) -> u64 {
         let max_bytes = (total_bytes / DISK_FRACTION).min(MAX_BYTES).saturating_sub(base_bytes);
         let affordable = available_bytes.saturating_sub(base_bytes) / FREE_FRACTION;
@@ -39,7 +41,7 @@ impl Growth {
         let bytes = if affordable >= self.bytes { wanted.min(affordable) } else { self.bytes };
         let bytes = bytes.min(max_bytes) / STEP_BYTES * STEP_BYTES;
         if std::mem::replace(&mut self.bytes, bytes) != bytes {
-            // Without the record, the next start only begins with a smaller reserve.
+            // If this fails, the next start merely begins with a smaller reserve.
             drop(fs::write(&self.record, format!("{bytes}\n")));
         }
         bytes

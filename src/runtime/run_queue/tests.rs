@@ -16,7 +16,7 @@ fn on_queue<F: Future<Output = ()> + Send + 'static>(threads: usize, test: impl 
     runtime.block_on(async { tokio::time::timeout(NEVER, task).await }).unwrap();
 }
 
-/// The order in which so many new tasks ran, each with the ID of its runner.
+/// Spawns `count` tasks. Returns the order in which they ran, and the IDs of the runners that ran them.
 async fn run_many(queue: &Arc<RunQueue>, count: usize) -> (Vec<usize>, std::collections::HashSet<tokio::task::Id>) {
     let (sender, ran) = mpsc::channel();
     let tasks = std::iter::repeat_n(sender, count).enumerate();
