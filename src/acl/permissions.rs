@@ -56,8 +56,7 @@ impl Permissions {
         &self.rules
     }
 
-    /// Returns the text for nodes that may support only `level`, without the rules for commands that cannot run at that
-    /// level.
+    /// Returns the text for nodes that may support only `level`, without rules for commands that cannot run there.
     pub fn rules_at(&self, level: Level) -> &[u8] {
         self.older_rules.as_ref().filter(|_| level < Level::REDIS_8).unwrap_or(&self.rules)
     }

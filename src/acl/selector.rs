@@ -36,8 +36,7 @@ impl Pattern {
         self.is_all() || self.glob.matches(name)
     }
 
-    /// Returns whether the pattern matches every key between two bounds. Only a literal prefix followed by `*`
-    /// qualifies.
+    /// Returns whether the pattern matches every key between two bounds. Only a literal prefix plus `*` qualifies.
     fn covers(&self, bounds: [&[u8]; 2]) -> bool {
         let is_literal = |prefix: &&[u8]| !prefix.iter().any(|byte| b"*?[\\".contains(byte));
         let Some(prefix) = self.text.strip_suffix(b"*").filter(is_literal) else { return false };
@@ -150,8 +149,7 @@ impl Selector {
         }
     }
 
-    /// Returns the rules by kind, for ACL GETUSER. Databases are listed only if restricted, because Redis has no such
-    /// rule.
+    /// Returns the rules by kind, for ACL GETUSER. Databases are listed only if restricted: Redis has no such rule.
     pub fn fields(&self) -> Vec<(&'static str, Vec<u8>)> {
         let always =
             [("commands", self.commands.text()), ("keys", self.keys_text()), ("channels", self.channels_text())];

@@ -115,8 +115,7 @@ impl PubSub {
         self.state.lock().remote.receivers(channel)
     }
 
-    /// Counts the subscribers of a channel or pattern on this node and, unless `is_local`, those that other nodes have
-    /// reported.
+    /// Counts a channel's or pattern's subscribers on this node and, unless `is_local`, those reported by others.
     pub fn known_subscribers(&self, kind: Subscription, is_local: bool, name: &[u8]) -> usize {
         let state = self.state.lock();
         let remote: usize = state.remote.counts(kind).filter(|_| !is_local).filter_map(|counts| counts.get(name)).sum();
@@ -149,8 +148,7 @@ impl PubSub {
         });
     }
 
-    /// Returns the other nodes that may have subscribers of a shard channel, each with its count if it has sent all its
-    /// counts.
+    /// Returns the other nodes that may have subscribers of a shard channel, each with its count if that is known.
     pub fn peers_wanting(&self, channel: &[u8]) -> Vec<(NodeId, Option<usize>)> {
         let (state, slot, now) = (self.state.lock(), slot_of(channel), Instant::now());
         let wanting = state.peers.iter().filter(|(_, peer)| peer.slot_lease.may_want(slot, now));

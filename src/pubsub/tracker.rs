@@ -9,8 +9,7 @@ use parking_lot::Mutex;
 use super::inbox::Inbox;
 use crate::resp::Protocol;
 
-/// Identifies a tracker across the cluster. A client's writes carry it, so that they can be told from other clients'
-/// writes.
+/// Identifies a tracker across the cluster. A client's writes carry it, to distinguish them from other clients'.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TrackerId(pub u64);
 

@@ -163,8 +163,7 @@ impl ReplyBuffer {
         &mut self.open
     }
 
-    /// Returns the length, including the sent part of the first chunk. [`truncate`](Self::truncate) takes such a
-    /// length.
+    /// Returns the length for [`truncate`](Self::truncate), which includes the sent part of the first chunk.
     #[inline]
     pub fn len(&self) -> usize {
         self.closed.bytes + self.open.len()

@@ -24,8 +24,7 @@ use crate::types::{Db, NodeId};
 
 /// Non-data memory counts once it has been in use for one to two windows of this length.
 const OVERHEAD_WINDOW: Duration = Duration::from_secs(5);
-/// The window without eviction. It is shorter because nothing makes up for memory that counts late, such as a growing
-/// index.
+/// The window without eviction. Shorter, because nothing makes up for memory that counts late, such as a growing index.
 const REFUSAL_WINDOW: Duration = Duration::from_secs(1);
 /// Eviction starts 1/`SLACK_DIVISOR` below a limit, so that writers rarely wait.
 const SLACK_DIVISOR: u64 = 256;

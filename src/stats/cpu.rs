@@ -20,8 +20,7 @@ impl CpuTimes {
         Self::parse(&std::fs::read_to_string(path).ok()?)
     }
 
-    /// Parses a proc_pid_stat(5) line. The times are fields 14 to 17; field 2, the name in parentheses, may hold
-    /// anything.
+    /// Parses a proc_pid_stat(5) line. The times are fields 14 to 17; the name in field 2 may contain anything.
     fn parse(line: &str) -> Option<Self> {
         let (_, after_name) = line.rsplit_once(") ")?;
         let mut times = after_name.split(' ').skip(11).map_while(|field| field.parse().ok());

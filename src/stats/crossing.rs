@@ -48,8 +48,7 @@ pub struct CrossingStats {
 }
 
 impl CrossingStats {
-    /// Decides by a random number whether to sample a turn. If so, returns the number of turns that the sample stands
-    /// for.
+    /// Decides by a random number whether to sample a turn. If so, returns how many turns the sample stands for.
     #[inline]
     pub fn draw(&self, random: u32) -> Option<u64> {
         let weight = self.skipped.load(Relaxed) + 1;

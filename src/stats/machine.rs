@@ -11,8 +11,7 @@ pub fn machine_total() -> u64 {
     kibibytes * 1024
 }
 
-/// Returns `MemAvailable` from proc(5), in bytes. In a container it describes the host, so the container's limit caps
-/// it.
+/// Returns `MemAvailable` from proc(5) in bytes, capped by a container's limit because it describes the host.
 pub fn available() -> Option<u64> {
     let meminfo = std::fs::read_to_string("/proc/meminfo").ok()?;
     let line = meminfo.lines().find_map(|line| line.strip_prefix("MemAvailable:"))?;

@@ -153,8 +153,7 @@ impl Jobs {
     }
 }
 
-/// Begins a new chain if a lifecycle rule or an operator has deleted the last full backup, or its encryption key is
-/// gone.
+/// Begins a new chain if a lifecycle rule or an operator has deleted the last full backup, or its key is gone.
 pub(super) async fn check_last_full(backups: &Backups) -> Result<(), BackupError> {
     let idle = backups.record().filter(|it| it.running.is_none() && it.requested.is_none() && it.gap.is_none());
     let Some((job, chain)) = idle.and_then(|it| Some((it.last_full?.job, it.chain_id()))) else { return Ok(()) };

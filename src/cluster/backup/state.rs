@@ -228,8 +228,7 @@ impl Backups {
         Ok(())
     }
 
-    /// Ends the chain `old` if it is still current, and starts the next without backoff. Marks up to `end` stay
-    /// restorable.
+    /// Ends the chain `old` if it is current, and starts the next at once. Marks up to `end` stay restorable.
     pub(super) async fn begin_chain(&self, old: Option<ChainId>, why: &str, end: UnixMs) -> Result<(), BackupError> {
         let restart = |record: &mut Record| {
             if record.chain_id() == old {

@@ -153,8 +153,7 @@ impl Backups {
     }
 }
 
-/// Returns the status for `kvorum cluster status`, with fresh reports from all nodes; `None` if none has a
-/// `backup-url`.
+/// Returns the status for `kvorum cluster status`, from fresh reports; `None` if no node has a `backup-url`.
 pub(in crate::cluster) async fn of_cluster(node: &ClusterNode, state: &ClusterState) -> Option<BackupStatus> {
     if !Level::BACKUP.is_in_force() {
         return node.backups().map(|backups| backups.status());

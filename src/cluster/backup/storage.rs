@@ -76,8 +76,7 @@ pub(super) async fn check_forever(backups: Arc<Backups>) {
     let mut claim = Claim::of(&backups.dir);
     while !backups.is_ending() {
         let record = backups.record().filter(|record| record.url == backups.options.url);
-        // Includes the level: after a restart the record may be known first, and a check at a lower level announces no
-        // key.
+        // Includes the level, which may be known later than the record: a check at a lower level announces no key.
         let version = record.as_ref().map(|record| {
             (record.since, record.is_claimed, backups.tokens().ok(), backups.key_use(record), Level::in_force())
         });

@@ -118,8 +118,7 @@ pub(in crate::server) enum Outcome {
     Submitted,
 }
 
-/// Writes the audit lines. For each kind of event, holds the start of the current window and the number of events in
-/// it.
+/// Writes the audit lines. Holds the current window's start and event count for each kind of event.
 #[derive(Default)]
 pub(in crate::server) struct Audit(Mutex<[Option<(Instant, u64)>; EVENT_NAMES.len()]>);
 

@@ -12,8 +12,7 @@ use crate::cluster::shared::users::SharedUsers;
 pub struct UserRegistry {
     /// Lock this before any client's `login`.
     pub(in crate::server) users: RwLock<Arc<Users>>,
-    /// Incremented, under the lock of `users`, at every change. A session compares it to tell whether its user is
-    /// current.
+    /// Incremented at every change, under the lock of `users`. A session compares it to detect a stale user.
     pub(in crate::server) generation: AtomicU64,
     /// Held while this process changes users or writes them to a file.
     pub(in crate::server) changing: tokio::sync::Mutex<()>,

@@ -103,8 +103,7 @@ impl Server {
             let mut login = client.login.lock();
             let stays = before.get(&login.user).zip(in_force.get(&login.user)).is_some_and(|(before, user)| {
                 if is_catching_up && !user.admits_all_of(before) && client.authenticated.load(Relaxed) {
-                    // A client that has run no command yet stays connected, because it may be about to send the right
-                    // password.
+                    // A client without any command yet stays connected: it may be about to send the right password.
                     client.authenticated.store(false, Relaxed);
                     return client.commands.load(Relaxed) == 0 && login.user == DEFAULT_USER;
                 }
@@ -187,8 +186,7 @@ impl Server {
         self.change_users(client, ["CONFIG", "SET"], edit).await
     }
 
-    /// Stores the active users in the setting `users`, for CONFIG REWRITE. Does nothing if the users come from an ACL
-    /// file.
+    /// Stores the active users in the setting `users`, for CONFIG REWRITE, unless they come from an ACL file.
     pub(in crate::server) fn store_users_in_settings(&self) -> Result<(), UsersError> {
         let (settings, text) = (&*self.settings, self.acl.users().text());
         if acl_file(settings).is_none() && !read_configured(settings).is_ok_and(|users| users.text() == text) {

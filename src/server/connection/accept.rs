@@ -61,8 +61,7 @@ pub(in crate::server) async fn accept_unix_forever(entrance: Entrance, listener:
     }
 }
 
-/// Backs off after a failed `accept`. The likely cause is a lack of file descriptors, which ends when connections
-/// close.
+/// Backs off after a failed `accept`, most likely for lack of file descriptors until some connections close.
 async fn pause_after(error: &std::io::Error) {
     tracing::warn!(%error, "accepting a connection failed");
     tokio::time::sleep(ACCEPT_RETRY).await;

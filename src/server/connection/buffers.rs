@@ -20,8 +20,7 @@ pub(super) fn recycle(mut buffer: Vec<u8>) {
     }
     buffer.clear();
     BUFFERS.with_borrow_mut(|buffers| {
-        // The chunks of long replies are recycled although they did not come from the pool, and would fill it
-        // permanently.
+        // The chunks of long replies are recycled without coming from the pool, and would fill it permanently.
         let is_grown = |buffer: &Vec<u8>| buffer.capacity() > READ_CHUNK_BYTES;
         let is_wanted =
             !is_grown(&buffer) || buffers.iter().filter(|it| is_grown(it)).count() < POOLED_GROWN_BUFFERS_MAX;

@@ -82,8 +82,7 @@ pub struct Client {
     pub inbox: Arc<Inbox>,
     /// `CLIENT TRACKING`, if it is on.
     pub tracker: Mutex<Option<Arc<Tracker>>>,
-    /// The clients on other nodes that the current command or block names in REDIRECT, by ID, each with its node and
-    /// relay.
+    /// The remote clients that the current command or block names in REDIRECT, by ID, each with its node and relay.
     pub(in crate::server) remote_targets: Mutex<BTreeMap<u64, (NodeId, u64)>>,
     /// The relays that bring this client invalidations from other nodes, each with the end of its lease.
     pub(in crate::server) relays: Mutex<BTreeMap<u64, Instant>>,
@@ -248,8 +247,7 @@ impl Client {
         self.tracker.lock().as_ref().map_or(-1, |tracker| tracker.redirect())
     }
 
-    /// Returns whether the client is a monitor, a subscriber or a Redis replica. Such a client may be idle
-    /// indefinitely.
+    /// Returns whether the client is a monitor, a subscriber or a Redis replica, which may be idle indefinitely.
     pub fn is_listening(&self) -> bool {
         self.monitor.load(Ordering::Relaxed) || self.inbox.is_subscribed() || self.replica.get().is_some()
     }

@@ -28,8 +28,7 @@ impl<'a> DelayWatch<'a> {
         Self { server, requester, due_us: None, timer: None }
     }
 
-    /// Returns false if the client has abandoned the last turn's requests, so that the rest of its input must be
-    /// dropped.
+    /// Returns false if the client has abandoned the last turn's requests, so its remaining input must be dropped.
     #[inline]
     pub(super) fn begin_turn(&mut self, session: &Session, router: &Router) -> bool {
         // A single local shard retries nothing.

@@ -87,8 +87,7 @@ impl Export<'_> {
             }
         };
         if options.is_psync {
-            // Use a new ID each time: Redis assumes that equal IDs and offsets mean equal data, and every feed starts
-            // at offset 0.
+            // Use a new ID: Redis assumes that equal IDs and offsets mean equal data, and every feed starts at 0.
             self.send(format!("+FULLRESYNC {} 0\r\n", random_id()?).as_bytes()).await?;
         }
         self.send(format!("${}\r\n", file.metadata()?.len()).as_bytes()).await?;

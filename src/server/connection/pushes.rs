@@ -52,8 +52,7 @@ impl Session {
         }
     }
 
-    /// Returns whether the client is a RESP2 subscriber. It cannot tell a reply from a message, because RESP2 has no
-    /// push type.
+    /// Returns whether the client is a subscriber in RESP2, where it could not tell a reply from a message.
     #[inline]
     pub(in crate::server) fn only_listens(&self) -> bool {
         self.is_subscribed && self.protocol == Protocol::Resp2

@@ -6,8 +6,7 @@ use std::os::fd::AsRawFd;
 
 use tokio::net::TcpStream;
 
-/// Returns whether the peer is still connected and has not acknowledged all data. The socket's write side must be shut
-/// down.
+/// Returns whether the peer is still connected and has not acknowledged all data. The write side must be shut down.
 pub(super) fn is_delivering(socket: &TcpStream) -> bool {
     /// The FIN counts as a byte.
     const FIN_BYTES: libc::c_int = 1;

@@ -63,8 +63,7 @@ pub(super) struct Connection {
     read_ahead: ReadAhead,
     /// An inline request that follows those in `read_ahead`.
     inline: Option<Kept>,
-    /// A command that has to wait for the batches, a prerequisite or the end of a pause. It is dispatched before all
-    /// others.
+    /// A command that waits for the batches, a prerequisite or the end of a pause. It is dispatched first.
     aside: Option<Kept>,
 }
 
@@ -189,8 +188,7 @@ impl Connection {
         }
     }
 
-    /// Returns whether a step may complete without yielding while more requests follow it. A write always waits for the
-    /// log.
+    /// Returns whether a step may complete without yielding while more requests follow. A write always yields.
     fn may_keep_turn(&self, step: &Step) -> bool {
         !self.input.is_empty()
             && match step {

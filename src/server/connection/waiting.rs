@@ -1,5 +1,4 @@
-//! A connection between two turns: it waits for its socket, for a command or for the end of a pause, and reads new
-//! input.
+//! A connection between turns: it waits for its socket, a command or the end of a pause, and reads new input.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -156,8 +155,7 @@ impl Connection {
         }
     }
 
-    /// Reads the available input. A short read tells the runtime that the socket is empty, which saves the next wait a
-    /// system call.
+    /// Reads the available input. A short read tells the runtime that the socket is empty, saving a system call.
     fn poll_fill(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), End>> {
         if self.input.capacity() == 0 {
             self.input = fresh_buffer();

@@ -35,8 +35,7 @@ struct Held {
     index: LogIndex,
 }
 
-/// An attempt ends with a commit, a release or [`abort`](Self::abort). If it is dropped instead, the shards' leaders
-/// settle it.
+/// Ends with a commit, a release or [`abort`](Self::abort). If it is dropped instead, the shards' leaders settle it.
 pub(super) struct Attempt {
     pub(super) routes: Routes,
     pub(super) id: TransactionId,

@@ -11,8 +11,7 @@ use crate::clock;
 use crate::server::Server;
 use crate::types::SlotSet;
 
-/// The base timeout of the migration. It grows with the key's size, in case the slot holds the key or an earlier
-/// version.
+/// The migration's base timeout. It grows with the key's size, in case the slot holds the key or an earlier version.
 const WAIT_MIN: Duration = Duration::from_secs(5);
 const BYTES_PER_SECOND_MIN: u64 = 4 << 20;
 const POLL: Duration = Duration::from_millis(10);
@@ -36,8 +35,7 @@ pub(super) async fn colocate(server: &Arc<Server>, Apart { staying, moving, byte
             return true;
         }
     }
-    // Cancel the migration, because the slot may hold far more than the key. If that fails, it only costs a needless
-    // migration.
+    // Cancel the migration: the slot may hold far more than the key. A failure only costs a needless migration.
     drop(node.want_slots(&slots, former).await);
     false
 }

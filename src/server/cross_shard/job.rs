@@ -10,8 +10,7 @@ use crate::server::Server;
 use crate::shard::{ExecuteOptions, Replies};
 
 impl Server {
-    /// Executes requests with keys on any shards, and returns one reply for each. Writes continue if the future is
-    /// dropped.
+    /// Executes requests on any shards, and returns one reply for each. Writes continue if the future is dropped.
     pub(in crate::server) async fn transact(self: &Arc<Self>, job: Job) -> Replies {
         let (mailbox, ExecuteOptions { protocol, policy, .. }) = (Arc::clone(&job.mailbox), job.options);
         let (mut members, answers) = Member::all_of(self, job);

@@ -266,8 +266,7 @@ pub(super) fn deadline_of(members: &[Member]) -> Instant {
     members.iter().map(|member| member.deadline).min().unwrap_or_else(clock::instant)
 }
 
-/// Returns whether any member's client has abandoned its request. `failed_us` is the time of the last failure of their
-/// shards.
+/// Returns whether any member's client has abandoned its request. `failed_us` is when one of their shards last failed.
 pub(super) fn has_client_left(members: &[Member], failed_us: i64) -> bool {
     let clients = members.chunk_by(|one, next| Arc::ptr_eq(&one.mailbox, &next.mailbox));
     let mut requesters = clients.filter_map(|own| own[0].mailbox.requester());

@@ -17,8 +17,7 @@ use crate::ordered::VecMap;
 use crate::shard::locks::{Action, Outcome};
 use crate::types::ShardId;
 
-/// This many calls wait for their replies before any is guessed, because a short script costs less than its reruns
-/// would.
+/// This many calls wait for their replies before any is guessed: a short script costs less than its reruns would.
 const AWAITED_MIN: usize = 16;
 /// The number of guesses in a run's first batch. Each batch is [`GROWTH`] times as large as the last.
 const FIRST_BATCH: usize = 64;
@@ -199,8 +198,7 @@ impl Predictions {
         let known = self.known.get(&tag.exact);
         if let Some(mirrored) = mirrored {
             tag.is_mirrored = true;
-            // Prefer the shard's earlier outcome: only the shard can tell whether a write without an event has to be
-            // prepared.
+            // Prefer the shard's earlier outcome, which alone shows whether a write without an event is prepared.
             let confirmed = known.and_then(Option::as_ref).filter(|known| reply_of(known) == reply_of(&mirrored));
             return Some(confirmed.cloned().unwrap_or(mirrored));
         }
@@ -241,8 +239,7 @@ impl Predictions {
         std::mem::take(&mut self.run.unsent)
     }
 
-    /// Compares the outcomes of a batch with the predictions. Only the outcomes that were not predicted remain in
-    /// `outcomes`.
+    /// Compares a batch's outcomes with the predictions. Only unpredicted outcomes remain in `outcomes`.
     pub(super) fn check(&mut self, outcomes: &mut VecMap<ShardId, Vec<Outcome>>) {
         let mut wrong = Vec::new();
         for (shard, calls) in std::mem::take(&mut self.run.unchecked) {

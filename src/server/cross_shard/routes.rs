@@ -21,15 +21,13 @@ use crate::server::Server;
 use crate::shard::locks::{Call, Response, TransactionId};
 use crate::types::{ReadPolicy, ShardId, Slot, UnixMs};
 
-/// How long an attempt that may hold locks searches for a leader. Enough for a leadership transfer, but not for an
-/// election.
+/// How long an attempt that may hold locks searches for a leader. Covers a leadership transfer, but not an election.
 const SHORT_SEARCH: Duration = Duration::from_millis(50);
 /// How long to search for a leader with one routing table.
 const LONG_SEARCH: Duration = Duration::from_millis(500);
 /// How long after a request's deadline a response is still accepted.
 const ANSWER_GRACE: Duration = Duration::from_secs(1);
-/// How long a leader that still has its quorum may take to respond. Covers a saturated link, and a script's default
-/// time limit.
+/// How long a leader with a quorum may take to respond. Covers a saturated link, and a script's default time limit.
 const BUSY_MAX: Duration = Duration::from_secs(70);
 /// The highest values of `cross-shard-max-ms` and `cross-shard-max-bytes`.
 const ONLY_SHARD_LIMITS: (Duration, u64) =
@@ -97,8 +95,7 @@ impl Routes {
         (is_undivided && Level::ENGINE_TRANSACTIONS.is_in_force()).then(|| self.shard_of(Slot(0)))
     }
 
-    /// Returns the limits on a run's time and bytes. The settings do not apply to a single shard, whose log has no such
-    /// limits.
+    /// Returns a run's time and size limits. A single shard ignores the settings, as its log has no such limits.
     pub(super) fn limits(&self) -> (Duration, u64) {
         self.only_shard().map_or_else(|| self.server.cross_shard_limits(), |_| ONLY_SHARD_LIMITS)
     }

@@ -85,8 +85,7 @@ async fn enter_with_leaders(server: Arc<Server>, members: Vec<Member>) {
     enter(&server, able, slots);
 }
 
-/// Waits outside the groups for the shards at which one client's pipeline has stalled. Only the commands for a lost
-/// shard fail.
+/// Waits outside the groups for the shards at which one client's pipeline stalled. Only a lost shard's commands fail.
 async fn enter_after_stall(server: Arc<Server>, mut members: Vec<Member>) {
     members.iter_mut().for_each(|member| member.gathering = None);
     let mut able = VecDeque::new();
@@ -190,8 +189,7 @@ pub(super) fn is_overloaded(server: &Server) -> bool {
     replicas.iter().any(|it| it.locks.has_recent_commit()) && !replicas.iter().any(|it| it.locks.has_stuck_lock())
 }
 
-/// Unblocks waiters that are held up only by the places of stuck groups, or by the slots of other clients in their
-/// gathering.
+/// Unblocks waiters held up only by the places of stuck groups, or by other clients' slots in their gathering.
 pub(super) fn relieve_waiters(server: &Arc<Server>) {
     let is_overloaded = is_overloaded(server);
     server.driver.groups.lock().reclaim_places(is_overloaded);

@@ -104,8 +104,7 @@ fn is_of_earlier_process(server: &Server, id: TransactionId) -> bool {
     !id.is_of_process(server.driver.random) && server.cluster.as_deref().is_none_or(is_only_candidate)
 }
 
-/// Returns whether a transaction's driver has exited, or this node has no connection to any node that could be its
-/// driver.
+/// Returns whether a transaction's driver has exited, or no node that could be its driver is connected.
 fn has_lost_driver(server: &Server, id: TransactionId) -> bool {
     if is_of_earlier_process(server, id) {
         return true;
@@ -141,8 +140,7 @@ async fn settle_one(routes: Routes, shard: Arc<Shard>, transaction: OpenTransact
     if !phase.is_committed() && matches!(first_answer(&response), Some(Answer::Done | Answer::No | Answer::Forgotten)) {
         routes.server.counters.cross_shard.settled.fetch_add(1, Relaxed);
         tracing::info!(shard = shard.id().0, committed = is_commit, "settled an overdue transaction across shards");
-        // Only the driver has the keyspace notifications of a trial, so report them as lost. A plain pipeline has no
-        // trial.
+        // Only the driver has a trial's keyspace notifications, so report them as lost. A plain pipeline has no trial.
         if let Some(node) = routes.server.cluster.as_ref().filter(|_| is_commit && phase == Phase::Prepared) {
             node.report_unsent(&Channels::default());
         }

@@ -25,8 +25,7 @@ const SEARCH_MAX: Duration = Duration::from_secs(6);
 /// Resolves to `Ok` when a shard's commands may be retried, or else to their error.
 pub(super) type Stall = Shared<BoxFuture<'static, Result<(), &'static str>>>;
 
-/// Returns the lag that an attempt tolerates. It doubles with each stall, so a shard that is always slow still gets its
-/// commands.
+/// Returns the lag that an attempt tolerates. It doubles with each stall, so that a slow shard is still served.
 pub(super) fn lag_max(stalls: u8) -> Duration {
     LAG_MAX * (1 << stalls.min(STALLS_MAX))
 }

@@ -63,8 +63,7 @@ impl Need {
         Self::of(batch.iter().map(|member| (member.is_divisible, !member.watches.is_empty(), member.client)))
     }
 
-    /// Returns whether an attempt locks its slots before `Prepare`. On a single shard, `Prepare` itself can wait for
-    /// locks.
+    /// Returns whether an attempt locks its slots before `Prepare`. On one shard, `Prepare` can wait for locks.
     fn locks_first(self, shards: usize, has_conflicted: bool, failed_attempts: u32) -> bool {
         self != Self::Nothing || failed_attempts >= OPTIMISTIC_ATTEMPTS_MAX || (has_conflicted && shards > 1)
     }
@@ -125,8 +124,7 @@ pub(super) async fn drive(
                 };
                 counters.aborts.fetch_add(u64::from(failure != Failure::Unknown), Relaxed);
                 deadline = attempt.deadline;
-                // Under overload, the parts of a split group would cost far more than the group, and slow down all
-                // others.
+                // Under overload, splitting the group would cost far more than it does whole, and slow down others.
                 let stays_whole = || begun.elapsed() < OVERLOAD_PATIENCE && is_overloaded(server);
                 is_held_up = failure == Failure::Conflict && !stays_whole();
                 // Waiting for the lost response may have used up most of the time, so leave enough for another attempt.
@@ -338,8 +336,7 @@ impl Transaction<'_> {
     }
 }
 
-/// Implements the planted bug `FirstRunCounts`: locks the slots that a run has written only afterwards, and keeps its
-/// results.
+/// The planted bug `FirstRunCounts`: locks the slots that a run has written only afterwards, and keeps its results.
 async fn lock_late(attempt: &mut Attempt, ran: Ran) -> Result<Ran, Failure> {
     let written: SlotSet = ran.results.writes.iter().map(|&(slot, _)| slot).collect();
     let unlocked = written.difference(&attempt.locked_slots()).iter().collect();

@@ -257,8 +257,7 @@ impl AllKeys {
         if self.names_scopes(spec) {
             batch.limit_to(scope);
         }
-        // Concurrent parts get equal shares of the reply budget. Parts that exceed their share are retried one at a
-        // time.
+        // Concurrent parts get equal shares of the reply budget. Larger parts are retried one at a time.
         let mut turn = None;
         let replies = loop {
             let share = self.bytes_left.load(Ordering::Relaxed) / if turn.is_some() { 1 } else { shards.max(1) };
@@ -281,8 +280,7 @@ impl AllKeys {
         Ok(if fits { replies } else { self.error(REPLIES_OVER_LIMIT) })
     }
 
-    /// Returns whether parts carry their scopes. Without migrations only SCAN needs them, and older nodes do not
-    /// support them.
+    /// Returns whether parts carry their scopes. Without migrations only SCAN needs them; older nodes lack them.
     pub(super) fn names_scopes(&self, spec: &CommandSpec) -> bool {
         self.server.may_migrate_slots() || (self.server.cluster.is_none() && matches!(spec.shards, Shards::InTurn))
     }

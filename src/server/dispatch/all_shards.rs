@@ -40,8 +40,7 @@ impl Server {
         self.routing.current()
     }
 
-    /// Returns the open replicas of this process, including those of shards without slots, which the routing table
-    /// omits.
+    /// Returns this process's open replicas, including those without slots, which the routing table omits.
     pub fn replicas(&self) -> Vec<Arc<Shard>> {
         match self.cluster.as_ref() {
             Some(node) => node.shards.all(),

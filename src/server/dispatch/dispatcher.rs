@@ -157,8 +157,7 @@ impl<'s> Dispatcher<'s> {
         }
     }
 
-    /// Takes the read lock of a shard's store, if this node may serve the shard's reads. At most one lock is held at a
-    /// time.
+    /// Read-locks a shard's store, if this node may serve its reads. At most one lock is held at a time.
     #[inline(always)]
     pub(super) fn lock(&mut self, position: usize) {
         if self.store.as_ref().is_none_or(|&(locked, _)| locked != position) {

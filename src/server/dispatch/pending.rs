@@ -133,8 +133,7 @@ impl PendingBatches {
         self.heavy
     }
 
-    /// Records that a command may grow the data by `bytes` beyond its own size. Returns the total for all pending
-    /// commands.
+    /// Records that a command may grow the data by `bytes` beyond its own size. Returns the running total.
     pub fn add_growth(&mut self, bytes: u64) -> u64 {
         self.growth_bytes = self.growth_bytes.saturating_add(bytes);
         self.growth_bytes

@@ -124,8 +124,7 @@ impl Dispatcher<'_> {
         }
         Some(match self.server.busy(self.router, spec, args)? {
             _ if !request.batches.is_empty() => Outcome::FlushFirst,
-            // Stateful commands run anyway: if SELECT were rejected, the commands after it would use the wrong
-            // database.
+            // Stateful commands run anyway: after a rejected SELECT, later commands would use the wrong database.
             Busy::Refused(error) if request.session.transaction.is_some() || !spec.flags.has(Flags::STATEFUL) => {
                 self.release();
                 let error = self.spoil_transaction(request.session, args[0], error);
@@ -327,8 +326,7 @@ impl Server {
         }
         let script = self.counters.scripts.long().into_iter().find(|script| match spec.handler {
             _ if self.cluster.is_none() => true,
-            // A cross-shard script does not count: it blocks only its slots, and may merely be waiting for another
-            // node.
+            // A cross-shard script is ignored: it blocks only its slots, and may just be waiting for another node.
             Handler::Server(command) => script.shard.is_some() && !script.is_logged && command == ServerCommand::Ping,
             _ => {
                 let is_there = |at: usize| {

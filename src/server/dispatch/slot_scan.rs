@@ -51,8 +51,7 @@ impl AllKeys {
         let key_slot = parse_u64(args[1]).and_then(slot_of_cursor).filter(|_| !prefix.is_empty() && has_windows);
         let resumed = key_slot.or(from.filter(|&from| from != Place::before(Slot(0))).map(Place::slot));
         if let Some(slot) = resumed.filter(|&slot| !slots.contains(slot)) {
-            // A client that scans node by node began this shard here, but another node leads it now. Finish the shard
-            // anyway.
+            // A client that scans node by node began this shard here, before its leader changed. Finish the shard.
             slots.insert_all(&router.slots_at(router.position_of(slot)));
         }
         // A step by prefix sends the same cursor to all shards.
@@ -109,8 +108,7 @@ impl AllKeys {
 }
 
 impl Found {
-    /// Adds the keys of a window, up to the earliest point at which a part stopped. Returns that point, or a part's
-    /// error reply.
+    /// Adds a window's keys up to the earliest point at which a part stopped. Returns that point, or an error reply.
     fn add(&mut self, parts: &[(SlotSet, Vec<u8>)]) -> Result<Option<Stop>, Vec<u8>> {
         let (mut places, mut bounds, mut readers) = (Vec::new(), Vec::new(), Vec::new());
         for (_, reply) in parts {

@@ -78,8 +78,7 @@ impl Transaction {
         self.commands.iter().filter(|queued| queued.spec.flags.has(Flags::SCRIPT))
     }
 
-    /// Returns the variant to queue for an `FT.*` command or a command on all keys, and records its effect on later
-    /// commands.
+    /// Returns the variant to queue for an `FT.*` command or a command on all keys, and updates the search flags.
     #[cold]
     pub(super) fn place_search(
         &mut self,

@@ -106,8 +106,7 @@ pub(in crate::server) fn listen_at(settings: &Settings, port: u16, name: &str) -
         };
         match listen_on(&host, port, backlog(settings)) {
             Ok(listener) => listeners.push(listener),
-            // Even an optional address is not skipped if it is in use, because clients would reach the other process
-            // instead.
+            // An optional address that is in use is not skipped: clients would reach the other process instead.
             Err(error) if optional && error.kind() != std::io::ErrorKind::AddrInUse => {
                 tracing::debug!(host, %error, "not listening on an optional address")
             }

@@ -37,8 +37,7 @@ pub(in crate::server) struct Entrance {
 }
 
 impl Entrance {
-    /// Creates an entrance for up to `clients_max` clients. It opens when the server is sent through the returned
-    /// sender.
+    /// Creates an entrance for up to `clients_max` clients. Sending the server through the sender opens it.
     pub(in crate::server) fn new(clients_max: usize) -> (watch::Sender<Option<Arc<Server>>>, Self) {
         let (sender, server) = watch::channel(None);
         (sender, Self { server, waiting: Arc::default(), clients_max })

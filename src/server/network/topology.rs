@@ -29,8 +29,7 @@ impl Server {
         self.cluster.as_ref().map(|node| node.listings.bound()).unwrap_or_default()
     }
 
-    /// Returns whether a client is redirected to the leaders of its keys, and queries every node for commands on all
-    /// keys.
+    /// Returns whether a client is redirected to its keys' leaders, and queries every node for commands on all keys.
     #[inline]
     pub(in crate::server) fn redirects(&self, session: &Session) -> bool {
         (session.kind.is_member() || self.limits.redirects.load(Relaxed)) && !session.client.restores.load(Relaxed)

@@ -104,8 +104,7 @@ struct Running {
     archiver: Arc<Archiver>,
     segments: Option<JoinHandle<()>>,
     image: Option<JoinHandle<()>>,
-    /// When the last round of segments began. A new leader begins at once, because its predecessor may be about to
-    /// leave.
+    /// When the last round of segments began. A new leader begins at once: its predecessor may be about to leave.
     begun: Option<Instant>,
 }
 

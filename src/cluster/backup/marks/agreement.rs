@@ -51,8 +51,7 @@ impl Backoff {
         self.limit
     }
 
-    /// Returns the time until the next periodic mark. A successful hold ends before its limit, so only failures delay
-    /// it.
+    /// Returns the time until the next periodic mark. Only failures delay it: a successful hold ends early.
     pub(super) fn interval(self, configured: Duration, has_failed: bool) -> Duration {
         if has_failed { configured.mul_f64(self.limit.div_duration_f64(LIMIT_MIN * 2).max(1.0)) } else { configured }
     }

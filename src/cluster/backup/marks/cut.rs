@@ -62,8 +62,7 @@ struct Round {
     leaders: VecMap<ShardId, NodeId>,
 }
 
-/// Sends a request to nodes. A `Look` ends once every shard has a position, so a node that leads nothing delays
-/// nothing.
+/// Sends a request to nodes. A `Look` ends once every shard has a position, without waiting for the other nodes.
 async fn ask(
     backups: &Backups,
     (shards, nodes): (&[ShardId], &BTreeSet<NodeId>),

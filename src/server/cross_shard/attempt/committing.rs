@@ -147,8 +147,7 @@ impl Attempt {
     pub(in crate::server::cross_shard) async fn finish(mut self, is_awaited: bool) {
         let Some((mut calls, permit)) = self.deferred.take() else { return };
         for (shard, call) in &mut calls {
-            // Delay only at a leader in this process: no other can be notified when a request starts to wait in the
-            // groups.
+            // Delay only at a local leader: no other can be notified when a request starts to wait in the groups.
             if !is_awaited && self.routes.participants().local(*shard).is_some_and(|replica| replica.is_leader()) {
                 call.wait_ms = COMMIT_DELAY_MS;
             }
@@ -160,8 +159,7 @@ impl Attempt {
         }
     }
 
-    /// Publishes the messages before the slots are unlocked, so that they precede those of the next transaction on
-    /// these slots.
+    /// Publishes the messages while the slots are locked, so that they precede those of the next transaction.
     async fn publish(&self, messages: &[shard::Step]) {
         let server = &self.routes.server;
         for shard::Step { spec, args, .. } in messages {
@@ -297,8 +295,7 @@ impl Attempt {
                 }
                 Decision::AskAgain => {}
             }
-            // A shard may be lost. Stop renewing, so that requests for these slots do not mistake the wait for
-            // progress.
+            // A shard may be lost. Stop renewing, or requests for these slots would mistake the wait for progress.
             self.renewing.stop();
             if std::mem::replace(&mut has_asked, true) {
                 tokio::time::sleep(FORWARD_RETRY).await;

@@ -93,8 +93,7 @@ pub(super) struct TrialExecutor {
     results: Results,
     /// The watched keys that have not changed.
     unchanged: BTreeSet<Key>,
-    /// The declared slots, if the current client is redirected. Besides these it can use only the slots that this node
-    /// leads.
+    /// The declared slots, if the current client is redirected. It can also use the slots that this node leads.
     declared: Option<Vec<Slot>>,
     /// Whether a slot may migrate for the current request, to rename a large key.
     may_migrate: bool,
@@ -102,8 +101,7 @@ pub(super) struct TrialExecutor {
     watched: Vec<Slot>,
     /// Whether the run has flushed or swapped a database as a whole.
     pub(super) has_replaced_databases: bool,
-    /// Replacements and removals that have not been sent to the shards yet. Each is sent before the next action on its
-    /// key.
+    /// Replacements and removals not yet sent to the shards. Each is sent before the next action on its key.
     noted: BTreeMap<Key, Action>,
     /// The size of each replaced value. Fetches of these are not predicted: a loop that adds to one would need a run
     /// for each iteration.

@@ -96,8 +96,7 @@ fn reply_of(outcome: Outcome) -> Result<Vec<u8>, Stop> {
     if let Outcome::Replied { reply, .. } = outcome { Ok(reply) } else { Err(failed(UNEXPECTED)) }
 }
 
-/// Returns a command that reproduces a tried write at the commit. SPOP becomes SREM, because it would pick other
-/// members.
+/// Returns a command that reproduces a tried write at the commit. SPOP would pick other members, so it becomes SREM.
 fn repeatable(args: Vec<Vec<u8>>, reply: &[u8]) -> Vec<Vec<u8>> {
     if !args[0].eq_ignore_ascii_case(b"SPOP") {
         return args;

@@ -172,8 +172,7 @@ impl TrialExecutor {
             && keys.chunk_by(|one, next| one == next).count() == keys.into_set().len()
     }
 
-    /// Plans a command that reads some keys to write others. Nothing is copied if all keys are in one engine of one
-    /// shard.
+    /// Plans a command that reads some keys to write others. Nothing is copied if they share a shard and an engine.
     fn plan_combination(&self, command @ (spec, db, args): Command<'_>, keys: &[&[u8]]) -> Plan {
         let shard_of = |key| self.access.shard_of(slot_of(key));
         let is_together =

@@ -100,8 +100,7 @@ impl TrialExecutor {
         Ok(self.execute(vec![Part::of_key(db, &narrowed, key, true)], true).await?.swap_remove(0))
     }
 
-    /// Executes JSON.MSET key by key. A failing JSON.MSET must change nothing, so after an error the run is repeated on
-    /// copies.
+    /// Executes JSON.MSET key by key. A failure must change nothing, so after an error the run is repeated on copies.
     pub(super) async fn set_documents(&mut self, (_, db, args): Command<'_>) -> Result<Vec<u8>, Stop> {
         let triples = args[1..].as_chunks::<3>().0.chunk_by(|one, next| one[0] == next[0]);
         let parts = triples.map(|of_key| Part::write(db, &[&args[..1], of_key.as_flattened()].concat())).collect();
@@ -131,8 +130,7 @@ impl TrialExecutor {
         Ok(out)
     }
 
-    /// Returns the reply of an XREADGROUP on empty stand-ins. `replies` has the replies to TYPE and XPENDING for each
-    /// key.
+    /// Returns XREADGROUP's reply on empty stand-ins. `replies` has the replies to TYPE and XPENDING for each key.
     fn check_groups(
         &self,
         command: Command<'_>,

@@ -202,8 +202,7 @@ impl Host for Run<'_> {
             self.executor.results.needs_memory |= adds_data && self.invocation.obeys_keyspace_limits;
         }
         let client = self.executor.client;
-        // Allow twice the budget, so that a slightly oversized reply fails with the `script-max-memory` error, as on
-        // one shard.
+        // Twice the budget, so that a slightly oversized reply fails at `script-max-memory`, as on one shard.
         let reply_max_bytes = self.invocation.budget.memory_bytes.saturating_mul(2);
         self.executor.set_client(Client::new(reply.protocol(), client.touch(), client.tracker(), reply_max_bytes));
         let plan = self.executor.plan(command);

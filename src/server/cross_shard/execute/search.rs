@@ -1,5 +1,4 @@
-//! Searches in a run that has locked all slots. The shards omit the keys that the run has written, which are indexed
-//! here instead.
+//! Searches in a run that has locked all slots. The shards omit the run's written keys, which are indexed here.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -120,8 +120,7 @@ impl TrialExecutor {
         let Some((&(base_count, base, kind), others)) = sources.split_first() else { return Ok(values) };
         let is_large =
             |&(count, key, _): &Source<'_>, members: usize| count > SMALL_MAX.max(2 * members) && key != base;
-        // The handler subtracts the small sources. Unless the large ones may remove half of the base, copying the base
-        // is cheaper.
+        // The handler subtracts the small sources. Copying is cheaper unless the large ones may remove half the base.
         let sifted = Vec::from_iter(sources.iter().copied().filter(|it| it.0 > SMALL_MAX));
         let may_shrink = 2 * sifted.iter().skip(1).map(|it| it.0).sum::<usize>() > base_count;
         let (members, value) = if base_count > COPIED_BASE_MAX && may_shrink {

@@ -114,8 +114,7 @@ impl Blocking {
         }
     }
 
-    /// Probes all keys, or only those before the key that was `seen` to have an element. The error is the text for the
-    /// client.
+    /// Probes all keys, or only those before the key that was `seen` to have an element. Errors are for the client.
     async fn survey(
         &self,
         command: &mut BlockingCommand,

@@ -31,8 +31,7 @@ pub(in crate::server::dispatch) struct Pushes {
     is_interrupted: bool,
     /// The time of the first interruption, as an arrival order.
     since: Option<u64>,
-    /// The arrival order of each key's first waiter, and the number of interruptions after which that waiter was still
-    /// first.
+    /// The arrival order of each key's first waiter, and for how many interruptions that waiter has stayed first.
     first_waiters: BTreeMap<Key, (u64, u8)>,
 }
 

@@ -20,11 +20,9 @@ use crate::shard::{Finding, Moved, PATIENCE, PROBE_WAIT_MAX, Probe, Probed, Queu
 use crate::stats::awaited::KeyHash;
 use crate::types::{ReadPolicy, Slot};
 
-/// How long to search for a leader before routing the slot again. The shard may have handed the slot over and then lost
-/// its quorum.
+/// How long to search for a leader before rerouting. The shard may have handed the slot over and then lost its quorum.
 pub(super) const ROUTE_LASTS: Duration = Duration::from_secs(1);
-/// The minimum interval between probes of an empty key. It matters when the leader has no room for another waiting
-/// probe.
+/// The minimum interval between probes of an empty key, in case the leader has no room for another waiting probe.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval is at least this long for each queue on the node, which bounds the total rate of probes.
 const POLL_INTERVAL_PER_QUEUE: Duration = Duration::from_micros(200);
@@ -107,8 +105,7 @@ pub(super) async fn poll(server: Arc<Server>, topic: Arc<Topic>) {
         if turn_at(order).is_some() {
             note_awaited(&server, topic.key);
         }
-        // Keep the probe short for overdue clients, because a client that arrives during the probe inherits its
-        // position.
+        // Keep the probe short for overdue clients: a client that arrives meanwhile inherits its position.
         let wait = if order == OVERDUE { POLL_INTERVAL } else { PROBE_WAIT_MAX };
         probe.wait_ms = wait.as_millis() as u64;
         let asked = clock::instant();

@@ -14,8 +14,7 @@ impl PendingBatches {
     pub(super) async fn drive_last(&mut self, how: &How<'_>, count: usize, out: &mut ReplyBuffer) {
         let mut requests = self.parts[0].batch.requests();
         requests.drain(..requests.len().saturating_sub(count));
-        // Even if the replies were truncated and the connection will be closed, the requests already received are
-        // executed.
+        // The requests are executed even if the replies were truncated and the connection will be closed.
         let mut replies = self.drive(how, requests).await;
         out.append(&mut replies.bytes);
     }

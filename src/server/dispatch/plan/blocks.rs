@@ -89,8 +89,7 @@ pub fn block(
     }
     let (writes, searches) = (any(|it| it.spec.is_write()), any(|it| it.spec.is_driven_search()));
     let (has_scripts, spans_engines) = (any(|it| it.spec.flags.has(Flags::SCRIPT)), any(|it| it.spans_engines));
-    // A leader evaluates a cross-engine block outside the log, where it can neither undo a script nor run a command on
-    // all keys.
+    // A leader evaluates a cross-engine block outside the log, where it cannot undo a script or cover all keys.
     let has_scripts_across_engines = has_scripts && mode.has_several_engines;
     let position = if mode.crosses_shards() {
         if mode.level < Level::LONG_TRANSACTIONS && any(|it| it.spec.is_swap()) {

@@ -110,8 +110,7 @@ pub fn command<'a>(mode: &Mode<'_>, footprint: &Footprint<'a>, policy: ReadPolic
     }
 }
 
-/// Returns whether a command on all keys must be atomic across shards, including shards that are created while it is in
-/// flight.
+/// Returns whether a command on all keys must be atomic across shards, including any created while it is in flight.
 pub(crate) fn is_atomic_across_shards(mode: &Mode<'_>, spec: &CommandSpec, policy: ReadPolicy) -> bool {
     // A flush covers all shards, even for a redirected client.
     let is_wanted = spec.is_flush()

@@ -59,8 +59,7 @@ impl Mode<'_> {
         self.is_divided() && self.may_transact()
     }
 
-    /// Returns whether a redirected client's scripts and blocks may use all slots that this node leads, as in Redis
-    /// Cluster.
+    /// Returns whether a redirected client's scripts and blocks may use all slots led here, as in Redis Cluster.
     pub fn crosses_own_shards(&self) -> bool {
         self.is_cluster && self.is_divided() && self.is_redirected && self.drives(Level::LONG_TRANSACTIONS)
     }

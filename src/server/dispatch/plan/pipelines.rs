@@ -74,8 +74,7 @@ impl Barrier {
     /// Restricts the requests that may follow a script that was added for `place`.
     pub fn close_behind_script(&mut self, place: Place, script: PendingScript) {
         let Reach::Undoable(habit) = script.reach else {
-            // Followers do not run a read-only script, so they could not store the replies of a batch in which a write
-            // follows it.
+            // Followers skip a read-only script, so they could not store a batch's replies if a write followed it.
             self.stops_writes |= script.is_read_only && script.is_replicated;
             return;
         };

@@ -32,8 +32,7 @@ impl<'s> Staged<'s> {
         manages.then(|| Self { server, is_flushed: false, scripts: BTreeMap::new(), libraries: None })
     }
 
-    /// Stages the effect of a SCRIPT or FUNCTION command. A failing command changes nothing, and gets its error when it
-    /// is executed.
+    /// Stages a SCRIPT or FUNCTION command. A failing one changes nothing, and gets its error when it is executed.
     pub(super) fn note(&mut self, spec: &CommandSpec, args: &[&[u8]]) {
         match (spec.handler, args) {
             (Handler::Server(ServerCommand::Script), [_, name, text]) if name.eq_ignore_ascii_case(b"load") => {
