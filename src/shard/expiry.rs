@@ -71,8 +71,7 @@ impl Shard {
     }
 }
 
-/// Returns whether a read may have skipped an expired key or field. Redis would have deleted it, so the caller runs a
-/// sweep.
+/// Returns whether a read may have skipped an expired key or field. Redis would delete it, so the caller sweeps.
 #[inline]
 pub fn may_have_met_expired(spec: &CommandSpec, args: &[&[u8]], read: &ReadContext<'_>) -> bool {
     (read.misses.get() > 0 && names_expired_key(spec, args, read))

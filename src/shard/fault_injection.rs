@@ -11,8 +11,7 @@ use crate::resp::{Protocol, ReplyBuffer};
 use crate::stats::planted::Bug;
 use crate::storage::{Address, Expiry};
 
-/// An injected panic for operations on one key. It is stored in log entries, so it fires on every replica and in every
-/// replay.
+/// An injected panic for one key. It is stored in log entries, so it fires on every replica and in every replay.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct PlantedPanic {
     when: PanicWhen,

@@ -84,8 +84,7 @@ pub struct Header {
     pub level: Level,
     /// The time at which all commands of the entry execute.
     pub now: UnixMs,
-    /// Seed of the entry's random numbers. Since level 6, its low 16 bits also give the initial microseconds for TIME
-    /// in scripts.
+    /// The random seed. Since level 6, its low 16 bits are also the initial microseconds for TIME in scripts.
     pub seed: u64,
     /// Identifies the proposing process: a random number chosen at startup.
     pub origin: u64,
@@ -103,8 +102,7 @@ impl Header {
         entry[25..33].copy_from_slice(&self.sequence.to_le_bytes());
     }
 
-    /// Decodes the header and returns it with the records. Fails if the entry is truncated or its level is newer than
-    /// this build.
+    /// Returns the header and the records. Fails if the entry is truncated or its level is newer than this build.
     pub fn read(entry: &[u8]) -> StorageResult<(Self, Records<'_>)> {
         let mut reader = Reader::new(entry, ENTRY);
         let level = Level(reader.u8()?).known().map_err(|error| too_new(format!("it {error}")))?;

@@ -315,8 +315,7 @@ impl Execution<'_, '_> {
     /// Records that all keys below `position` have moved.
     pub(super) fn reach(&mut self, position: u64) {
         if self.store.reach(position) {
-            // A restart must not load the keys into their old engine again: they may have been moved for lack of
-            // memory.
+            // A restart must not reload the keys into their old engine: they may have been moved for lack of memory.
             self.shard.log.view(self.shard.id).write_committed();
             self.shard.snapshots.request();
             self.shard.keyspaces.follow(self.store.placement());

@@ -133,8 +133,7 @@ impl OfflineShard {
         digest_store(&self.shard.store.read(), self.shard.time.applied()).map_err(io::Error::other)
     }
 
-    /// Commits the transactions of `share`. Returns an image of its slots and the number of keys in it, including
-    /// expired ones.
+    /// Commits the transactions of `share`. Returns an image of its slots and its key count, including expired keys.
     pub fn into_image(mut self, share: &Share) -> io::Result<(ShardImage, u64)> {
         let last = self.shard.applied_index().0;
         if self.shard.store.read().engines().any(|(_, engine)| engine.applied() > Some(last)) {

@@ -71,8 +71,7 @@ impl Standing {
         }
     }
 
-    /// Returns the shard's share if it does not depend on other shards. [`resolve`] then returns the same share or
-    /// fails.
+    /// Returns the shard's share if it is independent of other shards. [`resolve`] then returns the same or fails.
     pub fn certain_share(&self) -> Option<Share> {
         let is_certain = self.given.is_empty() && self.prepared().next().is_none();
         is_certain.then(|| Share { slots: self.owned.clone(), commits: Vec::new() })
@@ -123,8 +122,7 @@ fn sources(shards: &BTreeMap<ShardId, Standing>) -> Result<BTreeMap<ShardId, Slo
     if open.is_empty() { Ok(sources) } else { Err(Unresolved::Missing(Box::new(open))) }
 }
 
-/// Returns the commit time that a leader would choose if it settled the transaction now, or `None` if it would not
-/// commit.
+/// Returns the commit time that a leader would choose if it settled the transaction now, or `None` to drop it.
 fn commit_time(shards: &BTreeMap<ShardId, Standing>, id: TransactionId, own: &Vote) -> Option<UnixMs> {
     let answers = own.shards.iter().map(|shard| {
         Some(match shards.get(shard).and_then(|standing| standing.votes.get(&id)) {
@@ -203,8 +201,7 @@ mod tests {
             self.shares().iter().map(|share| share.commits.first().map(|(_, time)| time.0)).collect()
         }
 
-        /// Prepares one part of a transaction across the first two shards. Returns the resolved commit time for each
-        /// shard.
+        /// Prepares one part of a transaction across the first two shards. Returns each shard's commit time.
         fn prepare(&mut self, at: usize, now: i64) -> Vec<Option<i64>> {
             let basis = Basis { epoch: 0, is_locked: false };
             let (slots, shards) = (vec![Slot(100 * at as u16)], vec![(IDS[0], basis), (IDS[1], basis)]);

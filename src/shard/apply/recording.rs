@@ -1,5 +1,4 @@
-//! Fills the outcome table. Replicas without a waiting client use the entry's labels to compute the same replies as the
-//! leader.
+//! Fills the outcome table. Replicas without a waiting client compute the leader's replies from the entry's labels.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -117,8 +116,7 @@ impl<'p> Execution<'_, 'p> {
         })
     }
 
-    /// Returns the labelled batch that starts with the next write, if any. Drops earlier batches, which guards have
-    /// skipped.
+    /// Returns the labelled batch that starts with the next write, if any. Drops earlier ones, which guards skipped.
     #[inline]
     pub(super) fn begin_recording(&mut self) -> Option<Recording<'p>> {
         self.labelled.ends.clear();

@@ -105,8 +105,7 @@ impl<'p> Execution<'_, 'p> {
         }
     }
 
-    /// Begins an undoable request. Returns whether to run it; if not, the caller calls [`roll_back`](Self::roll_back)
-    /// immediately.
+    /// Begins an undoable request. Returns whether to run it; if not, the caller calls `roll_back` immediately.
     pub(super) fn begin_undoable(&mut self, marker: &Marker) -> bool {
         let last_write = (marker.writes > 0).then_some(self.ordinal + marker.writes);
         let look_ups = (self.tally.hits, self.tally.misses);

@@ -107,8 +107,7 @@ struct State {
     claims: claims::Claims,
     /// The number of clients that read streams.
     readers: usize,
-    /// Clients in XREADGROUP with CLAIM. They can become ready without a write, when pending entries have been idle
-    /// long enough.
+    /// Clients in XREADGROUP with CLAIM. They can become ready without a write, as pending entries become idle.
     claimers: BTreeSet<u64>,
     /// Changed keys whose stream readers the state machine has not checked yet.
     fresh: BTreeSet<(Db, Vec<u8>)>,
@@ -157,8 +156,7 @@ impl BlockedClients {
         }
     }
 
-    /// Returns the keys changed since the last call. Each appears once, because checking a key iterates over its
-    /// clients.
+    /// Returns the keys changed since the last call, deduplicated because checking a key iterates over its clients.
     pub(in crate::shard) fn take_changed(&self) -> Vec<(Db, Vec<u8>)> {
         let mut state = self.state.lock();
         state.seen.clear();

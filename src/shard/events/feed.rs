@@ -263,8 +263,7 @@ impl Feeds {
         self.any.store(true, Relaxed);
     }
 
-    /// Drains `effects` into all feeds. `transaction` is set if they are this shard's part of a transaction across
-    /// shards.
+    /// Drains `effects` into all feeds. `transaction` is set if they are part of a transaction across shards.
     #[cold]
     pub(in crate::shard) fn send(
         &self,

@@ -44,8 +44,7 @@ impl Invalidations {
         self.writer.store(writer.0, Relaxed);
     }
 
-    /// Reports the keys changed so far, so that the receivers of a pub/sub message do not find stale values in their
-    /// caches.
+    /// Reports the keys changed so far, so that receivers of a pub/sub message find no stale values in their caches.
     pub(in crate::shard) fn report_before_message(&self) {
         self.report(TrackerId(self.writer.load(Relaxed)));
     }
@@ -62,8 +61,7 @@ impl Invalidations {
         }
     }
 
-    /// Tracks a key that a script reads. The caller must hold the store's lock, so that later changes are reported
-    /// afterwards.
+    /// Tracks a key that a script reads. The caller must hold the store's lock, so that no later change is missed.
     pub(in crate::shard) fn note_script_read(&self, tracker: TrackerId, key: &[u8]) {
         self.pubsub.tracking.note_script_read(tracker, key);
     }

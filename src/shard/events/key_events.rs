@@ -70,8 +70,7 @@ impl KeyBefore {
         Self { was_there: is_there(store, now, db, &key), stream_length, db, key }
     }
 
-    /// Returns the change to this key after a write that changed something. `only` is set if the handler named a single
-    /// changed key.
+    /// Returns the change to this key after a write that changed something. `only` is the handler's `only_changed`.
     pub(in crate::shard) fn change(self, store: &Store, now: UnixMs, only: Option<&[u8]>) -> Option<KeyChange> {
         let Self { was_there, stream_length: length, db, key } = self;
         let is_changed = only.is_none_or(|only| only == key) && (was_there || is_there(store, now, db, &key));
@@ -135,8 +134,7 @@ impl Events {
         }
     }
 
-    /// Captures the state of the subscribed keys that a write may change. `changed` is called only if any key is
-    /// subscribed.
+    /// Captures the state of the subscribed keys that a write may change. Calls `changed` only if any is subscribed.
     #[inline]
     pub(in crate::shard) fn before_write<'k>(
         &self,
@@ -173,8 +171,7 @@ impl Events {
         keys
     }
 
-    /// Notifies the subscribers after a write that changed something. `only` is set if the handler named a single
-    /// changed key.
+    /// Notifies the subscribers after a write that changed something. `only` is the handler's `only_changed`.
     #[inline]
     pub(in crate::shard) fn after_write(
         &self,

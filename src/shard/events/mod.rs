@@ -32,8 +32,7 @@ pub struct Events {
 }
 
 impl Events {
-    /// `origin` is a random number that distinguishes this replica's watches from those of other replicas and earlier
-    /// runs.
+    /// `origin` is a random number that distinguishes these watches from those of other replicas and earlier runs.
     pub(super) fn new(origin: u64, pubsub: Arc<PubSub>) -> Self {
         Self {
             watches: Watches::new(origin),

@@ -34,8 +34,7 @@ pub(in crate::shard) struct PriorKeys<'k> {
     written: BTreeSet<(Db, &'k [u8])>,
     /// The keys in `written` that have expired but were not swept yet, with their expiry times.
     expired: BTreeMap<(Db, &'k [u8]), UnixMs>,
-    /// The types of the keys that the write may replace; `None` unless `overwritten` or `type_changed` events are
-    /// enabled.
+    /// The types of the keys that the write may replace; `None` unless `overwritten` or `type_changed` is enabled.
     kinds: Option<BTreeMap<(Db, &'k [u8]), Kind>>,
     /// `keymiss` events for the absent keys that the write reads.
     missed: Vec<Notification>,

@@ -96,8 +96,7 @@ impl Watches {
         held.unwrap_or(0) + keys.iter().map(|key| bytes_of(key)).sum::<usize>() <= WATCH_MAX_BYTES
     }
 
-    /// Creates a watch, or adds keys to the watch `to`. Returns `None` if `to` is unknown. The caller must hold the
-    /// store's lock.
+    /// Creates a watch, or extends the watch `to`; `None` if that is unknown. The caller must hold the store's lock.
     pub(in crate::shard) fn watch<'k>(
         &self,
         to: Option<WatchId>,
@@ -149,8 +148,7 @@ impl Watches {
         }
     }
 
-    /// Removes expired watches and those of other terms. They can no longer succeed, and their clients may never remove
-    /// them.
+    /// Removes expired watches and those of other terms. They cannot succeed, and their clients may never remove them.
     pub(in crate::shard) fn forget_overdue(&self, term: u64) {
         if !self.any() {
             return;
@@ -183,8 +181,7 @@ impl Watches {
         }
     }
 
-    /// Returns whether a watched stream's metadata has changed. The watch is still valid, but data read under it is
-    /// stale.
+    /// Returns whether a watched stream's metadata changed. The watch is still valid, but data read under it is stale.
     pub(in crate::shard) fn has_new_metadata(&self, id: WatchId) -> bool {
         self.state.lock().watches.get(&id.number).is_none_or(|watch| watch.has_new_metadata)
     }

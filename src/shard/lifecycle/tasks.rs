@@ -1,5 +1,4 @@
-//! Limits a task to one instance at a time. The [`SingleFlightGuard`] is released even if the task panics or is
-//! cancelled.
+//! Limits a task to one instance at a time. The [`SingleFlightGuard`] is also released on panic or cancellation.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

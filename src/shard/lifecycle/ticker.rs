@@ -67,8 +67,7 @@ pub(super) async fn tick_forever(shard: Arc<Shard>) {
         start_snapshot_if_due(&shard);
         moving::start_if_due(&shard);
         search::start_if_due(&shard);
-        // Do not sleep after the first tick that follows an entry: that tick may have skipped work because the store
-        // was locked.
+        // Do not sleep after the first tick following an entry: it may have skipped work on a locked store.
         if ticked.replace(applied) == Some(applied) && cut_off_since.is_none() {
             rest_if_idle(&shard, applied, &mut leadership).await;
         }

@@ -102,8 +102,7 @@ fn level() -> Level {
 
 /// The state of one run: its fork and the amount of data fetched.
 pub(super) struct Trial {
-    /// Seeded identically for each run of a transaction, so that every run picks the same members and finds the same
-    /// keys.
+    /// Seeded identically for each run of a transaction, so that all runs pick the same members and keys.
     rng: Rng,
     /// Created by the first write.
     fork: Option<Fork>,

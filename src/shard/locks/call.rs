@@ -95,8 +95,7 @@ pub struct Steps {
     pub client: Client,
     /// The trial's notifications. They are published when a `Commit` or a `Release` answers `Done`.
     pub events: Vec<Event>,
-    /// Whether a `Prepare` may add data above `maxmemory`, as Redis allows for RENAME or a script that began with a
-    /// deletion.
+    /// Whether a `Prepare` may add data above `maxmemory`, as Redis allows for RENAME or a script that first deleted.
     pub is_admitted: bool,
 }
 
@@ -222,8 +221,7 @@ impl Client {
     }
 }
 
-/// The result of a [`Call`]. After any failure except [`Unknown`](Self::Unknown), no step of the call is or will be in
-/// the log.
+/// The result of a [`Call`]. After any failure except `Unknown`, no step of the call is or will be in the log.
 #[derive(Clone, Debug, PartialEq, Encode, Decode)]
 pub enum Response {
     /// The steps were applied on the leader, or all timed out with `Busy`.
@@ -253,8 +251,7 @@ pub enum Response {
     Queued,
     /// This replica is not the leader, or is out of service. Contains the leader, if known.
     NotLeader(Option<NodeId>),
-    /// The shard does not own these slots. Each is paired with the shard to which it last went, as in
-    /// [`Moved`](crate::shard::Moved).
+    /// The shard does not own these slots. Each is paired with the shard to which it last went.
     Moved(Vec<(Slot, Option<ShardId>)>),
     /// The call was rejected with this error for the client, such as `OOM …` or [`SLOTS_LOCKED`].
     Refused(String),
@@ -263,8 +260,7 @@ pub enum Response {
     TooLarge,
     /// The trial or watch that the call continues no longer exists. The run must restart.
     Lost,
-    /// This replica has not yet applied the entry that the trial needs; the trial is unchanged. Also a response to
-    /// `Renew`.
+    /// This replica has not applied the entry that the trial needs; the trial is unchanged. Also a response to `Renew`.
     Behind,
     /// The steps may or may not be applied, now or later.
     Unknown,
@@ -276,8 +272,7 @@ pub enum Response {
     Awaited(Vec<(Db, Vec<u8>)>),
     /// If two of these responses are equal, the shard prepared only plain pipelines in between.
     Votes {
-        /// The leader's term. Counts from different terms are not comparable, because each replica counts from its own
-        /// start.
+        /// The leader's term. Each replica counts from its own start, so counts are comparable only within a term.
         term: u64,
         count: u64,
     },

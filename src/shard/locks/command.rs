@@ -38,8 +38,7 @@ impl<'a> Command<'a> {
         used_keys(self.spec, self.db, databases, &self.args)
     }
 
-    /// Returns whether the command reads one of `keys` to write another in a different engine, which no log entry may
-    /// do.
+    /// Returns whether the command reads one of `keys` to write another in a different engine, which no entry may do.
     pub(super) fn spans_engines(&self, shard: &Shard, keys: &[(Db, &[u8])]) -> bool {
         let combines = self.is_write() && keys.len() > 1 && !matches!(self.spec.shards, Shards::ByKey { .. });
         combines && shard.spans_engines(self.spec, self.db, &self.args)

@@ -15,8 +15,7 @@ pub enum Decision {
     /// Send `Abort` to all shards. Nothing was written, so the driver may retry with a new ID. A pipeline retries only
     /// the parts that are [certainly aborted](is_aborted).
     Retry,
-    /// Send `Abort` to all shards and report an unknown outcome, because they may have committed and forgotten the
-    /// transaction.
+    /// Send `Abort` to all shards and report an unknown outcome, because they may have committed and forgotten it.
     Unknown,
     /// Send `Settle` to the shards that have not answered.
     AskAgain,
@@ -46,8 +45,7 @@ pub fn decide(answers: impl IntoIterator<Item = Option<Answer>>) -> Decision {
     }
 }
 
-/// Returns the steps that abort a pipeline's part and report whether the shard has executed it. They must share one
-/// entry.
+/// Returns the steps that abort a pipeline's part and report whether the shard executed it. They must share one entry.
 pub fn confirmed_abort(id: TransactionId, basis: Basis) -> [Step; 2] {
     [Step::Settle { id, basis }, Step::Abort { id }]
 }

@@ -39,8 +39,7 @@ struct Waiter {
     slots: Vec<Slot>,
     mode: Mode,
     stage: Stage,
-    /// The index of the slot that last blocked this ticket. The next check starts there, to avoid rescanning a long
-    /// list.
+    /// The index of the slot that last blocked this ticket. The next check starts there, to avoid a full rescan.
     held_at: usize,
     waker: Option<Waker>,
 }
@@ -86,8 +85,7 @@ struct State {
     last_number: u64,
     waiters: BTreeMap<u64, Waiter>,
     reserved: Reservations,
-    /// A granted ticket that is alone in the line. Its slots, possibly thousands, are reserved only when a second
-    /// ticket arrives.
+    /// A granted ticket that is alone in the line. Its slots, possibly thousands, are reserved only if another arrives.
     lone: Option<u64>,
     locked: SlotSet,
     /// The locked slots whose transactions are overdue.

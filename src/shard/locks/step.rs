@@ -39,8 +39,7 @@ impl TransactionId {
 pub struct Basis {
     /// An epoch that the shard had reached before the transaction's first `Prepare` was sent.
     pub epoch: u64,
-    /// Whether the transaction must already hold the slots. Otherwise they must be free, and the shard must still be in
-    /// `epoch`.
+    /// Whether the transaction must already hold the slots. If not, they must be free and the shard still in `epoch`.
     pub is_locked: bool,
 }
 
@@ -163,8 +162,7 @@ pub enum Step {
     MarkPipeline {
         id: TransactionId,
     },
-    /// Since level 7: like `Settle`, but revokes a pipeline's vote if only its driver has seen it, and then answers
-    /// `No`.
+    /// Since level 7: like `Settle`, but revokes a pipeline's vote that only its driver has seen, and answers `No`.
     Withdraw {
         id: TransactionId,
         /// The basis of the transaction's `Prepare` on this shard.

@@ -46,8 +46,7 @@ impl Shard {
         }
     }
 
-    /// Joins the line and waits until the ticket is granted. Returns `None` on timeout, or if this replica is not the
-    /// leader.
+    /// Joins the line and waits for the ticket to be granted. Returns `None` on timeout or loss of leadership.
     pub(in crate::shard) async fn wait_in_line(&self, slots: Vec<Slot>, mode: Mode, until: Instant) -> Option<Ticket> {
         let ticket = self.locks.take_ticket(slots, mode);
         if ticket.is_granted() {

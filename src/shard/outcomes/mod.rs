@@ -155,8 +155,7 @@ impl Outcomes {
         self.lane(&mut self.table.lock(), id).running.take_if(|(sequence, _)| *sequence == id.sequence);
     }
 
-    /// Prevents an attempt from starting, and cancels its wait if it is blocked. Returns false while it is still
-    /// running.
+    /// Prevents an attempt from starting, and cancels its wait if it is blocked. Returns false while it is running.
     fn fence(&self, id: RequestId, applied: LogIndex) -> bool {
         let mut table = self.table.lock();
         let lane = self.lane(&mut table, id);

@@ -25,8 +25,7 @@ pub(crate) enum Op {
     Write {
         spec: &'static CommandSpec,
     },
-    /// A read that must see the preceding writes. It is executed with the batch, but has no command record in the
-    /// entry.
+    /// A read that must see the preceding writes. It runs with the batch, but has no command record in the entry.
     Read {
         spec: &'static CommandSpec,
         db: Db,
@@ -128,8 +127,7 @@ impl std::ops::Deref for Submission<'_> {
 }
 
 impl CommandBatch {
-    /// Requests the end offset of each reply; see [`Mailbox::take_ends`](super::mailbox::Mailbox::take_ends). `clear`
-    /// resets this.
+    /// Requests the end offset of each reply; see `Mailbox::take_ends`. `clear` resets this.
     pub fn want_ends(&mut self) {
         self.wants_ends = true;
     }
@@ -160,8 +158,7 @@ impl CommandBatch {
         self.log.is_empty() && self.ops.iter().any(|op| matches!(op, Op::Write { .. }))
     }
 
-    /// Returns whether the batch has any write other than read-only scripts, which are logged as writes inside a MULTI
-    /// block.
+    /// Returns whether the batch has writes other than read-only scripts, which a MULTI block logs as writes.
     pub fn may_change_data(&self) -> bool {
         let is_plain_write = |op: &Op| matches!(op, Op::Write { spec } if !spec.flags.has(Flags::SCRIPT));
         self.ops.iter().any(is_plain_write)
@@ -218,8 +215,7 @@ impl CommandBatch {
         self.condition = Some(watch);
     }
 
-    /// Restricts the batch to the slots in `scope`, which the shard must own. Every command must be a command on all
-    /// keys.
+    /// Restricts a batch of commands on all keys to the slots in `scope`, which the shard must own.
     pub fn limit_to(&mut self, scope: SlotSet) {
         self.scope = Some(scope);
     }

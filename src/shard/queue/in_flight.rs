@@ -135,8 +135,7 @@ impl Queue {
         under_way.remove(position)
     }
 
-    /// Removes and returns all proposals that are not yet applied. The caller reports an unknown outcome to their
-    /// clients.
+    /// Removes and returns all unapplied proposals. The caller reports an unknown outcome to their clients.
     pub(crate) fn abandon_all(&self) -> Vec<Proposal> {
         self.under_way.lock().drain(..).collect()
     }

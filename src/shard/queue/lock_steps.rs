@@ -75,8 +75,7 @@ impl Queue {
         }
     }
 
-    /// Appends the queued `Forget` steps to an entry. If the entry is lost, a leader later forgets the transactions on
-    /// its own.
+    /// Appends the queued `Forget` steps to an entry. If the entry is lost, a leader later proposes them on its own.
     pub(super) fn append_forgets(&self, log: &mut Vec<u8>) {
         let Forgets { steps, .. } = std::mem::take(&mut *self.forgets.lock());
         if !steps.is_empty() {

@@ -22,8 +22,7 @@ use crate::types::LogIndex;
 pub struct Mailbox {
     state: Mutex<MailboxState>,
     origin: Arc<Mutex<Origin>>,
-    /// `Some` if command log entries are relayed to the client's node. Allocated on first use, because most batches
-    /// have none.
+    /// `Some` if command log entries are relayed to the client's node. Allocated lazily: most batches have none.
     relay: Option<OnceLock<Relay>>,
     /// Size limit for a batch's replies; 0 means no limit.
     replies_max_bytes: AtomicUsize,
@@ -45,8 +44,7 @@ pub struct Mailbox {
     requester: OnceLock<Arc<Requester>>,
 }
 
-/// A generation counter, incremented when the mailbox's owner abandons a batch. Replies for an earlier turn are
-/// dropped.
+/// A counter that is incremented when the mailbox's owner abandons a batch. Replies for an earlier turn are dropped.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Turn(u64);
 
@@ -127,8 +125,7 @@ impl Mailbox {
         self.lost.load(Ordering::Relaxed) != 0
     }
 
-    /// If the batch [is lost](Self::is_lost), clears that state and returns an index up to which the log does not
-    /// contain the batch.
+    /// Clears the lost state. If it was set, returns an index up to which the log does not contain the batch.
     pub fn take_lost(&self) -> Option<LogIndex> {
         self.lost.swap(0, Ordering::Relaxed).checked_sub(1).map(LogIndex)
     }
@@ -242,8 +239,7 @@ impl Mailbox {
         self.met_lock.load(Ordering::Relaxed) && self.met_lock.swap(false, Ordering::Relaxed)
     }
 
-    /// Records how many requests at the end of the batch have no reply. Must be called before the other replies are
-    /// delivered.
+    /// Records how many requests at the end of the batch have no reply. Must be called before `deliver`.
     #[inline]
     pub(in crate::shard) fn hand_back(&self, requests: usize) {
         self.handed_back.store(requests, Ordering::Relaxed);

@@ -300,8 +300,7 @@ impl Queue {
         let entry = self.tail(&mut waiting);
         entry.text_bytes += self.new_text_bytes(batch.sources.values());
         let submitted = Submitted::new(&batch, mailbox, protocol, touch);
-        // Take over a large batch's buffer only if it cannot be needed again. A guarded batch may be skipped and
-        // resubmitted.
+        // Take a large batch's buffer only if it is not needed again: a guarded batch may be skipped and resubmitted.
         if let Submission::Given(batch) = &mut batch
             && batch.log.len() >= LARGE_WRITE_BYTES.max(entry.log.len())
             && needs.is_none()

@@ -37,8 +37,7 @@ pub(crate) struct Proposal {
     pub(crate) messages: Vec<Step>,
     /// Receives the result of the entry's migration step.
     pub(crate) step: Option<oneshot::Sender<Answer>>,
-    /// The calls that wait for the entry's transaction steps, in order. Step records without a caller come last in the
-    /// entry.
+    /// The calls that wait for the entry's transaction steps, in order. Step records without a caller come last.
     pub(in crate::shard) calls: VecDeque<PendingSteps>,
     pub(crate) done: Vec<Done>,
 }

@@ -88,8 +88,7 @@ impl Requester {
         matches!(self.state.load(Relaxed), AWAITED | DISRUPTED) && self.has_hung_up()
     }
 
-    /// Like `has_given_up`, for a caller that then drops a write. It also ensures that the connection's later writes
-    /// are dropped.
+    /// Like `has_given_up`, for a caller that then drops a write. The connection's later writes are then dropped too.
     #[inline]
     pub(crate) fn drops_write(&self) -> bool {
         self.has_given_up().then(|| self.note_fault()).is_some()
@@ -132,8 +131,7 @@ impl Requester {
         rustix::io::retry_on_intr(|| poll(&mut polled, Some(&Timespec::default()))) == Ok(1)
     }
 
-    /// Runs a command that changes the metadata with `requester` as a task-local, because metadata transactions have no
-    /// mailbox.
+    /// Runs a command with `requester` as a task-local, for metadata transactions, which have no mailbox.
     pub(crate) fn scope<F: Future>(requester: Option<Arc<Self>>, command: F) -> impl Future<Output = F::Output> {
         CURRENT.scope(requester, command)
     }

@@ -27,8 +27,7 @@ use crate::storage::EngineKind;
 use crate::storage::rows::{Stop, interruptible};
 use crate::storage::store::Store;
 
-/// Limits the number of views in the process. Each needs a thread, and a copy of the rows that are not in the files
-/// yet.
+/// Limits the views in the process. Each needs a thread, and a copy of the rows that are not in the files yet.
 pub(in crate::shard) static VIEWS: Semaphore = Semaphore::const_new(32);
 
 /// A read's outcome, end time and duration in nanoseconds.
@@ -124,8 +123,7 @@ fn has_waited_for_disk() -> bool {
         && disk::thread_has_read()
 }
 
-/// Like [`Shard::serve_read`], but returns `None` without a reply if the read needs the disk. The caller then adds it
-/// to a batch.
+/// Like [`Shard::serve_read`], but returns `None` if the read needs the disk. The caller then adds it to a batch.
 #[inline]
 pub(crate) fn serve_unless_cold(
     shard: &Shard,

@@ -52,8 +52,7 @@ impl Reads {
         self.stuck.notify_waiters();
     }
 
-    /// Awaits work that depends on the store or the state machine. Returns `None` if this replica is reported stuck
-    /// meanwhile.
+    /// Awaits work that needs the store or the state machine. Returns `None` if this replica gets stuck meanwhile.
     pub(crate) async fn unless_stuck<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
@@ -67,8 +66,7 @@ impl Reads {
     }
 }
 
-/// Like [`wait_done`], but treats the batch as lost if the replica gets stuck, possibly in the middle of the batch's
-/// entry.
+/// Like [`wait_done`], but treats the batch as lost if the replica gets stuck, possibly in the middle of its entry.
 pub(crate) async fn wait_done_or_give_up(
     shard: &Shard,
     mailbox: &Mailbox,

@@ -204,8 +204,7 @@ impl Shard {
 }
 
 impl Reads {
-    /// Returns whether commands have recently waited for the disk, so that their rows should be
-    /// [prefetched](Shard::prefetch_rows).
+    /// Returns whether commands have recently waited for the disk, so that their rows should be prefetched.
     #[inline]
     pub fn prefetches_rows(&self) -> bool {
         self.credit.0.load(Relaxed) > 0

@@ -62,8 +62,7 @@ pub enum Executed {
     NotLeader(Option<NodeId>),
     /// Nothing was executed. Every command gets this error.
     Refused(&'static str),
-    /// Nothing was or will be executed, because the shard does not own all the batch's slots, or [turns it
-    /// away](Shard::turns_away).
+    /// Nothing was or will be executed: the shard does not own all the batch's slots, or `turns_away` rejected it.
     Moved(Moved),
     /// The batch may or may not be in the log after this index. Returned only for a batch with an attempt ID, by which
     /// its outcome can be queried.
@@ -98,8 +97,7 @@ impl Shard {
         self.group().leadership()
     }
 
-    /// Returns whether this replica believes that it is the leader. [`Shard::leads`] also checks that it may serve
-    /// reads.
+    /// Returns whether this replica's last known role is leader. [`Shard::leads`] also checks that it may serve reads.
     pub fn is_leader(&self) -> bool {
         self.group().leadership().borrow().role == Role::Leader
     }
@@ -110,8 +108,7 @@ impl Shard {
         self.group().trust_log();
     }
 
-    /// Read-locks this replica's store, which may be stale. A long wait, as during a snapshot restore, does not block
-    /// other tasks.
+    /// Read-locks the store, which may be stale. A long wait, as during a restore, does not block other tasks.
     pub fn replica(&self) -> RwLockReadGuard<'_, Store> {
         self.store.try_read_for(READ_TIMEOUT).unwrap_or_else(|| block_in_place(|| self.store.read()))
     }
@@ -212,8 +209,7 @@ impl Shard {
         self.barrier(ReadPolicy::Lease).await.is_ok()
     }
 
-    /// Waits until this replica, leader or follower, has applied all previously acknowledged writes. Returns false if
-    /// that fails.
+    /// Waits until this replica, leader or not, has applied all acknowledged writes. Returns false if that fails.
     pub async fn catch_up(&self) -> bool {
         /// A stuck transaction must not prevent the other keys from being saved.
         const PREPARED_WAIT_MAX: std::time::Duration = std::time::Duration::from_secs(1);
@@ -570,8 +566,7 @@ impl Shard {
         digest::digest_store(&store, self.time.of_read(now))
     }
 
-    /// Returns the digest of the keys in `slots` that are unexpired at `now`, including hidden ones. Reads all those
-    /// keys.
+    /// Returns the digest of the keys in `slots` that are live at `now`, including hidden ones. Reads all those keys.
     pub fn digest_slots(&self, slots: &SlotSet, now: UnixMs) -> StorageResult<digest::Digest> {
         digest::digest_slots(&self.store.read(), slots, now)
     }

@@ -92,8 +92,7 @@ impl Shard {
         (outcome, ended, nanos)
     }
 
-    /// Executes a read whose result may be discarded. Its `keymiss` events are added to `missed` instead of being
-    /// published.
+    /// Executes a read whose result may be discarded. Its `keymiss` events go to `missed` instead of being published.
     #[inline]
     pub(in crate::shard) fn execute_read_quietly(
         &self,

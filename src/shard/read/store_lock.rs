@@ -46,8 +46,7 @@ impl Shard {
         self.store.try_write_for(MACHINE_TIMEOUT).unwrap_or_else(|| block_in_place(|| self.store.write()))
     }
 
-    /// Read-locks the store. In a cluster, returns `None` if that takes too long; the caller must then wait
-    /// asynchronously.
+    /// Read-locks the store. In a cluster, returns `None` on a short timeout; the caller then waits asynchronously.
     #[inline]
     pub(in crate::shard) fn lock_for_read(&self) -> Option<RwLockReadGuard<'_, Store>> {
         if !self.is_replicated() {

@@ -82,8 +82,7 @@ struct Known {
     /// The index of the entry.
     index: u64,
     part: Part,
-    /// Whether the entry was already in the log when the replica was opened, so that the previous process may have
-    /// executed it.
+    /// Whether the entry was in the log when the replica was opened, so the previous process may have executed it.
     is_old: bool,
     times: u32,
     name: String,

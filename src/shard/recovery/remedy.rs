@@ -50,8 +50,7 @@ impl Remedy {
     }
 }
 
-/// Returns whether a state machine error indicates corruption. The storage error may be wrapped in several layers of
-/// `io::Error`.
+/// Returns whether a state machine error indicates corruption, looking through nested `io::Error`s.
 fn is_damage_of_machine(error: &io::Error) -> bool {
     let Some(inner) = error.get_ref() else { return is_damage(error) };
     let mut next: Option<&(dyn Error + 'static)> = Some(inner);

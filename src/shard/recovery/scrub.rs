@@ -60,8 +60,7 @@ fn cancelled() -> StorageError {
 }
 
 impl Shard {
-    /// Asks all replicas to digest a range of slots. Leader only. Returns the digest's ID once the entry is applied
-    /// locally.
+    /// On the leader, asks all replicas to digest a range of slots. Returns the digest's ID once the entry is applied.
     pub async fn request_digest(&self, first: Slot, last: Slot) -> Option<u64> {
         if !Level::INTEGRITY.is_in_force() || !self.leads() || self.space.is_full() {
             return None;

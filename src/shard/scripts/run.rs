@@ -32,8 +32,7 @@ const TURN: Duration = Duration::from_millis(10);
 /// A script has escaped its budget once its CPU time exceeds both this much per budgeted step and [`ESCAPE_MIN`].
 const ESCAPE_NS_PER_STEP: u64 = 60;
 pub(super) const ESCAPE_MIN: Duration = Duration::from_secs(10);
-/// A follower allows this many times the leader's CPU time, because it should finish any script that the leader has
-/// acknowledged.
+/// A follower allows this many times the leader's CPU time, to finish any script that the leader has acknowledged.
 const FOLLOWER_PATIENCE: u32 = 2;
 /// Maximum number of arguments, and bytes of each, that FUNCTION STATS shows.
 const SHOWN_MAX: usize = 128;
@@ -97,8 +96,7 @@ struct Run<'r> {
     /// Set once the script is long: its entry in the list of long scripts, and the thread CPU time at which it counts
     /// as escaped.
     long: Option<(Arc<LongScript>, Duration)>,
-    /// The executed commands, with their durations and whether they failed. They are not counted if the script is
-    /// handed back.
+    /// The executed commands, with their durations and whether they failed. Not counted if the script is handed back.
     executed: SmallVec<[(&'r CommandStats, u64, bool); 8]>,
     /// Rejected commands and caught errors, deferred like `executed`.
     rejected: Vec<&'static CommandSpec>,
@@ -172,8 +170,7 @@ impl Shard {
     }
 }
 
-/// Restricts a logged script to the engine of its first command, because no entry may read one engine to change
-/// another.
+/// Restricts a logged script to its first command's engine, because no entry may read one engine to change another.
 #[derive(Default)]
 pub(in crate::shard) struct OneEngine(Option<EngineKind>);
 

@@ -51,8 +51,7 @@ pub(in crate::shard) struct ScriptGrowth<'s> {
     environment: &'s Environment<'s>,
     added_bytes: u64,
     work_steps: u64,
-    /// The size of the current command's written keys before it runs; `None` unless they may grow by more than its
-    /// arguments.
+    /// The prior size of the current command's written keys; `None` unless they may grow by more than its arguments.
     before: Option<Size>,
     /// For each key, the part of `added_bytes` that deleting it refunds.
     refunds: BTreeMap<(Db, Vec<u8>), u64>,

@@ -25,8 +25,7 @@ use crate::script::{Source, SourceId};
 const GENERATION_MIN_ENTRIES: u64 = 8;
 const _: () = assert!(GENERATION_MIN_ENTRIES > 2 * PROPOSALS_IN_FLIGHT_MAX as u64);
 
-/// The size of the libraries at which a generation is full. Replicas must agree on it, so a change needs a feature
-/// level.
+/// The size of libraries at which a generation is full. Replicas must agree on it, so a change needs a feature level.
 const GENERATION_LIBRARY_BYTES: usize = 16 << 20;
 const _: () = assert!(GENERATION_LIBRARY_BYTES >= LIBRARIES_MAX_BYTES);
 

@@ -1,5 +1,4 @@
-//! Saves and loads vector graphs. The files only speed up a restart, so they are not fsynced, and failures are only
-//! warnings.
+//! Saves and loads vector graphs. The files only speed up a restart, so they are not fsynced, and errors are logged.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -22,8 +21,7 @@ pub(super) fn load(dir: &Path, index: &mut Index) {
     warn("load", &path, fs::read(&path).and_then(|bytes| index.load_graphs(&bytes)));
 }
 
-/// Saves an index's graphs. Also removes the files of indexes not in `defined`, such as those dropped while the node
-/// was down.
+/// Saves an index's graphs. Also removes the files of indexes not in `defined`, such as those dropped during downtime.
 pub(super) fn save(dir: &Path, id: u64, bytes: io::Result<Vec<u8>>, defined: &[u64]) {
     let (file, kept) = (path(dir, id), Vec::from_iter(defined.iter().map(|&id| path(dir, id))));
     let partial = file.with_extension("tmp");

@@ -55,8 +55,7 @@ pub(super) struct Backlog {
     pub(super) is_new: bool,
     /// The number of evicted keys that are still in the index.
     evicted: u64,
-    /// The bytes reported to the memory budget for persistent and for volatile keys. `None` if eviction could not free
-    /// them.
+    /// The bytes reported to the memory budget for persistent and volatile keys. `None` if eviction cannot free them.
     reported_bytes: Option<[u64; 2]>,
 }
 

@@ -62,8 +62,7 @@ pub(crate) struct Indexes {
     maintaining: Arc<tokio::sync::Mutex<()>>,
 }
 
-/// Installs a catalog's indexes on a replica, unless it already has a newer catalog. Returns false if the replica is
-/// stuck.
+/// Installs a catalog's indexes on a replica, unless it has a newer catalog. Returns false if the replica is stuck.
 pub(crate) async fn define(shard: &Arc<Shard>, catalog: &Catalog) -> bool {
     let watcher = &shard.search.watcher;
     if watcher.epoch() >= catalog.epoch || shard.lifecycle.is_stopped() {

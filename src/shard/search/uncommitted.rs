@@ -1,5 +1,4 @@
-//! An index of the keys that a transaction has written so far. The transaction's searches query it as an additional
-//! part.
+//! An index of the keys that a transaction has written so far. Its searches query this index as an additional part.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

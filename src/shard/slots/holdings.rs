@@ -76,8 +76,7 @@ pub enum Step {
         source: ShardId,
         id: MigrationId,
     },
-    /// The source ends a migration. If the slots were taken, they become leftover; otherwise the source owns them
-    /// again.
+    /// The source ends a migration. If the slots were taken, they become leftover; otherwise it owns them again.
     Close {
         target: ShardId,
         id: MigrationId,
@@ -197,8 +196,7 @@ impl Holdings {
         self.claims.get(&slot.0).copied().or_else(|| is_first().then_some(Claim { generation: 0, owner: self.shard }))
     }
 
-    /// For a slot that this shard does not own, returns the shard to which it last went. That shard may have passed it
-    /// on.
+    /// Returns the shard to which a slot last went, if this shard does not own it. It may have been passed on since.
     pub fn sent_to(&self, slot: Slot) -> Option<ShardId> {
         let given = self.given.iter().find(|(_, migration)| migration.slots.contains(slot)).map(|(target, _)| *target);
         given.or_else(|| Some(self.claims.get(&slot.0)?.owner).filter(|owner| *owner != self.shard))

@@ -113,8 +113,7 @@ impl Slots {
         self.changed.send_replace(());
     }
 
-    /// Records that the source of an incoming migration is about to hand over. Returns `Refused` if there is no such
-    /// migration.
+    /// Records that an incoming migration's source is about to hand over. Returns `Refused` for an unknown migration.
     pub fn announce(&self, id: MigrationId) -> Answer {
         let holdings = self.holdings.read();
         if !holdings.arrivals().any(|(_, migration, _)| migration.id == id) {

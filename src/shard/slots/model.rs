@@ -34,8 +34,7 @@ struct Budget {
     attempts: u8,
     writes: u8,
     lost_leaders: u8,
-    /// Duplicate deliveries of an `Expect`, each of which starts a migration, and migrations that a target aborts on
-    /// its own.
+    /// Duplicate deliveries of an `Expect`, each of which starts a migration, and spontaneous aborts by a target.
     upsets: u8,
 }
 

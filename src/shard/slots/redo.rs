@@ -83,8 +83,7 @@ fn execute(mut context: WriteContext<'_>, slots: &SlotSet, args: &[&[u8]], has_f
     if keys.is_empty() || !keys.iter().all(|&(index, _)| slots.contains(slot_of(args[index]))) {
         return Err(corrupt("a command on keys of other slots"));
     }
-    // In a replay, an engine whose files already contain the part appears empty. Other engines may still need the
-    // command.
+    // In a replay, an engine that already contains the part appears empty. Other engines may still need the command.
     let is_replayed = keys.iter().any(|&(index, _)| context.store.is_ahead_for(context.db, args[index]));
     let mut replies = ReplyBuffer::default();
     replies.limit(REPLY_MAX_BYTES);

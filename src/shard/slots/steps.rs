@@ -41,8 +41,7 @@ pub fn is_of_image(data: &[u8]) -> bool {
 }
 
 impl Shard {
-    /// Proposes a step as the leader of `term`, after everything already queued. Returns `None` if its outcome is
-    /// unknown.
+    /// Proposes a step as the leader of `term`, after all queued work. Returns `None` if its outcome is unknown.
     pub async fn take_step(&self, term: u64, step: &Step, data: &[u8]) -> Option<Answer> {
         let mut ticket = None;
         if let Step::Give { migration, .. } = step
@@ -130,8 +129,7 @@ impl Execution<'_, '_> {
         Ok(answer)
     }
 
-    /// Returns whether no transaction blocks a step. Transactions identify their participants by shard, so they cannot
-    /// migrate.
+    /// Returns whether no transaction blocks a step. Transactions name their shards, so they cannot migrate.
     fn suits_locks(&self, step: &Step) -> bool {
         match step {
             Step::Give { migration, .. } => !self.store.has_locks() || migration.slots.is_subset(self.store.served()),

@@ -89,8 +89,7 @@ impl<'a> Admission<'a> {
             .then_some(NO_ADDRESS_SPACE)
     }
 
-    /// Estimates the peak memory that a write allocates until it is in a snapshot. A failed allocation would abort the
-    /// process.
+    /// Estimates a write's peak memory use until it is in a snapshot. A failed allocation would abort the process.
     fn peak_bytes(self, write @ (spec, _, args): Write<'_>) -> u64 {
         let request_bytes: u64 = args.iter().map(|arg| arg.len() as u64).sum();
         let value_bytes = match spec.growth {

@@ -57,8 +57,7 @@ impl Shard {
         self.store.read().data_bytes()
     }
 
-    /// Rewrites the files of row engines that are mostly dead space, if their live rows fit into `room_bytes`. Blocks
-    /// on I/O.
+    /// Rewrites row engine files that are mostly dead space, if their live rows fit into `room_bytes`. Blocks on I/O.
     pub fn shrink_files(&self, room_bytes: u64) {
         self.shrink_engines(|store| store.shrink_files(room_bytes));
     }
@@ -145,8 +144,7 @@ impl Shard {
 }
 
 impl Space {
-    /// Returns whether a write is rejected for lack of disk space. As with `maxmemory`, commands that add no data are
-    /// allowed.
+    /// Returns whether a write is rejected for lack of disk space. As with `maxmemory`, writes that add no data pass.
     #[inline]
     pub(super) fn lacks_disk_for(&self, spec: &CommandSpec) -> bool {
         self.refuses_growth() && !self.takes_from_reserve(spec)

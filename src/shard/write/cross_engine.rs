@@ -379,8 +379,7 @@ impl<'a> ScratchRun<'a> {
         Self { shard, scratch, now, changes: Changes::default() }
     }
 
-    /// Runs commands on the scratch store. Returns their changes, and the outcome of the last command or of the
-    /// transaction.
+    /// Runs commands on the scratch store. Returns their changes, and the outcome of the last command or transaction.
     pub(in crate::shard) fn run_steps(
         mut self,
         seed: u64,

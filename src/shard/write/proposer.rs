@@ -82,8 +82,7 @@ impl Proposer {
                 }
                 let Leadership { role, term, .. } = *leadership.borrow_and_update();
                 if shard.is_replicated() && role == Role::Leader && shard.group().applied_term() != term {
-                    // Wait until earlier leaders' entries are applied, because their time may be ahead of this node's
-                    // clock.
+                    // Apply earlier leaders' entries first, because their time may be ahead of this node's clock.
                     let _ = tokio::time::timeout(TICK, leadership.changed()).await;
                     continue;
                 }
@@ -92,8 +91,7 @@ impl Proposer {
                     tokio::time::sleep(TICK).await;
                     continue;
                 }
-                // A non-leader uses term 0 as the fence, so that the entry is skipped if this replica becomes leader
-                // just now.
+                // A non-leader fences with term 0, so that the entry is skipped if it becomes leader just now.
                 let term = if role == Role::Leader { term } else { 0 };
                 if shard.is_replicated() && term > std::mem::replace(&mut checked_term, term) {
                     check_rows_as_leader(&shard);
@@ -109,8 +107,7 @@ impl Proposer {
                 shard.queue.change_settings(|settings| settings.full_keyspaces = full_keyspaces);
                 sequence += 1;
                 if shard.queue.in_flight() == 0 {
-                    // Rely on the applied time alone, because another leader may have set the time back since the last
-                    // proposal.
+                    // Use only the applied time, because another leader may have set the time back meanwhile.
                     last_now = UnixMs(0);
                 }
                 let machine_now = clock::now();
@@ -150,8 +147,7 @@ impl Proposer {
                     break;
                 }
                 expected = shard.queue.next_batches();
-                // Choose the time only after the commands are taken, so that none executes at a time before it was
-                // sent.
+                // Choose the time after the commands are taken, so that none executes at a time before it was sent.
                 let header = |not_before: UnixMs| {
                     last_now = choose(sequence, last_now.max(not_before));
                     (sequence, last_now, clock_seed(last_now, sequence))

@@ -67,8 +67,7 @@ impl Claims {
         self.0.get(&(db, key.to_vec())).into_iter().flatten().map(|claim| (claim.kind, claim.group.as_deref()))
     }
 
-    /// Returns whether the consumer at position `order` must leave the stream's next entry to an earlier claim of its
-    /// group.
+    /// Returns whether the consumer at `order` must leave the stream's next entry to an earlier claim of its group.
     pub(super) fn precede_consumer(&self, db: Db, key: &[u8], order: u64, client: &BlockedClient) -> bool {
         client.group.is_some()
             && client.stage == Stage::Idle

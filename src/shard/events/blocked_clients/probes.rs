@@ -42,8 +42,7 @@ pub struct Probe {
     pub db: Db,
     /// A blocking command on a single key, or [just a key](Self::of_claims).
     pub args: Vec<Vec<u8>>,
-    /// Whether the client is not blocked yet. If so, invalid arguments and a wrong type are errors, and `$` is
-    /// resolved.
+    /// Whether this is the client's first probe. If so, bad arguments and wrong types are errors, and `$` is resolved.
     pub is_first: bool,
     /// How long to wait for data.
     pub wait_ms: u64,
@@ -59,8 +58,7 @@ pub enum Finding {
     Elements(usize),
     /// The command would fail.
     Error,
-    /// The response to a claim: the number of elements, granted to the node's clients that arrived before the given
-    /// position.
+    /// The response to a claim: the number of elements, for the node's clients that are before the given position.
     Granted(usize, u64),
     /// The response to [`Probe::of_claims`]: the earliest position that is still waiting.
     FirstWaiter(u64),

@@ -40,8 +40,7 @@ impl Shard {
         }
     }
 
-    /// Serves the clients blocked on `keys`, or `only` one of them, if data is available. Returns false if the queue is
-    /// full.
+    /// Serves the clients blocked on `keys`, or `only` one, if data is available. Returns false if the queue is full.
     pub(super) fn serve_keys(self: &Arc<Self>, keys: &[(Db, Vec<u8>)], only: Option<u64>) -> bool {
         if keys.is_empty() || !self.events.blocked.any() {
             return true;
@@ -126,8 +125,7 @@ impl Shard {
         true
     }
 
-    /// Queues the commands of clients blocked on keys that `batch` pushes to, directly after the batch. Used below
-    /// level 5.
+    /// Below level 5: queues the commands of clients blocked on keys that `batch` pushes to, right after the batch.
     pub(in crate::shard) fn serve_behind(&self, batch: &CommandBatch) {
         let mut pushes: VecDeque<Push> = batch.pushes().into();
         if pushes.is_empty() || self.counters.import.is_held() {

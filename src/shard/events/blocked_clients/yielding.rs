@@ -55,8 +55,7 @@ pub fn pushed_keys<'a>(spec: &CommandSpec, db: Db, args: &[&'a [u8]]) -> Vec<(Db
         .collect()
 }
 
-/// Returns whether a command must yield to claims. Inside a transaction this includes blocking commands, which do not
-/// queue there.
+/// Returns whether a command must yield to claims. In a transaction, blocking commands never queue, so they yield too.
 fn yields(spec: &CommandSpec, is_in_transaction: bool) -> bool {
     sees_elements(spec) || spec.flags.has(Flags::SCRIPT) || (is_in_transaction && spec.waits.is_some())
 }
@@ -113,8 +112,7 @@ impl Contested {
         join_all(waits).await;
     }
 
-    /// Returns a probe for each key that may have an element. The probe completes once the earlier clients have had
-    /// their turn.
+    /// Returns a probe for each key that may have an element. It completes once earlier clients have had their turn.
     pub(in crate::shard) async fn probes(self, shard: &Shard, may_be_prepared: bool) -> Vec<Probe> {
         if self.0.is_empty() {
             return Vec::new();

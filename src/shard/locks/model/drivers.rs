@@ -173,8 +173,7 @@ impl Search {
         }
     }
 
-    /// Continues locking. To avoid deadlock, a driver waits at a shard only while all its locks are on lower-numbered
-    /// shards.
+    /// To avoid deadlock, a driver waits at a shard only while all its locks are on lower-numbered shards.
     fn go_on_locking(&self, client: &mut Client) {
         let held = client.shards_with(|answer| matches!(answer, Some(Answer::Locked { .. })));
         let busy = client.shards_with(|answer| matches!(answer, Some(Answer::Busy { .. })));

@@ -257,8 +257,7 @@ impl Search {
         }
         for (shard, facts) in facts.iter().enumerate() {
             for slot in members(facts.owned) {
-                // A locked slot may lack only its holder's write, and only after another shard has committed the
-                // transaction.
+                // A locked slot may lack only its holder's write, and only after another shard has committed it.
                 let holder = facts.holders[slot];
                 let pending = holder.filter(|id| {
                     let executed = self.client(world, id.client).attempts[id.number].executed;

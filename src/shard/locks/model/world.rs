@@ -100,8 +100,7 @@ pub(super) enum Violation {
     /// A slot's data differs from the serial order.
     WrongData,
     DoubledWrite,
-    /// The client was told of a success that is not applied on all shards, or of a failure although something was
-    /// written.
+    /// The client was told of a success that not all shards applied, or of a failure although something was written.
     WrongReply,
     TwoTimes,
     /// Two drivers wait for each other until a timeout.

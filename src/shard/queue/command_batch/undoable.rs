@@ -1,5 +1,4 @@
-//! Finds the requests of a batch that are handed back if one of their scripts accesses slots other than those of its
-//! keys.
+//! Finds the requests of a batch that are handed back if a script accesses slots other than those of its keys.
 
 use std::ops::Range;
 
@@ -13,8 +12,7 @@ impl CommandBatch {
         !self.undoable.is_empty()
     }
 
-    /// Records that the scripts of the first `answered` requests stayed within their slots when another node executed
-    /// them.
+    /// Records that the scripts of the first `answered` requests stayed within their slots on another node.
     #[inline]
     pub fn note_stayed(&self, answered: usize) {
         if self.may_be_handed_back() {

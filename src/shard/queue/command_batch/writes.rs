@@ -28,8 +28,7 @@ impl Writes {
         Encoder(&mut self.0).command(db, args);
     }
 
-    /// Appends the records to `entry` by making this buffer the entry's. They are not copied if the entry has only its
-    /// header.
+    /// Appends the records to `entry` by giving it this buffer. They are not copied if the entry has only its header.
     pub(in crate::shard) fn move_into(&mut self, entry: &mut Vec<u8>) {
         let front = std::mem::replace(entry, std::mem::take(&mut self.0));
         entry.reserve_exact(front.len() - HEADER_BYTES);
