@@ -4,10 +4,7 @@
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AclError {
     #[error("Error in ACL SETUSER modifier '{rule}': {why}")]
-    Rule {
-        rule: String,
-        why: &'static str,
-    },
+    Rule { rule: String, why: &'static str },
     #[error("Unmatched parenthesis in acl selector starting at '{0}'.")]
     Unmatched(String),
     /// An invalid line in an ACL file.

@@ -16,25 +16,14 @@ pub enum ArchiveError {
     NoArchive(String),
     /// The storage is unreachable or has rejected a request.
     #[error("cannot {action} {object}: {cause}")]
-    Storage {
-        action: &'static str,
-        object: String,
-        cause: String,
-    },
+    Storage { action: &'static str, object: String, cause: String },
     #[error("{0} is missing from the archive")]
     Missing(String),
     /// An object is corrupt, or contradicts another.
     #[error("{object} is damaged: {reason}")]
-    Damaged {
-        object: String,
-        reason: String,
-    },
+    Damaged { object: String, reason: String },
     #[error("{object} was written by kvorum {build} and {reason}")]
-    TooNew {
-        object: String,
-        build: String,
-        reason: String,
-    },
+    TooNew { object: String, build: String, reason: String },
     /// The key that encrypted an object was not given. The string names the object and the key ID.
     #[error(
         "{0} is encrypted with a key that was not given; see --encryption-key-file, or backup-encryption-key-file on a \
@@ -49,10 +38,7 @@ pub enum ArchiveError {
     Invalid(&'static str),
     /// The local source or destination of an image failed.
     #[error("cannot copy the image {object}: {source}")]
-    Local {
-        object: String,
-        source: io::Error,
-    },
+    Local { object: String, source: io::Error },
 }
 
 impl ArchiveError {

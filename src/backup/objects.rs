@@ -96,10 +96,7 @@ pub enum Label {
     /// An operator gave the mark this name.
     Named(String),
     /// A client was about to flush or swap databases.
-    BeforeFlush {
-        command: String,
-        user: String,
-    },
+    BeforeFlush { command: String, user: String },
 }
 
 /// The log entry that each shard had reached at one instant.

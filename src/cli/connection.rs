@@ -23,28 +23,16 @@ pub enum AdminError {
     #[error("'{0}' is not a valid address; expected HOST:PORT")]
     BadAddress(String),
     #[error("connection to {address} failed: {source}")]
-    Io {
-        address: String,
-        source: std::io::Error,
-    },
+    Io { address: String, source: std::io::Error },
     /// The node replied with an error, or the operation is not allowed.
     #[error("{address} rejected the request: {message}")]
-    Refused {
-        address: String,
-        message: String,
-    },
+    Refused { address: String, message: String },
     /// A file cannot be read or written.
     #[error("{}: {message}", path.display())]
-    File {
-        path: PathBuf,
-        message: String,
-    },
+    File { path: PathBuf, message: String },
     /// The response is malformed or unexpected.
     #[error("unexpected response from {address}: {message}")]
-    Strange {
-        address: String,
-        message: String,
-    },
+    Strange { address: String, message: String },
 }
 
 pub struct Connection {

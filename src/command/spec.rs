@@ -523,15 +523,9 @@ pub enum KeySpec {
         access: Access,
     },
     /// A count at index `count_at`, followed by that many key-value pairs.
-    CountedPairs {
-        count_at: i16,
-        access: Access,
-    },
+    CountedPairs { count_at: i16, access: Access },
     /// A count at index `count_at`, followed by that many keys.
-    Counted {
-        count_at: i16,
-        access: Access,
-    },
+    Counted { count_at: i16, access: Access },
 }
 
 impl KeySpec {

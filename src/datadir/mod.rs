@@ -103,15 +103,9 @@ pub enum DataDirError {
     OtherNames(PathBuf),
     /// The directory needs a newer feature level than this process supports.
     #[error("the data directory {} {needs}: start it with the build that used it last, or a newer one", path.display())]
-    TooNew {
-        path: PathBuf,
-        needs: UnknownLevel,
-    },
+    TooNew { path: PathBuf, needs: UnknownLevel },
     #[error("{} is damaged: {reason}", path.display())]
-    Damaged {
-        path: PathBuf,
-        reason: String,
-    },
+    Damaged { path: PathBuf, reason: String },
     /// A cluster node has lost `node-id` or `cluster-id`.
     #[error(
         "{} is missing, although the directory holds the data of a cluster node. {advice}; or empty the directory and use \
@@ -128,51 +122,34 @@ pub enum DataDirError {
          another directory, set 'appendonly yes' or a save point, or delete the data yourself",
         path.display()
     )]
-    HoldsData {
-        path: PathBuf,
-    },
+    HoldsData { path: PathBuf },
     #[error(
         "the data directory {} holds the data of a standalone server: start it with 'cluster-enabled no', and list \
          it first in 'kvorum cluster create' to make it a node; or set 'dir' to another directory",
         path.display()
     )]
-    Standalone {
-        path: PathBuf,
-    },
+    Standalone { path: PathBuf },
     #[error(
         "the data directory {} belongs to a node of cluster {cluster}: start it with 'cluster-enabled yes', or set \
          'dir' to another directory",
         path.display()
     )]
-    Clustered {
-        path: PathBuf,
-        cluster: String,
-    },
+    Clustered { path: PathBuf, cluster: String },
     /// With the configured prefixes, stored keys would map to different slots.
     #[error(
         "hash-tag-prefixes is {configured:?}, but the keys in this data directory were stored with {stored:?}; restore \
          the setting, or start with an empty data directory and import the data"
     )]
-    TagPrefixesChanged {
-        stored: String,
-        configured: String,
-    },
+    TagPrefixesChanged { stored: String, configured: String },
     /// A new rule looks like a mistake, and could not be changed later.
     #[error(
         "hash-tag-prefixes has {rule:?} as a prefix; put a comment on a line of its own, and leave out the quotes. To join a \
          cluster or restore a backup that has these prefixes, first write them into {}",
         file.display()
     )]
-    TagPrefixMistake {
-        rule: String,
-        file: PathBuf,
-    },
+    TagPrefixMistake { rule: String, file: PathBuf },
     #[error("cannot {action} {}", path.display())]
-    Io {
-        action: &'static str,
-        path: PathBuf,
-        source: io::Error,
-    },
+    Io { action: &'static str, path: PathBuf, source: io::Error },
 }
 
 impl DataDirError {

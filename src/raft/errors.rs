@@ -11,10 +11,7 @@ use crate::types::{NodeId, ShardId, is_damage};
 #[derive(Debug, thiserror::Error)]
 pub enum GroupError {
     #[error("{path}: {source}")]
-    Io {
-        path: PathBuf,
-        source: io::Error,
-    },
+    Io { path: PathBuf, source: io::Error },
     /// The group's part of the log is in use, or incomplete.
     #[error(transparent)]
     Log(#[from] LogError),
@@ -23,26 +20,15 @@ pub enum GroupError {
     Snapshot(#[from] SnapshotFileError),
     /// The log was purged beyond the last entry of the newest snapshot.
     #[error("{dir} has no snapshot up to entry {purged}, and the log before that entry is gone")]
-    MissingSnapshot {
-        dir: PathBuf,
-        purged: u64,
-    },
+    MissingSnapshot { dir: PathBuf, purged: u64 },
     /// A reset of the replica was interrupted (see `rebuild`).
     #[error("{dir} was only partly cleared for a rebuild")]
-    HalfEmpty {
-        dir: PathBuf,
-    },
+    HalfEmpty { dir: PathBuf },
     /// The state machine failed, during replay or later.
     #[error("raft group {group}: {source}")]
-    Machine {
-        group: u32,
-        source: io::Error,
-    },
+    Machine { group: u32, source: io::Error },
     #[error("raft group {group} has stopped: {reason}")]
-    Stopped {
-        group: u32,
-        reason: String,
-    },
+    Stopped { group: u32, reason: String },
 }
 
 pub(super) fn stopped(id: ShardId, error: &dyn std::fmt::Display) -> GroupError {
@@ -69,9 +55,7 @@ impl GroupError {
 pub enum ProposeError {
     /// Not executed, and never will be: this node is not the leader.
     #[error("this node does not lead the shard")]
-    NotLeader {
-        leader: Option<NodeId>,
-    },
+    NotLeader { leader: Option<NodeId> },
     /// The proposal may or may not be executed: the node lost leadership or stopped while it was in flight.
     #[error("the outcome of the command is unknown")]
     Unknown,
@@ -92,10 +76,7 @@ pub enum SnapshotError {
     #[error("the snapshot could not begin: {0}")]
     Begin(io::Error),
     #[error("writing a snapshot in {dir} failed: {source}")]
-    Write {
-        dir: PathBuf,
-        source: io::Error,
-    },
+    Write { dir: PathBuf, source: io::Error },
     #[error("the shard has stopped")]
     Stopped,
 }

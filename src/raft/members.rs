@@ -51,9 +51,7 @@ impl Members {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipError {
     #[error("this node does not lead the shard")]
-    NotLeader {
-        leader: Option<NodeId>,
-    },
+    NotLeader { leader: Option<NodeId> },
     #[error("the group has members already")]
     Initialized,
     /// The previous change is not committed, or a new leader cannot confirm that yet.

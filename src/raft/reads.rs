@@ -35,9 +35,7 @@ const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
     #[error("this node does not lead the shard")]
-    NotLeader {
-        leader: Option<NodeId>,
-    },
+    NotLeader { leader: Option<NodeId> },
     #[error("a majority of the shard's replicas cannot be reached")]
     NoQuorum,
     /// The leader did not return a read index, or the index was not applied in time.

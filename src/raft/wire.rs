@@ -267,10 +267,22 @@ pub(super) fn read_read_index(bytes: &[u8]) -> Result<(u64, Option<i64>), Decode
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum SnapshotCall {
     /// Announces the file with its length, its footer checksum and its header.
-    Begin { vote: Vote, length: u64, check: u32, header: Bytes },
-    Chunk { transfer: u64, offset: u64, bytes: Bytes },
+    Begin {
+        vote: Vote,
+        length: u64,
+        check: u32,
+        header: Bytes,
+    },
+    Chunk {
+        transfer: u64,
+        offset: u64,
+        bytes: Bytes,
+    },
     /// All chunks have been sent; the receiver must install the snapshot.
-    Finish { transfer: u64, vote: Vote },
+    Finish {
+        transfer: u64,
+        vote: Vote,
+    },
 }
 
 /// The response to a `SnapshotCall`.

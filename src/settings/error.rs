@@ -62,16 +62,10 @@ impl fmt::Display for Place {
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
     #[error("cannot read the configuration file {}", path.display())]
-    Unreadable {
-        path: PathBuf,
-        source: io::Error,
-    },
+    Unreadable { path: PathBuf, source: io::Error },
     /// A line is malformed, or requests a feature that kvorum lacks.
     #[error("{place}: {message}")]
-    Syntax {
-        place: Place,
-        message: String,
-    },
+    Syntax { place: Place, message: String },
     #[error("{place}: unknown setting '{name}'{hint}")]
     Unknown {
         place: Place,
@@ -110,10 +104,7 @@ pub enum LoadError {
     },
     /// A keyspace definition is invalid.
     #[error("{place}: {message}")]
-    Keyspace {
-        place: Place,
-        message: String,
-    },
+    Keyspace { place: Place, message: String },
 }
 
 impl LoadError {

@@ -22,16 +22,10 @@ pub enum StorageError {
     #[error("storage I/O: {0}")]
     Io(#[from] io::Error),
     #[error("corrupt {what}: {detail}")]
-    Corrupt {
-        what: &'static str,
-        detail: String,
-    },
+    Corrupt { what: &'static str, detail: String },
     /// The data was written by a newer version of kvorum.
     #[error("this version of kvorum cannot read a {what}: {detail}; use the newer version that wrote it")]
-    TooNew {
-        what: &'static str,
-        detail: String,
-    },
+    TooNew { what: &'static str, detail: String },
 }
 
 impl From<DecodeError> for StorageError {

@@ -23,10 +23,7 @@ pub enum ZsetEdge<'a> {
     /// After all members.
     Last,
     /// Before all members with this score, or after them if `after` is set.
-    Score {
-        score: f64,
-        after: bool,
-    },
+    Score { score: f64, after: bool },
     /// Before `member`, or after it if `after` is set. Meant for sets in which all scores are equal. In other sets this
     /// is the position that `partition_rank` finds, which is correct if the members are in byte order.
     Lex {

@@ -222,10 +222,7 @@ pub enum Shape {
     /// A circle, with its radius in meters.
     Circle(f64),
     /// A rectangle, with its east-west width and north-south height in meters.
-    Rectangle {
-        width: f64,
-        height: f64,
-    },
+    Rectangle { width: f64, height: f64 },
 }
 
 impl Shape {

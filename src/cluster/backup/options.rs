@@ -41,11 +41,7 @@ pub enum OptionsError {
     #[error("{0} is used only with 'backup-s3-credentials explicit'")]
     Unused(&'static str),
     #[error("cannot read {path} (setting {name}-file): {why}")]
-    File {
-        name: &'static str,
-        path: String,
-        why: std::io::Error,
-    },
+    File { name: &'static str, path: String, why: std::io::Error },
     /// The key could not be sent in an HTTP header.
     #[error("{0} must be one word of printable ASCII characters")]
     BadKey(&'static str),

@@ -70,10 +70,7 @@ pub enum MetadataError {
         "setting shards is {configured}, but the keys in this data directory are divided among {existing} \
          shards; restore the setting, or start with an empty data directory and import the data"
     )]
-    ShardsChanged {
-        configured: usize,
-        existing: String,
-    },
+    ShardsChanged { configured: usize, existing: String },
 }
 
 /// An atomic change: values to set (`Some`) and names to remove (`None`).

@@ -16,10 +16,7 @@ pub enum Question {
     /// Returns the status of the node's replicas.
     Replicas,
     /// To a shard's leader: returns the number of keys in a database.
-    Keys {
-        shard: u32,
-        db: u16,
-    },
+    Keys { shard: u32, db: u16 },
     /// Returns a replica's digest and applied index.
     Digest {
         shard: u32,
@@ -27,11 +24,7 @@ pub enum Question {
         of_leader: bool,
     },
     /// To a shard's leader, below level 8: changes an encoding setting.
-    Setting {
-        shard: u32,
-        name: String,
-        value: String,
-    },
+    Setting { shard: u32, name: String, value: String },
     /// To the metadata leader: commits a transaction.
     Transact(Transaction),
     /// To a shard's leader: watches keys for a client of the sender.
@@ -49,18 +42,13 @@ pub enum Question {
         watch: (u64, u64),
     },
     /// Transfers a shard's leadership to a node.
-    Transfer {
-        shard: u32,
-        to: u64,
-    },
+    Transfer { shard: u32, to: u64 },
     /// Returns the node's wall-clock time and its estimate of the cluster's time.
     TimeOfDay,
     /// Returns the node's configured keyspaces, and its shards' progress in applying the cluster's.
     Keyspaces,
     /// Returns the node's vote in a raft group, and the group's voters.
-    Promise {
-        group: u32,
-    },
+    Promise { group: u32 },
     /// Marks the node's data directory, so that builds without this feature level refuse to open it.
     RequireLevel(u8),
     /// To a shard's leader: returns a key's memory usage.
@@ -72,15 +60,9 @@ pub enum Question {
         samples: u64,
     },
     /// To a shard's leader: returns the digest of some slots. Since level 4.
-    DigestOfSlots {
-        shard: u32,
-        slots: SlotSet,
-    },
+    DigestOfSlots { shard: u32, slots: SlotSet },
     /// Returns whether a replica has at least `count` fully built search indexes. Since level 6.
-    HasIndexes {
-        shard: u32,
-        count: usize,
-    },
+    HasIndexes { shard: u32, count: usize },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]

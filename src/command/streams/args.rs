@@ -92,7 +92,6 @@ pub(super) fn edit<T>(
     outcome.transpose()
 }
 
-
 /// The options of XADD, between its key and its fields, or of XTRIM.
 #[derive(Default)]
 pub(super) struct AddOptions<'a> {
@@ -202,7 +201,6 @@ fn max_len(arg: &[u8]) -> Result<Threshold, CommandError> {
 pub(super) fn count_option(cursor: &mut Cursor<'_>) -> Result<u64, CommandError> {
     Ok(u64::try_from(cursor.integer()?).unwrap_or(0))
 }
-
 
 pub(super) fn reply_id(id: StreamId, reply: &mut Reply<'_>) {
     reply.bulk_display(id);

@@ -166,10 +166,7 @@ impl LogOptions {
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
     #[error("{path}: {source}")]
-    Io {
-        path: PathBuf,
-        source: io::Error,
-    },
+    Io { path: PathBuf, source: io::Error },
     /// A segment has an invalid record that cannot be the log's torn tail.
     #[error("log segment {segment} is corrupt at offset {offset}: {reason}")]
     Corrupt {
@@ -179,13 +176,9 @@ pub enum LogError {
         reason: String,
     },
     #[error("log segment {segment} has an unsupported format; it was written by a newer version of kvorum")]
-    TooNew {
-        segment: PathBuf,
-    },
+    TooNew { segment: PathBuf },
     #[error("log segment {segment} is missing")]
-    MissingSegment {
-        segment: PathBuf,
-    },
+    MissingSegment { segment: PathBuf },
     /// Entries at the start of a group's log are missing.
     #[error("the log in {dir} lacks entries of group {group} before entry {first}")]
     MissingEntries {
@@ -199,19 +192,12 @@ pub enum LogError {
         "damage to the log in {dir} may have destroyed entries or votes of group {group} (if no other node has the \
          shard, 'CLUSTER FAILOVER TAKEOVER' accepts the loss)"
     )]
-    Damaged {
-        dir: PathBuf,
-        group: u32,
-    },
+    Damaged { dir: PathBuf, group: u32 },
     /// The group's log already has an owner.
     #[error("the log of group {group} is in use")]
-    GroupInUse {
-        group: u32,
-    },
+    GroupInUse { group: u32 },
     #[error("the log in {dir} is in use by another process")]
-    Locked {
-        dir: PathBuf,
-    },
+    Locked { dir: PathBuf },
     /// The log has stopped because of an earlier error.
     #[error("{0}")]
     Failed(String),

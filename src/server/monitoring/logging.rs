@@ -93,10 +93,7 @@ impl Write for Output {
 #[derive(Debug, thiserror::Error)]
 pub enum LoggingError {
     #[error("cannot open the log file '{path}'")]
-    File {
-        path: String,
-        source: io::Error,
-    },
+    File { path: String, source: io::Error },
     #[error("logging is already initialized")]
     Twice,
 }

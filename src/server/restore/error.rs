@@ -13,17 +13,10 @@ pub enum RestoreError {
     Archive(#[from] ArchiveError),
     /// A local file or directory cannot be written.
     #[error("{}: {error}", path.display())]
-    File {
-        path: PathBuf,
-        error: io::Error,
-    },
+    File { path: PathBuf, error: io::Error },
     /// A shard cannot be loaded, replayed or read.
     #[error("shard {} at log entry {}: {error}", shard.0, index.0)]
-    Shard {
-        shard: ShardId,
-        index: LogIndex,
-        error: io::Error,
-    },
+    Shard { shard: ShardId, index: LogIndex, error: io::Error },
     /// The shards of a mark contradict each other.
     #[error("the mark is inconsistent: {0}")]
     Unresolved(#[from] Unresolved),

@@ -61,9 +61,7 @@ pub enum Call {
     /// Since level 6: tells the leader that the driver is still active, so that its locks and trial do not become
     /// overdue. Returns [`Response::Queued`], or [`Response::Behind`] while a long script or a stalled disk blocks the
     /// leader.
-    Renew {
-        id: TransactionId,
-    },
+    Renew { id: TransactionId },
     /// Since level 6: like `Steps`, but a `Prepare` that would overtake blocked clients gets [`Response::Claimed`].
     YieldingSteps(Steps),
     /// Since level 6: asks the leader which of these keys have blocked clients. Returns [`Response::Awaited`].
@@ -134,17 +132,9 @@ pub enum Action {
         args: Vec<Vec<u8>>,
     },
     /// Returns a key's whole value.
-    Fetch {
-        db: Db,
-        key: Vec<u8>,
-    },
+    Fetch { db: Db, key: Vec<u8> },
     /// Replaces a key with an encoded value.
-    Put {
-        db: Db,
-        key: Vec<u8>,
-        expires_at: Option<UnixMs>,
-        object: Vec<u8>,
-    },
+    Put { db: Db, key: Vec<u8>, expires_at: Option<UnixMs>, object: Vec<u8> },
 }
 
 /// The result of an [`Action`].

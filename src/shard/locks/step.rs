@@ -53,12 +53,7 @@ pub enum Operation {
         args: Vec<Vec<u8>>,
     },
     /// Replaces a key with an encoded value.
-    Put {
-        db: Db,
-        key: Vec<u8>,
-        expires_at: Option<UnixMs>,
-        object: Vec<u8>,
-    },
+    Put { db: Db, key: Vec<u8>, expires_at: Option<UnixMs>, object: Vec<u8> },
     /// Since level 6: aborts the migrations to this shard, so that a large flush can drop whole databases. The leader
     /// adds this operation, and it has no reply.
     EndArrivals,
@@ -106,10 +101,7 @@ pub enum Step {
     /// `Refused`.
     ///
     /// A driver that locks a slot again must also read it again, because the lock may have been lost in between.
-    Lock {
-        id: TransactionId,
-        slots: Vec<Slot>,
-    },
+    Lock { id: TransactionId, slots: Vec<Slot> },
     /// Drops all locks of an unprepared transaction. Answers `Done` if it held all of `slots`, otherwise `Refused`.
     Release {
         id: TransactionId,
@@ -141,9 +133,7 @@ pub enum Step {
         time: UnixMs,
     },
     /// Removes an uncommitted transaction. Answers `Done`, or `Committed` if it was already committed.
-    Abort {
-        id: TransactionId,
-    },
+    Abort { id: TransactionId },
     /// Queries the shard's vote: `Prepared` or `Committed`. If the shard has not voted, this drops the transaction's
     /// locks, rules out a later `Prepare`, and answers `No` or `Forgotten`.
     Settle {
@@ -159,9 +149,7 @@ pub enum Step {
     },
     /// Since level 7: follows a plain pipeline's `Prepare` in the same entry, and enables `Withdraw` and `CommitAlone`.
     /// Answers `Done` or `Refused`.
-    MarkPipeline {
-        id: TransactionId,
-    },
+    MarkPipeline { id: TransactionId },
     /// Since level 7: like `Settle`, but revokes a pipeline's vote that only its driver has seen, and answers `No`.
     Withdraw {
         id: TransactionId,
@@ -215,15 +203,11 @@ pub enum Answer {
         time: UnixMs,
     },
     /// Another transaction holds one of the slots.
-    Busy {
-        epoch: u64,
-    },
+    Busy { epoch: u64 },
     /// The shard does not own one of the slots.
     NotOwned,
     /// Some other precondition failed.
-    Refused {
-        epoch: u64,
-    },
+    Refused { epoch: u64 },
     /// The shard has not prepared the transaction and never will. It has not committed it either, unless the driver has
     /// sent `Forget`.
     No,

@@ -22,14 +22,9 @@ use writes::Writes;
 #[derive(Clone, Copy)]
 pub(crate) enum Op {
     /// A write. Its arguments are in the next command record of the entry.
-    Write {
-        spec: &'static CommandSpec,
-    },
+    Write { spec: &'static CommandSpec },
     /// A read that must see the preceding writes. It runs with the batch, but has no command record in the entry.
-    Read {
-        spec: &'static CommandSpec,
-        db: Db,
-    },
+    Read { spec: &'static CommandSpec, db: Db },
     /// Starts a MULTI block. The replies of its commands form one array.
     Transaction {
         /// The number of following operations in the block. Blocks do not nest.

@@ -60,10 +60,7 @@ pub enum Step {
         number: u64,
     },
     /// The source stops serving the slots, if it owns them and has no other open migration to the target.
-    Give {
-        target: ShardId,
-        migration: Migration,
-    },
+    Give { target: ShardId, migration: Migration },
     /// The target starts serving the slots, if it has received all parts.
     Take {
         source: ShardId,
@@ -72,10 +69,7 @@ pub enum Step {
         parts: u64,
     },
     /// The target aborts the migration unless it has already taken the slots, and answers `Taken` or `NotTaken`.
-    Settle {
-        source: ShardId,
-        id: MigrationId,
-    },
+    Settle { source: ShardId, id: MigrationId },
     /// The source ends a migration. If the slots were taken, they become leftover; otherwise it owns them again.
     Close {
         target: ShardId,
@@ -89,14 +83,9 @@ pub enum Step {
         limit: u32,
     },
     /// Marks leftover slots as free.
-    Cleared {
-        slots: SlotSet,
-    },
+    Cleared { slots: SlotSet },
     /// The shard adopts a newer claim from the metadata. Such a claim exists only if the shard has lost log entries.
-    Learn {
-        slots: SlotSet,
-        claim: Claim,
-    },
+    Learn { slots: SlotSet, claim: Claim },
     /// The shard permanently stops accepting migrations, if it has no slots.
     Retire,
     /// Since level 5: the source ends a migration that the target took and then lost from its log. The source owns the

@@ -64,16 +64,9 @@ pub enum FileError {
     Unsupported(&'static str),
     /// A key's value cannot be read, so the rest of the file is unreadable too.
     #[error("{cause} (key {} in database {})", text::key(key), db.0)]
-    Value {
-        db: Db,
-        key: Vec<u8>,
-        cause: Box<FileError>,
-    },
+    Value { db: Db, key: Vec<u8>, cause: Box<FileError> },
     #[error("it is damaged at byte {offset}: {reason}")]
-    Damaged {
-        reason: &'static str,
-        offset: u64,
-    },
+    Damaged { reason: &'static str, offset: u64 },
     #[error("it is damaged: its checksum does not match")]
     Checksum,
 }

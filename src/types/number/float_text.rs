@@ -3,9 +3,7 @@
 /// A number that has been parsed but not yet rounded to a format.
 pub(in crate::types) enum FloatText<'a> {
     /// `inf` or `infinity`, in any case.
-    Infinity {
-        negative: bool,
-    },
+    Infinity { negative: bool },
     /// Digits and a power of ten.
     Decimal(Digits<'a>),
     /// `0x`, digits and a power of two.

@@ -10,10 +10,7 @@ pub enum SaveError {
     #[error("{0}")]
     Snapshot(#[from] SnapshotError),
     #[error("{}: {source}", path.display())]
-    File {
-        path: PathBuf,
-        source: io::Error,
-    },
+    File { path: PathBuf, source: io::Error },
     #[error("{0}; the previous RDB file is unchanged")]
     Images(#[from] ImageError),
     /// The save was part of a shutdown that has been aborted.

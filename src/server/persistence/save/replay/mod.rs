@@ -46,16 +46,10 @@ pub enum ReplayError {
     #[error("cannot replay {0}")]
     Lost(String),
     #[error("cannot write a temporary file in {}: {cause}", directory.display())]
-    Temporary {
-        directory: PathBuf,
-        cause: io::Error,
-    },
+    Temporary { directory: PathBuf, cause: io::Error },
     /// An error in one of several files.
     #[error("{name}: {cause}")]
-    InFile {
-        name: String,
-        cause: Box<ReplayError>,
-    },
+    InFile { name: String, cause: Box<ReplayError> },
 }
 
 /// Receives the progress and warnings of a replay.
