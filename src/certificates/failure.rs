@@ -5,7 +5,6 @@ use std::io::{self, ErrorKind};
 use tokio_rustls::rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
-#[expect(missing_docs, reason = "the text of each says what it is")]
 pub enum Failure {
     #[error("the peer closed the connection")]
     Closed,

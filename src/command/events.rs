@@ -8,7 +8,6 @@ use crate::types::Db;
 /// An event class. The discriminant is its letter in `notify-keyspace-events`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-#[expect(missing_docs, reason = "Redis's own names")]
 pub enum EventClass {
     Generic = b'g',
     String = b'$',
@@ -29,7 +28,6 @@ pub enum EventClass {
 /// A kind of notification channel. The discriminant is its letter in `notify-keyspace-events`.
 #[derive(Clone, Copy)]
 #[repr(u8)]
-#[expect(missing_docs, reason = "Redis's own names")]
 pub enum EventChannel {
     Keyspace = b'K',
     Keyevent = b'E',

@@ -5,7 +5,6 @@ use crate::level::Level;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Flags(u64);
 
-#[expect(missing_docs, reason = "Redis's own names for its command flags")]
 impl Flags {
     pub const NONE: Self = Self(0);
     pub const WRITE: Self = Self(1);

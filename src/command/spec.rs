@@ -320,7 +320,6 @@ pub enum Handler {
 
 /// Commands the server layer runs, because they need the session, the settings or the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "each is the command of its name")]
 pub enum ServerCommand {
     Acl,
     Asking,
@@ -410,7 +409,6 @@ impl Arity {
 
 /// Command groups, as in Redis's documentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "the families' own names")]
 pub enum Group {
     Bitmap,
     Cluster,

@@ -18,7 +18,6 @@ pub struct Arg {
 
 /// Kinds of argument, as `COMMAND DOCS` names them.
 #[derive(Clone, Copy, Debug)]
-#[expect(missing_docs, reason = "Redis's own names")]
 pub enum ArgKind {
     /// `key`, with the index of its key spec.
     Key(u8),

@@ -9,7 +9,6 @@ use crate::types::number::parse_i64;
 const BY_DENIED: &str = "ERR BY option of SORT denied in cluster mode.";
 const GET_DENIED: &str = "ERR GET option of SORT denied in cluster mode.";
 
-#[expect(missing_docs, reason = "each is the option of its name")]
 pub enum SortOption<'a> {
     Asc,
     Desc,
