@@ -222,7 +222,8 @@ impl Execution<'_, '_> {
         let (dirty, hits, misses, found_nothing) = (context.dirty, context.hits, context.misses, context.found_nothing);
         let only = context.only_changed.take();
         if self.is_captured && self.store.may_have_changed() {
-            let write = Write { spec, db, args, seed, has_failed: result.is_err(), scope: self.scope.as_ref() };
+            let (has_failed, only_changed, scope) = (result.is_err(), only.as_deref(), self.scope.as_ref());
+            let write = Write { spec, db, args, seed, has_failed, is_dirty: dirty > 0, only_changed, scope };
             match self.undo.as_mut().and_then(|undo| undo.capture.as_mut()) {
                 Some(staged) => staged.write(&write, self.store)?,
                 None => _ = self.shard.slots.with_capture(|capture| capture.write(&write, self.store)).transpose()?,

@@ -17,6 +17,7 @@ use std::collections::VecDeque;
 
 use smallvec::SmallVec;
 
+use super::narrowing::{Narrowed, narrow};
 use crate::codec::push_sized;
 use crate::command::{Access, CommandSpec, Databases, Flags, Shards, keys_of};
 use crate::level::Level;
@@ -43,6 +44,8 @@ const FRAGMENT_ARGS: usize = MIGRATION_SMALL_PART_ARGS / 8;
 const FRAGMENT_BYTES: usize = MIGRATION_PART_BYTES / 8;
 /// The argument count assumed for an item that is not a command, equal to that of a SET.
 const ITEM_ARGS: usize = 3;
+/// The number of elements from which the size of a collection is estimated.
+const SIZE_SAMPLES: usize = 16;
 
 /// The reason why a copy cannot be completed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -63,6 +66,10 @@ pub(in crate::shard) struct Write<'a> {
     pub(in crate::shard) seed: u64,
     /// Whether the command returned an error.
     pub(in crate::shard) has_failed: bool,
+    /// Whether the handler counted a change.
+    pub(in crate::shard) is_dirty: bool,
+    /// The handler's `only_changed`.
+    pub(in crate::shard) only_changed: Option<&'a [u8]>,
     /// The slots to which a command on all keys is restricted.
     pub(in crate::shard) scope: Option<&'a SlotSet>,
 }
@@ -193,13 +200,15 @@ impl Capture {
                 let narrowed: Vec<&[u8]> = args[..1].iter().chain(narrowed).copied().collect();
                 self.command(write, &narrowed);
             }
-            _ => match changed_keys(spec, db, self.databases, args) {
-                ChangedKeys::Keys(changed) if self.level >= Level::TRANSACTIONS && !store.owns_all() => {
+            _ => match (narrow(write, &inside, store, self.now)?, changed_keys(spec, db, self.databases, args)) {
+                (Narrowed::Nothing, _) => {}
+                (Narrowed::Command(args), _) => self.command(write, &Vec::from_iter(args.iter().map(Vec::as_slice))),
+                (Narrowed::Values, ChangedKeys::Keys(changed)) if self.level >= Level::TRANSACTIONS => {
                     for (db, key) in changed {
                         self.value(store, Address::new(db, key))?;
                     }
                 }
-                _ => self.overtake("a command used keys both inside and outside these slots"),
+                (Narrowed::Values, _) => self.overtake("a command used keys both inside and outside these slots"),
             },
         }
         Ok(())
@@ -227,7 +236,13 @@ impl Capture {
         if !self.slots.contains(at.slot) {
             return Ok(());
         }
-        match store.engine(at.db, at.key).object(at, self.now)? {
+        let engine = store.engine(at.db, at.key);
+        // A value on disk may be larger than the memory.
+        if engine.memory_usage(at, SIZE_SAMPLES, self.now)?.is_some_and(|bytes| bytes > self.max_bytes) {
+            self.give_up(CopyEnded::TooSlow);
+            return Ok(());
+        }
+        match engine.object(at, self.now)? {
             Some((value, expires_at)) => {
                 let mut object = Vec::new();
                 value.encode(&mut object);

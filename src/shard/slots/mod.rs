@@ -6,6 +6,7 @@ mod failed_parts;
 mod holdings;
 #[cfg(test)]
 mod model;
+mod narrowing;
 mod redo;
 mod spool;
 mod steps;

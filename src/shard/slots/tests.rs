@@ -98,6 +98,68 @@ async fn a_replay_finds_no_fault_with_writes_that_the_rows_have_already() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn writes_across_the_edge_of_the_slots_are_captured_without_whole_queues() {
+    const BALLAST_BYTES: usize = 100_000;
+    let filling = [
+        "RPUSH {t}list a b c d e BALLAST f g h i j",
+        "RPUSH list k l m n o p",
+        "SADD {t}set a b BALLAST",
+        "SADD set a c",
+        "ZADD {t}zset 1 a 2 b 3 BALLAST 4 c 5 d",
+        "ZADD zset 1 e",
+        "XADD {t}stream 1 f BALLAST",
+        "XADD {t}stream 2 f v",
+        "XADD stream 1 f v",
+        "XGROUP CREATE {t}stream group 0",
+        "XGROUP CREATE stream group 0",
+    ];
+    let straddling = [
+        "RPOPLPUSH {t}list list",
+        "RPOPLPUSH list {t}list",
+        "RPOPLPUSH list {t}new",
+        "RPOPLPUSH missing {t}list",
+        "BRPOPLPUSH {t}list list 0",
+        "LMOVE {t}list list LEFT RIGHT",
+        "BLMOVE list {t}list LEFT RIGHT 0",
+        "BLPOP missing {t}list list 0",
+        "BRPOP list {t}list 0",
+        "LMPOP 3 {t}missing missing {t}list RIGHT COUNT 2",
+        "ZMPOP 2 {t}zset zset MIN",
+        "BZPOPMAX zset {t}zset 0",
+        "BZMPOP 0 2 zset {t}zset MAX COUNT 2",
+        "SMOVE {t}set set a",
+        "SMOVE {t}set set missing",
+        "SMOVE set {t}set c",
+        "XREADGROUP GROUP group one COUNT 1 STREAMS stream {t}stream > >",
+        "XREADGROUP GROUP group two STREAMS {t}stream stream > 0",
+        "SUNIONSTORE {t}union set",
+        "RENAME list {t}renamed",
+    ];
+    let ballast = vec![b'x'; BALLAST_BYTES];
+    for engine in EngineKind::ALL {
+        let dir = tempfile::tempdir().unwrap();
+        let source = open_with_slots(&dir.path().join("source"), engine, SlotSet::all()).await;
+        let execute = async |command: &str| {
+            let args = command.split(' ').map(|arg| if arg == "BALLAST" { &ballast[..] } else { arg.as_bytes() });
+            assert!(!run(&source, &Vec::from_iter(args)).await.starts_with('-'), "{engine}: {command}");
+        };
+        for command in filling {
+            execute(command).await;
+        }
+        let mut copy = SlotCopy::begin(&source, &slots()).unwrap().unwrap();
+        let mut parts: Vec<_> = std::iter::from_fn(|| copy.next_of_image().unwrap()).collect();
+        for command in straddling {
+            execute(command).await;
+        }
+        let captured = copy.take_captured().unwrap();
+        assert!(captured.concat().len() < BALLAST_BYTES, "{engine}");
+        parts.extend(captured);
+        drop(copy);
+        assert_arrives(source, dir.path(), engine, &parts).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_part_that_has_failed_is_not_forgotten_in_a_replay() {
     for engine in EngineKind::ALL {
         let dir = tempfile::tempdir().unwrap();
