@@ -97,6 +97,7 @@
 //! - The garbage row for the trimmed entries of a stream. Long strings are stored in pages.
 //! - SCAN iterates over a prefix of the B+ tree in key order, with its own cursors. The journal of the B+ tree's slot
 //!   index.
+//! - Locks on keys, in steps, guards and snapshots. The response `Outranked`.
 //!
 //! `CONTRIBUTING.md` explains how to add a level.
 
@@ -215,6 +216,8 @@ impl Level {
     pub(crate) const PREFIX_WALKS: Self = Self(8);
     /// The B+ tree's file has a journal of its slot index.
     pub(crate) const SLOT_JOURNAL: Self = Self(8);
+    /// Transactions across shards lock keys instead of their slots.
+    pub(crate) const KEY_LOCKS: Self = Self(8);
 
     /// The newest level that this build implements. It may still change; all earlier levels are released.
     pub const OF_BUILD: Self = Self(8);

@@ -268,7 +268,7 @@ async fn execute(
             return respond(Response::NotLeader(None));
         }
     }
-    let locks = matches!(&call, Call::Steps(call) if matches!(call.steps[..], [Step::Lock { .. }]));
+    let locks = matches!(&call, Call::Steps(call) if matches!(call.steps[..], [Step::Lock { .. }, ..]));
     let response = shard.participate(call).await;
     if let (true, Response::Stepped { index, .. }) = (locks, &response) {
         // Announce the commit at once: the caller's replica can run the trial only after it has applied the lock.

@@ -62,6 +62,11 @@ impl CommandSpec {
         self.is_sort() || matches!(self.databases, Databases::Destination(_))
     }
 
+    /// Whether the command uses only the keys that it declares, in any database.
+    pub(crate) fn keeps_to_declared_keys(&self) -> bool {
+        !self.is_sort() && !self.is_about_all_keys() && !self.flags.has(Flags::SCRIPT) && self.group != Group::Search
+    }
+
     /// Whether every argument is a key to delete.
     #[inline]
     pub fn deletes_keys(&self) -> bool {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use super::analysis::{keeps_to_declared_keys, only_reads, uses_no_keys};
+use super::analysis::{only_reads, uses_no_keys};
 use super::header::{Declaration, ScriptFlags, flags_of_script, name_of_library};
 use super::host::IsLate;
 use super::interpreter::compile;
@@ -44,11 +44,11 @@ impl Program {
         compile(&source, (false, Level::newest()), is_late)?;
         let name = String::from_utf8_lossy(&sha1_hex(text)).into_owned();
         Ok(Arc::new(Self {
+            keeps_to_declared_keys: source.keeps_to_declared_keys(),
             source,
             name,
             function: 0,
             flags,
-            keeps_to_declared_keys: keeps_to_declared_keys(text),
             only_reads: only_reads(text),
             uses_no_keys: uses_no_keys(text),
         }))

@@ -27,6 +27,7 @@ pub struct Source {
     pub id: SourceId,
     pub text: Arc<[u8]>,
     usage: OnceLock<Usage>,
+    keeps_to_declared_keys: OnceLock<bool>,
     /// Each loaded library with this source holds a clone.
     loads: Arc<()>,
 }
@@ -38,10 +39,16 @@ impl Source {
         let mut sources = SOURCES.write();
         let known = sources.entry(id).or_default();
         known.upgrade().unwrap_or_else(|| {
-            let source = Arc::new(Self { id, text: text.into(), usage: OnceLock::new(), loads: Arc::default() });
+            let (usage, keeps_to_declared_keys, loads) = Default::default();
+            let source = Arc::new(Self { id, text: text.into(), usage, keeps_to_declared_keys, loads });
             *known = Arc::downgrade(&source);
             source
         })
+    }
+
+    /// Returns whether static analysis proves that the text, as a script, only accesses the keys in KEYS.
+    pub(crate) fn keeps_to_declared_keys(&self) -> bool {
+        *self.keeps_to_declared_keys.get_or_init(|| super::analysis::keeps_to_declared_keys(&self.text))
     }
 
     /// Looks up a source by digest. Returns `None` if it is no longer referenced.

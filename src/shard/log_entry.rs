@@ -17,6 +17,7 @@
 //!         | 13 | writes varint | only_whole u8 | scope                     a guard that also limits them to these slots
 //!         | 14 | steps                                                     steps of a transaction, see `locks`; since level 5
 //! all     = 0: the slots that follow | 1: all slots | 2: all that the shard owns; since level 5
+//!         | 3: `slots` holds names of locks instead, each a u64, see `locks/names.rs`; since level 8
 //! steps   = length varint | a `Vec<locks::Step>` encoded with `codec::encode`
 //! scope   = length varint | a `SlotSet` encoded with `codec::encode`
 //! slots   = length varint | length / 2 × slot u16
@@ -125,6 +126,8 @@ const LOCK_STEPS: u8 = 14;
 
 /// The value of `all` in a guard that requires all slots that the shard owns.
 const ALL_OWNED: u8 = 2;
+/// The value of `all` in a guard that lists names of locks.
+const LOCK_NAMES: u8 = 3;
 
 /// The bit in the header's last byte that marks an entry for fsync.
 const SYNC_MARK: u8 = 0x80;

@@ -22,7 +22,7 @@ use parking_lot::{Mutex, RwLock};
 use super::Shard;
 use super::apply::Execution;
 use super::lifecycle::tasks::SingleFlightGuard;
-use super::locks::Mode;
+use super::locks::{LockName, Mode};
 use super::log_entry::Encoder;
 use super::write::cross_engine::Engines;
 use crate::clock;
@@ -218,7 +218,7 @@ async fn step(shard: &Arc<Shard>) -> StorageResult<Step> {
         return Ok(Step::Settled);
     }
     let _ticket = if shard.queue.knows_locks() {
-        let all = SlotSet::all().iter().collect();
+        let all = LockName::of_slots(SlotSet::all().iter());
         shard.wait_in_line(all, Mode::Exclusive, clock::instant() + LOCK_WAIT_MAX).await
     } else {
         None

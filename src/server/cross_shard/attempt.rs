@@ -19,7 +19,7 @@ use crate::clock;
 use crate::limits::{FORWARD_TIMEOUT, LOCK_WAIT_MAX};
 use crate::ordered::VecMap;
 use crate::runtime;
-use crate::shard::locks::{Answer, Basis, Call, Response, Step, Steps, TransactionId};
+use crate::shard::locks::{Answer, Basis, Call, LockName, Response, Step, Steps, TransactionId};
 use crate::types::{LogIndex, NodeId, ShardId, Slot, SlotSet, UnixMs};
 
 /// How long the next attempt waits for this one's locks to be released.
@@ -44,6 +44,10 @@ pub(super) struct Attempt {
     pub(super) wait_max: Duration,
     /// Only for plain pipelines: how long the attempt keeps its locks while a shard does not respond.
     pub(super) lag_max: Option<Duration>,
+    /// A shard has rejected its `Prepare` because a later transaction arrived there first.
+    pub(super) is_outranked: bool,
+    /// The keys that it locks on each shard. If there are none, it locks whole slots.
+    keys: VecMap<ShardId, Vec<LockName>>,
     renewing: Renewing,
     is_in_trial: bool,
     begun: Instant,
@@ -62,6 +66,8 @@ impl Attempt {
         let id = routes.server.driver.next_id(node);
         Self {
             renewing: routes.server.driver.renewals.begin(id),
+            is_outranked: false,
+            keys: VecMap::new(),
             is_in_trial: false,
             routes,
             id,
@@ -79,6 +85,23 @@ impl Attempt {
     /// Returns the latest time at which one of the attempt's locks was taken.
     pub(super) fn time(&self) -> Option<UnixMs> {
         self.held.values().map(|held| held.time).max()
+    }
+
+    /// Makes the attempt lock only these keys. It must use no others, and must not [extend](Self::extend) its locks.
+    pub(super) fn restrict_to(&mut self, keys: &[LockName]) {
+        for &key in keys {
+            self.keys.entry(self.routes.shard_of(key.slot())).or_default().push(key);
+        }
+    }
+
+    pub(super) fn locks_keys(&self) -> bool {
+        !self.keys.is_empty()
+    }
+
+    /// Completes steps that name all the attempt's slots on a shard.
+    fn with_keys(&self, shard: ShardId, mut steps: Vec<Step>) -> Vec<Step> {
+        steps.extend(self.keys.get(&shard).map(|names| Step::Keys { id: self.id, names: names.clone() }));
+        steps
     }
 
     pub(super) fn locked_slots(&self) -> SlotSet {

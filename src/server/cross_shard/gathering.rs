@@ -1,43 +1,55 @@
-//! Lets the pipelines of several clients share a transaction.
+//! Lets concurrent requests share the messages and log entries of one transaction or validated read.
 //!
-//! A pipeline has few keys on each of many shards, so most of its cost would be log entries. The pipelines that arrive
-//! while one such transaction is in flight therefore form the next one, a *gathering*, whatever their slots.
+//! A request has few keys on each of many shards, so these would be most of its cost. The requests that arrive while
+//! one *gathering* is in flight therefore form the next one, whatever their keys.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::sync::OwnedMutexGuard;
 
-use super::member::Member;
-
-/// The next gathering waits at most this long for the transaction in flight.
+/// The next gathering waits at most this long for the one in flight.
 const WAIT_MAX: Duration = Duration::from_millis(20);
+/// With fewer concurrent requests, waiting for each other costs more than sharing saves.
+const CONCURRENT_MIN: usize = 4;
 
-/// The pipelines that wait for the transaction in flight.
-#[derive(Default)]
-pub(super) struct Gathering {
-    waiting: Mutex<Vec<Member>>,
+/// The requests that wait for the gathering in flight.
+pub(super) struct Gathering<T> {
+    waiting: Mutex<Vec<T>>,
     in_flight: Mutex<Arc<tokio::sync::Mutex<()>>>,
+    last_size: AtomicUsize,
 }
 
-impl Gathering {
-    /// Adds a pipeline. Returns true for the first one, whose caller must then [`collect`](Self::collect) them all.
-    pub(super) fn join(&self, members: Vec<Member>) -> bool {
-        let mut waiting = self.waiting.lock();
-        let is_first = waiting.is_empty();
-        waiting.extend(members);
-        is_first
+impl<T> Default for Gathering<T> {
+    fn default() -> Self {
+        Self { waiting: Mutex::default(), in_flight: Mutex::default(), last_size: AtomicUsize::new(0) }
+    }
+}
+
+impl<T> Gathering<T> {
+    /// Returns whether a short request should join, given how many others are in flight.
+    pub(super) fn is_worthwhile(&self, in_flight: usize) -> bool {
+        in_flight.max(self.last_size.load(Relaxed)) >= CONCURRENT_MIN
     }
 
-    pub(super) async fn collect(&self) -> Vec<Member> {
+    /// Adds a request. Returns true for the first one, whose caller must then [`collect`](Self::collect) them all.
+    pub(super) fn join(&self, request: T) -> bool {
+        let mut waiting = self.waiting.lock();
+        waiting.push(request);
+        waiting.len() == 1
+    }
+
+    /// Returns the requests, and a guard that delays the next gathering.
+    pub(super) async fn collect(&self) -> (Vec<T>, Option<OwnedMutexGuard<()>>) {
         let own = Arc::<tokio::sync::Mutex<()>>::default();
         let guard = Arc::clone(&own).try_lock_owned().ok();
         let previous = std::mem::replace(&mut *self.in_flight.lock(), own);
         drop(tokio::time::timeout(WAIT_MAX, previous.lock()).await);
-        let mut members = std::mem::take(&mut *self.waiting.lock());
-        if let Some(last) = members.last_mut() {
-            last.gathering = guard;
-        }
-        members
+        let requests = std::mem::take(&mut *self.waiting.lock());
+        self.last_size.store(requests.len(), Relaxed);
+        (requests, guard)
     }
 }

@@ -1,6 +1,6 @@
-//! Limits a node to one transaction in flight for each slot. The requests that wait behind it form the next one.
+//! Limits a node to one transaction in flight for each lock. The requests that wait behind it form the next one.
 //!
-//! No request overtakes an earlier waiter with which it shares a slot. Requests also wait while no
+//! No request overtakes an earlier waiter with which it shares a lock. Requests also wait while no
 //! [place](super::places) is free.
 
 use std::collections::BTreeMap;
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use super::places::{Claim, Places, WIDTH_MAX};
 use crate::clock;
-use crate::types::{Slot, SlotSet};
+use crate::shard::locks::{LockName, LockNames};
 
 /// Size limits of a group.
 const REQUESTS_MAX: usize = 1024;
@@ -32,11 +32,11 @@ impl Size {
     }
 }
 
-/// Requests that run together. Their slots are busy until the group is [finished](Groups::finish).
+/// Requests that run together. Their lock names are busy until the group is [finished](Groups::finish).
 pub(super) struct Group<T> {
     pub(super) items: Vec<T>,
     /// May contain duplicates.
-    pub(super) slots: Vec<Slot>,
+    pub(super) names: Vec<LockName>,
     pub(super) width: usize,
     pub(super) claim: Claim,
 }
@@ -44,20 +44,20 @@ pub(super) struct Group<T> {
 /// A group that waiters are still joining.
 struct Forming<T> {
     items: Vec<T>,
-    slots: Vec<Slot>,
+    names: Vec<LockName>,
     size: Size,
-    /// The number of items that have added a new slot.
+    /// The number of items that have added a new name.
     width: usize,
-    seen: SlotSet,
+    seen: LockNames,
 }
 
 impl<T> Forming<T> {
     fn new() -> Self {
-        Self { items: Vec::new(), slots: Vec::new(), size: Size::default(), width: 0, seen: SlotSet::new() }
+        Self { items: Vec::new(), names: Vec::new(), size: Size::default(), width: 0, seen: LockNames::default() }
     }
 
     fn widens(&self, waiter: &Waiter<T>) -> bool {
-        !waiter.slots.iter().all(|&slot| self.seen.contains(slot))
+        !waiter.names.iter().all(|&name| self.seen.contains(name))
     }
 
     fn has_room_for(&self, waiter: &Waiter<T>) -> bool {
@@ -66,16 +66,16 @@ impl<T> Forming<T> {
 
     fn add(&mut self, waiter: Waiter<T>) {
         self.width += usize::from(self.widens(&waiter));
-        self.seen.extend(waiter.slots.iter().copied());
+        self.seen.add(&waiter.names);
         self.size = self.size.plus(waiter.size);
-        self.slots.extend(waiter.slots);
+        self.names.extend(waiter.names);
         self.items.push(waiter.item);
     }
 }
 
 struct Waiter<T> {
     item: T,
-    slots: Vec<Slot>,
+    names: Vec<LockName>,
     size: Size,
     since: Instant,
 }
@@ -83,20 +83,24 @@ struct Waiter<T> {
 /// The groups in flight, and the requests that wait for them.
 pub(super) struct Groups<T> {
     in_flight: usize,
-    busy: SlotSet,
+    busy: LockNames,
     places: Places,
     /// Some waiters may be blocked only by the lack of a place.
     lacks_places: bool,
     /// In order of arrival.
     waiters: Vec<Waiter<T>>,
-    /// The number of waiters for each slot that has any.
-    wanted: BTreeMap<Slot, usize>,
+    /// The number of waiters for each name that has any.
+    wanted: BTreeMap<LockName, usize>,
 }
 
 impl<T> Groups<T> {
     pub(super) fn new() -> Self {
         let (places, waiters) = (Places::default(), Vec::new());
-        Self { in_flight: 0, busy: SlotSet::new(), places, lacks_places: false, waiters, wanted: BTreeMap::new() }
+        Self { in_flight: 0, busy: LockNames::default(), places, lacks_places: false, waiters, wanted: BTreeMap::new() }
+    }
+
+    pub(super) fn in_flight(&self) -> usize {
+        self.in_flight
     }
 
     pub(super) fn is_idle(&self) -> bool {
@@ -104,24 +108,29 @@ impl<T> Groups<T> {
     }
 
     /// Returns a group of just this item if it can start now. Otherwise queues the item.
-    pub(super) fn enter(&mut self, item: T, slots: Vec<Slot>, size: Size) -> Option<Group<T>> {
-        let is_blocked = slots.iter().any(|slot| self.busy.contains(*slot) || self.wanted.contains_key(slot));
+    pub(super) fn enter(&mut self, item: T, names: Vec<LockName>, size: Size) -> Option<Group<T>> {
+        let is_blocked = self.busy.conflicts_with_any(&names) || self.is_any_wanted(&names);
         self.lacks_places |= !is_blocked && self.places.are_all_taken();
         if is_blocked || self.lacks_places {
-            self.wait(Waiter { item, slots, size, since: clock::instant() });
+            self.wait(Waiter { item, names, size, since: clock::instant() });
             return None;
         }
-        Some(self.begin(vec![item], slots, 1))
+        Some(self.begin(vec![item], names, 1))
+    }
+
+    /// Queues several items, and returns the groups that can start now. Those that need not wait share groups.
+    pub(super) fn enter_all(&mut self, items: impl IntoIterator<Item = (Vec<LockName>, Size, T)>) -> Vec<Group<T>> {
+        let since = clock::instant();
+        items.into_iter().for_each(|(names, size, item)| self.wait(Waiter { item, names, size, since }));
+        self.begin_free()
     }
 
     /// Ends a group, and returns the groups that can start now.
-    pub(super) fn finish(&mut self, claim: Claim, slots: &[Slot]) -> Vec<Group<T>> {
+    pub(super) fn finish(&mut self, claim: Claim, names: &[LockName]) -> Vec<Group<T>> {
         self.in_flight -= 1;
         self.places.give_back(claim);
-        for &slot in slots {
-            self.busy.remove(slot);
-        }
-        if self.is_awaited(slots) { self.begin_free() } else { Vec::new() }
+        self.busy.remove(names);
+        if self.is_awaited(names) { self.begin_free() } else { Vec::new() }
     }
 
     /// Records that part of a group in flight has become a separate group, which must be finished too.
@@ -144,47 +153,47 @@ impl<T> Groups<T> {
         self.waiters.first().filter(|_| self.lacks_places).map(|waiter| waiter.since.elapsed())
     }
 
-    /// Returns whether any request waits for the end of a group with these slots.
-    pub(super) fn is_awaited(&self, slots: &[Slot]) -> bool {
-        self.lacks_places || self.is_any_wanted(slots)
+    /// Returns whether any request waits for the end of a group with these names.
+    pub(super) fn is_awaited(&self, names: &[LockName]) -> bool {
+        self.lacks_places || self.is_any_wanted(names)
     }
 
     /// Replaces each waiter with its parts, and returns the groups that can start now.
-    pub(super) fn split_waiters(&mut self, split: impl Fn(T) -> Vec<(Vec<Slot>, Size, T)>) -> Vec<Group<T>> {
+    pub(super) fn split_waiters(&mut self, split: impl Fn(T) -> Vec<(Vec<LockName>, Size, T)>) -> Vec<Group<T>> {
         for waiter in std::mem::take(&mut self.waiters) {
             if waiter.size.requests == 1 {
                 self.waiters.push(waiter);
                 continue;
             }
-            self.stop_wanting(&waiter.slots);
+            self.stop_wanting(&waiter.names);
             let since = waiter.since;
             split(waiter.item)
                 .into_iter()
-                .for_each(|(slots, size, item)| self.wait(Waiter { item, slots, size, since }));
+                .for_each(|(names, size, item)| self.wait(Waiter { item, names, size, since }));
         }
         self.begin_free()
     }
 
     fn wait(&mut self, waiter: Waiter<T>) {
-        for &slot in &waiter.slots {
-            *self.wanted.entry(slot).or_default() += 1;
+        for &name in &waiter.names {
+            *self.wanted.entry(name).or_default() += 1;
         }
         self.waiters.push(waiter);
     }
 
     fn begin_free(&mut self) -> Vec<Group<T>> {
-        let (mut begun, mut open, mut reserved) = (Vec::new(), None::<Forming<T>>, SlotSet::new());
+        let (mut begun, mut open, mut reserved) = (Vec::new(), None::<Forming<T>>, LockNames::default());
         self.lacks_places = self.places.are_all_taken() && !self.waiters.is_empty();
         if self.lacks_places {
             return begun;
         }
         let mut waiters = std::mem::take(&mut self.waiters).into_iter();
         for waiter in waiters.by_ref() {
-            let is_free = |busy: &SlotSet| !waiter.slots.iter().any(|&it| busy.contains(it) || reserved.contains(it));
+            let is_free = |busy: &LockNames| !busy.conflicts_with_any(&waiter.names) && !reserved.conflicts_with_any(&waiter.names);
             if is_free(&self.busy)
                 && let Some(full) = open.take_if(|group| !group.has_room_for(&waiter))
             {
-                begun.push(self.begin(full.items, full.slots, full.width));
+                begun.push(self.begin(full.items, full.names, full.width));
                 if self.places.are_all_taken() {
                     self.lacks_places = true;
                     self.waiters.push(waiter);
@@ -192,54 +201,55 @@ impl<T> Groups<T> {
                 }
             }
             if is_free(&self.busy) {
-                self.stop_wanting(&waiter.slots);
+                self.stop_wanting(&waiter.names);
                 open.get_or_insert_with(Forming::new).add(waiter);
             } else {
-                reserved.extend(waiter.slots.iter().copied());
+                reserved.add(&waiter.names);
                 self.waiters.push(waiter);
             }
         }
         self.waiters.extend(waiters);
-        begun.extend(open.map(|group| self.begin(group.items, group.slots, group.width)));
+        begun.extend(open.map(|group| self.begin(group.items, group.names, group.width)));
         begun
     }
 
-    /// Removes and returns the waiters that fit into a group in flight and need only its `slots`, which must be sorted.
-    pub(super) fn take_within(&mut self, slots: &[Slot], mut size: Size) -> Vec<T> {
-        if !self.is_any_wanted(slots) {
+    /// Removes and returns the waiters that fit into a group in flight and need only its `names`, which must be sorted.
+    pub(super) fn take_within(&mut self, names: &[LockName], mut size: Size, may_join: impl Fn(&T) -> bool) -> Vec<T> {
+        if !self.is_any_wanted(names) {
             return Vec::new();
         }
-        let (mut taken, mut reserved) = (Vec::new(), SlotSet::new());
+        let (mut taken, mut reserved) = (Vec::new(), LockNames::default());
         for waiter in std::mem::take(&mut self.waiters) {
-            let is_within = waiter.slots.iter().all(|it| slots.binary_search(it).is_ok() && !reserved.contains(*it));
-            if is_within && size.has_room_for(waiter.size) {
-                self.stop_wanting(&waiter.slots);
+            let is_held = |name: &LockName| [*name, name.whole_slot()].iter().any(|it| names.binary_search(it).is_ok());
+            let is_within = waiter.names.iter().all(is_held) && !reserved.conflicts_with_any(&waiter.names);
+            if is_within && may_join(&waiter.item) && size.has_room_for(waiter.size) {
+                self.stop_wanting(&waiter.names);
                 size = size.plus(waiter.size);
                 taken.push(waiter.item);
             } else {
-                reserved.extend(waiter.slots.iter().copied());
+                reserved.add(&waiter.names);
                 self.waiters.push(waiter);
             }
         }
         taken
     }
 
-    fn begin(&mut self, items: Vec<T>, slots: Vec<Slot>, width: usize) -> Group<T> {
+    fn begin(&mut self, items: Vec<T>, names: Vec<LockName>, width: usize) -> Group<T> {
         self.in_flight += 1;
-        self.busy.extend(slots.iter().copied());
-        Group { items, slots, width, claim: self.places.take(width, clock::instant()) }
+        self.busy.add(&names);
+        Group { items, names, width, claim: self.places.take(width, clock::instant()) }
     }
 
-    fn is_any_wanted(&self, slots: &[Slot]) -> bool {
-        slots.iter().any(|slot| self.wanted.contains_key(slot))
+    fn is_any_wanted(&self, names: &[LockName]) -> bool {
+        names.iter().any(|name| name.rivals(&self.wanted).next().is_some())
     }
 
-    fn stop_wanting(&mut self, slots: &[Slot]) {
-        for slot in slots {
-            match self.wanted.get_mut(slot) {
+    fn stop_wanting(&mut self, names: &[LockName]) {
+        for name in names {
+            match self.wanted.get_mut(name) {
                 Some(count) if *count > 1 => *count -= 1,
                 _ => {
-                    self.wanted.remove(slot);
+                    self.wanted.remove(name);
                 }
             }
         }
@@ -249,16 +259,17 @@ impl<T> Groups<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::types::Slot;
     use crate::types::rng::Rng;
 
     const ONE: Size = Size { requests: 1, bytes: 10 };
 
     fn enter(groups: &mut Groups<usize>, item: usize, slots: &[u16]) -> Option<Group<usize>> {
-        groups.enter(item, slots.iter().copied().map(Slot).collect(), ONE)
+        groups.enter(item, LockName::of_slots(slots.iter().copied().map(Slot)), ONE)
     }
 
     fn finish(groups: &mut Groups<usize>, group: &Group<usize>) -> Vec<Group<usize>> {
-        groups.finish(group.claim, &group.slots)
+        groups.finish(group.claim, &group.names)
     }
 
     fn items(groups: &[Group<usize>]) -> Vec<Vec<usize>> {
@@ -285,7 +296,7 @@ mod tests {
         let mut groups = Groups::new();
         let first = enter(&mut groups, 0, &[1, 2]).unwrap();
         assert!((1..=REQUESTS_MAX + 1).all(|item| enter(&mut groups, item, &[1]).is_none()));
-        assert!(groups.enter(9999, vec![Slot(2)], Size { requests: 1, bytes: 2 * BYTES_MAX }).is_none());
+        assert!(groups.enter(9999, LockName::of_slots([Slot(2)]), Size { requests: 1, bytes: 2 * BYTES_MAX }).is_none());
         let next = finish(&mut groups, &first);
         assert_eq!(items(&next), [(1..=REQUESTS_MAX).collect(), vec![9999]]);
         assert_eq!(items(&finish(&mut groups, &next[0])), [[REQUESTS_MAX + 1]]);
@@ -298,7 +309,7 @@ mod tests {
         for (item, slots) in [(1, &[1, 2][..]), (2, &[2, 3]), (3, &[2]), (4, &[1])] {
             assert!(enter(&mut groups, item, slots).is_none());
         }
-        assert_eq!(groups.take_within(&first.slots, ONE), [1, 4]);
+        assert_eq!(groups.take_within(&first.names, ONE, |_| true), [1, 4]);
         assert_eq!(items(&finish(&mut groups, &first)), [[2, 3]]);
     }
 
@@ -319,18 +330,22 @@ mod tests {
     }
 
     #[test]
-    fn everybody_runs_once_and_no_slot_is_in_two_groups() {
+    fn everybody_runs_once_and_no_lock_is_in_two_groups() {
         let (mut rng, mut groups, mut running, mut ran) = (Rng::new(7), Groups::new(), Vec::new(), Vec::new());
         let mut entered = 0;
         while entered < 2000 || !running.is_empty() {
             if entered < 2000 && (running.is_empty() || rng.next_u64() % 3 > 0) {
-                let slots = vec![Slot((rng.next_u64() % 8) as u16), Slot(8 + (rng.next_u64() % 8) as u16)];
+                let slots = Vec::from([0, 8].map(|first| {
+                    let slot = LockName::of_slot(Slot(first + rng.below(8) as u16));
+                    if rng.below(4) == 0 { slot } else { slot.with_hash(2 * rng.below(3)) }
+                }));
                 let size = Size { requests: 1 + (rng.next_u64() % 600) as usize, bytes: 0 };
                 running.extend(groups.enter(entered, slots, size));
                 entered += 1;
             } else {
                 let ended: Group<usize> = running.swap_remove(rng.next_u64() as usize % running.len());
-                assert!(running.iter().all(|other| other.slots.iter().all(|slot| !ended.slots.contains(slot))));
+                let held = LockNames::of(&ended.names);
+                assert!(!running.iter().any(|other| held.conflicts_with_any(&other.names)));
                 running.extend(finish(&mut groups, &ended));
                 ran.extend(ended.items);
             }

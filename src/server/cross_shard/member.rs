@@ -21,11 +21,10 @@ use crate::resp::{Protocol, Reply, ReplyReader};
 use crate::script::{Invocation, Source, as_sent};
 use crate::server::Server;
 use crate::server::search::Caller;
-use crate::shard::locks::Client;
+use crate::shard::locks::{Client, LockName};
 use crate::shard::{Mailbox, Replies, Request, Step};
 use crate::stats::counters::Tally;
 use crate::types::rng::Rng;
-use crate::types::slot::slot_of;
 use crate::types::{Slot, SlotSet};
 
 /// Limit on the combined replies of several clients, unless the limit for one client is higher.
@@ -58,6 +57,10 @@ pub(super) struct Member {
     pub(super) watches: Vec<Watched>,
     /// The slots of the declared and watched keys, in ascending order.
     pub(super) slots: Vec<Slot>,
+    /// The names of the locks that the request needs, in ascending order: those of its keys if `locks_keys`, else of `slots`.
+    pub(super) names: Vec<LockName>,
+    /// The request uses only the keys that it declares, and the shards can lock these.
+    pub(super) locks_keys: bool,
     pub(super) bytes: usize,
     /// The request needs no trial.
     pub(super) is_divisible: bool,
@@ -104,12 +107,13 @@ impl Member {
             let watches = std::mem::take(&mut watches);
             let mut slots: Vec<Slot> = watches.iter().flat_map(|watched| watched.slots.iter().copied()).collect();
             let (mut bytes, mut sources, mut are_divisible, mut has_all_slots) = (0, Vec::new(), true, false);
+            let (mut names, mut locks_keys) = (Vec::new(), watches.is_empty() && Level::KEY_LOCKS.is_in_force());
             let seed = server.counters.next_read_seed();
             let mut sampled_keys = (Rng::new(seed).below(SAMPLED_ONE_IN) == 0).then(Vec::new);
             for step in &request.steps {
                 let args = step.borrowed();
                 let keys = keys_of(step.spec, &args).unwrap_or_default();
-                slots.extend(keys.iter().map(|&(at, _)| slot_of(args[at])));
+                names.extend(keys.iter().map(|&(at, _)| LockName::of_key(args[at])));
                 if let Some(sampled) = &mut sampled_keys {
                     sampled.extend(keys.iter().map(|&(at, _)| args[at]));
                 }
@@ -118,13 +122,21 @@ impl Member {
                 }
                 bytes += args.iter().map(|arg| arg.len()).sum::<usize>();
                 are_divisible &= is_divisible(step.spec, args.len(), keys.len());
-                if step.spec.flags.has(Flags::SCRIPT) {
-                    sources
-                        .extend(Invocation::split(&args).and_then(|(invocation, _)| Source::find(&invocation.source)));
-                }
+                let script = step.spec.flags.has(Flags::SCRIPT).then(|| Invocation::split(&args)).flatten();
+                let script = script.and_then(|(invocation, _)| Some((Source::find(&invocation.source)?, invocation)));
+                locks_keys &= script.as_ref().map_or(step.spec.keeps_to_declared_keys(), |(source, invocation)| {
+                    invocation.function == 0 && invocation.renames.is_none() && source.keeps_to_declared_keys()
+                });
+                sources.extend(script.map(|(source, _)| source));
             }
+            names.sort_unstable();
+            names.dedup();
+            slots.extend(names.iter().map(|name| name.slot()));
             slots.sort_unstable();
             slots.dedup();
+            if !locks_keys {
+                names = LockName::of_slots(slots.iter().copied());
+            }
             if let Some(keys) = sampled_keys.filter(|_| slots.len() > 1 && !has_all_slots) {
                 server.counters.cross_shard.prefixes.lock().note(&keys);
             }
@@ -133,6 +145,8 @@ impl Member {
                 request,
                 watches,
                 slots,
+                names,
+                locks_keys,
                 bytes,
                 is_divisible: are_divisible,
                 is_plain: false,
@@ -250,6 +264,14 @@ pub(super) fn slots_of(members: &[Member]) -> Vec<Slot> {
     slots.sort_unstable();
     slots.dedup();
     slots
+}
+
+/// Returns the names of the members' locks, in ascending order.
+pub(super) fn names_of(members: &[Member]) -> Vec<LockName> {
+    let mut names: Vec<LockName> = members.iter().flat_map(|member| member.names.iter().copied()).collect();
+    names.sort_unstable();
+    names.dedup();
+    names
 }
 
 pub(super) fn size_of_all(members: &[Member]) -> Size {

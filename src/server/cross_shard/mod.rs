@@ -10,7 +10,7 @@
 //! | locked | everything else, and the above after a conflict | `Lock`, a trial if one is needed, `Prepare`, `Commit` |
 //!
 //! A client submits a *job*, and each of its requests becomes a *member*. A node has at most one transaction in flight
-//! for each slot, so members that wait for the same slots form a *group* and share the next transaction (`groups.rs`).
+//! for each key, so members that wait for the same keys form a *group* and share the next transaction (`groups.rs`).
 //! `places.rs` bounds the number of groups in flight, and `gathering.rs` merges the pipelines of several clients. One
 //! task runs each group (`running.rs`), in *attempts* that each have their own transaction ID.
 //!
@@ -24,7 +24,8 @@
 //! # Invariants
 //! - A request is retried only if it is certain that nothing of it was written.
 //! - `Abort` is sent only before any `Prepare`, or after the votes have ruled out a commit.
-//! - A transaction waits at a shard only while all its locks are on shards with lower numbers, so there is no deadlock.
+//! - A `Lock` waits at a shard only while all its transaction's locks are on shards with lower numbers. A `Prepare` that
+//!   waits at several shards only waits for older ones of its kind. So there is no deadlock.
 
 mod access;
 mod attempt;
@@ -35,6 +36,7 @@ mod execute;
 mod failure;
 mod gathering;
 mod groups;
+mod ids;
 mod job;
 mod kept_replies;
 mod member;
@@ -53,7 +55,7 @@ mod ways;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -102,11 +104,12 @@ pub(in crate::server) struct Job {
 /// A process's state for the transactions that it drives.
 pub(in crate::server) struct Driver {
     random: u64,
-    attempts: AtomicU64,
+    attempts: ids::AttemptNumbers,
     groups: Mutex<Groups<Vec<Member>>>,
     /// The last lock epoch that each shard has reported.
     epochs: Mutex<VecMap<ShardId, u64>>,
-    gathering: gathering::Gathering,
+    /// Gathers pipelines.
+    gathering: gathering::Gathering<Vec<Member>>,
     renewals: Renewals,
     is_ending: AtomicBool,
     pub(in crate::server) early_replies: EarlyReplies,
@@ -116,7 +119,7 @@ impl Default for Driver {
     fn default() -> Self {
         Self {
             random: clock::entropy(),
-            attempts: AtomicU64::default(),
+            attempts: ids::AttemptNumbers::default(),
             groups: Mutex::new(Groups::new()),
             epochs: Mutex::default(),
             gathering: gathering::Gathering::default(),
@@ -129,7 +132,7 @@ impl Default for Driver {
 
 impl Driver {
     fn next_id(&self, node: NodeId) -> TransactionId {
-        TransactionId::new(node, self.random, self.attempts.fetch_add(1, Relaxed))
+        TransactionId::new(node, self.random, self.attempts.next())
     }
 
     /// Returns how long the oldest request has waited, if requests are queued because too many groups are in flight.

@@ -10,8 +10,9 @@ use tokio::runtime::Handle;
 
 use super::colocation::colocate;
 use super::failure::{Apart, ENDING, Failure, is_shared_limit};
+use super::gathering::Gathering;
 use super::groups::{Group, Size};
-use super::member::{Member, by_client, counts_by_client, deadline_of, size_of_all, slots_of, stalls_of, unrelated};
+use super::member::{Member, by_client, counts_by_client, deadline_of, names_of, size_of_all, slots_of, stalls_of, unrelated};
 use super::places::Claim;
 use super::routes::Routes;
 use super::ways::drive;
@@ -23,8 +24,8 @@ use crate::limits::LOCK_WAIT_MAX;
 use crate::runtime::{self, join_all, spawn_on};
 use crate::server::Server;
 use crate::server::dispatch::blocking::polling::probe_owner;
+use crate::shard::locks::{LockName, LockNames};
 use crate::shard::{self, CLIENT_LEFT, Probe};
-use crate::types::{Slot, SlotSet};
 
 /// A member with less time left than this fails together with the one that has timed out.
 const TIME_LEFT_MIN: Duration = Duration::from_millis(100);
@@ -32,27 +33,38 @@ const PAUSE_RETRY: Duration = Duration::from_millis(100);
 
 /// Submits the members of one job, to be executed in order.
 pub(super) fn submit(server: &Arc<Server>, members: Vec<Member>) {
-    let slots = slots_of(&members);
-    if !Routes::new(server).doubtful(&slots).is_empty() {
+    if !Routes::new(server).doubtful(&slots_of(&members)).is_empty() {
         runtime::spawn(enter_with_leaders(Arc::clone(server), members));
     } else if members.len() < 2 || !members.iter().all(|member| member.is_divisible) {
-        enter(server, members, slots);
+        enter(server, members);
     } else if server.driver.gathering.join(members) {
         let server = Arc::clone(server);
         runtime::spawn(async move {
-            let members = server.driver.gathering.collect().await;
-            let slots = slots_of(&members);
-            enter(&server, members, slots);
+            let members = collect(&server.driver.gathering).await.into_iter().flatten().collect();
+            enter(&server, members);
         });
     }
 }
 
-fn enter(server: &Arc<Server>, members: Vec<Member>, slots: Vec<Slot>) {
+/// Returns the jobs of a gathering. The next one is delayed until the last of them has its reply.
+async fn collect(gathering: &Gathering<Vec<Member>>) -> Vec<Vec<Member>> {
+    let (mut jobs, guard) = gathering.collect().await;
+    if let Some(last) = jobs.iter_mut().flatten().last() {
+        last.gathering = guard;
+    }
+    jobs
+}
+
+fn describe(members: Vec<Member>) -> (Vec<LockName>, Size, Vec<Member>) {
+    (names_of(&members), size_of_all(&members), members)
+}
+
+fn enter(server: &Arc<Server>, members: Vec<Member>) {
     if members.is_empty() {
         return;
     }
-    let size = size_of_all(&members);
-    let group = server.driver.groups.lock().enter(members, slots, size);
+    let (names, size, members) = describe(members);
+    let group = server.driver.groups.lock().enter(members, names, size);
     match group {
         Some(group) => start(server, group, &[]),
         // The members have to wait for a group that may be on any shard, so hasten the commits on all.
@@ -81,8 +93,7 @@ async fn enter_with_leaders(server: Arc<Server>, members: Vec<Member>) {
             able.push(member);
         }
     }
-    let slots = slots_of(&able);
-    enter(&server, able, slots);
+    enter(&server, able);
 }
 
 /// Waits outside the groups for the shards at which one client's pipeline stalled. Only a lost shard's commands fail.
@@ -125,55 +136,54 @@ async fn enter_after_pops(server: Arc<Server>, mut members: VecDeque<Member>, pr
     by_client(members.into()).into_iter().for_each(|own| submit(&server, own));
 }
 
-/// Holds the slots of a group in flight. However the group's task ends, the slots pass to the next groups.
+/// Holds the lock names of a group in flight. However the group's task ends, the names pass to the next groups.
 struct GroupGuard {
     server: Arc<Server>,
-    slots: Vec<Slot>,
+    names: Vec<LockName>,
     claim: Claim,
     /// The group's last transaction timed out waiting for a lock or a leader.
     is_stuck: bool,
 }
 
 impl GroupGuard {
-    /// Moves some of the slots, which must be sorted, to a separate group.
-    fn split_off(&mut self, slots: Vec<Slot>) -> Self {
-        self.slots.retain(|slot| slots.binary_search(slot).is_err());
+    /// Moves some of the names, which must be sorted, to a separate group.
+    fn split_off(&mut self, names: Vec<LockName>) -> Self {
+        self.names.retain(|name| names.binary_search(name).is_err());
         let claim = self.server.driver.groups.lock().note_split();
-        Self { server: Arc::clone(&self.server), slots, claim, is_stuck: false }
+        Self { server: Arc::clone(&self.server), names, claim, is_stuck: false }
     }
 }
 
 impl Drop for GroupGuard {
     fn drop(&mut self) {
-        let next = self.server.driver.groups.lock().finish(self.claim, &self.slots);
+        let next = self.server.driver.groups.lock().finish(self.claim, &self.names);
         for group in next {
-            start(&self.server, group, if self.is_stuck { &self.slots } else { &[] });
+            start(&self.server, group, if self.is_stuck { &self.names } else { &[] });
         }
     }
 }
 
-/// Starts a group's task. Members get a new deadline unless they have waited for `stuck` slots, because waiting behind
+/// Starts a group's task. Members get a new deadline unless they have waited for `stuck` names, because waiting behind
 /// a group that makes progress does not count.
-fn start(server: &Arc<Server>, group: Group<Vec<Member>>, stuck: &[Slot]) {
+fn start(server: &Arc<Server>, group: Group<Vec<Member>>, stuck: &[LockName]) {
     // The runtime is gone only when the process ends.
     let Ok(runtime) = Handle::try_current() else { return };
-    let (server, Group { items, slots, width, claim }) = (Arc::clone(server), group);
+    let (server, Group { items, names, width, claim }) = (Arc::clone(server), group);
     let mut members: VecDeque<Member> = items.into_iter().flatten().collect();
     // Plain pipelines get their own transaction, whose locks cannot get stuck.
     members.make_contiguous().sort_by_key(|member| !member.is_plain);
-    let (deadline, stuck) =
-        (clock::instant() + LOCK_WAIT_MAX, (!stuck.is_empty()).then(|| SlotSet::from_iter(stuck.iter().copied())));
+    let (deadline, stuck) = (clock::instant() + LOCK_WAIT_MAX, (!stuck.is_empty()).then(|| LockNames::of(stuck)));
     for member in &mut members {
-        if stuck.as_ref().is_none_or(|stuck| !member.slots.iter().any(|&slot| stuck.contains(slot))) {
+        if stuck.as_ref().is_none_or(|stuck| !stuck.conflicts_with_any(&member.names)) {
             member.deadline = deadline;
         }
     }
     spawn_on(&runtime, async move {
-        let mut guard = GroupGuard { server, slots, claim, is_stuck: false };
+        let mut guard = GroupGuard { server, names, claim, is_stuck: false };
         let is_shared = counts_by_client(members.make_contiguous()).len() > 1;
         let held_up = run(&mut guard, members, is_shared.then_some(width)).await;
         for members in unrelated(held_up.into()) {
-            let mut own = guard.split_off(slots_of(&members));
+            let mut own = guard.split_off(names_of(&members));
             runtime::spawn(async move { drop(run(&mut own, members.into(), None).await) });
         }
     });
@@ -193,7 +203,6 @@ pub(super) fn is_overloaded(server: &Server) -> bool {
 pub(super) fn relieve_waiters(server: &Arc<Server>) {
     let is_overloaded = is_overloaded(server);
     server.driver.groups.lock().reclaim_places(is_overloaded);
-    let describe = |own: Vec<Member>| (slots_of(&own), size_of_all(&own), own);
     let groups =
         server.driver.groups.lock().split_waiters(|members| by_client(members).into_iter().map(describe).collect());
     groups.into_iter().for_each(|group| start(server, group, &[]));
@@ -238,7 +247,7 @@ async fn outwait_pause(server: &Server) {
 /// Runs a group's members. `width` is set if they are from several clients. Such a group stops if it times out on a
 /// lock or a leader, and returns the remaining members for the caller to split.
 async fn run(guard: &mut GroupGuard, mut pending: VecDeque<Member>, width: Option<usize>) -> VecDeque<Member> {
-    let (GroupGuard { server, slots, is_stuck, .. }, is_shared) = (guard, width.is_some());
+    let (GroupGuard { server, names, is_stuck, .. }, is_shared) = (guard, width.is_some());
     // A stack of size limits for the next batches, after a failure that batching may have caused.
     let mut counts_max: Vec<usize> = Vec::new();
     let mut is_first = true;
@@ -264,7 +273,7 @@ async fn run(guard: &mut GroupGuard, mut pending: VecDeque<Member>, width: Optio
                 for (member, answered) in batch.drain(..answers.len()).zip(answers) {
                     member.answer(server, answered);
                 }
-                let is_wanted = !gatherings.is_empty() || server.driver.groups.lock().is_awaited(slots);
+                let is_wanted = !gatherings.is_empty() || server.driver.groups.lock().is_awaited(names);
                 attempt.finish(is_wanted || !batch.is_empty() || !pending.is_empty()).await;
             }
             Err(Failure::Stopped(position, text)) if position > 0 && is_shared_limit(&text) => {

@@ -9,7 +9,7 @@ use super::attempt::{Attempt, Proposal};
 use super::division::{Assembly, Division};
 use super::failure::{Failure, REPLY_LOST, too_large};
 use super::member::{
-    Answered, Member, client_of, deadline_of, error_reply, has_client_left, size_of_all, slots_of, stalls_of,
+    Answered, Member, client_of, deadline_of, error_reply, has_client_left, names_of, size_of_all, slots_of, stalls_of,
 };
 use super::places::{OVERLOAD_PATIENCE, patience};
 use super::routes::{Rounds, Routes};
@@ -30,6 +30,8 @@ const RUNS_MAX: u32 = 4;
 const OPTIMISTIC_ATTEMPTS_MAX: u32 = 2;
 /// After this many failed attempts, the duration of runs counts towards the deadline.
 const EXCUSED_ATTEMPTS_MAX: u32 = 16;
+/// An attempt that was outranked is repeated with a higher rank this many times, before it counts as a conflict.
+const OUTRANKED_MAX: u32 = 8;
 /// The minimum time left after the first lost response. Covers a reconnect and an election.
 const RETRY_TIME_MIN: Duration = Duration::from_secs(3);
 
@@ -77,6 +79,8 @@ struct Transaction<'a> {
     may_grow: bool,
     /// The declared slots and those that runs have discovered, in ascending order.
     slots: Vec<Slot>,
+    /// No member uses undeclared keys, so it is enough to lock the declared ones.
+    locks_keys: bool,
     has_conflicted: bool,
     failed_attempts: u32,
     runs: u32,
@@ -99,6 +103,7 @@ pub(super) async fn drive(
     let (slots, mut deadline, counters) = (slots_of(batch), deadline_of(batch), &server.counters.cross_shard);
     let mut transaction = Transaction {
         server,
+        locks_keys: batch.iter().all(|member| member.locks_keys),
         batch,
         may_grow,
         slots,
@@ -109,11 +114,11 @@ pub(super) async fn drive(
         hints: RetryHints::default(),
     };
     let (mut rounds, begun, mut was_lost) = (Rounds::default(), clock::instant(), false);
-    let wait_max = width.map_or(Duration::MAX, patience);
+    let (wait_max, mut outranked) = (width.map_or(Duration::MAX, patience), 0);
     loop {
         let routes = rounds.next(server, &transaction.slots, deadline).await;
         // A single lost response is no reason to split the group: the next round searches for that leader.
-        let mut is_held_up = routes.is_err();
+        let (mut is_held_up, mut may_queue) = (routes.is_err(), false);
         let failure = match routes {
             Ok(routes) => {
                 let mut attempt = Attempt::new(routes, deadline);
@@ -124,6 +129,8 @@ pub(super) async fn drive(
                 };
                 counters.aborts.fetch_add(u64::from(failure != Failure::Unknown), Relaxed);
                 deadline = attempt.deadline;
+                outranked += u32::from(attempt.is_outranked);
+                may_queue = attempt.is_outranked && failure == Failure::Conflict && outranked <= OUTRANKED_MAX;
                 // Under overload, splitting the group would cost far more than it does whole, and slow down others.
                 let stays_whole = || begun.elapsed() < OVERLOAD_PATIENCE && is_overloaded(server);
                 is_held_up = failure == Failure::Conflict && !stays_whole();
@@ -141,14 +148,14 @@ pub(super) async fn drive(
         };
         if failure == Failure::Conflict {
             counters.conflicts.fetch_add(1, Relaxed);
-            transaction.has_conflicted = true;
+            transaction.has_conflicted |= !may_queue;
         }
         if !failure.is_transient() || clock::instant() >= deadline || (is_held_up && begun.elapsed() >= wait_max) {
             // The parts of a split group keep its extended deadline.
             transaction.batch.iter_mut().for_each(|member| member.deadline = member.deadline.max(deadline));
             return Err(failure);
         }
-        transaction.failed_attempts += 1;
+        transaction.failed_attempts += u32::from(!may_queue);
         rounds.learn(&failure);
     }
 }
@@ -159,6 +166,9 @@ impl Transaction<'_> {
         self.check_clients(&attempt.routes, &wanted)?;
         let mut need = Need::of_batch(self.batch);
         attempt.lag_max = stalls_of(self.batch).map(stalls::lag_max);
+        if self.locks_keys {
+            attempt.restrict_to(&names_of(self.batch));
+        }
         let locks_first = need.locks_first(wanted.len(), self.has_conflicted, self.failed_attempts);
         if locks_first {
             if self.has_conflicted {
@@ -218,7 +228,8 @@ impl Transaction<'_> {
     fn grow(&mut self) {
         let size = size_of_all(self.batch);
         if std::mem::take(&mut self.may_grow) {
-            let joined = self.server.driver.groups.lock().take_within(&slots_of(self.batch), size);
+            let may_join = |job: &Vec<Member>| !self.locks_keys || job.iter().all(|member| member.locks_keys);
+            let joined = self.server.driver.groups.lock().take_within(&names_of(self.batch), size, may_join);
             self.batch.extend(joined.into_iter().flatten());
         }
     }
@@ -320,6 +331,11 @@ impl Transaction<'_> {
             server.counters.cross_shard.reruns.fetch_add(u64::from(has_script), Relaxed);
             if found.as_ref().is_some_and(Vec::is_empty) {
                 continue;
+            }
+            if attempt.locks_keys() {
+                // Locks on keys cannot be extended. The next attempt takes slots.
+                self.locks_keys = false;
+                return Err(Failure::Void);
             }
             self.strayed_runs += u32::from(!self.hints.predictions.is_wrong());
             let found = found.filter(|_| self.strayed_runs < RUNS_MAX);

@@ -50,8 +50,8 @@ impl Execution<'_, '_> {
     /// Executes a record of transaction steps.
     #[inline(never)]
     pub(super) fn lock_steps(&mut self, encoded: &[u8]) -> StorageResult<()> {
-        let steps: Vec<Step> = crate::codec::decode_large(encoded).map_err(|error| too_new(error.to_string()))?;
-        let mut call = self.calls.pop_front();
+        let mut steps: Vec<Step> = crate::codec::decode_large(encoded).map_err(|error| too_new(error.to_string()))?;
+        let (keys, mut call) = (Step::take_keys(&mut steps), self.calls.pop_front());
         for step in steps {
             let id = step.id();
             let is_forget = matches!(step, Step::Forget { .. });
@@ -59,7 +59,7 @@ impl Execution<'_, '_> {
             // A plain pipeline is in a different phase, and does not guarantee atomicity.
             let is_atomic = matches!(step, Step::Commit { .. })
                 && self.shard.locks.with_locks(|locks| locks.get(id).is_some_and(|it| it.phase == Phase::Prepared));
-            let (answer, committed) = self.shard.apply_lock_step(self.store, step, self.header.now);
+            let (answer, committed) = self.shard.apply_lock_step(self.store, step, &keys, self.header.now);
             let has_committed = committed.is_some();
             if let Some((work, time)) = committed {
                 let mut commit = |this: &mut Self| this.commit(id, &work, time, call.as_mut());

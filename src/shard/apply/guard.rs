@@ -6,6 +6,9 @@
 //! replica skips the whole batch, and the client's node routes it again. Reads that bypass the log check their slots
 //! under the store's read lock.
 //!
+//! While transactions lock single keys, a guard lists the names of the batch's keys instead, so that it passes the
+//! locks on other keys of its slots.
+//!
 //! A batch that is skipped because of a lock waits at the leader and is resubmitted. A standalone server's shards own
 //! all slots, so they write guards only after their first lock.
 
@@ -14,6 +17,7 @@ use smallvec::SmallVec;
 use crate::codec::{Decode, Encode};
 use crate::command::{CommandError, CommandSpec, Flags, keys_of, slot_of_only_key};
 use crate::script::Invocation;
+use crate::shard::locks::{LockName, Locking};
 use crate::shard::log_entry::{Encoder, Guard, Records};
 use crate::shard::queue::command_batch::Op;
 use crate::shard::{CommandBatch, Shard};
@@ -49,6 +53,8 @@ pub struct Needs {
     /// The slots to which commands on all keys are restricted. If set, the other slot fields are unused.
     scope: Option<SlotSet>,
     only_whole: bool,
+    /// If not empty, other locks in the slots do not matter. Only computed while the shard has locks on keys.
+    pub(in crate::shard) names: Vec<LockName>,
     /// Set on a standalone server. Its shards own all slots only until it becomes a cluster, and the log may be
     /// replayed after that.
     pub(in crate::shard) is_standalone: bool,
@@ -103,15 +109,21 @@ impl Needs {
         store.serves_all() || (!self.is_all && self.slots.iter().all(|&slot| store.serves(slot)))
     }
 
-    /// Returns the slots, possibly with duplicates.
-    pub(in crate::shard) fn to_vec(&self) -> Vec<Slot> {
-        if self.scope.is_some() || self.is_all { self.to_set().iter().collect() } else { self.slots.to_vec() }
+    /// Like `are_served`, but ignores the locks on other keys if the names are known.
+    pub(in crate::shard) fn are_free(&self, store: &Store, locks: &Locking) -> bool {
+        self.are_served(store) || (self.names_keys() && locks.are_free(store, self.names.iter().copied()))
+    }
+
+    #[inline]
+    fn names_keys(&self) -> bool {
+        !self.names.is_empty() && !self.is_all && self.scope.is_none()
     }
 
     /// Appends a guard record that covers the next `writes` commands.
     pub(in crate::shard) fn encode(&self, writes: usize, out: &mut Vec<u8>) {
         match &self.scope {
             Some(scope) => Encoder(out).scope(writes, scope, self.only_whole),
+            None if self.names_keys() => Encoder(out).guard_of_names(writes, self.names.iter().map(|name| name.0)),
             None if self.is_all && self.is_standalone => Encoder(out).guard_of_owned(writes),
             None => Encoder(out).guard(writes, (!self.is_all).then_some(&self.slots[..])),
         }
@@ -144,9 +156,28 @@ impl CommandBatch {
         self.ops.iter().any(|op| matches!(op, Op::Write { spec } | Op::Read { spec, .. } if spec.is_about_all_keys()))
     }
 
+    /// Returns the names of the locks that the batch must wait for.
+    pub(in crate::shard) fn lock_names(&self) -> Vec<LockName> {
+        let needs = self.needs();
+        if needs.is_all || needs.scope.is_some() {
+            return LockName::of_slots(needs.to_set().iter());
+        }
+        let mut names = LockName::of_slots(self.watched_slots.iter().copied());
+        self.for_each_command(|spec, args, _| names.extend(LockName::of_command(spec, args)));
+        names
+    }
+
     fn needs_of_keys(&self) -> Needs {
+        let mut needs = Needs::default();
+        self.for_each_command(|spec, args, is_inner| needs.add(spec, args, is_inner));
+        self.watched_slots.iter().for_each(|&slot| needs.add_slot(slot));
+        needs
+    }
+
+    /// Calls `visit` with each command, and whether it is inside a transaction.
+    fn for_each_command(&self, mut visit: impl FnMut(&CommandSpec, &[&[u8]], bool)) {
         let (mut log, mut local) = (Records::over(&self.log), Records::over(&self.local));
-        let (mut needs, mut args, mut inner) = (Needs::default(), Vec::new(), 0u32);
+        let (mut args, mut inner) = (Vec::new(), 0u32);
         for op in &self.ops {
             let (spec, records) = match *op {
                 Op::Transaction { commands } => {
@@ -157,22 +188,21 @@ impl CommandBatch {
                 Op::Read { spec, .. } => (spec, &mut local),
             };
             records.next(&mut args).expect("a batch holds the records that were encoded or checked for it");
-            needs.add(spec, &args, inner > 0);
+            visit(spec, &args, inner > 0);
             inner = inner.saturating_sub(1);
         }
-        self.watched_slots.iter().for_each(|&slot| needs.add_slot(slot));
-        needs
     }
 }
 
 /// Returns whether the batch after `guard` may be executed.
 #[inline]
-pub(super) fn admits(store: &Store, guard: Guard<'_>) -> bool {
+pub(super) fn admits(store: &Store, locks: &Locking, guard: Guard<'_>) -> bool {
     store.serves_all()
         || match guard.slots() {
             Some(mut slots) => slots.all(|slot| store.serves(slot)),
             None => guard.is_of_owned && !store.has_locks(),
         }
+        || guard.lock_names().is_some_and(|names| locks.are_free(store, names.map(LockName)))
 }
 
 /// Returns whether the shard owns all of a command's slots and none is locked. See [`Needs::add`] for `is_inner`.

@@ -34,7 +34,7 @@ impl<'p> Execution<'_, 'p> {
         let is_admitted = match &self.scope {
             Some(scope) if guard.only_whole => store.is_whole(scope) && !store.has_locks(),
             Some(scope) => scope.is_subset(store.served()),
-            None => guard::admits(store, guard),
+            None => guard::admits(store, &self.shard.locks, guard),
         };
         if is_admitted {
             return Ok(true);

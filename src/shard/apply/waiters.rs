@@ -21,7 +21,6 @@ use crate::shard::events::key_events::{ChangedKeys, KeySubscriber};
 use crate::shard::log_entry::{Record, decode_waiters};
 use crate::shard::queue::submitted::Submitted;
 use crate::shard::recovery::panics::Part;
-use crate::shard::serves_keys;
 use crate::shard::write::cross_engine::may_span_engines;
 use crate::storage::hash::IgnoredAccesses;
 use crate::storage::{Address, Kind, StorageError, StorageResult};
@@ -163,7 +162,7 @@ impl<'p> Execution<'_, 'p> {
             let waiter = self.waiters.as_ref().and_then(|waiters| waiters.all[position].as_ref());
             let Some(waiter) = waiter.filter(may_be_ready).cloned() else { continue };
             let Waiter { spec, args, .. } = &waiter;
-            if !serves_keys(self.store, spec, args, true)
+            if !self.shard.locks.serves(self.store, spec, args, true)
                 || (may_span_engines(spec) && self.spans_engines(spec, at.db, args))
             {
                 continue;

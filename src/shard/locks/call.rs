@@ -266,6 +266,9 @@ pub enum Response {
         term: u64,
         count: u64,
     },
+    /// Since level 8: like `Busy`, for a `Prepare` that would have had to wait for a transaction with this higher
+    /// [number](TransactionId::number).
+    Outranked(u64),
 }
 
 impl Response {

@@ -1,11 +1,14 @@
-//! The waiting line for locked slots at a leader.
+//! The waiting line for locks at a leader.
 //!
-//! Tickets are numbered in arrival order. A ticket is granted when none of its slots is locked and no earlier ticket
+//! Tickets are numbered in arrival order. A ticket is granted when none of its names is locked and no earlier ticket
 //! conflicts with it. So a stream of transactions cannot starve other requests. The line only provides fairness; guards
 //! provide safety.
 //!
 //! A ticket that waits for an overdue lock is *parked*. It keeps its number but reserves nothing, so a stuck
-//! transaction does not block the ticket's other slots.
+//! transaction does not block the ticket's other names.
+//!
+//! A [ranked](Mode::Ranked) ticket belongs to a transaction that waits at several shards at once. To rule out a
+//! deadlock, it may only wait for transactions of a lower [`Rank`], directly or through other tickets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,16 +18,18 @@ use std::task::{Poll, Waker};
 
 use parking_lot::Mutex;
 
-use crate::ordered::IntoTree;
-use crate::types::{Slot, SlotSet};
+use super::names::{LockName, LockNames};
+use super::step::Rank;
 
-/// Shared tickets for a slot may be granted together; an exclusive ticket conflicts with all others.
+/// Shared tickets for a name may be granted together; any other ticket conflicts with all.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::shard) enum Mode {
-    /// For commands, which do not lock their slots.
+    /// For commands, which take no locks.
     Shared,
-    /// For steps that lock their slots.
+    /// For steps that take locks.
     Exclusive,
+    /// For a `Prepare` that takes locks on keys. It is granted as soon as the holders' last steps are queued.
+    Ranked(Rank),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -36,47 +41,69 @@ enum Stage {
 
 struct Waiter {
     /// Sorted and deduplicated.
-    slots: Vec<Slot>,
+    names: Vec<LockName>,
     mode: Mode,
     stage: Stage,
-    /// The index of the slot that last blocked this ticket. The next check starts there, to avoid a full rescan.
+    /// The highest rank that the ticket waited for when it entered. Not computed for [`Mode::Exclusive`].
+    awaited: Rank,
+    /// The index of the name that last blocked this ticket. The next check starts there, to avoid a full rescan.
     held_at: usize,
     waker: Option<Waker>,
 }
 
-/// Pairs of a slot and the number of a ticket that reserves it.
+impl Waiter {
+    /// Returns the highest rank that a ticket behind this one waits for.
+    fn rank(&self) -> Rank {
+        match self.mode {
+            Mode::Shared if self.stage == Stage::Granted => Rank::LOWEST,
+            Mode::Shared => self.awaited,
+            Mode::Exclusive => Rank::UNRANKED,
+            Mode::Ranked(rank) => rank,
+        }
+    }
+}
+
+/// Pairs of a name and the number of a ticket that reserves it.
 #[derive(Default)]
 struct Reservations {
-    all: BTreeSet<(Slot, u64)>,
-    exclusive: BTreeSet<(Slot, u64)>,
+    all: BTreeSet<(LockName, u64)>,
+    exclusive: BTreeSet<(LockName, u64)>,
 }
 
 impl Reservations {
     fn add(&mut self, number: u64, waiter: &Waiter) {
-        let entries = waiter.slots.iter().map(|&slot| (slot, number));
-        if waiter.mode == Mode::Exclusive {
+        let entries = waiter.names.iter().map(|&name| (name, number));
+        if waiter.mode != Mode::Shared {
             self.exclusive.extend(entries.clone());
         }
         self.all.extend(entries);
     }
 
     fn remove(&mut self, number: u64, waiter: &Waiter) {
-        for &slot in &waiter.slots {
-            self.all.remove(&(slot, number));
-            self.exclusive.remove(&(slot, number));
+        for &name in &waiter.names {
+            self.all.remove(&(name, number));
+            self.exclusive.remove(&(name, number));
         }
     }
 
-    /// Returns whether an earlier ticket conflicts with ticket `number` on `slot`.
-    fn precede(&self, slot: Slot, number: u64, mode: Mode) -> bool {
-        let conflicting = if mode == Mode::Exclusive { &self.all } else { &self.exclusive };
-        conflicting.range((slot, 0)..(slot, number)).next().is_some()
+    /// Returns the reserved names that conflict with `name`.
+    fn rivals(&self, name: LockName) -> impl Iterator<Item = LockName> {
+        let last = *name.covered().end();
+        let from = move |first| Some(self.all.range(first..).next()?.0).filter(|&found| found <= last);
+        let covered = std::iter::successors(from((name, 0)), move |&found| from((found, u64::MAX)));
+        name.is_key().then(|| name.whole_slot()).into_iter().chain(covered)
     }
 
-    /// Returns a slot's tickets up to and including the first exclusive one.
-    fn front(&self, slot: Slot) -> impl Iterator<Item = u64> {
-        let last = self.exclusive.range((slot, 0)..=(slot, u64::MAX)).next().map_or(u64::MAX, |&(_, number)| number);
-        self.all.range((slot, 0)..=(slot, last)).map(|&(_, number)| number)
+    /// Returns the earlier tickets that conflict with ticket `number` on `name`.
+    fn preceding(&self, name: LockName, number: u64, mode: Mode) -> impl Iterator<Item = u64> {
+        let conflicting = if mode == Mode::Shared { &self.exclusive } else { &self.all };
+        self.rivals(name).flat_map(move |rival| conflicting.range((rival, 0)..(rival, number)).map(|it| it.1))
+    }
+
+    /// Returns a name's tickets up to and including the first exclusive one.
+    fn front(&self, name: LockName) -> impl Iterator<Item = u64> {
+        let last = self.exclusive.range((name, 0)..=(name, u64::MAX)).next().map_or(u64::MAX, |&(_, number)| number);
+        self.all.range((name, 0)..=(name, last)).map(|&(_, number)| number)
     }
 }
 
@@ -85,11 +112,13 @@ struct State {
     last_number: u64,
     waiters: BTreeMap<u64, Waiter>,
     reserved: Reservations,
-    /// A granted ticket that is alone in the line. Its slots, possibly thousands, are reserved only if another arrives.
+    /// A granted ticket that is alone in the line. Its names, possibly thousands, are reserved only if another arrives.
     lone: Option<u64>,
-    locked: SlotSet,
-    /// The locked slots whose transactions are overdue.
-    overdue: SlotSet,
+    locked: LockNames,
+    /// The locks whose `Commit` or `Abort` is queued. A step that is queued after it will find them free.
+    releasing: LockNames,
+    /// The locks whose transactions are overdue.
+    overdue: LockNames,
 }
 
 impl State {
@@ -98,9 +127,13 @@ impl State {
         let Some(waiter) = self.waiters.get_mut(&number).filter(|waiter| waiter.stage == Stage::Waiting) else {
             return;
         };
-        let (mode, slots) = (waiter.mode, &waiter.slots);
-        let is_held = |slot: Slot| self.locked.contains(slot) || self.reserved.precede(slot, number, mode);
-        let held_at = (waiter.held_at..slots.len()).chain(0..waiter.held_at).find(|&at| is_held(slots[at]));
+        let (mode, names) = (waiter.mode, &waiter.names);
+        let will_be_free = |name| matches!(mode, Mode::Ranked(_)) && self.releasing.contains(name);
+        let is_held = |name| {
+            (self.locked.conflicts_with(name) && !will_be_free(name))
+                || self.reserved.preceding(name, number, mode).next().is_some()
+        };
+        let held_at = (waiter.held_at..names.len()).chain(0..waiter.held_at).find(|&at| is_held(names[at]));
         if let Some(at) = held_at {
             waiter.held_at = at;
         } else {
@@ -111,10 +144,13 @@ impl State {
         }
     }
 
-    /// Tries to grant up to `count_max` tickets at the front of each slot's line.
-    fn advance(&mut self, slots: &[Slot], count_max: usize) {
-        let free = slots.iter().filter(|&&slot| !self.locked.contains(slot));
-        let front: BTreeSet<u64> = free.flat_map(|&slot| self.reserved.front(slot).take(count_max)).into_set();
+    /// Tries to grant up to `count_max` tickets at the front of each line that `names` may have blocked.
+    fn advance(&mut self, names: &[LockName], count_max: usize) {
+        let rivals = names.iter().flat_map(|&name| self.reserved.rivals(name));
+        let free = rivals.filter(|&name| !self.locked.conflicts_with(name) || self.releasing.contains(name));
+        let mut front = Vec::from_iter(free.flat_map(|name| self.reserved.front(name).take(count_max)));
+        front.sort_unstable();
+        front.dedup();
         for number in front {
             self.consider(number);
         }
@@ -123,7 +159,7 @@ impl State {
     /// Parks the tickets that wait for overdue locks, and unparks the others.
     fn rearrange(&mut self) {
         for (&number, waiter) in &mut self.waiters {
-            match (waiter.stage, waiter.slots.iter().any(|&slot| self.overdue.contains(slot))) {
+            match (waiter.stage, self.overdue.conflicts_with_any(&waiter.names)) {
                 (Stage::Waiting, true) => {
                     self.reserved.remove(number, waiter);
                     waiter.stage = Stage::Parked;
@@ -149,27 +185,31 @@ pub(super) struct Line {
 }
 
 impl Line {
-    /// Takes a ticket at the end of the line.
-    pub(super) fn enter(self: &Arc<Self>, mut slots: Vec<Slot>, mode: Mode) -> Ticket {
-        slots.sort_unstable();
-        slots.dedup();
+    /// Takes a ticket at the end of the line. `holders` is the highest rank among the holders of its names.
+    pub(super) fn enter(self: &Arc<Self>, mut names: Vec<LockName>, mode: Mode, holders: Rank) -> Ticket {
+        names.sort_unstable();
+        names.dedup();
         let state = &mut *self.state.lock();
         if let Some(lone) = state.lone.take() {
             state.reserved.add(lone, &state.waiters[&lone]);
         }
         state.last_number += 1;
         let number = state.last_number;
-        let is_parked = slots.iter().any(|&slot| state.overdue.contains(slot));
-        let stage = if is_parked { Stage::Parked } else { Stage::Waiting };
-        let waiter = Waiter { slots, mode, stage, held_at: 0, waker: None };
-        if state.waiters.is_empty() && !waiter.slots.iter().any(|&slot| state.locked.contains(slot)) {
-            state.lone = Some(number);
+        let is_parked = state.overdue.conflicts_with_any(&names);
+        let (stage, mut awaited) = if is_parked { (Stage::Parked, Rank::UNRANKED) } else { (Stage::Waiting, holders) };
+        if mode != Mode::Exclusive && !state.waiters.is_empty() {
+            let preceding = names.iter().flat_map(|&name| state.reserved.preceding(name, number, mode));
+            awaited = preceding.map(|earlier| state.waiters[&earlier].rank()).fold(awaited, Rank::max);
+        }
+        let mut waiter = Waiter { names, mode, stage, awaited, held_at: 0, waker: None };
+        if state.waiters.is_empty() && !state.locked.conflicts_with_any(&waiter.names) {
+            (state.lone, waiter.stage) = (Some(number), Stage::Granted);
         } else if !is_parked {
             state.reserved.add(number, &waiter);
         }
         state.waiters.insert(number, waiter);
         state.consider(number);
-        Ticket { line: Arc::clone(self), number }
+        Ticket { line: Arc::clone(self), number, awaited }
     }
 
     #[inline]
@@ -181,21 +221,19 @@ impl Line {
         self.state.lock().waiters.is_empty()
     }
 
-    pub(super) fn is_any_locked(&self, slots: &[Slot]) -> bool {
-        let state = self.state.lock();
-        slots.iter().any(|&slot| state.locked.contains(slot))
+    pub(super) fn is_any_locked(&self, names: &[LockName]) -> bool {
+        self.state.lock().locked.conflicts_with_any(names)
     }
 
-    /// Records that `freed` was unlocked and then `taken` was locked. `has_locks` is whether any slot is locked now.
-    pub(super) fn set_locked(&self, taken: &[Slot], freed: &[Slot], has_locks: bool) {
+    /// Records that `freed` was unlocked and then `taken` was locked. `has_locks` is whether any lock is held now.
+    pub(super) fn set_locked(&self, taken: &[LockName], freed: &[LockName], has_locks: bool) {
         self.has_locks.store(has_locks, Relaxed);
         let mut state = self.state.lock();
-        let was_overdue = freed.iter().any(|&slot| state.overdue.contains(slot));
-        for &slot in freed {
-            state.locked.remove(slot);
-            state.overdue.remove(slot);
-        }
-        state.locked.extend(taken.iter().copied());
+        let was_overdue = freed.iter().any(|&name| state.overdue.contains(name));
+        state.locked.remove(freed);
+        state.releasing.remove(freed);
+        state.overdue.remove(freed);
+        state.locked.add(taken);
         if was_overdue {
             state.rearrange();
         } else if !state.waiters.is_empty() {
@@ -203,10 +241,17 @@ impl Line {
         }
     }
 
-    /// Replaces the set of slots whose locks are overdue.
-    pub(super) fn set_overdue(&self, slots: impl Iterator<Item = Slot>) {
+    /// Records that a step that frees these locks is queued, until the result is dropped.
+    pub(super) fn release_early(self: &Arc<Self>, names: Vec<LockName>) -> EarlyRelease {
         let mut state = self.state.lock();
-        let overdue: SlotSet = slots.filter(|&slot| state.locked.contains(slot)).collect();
+        state.releasing.add(&names);
+        state.advance(&names, 1);
+        EarlyRelease { line: Arc::clone(self), names }
+    }
+
+    /// Replaces the set of overdue locks.
+    pub(super) fn set_overdue(&self, overdue: LockNames) {
+        let mut state = self.state.lock();
         if overdue != state.overdue {
             state.overdue = overdue;
             state.rearrange();
@@ -214,10 +259,24 @@ impl Line {
     }
 }
 
+/// Ends an [early release](Line::release_early) on drop, because its step may have been lost.
+pub(super) struct EarlyRelease {
+    line: Arc<Line>,
+    names: Vec<LockName>,
+}
+
+impl Drop for EarlyRelease {
+    fn drop(&mut self) {
+        self.line.state.lock().releasing.remove(&self.names);
+    }
+}
+
 /// A position in the line, released on drop.
 pub(in crate::shard) struct Ticket {
     line: Arc<Line>,
     number: u64,
+    /// The highest rank that the ticket waits for.
+    pub(super) awaited: Rank,
 }
 
 impl Ticket {
@@ -247,63 +306,10 @@ impl Drop for Ticket {
             return;
         }
         state.reserved.remove(self.number, &waiter);
-        // A shared ticket blocks only exclusive ones, so at most the new first ticket becomes grantable.
-        state.advance(&waiter.slots, if waiter.mode == Mode::Shared { 1 } else { usize::MAX });
+        // A shared ticket blocks only exclusive ones, and only the first in a line can be granted now.
+        state.advance(&waiter.names, if waiter.mode == Mode::Shared { 1 } else { usize::MAX });
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const A: Slot = Slot(1);
-    const B: Slot = Slot(2);
-
-    #[test]
-    fn tickets_are_granted_in_the_order_of_arrival() {
-        let line = Arc::new(Line::default());
-        line.set_locked(&[A], &[], true);
-        let both = line.enter(vec![A, B], Mode::Shared);
-        let beside = line.enter(vec![B], Mode::Shared);
-        let lock = line.enter(vec![B], Mode::Exclusive);
-        let behind = [line.enter(vec![B], Mode::Shared), line.enter(vec![B, B], Mode::Shared)];
-        assert!(!both.is_granted() && beside.is_granted());
-        drop(beside);
-        assert!(!lock.is_granted(), "its slot is free, but an earlier ticket waits for it");
-        line.set_locked(&[], &[A], false);
-        assert!(both.is_granted() && !lock.is_granted());
-        drop(both);
-        assert!(lock.is_granted() && !behind.iter().any(Ticket::is_granted));
-        line.set_locked(&[B], &[], true);
-        drop(lock);
-        assert!(!behind.iter().any(Ticket::is_granted));
-        line.set_locked(&[], &[B], false);
-        assert!(behind.iter().all(Ticket::is_granted));
-    }
-
-    #[test]
-    fn a_slot_that_was_free_at_the_last_look_still_counts() {
-        let line = Arc::new(Line::default());
-        line.set_locked(&[B], &[], true);
-        let both = line.enter(vec![A, B], Mode::Exclusive);
-        line.set_locked(&[A], &[B], true);
-        assert!(!both.is_granted());
-        line.set_locked(&[], &[A], false);
-        assert!(both.is_granted());
-    }
-
-    #[test]
-    fn a_ticket_behind_an_overdue_lock_reserves_nothing_and_keeps_its_place() {
-        let line = Arc::new(Line::default());
-        line.set_locked(&[A], &[], true);
-        let both = line.enter(vec![A, B], Mode::Exclusive);
-        let other = line.enter(vec![B], Mode::Exclusive);
-        assert!(!other.is_granted());
-        line.set_overdue([A].into_iter());
-        assert!(other.is_granted());
-        drop(other);
-        let later = line.enter(vec![A], Mode::Exclusive);
-        line.set_locked(&[], &[A], false);
-        assert!(both.is_granted() && !later.is_granted());
-    }
-}
+mod tests;

@@ -1,16 +1,17 @@
 //! A shard's side of transactions across shards. The driver calls it through [`Shard::participate`].
 //!
-//! Steps in the log lock slots, and guards enforce the locks. A transaction is committed exactly when all its shards
+//! Steps in the log lock slots or keys (`names.rs`), and guards enforce the locks. A transaction is committed exactly when all its shards
 //! have prepared it. See `docs/internals/cross-shard.md` for the protocol.
 //!
 //! `state.rs` is a pure state machine over the steps in `step.rs`, and `decision.rs` derives a transaction's outcome
-//! from the shards' answers. The leader validates and proposes steps in `proposing.rs`. Requests wait for locked slots
+//! from the shards' answers. The leader validates and proposes steps in `proposing.rs`. Requests wait for locks
 //! in `line.rs`. Trials (`trials.rs`) and validated reads (`observing.rs`) run commands outside the log, without
 //! changing the store.
 //!
 //! # Invariants
 //! - The locks depend only on the log. The waiting line and the trials are in memory and only advisory.
-//! - In a locked slot, only the transaction's `Commit` changes keys that are unexpired at the transaction's time.
+//! - Only the holder's `Commit` changes the keys under a lock that are unexpired at the transaction's time.
+//! - The store treats a slot with any lock as locked, so a check that ignores the names of keys errs on the safe side.
 //! - Only `stale` reads, reads of all keys and trials ignore locks. Reads of all keys first wait for prepared
 //!   transactions.
 //! - While a slot is locked, the shard's time does not go back, and no key moves to another engine.
@@ -23,6 +24,7 @@ mod event;
 mod line;
 #[cfg(test)]
 mod model;
+mod names;
 mod observing;
 mod pending;
 mod proposing;
@@ -46,20 +48,26 @@ pub use call::{
 pub(crate) use command::Command;
 pub use decision::{Decision, confirmed_abort, decide, is_aborted, may_forget, settle};
 pub(super) use line::{Mode, Ticket};
+pub use names::LockName;
+pub(crate) use names::LockNames;
 pub(super) use pending::PendingSteps;
+pub(super) use state::{KeyLocks, StoredLocks};
 pub use state::{Applied, Locks, Phase, Transaction};
 pub use step::{Answer, Basis, Operation, Step, TransactionId, Work};
 
-use super::Shard;
+use super::{Shard, serves_keys};
 use super::events::key_events::KeySubscriber;
 use crate::clock;
+use crate::command::CommandSpec;
 use crate::level::Level;
 use crate::limits::{DRIVER_SILENCE_MAX, LOCK_WAIT_MAX};
 use crate::ordered::IntoTree;
 use crate::stats::planted::Bug;
 use crate::storage::store::Store;
-use crate::types::{ShardId, Slot, UnixMs};
+use crate::types::slot::slot_of;
+use crate::types::{SLOT_COUNT, ShardId, Slot, UnixMs};
 use line::Line;
+use step::Rank;
 use trials::Trials;
 
 /// A replica's state for transactions across shards.
@@ -104,10 +112,12 @@ pub struct OpenTransaction {
 }
 
 impl Locking {
-    /// Encodes the locks for a snapshot. Returns `None` if they are still in their initial state.
-    pub(super) fn encode(&self) -> std::io::Result<Option<Vec<u8>>> {
-        let known = self.known.read();
-        (known.locks != Locks::default()).then(|| crate::codec::encode(&known.locks)).transpose()
+    /// Returns the two sections of a snapshot: the locks unless they are those of a new shard, and any locks on keys.
+    pub(super) fn encode(&self) -> std::io::Result<[Option<Vec<u8>>; 2]> {
+        let locks = &self.known.read().locks;
+        let stored = (*locks != Locks::default()).then(|| crate::codec::encode(locks));
+        let key_locks = Some(locks.key_locks()).filter(|it| !it.is_empty()).map(|it| crate::codec::encode(&it));
+        Ok([stored.transpose()?, key_locks.transpose()?])
     }
 
     /// Returns the transactions that have not advanced on this replica for at least `age_min`.
@@ -147,9 +157,28 @@ impl Locking {
         self.awaited.notify_waiters();
     }
 
-    /// Returns whether a slot is locked in this replica's applied state.
+    /// Returns whether a slot, or any key in it, is locked in this replica's applied state.
     pub fn is_locked(&self, slot: Slot) -> bool {
-        self.line.is_any_locked(&[slot])
+        self.line.is_any_locked(&[LockName::of_slot(slot)])
+    }
+
+    /// Returns whether the shard owns the slots of `names`, and no lock conflicts with them.
+    pub(super) fn are_free(&self, store: &Store, names: impl IntoIterator<Item = LockName>) -> bool {
+        // A plain read would queue behind a renewal, and could deadlock with the other locks that callers hold.
+        let known = self.known.read_recursive();
+        let is_owned = |slot: Slot| slot.0 < SLOT_COUNT && store.owns(slot);
+        names.into_iter().all(|name| is_owned(name.slot()) && known.locks.holders_of(name).next().is_none())
+    }
+
+    pub(super) fn serves_key(&self, store: &Store, key: &[u8]) -> bool {
+        store.serves(slot_of(key)) || self.are_free(store, [LockName::of_key(key)])
+    }
+
+    /// Like [`serves_keys`], but ignores the locks on other keys of the command's slots.
+    #[inline]
+    pub(super) fn serves(&self, store: &Store, spec: &CommandSpec, args: &[&[u8]], is_inner: bool) -> bool {
+        serves_keys(store, spec, args, is_inner)
+            || (spec.keeps_to_declared_keys() && self.are_free(store, LockName::of_command(spec, args)))
     }
 
     /// Returns the number of locked slots in this replica's applied state.
@@ -192,9 +221,12 @@ impl Locking {
         self.line.has_locks()
     }
 
-    /// Joins the waiting line for `slots`.
-    pub(super) fn take_ticket(&self, slots: Vec<Slot>, mode: Mode) -> Ticket {
-        let ticket = self.line.enter(slots, mode);
+    /// Joins the waiting line.
+    pub(super) fn take_ticket(&self, names: Vec<LockName>, mode: Mode) -> Ticket {
+        let ticket = self.with_locks(|locks| {
+            let holders = if mode == Mode::Exclusive { Rank::LOWEST } else { locks.rank_of_holders(&names) };
+            self.line.enter(names, mode, holders)
+        });
         if !ticket.is_granted() {
             self.hasten_commits();
         }
@@ -255,6 +287,7 @@ impl Shard {
         &self,
         store: &mut Store,
         step: Step,
+        keys: &[LockName],
         now: UnixMs,
     ) -> (Answer, Option<(Work, UnixMs)>) {
         self.queue.note_locks();
@@ -264,7 +297,8 @@ impl Shard {
         }
         let mut known = self.locks.known.write();
         let before = known.locks.get(id).map(|transaction| transaction.phase);
-        let Applied { answer, taken, freed, work } = known.locks.apply(step, now, store.owned());
+        let held_before = known.locks.names_of(id).to_vec();
+        let Applied { answer, taken, freed, work } = known.locks.apply_to_keys(step, keys, now, store.owned());
         let (phase, time) = known.locks.get(id).map(|transaction| (transaction.phase, transaction.time)).unzip();
         if work.is_some() {
             (known.commits, known.committed_at) = (known.commits + 1, Some(clock::instant()));
@@ -281,7 +315,15 @@ impl Shard {
         } else if (phase != before && phase != Some(Phase::Promised)) || matches!(answer, Answer::Locked { .. }) {
             known.advanced_at.insert(id, clock::instant());
         }
-        self.show_locks(store, &taken, &freed, known.locks.oldest());
+        self.lock_slots(store, &taken, &freed, &known.locks);
+        // A step adds to its transaction's locks, or frees them all.
+        match known.locks.names_of(id) {
+            [] => self.locks.line.set_locked(&[], &held_before, store.has_locks()),
+            held => self.locks.line.set_locked(&held[held_before.len()..], &[], true),
+        }
+        if !keys.is_empty() {
+            self.queue.set_guards_name_keys(true);
+        }
         (answer, work.zip(time))
     }
 
@@ -293,15 +335,17 @@ impl Shard {
         let (mut known, now) = (self.locks.known.write(), clock::instant());
         let freed: Vec<Slot> = known.locks.locked_slots().collect();
         let taken: Vec<Slot> = locks.locked_slots().collect();
-        self.show_locks(store, &taken, &freed, locks.oldest());
+        self.lock_slots(store, &taken, &freed, &locks);
+        let (taken, freed) = (Vec::from_iter(locks.names()), Vec::from_iter(known.locks.names()));
+        self.locks.line.set_locked(&taken, &freed, store.has_locks());
+        self.queue.set_guards_name_keys(taken.iter().any(|name| name.is_key()));
         let advanced_at = locks.transactions().map(|transaction| (transaction.id, now)).into_map();
         *known = Known { locks, advanced_at, commits: known.commits + 1, votes: known.votes + 1, ..Known::default() };
     }
 
-    /// Propagates newly locked and unlocked slots to the store and the waiting line.
-    fn show_locks(&self, store: &mut Store, taken: &[Slot], freed: &[Slot], oldest: Option<UnixMs>) {
-        store.set_locked(taken, freed, oldest.filter(|_| !self.counters.planted.has(Bug::SweepPastLock)));
-        self.locks.line.set_locked(taken, freed, store.has_locks());
+    /// Propagates to the store which slots have got their first lock, or lost their last.
+    fn lock_slots(&self, store: &mut Store, taken: &[Slot], freed: &[Slot], locks: &Locks) {
+        store.set_locked(taken, freed, locks.oldest().filter(|_| !self.counters.planted.has(Bug::SweepPastLock)));
     }
 
     /// Marks overdue locks, drops abandoned trials and flushes pending `Forget` steps. Called by the ticker.
@@ -309,8 +353,15 @@ impl Shard {
         let overdue_after = self.counters.cross_shard.overdue_after();
         self.locks.trials.remove_idle(overdue_after);
         if self.queue.knows_locks() {
-            let overdue = self.locks.open_transactions(overdue_after);
-            self.locks.line.set_overdue(overdue.into_iter().flat_map(|transaction| transaction.slots));
+            let (overdue, is_busy) = (self.locks.open_transactions(overdue_after), self.locks.has_recent_commit());
+            self.locks.with_locks(|locks| {
+                let mut names = LockNames::default();
+                overdue.iter().for_each(|transaction| names.add(locks.names_of(transaction.id)));
+                self.locks.line.set_overdue(names);
+                if !is_busy && locks.oldest().is_none() {
+                    self.queue.set_guards_name_keys(false);
+                }
+            });
             self.queue.flush_forgets();
         }
     }

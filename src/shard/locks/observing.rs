@@ -11,6 +11,7 @@ use super::actions::{Setting, Trial};
 use super::call::{Action, Client, Outcome, Response, SLOTS_LOCKED};
 use super::command::{Command, INVALID};
 use super::line::Mode;
+use super::names::LockName;
 use crate::clock;
 use crate::command::Group;
 use crate::level::Level;
@@ -94,7 +95,7 @@ impl Shard {
                 let Some(store) = self.wait_for_read().await.filter(|_| !self.lifecycle.is_out_of_service()) else {
                     return Response::NotLeader(None);
                 };
-                if slots.iter().all(|&slot| store.serves(slot)) {
+                if keys.iter().all(|(_, key)| self.locks.serves_key(&store, key)) {
                     let time = self.time.of_read(asked_at);
                     let setting = Setting { shard: self, store: &store, shared, time, client, max_bytes };
                     return setting.read_and_watch((watch, term), &keys, actions);
@@ -106,7 +107,8 @@ impl Shard {
             drop(ticket.take());
             if clock::instant() < until {
                 // Enforce the deadline: the driver expects a response by then, and falls back to taking locks.
-                let waiting = self.wait_in_line(slots.clone(), Mode::Shared, until);
+                let names = keys.iter().map(|(_, key)| LockName::of_key(key)).collect();
+                let waiting = self.wait_in_line(names, Mode::Shared, until);
                 ticket = tokio::time::timeout_at(until.into(), waiting).await.ok().flatten();
             }
             if ticket.is_none() {
@@ -127,7 +129,8 @@ impl Shard {
         // Giving a slot away marks the watch, so `holds` covers that case.
         let is_unlocked = !store.has_locks()
             || self.counters.planted.has(Bug::ValidateIgnoresLocks)
-            || self.events.watches().slots(watch).into_iter().all(|slot| store.serves(slot));
+            || self.events.watches().slots(watch).into_iter().all(|slot| store.serves(slot))
+            || self.events.watches().keys(watch).iter().all(|(_, key)| self.locks.serves_key(&store, key));
         let time = self.time.of_read(asked_at).max(time);
         let is_valid = is_unlocked
             && !self.events.watches().has_new_metadata(watch)

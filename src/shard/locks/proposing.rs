@@ -8,9 +8,12 @@ use std::time::{Duration, Instant};
 
 use super::call::{Response, Steps};
 use super::command::{Command, INVALID};
-use super::line::{Mode, Ticket};
+use super::line::{EarlyRelease, Mode, Ticket};
+use super::names::{LockName, LockNames};
 use super::pending::PendingSteps;
-use super::step::{Answer, Operation, Step, Work};
+use super::state::keys_or_slots;
+use super::step::{Answer, Operation, Rank, Step, TransactionId, Work};
+use super::waiting::wait_for_turn;
 use crate::clock;
 use crate::command::error::OUT_OF_MEMORY;
 use crate::command::{Flags, find};
@@ -25,8 +28,7 @@ use crate::shard::time::TICK;
 use crate::shard::{Admission, Shard, Write};
 use crate::stats::planted::Bug;
 use crate::storage::Object;
-use crate::types::slot::slot_of;
-use crate::types::{SLOT_COUNT, Slot, SlotSet, UnixMs};
+use crate::types::{SLOT_COUNT, Slot, UnixMs};
 
 /// Larger work is validated and encoded in `block_in_place`.
 const QUICK_WORK_MAX_BYTES: usize = 64 * 1024;
@@ -57,6 +59,7 @@ impl Demand {
 /// Steps that wait for capacity and for their slots before they are proposed.
 struct StepAdmission<'a> {
     shard: &'a Arc<Shard>,
+    /// Includes a final [`Step::Keys`], if there is one.
     steps: &'a [Step],
     /// Whether the work is exempt from `maxmemory`.
     is_admitted: bool,
@@ -80,7 +83,8 @@ fn fail_point(step: &Step) -> Option<FailPoint> {
         Step::Prepare { .. } => Some(FailPoint::TransactionPrepared),
         Step::Commit { .. } | Step::CommitAlone { .. } => Some(FailPoint::TransactionCommitted),
         Step::Settle { .. } | Step::Withdraw { .. } => Some(FailPoint::TransactionSettling),
-        Step::Release { .. } | Step::Abort { .. } | Step::Forget { .. } | Step::MarkPipeline { .. } => None,
+        Step::Release { .. } | Step::Abort { .. } | Step::Forget { .. } => None,
+        Step::MarkPipeline { .. } | Step::Keys { .. } => None,
     }
 }
 
@@ -106,7 +110,7 @@ fn supplies_of(shard: &Shard, steps: &[Step]) -> Supplies {
         return Supplies::default();
     }
     match steps {
-        [Step::Prepare { work, .. }, Step::Commit { .. }] => Supplies::of_work(shard, work),
+        [Step::Prepare { work, .. }, Step::Commit { .. }, ..] => Supplies::of_work(shard, work),
         [Step::Commit { id, .. } | Step::CommitAlone { id, .. }] => shard
             .locks
             .with_locks(|locks| locks.get(*id).map(|it| Supplies::of_work(shard, &it.work)))
@@ -137,6 +141,21 @@ async fn propose_after<T>(shard: &Shard, delay: impl Future, mut response: impl 
         }
     }
     response.await
+}
+
+/// Lets the next `Prepare` on a transaction's keys share an entry with the queued step that frees them. Not if the work
+/// may push to blocked clients, because that `Prepare` could not yield to them yet.
+fn release_early(shard: &Shard, id: TransactionId) -> Option<EarlyRelease> {
+    let (line, blocked) = (&shard.locks.line, shard.events.blocked());
+    if line.is_empty() || blocked.has_claims() {
+        return None;
+    }
+    shard.locks.with_locks(|locks| {
+        let mut pushed = locks.get(id)?.work.operations.iter().flat_map(Operation::pushed_keys);
+        let is_awaited = blocked.any() && pushed.any(|(db, key)| blocked.has(db, key));
+        let keys = locks.names_of(id).iter().copied().filter(|name| name.is_key());
+        (!is_awaited).then(|| line.release_early(keys.collect()))
+    })
 }
 
 impl Steps {
@@ -183,6 +202,10 @@ impl Steps {
         let (pending, response) = PendingSteps::new(client, events, supplies_of(shard, &steps), ticket);
         shard.queue.submit_lock_steps(&encoded, not_before(&steps), must_sync, pending);
         let may_wait = wait_ms > 0 && matches!(steps[..], [Step::Commit { .. }]);
+        let _released = match steps[..] {
+            [Step::Commit { id, .. } | Step::Abort { id }] => release_early(shard, id),
+            _ => None,
+        };
         drop((steps, encoded));
         let delay = async {
             let awaited = shard.locks.awaited.notified();
@@ -249,19 +272,23 @@ impl StepAdmission<'_> {
     fn check(&self) -> Option<Demand> {
         let mut demand = Demand::default();
         for step in self.steps {
-            if let Step::Lock { slots, .. } | Step::Prepare { slots, .. } = step
-                && slots.iter().any(|slot| slot.0 >= SLOT_COUNT)
-            {
+            let (Step::Lock { slots, .. } | Step::Prepare { slots, .. }) = step else { continue };
+            let names = keys_or_slots(self.keys(), slots);
+            if names.iter().any(|name| name.slot().0 >= SLOT_COUNT) {
                 return None;
             }
-            if let Step::Prepare { slots, work, .. } = step {
-                self.check_work(work, &slots.iter().copied().collect(), &mut demand)?;
+            if let Step::Prepare { work, .. } = step {
+                self.check_work(work, &LockNames::of(&names), &mut demand)?;
             }
         }
         Some(demand)
     }
 
-    fn check_work(&self, work: &Work, slots: &SlotSet, demand: &mut Demand) -> Option<()> {
+    fn keys(&self) -> &[LockName] {
+        if let Some(Step::Keys { names, .. }) = self.steps.last() { names } else { &[] }
+    }
+
+    fn check_work(&self, work: &Work, locked: &LockNames, demand: &mut Demand) -> Option<()> {
         let Self { shard, is_admitted, .. } = *self;
         let admission = Admission { budget: (!is_admitted).then_some(&shard.counters.budget), shard: Some(shard) };
         let databases = shard.shared().databases;
@@ -276,13 +303,13 @@ impl StepAdmission<'_> {
                     }
                     (work.answers || command.is_write())
                         && (!command.spec.is_about_all_keys() || command.is_write())
-                        && keys.iter().all(|(_, key)| slots.contains(slot_of(key)))
+                        && keys.iter().all(|(_, key)| locked.conflicts_with(LockName::of_key(key)))
                 }
                 Operation::EndArrivals => true,
                 Operation::EndRequest | Operation::KeepReplies { .. } => work.answers,
                 Operation::Put { db, key, object, .. } => {
                     demand.add(admission, (find(b"SET")?, *db, &[b"SET", key, object]));
-                    slots.contains(slot_of(key)) && Object::decode(object).is_ok()
+                    locked.conflicts_with(LockName::of_key(key)) && Object::decode(object).is_ok()
                 }
             };
             if !is_valid {
@@ -311,11 +338,11 @@ impl StepAdmission<'_> {
 
     /// Waits in line for the slots that the steps would newly lock. Returns no ticket if there are none.
     async fn wait_for_slots(&self, until: Instant) -> Result<Option<Ticket>, Response> {
-        let (shard, wanted) = (self.shard, self.wanted_slots());
+        let (shard, wanted) = (self.shard, self.wanted_names());
         if wanted.is_empty() {
             return Ok(None);
         }
-        let lacking = || wanted.iter().copied().filter(|&slot| !shard.slots.owns(slot)).collect::<Vec<Slot>>();
+        let lacking = || Vec::<Slot>::from_iter(wanted.iter().map(|it| it.slot()).filter(|&it| !shard.slots.owns(it)));
         let arriving = lacking();
         if !arriving.is_empty() && !shard.slots.wait_for_take(&arriving).await {
             return Err(shard.moved_slots(arriving));
@@ -327,14 +354,27 @@ impl StepAdmission<'_> {
             }
             tokio::time::sleep(TICK).await;
         }
-        let ticket = shard.wait_in_line(wanted.clone(), Mode::Exclusive, until).await.ok_or_else(|| self.busy())?;
+        let mode = self.mode();
+        let ticket = shard.locks.take_ticket(wanted.clone(), mode);
+        if matches!(mode, Mode::Ranked(own) if ticket.awaited > own && !ticket.is_granted()) {
+            let awaited = ticket.awaited;
+            return Err(if awaited == Rank::UNRANKED { self.busy() } else { Response::Outranked(awaited.number) });
+        }
+        let ticket = wait_for_turn(shard, ticket, mode, until).await.ok_or_else(|| self.busy())?;
         // A hand-over may have been ahead in the line.
         let given = lacking();
         if given.is_empty() { Ok(Some(ticket)) } else { Err(shard.moved_slots(given)) }
     }
 
-    /// Returns the slots that the steps would lock, except those that their transactions already hold.
-    fn wanted_slots(&self) -> Vec<Slot> {
+    fn mode(&self) -> Mode {
+        match self.steps {
+            [Step::Prepare { id, shards, .. }, .., Step::Keys { .. }] if shards.len() > 1 => Mode::Ranked(id.rank()),
+            _ => Mode::Exclusive,
+        }
+    }
+
+    /// Returns the locks that the steps would take, except those that their transactions already hold.
+    fn wanted_names(&self) -> Vec<LockName> {
         let (known, mut wanted) = (self.shard.locks.known.read(), Vec::new());
         for step in self.steps {
             let slots = match step {
@@ -342,7 +382,8 @@ impl StepAdmission<'_> {
                 Step::Prepare { slots, basis, .. } if !basis.is_locked => slots,
                 _ => continue,
             };
-            wanted.extend(slots.iter().copied().filter(|&slot| known.locks.holder(slot) != Some(step.id())));
+            let is_new = |name: &LockName| !known.locks.holds(step.id(), &[*name]);
+            wanted.extend(keys_or_slots(self.keys(), slots).into_iter().filter(is_new));
         }
         wanted
     }

@@ -24,7 +24,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 
-use super::step::{Answer, Basis, Step, TransactionId, Work};
+use super::names::LockName;
+use super::step::{Answer, Basis, Rank, Step, TransactionId, Work};
 use crate::codec::{Decode, DecodeValueError, Decoder, Encode, EncodeError, Encoder};
 use crate::types::{SLOT_COUNT, ShardId, Slot, SlotSet, UnixMs};
 
@@ -91,6 +92,11 @@ impl From<Answer> for Applied {
     }
 }
 
+/// The encoded fields of [`Locks`]: the epoch, `forgot_in` and the transactions.
+pub(in crate::shard) type StoredLocks = (u64, Option<u64>, Vec<Transaction>);
+/// The locks of the transactions that have not locked their whole slots.
+pub(in crate::shard) type KeyLocks = Vec<(TransactionId, Vec<LockName>)>;
+
 /// The transactions of one shard. Locks are exclusive.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Locks {
@@ -98,8 +104,10 @@ pub struct Locks {
     /// The last epoch in which a leader forgot a commit on its own initiative.
     forgot_in: Option<u64>,
     transactions: BTreeMap<TransactionId, Transaction>,
-    // The remaining fields are derived from `transactions` and are not encoded.
-    holders: BTreeMap<Slot, TransactionId>,
+    /// The locks of each uncommitted transaction, in the order taken. They are encoded only by [`Self::key_locks`].
+    held: BTreeMap<TransactionId, Vec<LockName>>,
+    // The remaining fields are derived from the others and are not encoded.
+    holders: BTreeMap<LockName, TransactionId>,
     /// The uncommitted transactions, ordered by [`Transaction::since`].
     by_age: BTreeSet<(UnixMs, TransactionId)>,
     prepared_bytes: usize,
@@ -126,17 +134,46 @@ impl Locks {
         self.prepared_bytes
     }
 
+    /// Returns whether a slot, or any key in it, is locked.
     pub fn is_locked(&self, slot: Slot) -> bool {
-        self.holders.contains_key(&slot)
+        self.holder(slot).is_some()
     }
 
+    /// Returns a transaction that has locked a slot or a key in it.
     pub fn holder(&self, slot: Slot) -> Option<TransactionId> {
-        self.holders.get(&slot).copied()
+        self.holders_of(LockName::of_slot(slot)).next()
     }
 
-    /// Returns the locked slots in ascending order.
+    /// Returns the slots that have any lock, in ascending order.
     pub fn locked_slots(&self) -> impl ExactSizeIterator<Item = Slot> + '_ {
+        let mut slots = Vec::from_iter(self.names().map(LockName::slot));
+        slots.dedup();
+        slots.into_iter()
+    }
+
+    pub(super) fn names(&self) -> impl Iterator<Item = LockName> {
         self.holders.keys().copied()
+    }
+
+    pub(super) fn names_of(&self, id: TransactionId) -> &[LockName] {
+        self.held.get(&id).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the holder of each lock that conflicts with `name`.
+    pub(super) fn holders_of(&self, name: LockName) -> impl Iterator<Item = TransactionId> {
+        name.rivals(&self.holders).copied()
+    }
+
+    /// Returns the highest rank among the holders of `names`. A holder that is not prepared may still wait for anything.
+    pub(super) fn rank_of_holders(&self, names: &[LockName]) -> Rank {
+        let rank = |id| self.get(id).filter(|it| it.phase.is_prepared()).map_or(Rank::UNRANKED, |it| it.id.rank());
+        names.iter().flat_map(|&name| self.holders_of(name)).map(rank).fold(Rank::LOWEST, Rank::max)
+    }
+
+    /// Returns the locks of the transactions that have locked keys, for a snapshot.
+    pub(super) fn key_locks(&self) -> KeyLocks {
+        let of_keys = self.held.iter().filter(|(_, names)| names.iter().any(|name| name.is_key()));
+        of_keys.map(|(&id, names)| (id, names.clone())).collect()
     }
 
     pub fn get(&self, id: TransactionId) -> Option<&Transaction> {
@@ -150,26 +187,34 @@ impl Locks {
 
     /// Applies a step. `now` is the time of its entry, and `owned` is the set of the shard's slots.
     pub fn apply(&mut self, step: Step, now: UnixMs, owned: &SlotSet) -> Applied {
+        self.apply_to_keys(step, &[], now, owned)
+    }
+
+    /// Like `apply`, with the names of a [`Step::Keys`], if there is one.
+    pub(super) fn apply_to_keys(&mut self, step: Step, keys: &[LockName], now: UnixMs, owned: &SlotSet) -> Applied {
         let refused = Answer::Refused { epoch: self.epoch };
         let known = self.get(step.id()).map(|transaction| (transaction.phase, transaction.time));
         match (step, known) {
             (Step::Lock { id, slots }, None | Some((Phase::Locked, _))) => {
-                if let Some(obstacle) = self.obstacle(id, &slots, owned) {
+                let names = keys_or_slots(keys, &slots);
+                if let Some(obstacle) = self.obstacle(id, &names, owned) {
                     return obstacle.into();
                 }
-                let (taken, transaction) = self.take(id, slots, now);
+                let (taken, transaction) = self.take(id, names, now);
                 Applied { taken, ..Answer::Locked { time: transaction.time, epoch: self.epoch }.into() }
             }
             (Step::Release { id, slots, .. }, Some((Phase::Locked, _))) => {
-                let has_held = self.holds(id, &slots) && are_owned(&slots, owned);
+                let names = keys_or_slots(keys, &slots);
+                let has_held = self.holds(id, &names) && are_owned(&names, owned);
                 self.remove(id, if has_held { Answer::Done } else { refused })
             }
             (Step::Prepare { id, slots, basis, shards, work, not_before }, None | Some((Phase::Locked, _))) => {
-                if let Some(obstacle) = self.obstacle(id, &slots, owned) {
+                let names = keys_or_slots(keys, &slots);
+                if let Some(obstacle) = self.obstacle(id, &names, owned) {
                     return obstacle.into();
                 }
                 let (has_basis, taken_at) = match known {
-                    Some((_, time)) => (basis.is_locked && self.holds(id, &slots), time),
+                    Some((_, time)) => (basis.is_locked && self.holds(id, &names), time),
                     // An epoch of `u64::MAX` cannot be raised, so it could not be used to reject a late `Prepare`.
                     None => (!basis.is_locked && basis.epoch == self.epoch && self.epoch < u64::MAX, now),
                 };
@@ -178,7 +223,7 @@ impl Locks {
                 }
                 self.prepared_bytes += work.bytes();
                 let time = taken_at.max(not_before);
-                let (taken, transaction) = self.take(id, slots, taken_at);
+                let (taken, transaction) = self.take(id, names, taken_at);
                 (transaction.phase, transaction.time) = (Phase::Prepared, time);
                 (transaction.shards, transaction.work) = (shards, work);
                 Applied { taken, ..Answer::Prepared { time }.into() }
@@ -228,41 +273,54 @@ impl Locks {
                 | Step::Commit { .. }
                 | Step::Forget { .. }
                 | Step::MarkPipeline { .. }
-                | Step::CommitAlone { .. },
+                | Step::CommitAlone { .. }
+                | Step::Keys { .. },
                 _,
             ) => refused.into(),
         }
     }
 
-    /// Returns the answer that explains why the transaction cannot lock `slots`, if it cannot.
-    fn obstacle(&self, id: TransactionId, slots: &[Slot], owned: &SlotSet) -> Option<Answer> {
-        if !are_owned(slots, owned) {
+    /// Returns the answer that explains why the transaction cannot lock `names`, if it cannot.
+    fn obstacle(&self, id: TransactionId, names: &[LockName], owned: &SlotSet) -> Option<Answer> {
+        if !are_owned(names, owned) {
             return Some(Answer::NotOwned);
         }
-        let is_busy = slots.iter().any(|slot| self.holder(*slot).is_some_and(|holder| holder != id));
+        let is_busy = names.iter().flat_map(|&name| self.holders_of(name)).any(|holder| holder != id);
         is_busy.then_some(Answer::Busy { epoch: self.epoch })
     }
 
-    fn holds(&self, id: TransactionId, slots: &[Slot]) -> bool {
-        slots.iter().all(|slot| self.holder(*slot) == Some(id))
+    pub(super) fn holds(&self, id: TransactionId, names: &[LockName]) -> bool {
+        names.iter().all(|name| self.holders.get(name) == Some(&id))
     }
 
-    /// Locks slots that no other transaction holds, and returns those that were newly locked.
-    fn take(&mut self, id: TransactionId, mut slots: Vec<Slot>, now: UnixMs) -> (Vec<Slot>, &mut Transaction) {
-        // Building a map from sorted slots is much faster than inserting them one by one.
-        if self.holders.is_empty() && slots.is_sorted_by(|one, next| one < next) {
-            self.holders = slots.iter().map(|&slot| (slot, id)).collect();
+    /// Takes locks that conflict with no other transaction's, and returns the slots that had no lock before.
+    fn take(&mut self, id: TransactionId, mut names: Vec<LockName>, now: UnixMs) -> (Vec<Slot>, &mut Transaction) {
+        let mut taken = Vec::new();
+        // Building a map from sorted names is much faster than inserting them one by one.
+        if self.holders.is_empty() && names.is_sorted_by(|one, next| one < next) {
+            self.holders = names.iter().map(|&name| (name, id)).collect();
+            taken.extend(names.iter().map(|name| name.slot()));
+            taken.dedup();
         } else {
-            slots.retain(|slot| self.holders.insert(*slot, id).is_none());
+            names.retain(|&name| {
+                taken.extend(Some(name.slot()).filter(|&slot| !self.is_locked(slot)));
+                self.holders.insert(name, id).is_none()
+            });
         }
         let transaction = self.transactions.entry(id).or_insert_with(|| {
             self.by_age.insert((now, id));
             let (slots, shards, work) = Default::default();
             Transaction { id, phase: Phase::Locked, slots, shards, since: now, time: now, work }
         });
-        transaction.slots.extend(&slots);
+        transaction.slots.extend(names.iter().map(|name| name.slot()));
+        let held = self.held.entry(id).or_default();
+        held.extend(names);
+        if held.iter().any(|name| name.is_key()) {
+            transaction.slots.sort_unstable();
+            transaction.slots.dedup();
+        }
         transaction.time = transaction.time.max(now);
-        (slots, transaction)
+        (taken, transaction)
     }
 
     fn enter(&mut self, id: TransactionId, phase: Phase, answer: Answer) -> Applied {
@@ -284,22 +342,56 @@ impl Locks {
         Applied { freed: freed.unwrap_or_default(), ..answer.into() }
     }
 
-    /// Unlocks a transaction's slots, and returns them with its work.
+    /// Frees a transaction's locks. Returns the slots that have no lock now, and the transaction's work.
     fn unlock(&mut self, transaction: &mut Transaction) -> (Vec<Slot>, Work) {
-        if transaction.slots.len() == self.holders.len() {
+        let names = self.held.remove(&transaction.id).unwrap_or_default();
+        let mut freed = mem::take(&mut transaction.slots);
+        if names.len() == self.holders.len() {
             self.holders.clear();
-        }
-        for slot in &transaction.slots {
-            self.holders.remove(slot);
+        } else {
+            for name in &names {
+                self.holders.remove(name);
+            }
+            freed.retain(|&slot| !self.is_locked(slot));
         }
         self.by_age.remove(&(transaction.since, transaction.id));
         self.prepared_bytes -= transaction.work.bytes();
-        (mem::take(&mut transaction.slots), mem::take(&mut transaction.work))
+        (freed, mem::take(&mut transaction.work))
+    }
+
+    /// Rebuilds the state from the sections of a snapshot.
+    pub(in crate::shard) fn restore(stored: StoredLocks, key_locks: KeyLocks) -> Result<Self, &'static str> {
+        let (epoch, forgot_in, transactions) = stored;
+        let mut locks = Self { epoch, forgot_in, ..Self::default() };
+        locks.held.extend(key_locks);
+        for transaction in transactions {
+            let id = transaction.id;
+            let names = keys_or_slots(&locks.held.remove(&id).unwrap_or_default(), &transaction.slots);
+            if locks.obstacle(id, &names, &SlotSet::all()).is_some()
+                || names.iter().any(|&name| locks.holders.insert(name, id).is_some())
+            {
+                return Err("a slot or key that is locked twice, or a slot beyond the last");
+            }
+            if !transaction.phase.is_committed() {
+                locks.by_age.insert((transaction.since, id));
+                locks.held.insert(id, names);
+            }
+            locks.prepared_bytes += transaction.work.bytes();
+            if locks.transactions.insert(id, transaction).is_some() {
+                return Err("two transactions with the same id");
+            }
+        }
+        Ok(locks)
     }
 }
 
-fn are_owned(slots: &[Slot], owned: &SlotSet) -> bool {
-    slots.iter().all(|slot| slot.0 < SLOT_COUNT && owned.contains(*slot))
+/// Returns the names that a step applies to.
+pub(super) fn keys_or_slots(keys: &[LockName], slots: &[Slot]) -> Vec<LockName> {
+    if keys.is_empty() { LockName::of_slots(slots.iter().copied()) } else { keys.to_vec() }
+}
+
+fn are_owned(names: &[LockName], owned: &SlotSet) -> bool {
+    names.iter().all(|name| name.slot().0 < SLOT_COUNT && owned.contains(name.slot()))
 }
 
 impl Encode for Locks {
@@ -310,22 +402,7 @@ impl Encode for Locks {
 
 impl<Context> Decode<Context> for Locks {
     fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeValueError> {
-        let (epoch, forgot_in, transactions): (_, _, Vec<Transaction>) = Decode::decode(decoder)?;
-        let mut locks = Self { epoch, forgot_in, ..Self::default() };
-        for transaction in transactions {
-            let id = transaction.id;
-            if !transaction.slots.iter().all(|slot| slot.0 < SLOT_COUNT && locks.holders.insert(*slot, id).is_none()) {
-                return Err(DecodeValueError::Other("a slot that is locked twice, or a slot beyond the last"));
-            }
-            if !transaction.phase.is_committed() {
-                locks.by_age.insert((transaction.since, id));
-            }
-            locks.prepared_bytes += transaction.work.bytes();
-            if locks.transactions.insert(id, transaction).is_some() {
-                return Err(DecodeValueError::Other("two transactions with the same id"));
-            }
-        }
-        Ok(locks)
+        Self::restore(Decode::decode(decoder)?, KeyLocks::new()).map_err(DecodeValueError::Other)
     }
 }
 

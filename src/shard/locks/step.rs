@@ -2,6 +2,7 @@
 //!
 //! These types are stored in logs and snapshots and sent over the bus, so new variants must go at the end.
 
+use super::names::LockName;
 use crate::codec::{Decode, Encode};
 use crate::shard::log_entry::RequestId;
 use crate::types::{Db, NodeId, ShardId, Slot, UnixMs};
@@ -11,12 +12,16 @@ use crate::types::{Db, NodeId, ShardId, Slot, UnixMs};
 pub struct TransactionId {
     /// The low 16 bits of the driver's node ID, followed by 48 random bits that identify its process.
     pub origin: u64,
-    /// Sequence number among the attempts of that process.
+    /// Increases with each attempt of that process. Since level 8 it is about the attempt's start, in microseconds.
     pub number: u64,
 }
 
 impl TransactionId {
     const RANDOM_BITS: u32 = 48;
+
+    pub(crate) fn rank(self) -> Rank {
+        Rank { number: self.number, origin: self.origin }
+    }
 
     /// `random` identifies the driver's process.
     pub fn new(node: NodeId, random: u64, number: u64) -> Self {
@@ -32,6 +37,19 @@ impl TransactionId {
     pub fn may_come_from(self, node: NodeId) -> bool {
         (self.origin ^ (node.0 << Self::RANDOM_BITS)) >> Self::RANDOM_BITS == 0
     }
+}
+
+/// Decides which of two transactions may wait for the other: the one with the higher rank, which began later.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Rank {
+    pub(crate) number: u64,
+    origin: u64,
+}
+
+impl Rank {
+    pub(crate) const LOWEST: Self = Self { number: 0, origin: 0 };
+    /// Stands for a request that may wait for any transaction.
+    pub(crate) const UNRANKED: Self = Self { number: u64::MAX, origin: u64::MAX };
 }
 
 /// The precondition of a [`Step::Prepare`] on one shard. [`Step::Settle`] makes it permanently false.
@@ -162,6 +180,9 @@ pub enum Step {
         /// The time of this shard's vote.
         time: UnixMs,
     },
+    /// Since level 8: ends the steps of a call or record. Their `Lock`, `Prepare` or `Release` applies to these keys
+    /// instead of its whole slots. It has no answer.
+    Keys { id: TransactionId, names: Vec<LockName> },
 }
 
 impl Step {
@@ -176,7 +197,16 @@ impl Step {
             | Self::Forget { id, .. }
             | Self::MarkPipeline { id }
             | Self::Withdraw { id, .. }
-            | Self::CommitAlone { id, .. } => id,
+            | Self::CommitAlone { id, .. }
+            | Self::Keys { id, .. } => id,
+        }
+    }
+
+    /// Removes a final [`Step::Keys`], and returns its names.
+    pub(crate) fn take_keys(steps: &mut Vec<Self>) -> Vec<LockName> {
+        match steps.pop_if(|step| matches!(step, Self::Keys { .. })) {
+            Some(Self::Keys { names, .. }) => names,
+            _ => Vec::new(),
         }
     }
 }

@@ -374,3 +374,62 @@ async fn work_that_no_replica_could_execute_stays_out_of_the_log() {
     }
     close(shard).await;
 }
+
+/// Starts a direct `Prepare` of INCR on one key, as one of two shards of a transaction.
+fn prepare_on_key(shard: &Arc<Shard>, number: u64, key: &str) -> JoinHandle<Response> {
+    let (id, basis) = (id(number), Basis { epoch: 0, is_locked: false });
+    let operations = vec![Operation::Command { db: Db(0), args: words(&format!("INCR {key}")) }];
+    let (shards, work) = (vec![(ShardId(1), basis), (ShardId(2), basis)], Work { operations, answers: true });
+    let prepare = Step::Prepare { id, slots: slots(), basis, shards, work, not_before: UnixMs(0) };
+    let steps = vec![prepare, Step::Keys { id, names: vec![LockName::of_key(key.as_bytes())] }];
+    let shard = Arc::clone(shard);
+    tokio::spawn(async move { shard.participate(Call::Steps(Steps { steps, wait_ms: 20_000, ..Steps::default() })).await })
+}
+
+async fn vote(preparing: JoinHandle<Response>) -> UnixMs {
+    match preparing.await.unwrap() {
+        Response::Stepped { answers, .. } if let [Answer::Prepared { time }] = answers[..] => time,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lock_on_a_key_holds_back_only_that_key_also_after_a_restart() {
+    for has_snapshot in [false, true] {
+        let dir = tempfile::tempdir().unwrap();
+        let shard = open(dir.path(), EngineKind::Hash).await;
+        let times = [vote(prepare_on_key(&shard, 1, "k")).await, vote(prepare_on_key(&shard, 2, "{k}2")).await];
+        assert_eq!(start(&shard, "INCR {k}3").await.unwrap(), ":1\r\n");
+        if has_snapshot {
+            shard.snapshot().await.expect("a snapshot");
+        }
+        close(shard).await;
+        let shard = open_with_slots(dir.path(), EngineKind::Hash, SlotSet::all()).await;
+        assert_eq!(start(&shard, "INCR {k}3").await.unwrap(), ":2\r\n");
+        assert_eq!(start(&shard, "GET {k}3").await.unwrap(), "$1\r\n2\r\n");
+        let waiting = ["INCR k", "MGET {k}3 {k}2", "SORT {k}4 BY {k}* STORE {k}4"].map(|it| start(&shard, it));
+        until_waits(&shard, 3).await;
+        assert_eq!(commit(&shard, 1, times[0]).await, ":1\r\n");
+        let [write, read, sort] = waiting;
+        assert_eq!(write.await.unwrap(), ":2\r\n");
+        assert!(!read.is_finished() && !sort.is_finished());
+        assert_eq!(commit(&shard, 2, times[1]).await, ":1\r\n");
+        assert_eq!(read.await.unwrap(), "*2\r\n$1\r\n2\r\n$1\r\n1\r\n");
+        sort.await.unwrap();
+        close(shard).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_prepare_waits_only_for_an_older_transaction() {
+    let dir = tempfile::tempdir().unwrap();
+    let shard = open(dir.path(), EngineKind::Hash).await;
+    let time = vote(prepare_on_key(&shard, 5, "k")).await;
+    assert_eq!(prepare_on_key(&shard, 4, "k").await.unwrap(), Response::Outranked(5));
+    let next = prepare_on_key(&shard, 7, "k");
+    until_waits(&shard, 1).await;
+    assert_eq!(prepare_on_key(&shard, 6, "k").await.unwrap(), Response::Outranked(7));
+    assert_eq!(commit(&shard, 5, time).await, ":1\r\n");
+    assert_eq!(commit(&shard, 7, vote(next).await).await, ":2\r\n");
+    close(shard).await;
+}

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::Work;
 use super::line::{Mode, Ticket};
+use super::names::LockName;
 use crate::clock;
 use crate::limits::LOCK_WAIT_MAX;
 use crate::raft::Role;
@@ -13,10 +14,10 @@ use crate::stats::planted::Bug;
 use crate::types::Slot;
 
 impl Shard {
-    /// Returns whether this replica leads and one of the batch's slots is locked.
+    /// Returns whether this replica leads and a lock conflicts with the batch.
     #[inline]
     pub(in crate::shard) fn meets_lock(&self, batch: &CommandBatch) -> bool {
-        self.locks.has_locks() && self.locks.line.is_any_locked(&batch.needs().to_vec()) && self.is_leader()
+        self.locks.has_locks() && self.locks.line.is_any_locked(&batch.lock_names()) && self.is_leader()
     }
 
     /// Returns the slots that a conditional transaction's guard must include for its watch.
@@ -47,13 +48,17 @@ impl Shard {
     }
 
     /// Joins the line and waits for the ticket to be granted. Returns `None` on timeout or loss of leadership.
-    pub(in crate::shard) async fn wait_in_line(&self, slots: Vec<Slot>, mode: Mode, until: Instant) -> Option<Ticket> {
-        let ticket = self.locks.take_ticket(slots, mode);
+    pub(in crate::shard) async fn wait_in_line(&self, names: Vec<LockName>, mode: Mode, until: Instant) -> Option<Ticket> {
+        wait_for_turn(self, self.locks.take_ticket(names, mode), mode, until).await
+    }
+}
+
+pub(super) async fn wait_for_turn(shard: &Shard, ticket: Ticket, mode: Mode, until: Instant) -> Option<Ticket> {
         if ticket.is_granted() {
             return Some(ticket);
         }
         // Only shared waiters extend their wait. An exclusive waiter may hold other locks, so it times out and retries.
-        let is_patient = || mode == Mode::Shared && self.locks.is_occupied();
+        let is_patient = || mode == Mode::Shared && shard.locks.is_occupied();
         if clock::instant() >= until && !is_patient() {
             return None;
         }
@@ -63,8 +68,8 @@ impl Shard {
                 tokio::time::sleep(LOCK_WAIT_MAX).await;
             }
         };
-        self.counters.cross_shard.lock_waits.fetch_add(1, Relaxed);
-        let mut leadership = self.leadership();
+        shard.counters.cross_shard.lock_waits.fetch_add(1, Relaxed);
+        let mut leadership = shard.leadership();
         let other_leads = async {
             let _ = leadership.wait_for(|now| now.role != Role::Leader).await;
         };
@@ -75,5 +80,4 @@ impl Shard {
             () = time_is_over => false,
         };
         is_granted.then_some(ticket)
-    }
 }

@@ -1,7 +1,7 @@
 //! Encodes the records of a log entry.
 
 use super::records::COMMAND;
-use super::{ALL_OWNED, EVICT, FENCE, GUARD, KEYSPACES, LOCK_STEPS, REACHED, SCOPE, SETTING, STEP, TRANSFER};
+use super::{ALL_OWNED, EVICT, FENCE, GUARD, KEYSPACES, LOCK_NAMES, LOCK_STEPS, REACHED, SCOPE, SETTING, STEP, TRANSFER};
 use crate::codec::{push_sized, push_varint};
 use crate::types::{Db, Slot, SlotSet, UnixMs};
 
@@ -27,6 +27,15 @@ impl Encoder<'_> {
         let slots = slots.unwrap_or_default();
         push_varint(self.0, 2 * slots.len() as u64);
         self.0.extend(slots.iter().flat_map(|slot| slot.0.to_le_bytes()));
+    }
+
+    /// Appends a guard for the next `writes` commands, which conflict only with locks on `names`.
+    pub(crate) fn guard_of_names(&mut self, writes: usize, names: impl ExactSizeIterator<Item = u64>) {
+        self.0.push(GUARD);
+        push_varint(self.0, writes as u64);
+        self.0.push(LOCK_NAMES);
+        push_varint(self.0, 8 * names.len() as u64);
+        self.0.extend(names.flat_map(u64::to_le_bytes));
     }
 
     /// Appends a guard for the next `writes` commands, which need whichever slots the shard owns.

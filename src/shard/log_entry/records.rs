@@ -1,7 +1,7 @@
 //! Decodes the records of a log entry.
 
 use super::{
-    ALL_OWNED, ENTRY, EVICT, FENCE, GUARD, KEYSPACES, LOCK_STEPS, REACHED, SCOPE, SETTING, STEP, TRANSFER, too_new,
+    ALL_OWNED, ENTRY, EVICT, FENCE, GUARD, KEYSPACES, LOCK_NAMES, LOCK_STEPS, REACHED, SCOPE, SETTING, STEP, TRANSFER, too_new,
 };
 use crate::codec::{DecodeError, Reader};
 use crate::storage::{StorageError, StorageResult};
@@ -94,6 +94,8 @@ pub struct Guard<'a> {
     slots: Option<&'a [u8]>,
     /// Whether `slots` is an encoded scope.
     is_scope: bool,
+    /// Whether `slots` holds names of locks.
+    has_names: bool,
     /// Whether the scope must equal all slots that the shard owns, with no hand-over pending.
     pub only_whole: bool,
     /// Whether the batch needs whichever slots the shard owns.
@@ -113,7 +115,14 @@ impl Guard<'_> {
     /// Returns the slots that the shard must own, or `None` for all slots. Meaningful only if there is no scope.
     #[inline]
     pub fn slots(&self) -> Option<impl Iterator<Item = Slot>> {
-        Some(self.slots?.as_chunks().0.iter().map(|&bytes| Slot(u16::from_le_bytes(bytes) % SLOT_COUNT)))
+        // A name ends with its slot.
+        let items = self.slots?.chunks_exact(if self.has_names { 8 } else { 2 });
+        Some(items.filter_map(|item| Some(Slot(u16::from_le_bytes(*item.last_chunk()?) % SLOT_COUNT))))
+    }
+
+    /// Returns the names of the locks that the batch conflicts with, if the guard has them.
+    pub(crate) fn lock_names(&self) -> Option<impl Iterator<Item = u64>> {
+        Some(self.slots.filter(|_| self.has_names)?.as_chunks().0.iter().map(|&bytes| u64::from_le_bytes(bytes)))
     }
 }
 
@@ -193,8 +202,9 @@ impl<'a> Records<'a> {
                 let (writes, all) = (reader.varint()?, reader.u8()?);
                 Record::Guard(Guard {
                     writes,
-                    slots: Some(reader.sized()?).filter(|_| all == 0),
+                    slots: Some(reader.sized()?).filter(|_| all == 0 || all == LOCK_NAMES),
                     is_scope: false,
+                    has_names: all == LOCK_NAMES,
                     only_whole: false,
                     is_of_owned: all == ALL_OWNED,
                 })
@@ -205,6 +215,7 @@ impl<'a> Records<'a> {
                     writes,
                     slots: Some(reader.sized()?),
                     is_scope: true,
+                    has_names: false,
                     only_whole,
                     is_of_owned: false,
                 })

@@ -105,7 +105,7 @@ impl Queue {
         protocol: Protocol,
     ) -> Result<(), Refusal> {
         let (bytes, transaction) = (batch.bytes(), batch.is_transaction().then_some(batch.condition));
-        let needs = batch.needs();
+        let needs = self.guard_of(batch);
         self.submit_deciding(bytes, |deciding| {
             let submitted = Submitted::new(batch, mailbox, protocol, true);
             deciding.cross_engine.push_back(CrossEngineWrite {

@@ -36,6 +36,10 @@ impl Queue {
         }
     }
 
+    pub(in crate::shard) fn set_guards_name_keys(&self, names_keys: bool) {
+        self.guards_name_keys.store(names_keys, Relaxed);
+    }
+
     /// Adds encoded steps to the entry being gathered, whose time will be at least `not_before`. The caller must wake
     /// the proposer.
     pub(in crate::shard) fn submit_lock_steps(

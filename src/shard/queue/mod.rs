@@ -119,6 +119,8 @@ pub(crate) struct Queue {
     knows_locks: AtomicBool,
     /// Whether every batch gets a guard, because the shard is replicated or slots may be locked.
     guards: AtomicBool,
+    /// Whether guards name keys, because some are or were recently locked. It costs a hash and six bytes for each key.
+    guards_name_keys: AtomicBool,
     /// `Forget` steps to append to the next entry.
     forgets: Mutex<Forgets>,
     /// The settings written into new entries. Lock order: `waiting` first, then this.
@@ -153,6 +155,7 @@ impl Queue {
             knows_slots: AtomicBool::new(false),
             knows_locks: AtomicBool::new(false),
             guards: AtomicBool::new(fences),
+            guards_name_keys: AtomicBool::new(false),
             forgets: Mutex::default(),
             settings: Mutex::default(),
             inherits_encoding: AtomicBool::new(fences),
@@ -272,6 +275,9 @@ impl Queue {
     fn guard_of(&self, batch: &CommandBatch) -> Needs {
         let mut needs = batch.needs();
         needs.is_standalone = !self.fences.load(Ordering::Relaxed);
+        if self.guards_name_keys.load(Ordering::Relaxed) {
+            needs.names = batch.lock_names();
+        }
         needs
     }
 

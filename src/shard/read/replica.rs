@@ -276,7 +276,7 @@ impl Shard {
             if must_wait {
                 let until = *deadline.get_or_insert_with(|| clock::instant() + LOCK_WAIT_MAX);
                 if clock::instant() < until || self.locks.is_occupied() {
-                    ticket = Box::pin(self.wait_in_line(batch.needs().to_vec(), Mode::Shared, until)).await;
+                    ticket = Box::pin(self.wait_in_line(batch.lock_names(), Mode::Shared, until)).await;
                 }
                 if ticket.is_none() {
                     return if self.is_leader() {
@@ -473,6 +473,7 @@ impl Shard {
                 return self.not_executed(batch);
             }
             let (now, mut args) = (self.time.not_before_applied(now), Vec::new());
+            let commits = store.has_locks().then(|| self.locks.commits());
             let store = attempt.source(store);
             let locked = clock::Tick::now();
             let mut begun = locked;
@@ -494,8 +495,10 @@ impl Shard {
                     return Executed::Refused("ERR a forwarded command was damaged");
                 }
                 let scope = batch.scope.as_ref();
-                if !scope.map_or_else(|| serves_keys(&store, spec, &args, inner > 0), |it| it.is_subset(store.owned()))
-                {
+                // A view does not hold the store's lock, so a key that is free now may have been committed since.
+                let is_free = || self.locks.serves(&store, spec, &args, true) && commits == Some(self.locks.commits());
+                let is_served = || serves_keys(&store, spec, &args, inner > 0) || is_free();
+                if !scope.map_or_else(is_served, |it| it.is_subset(store.owned())) {
                     let is_locked = scope.is_none() && owns_keys(&store, spec, &args, inner > 0);
                     let is_stale = options.policy == ReadPolicy::Stale && batch.condition.is_none();
                     if !(is_locked && is_stale) {

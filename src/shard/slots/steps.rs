@@ -23,7 +23,7 @@ use crate::limits::LOCK_WAIT_MAX;
 use crate::shard::Shard;
 use crate::shard::apply::Execution;
 use crate::shard::events::key_events::KeyEvent;
-use crate::shard::locks::{Mode, Work};
+use crate::shard::locks::{LockName, Mode, Work};
 use crate::shard::log_entry::Encoder;
 use crate::shard::queue::completion;
 use crate::storage::store::Store;
@@ -47,7 +47,7 @@ impl Shard {
         if let Step::Give { migration, .. } = step
             && self.queue.takes_lock_steps()
         {
-            let slots = migration.slots.iter().collect();
+            let slots = LockName::of_slots(migration.slots.iter());
             ticket = self.wait_in_line(slots, Mode::Exclusive, clock::instant() + LOCK_WAIT_MAX).await;
             if ticket.is_none() {
                 return Some(Answer::Refused);

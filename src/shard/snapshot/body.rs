@@ -7,6 +7,7 @@
 //!         | versions 5 and 6: like 3 and 4, plus `chunk | 0 u32` of the `script_texts` after the placement
 //!         | versions 7 and 8: like 5 and 6, plus `chunk | 0 u32` of the holdings after those; since level 4
 //!         | versions 9 and 10: like 7 and 8, plus `chunk | 0 u32` of the locks after those; since level 5
+//!         | versions 11 and 12: like 9 and 10, plus `chunk | 0 u32` of the locks on keys after those; since level 8
 //! engines = bit 1: the LSM engine can hold keys, bit 2: the B+ tree engine can
 //! placement = length u32 | bytes        the assignment of keys to engines; see `storage::placement`
 //! chunk   = length u32 | bytes          written by the hash engine: a slot or a part of one
@@ -32,7 +33,7 @@ use std::time::Duration;
 use crate::level::Level;
 use crate::raft::SnapshotJob;
 use crate::shard::Shard;
-use crate::shard::locks::Locks;
+use crate::shard::locks::{KeyLocks, Locks, StoredLocks};
 use crate::shard::scripts::script_texts::ScriptTexts;
 use crate::storage::hash::{HashSnapshot, SlotCursor};
 use crate::storage::rows::FrozenRows;
@@ -52,6 +53,9 @@ const MIGRATED_WHOLE_BODY_VERSION: u8 = 8;
 /// Versions that add locks. A shard with no transactions that is in its first lock epoch writes an older version.
 const LOCKED_BODY_VERSION: u8 = 9;
 const LOCKED_WHOLE_BODY_VERSION: u8 = 10;
+/// Versions that add locks on keys, while there are any.
+const KEYED_BODY_VERSION: u8 = 11;
+const KEYED_WHOLE_BODY_VERSION: u8 = 12;
 /// Versions without a placement.
 const UNPLACED_BODY_VERSION: u8 = 1;
 const UNPLACED_WHOLE_BODY_VERSION: u8 = 2;
@@ -77,7 +81,7 @@ pub(in crate::shard) struct Job {
     placement: Vec<u8>,
     texts: Option<Vec<u8>>,
     holdings: Option<Vec<u8>>,
-    locks: Option<Vec<u8>>,
+    locks: [Option<Vec<u8>>; 2],
     sync: Vec<SyncJob>,
     /// The rows of each row engine with its number; `None` unless the body includes them.
     rows: Option<Vec<(u8, Box<dyn FrozenRows>)>>,
@@ -165,12 +169,14 @@ pub(in crate::shard) fn begin_whole(shard: &Arc<Shard>) -> StorageResult<Job> {
 
 impl SnapshotJob for Job {
     fn write(self: Box<Self>, out: &mut dyn Write) -> io::Result<()> {
-        let Self { shard, snapshot, now_ms, engines, placement, texts, holdings, locks, sync, rows } = *self;
+        let Self { shard, snapshot, now_ms, engines, placement, texts, holdings, locks: [locks, keys], sync, rows } = *self;
         for job in sync {
             job().map_err(io::Error::other)?;
         }
         let mut written = HEADER_BYTES as u64;
         out.write_all(&[match (&rows, &texts) {
+            (None, _) if keys.is_some() => KEYED_BODY_VERSION,
+            (Some(_), _) if keys.is_some() => KEYED_WHOLE_BODY_VERSION,
             (None, _) if locks.is_some() => LOCKED_BODY_VERSION,
             (Some(_), _) if locks.is_some() => LOCKED_WHOLE_BODY_VERSION,
             (None, _) if holdings.is_some() => MIGRATED_BODY_VERSION,
@@ -185,7 +191,7 @@ impl SnapshotJob for Job {
         out.write_all(&u32::try_from(placement.len()).map_err(io::Error::other)?.to_le_bytes())?;
         out.write_all(&placement)?;
         // Each version includes the sections of earlier versions, which may be empty.
-        let sections = [texts, holdings, locks];
+        let sections = [texts, holdings, locks, keys];
         let count = sections.iter().rposition(Option::is_some).map_or(0, |last| last + 1);
         for section in sections.into_iter().take(count) {
             written += section.map_or(Ok(0), |section| write_chunk(out, &section))?;
@@ -287,14 +293,11 @@ pub(in crate::shard) fn restore(
     let mut header = [0u8; HEADER_BYTES];
     input.read_exact(&mut header)?;
     let (whole, is_placed) = match header[0] {
-        BODY_VERSION | SCRIPTED_BODY_VERSION | MIGRATED_BODY_VERSION | LOCKED_BODY_VERSION => (false, true),
-        WHOLE_BODY_VERSION | SCRIPTED_WHOLE_BODY_VERSION | MIGRATED_WHOLE_BODY_VERSION | LOCKED_WHOLE_BODY_VERSION => {
-            (true, true)
-        }
+        version @ BODY_VERSION..=KEYED_WHOLE_BODY_VERSION => (version.is_multiple_of(2), true),
         UNPLACED_BODY_VERSION => (false, false),
         UNPLACED_WHOLE_BODY_VERSION => (true, false),
         other => {
-            let detail = format!("version {other}; this build supports 1 to {LOCKED_WHOLE_BODY_VERSION}");
+            let detail = format!("version {other}; this build supports 1 to {KEYED_WHOLE_BODY_VERSION}");
             return Err(io::Error::other(StorageError::TooNew { what: "snapshot", detail }));
         }
     };
@@ -307,10 +310,14 @@ pub(in crate::shard) fn restore(
     if header[0] >= MIGRATED_BODY_VERSION {
         read_chunks(&mut input, |chunk| Ok(crate::codec::decode(chunk).map(|read| holdings = Some(read))?))?;
     }
-    let mut locks = Locks::default();
+    let (mut stored, mut key_locks) = (StoredLocks::default(), KeyLocks::new());
     if header[0] >= LOCKED_BODY_VERSION {
-        read_chunks(&mut input, |chunk| Ok(crate::codec::decode_large(chunk).map(|read| locks = read)?))?;
+        read_chunks(&mut input, |chunk| Ok(crate::codec::decode_large(chunk).map(|read| stored = read)?))?;
     }
+    if header[0] >= KEYED_BODY_VERSION {
+        read_chunks(&mut input, |chunk| Ok(crate::codec::decode_large(chunk).map(|read| key_locks = read)?))?;
+    }
+    let locks = Locks::restore(stored, key_locks).map_err(|why| io::Error::new(io::ErrorKind::InvalidData, why))?;
     *shard.queue.texts() = texts;
     let now_ms = i64::from_le_bytes(header[1..9].try_into().expect("eight bytes"));
     let mut store = shard.store.write();

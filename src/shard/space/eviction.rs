@@ -28,7 +28,6 @@ use crate::storage::store::Store;
 use crate::storage::{Address, Engine, EngineKind, KeyspaceRules, StorageResult};
 use crate::types::eviction::{Amount, Order, Policy};
 use crate::types::rng::Rng;
-use crate::types::slot::slot_of;
 use crate::types::{Db, UnixMs};
 
 /// A request to a leader for eviction candidates.
@@ -140,7 +139,7 @@ impl Shard {
         let mut samples = store.hash_engine().sample(is_wanted, (order, stride), now, rng);
         samples.retain(|sample| configured.engine_for(sample.db, sample.key) == EngineKind::Hash);
         if store.has_locks() {
-            samples.retain(|sample| store.serves(slot_of(sample.key)));
+            samples.retain(|sample| self.locks.serves_key(&store, sample.key));
         }
         let keys_max = keys_max.min(EVICTION_ROUND_MAX_KEYS);
         if samples.len() > keys_max {
@@ -214,8 +213,8 @@ impl Execution<'_, '_> {
     /// Executes an eviction record. Returns whether the key was removed.
     pub(in crate::shard) fn evict(&mut self, at: Address<'_>, only_volatile: bool, now: UnixMs) -> StorageResult<bool> {
         let (shard, events) = (self.shard, self.shared.events);
-        // The slot may have been given away or locked since the offer.
-        if !self.store.serves(at.slot) {
+        // The key may have been given away or locked since the offer.
+        if !shard.locks.serves_key(self.store, at.key) {
             return Ok(false);
         }
         self.store.note_write(at.db, at.key);

@@ -331,7 +331,7 @@ impl Proposer {
             // The effects become the next entry, so no hand-over or lock can come between this check and them.
             let store = shard.store.read();
             waiting.retain(|commands| {
-                let is_served = commands.needs.are_served(&store);
+                let is_served = commands.needs.are_free(&store, &shard.locks);
                 if !is_served {
                     if store.has_locks() {
                         commands.submitted.mailbox.note_lock();

@@ -8,7 +8,7 @@ use super::proposer::Proposer;
 use crate::clock;
 use crate::command::{CommandOutcome, Flags, find};
 use crate::shard::events::key_events::{ChangedKeys, changed_keys, is_there};
-use crate::shard::locks::Mode;
+use crate::shard::locks::{LockName, Mode};
 use crate::shard::log_entry::{Record, Records};
 use crate::shard::queue::{Conditional, Verdict};
 use crate::shard::{SentTo, Shard, WatchId};
@@ -43,7 +43,7 @@ impl Shard {
     /// Like `watch`, but returns `None` instead of waiting for a barrier or a lock.
     pub fn watch_now(&self, db: Db, keys: &[&[u8]], to: Option<WatchId>, lasts: Option<Duration>) -> Option<Watched> {
         let term = self.leadership().borrow().term;
-        let store = self.read().filter(|store| !has_locked_key(store, keys))?;
+        let store = self.read().filter(|store| !has_locked_key(self, store, keys))?;
         Some(self.watch_keys(&store, term, db, keys, to, lasts))
     }
 
@@ -52,10 +52,10 @@ impl Shard {
         // Wait for locks first: their commit would count as a change, although the client may already have seen it on
         // another shard.
         let is_locked =
-            self.locks.has_locks() && self.wait_for_read().await.is_some_and(|it| has_locked_key(&it, keys));
+            self.locks.has_locks() && self.wait_for_read().await.is_some_and(|it| has_locked_key(self, &it, keys));
         let _ticket = if is_locked {
-            let slots = keys.iter().map(|key| slot_of(key)).collect();
-            self.wait_in_line(slots, Mode::Shared, clock::instant() + WATCH_WAIT_MAX).await
+            let names = keys.iter().map(|key| LockName::of_key(key)).collect();
+            self.wait_in_line(names, Mode::Shared, clock::instant() + WATCH_WAIT_MAX).await
         } else {
             None
         };
@@ -136,8 +136,8 @@ impl Proposer {
     }
 }
 
-fn has_locked_key(store: &Store, keys: &[&[u8]]) -> bool {
-    store.has_locks() && keys.iter().map(|key| slot_of(key)).any(|slot| store.owns(slot) && !store.serves(slot))
+fn has_locked_key(shard: &Shard, store: &Store, keys: &[&[u8]]) -> bool {
+    store.has_locks() && keys.iter().any(|key| store.owns(slot_of(key)) && !shard.locks.serves_key(store, key))
 }
 
 impl Changes {

@@ -201,11 +201,18 @@ impl Attempt {
         Basis { epoch: told.max(applied).unwrap_or(0), is_locked: false }
     }
 
+    /// Returns how long a `Prepare` may wait in the lines of several shards at once. It keeps the locks that it gets
+    /// meanwhile, so the wait ends before these are overdue, and before a plain pipeline would withdraw.
+    fn ranked_wait_ms(&self) -> u64 {
+        let holding_max = self.lag_max.unwrap_or(Duration::MAX).min(self.routes.server.counters.cross_shard.overdue_after()) / 2;
+        if self.locks_keys() { self.wait_ms(holding_max).min(holding_max.as_millis() as u64) } else { 0 }
+    }
+
     async fn prepare(&mut self, shards: &[(ShardId, Basis)], proposal: &mut Proposal) -> Votes {
         let (id, time, is_alone) =
             (self.id, self.time().unwrap_or_default(), shards.len() == 1 && proposal.messages.is_empty());
         let may_wait = shards.split_last().is_some_and(|(_, lower)| lower.iter().all(|(_, basis)| basis.is_locked));
-        let wait_ms = if may_wait { self.wait_ms(PREPARE_WAIT_MAX) } else { 0 };
+        let wait_ms = if may_wait { self.wait_ms(PREPARE_WAIT_MAX) } else { self.ranked_wait_ms() };
         let lag_max = self.lag_max.filter(|_| !is_alone).map(|lag_max| lag_max + proposal.extra_time());
         let mut calls = Vec::with_capacity(shards.len());
         for &(shard, basis) in shards {
@@ -221,6 +228,7 @@ impl Attempt {
                 call.steps.push(Step::MarkPipeline { id });
                 self.marked.push((shard, basis));
             }
+            call.steps = self.with_keys(shard, call.steps);
             calls.push((shard, if proposal.yields { Call::YieldingSteps(call) } else { Call::Steps(call) }));
         }
         self.renewing.set_scope(Some(shards.iter().map(|&(shard, _)| shard).into_set()));
@@ -248,6 +256,12 @@ impl Attempt {
                 Response::Unknown => None,
                 Response::Occupied => {
                     self.outwait();
+                    votes.failure = Some(Failure::Conflict.or_worse(votes.failure.take()));
+                    Some(Answer::No)
+                }
+                Response::Outranked(number) => {
+                    self.routes.server.driver.attempts.catch_up_with(number);
+                    self.is_outranked = true;
                     votes.failure = Some(Failure::Conflict.or_worse(votes.failure.take()));
                     Some(Answer::No)
                 }
@@ -340,7 +354,7 @@ impl Attempt {
     async fn release(&mut self, proposal: &mut Proposal) -> Result<(), Failure> {
         let (id, time, mut calls) = (self.id, self.time().unwrap_or_default(), Vec::new());
         for (shard, held) in std::mem::take(&mut self.held) {
-            let steps = vec![Step::Release { id, time, slots: held.slots }];
+            let steps = self.with_keys(shard, vec![Step::Release { id, time, slots: held.slots }]);
             let events = proposal.events.remove(&shard).unwrap_or_default();
             calls.push((shard, Call::Steps(Steps { steps, events, ..Steps::default() })));
         }

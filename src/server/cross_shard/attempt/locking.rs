@@ -80,7 +80,7 @@ impl Attempt {
         let wait_ms =
             if round.waits { self.wait_ms(self.routes.server.counters.cross_shard.overdue_after() / 2) } else { 0 };
         for &shard in &round.lock {
-            let steps = vec![Step::Lock { id, slots: wanted[&shard].clone() }];
+            let steps = self.with_keys(shard, vec![Step::Lock { id, slots: wanted[&shard].clone() }]);
             calls.push((shard, Call::Steps(Steps { steps, wait_ms, ..Steps::default() })));
         }
         if !self.is_in_trial {

@@ -201,7 +201,7 @@ impl<'a> BlockingRequest<'a> {
         let mut ticket = None;
         if self.order.is_none() && shard.meets_lock(self.batch) {
             // The keys may look empty although the transaction that fills them is already visible on other shards.
-            let turn = shard.wait_in_line(self.batch.needs().to_vec(), Mode::Shared, clock::instant() + LOCK_WAIT_MAX);
+            let turn = shard.wait_in_line(self.batch.lock_names(), Mode::Shared, clock::instant() + LOCK_WAIT_MAX);
             ticket = tokio::select! {
                 ticket = turn => ticket,
                 () = call_off.wait() => None,
@@ -418,7 +418,7 @@ impl<'a> BlockingRequest<'a> {
                 if place.mailbox.take_met_lock() && !is_moved && shard.is_leader() {
                     let until = *held_until.get_or_insert_with(|| clock::instant() + LOCK_WAIT_MAX);
                     end = end.filter(|&end| end != Unserved::TimedOut || clock::instant() >= until);
-                    ticket = Some(shard.locks.take_ticket(self.batch.needs().to_vec(), Mode::Shared));
+                    ticket = Some(shard.locks.take_ticket(self.batch.lock_names(), Mode::Shared));
                     continue;
                 }
                 return Some(if is_moved {

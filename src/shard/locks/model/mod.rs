@@ -1,7 +1,8 @@
 //! A model checker that runs transactions across shards in all event orders, using the real `Locks`, `Holdings` and
 //! decision rules.
 //!
-//! There are up to three shards, each initially owning one slot. A slot's data is the list of its writers. In the
+//! There are up to three shards, each initially owning one slot with one key. A scenario can put the third key into the
+//! first slot instead; the code calls it a slot all the same. A key's data is the list of its writers. In the
 //! serial order, a transaction takes effect when its first shard commits, and a reader at its last read. A client may
 //! get its reply earlier, but its slots stay locked until then. So if all data and reads agree with that order, the
 //! history is strictly serializable.
@@ -29,7 +30,12 @@ use world::{Mistake, Plan, Scenario, Violation, Way};
 
 /// Returns a client that uses the first two slots, has no faults and does not retry.
 const fn healthy(way: Way) -> Plan {
-    Plan { way, slots: 0b11, attempts: 1, has_faults: false }
+    Plan { way, slots: 0b11, attempts: 1, has_faults: false, locks_keys: false }
+}
+
+/// Makes a client lock only its keys, given as bits.
+const fn on_keys(slots: u8, plan: Plan) -> Plan {
+    Plan { slots, locks_keys: true, ..plan }
 }
 
 const fn faulty(way: Way, attempts: usize) -> Plan {
@@ -37,7 +43,11 @@ const fn faulty(way: Way, attempts: usize) -> Plan {
 }
 
 const fn only(clients: &'static [Plan]) -> Scenario {
-    Scenario { clients, writes: 0, migrates: false, has_outage: false }
+    Scenario { clients, writes: 0, migrates: false, has_outage: false, shares_slot: false }
+}
+
+const fn sharing(clients: &'static [Plan]) -> Scenario {
+    Scenario { shares_slot: true, ..only(clients) }
 }
 
 const DIRECT_RETRY: Scenario = only(&[faulty(Way::Direct, 2)]);
@@ -52,6 +62,16 @@ const LOCKED_MIGRATION: Scenario = Scenario { writes: 1, migrates: true, ..only(
 const DIRECT_MIGRATION: Scenario = Scenario { writes: 1, migrates: true, ..only(&[faulty(Way::Direct, 1)]) };
 const PIPELINE: Scenario = Scenario { writes: 1, ..only(&[faulty(Way::Pipeline, 1)]) };
 const OUTAGE: Scenario = Scenario { has_outage: true, ..PIPELINE };
+const SAME_KEYS: Scenario =
+    only(&[on_keys(0b011, Plan { attempts: 2, ..healthy(Way::Direct) }), on_keys(0b011, healthy(Way::Direct))]);
+const QUEUE_AND_LOCKER: Scenario = only(&[on_keys(0b011, healthy(Way::Locked)), on_keys(0b011, healthy(Way::Direct))]);
+const OTHER_KEYS: Scenario =
+    Scenario { writes: 1, ..sharing(&[on_keys(0b110, faulty(Way::Direct, 1)), on_keys(0b011, healthy(Way::Direct))]) };
+const KEY_AND_SLOT: Scenario = sharing(&[on_keys(0b110, faulty(Way::Locked, 1)), healthy(Way::Direct)]);
+const KEY_AND_READER: Scenario =
+    sharing(&[on_keys(0b110, faulty(Way::Direct, 1)), on_keys(0b011, healthy(Way::ValidatedRead))]);
+const KEY_MIGRATION: Scenario =
+    Scenario { writes: 1, migrates: true, ..sharing(&[on_keys(0b110, faulty(Way::Direct, 1))]) };
 
 fn assert_holds(scenario: Scenario) {
     let explored = explore(scenario, None).unwrap_or_else(|(violation, way)| panic!("{violation:?} after {way:?}"));
@@ -81,6 +101,20 @@ fn two_transactions_want_the_same_slots() {
     assert_holds(TWO_LOCKERS);
     assert_holds(BOTH_BASES);
     assert_holds(CONFLICT);
+}
+
+#[test]
+fn transactions_on_the_same_keys_queue() {
+    assert_holds(SAME_KEYS);
+    assert_holds(QUEUE_AND_LOCKER);
+}
+
+#[test]
+fn keys_of_one_slot_are_locked_apart() {
+    assert_holds(OTHER_KEYS);
+    assert_holds(KEY_AND_SLOT);
+    assert_holds(KEY_AND_READER);
+    assert_holds(KEY_MIGRATION);
 }
 
 #[test]
@@ -125,6 +159,9 @@ fn planted_mistakes_are_found() {
         (Mistake::ReleaseIgnoresLostLock, LOCKED_READ, Violation::NotSerial),
         (Mistake::RetriesAfterForgotten, DIRECT_RETRY, Violation::WrongReply),
         (Mistake::WaitsWithHigherShard, TWO_LOCKERS, Violation::Deadlock),
+        (Mistake::PrepareWaitsForAnyone, SAME_KEYS, Violation::Deadlock),
+        (Mistake::PrepareWaitsForAnyone, QUEUE_AND_LOCKER, Violation::Deadlock),
+        (Mistake::GiveIgnoresLocks, KEY_MIGRATION, Violation::WrongData),
         (Mistake::GiveIgnoresLocks, DIRECT_MIGRATION, Violation::WrongData),
         (Mistake::WriteIgnoresLocks, DIRECT_MIGRATION, Violation::LockedSlotChanged),
         (Mistake::ReadIgnoresLocks, VALIDATED_READ, Violation::NotSerial),

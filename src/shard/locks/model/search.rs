@@ -1,7 +1,7 @@
 //! The search over all reachable states, and the invariants checked in each.
 
 use super::super::state::Phase;
-use super::shards::{Facts, Place, Shards};
+use super::shards::{Facts, Place, Shards, transaction_id};
 use super::world::{
     Action, COUNT, Client, Event, Id, Migration, Mistake, Numbered, Request, Scenario, Stage, Violation, Way, World,
     members,
@@ -48,13 +48,24 @@ impl Search {
                 events.push(Event::Write(shard));
             }
         }
-        let may_give = self.scenario.migrates && (facts[0].locked & 1 == 0 || self.has(Mistake::GiveIgnoresLocks));
+        let may_give = self.scenario.migrates && (!facts[0].is_first_slot_locked || self.has(Mistake::GiveIgnoresLocks));
         match world.migration {
             Migration::Planned if may_give => events.push(Event::Give),
             Migration::Given => events.extend([false, true].map(|is_taken| Event::Close { is_taken })),
             _ => {}
         }
         events
+    }
+
+    /// Returns whether a client's awaited step stays in the shard's line while its keys are locked.
+    fn waits_for_holders(&self, client: &Client, index: usize, shard: usize, facts: &Facts) -> bool {
+        let (attempt, own) = (&client.attempts[client.number], Id { client: index, number: client.number });
+        let is_ranked = self.scenario.clients[index].locks_keys && attempt.bases[shard].is_some_and(|it| !it.is_locked);
+        let outranks = members(attempt.slots[shard]).all(|key| facts.ranks[key] <= Some(transaction_id(own).rank()));
+        match client.awaited[shard] {
+            Some(Request::Prepare) => is_ranked && (outranks || self.has(Mistake::PrepareWaitsForAnyone)),
+            other => other == Some(Request::Queue),
+        }
     }
 
     fn actions(
@@ -67,8 +78,8 @@ impl Search {
     ) {
         let (attempt, phase) = (&client.attempts[id.number], facts.phases[id.client][id.number]);
         if let Some(request) = client.awaited[shard].filter(|_| id.number == client.number) {
-            let waits =
-                request == Request::Queue || request == Request::Observe && !self.has(Mistake::ReadIgnoresLocks);
+            let waits = request == Request::Observe && !self.has(Mistake::ReadIgnoresLocks)
+                || self.waits_for_holders(client, id.client, shard, facts);
             if !waits || facts.locked & attempt.slots[shard] == 0 {
                 offer(Action::Answer);
             }
@@ -244,7 +255,7 @@ impl Search {
                 _ => true,
             };
             require(is_true, Violation::WrongReply)?;
-            if let Some(shard) = client.awaited.iter().position(|request| *request == Some(Request::Queue)) {
+            for shard in (0..COUNT).filter(|&shard| self.waits_for_holders(client, index, shard, &facts[shard])) {
                 for holder in members(attempt.slots[shard]).filter_map(|slot| facts[shard].holders[slot]) {
                     let is_current = holder.number == self.client(world, holder.client).number;
                     waits_for[index] |= u8::from(is_current) << holder.client;
@@ -260,8 +271,9 @@ impl Search {
                 // A locked slot may lack only its holder's write, and only after another shard has committed it.
                 let holder = facts.holders[slot];
                 let pending = holder.filter(|id| {
-                    let executed = self.client(world, id.client).attempts[id.number].executed;
-                    is_atomic && executed != 0 && executed & 1 << shard == 0
+                    let attempt = &self.client(world, id.client).attempts[id.number];
+                    let is_written = attempt.slots[shard] & 1 << slot != 0;
+                    is_atomic && is_written && attempt.executed != 0 && attempt.executed & 1 << shard == 0
                 });
                 let data = pending.map_or(facts.data[slot], |id| facts.data[slot].with(id.client));
                 require(data == world.serial[slot], Violation::WrongData)?;
@@ -280,7 +292,7 @@ pub(super) struct Explored {
 
 /// Visits every reachable state. On a violation, returns it with the trace that leads to it.
 pub(super) fn explore(scenario: Scenario, mistake: Option<Mistake>) -> Result<Explored, (Violation, Vec<Event>)> {
-    let mut search = Search { scenario, mistake, shards: Shards::new(), clients: Numbered::new() };
+    let mut search = Search { scenario, mistake, shards: Shards::new(scenario.shares_slot), clients: Numbered::new() };
     let (mut worlds, idle) = (Numbered::new(), search.clients.number(Client::default()));
     worlds.number(World { shards: [0, 1, 2], clients: [idle; COUNT], ..World::default() });
 

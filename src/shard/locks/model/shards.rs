@@ -3,8 +3,9 @@
 use hashbrown::HashMap;
 
 use super::super::decision::{confirmed_abort, settle};
+use super::super::names::LockName;
 use super::super::state::{Locks, Phase, Transaction};
-use super::super::step::{Answer, Basis, Operation, Step, TransactionId, Work};
+use super::super::step::{Answer, Basis, Operation, Rank, Step, TransactionId, Work};
 use super::search::Search;
 use super::world::{
     ATTEMPTS, Attempt, COUNT, Data, Id, Migration, Mistake, Numbered, PLAIN_WRITER, Request, Set, Violation, Way,
@@ -15,7 +16,7 @@ use crate::types::{Db, ShardId, Slot, SlotSet, UnixMs};
 
 const MIGRATION: MigrationId = MigrationId(1, 1);
 
-fn transaction_id(id: Id) -> TransactionId {
+pub(super) fn transaction_id(id: Id) -> TransactionId {
     TransactionId { origin: id.client as u64, number: id.number as u64 }
 }
 
@@ -37,6 +38,10 @@ pub(super) struct Facts {
     pub(super) owned: Set,
     pub(super) locked: Set,
     pub(super) holders: [Option<Id>; COUNT],
+    /// For each key, [`Locks::rank_of_holders`].
+    pub(super) ranks: [Option<Rank>; COUNT],
+    /// Whether the first slot has any lock.
+    pub(super) is_first_slot_locked: bool,
     /// Indexed by client and attempt.
     pub(super) phases: [[Option<Phase>; ATTEMPTS]; COUNT],
     pub(super) epoch: u64,
@@ -48,15 +53,19 @@ pub(super) struct Shards {
     states: Numbered<Shard>,
     holdings: Numbered<Holdings>,
     pub(super) facts: Vec<Facts>,
-    steps: HashMap<(u32, Step), (u32, Answer)>,
+    /// The lock name of each key.
+    names: [LockName; COUNT],
+    steps: HashMap<(u32, Step, Vec<LockName>), (u32, Answer)>,
     hand_overs: HashMap<(u32, Migration, bool), u32>,
 }
 
 impl Shards {
     /// Shard `n` starts in state number `n`.
-    pub(super) fn new() -> Self {
+    pub(super) fn new(shares_slot: bool) -> Self {
+        let slots = [0, 1, if shares_slot { 0 } else { 2 }];
+        let names = [0, 1, 2].map(|key| LockName::of_slot(Slot(slots[key])).with_hash(2 * key as u64));
         let (facts, steps, hand_overs) = Default::default();
-        let mut shards = Self { states: Numbered::new(), holdings: Numbered::new(), facts, steps, hand_overs };
+        let mut shards = Self { states: Numbered::new(), holdings: Numbered::new(), names, facts, steps, hand_overs };
         for shard in 0..COUNT {
             let holdings = shards.holdings.number(Holdings::new(ShardId(shard as u32), only(shard)));
             shards.number(Shard { locks: Locks::default(), holdings, data: Default::default() });
@@ -70,11 +79,12 @@ impl Shards {
             let Shard { locks, holdings, data } = &self.states.values[number as usize];
             let id = |id: TransactionId| Id { client: id.origin as usize, number: id.number as usize };
             let mut facts = Facts { data: *data, epoch: locks.epoch(), is_empty: locks.is_empty(), ..Facts::default() };
-            for index in 0..COUNT {
-                let slot = Slot(index as u16);
+            facts.is_first_slot_locked = locks.is_locked(Slot(0));
+            for (index, name) in self.names.into_iter().enumerate() {
+                let (slot, holder) = (name.slot(), locks.holders_of(name).next());
                 facts.owned |= Set::from(self.holdings.values[*holdings as usize].owned().contains(slot)) << index;
-                facts.locked |= Set::from(locks.is_locked(slot)) << index;
-                facts.holders[index] = locks.holder(slot).map(id);
+                facts.locked |= Set::from(holder.is_some()) << index;
+                (facts.holders[index], facts.ranks[index]) = (holder.map(id), Some(locks.rank_of_holders(&[name])));
             }
             locks.transactions().for_each(|it| facts.phases[id(it.id).client][id(it.id).number] = Some(it.phase));
             self.facts.push(facts);
@@ -93,12 +103,12 @@ impl Shards {
     }
 
     /// Applies a step. Each shard's clock is fixed at the shard's index.
-    fn apply(&mut self, world: &mut World, shard: usize, step: Step) -> Answer {
-        let key = (world.shards[shard], step);
+    fn apply(&mut self, world: &mut World, shard: usize, step: Step, keys: Vec<LockName>) -> Answer {
+        let key = (world.shards[shard], step, keys);
         let (next, answer) = self.steps.get(&key).copied().unwrap_or_else(|| {
             let mut next = self.states.values[key.0 as usize].clone();
             let owned = self.holdings.values[next.holdings as usize].owned();
-            let applied = next.locks.apply(key.1.clone(), UnixMs(shard as i64), owned);
+            let applied = next.locks.apply_to_keys(key.1.clone(), &key.2, UnixMs(shard as i64), owned);
             for operation in applied.work.into_iter().flat_map(|work| work.operations) {
                 let Operation::Put { key, object, .. } = operation else { unreachable!() };
                 next.data[usize::from(key[0])] = next.data[usize::from(key[0])].with(object[0].into());
@@ -120,7 +130,7 @@ impl Shards {
     /// within a stage.
     pub(super) fn migrate(&mut self, world: &mut World, is_taken: bool) {
         let (source, target, id, stage) = (ShardId(0), ShardId(1), MIGRATION, world.migration);
-        let image = self.facts[world.shards[0] as usize].data[0];
+        let (image, names) = (self.facts[world.shards[0] as usize].data, self.names);
         for shard in [0, 1] {
             let before = self.states.values[world.shards[shard] as usize].holdings;
             let after = *self.hand_overs.entry((before, stage, is_taken)).or_insert_with(|| {
@@ -139,7 +149,7 @@ impl Shards {
             self.change(&mut world.shards[shard], |shard| {
                 shard.holdings = after;
                 if stage == Migration::Planned {
-                    shard.data[0] = image;
+                    (0..COUNT).filter(|&key| names[key].slot() == Slot(0)).for_each(|key| shard.data[key] = image[key]);
                 }
             });
         }
@@ -161,9 +171,9 @@ impl Attempt {
         self.reads.iter().zip(serial).all(|(read, data)| read.is_none_or(|read| read == *data))
     }
 
-    fn step(&self, shard: usize, name: Id, request: Request) -> Step {
+    fn step(&self, shard: usize, name: Id, request: Request, names: [LockName; COUNT]) -> Step {
         let (id, time) = (transaction_id(name), self.time.unwrap_or_default());
-        let slots = || members(self.slots[shard]).map(|slot| Slot(slot as u16)).collect();
+        let slots = || members(self.slots[shard]).map(|key| names[key].slot()).collect();
         let basis = |shard: usize| self.bases[shard].unwrap();
         match request {
             Request::Lock | Request::Queue => Step::Lock { id, slots: slots() },
@@ -217,7 +227,7 @@ impl Search {
             let answer = self.log(at, ask)?;
             return self.log(at, abort).map(|_| answer);
         }
-        let mut step = at.attempt.step(at.shard, at.id, request);
+        let mut step = at.attempt.step(at.shard, at.id, request, self.shards.names);
         match (&mut step, self.mistake) {
             (Step::Prepare { basis, .. }, Some(Mistake::EpochIsReadForEachPrepare)) => basis.epoch = facts.epoch,
             (Step::Withdraw { .. }, Some(Mistake::WithdrawsPromisedVote)) => _ = self.execute(at, Request::Abort)?,
@@ -255,7 +265,9 @@ impl Search {
             }
             _ => false,
         };
-        let answer = self.shards.apply(at.world, at.shard, step);
+        let keys = if self.scenario.clients[at.id.client].locks_keys { at.attempt.slots[at.shard] } else { 0 };
+        let keys = members(keys).map(|key| self.shards.names[key]).collect();
+        let answer = self.shards.apply(at.world, at.shard, step, keys);
         if does_nothing {
             at.world.shards[at.shard] = before;
         }

@@ -52,6 +52,8 @@ pub(super) struct Plan {
     pub(super) attempts: usize,
     /// Whether the client's requests can time out, its driver can crash, and leaders can settle its transactions.
     pub(super) has_faults: bool,
+    /// Whether it locks keys instead of slots, so that its direct `Prepare` may wait.
+    pub(super) locks_keys: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -63,6 +65,8 @@ pub(super) struct Scenario {
     pub(super) migrates: bool,
     /// Whether shards may commit pipelines alone. Each slot then has its own serial order.
     pub(super) has_outage: bool,
+    /// Whether the third key is in the first slot.
+    pub(super) shares_slot: bool,
 }
 
 /// An injected bug that the search must find.
@@ -78,6 +82,7 @@ pub(super) enum Mistake {
     ReleaseIgnoresLostLock,
     RetriesAfterForgotten,
     WaitsWithHigherShard,
+    PrepareWaitsForAnyone,
     GiveIgnoresLocks,
     WriteIgnoresLocks,
     ReadIgnoresLocks,

@@ -42,6 +42,30 @@ fn apply(locks: &mut Locks, step: Step, now: i64) -> Applied {
 }
 
 #[test]
+fn keys_of_a_slot_are_locked_apart_and_the_slot_is_free_after_the_last() {
+    const C: TransactionId = TransactionId { origin: 7, number: 3 };
+    let [a, b] = [2, 4].map(|hash| LockName::of_slot(Slot(1)).with_hash(hash));
+    let mut locks = Locks::default();
+    let mut apply = |step, keys: &[LockName]| {
+        let applied = locks.apply_to_keys(step, keys, UnixMs(1), &SlotSet::all());
+        let stored = decode(&encode(&locks).unwrap()).unwrap();
+        assert_eq!(Locks::restore(stored, locks.key_locks()).as_ref(), Ok(&locks));
+        applied
+    };
+    assert_eq!(apply(lock(A, &[1]), &[a]).taken, slots(&[1]));
+    let second = apply(prepare(B, &[1], direct(0)), &[b]);
+    assert!(matches!(second.answer, Answer::Prepared { .. }) && second.taken.is_empty());
+    for keys in [&[a][..], &[b], &[]] {
+        assert_eq!(apply(lock(C, &[1]), keys), Answer::Busy { epoch: 0 }.into());
+    }
+    assert_eq!(apply(Step::Commit { id: B, time: UnixMs(5) }, &[]).freed, []);
+    assert_eq!(apply(prepare(A, &[1], LOCKED), &[a, b]), REFUSED.into(), "it does not hold the second key");
+    assert_eq!(apply(Step::Abort { id: A }, &[]).freed, slots(&[1]));
+    apply(lock(C, &[1]), &[]);
+    assert_eq!(apply(lock(A, &[1]), &[a]), Answer::Busy { epoch: 0 }.into());
+}
+
+#[test]
 fn a_lock_takes_all_slots_or_none() {
     let locks = &mut Locks::default();
     assert_eq!(apply(locks, lock(A, &[2, 1, 2]), 10).taken, slots(&[2, 1]));
