@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::failure::INTERRUPTED;
 use super::member::{Member, error_reply};
-use super::{Job, running, validated};
+use super::{Job, running, shared_reads};
 use crate::server::Server;
 use crate::shard::{ExecuteOptions, Replies};
 
@@ -15,7 +15,7 @@ impl Server {
         let (mailbox, ExecuteOptions { protocol, policy, .. }) = (Arc::clone(&job.mailbox), job.options);
         let (mut members, answers) = Member::all_of(self, job);
         if members.iter().all(Member::only_reads) {
-            members = Box::pin(validated::read(self, members, policy)).await;
+            members = Box::pin(shared_reads::read(self, members, policy)).await;
         }
         running::submit(self, members);
         let (mut replies, count) = (Replies { bytes: mailbox.take_buffer(), ..Replies::default() }, answers.len());

@@ -11,7 +11,7 @@
 //!
 //! A client submits a *job*, and each of its requests becomes a *member*. A node has at most one transaction in flight
 //! for each key, so members that wait for the same keys form a *group* and share the next transaction (`groups.rs`).
-//! `places.rs` bounds the number of groups in flight, and `gathering.rs` merges the pipelines of several clients. One
+//! `places.rs` bounds the number of groups in flight, and `gathering.rs` merges the concurrent jobs of several clients. One
 //! task runs each group (`running.rs`), in *attempts* that each have their own transaction ID.
 //!
 //! Commands whose writes depend on other shards, and scripts, first run in a trial that writes nothing (`trial.rs`,
@@ -48,6 +48,7 @@ mod renewing;
 mod routes;
 mod running;
 mod settling;
+mod shared_reads;
 mod stalls;
 mod trial;
 mod validated;
@@ -110,6 +111,9 @@ pub(in crate::server) struct Driver {
     epochs: Mutex<VecMap<ShardId, u64>>,
     /// Gathers pipelines.
     gathering: gathering::Gathering<Vec<Member>>,
+    /// Gathers the other jobs that lock keys.
+    short_jobs: gathering::Gathering<Vec<Member>>,
+    shared_reads: shared_reads::SharedReads,
     renewals: Renewals,
     is_ending: AtomicBool,
     pub(in crate::server) early_replies: EarlyReplies,
@@ -123,6 +127,8 @@ impl Default for Driver {
             groups: Mutex::new(Groups::new()),
             epochs: Mutex::default(),
             gathering: gathering::Gathering::default(),
+            short_jobs: gathering::Gathering::default(),
+            shared_reads: shared_reads::SharedReads::default(),
             renewals: Renewals::default(),
             is_ending: AtomicBool::default(),
             early_replies: EarlyReplies::default(),

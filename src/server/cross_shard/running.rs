@@ -33,17 +33,41 @@ const PAUSE_RETRY: Duration = Duration::from_millis(100);
 
 /// Submits the members of one job, to be executed in order.
 pub(super) fn submit(server: &Arc<Server>, members: Vec<Member>) {
+    let driver = &server.driver;
+    let is_crowded = || driver.short_jobs.is_worthwhile(driver.groups.lock().in_flight());
     if !Routes::new(server).doubtful(&slots_of(&members)).is_empty() {
         runtime::spawn(enter_with_leaders(Arc::clone(server), members));
-    } else if members.len() < 2 || !members.iter().all(|member| member.is_divisible) {
+    } else if members.len() > 1 && members.iter().all(|member| member.is_divisible) {
+        if driver.gathering.join(members) {
+            runtime::spawn(enter_pipelines(Arc::clone(server)));
+        }
+    } else if !members.iter().all(|member| member.locks_keys) || !is_crowded() || members.is_empty() {
+        // Jobs that lock whole slots would conflict with other nodes' far more often in a large group.
         enter(server, members);
-    } else if server.driver.gathering.join(members) {
-        let server = Arc::clone(server);
-        runtime::spawn(async move {
-            let members = collect(&server.driver.gathering).await.into_iter().flatten().collect();
-            enter(&server, members);
-        });
+    } else if driver.short_jobs.join(members) {
+        runtime::spawn(enter_short_jobs(Arc::clone(server)));
     }
+}
+
+async fn enter_pipelines(server: Arc<Server>) {
+    let members = collect(&server.driver.gathering).await.into_iter().flatten().collect();
+    enter(&server, members);
+}
+
+/// Each job takes its own place, and waits only for its own keys.
+async fn enter_short_jobs(server: Arc<Server>) {
+    let jobs = Vec::from_iter(collect(&server.driver.short_jobs).await.into_iter().map(describe));
+    let count = jobs.len();
+    let groups = server.driver.groups.lock().enter_all(jobs);
+    if groups.iter().map(|group| group.items.len()).sum::<usize>() < count {
+        hasten_commits(&server);
+    }
+    groups.into_iter().for_each(|group| start(&server, group, &[]));
+}
+
+/// For members that have to wait for a group, which may be on any shard.
+fn hasten_commits(server: &Server) {
+    server.router().shards().for_each(|shard| shard.locks.hasten_commits());
 }
 
 /// Returns the jobs of a gathering. The next one is delayed until the last of them has its reply.
@@ -67,8 +91,7 @@ fn enter(server: &Arc<Server>, members: Vec<Member>) {
     let group = server.driver.groups.lock().enter(members, names, size);
     match group {
         Some(group) => start(server, group, &[]),
-        // The members have to wait for a group that may be on any shard, so hasten the commits on all.
-        None => server.router().shards().for_each(|shard| shard.locks.hasten_commits()),
+        None => hasten_commits(server),
     }
 }
 

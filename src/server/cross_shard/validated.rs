@@ -99,8 +99,8 @@ async fn read_by_trial(server: &Arc<Server>, routes: Routes, batch: &[Member]) -
     Ok(ran.answers)
 }
 
-/// Reads all members with one call to each shard. The members must be from one client.
-async fn read_divided(routes: Routes, batch: &[Member]) -> Result<Vec<Answered>, Failure> {
+/// Reads all members with one call to each shard. The members must have equal [`Client`]s.
+pub(super) async fn read_divided(routes: Routes, batch: &[Member]) -> Result<Vec<Answered>, Failure> {
     let (division, assemblies) = divide(&routes, batch);
     let (client, deadline) = (batch[0].client, deadline_of(batch));
     let mut access = Access::unlocked(routes.clone(), deadline);
