@@ -63,9 +63,8 @@ pub const FORGET_COMMIT_AFTER: Duration = Duration::from_secs(30);
 pub const LOCK_STEPS_MAX_BYTES: usize = LOG_PAYLOAD_MAX_BYTES / 2;
 /// Bytes of commands queued for a shard's next log entry, above which connections wait.
 pub const PROPOSAL_QUEUE_MAX_BYTES: usize = 64 * 1024 * 1024;
-/// Maximum log entries of one shard in flight. A small number lets commands accumulate into large entries, which keeps
-/// the cost per command low.
-pub const PROPOSALS_IN_FLIGHT_MAX: usize = 2;
+/// Maximum log entries of one shard in flight. It is reached only on a long link; see `shard/write/pacing.rs`.
+pub const PROPOSALS_IN_FLIGHT_MAX: usize = 6;
 /// Maximum memory, including overhead, of the commands that a client queues between MULTI and EXEC.
 pub const TRANSACTION_MAX_BYTES: usize = 512 * 1024 * 1024;
 /// Maximum memory of the keys that one client watches in a shard.

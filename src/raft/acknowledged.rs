@@ -7,15 +7,22 @@
 //! heard from this leader, no earlier than the send time, and votes for no other node for one election timeout.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::clock::boottime_ns;
 
+/// A follower's shortest round trip counts for this long. The shortest one leaves out queues and syncs.
+const ROUND_TRIP_LASTS_NS: u64 = 2_000_000_000;
+
 #[derive(Default)]
 pub(super) struct Acknowledged {
     account: Mutex<Account>,
+    round_trip_ns: AtomicU64,
     /// Notified when an acknowledgement is recorded.
     pub(super) changed: Notify,
 }
@@ -26,6 +33,28 @@ struct Account {
     term: u64,
     /// For each voter, the send time (`boottime_ns`) of the latest request that it has acknowledged.
     sent: Vec<(u64, u64)>,
+    /// The shortest recent round trip of each follower, in ascending order.
+    round_trips: Vec<RoundTrip>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct RoundTrip {
+    took_ns: u64,
+    ended_ns: u64,
+    node: u64,
+}
+
+impl Account {
+    /// Records a round trip. If that changes it, returns the round trip to the nearer half of the followers.
+    fn note_round_trip(&mut self, new: RoundTrip) -> Option<u64> {
+        let is_recent = |it: &RoundTrip| new.ended_ns.saturating_sub(it.ended_ns) < ROUND_TRIP_LASTS_NS;
+        if self.round_trips.iter().any(|it| it.node == new.node && it.took_ns <= new.took_ns && is_recent(it)) {
+            return None;
+        }
+        self.round_trips.retain(|it| it.node != new.node && is_recent(it));
+        self.round_trips.insert(self.round_trips.partition_point(|it| *it < new), new);
+        Some(self.round_trips[(self.round_trips.len() - 1) / 2].took_ns)
+    }
 }
 
 impl Acknowledged {
@@ -42,12 +71,21 @@ impl Acknowledged {
             return;
         }
         if term > account.term {
-            *account = Account { term, sent: Vec::new() };
+            *account = Account { term, ..Account::default() };
+        }
+        let ended_ns = boottime_ns();
+        if let Some(took_ns) = account.note_round_trip(RoundTrip { took_ns: ended_ns.saturating_sub(sent_ns), ended_ns, node }) {
+            self.round_trip_ns.store(took_ns, Relaxed);
         }
         match account.sent.iter_mut().find(|(known, _)| *known == node) {
             Some((_, last)) => *last = sent_ns.max(*last),
             None => account.sent.push((node, sent_ns)),
         }
+    }
+
+    /// Returns about how long it takes to reach a quorum and back, on idle links.
+    pub(super) fn round_trip(&self) -> Duration {
+        Duration::from_nanos(self.round_trip_ns.load(Relaxed))
     }
 
     /// Returns the send time of the latest request that `node` has acknowledged.
@@ -104,6 +142,14 @@ mod tests {
         account.book(8, 2, 400);
         account.book(7, 3, 500);
         assert_eq!((account.by_quorum(7, 1, &five), account.by_quorum(8, 1, &five)), (None, None));
+    }
+
+    #[test]
+    fn the_round_trip_is_the_shortest_recent_one_to_the_nearer_followers() {
+        let mut account = Account::default();
+        let mut note = |node, took_ns, ended_ns| account.note_round_trip(RoundTrip { took_ns, ended_ns, node });
+        assert_eq!([note(2, 50, 0), note(2, 90, 1), note(3, 10, 2), note(4, 70, 3)], [Some(50), None, Some(10), Some(50)]);
+        assert_eq!(note(4, 80, 3 + ROUND_TRIP_LASTS_NS), Some(80), "the others have stopped responding");
     }
 
     #[test]

@@ -371,6 +371,11 @@ impl Group {
         self.gate.proposals.generation()
     }
 
+    /// Returns about how long this leader takes to reach a quorum and back. Zero without followers.
+    pub(crate) fn round_trip(&self) -> std::time::Duration {
+        self.gate.acknowledged.round_trip()
+    }
+
     /// Stops reads from waiting for the entries that were in flight during an outage.
     pub(crate) fn release_reads(&self) {
         self.gate.proposals.release_reads();

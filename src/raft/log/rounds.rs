@@ -2,7 +2,7 @@
 //!
 //! A *round* is a set of entries that were proposed together. Later proposals wait until the round is applied, for at
 //! most `ROUND_MAX`, so a stuck entry delays the other groups only once. A group does not wait for itself, so a single
-//! shard can keep two entries in flight.
+//! shard can keep several entries in flight.
 
 use std::time::Duration;
 

@@ -82,6 +82,10 @@ impl Waiting {
         Sizes { log_bytes, batches: self.proposal.batches.len(), ops: self.proposal.ops.len() }
     }
 
+    fn is_full(&self) -> bool {
+        self.log.len() + self.text_bytes >= ENTRY_TARGET_BYTES
+    }
+
     fn make_room(&mut self, sizes: Sizes) {
         self.log.reserve((sizes.log_bytes + sizes.log_bytes / 4).saturating_sub(self.log.len()));
         self.proposal.batches.reserve(sizes.batches);
@@ -254,10 +258,16 @@ impl Queue {
 
     /// Returns the entry being gathered, opening a new one if there is none or it is full.
     fn tail<'w>(&self, waiting: &'w mut VecDeque<Waiting>) -> &'w mut Waiting {
-        if waiting.back().is_none_or(|entry| entry.log.len() + entry.text_bytes >= ENTRY_TARGET_BYTES) {
+        if waiting.back().is_none_or(Waiting::is_full) {
             waiting.push_back(self.new_entry(self.fences.load(Ordering::Relaxed)));
         }
         waiting.back_mut().expect("there is an entry, made above if need be")
+    }
+
+    /// Returns whether the next entry takes no further commands.
+    pub(crate) fn has_full_entry(&self) -> bool {
+        let waiting = self.waiting.lock();
+        waiting.len() > 1 || waiting.front().is_some_and(Waiting::is_full)
     }
 
     fn new_text_bytes<'s>(&self, sources: impl Iterator<Item = &'s Arc<Source>>) -> usize {

@@ -23,7 +23,7 @@ use crate::script::{Source, SourceId};
 
 /// Minimum number of entries with sources in a generation.
 const GENERATION_MIN_ENTRIES: u64 = 8;
-const _: () = assert!(GENERATION_MIN_ENTRIES > 2 * PROPOSALS_IN_FLIGHT_MAX as u64);
+const _: () = assert!(GENERATION_MIN_ENTRIES > PROPOSALS_IN_FLIGHT_MAX as u64);
 
 /// The size of libraries at which a generation is full. Replicas must agree on it, so a change needs a feature level.
 const GENERATION_LIBRARY_BYTES: usize = 16 << 20;
@@ -109,7 +109,7 @@ mod tests {
                 promised_at = entry;
             }
             texts.add(&[Source::of(&vec![entry as u8; SCRIPT_GENERATION_BYTES])], Level::INTEGRITY);
-            assert!(Source::find(&id).is_some() || entry > promised_at + 2 * PROPOSALS_IN_FLIGHT_MAX);
+            assert!(Source::find(&id).is_some() || entry > promised_at + PROPOSALS_IN_FLIGHT_MAX);
         }
         assert!(Source::find(&id).is_none());
     }

@@ -2,6 +2,7 @@
 
 pub(super) mod cross_engine;
 pub(super) mod deciding;
+mod pacing;
 mod polls;
 pub(super) mod proposer;
 pub(super) mod transactions;

@@ -1,12 +1,12 @@
 //! The proposer drains the queue into successive log entries.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
+use super::pacing::{Pace, pace};
 use crate::clock;
-use crate::limits::PROPOSALS_IN_FLIGHT_MAX;
 use crate::raft::{FsyncPolicy, Leadership, ProposeError, Role};
 use crate::runtime;
 use crate::shard::Shard;
@@ -18,7 +18,7 @@ use crate::shard::time::TICK;
 use crate::types::{LogIndex, UnixMs};
 
 /// An fsync that takes at least this long is worth a short wait to share it among more clients.
-const SLOW_SYNC_US: u64 = 1000;
+const SLOW_SYNC: Duration = Duration::from_millis(1);
 /// Maximum number of yields to other tasks before an entry is closed.
 const JOIN_ROUNDS_MAX: usize = 8;
 /// After an entry with more batches than this, more clients have probably sent theirs since the last poll.
@@ -40,11 +40,13 @@ pub(in crate::shard) struct Proposer {
     pub(super) turn: usize,
     /// Set if the last entry was offered blocked clients that it may not serve, and that the next entry may need.
     holds_clients: bool,
+    /// When the last entry of commands was proposed.
+    proposed_at: Instant,
 }
 
 impl Proposer {
     pub(in crate::shard) fn new(shard: Arc<Shard>) -> Self {
-        Self { shard, turn: 0, holds_clients: false }
+        Self { shard, turn: 0, holds_clients: false, proposed_at: clock::instant() }
     }
 
     /// Turns what connections submit into log entries until the shard stops.
@@ -66,6 +68,9 @@ impl Proposer {
             {
                 tokio::time::sleep(WRITE_PAUSE).await;
             }
+            if !self.wait_for_pace().await {
+                continue;
+            }
             if shard.is_replicated() {
                 shard.log.rounds.wait(shard.id()).await;
             }
@@ -75,7 +80,7 @@ impl Proposer {
                 let_others_join(&shard).await;
             }
             gather(&shard, expected).await;
-            while shard.queue.in_flight() < PROPOSALS_IN_FLIGHT_MAX {
+            while self.wait_for_pace().await {
                 if shard.lifecycle.is_stopped() {
                     // Work that was being decided when the shard stopped has returned to the queue.
                     return refuse_all(&shard);
@@ -154,12 +159,30 @@ impl Proposer {
                 };
                 let Some(mut payload) = shard.queue.take(header, term) else { break };
                 self.holds_clients = self.offer_blocked_clients(&mut payload, false);
+                self.proposed_at = clock::instant();
                 propose(&shard, sequence, payload).await;
                 if shard.queue.in_flight() == 0 {
                     // The entry is already applied. Let its clients run before closing the next one.
                     break;
                 }
             }
+        }
+    }
+
+    /// Waits until the next entry may be closed. Returns false if that takes the end of an entry in flight.
+    async fn wait_for_pace(&self) -> bool {
+        let shard = &self.shard;
+        let in_flight = shard.queue.in_flight();
+        if in_flight == 0 || shard.lifecycle.is_stopped() {
+            return true;
+        }
+        match pace(in_flight, shard.queue.has_full_entry(), shard.group().round_trip(), sync_time(shard)) {
+            Pace::Now => true,
+            Pace::After(interval) if !shard.queue.is_empty() => {
+                tokio::time::sleep_until((self.proposed_at + interval).into()).await;
+                true
+            }
+            Pace::After(_) | Pace::Later => false,
         }
     }
 }
@@ -177,15 +200,18 @@ async fn let_others_join(shard: &Shard) {
     }
 }
 
+/// Returns how long the last fsync took, or zero if entries do not wait for one.
+fn sync_time(shard: &Shard) -> Duration {
+    let waits = shard.log.policy() == FsyncPolicy::Always;
+    if waits { Duration::from_micros(shard.log.stats().last_fsync_us) } else { Duration::ZERO }
+}
+
 /// Group commit: if fsyncs are slow, waits for the clients that were just answered, so that one fsync covers all of
 /// them. Otherwise the first few to return would get an fsync to themselves while all others wait, and half of the
 /// fsyncs would be nearly empty.
 async fn gather(shard: &Shard, expected: usize) {
-    if shard.log.policy() != FsyncPolicy::Always || shard.log.stats().last_fsync_us < SLOW_SYNC_US {
+    if sync_time(shard) < SLOW_SYNC || shard.queue.in_flight() > 0 {
         return;
-    }
-    while shard.queue.in_flight() > 0 && !shard.lifecycle.is_stopped() {
-        shard.queue.changed().await;
     }
     let all_are_back = async {
         while shard.queue.next_batches() < expected {
