@@ -5,12 +5,11 @@ use std::sync::Arc;
 use futures_util::future::OptionFuture;
 
 use super::call::{Call, DONE, Executed};
-use crate::command::CommandSpec;
 use crate::pubsub::Subscription::{self, Channel, Pattern, ShardChannel};
 use crate::pubsub::{Selection, SubscriberCounts, Unannounced};
 use crate::resp::Reply;
 use crate::server::Server;
-use crate::server::connection::session::{ReplyMode, Session};
+use crate::server::connection::session::ReplyMode;
 
 /// `SUBSCRIBE`, `PSUBSCRIBE` and `SSUBSCRIBE`
 pub(super) fn subscribe(call: &mut Call<'_>, kind: Subscription) -> Executed {
@@ -82,25 +81,24 @@ fn confirm(call: &mut Call<'_>, kind: Subscription, name: Option<&[u8]>) {
 /// `PUBLISH channel message`
 pub(super) fn publish(call: &mut Call<'_>) -> Executed {
     let here = call.server.pubsub.publish_to(false, call.args[1], call.args[2]);
-    call.integer((here + call.server.remote_receivers(call.session, call.args[1])) as i64)
+    call.integer((here + call.server.remote_receivers(call.server.redirects(call.session), call.args[1])) as i64)
 }
 
 impl Server {
-    fn remote_receivers(&self, session: &Session, channel: &[u8]) -> usize {
-        if self.cluster.is_none() || self.redirects(session) { 0 } else { self.pubsub.remote_receivers(channel) }
+    fn remote_receivers(&self, is_redirected: bool, channel: &[u8]) -> usize {
+        if self.cluster.is_none() || is_redirected { 0 } else { self.pubsub.remote_receivers(channel) }
     }
 
     /// Counts the receivers for the reply to a PUBLISH or SPUBLISH, without sending the message.
     pub(in crate::server) fn receivers(
         &self,
-        session: &Session,
-        spec: &CommandSpec,
+        is_redirected: bool,
+        is_sharded: bool,
         channel: &[u8],
     ) -> impl Future<Output = usize> + use<> {
-        let is_sharded = spec.is_sharded_message();
         let (remote, counting) = match self.cluster.as_ref() {
             Some(node) if is_sharded => node.count_remote_subscribers(channel),
-            _ => (self.remote_receivers(session, channel), None),
+            _ => (self.remote_receivers(is_redirected, channel), None),
         };
         let known = self.pubsub.local_receivers(is_sharded, channel) + remote;
         async move { known + OptionFuture::from(counting).await.unwrap_or(0) }

@@ -17,6 +17,7 @@ use super::transact::is_executed_at_once;
 use super::transaction::Exec;
 use crate::clock::{self, Tick};
 use crate::cluster::node::router::Router;
+use crate::command::events::EventFilter;
 use crate::command::error::{arity_error, unavailable_command, unknown_command, unknown_subcommand};
 use crate::command::{
     CommandError, CommandSpec, Flags, Handler, ReadContext, ServerCommand, Shared, find, find_subcommand,
@@ -269,7 +270,8 @@ impl<'s> Dispatcher<'s> {
         } else if request.session.transaction.is_some() && !is_executed_at_once(spec) {
             self.queue(request)
         } else if spec.flags.has(Flags::SCRIPT) {
-            self.script(request)
+            let overtakes = request.batches.has_unsent_messages() && self.server.may_publish(spec, request.args);
+            if overtakes { Outcome::FlushFirst } else { self.script(request) }
         } else if let Handler::Server(command) = spec.handler {
             self.dispatch_to_server(request, command)
         } else {
@@ -280,9 +282,14 @@ impl<'s> Dispatcher<'s> {
     /// Dispatches a command about the transaction, the session or the process.
     #[inline(never)]
     fn dispatch_to_server(&mut self, request: &mut Request<'_>, command: ServerCommand) -> Outcome {
-        use ServerCommand::{Discard, Exec, Multi, Publish, Spublish, Unwatch, Watch};
+        use ServerCommand::{Discard, Echo, Exec, Multi, Ping, Publish, Select, Spublish, Unwatch, Watch};
         match command {
             Multi | Exec | Discard | Watch | Unwatch => self.transact(request, command),
+            Echo | Ping | Select if !request.batches.is_empty() => self.serve_and_hold(request, command),
+            // A later write's notification would overtake a message that waits for the batches.
+            Publish | Spublish if !request.batches.is_empty() && self.server.shared().events == EventFilter::OFF => {
+                self.defer_message(request)
+            }
             _ if !request.batches.is_empty() => Outcome::FlushFirst,
             // Do not flush under CLIENT REPLY SKIP: the extra flush would consume the skip.
             Publish | Spublish
@@ -298,6 +305,22 @@ impl<'s> Dispatcher<'s> {
             }
             _ => self.await_prerequisite(request).unwrap_or_else(|| self.serve(request, command)),
         }
+    }
+
+    /// Executes a command that neither waits nor depends on the pending batches, and holds its reply until theirs.
+    fn serve_and_hold(&mut self, request: &mut Request<'_>, command: ServerCommand) -> Outcome {
+        let (Request { session, batches, spec, args, .. }, mut out) = (request, ReplyBuffer::default());
+        self.serve(&mut Request { session, batches, spec, args, out: &mut out }, command);
+        batches.hold(|held| held.append(&mut out));
+        full(batches)
+    }
+
+    fn defer_message(&mut self, request: &mut Request<'_>) -> Outcome {
+        self.begin_unlocked(request);
+        let started = clock::instant();
+        request.batches.push_message(request.spec, request.args);
+        Timed { spec: request.spec, started, server: self.server, client: &request.session.client }.answered(request.args, false, 0);
+        full(request.batches)
     }
 
     /// Dispatches a request under CLIENT REPLY OFF or SKIP, and discards an immediate reply.

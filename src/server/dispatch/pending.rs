@@ -11,6 +11,7 @@
 //! batch. The driver also gets the requests that shards hand back, once all shards have replied.
 
 mod handed_back;
+mod messages;
 mod part;
 mod publisher;
 
@@ -32,6 +33,7 @@ use crate::server::dispatch::blocking::pipelines::Pushes;
 use crate::shard::{ExecuteOptions, Mailbox};
 use crate::stats::Counters;
 use crate::types::{Db, ReadPolicy};
+use messages::{Message, with_receivers};
 use part::{ShardBatch, State, submit};
 pub use publisher::LastPublisher;
 
@@ -58,6 +60,8 @@ enum Item {
     ShardBatch(usize),
     /// The next so many bytes of `held`.
     Held(usize),
+    /// The next of `messages`.
+    Message,
     /// Several parts, whose replies are merged.
     Merged { how: crate::cluster::node::merge::Merge, keys: usize },
 }
@@ -72,6 +76,8 @@ pub struct PendingBatches {
     /// The part index for each key of the split commands, concatenated in request order.
     routes: Vec<u16>,
     held: ReplyBuffer,
+    messages: Vec<Message>,
+    has_unsent_messages: bool,
     /// Size limit for the replies of one batch; 0 for no limit.
     replies_max_bytes: usize,
     heavy: usize,
@@ -349,6 +355,9 @@ impl PendingBatches {
         if schedule != Schedule::Transaction && self.parts[..self.active].iter().any(ShardBatch::is_handed_back) {
             Box::pin(self.drive_unanswered(how)).await;
         }
+        if !self.messages.is_empty() {
+            Box::pin(self.send_messages(how)).await;
+        }
         let others = self.parts[..self.active].iter().filter_map(|part| part.mailbox.as_deref());
         let work_ns = others.map(Mailbox::take_work_ns).fold(how.mailbox.take_work_ns(), u64::max);
         how.mailbox.note_work(Duration::from_nanos(work_ns));
@@ -395,13 +404,16 @@ impl PendingBatches {
         let held = std::mem::take(&mut self.held).into_vec();
         let replies: SmallVec<[Vec<u8>; 4]> =
             self.parts[..self.active].iter_mut().map(|part| std::mem::take(&mut part.replies).into_vec()).collect();
-        let (mut held, mut routes) = (&held[..], &self.routes[..]);
-        for item in &self.order {
+        let (mut held, mut routes, mut later_messages) = (&held[..], &self.routes[..], &self.messages[..]);
+        for (number, item) in self.order.iter().enumerate() {
+            let messages;
+            (messages, later_messages) = later_messages.split_at(later_messages.partition_point(|it| it.item == number));
             match *item {
-                Item::ShardBatch(index) => {
-                    let range = self.parts[index].next();
-                    push(out, &replies[index][range]);
-                }
+                Item::ShardBatch(index) => match &replies[index][self.parts[index].next()] {
+                    reply if messages.is_empty() => push(out, reply),
+                    reply => push(out, &with_receivers(reply, messages)),
+                },
+                Item::Message => out.reply(protocol).integer(messages[0].receivers as i64),
                 Item::Held(bytes) => {
                     let (reply, rest) = held.split_at(bytes);
                     push(out, reply);
@@ -441,6 +453,7 @@ impl PendingBatches {
         self.parts.truncate(BATCHES_KEPT_MAX);
         self.held = ReplyBuffer::default();
         self.barrier = Barrier::default();
+        (self.messages, self.has_unsent_messages) = Default::default();
         self.order.clear();
         self.routes.clear();
         self.order.shrink_to(REPLY_ORDER_KEPT_MAX);

@@ -153,6 +153,13 @@ impl Server {
             && self.program(Kind::of(spec), args[1]).is_ok_and(|it| it.source.usage().may_search(&args[3..]))
     }
 
+    /// Returns whether a command is a message, or a script that may publish one.
+    pub(super) fn may_publish(&self, spec: &CommandSpec, args: &[&[u8]]) -> bool {
+        let program = || self.program(Kind::of(spec), args[1]).ok();
+        // An unknown script may still be fetched from another node.
+        spec.is_message() || (spec.flags.has(Flags::SCRIPT) && program().is_none_or(|it| it.source.usage().may_publish))
+    }
+
     /// Returns whether a pause blocks a request. A script that declares `no-writes` counts as a read.
     #[inline(always)]
     pub(super) fn pause_concerns_request(&self, spec: &CommandSpec, args: &[impl AsRef<[u8]>]) -> bool {

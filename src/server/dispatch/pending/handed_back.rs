@@ -54,7 +54,7 @@ impl PendingBatches {
         for item in &self.order {
             match *item {
                 Item::ShardBatch(index) => all.push(index),
-                Item::Held(_) => {}
+                Item::Held(_) | Item::Message => {}
                 Item::Merged { keys, .. } => {
                     let (mine, rest) = routes.split_at(keys);
                     routes = rest;

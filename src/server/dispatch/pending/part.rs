@@ -70,6 +70,11 @@ impl ShardBatch {
         self.policy = self.policy.stricter(policy);
     }
 
+    /// Marks the batch as carrying the messages of a block.
+    pub(in crate::server::dispatch) fn be_part(&mut self) {
+        self.batch.be_part();
+    }
+
     /// Returns the range of the next reply in `replies`.
     pub(super) fn next(&mut self) -> std::ops::Range<usize> {
         let start = if self.taken == 0 { 0 } else { self.ends[self.taken - 1] };

@@ -112,14 +112,18 @@ pub fn block(
     let place = position.filter(|_| !searches).map_or(Place::Driver, Place::Shard);
     let is_evaluated = place != Place::Driver && (spans_engines || has_scripts_across_engines);
     // The connection executes server commands, supplies the user for searches, and drops the indexes after a flush.
-    let is_mixed = commands.clone().count() < queued.len() || searches || any(|it| it.drops_indexes);
-    let needs_connection = is_mixed || !watched.is_empty();
+    let (server_commands, has_other_work) = (queued.len() - commands.clone().count(), searches || any(|it| it.drops_indexes));
     // A message must not be reordered with a command that changes its receivers.
     let keeps_receivers = || queued.iter().all(|it| it.spec.is_message() || it.spec.group != Group::Pubsub);
+    let is_mixed = server_commands > 0 || has_other_work;
+    let has_messages = is_mixed && writes && !is_evaluated && mode.level >= Level::ORDER && keeps_receivers();
+    // With several engines a leader may still evaluate the block outside the log, and leave its messages unsent.
+    let messages = queued.iter().filter(|it| has_messages && !mode.has_several_engines && it.spec.is_message()).count();
+    let needs_connection = server_commands > messages || has_other_work || !watched.is_empty();
     Ok(BlockPlan {
         place,
         is_pipelined: !needs_connection && !is_evaluated && (writes || place == Place::Driver),
-        has_messages: is_mixed && writes && !is_evaluated && mode.level >= Level::ORDER && keeps_receivers(),
+        has_messages,
         may_leave_shard: has_scripts && mode.crosses_shards(),
         needs_connection,
     })

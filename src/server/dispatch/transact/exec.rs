@@ -64,9 +64,11 @@ impl Dispatcher<'_> {
         if paused.any(|it| self.server.pause_concerns_request(it.spec, &it.borrowed())) {
             return Err(if is_first { Outcome::Paused } else { Outcome::FlushFirst });
         }
+        let may_publish = |it: &Queued| self.server.may_publish(it.spec, &it.borrowed());
         let may_join = |plan: BlockPlan| {
             plan.may_join(&*request.batches, session.batch_heavy_max)
                 && !session.watches.lock().lost
+                && !(request.batches.has_unsent_messages() && transaction.commands.iter().any(may_publish))
                 && !transaction.scripts().any(|it| self.server.may_search(it.spec, &it.borrowed()))
         };
         match self.plan_block(session, transaction) {
@@ -108,11 +110,18 @@ impl Dispatcher<'_> {
     }
 
     fn add_block(&self, request: &mut Request<'_>, queued: &[Queued], plan: BlockPlan) -> Outcome {
-        let commands = Vec::from_iter(queued.iter().map(|it| (it.spec, it.db, it.borrowed())));
+        let commands = Vec::from_iter(queued.iter().map(|it| (it.spec.in_block(), it.db, it.borrowed())));
         let part = request.batches.push_block(plan.place, &commands);
-        for (spec, db, args) in &commands {
+        for (Queued { spec, .. }, (_, db, args)) in queued.iter().zip(&commands) {
             self.begin_command(request.session, spec, args);
-            part.demand(self.policy(request.session, (spec, *db, args)));
+            if spec.is_message() {
+                part.be_part();
+            } else {
+                part.demand(self.policy(request.session, (spec, *db, args)));
+            }
+        }
+        for (position, (spec, _, args)) in commands.iter().enumerate().filter(|(_, (spec, ..))| spec.is_message()) {
+            request.batches.note_message_in_block(spec, args[1], position);
         }
         if plan.may_leave_shard {
             request.batches.barrier.stop_requests_except(plan.place);

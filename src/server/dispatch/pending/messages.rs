@@ -1,0 +1,91 @@
+//! The PUBLISH and SPUBLISH commands among a connection's pending requests, which do not end its batches.
+//!
+//! A message on its own is sent once the batches are executed, so its receivers find the earlier writes. A message in a
+//! block is sent where the block commits, and only its number of receivers is filled in here.
+
+use super::{How, Item, LastPublisher, PendingBatches};
+use crate::command::CommandSpec;
+use crate::resp::{Protocol, Reply, ReplyReader};
+
+pub(super) struct Message {
+    is_sharded: bool,
+    channel: Vec<u8>,
+    source: Source,
+    /// The index of its reply, or of its block's, in the order of the replies.
+    pub(super) item: usize,
+    pub(super) receivers: usize,
+}
+
+enum Source {
+    /// The connection sends this text.
+    Connection(Vec<u8>),
+    /// The message has this position in its block.
+    Block(usize),
+}
+
+impl PendingBatches {
+    /// Adds a PUBLISH or SPUBLISH behind the pending requests.
+    pub(in crate::server::dispatch) fn push_message(&mut self, spec: &CommandSpec, args: &[&[u8]]) {
+        self.begin_order();
+        self.order.push(Item::Message);
+        (self.bytes, self.commands) = (self.bytes + args[1].len() + args[2].len(), self.commands + 1);
+        self.has_unsent_messages = true;
+        self.note_message(spec, args[1], Source::Connection(args[2].to_vec()));
+    }
+
+    /// Records that the block just added has a message at `position`.
+    pub(in crate::server::dispatch) fn note_message_in_block(&mut self, spec: &CommandSpec, channel: &[u8], position: usize) {
+        self.begin_order();
+        self.note_message(spec, channel, Source::Block(position));
+    }
+
+    fn note_message(&mut self, spec: &CommandSpec, channel: &[u8], source: Source) {
+        let (is_sharded, item) = (spec.is_sharded_message(), self.order.len() - 1);
+        self.messages.push(Message { is_sharded, channel: channel.to_vec(), source, item, receivers: 0 });
+    }
+
+    /// Returns whether the connection has messages to send after the batches. A script or block that publishes would
+    /// overtake them.
+    #[inline]
+    pub(in crate::server::dispatch) fn has_unsent_messages(&self) -> bool {
+        self.has_unsent_messages
+    }
+
+    /// Sends the connection's own messages, and counts the receivers of all.
+    pub(super) async fn send_messages(&mut self, how: &How<'_>) {
+        if self.has_unsent_messages {
+            match how.cluster {
+                Some(node) => self.last_publisher.before_publish(node).await,
+                None => self.last_publisher = LastPublisher::Client,
+            }
+        }
+        for Message { is_sharded, channel, source, receivers, .. } in &mut self.messages {
+            let counting = how.server.receivers(how.is_redirected, *is_sharded, channel);
+            if let Source::Connection(text) = source {
+                how.server.pubsub.publish_to(*is_sharded, channel, text);
+            }
+            *receivers = counting.await;
+        }
+    }
+}
+
+/// Returns a block's reply with the number of receivers of each of its messages.
+pub(super) fn with_receivers(reply: &[u8], messages: &[Message]) -> Vec<u8> {
+    if !reply.starts_with(b"*") || ReplyReader::new(reply).is_nil() {
+        return reply.to_vec();
+    }
+    let (mut reader, mut messages) = (ReplyReader::new(reply), messages.iter().peekable());
+    reader.array();
+    let mut out = reply[..reply.len() - reader.rest().len()].to_vec();
+    for position in 0.. {
+        if reader.rest().is_empty() || messages.peek().is_none() {
+            break;
+        }
+        match (reader.raw(), messages.next_if(|it| matches!(it.source, Source::Block(at) if at == position))) {
+            ([b':', ..], Some(message)) => Reply::new(&mut out, Protocol::Resp2).integer(message.receivers as i64),
+            (element, _) => out.extend_from_slice(element),
+        }
+    }
+    out.extend_from_slice(reader.rest());
+    out
+}
