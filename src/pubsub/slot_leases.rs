@@ -1,4 +1,5 @@
-//! Avoids sending a node the messages of shard channels in whose slots it has no subscriber.
+//! Avoids sending a node the messages of channels in whose slots it has no subscriber. A pattern counts for all slots.
+//! Below level 8 this applies only to shard channels.
 //!
 //! A publishing node sends a peer all messages, unless it holds the peer's *slot lease*. The lease lists the slots in
 //! which the peer has subscribers. Before the peer confirms a subscription in another slot, it revokes its leases. If a
@@ -12,7 +13,7 @@ use tokio::time::Instant;
 
 use crate::codec::{Decode, Encode};
 use crate::limits::SLOT_LEASE;
-use crate::types::{NodeId, Slot};
+use crate::types::{NodeId, SLOT_COUNT, Slot};
 
 /// One bit for each slot. Missing bytes at the end are zero.
 #[derive(Clone, Default, Encode, Decode)]
@@ -30,7 +31,7 @@ impl SlotBits {
     }
 }
 
-/// The slots of this node's shard channels, and the leases that it has granted.
+/// The slots of this node's channels, and the leases that it has granted.
 pub struct GrantedLeases {
     state: Mutex<Granted>,
     /// Leases granted by the node's previous process may be valid until this time.
@@ -41,6 +42,9 @@ pub struct GrantedLeases {
 struct Granted {
     channel_counts: BTreeMap<Slot, usize>,
     slots: SlotBits,
+    patterns: usize,
+    /// The leases that the previous process may have granted are in `outdated`.
+    knows_holders: bool,
     /// By holder, the expiry of each lease that includes all of `slots`.
     current: BTreeMap<NodeId, Instant>,
     /// By holder, the expiry of each lease that may lack one of `slots`.
@@ -54,17 +58,41 @@ impl Default for GrantedLeases {
 }
 
 impl GrantedLeases {
-    /// Records that a shard channel has got its first subscriber.
+    /// Records that a channel has got its first subscriber.
     pub(super) fn add_channel(&self, slot: Slot) {
-        let Granted { channel_counts, slots, current, outdated } = &mut *self.state.lock();
+        let Granted { channel_counts, slots, patterns, current, outdated, .. } = &mut *self.state.lock();
         *channel_counts.entry(slot).or_default() += 1;
         if !slots.contains(slot) {
             slots.toggle(slot);
+            if *patterns == 0 {
+                outdated.append(current);
+            }
+        }
+    }
+
+    /// Records the number of patterns that have subscribers.
+    pub(super) fn set_patterns(&self, count: usize) {
+        let Granted { patterns, current, outdated, .. } = &mut *self.state.lock();
+        if std::mem::replace(patterns, count) == 0 && count > 0 {
             outdated.append(current);
         }
     }
 
-    /// Records that a shard channel has lost its last subscriber.
+    /// Records new peers, which may hold leases from the node's previous process.
+    pub(super) fn add_peers(&self, peers: impl Iterator<Item = NodeId>) {
+        let mut state = self.state.lock();
+        state.knows_holders = true;
+        for peer in peers {
+            state.outdated.entry(peer).or_insert(self.unknown_until);
+        }
+    }
+
+    /// Returns until when nodes that are not [known](Self::outdated) yet may hold leases.
+    pub(crate) fn unknown_holders_until(&self) -> Option<Instant> {
+        (!self.state.lock().knows_holders).then_some(self.unknown_until)
+    }
+
+    /// Records that a channel has lost its last subscriber.
     pub(super) fn remove_channel(&self, slot: Slot) {
         let mut state = self.state.lock();
         let count = state.channel_counts.get_mut(&slot).expect("the channel was added");
@@ -78,7 +106,7 @@ impl GrantedLeases {
     pub fn grant(&self, holder: NodeId) -> SlotBits {
         let mut state = self.state.lock();
         state.current.insert(holder, Instant::now() + SLOT_LEASE);
-        state.slots.clone()
+        if state.patterns > 0 { SlotBits(vec![u8::MAX; usize::from(SLOT_COUNT / 8)]) } else { state.slots.clone() }
     }
 
     /// Returns the holder and expiry of each lease that must be revoked.
@@ -139,6 +167,19 @@ impl HeldLease {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_pattern_outdates_leases_and_claims_all_slots() {
+        let granted = GrantedLeases::default();
+        assert!(!granted.grant(NodeId(1)).contains(Slot(SLOT_COUNT - 1)));
+        granted.set_patterns(1);
+        assert!(granted.grant(NodeId(2)).contains(Slot(SLOT_COUNT - 1)));
+        granted.add_channel(Slot(7));
+        granted.set_patterns(0);
+        assert_eq!(Vec::from_iter(granted.outdated().into_keys()), [NodeId(1)]);
+        let slots = granted.grant(NodeId(2));
+        assert!(slots.contains(Slot(7)) && !slots.contains(Slot(8)));
+    }
 
     #[tokio::test]
     async fn a_lease_counts_until_its_end_unless_a_revocation_overtakes_it() {

@@ -20,7 +20,7 @@ pub(super) fn subscribe(call: &mut Call<'_>, kind: Subscription) -> Executed {
     }
     call.session.is_subscribed = true;
     call.server.check_again(&call.session.client, call.session.user_generation);
-    announce(call, kind, if kind == ShardChannel { Unannounced::ShardChannels } else { Unannounced::Counts })
+    announce(call, kind, Unannounced::ShardChannels)
 }
 
 /// `UNSUBSCRIBE`, `PUNSUBSCRIBE` and `SUNSUBSCRIBE`
@@ -44,8 +44,8 @@ pub(super) fn unsubscribe(call: &mut Call<'_>, kind: Subscription) -> Executed {
 /// Delays the confirmations until the other nodes have been notified of the change. Outside a transaction, the
 /// connection waits only once for a whole pipeline.
 fn announce(call: &mut Call<'_>, kind: Subscription, change: Unannounced) -> Executed {
-    let is_counted_elsewhere = kind == ShardChannel || !call.server.redirects(call.session);
-    let Some(node) = call.server.cluster.as_ref().filter(|_| is_counted_elsewhere) else { return DONE };
+    let concerns_others = change != Unannounced::Counts || kind == ShardChannel || !call.server.redirects(call.session);
+    let Some(node) = call.server.cluster.as_ref().filter(|_| concerns_others) else { return DONE };
     if !call.session.is_in_exec {
         call.session.unannounced = call.session.unannounced.max(Some(change));
         return DONE;
