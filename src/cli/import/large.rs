@@ -136,8 +136,9 @@ impl Builder<'_> {
                 }
             }
         }
-        self.node.insist(&args, args[0] != b"RPUSH")?;
-        raised.into_iter().try_for_each(|(name, before)| self.node.set(name, &before))
+        let sent = self.node.insist(&args, args[0] != b"RPUSH");
+        let restored = raised.into_iter().try_for_each(|(name, before)| self.node.set(name, &before));
+        sent.and(restored)
     }
 }
 
