@@ -95,7 +95,7 @@ impl Archive {
 
     /// If this handle has no encryption keys, makes all writes and deletions fail while `is_encrypted` returns true. It
     /// is called for each write.
-    pub(crate) fn refuse_clear_while(&self, is_encrypted: impl Fn() -> bool + Send + Sync + 'static) {
+    pub(crate) fn reject_plaintext_while(&self, is_encrypted: impl Fn() -> bool + Send + Sync + 'static) {
         self.store.is_encrypted.get_or_init(|| Box::new(is_encrypted));
     }
 

@@ -34,7 +34,7 @@ pub struct Scope {
 
 /// If another chain has a mark within this long after the requested time, it certainly covers that time. Otherwise its
 /// clock may have jumped over it.
-const PASSED_MS: i64 = 3_600_000;
+const OVERLAP_CERTAIN_MS: i64 = 3_600_000;
 
 /// A mark, and everything needed to restore it.
 #[derive(Clone, Debug)]
@@ -187,7 +187,7 @@ impl Archive {
                 utc(time),
                 other.id
             );
-            if next.0 - time.0 <= PASSED_MS {
+            if next.0 - time.0 <= OVERLAP_CERTAIN_MS {
                 return Err(ArchiveError::NoMark(text));
             }
             warning = Some(text);

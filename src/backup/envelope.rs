@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use ring::digest::{Context, SHA256};
 
-use super::keys::{Cipher, KEY_ID_BYTES, Keys, SEAL_BYTES, TAG_BYTES, shown_id};
+use super::keys::{Cipher, KEY_ID_BYTES, Keys, SEAL_BYTES, TAG_BYTES, format_key_id};
 use super::objects::Origin;
 use crate::codec::{DecodeError, Reader, push_sized};
 use crate::level::Level;
@@ -172,7 +172,7 @@ pub(super) fn key_id_in(start: &[u8]) -> Result<Option<String>, DecodeError> {
         return Ok(None);
     }
     let (_build, _level, _architecture, _name) = (reader.sized()?, reader.u8()?, reader.sized()?, reader.sized()?);
-    Ok(Some(shown_id(reader.bytes(KEY_ID_BYTES)?)))
+    Ok(Some(format_key_id(reader.bytes(KEY_ID_BYTES)?)))
 }
 
 /// A header whose checksum and name have been verified.
@@ -241,7 +241,7 @@ impl<R: Read> Decoder<R> {
         }
         if version == VERSION_ENCRYPTED {
             let seal = reader.bytes(SEAL_BYTES)?;
-            self.cipher = Some(keys.cipher(seal, &header).ok_or_else(|| Fault::NoKey(shown_id(seal)))?);
+            self.cipher = Some(keys.cipher(seal, &header).ok_or_else(|| Fault::NoKey(format_key_id(seal)))?);
         }
         Ok(Header { origin: Origin { level, build, architecture }, attributes: reader.take_rest().to_vec() })
     }

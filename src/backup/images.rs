@@ -55,9 +55,9 @@ impl Write for Parts {
 }
 
 /// Aborts the upload when dropped, after a failure or cancellation. S3 would otherwise keep its parts.
-struct Unfinished(Option<Box<dyn MultipartUpload>>);
+struct AbortOnDrop(Option<Box<dyn MultipartUpload>>);
 
-impl Drop for Unfinished {
+impl Drop for AbortOnDrop {
     fn drop(&mut self) {
         if let (Some(mut upload), Ok(runtime)) = (self.0.take(), tokio::runtime::Handle::try_current()) {
             spawn_on(&runtime, async move { upload.abort().await });
@@ -123,7 +123,7 @@ impl Archive {
             store.failed("write", name, &error)
         };
         store.check_writable(name)?;
-        let (mut unfinished, keys) = (Unfinished(None), store.keys.clone());
+        let (mut unfinished, keys) = (AbortOnDrop(None), store.keys.clone());
         let upload = unfinished.0.insert(client.put_multipart(&store.path(name)).await.map_err(failed)?);
         let (sender, mut parts) = mpsc::channel(1);
         let written = blocking(move || {

@@ -38,14 +38,14 @@ fn key_id(key: &str) -> Vec<u8> {
 }
 
 /// Formats the key ID at the start of a seal for operators. It does not reveal the key.
-pub(super) fn shown_id(seal: &[u8]) -> String {
+pub(super) fn format_key_id(seal: &[u8]) -> String {
     seal.iter().take(KEY_ID_BYTES).map(|byte| format!("{byte:02x}")).collect()
 }
 
 impl Keys {
     /// Returns the ID of each key, in order.
     pub fn ids(&self) -> Vec<String> {
-        self.0.iter().map(|key| shown_id(&key_id(key))).collect()
+        self.0.iter().map(|key| format_key_id(&key_id(key))).collect()
     }
 
     /// Reads a file with one key per line.

@@ -157,9 +157,9 @@ enum Side {
 }
 
 /// The handshake transcript, which the proofs authenticate.
-struct Said(Vec<u8>);
+struct Transcript(Vec<u8>);
 
-impl Said {
+impl Transcript {
     fn new(binding: &Binding) -> Self {
         Self(binding.to_vec())
     }
@@ -243,7 +243,7 @@ where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,
 {
-    let mut said = Said::new(&own.binding);
+    let mut said = Transcript::new(&own.binding);
     let ours = Opening::new(class.code())?;
     said.add(&ours.encode());
     send(writer, Kind::Hello, ours.encode()).await?;
@@ -280,19 +280,19 @@ where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,
 {
-    let answered = answer_openly(reader, writer, own).await;
+    let answered = run_listener_handshake(reader, writer, own).await;
     if let Err(GreetingError::Refused(why)) = &answered {
         send(writer, Kind::Refusal, why.clone().into_bytes()).await?;
     }
     answered
 }
 
-async fn answer_openly<R, W>(reader: &mut FrameReader<R>, writer: &mut W, own: &Own<'_>) -> Result<Peer, GreetingError>
+async fn run_listener_handshake<R, W>(reader: &mut FrameReader<R>, writer: &mut W, own: &Own<'_>) -> Result<Peer, GreetingError>
 where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,
 {
-    let mut said = Said::new(&own.binding);
+    let mut said = Transcript::new(&own.binding);
     let payload = receive(reader, Side::WasDialled).await?;
     let opening = Opening::decode(&payload)?;
     let ours = Opening::new(opening.class)?;

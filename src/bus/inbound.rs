@@ -39,7 +39,7 @@ const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 /// The interval of unsolicited pongs. They are sent while the peer's pings cannot be read: behind a backlog of data, or
 /// while the limit on requests in flight is reached.
-const SIGN_OF_LIFE: Duration = Duration::from_millis(250);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(250);
 /// How long unsolicited pongs are sent while the limit on requests in flight is reached.
 const FULL_MAX: Duration = Duration::from_secs(10);
 
@@ -131,7 +131,7 @@ impl Bus {
 }
 
 /// The limits on incoming connections, for each kind of peer.
-struct Doors {
+struct ConnectionLimits {
     /// Connections that have not completed the handshake.
     greetings: Arc<Lobby>,
     guests: Arc<Lobby>,
@@ -140,7 +140,7 @@ struct Doors {
 
 /// Accepts connections until the bus is closed.
 pub(super) async fn accept(shared: Arc<Shared>, listener: Listener) {
-    let doors = Arc::new(Doors {
+    let doors = Arc::new(ConnectionLimits {
         greetings: Lobby::new(BUS_GREETINGS_MAX, BUS_GREETING_MAX),
         guests: Lobby::new(BUS_GUESTS_MAX, BUS_GUEST_STAYS_MAX),
         members: Semaphore::new(BUS_CONNECTIONS_MAX),
@@ -166,7 +166,7 @@ pub(super) async fn accept(shared: Arc<Shared>, listener: Listener) {
 }
 
 /// Runs the handshake, and serves an admitted connection until it ends.
-async fn receive(shared: Arc<Shared>, doors: Arc<Doors>, socket: Socket, address: SocketAddr) {
+async fn receive(shared: Arc<Shared>, doors: Arc<ConnectionLimits>, socket: Socket, address: SocketAddr) {
     // Subscribe before the handshake, because an identity change during it may invalidate its result.
     let changes = shared.changes();
     let from = address.ip();
@@ -174,12 +174,12 @@ async fn receive(shared: Arc<Shared>, doors: Arc<Doors>, socket: Socket, address
     let greeted = tokio::select! {
         greeted = greet(&shared, socket) => greeted,
         () = place.is_lost() => {
-            return shared.log_stranger(&from.to_string(), "the peer did not complete the handshake");
+            return shared.log_rejection(&from.to_string(), "the peer did not complete the handshake");
         }
     };
     let (reader, writer, peer) = match greeted {
         Ok(greeted) => greeted,
-        Err(error) => return shared.log_stranger(&from.to_string(), &error.to_string()),
+        Err(error) => return shared.log_rejection(&from.to_string(), &error.to_string()),
     };
     drop(place);
     let queue_max_bytes = if peer.is_member { BUS_QUEUE_MAX_BYTES } else { BUS_GUEST_QUEUE_MAX_BYTES };
@@ -203,10 +203,10 @@ async fn receive(shared: Arc<Shared>, doors: Arc<Doors>, socket: Socket, address
             () = place.is_lost() => {}
         }
     } else if let Ok(_place) = doors.members.try_acquire() {
-        shared.is_back(inbound.node);
+        shared.note_peer_connected(inbound.node);
         serve(shared, inbound, reader, writer, changes).await;
     } else {
-        shared.log_stranger(&from.to_string(), "too many connections from other nodes");
+        shared.log_rejection(&from.to_string(), "too many connections from other nodes");
     }
 }
 
@@ -280,7 +280,7 @@ async fn read(shared: Arc<Shared>, inbound: Arc<Inbound>, mut reader: FrameReade
             inbound.silent_checks.store(0, Relaxed);
             if std::mem::replace(&mut frames_sent, sent) != sent {
                 arriving_since = now;
-            } else if now - arriving_since >= SIGN_OF_LIFE && inbound.is_member {
+            } else if now - arriving_since >= KEEPALIVE_INTERVAL && inbound.is_member {
                 arriving_since = now;
                 inbound.pong();
             }
@@ -290,7 +290,7 @@ async fn read(shared: Arc<Shared>, inbound: Arc<Inbound>, mut reader: FrameReade
             Ok(Some(frame)) => frame,
             Ok(None) => return,
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                return shared.log_stranger(&inbound.address.ip().to_string(), &error.to_string());
+                return shared.log_rejection(&inbound.address.ip().to_string(), &error.to_string());
             }
             Err(_) => return,
         };
@@ -329,7 +329,7 @@ async fn read(shared: Arc<Shared>, inbound: Arc<Inbound>, mut reader: FrameReade
         }
         let full_since = Instant::now();
         let place = loop {
-            if !service.takes_place {
+            if !service.counts_as_in_flight {
                 break None;
             }
             if let Ok(place) = Arc::clone(&places).try_acquire_owned() {
@@ -339,7 +339,7 @@ async fn read(shared: Arc<Shared>, inbound: Arc<Inbound>, mut reader: FrameReade
                 place = Arc::clone(&places).acquire_owned() => break Some(place.expect("the semaphore is never closed")),
                 // Pings are not read during this wait, so send pongs to keep the peer from timing out. Stop after
                 // `FULL_MAX`: if no request has completed by then, it is better for the peer to reconnect.
-                () = tokio::time::sleep(SIGN_OF_LIFE), if full_since.elapsed() < FULL_MAX => inbound.pong(),
+                () = tokio::time::sleep(KEEPALIVE_INTERVAL), if full_since.elapsed() < FULL_MAX => inbound.pong(),
             }
         };
         let queue = shared.forward_queue.get().filter(|_| inbound.class == Class::Forward);

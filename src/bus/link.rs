@@ -91,7 +91,7 @@ impl State {
     }
 
     /// Excludes from the peer's silence a period in which this task did not run, for example behind a long command.
-    fn excuse(&mut self, absence: Duration) {
+    fn discount_pause(&mut self, absence: Duration) {
         let now = Instant::now();
         for since in [&mut self.silent_since, &mut self.writing].into_iter().flatten() {
             *since = now.min(*since + absence);
@@ -317,8 +317,8 @@ impl Link {
     ) -> Result<(FrameReader<tokio::io::ReadHalf<BusStream>>, tokio::io::WriteHalf<BusStream>, Peer), BusError> {
         let unreachable = |error: io::Error| BusError::Unreachable(format!("{}: {error}", self.target));
         let address = shared.address_of(&self.target)?;
-        let stranger = |why: String| {
-            shared.log_stranger(&address, &why);
+        let handshake_error = |why: String| {
+            shared.log_rejection(&address, &why);
             BusError::Stranger(why)
         };
         let socket = within_step(Socket::connect(&address)).await.map_err(unreachable)?;
@@ -328,7 +328,7 @@ impl Link {
         let stream = within_step(BusStream::dialled(socket, shared.tls.as_ref())).await;
         let stream = stream.map_err(|error| match error.kind() {
             // The peer does not use TLS, or its certificate is from another CA.
-            io::ErrorKind::InvalidData => stranger(format!("{address}: {error}")),
+            io::ErrorKind::InvalidData => handshake_error(format!("{address}: {error}")),
             _ => unreachable(error),
         })?;
         let own = shared.own(stream.binding().map_err(unreachable)?);
@@ -337,7 +337,7 @@ impl Link {
         let greeted = greeting::greet(&mut reader, &mut writer, &own, self.class).await;
         let peer = greeted.map_err(|error| match error {
             GreetingError::Io(error) => unreachable(error),
-            GreetingError::Refused(why) => stranger(why),
+            GreetingError::Refused(why) => handshake_error(why),
         })?;
         if let Target::Node(wanted) = self.target
             && wanted != peer.node
@@ -346,7 +346,7 @@ impl Link {
             if peer.is_member {
                 shared.note_found_instead(peer.node, wanted, &address);
             }
-            return Err(stranger(format!("{address} is node {}, not {}", peer.node.0, wanted.0)));
+            return Err(handshake_error(format!("{address} is node {}, not {}", peer.node.0, wanted.0)));
         }
         reader.set_limit(peer.frame_max_bytes());
         Ok((reader, writer, peer))
@@ -403,7 +403,7 @@ impl Link {
             tokio::time::sleep_until(due).await;
             let silence = {
                 let mut state = self.state.lock();
-                state.excuse(due.elapsed());
+                state.discount_pause(due.elapsed());
                 if state.writing.is_some_and(|since| since.elapsed() > STALLED_WRITE_MAX) {
                     return;
                 }

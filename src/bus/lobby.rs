@@ -16,10 +16,10 @@ pub(crate) struct Lobby {
     places_max: usize,
     stay_max: Duration,
     /// Oldest first.
-    visitors: Mutex<Vec<Visitor>>,
+    visitors: Mutex<Vec<PendingConnection>>,
 }
 
-struct Visitor {
+struct PendingConnection {
     from: IpAddr,
     leave: Arc<Notify>,
 }
@@ -41,16 +41,16 @@ impl Lobby {
         let leave = Arc::new(Notify::new());
         let mut visitors = self.visitors.lock();
         if visitors.len() >= self.places_max {
-            let leaver = one_of_the_largest_crowd(&visitors);
+            let leaver = eviction_victim(&visitors);
             visitors.remove(leaver).leave.notify_one();
         }
-        visitors.push(Visitor { from, leave: Arc::clone(&leave) });
+        visitors.push(PendingConnection { from, leave: Arc::clone(&leave) });
         drop(visitors);
         Place { lobby: Arc::clone(self), leave, until: Instant::now() + self.stay_max }
     }
 }
 
-fn one_of_the_largest_crowd(visitors: &[Visitor]) -> usize {
+fn eviction_victim(visitors: &[PendingConnection]) -> usize {
     let mut crowds = HashMap::<IpAddr, usize>::new();
     for visitor in visitors {
         *crowds.entry(visitor.from).or_default() += 1;

@@ -46,7 +46,7 @@ mod outbox;
 mod secret;
 mod socket;
 mod status;
-mod strangers;
+mod rejections;
 mod stream;
 mod tls;
 
@@ -85,7 +85,7 @@ use error::PANICKED;
 use greeting::{Binding, Own};
 use inbound::Inbound;
 use link::Link;
-use strangers::Strangers;
+use rejections::RejectionLog;
 
 /// Raft's service numbers; see `raft::peers`. Other layers start at [`SERVICE_FIRST_FREE`].
 pub(crate) mod services {
@@ -203,7 +203,7 @@ struct Service {
     urgency: Urgency,
     is_for_guests: bool,
     /// Whether its requests count towards the connection's limit on requests in flight.
-    takes_place: bool,
+    counts_as_in_flight: bool,
 }
 
 pub struct BusOptions {
@@ -240,7 +240,7 @@ struct Shared {
     overrides: RwLock<VecMap<NodeId, String>>,
     links: RwLock<VecMap<(Target, Class), Arc<Link>>>,
     inbound: Mutex<Vec<Arc<Inbound>>>,
-    strangers: Mutex<Strangers>,
+    rejections: Mutex<RejectionLog>,
     /// When a peer last opened a raft connection while this node was not in a cluster.
     missed_at: Mutex<Option<Instant>>,
     tls: Option<Tls>,
@@ -304,7 +304,7 @@ impl Shared {
     }
 
     /// Clears the backoff for a node that has just connected to this one.
-    fn is_back(&self, node: NodeId) {
+    fn note_peer_connected(&self, node: NodeId) {
         self.dial_again(&Target::Node(node));
     }
 
@@ -344,7 +344,7 @@ impl Bus {
             overrides: RwLock::default(),
             links: RwLock::default(),
             inbound: Mutex::default(),
-            strangers: Mutex::default(),
+            rejections: Mutex::default(),
             missed_at: Mutex::default(),
             tls,
             secrets,
@@ -470,23 +470,23 @@ impl Bus {
 
     /// Registers a service for members of the cluster, replacing any service with the same number.
     pub fn serve(&self, service: u8, handler: Handler) {
-        self.register(service, Service { handler, urgency: Urgency::Now, is_for_guests: false, takes_place: true });
+        self.register(service, Service { handler, urgency: Urgency::Now, is_for_guests: false, counts_as_in_flight: true });
     }
 
     /// Registers a service for members whose requests may wait for a long time. They are exempt from the connection's
     /// limit on requests in flight, so the service must bound them itself.
     pub(crate) fn serve_waiting(&self, service: u8, handler: Handler) {
-        self.register(service, Service { handler, urgency: Urgency::Now, is_for_guests: false, takes_place: false });
+        self.register(service, Service { handler, urgency: Urgency::Now, is_for_guests: false, counts_as_in_flight: false });
     }
 
     /// Registers a service that is also available on guest connections, where either node is not in a cluster yet.
     pub fn serve_guests(&self, service: u8, handler: Handler) {
-        self.register(service, Service { handler, urgency: Urgency::Now, is_for_guests: true, takes_place: true });
+        self.register(service, Service { handler, urgency: Urgency::Now, is_for_guests: true, counts_as_in_flight: true });
     }
 
     /// Registers a service whose responses may be delayed briefly, to be batched with others.
-    pub(crate) fn serve_gathering(&self, service: u8, handler: Handler) {
-        self.register(service, Service { handler, urgency: Urgency::Gather, is_for_guests: false, takes_place: true });
+    pub(crate) fn serve_batched(&self, service: u8, handler: Handler) {
+        self.register(service, Service { handler, urgency: Urgency::Gather, is_for_guests: false, counts_as_in_flight: true });
     }
 
     fn register(&self, number: u8, service: Service) {

@@ -9,12 +9,12 @@ use super::Shared;
 use crate::limits::BUS_STRANGERS_LOGGED_MAX;
 
 /// The addresses and reasons that have been logged since `since`.
-pub(super) struct Strangers {
+pub(super) struct RejectionLog {
     since: Instant,
     named: HashSet<(String, String)>,
 }
 
-impl Default for Strangers {
+impl Default for RejectionLog {
     fn default() -> Self {
         Self { since: Instant::now(), named: HashSet::new() }
     }
@@ -23,7 +23,7 @@ impl Default for Strangers {
 impl Shared {
     /// Logs a rejected connection, once per address and reason. The record is reset only when it is full and at least
     /// an hour old.
-    pub(super) fn log_stranger(&self, address: &str, why: &str) {
+    pub(super) fn log_rejection(&self, address: &str, why: &str) {
         const HOUR: Duration = Duration::from_secs(3600);
         const WHY_MAX_CHARS: usize = 400;
         // The peer may control part of the text: it must not add log lines, and reasons that differ only in numbers count as one.
@@ -32,7 +32,7 @@ impl Shared {
         let reason = why.replace(|char: char| char.is_ascii_digit(), "");
         let mut strangers = self.strangers.lock();
         if strangers.named.len() >= BUS_STRANGERS_LOGGED_MAX && strangers.since.elapsed() >= HOUR {
-            *strangers = Strangers::default();
+            *strangers = RejectionLog::default();
         }
         let has_room = strangers.named.len() < BUS_STRANGERS_LOGGED_MAX;
         if has_room && strangers.named.insert((address.to_owned(), reason)) {

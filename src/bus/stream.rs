@@ -198,7 +198,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                     }
                     is_let_in = is_let_in || payload <= BUS_SHORT_FRAME_BYTES || is_wanted(&header);
                     if !is_let_in {
-                        self.pass_over(wanted, read).await?;
+                        self.skip_frame(wanted, read).await?;
                         return Ok(Some((header, None)));
                     }
                 }
@@ -219,7 +219,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     }
 
     /// Reads and discards the rest of the frame at the start of the buffer.
-    async fn pass_over(&mut self, frame_bytes: usize, mut read: impl FnMut(usize)) -> io::Result<()> {
+    async fn skip_frame(&mut self, frame_bytes: usize, mut read: impl FnMut(usize)) -> io::Result<()> {
         let mut left = frame_bytes - self.buffer.len();
         while left > 0 {
             self.buffer.clear();

@@ -137,7 +137,7 @@ async fn clusters_and_nodes_do_not_mix() {
 }
 
 #[tokio::test]
-async fn a_node_in_no_cluster_reaches_only_what_strangers_may() {
+async fn a_node_in_no_cluster_reaches_only_guest_services() {
     let (_, b) = pair().await;
     b.serve_guests(JOIN, echo());
     let guest = bus(0, 0).await;

@@ -109,13 +109,13 @@ impl Authorities {
         let trusted = self.entries.iter().filter(|entry| entry.is_trusted_for(purpose));
         let certificates: Vec<_> = trusted.map(|entry| entry.der.clone()).collect();
         let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(certificates.iter().filter(|der| is_no_authority(der)).cloned());
+        roots.add_parsable_certificates(certificates.iter().filter(|der| is_marked_not_ca(der)).cloned());
         // rustls treats every root as a signer, so remove the keys of the `CA:FALSE` certificates. Keep their names:
         // clients choose a certificate by them, and rustls rejects an empty store.
         for root in &mut roots.roots {
             root.subject_public_key_info = Der::from_slice(&[]);
         }
-        roots.add_parsable_certificates(certificates.iter().filter(|der| !is_no_authority(der)).cloned());
+        roots.add_parsable_certificates(certificates.iter().filter(|der| !is_marked_not_ca(der)).cloned());
         (Arc::new(roots), Listed { certificates, purpose })
     }
 
@@ -163,7 +163,7 @@ impl Listed {
 }
 
 /// Returns whether a certificate has `CA:FALSE`.
-fn is_no_authority(der: &CertificateDer<'_>) -> bool {
+fn is_marked_not_ca(der: &CertificateDer<'_>) -> bool {
     let Ok(certificate) = Certificate::from_der(der) else { return false };
     let constraints = certificate.tbs_certificate().get_extension::<BasicConstraints>();
     matches!(constraints, Ok(Some((_, BasicConstraints { ca: false, .. }))))

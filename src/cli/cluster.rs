@@ -19,9 +19,9 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for creating a cluster or submitting a change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(90);
 /// The poll interval while waiting for jobs.
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Added to the poll interval for each node, because each poll queries all nodes.
-const LOOK_PER_NODE: Duration = Duration::from_millis(3);
+const POLL_INTERVAL_PER_NODE: Duration = Duration::from_millis(3);
 /// How often job progress or a watched status is redrawn.
 const REDRAW: Duration = Duration::from_secs(1);
 
@@ -219,7 +219,7 @@ impl ClusterOptions {
                 print_error(&text);
                 (shown, next_at) = (text, clock::instant() + REDRAW);
             }
-            std::thread::sleep(LOOK + LOOK_PER_NODE * answer["nodes"].as_array().map_or(0, |all| all.len() as u32));
+            std::thread::sleep(POLL_INTERVAL + POLL_INTERVAL_PER_NODE * answer["nodes"].as_array().map_or(0, |all| all.len() as u32));
         }
     }
 }

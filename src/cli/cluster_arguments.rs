@@ -38,14 +38,14 @@ fn parse_shards(word: &str) -> Result<Option<u16>, String> {
 }
 
 /// Declares a subcommand that is sent to one node.
-fn asking(name: &'static str, about: &'static str) -> Command {
+fn node_subcommand(name: &'static str, about: &'static str) -> Command {
     let node = Arg::new("node").long("node").value_name("HOST:PORT").env("KVORUM_NODE").default_value("127.0.0.1:6379");
     Command::new(name).about(about).arg(node.help("Any node of the cluster"))
 }
 
 /// Declares a subcommand that starts jobs.
 fn changing(name: &'static str, about: &'static str) -> Command {
-    asking(name, about)
+    node_subcommand(name, about)
         .arg(flag("dry-run", "Show the planned moves and their reasons without changing anything"))
         .arg(flag("no-wait", "Return once the job is submitted, without waiting for it to finish"))
 }
@@ -84,7 +84,7 @@ pub(super) fn cluster_command() -> Command {
                     "3",
                     "Replicas per shard, including the leader; fewer until there are enough nodes",
                 )),
-            asking(
+            node_subcommand(
                 "status",
                 "Shows cluster health and whether it is safe to reboot a node; exits with 3 unless healthy",
             )
@@ -99,16 +99,16 @@ pub(super) fn cluster_command() -> Command {
                 .args([operand("OLD", MEMBER), operand("NEW", NEWCOMER)]),
             changing("drain", "Moves shard leadership off a node until it has restarted").arg(operand("NODE", MEMBER)),
             changing("shards", "Changes the number of shards online").arg(shards.required(true)),
-            asking(
+            node_subcommand(
                 "balance",
                 "Shows the load and rebalances it now; the cluster also does this automatically after a few minutes",
             )
             .arg(flag("dry-run", "Show the planned moves and their reasons without changing anything")),
-            asking("jobs", "Lists jobs with their progress and estimated time remaining").args([json, watch]),
-            asking("cancel", "Cancels a job; completed replica and slot moves are not undone").arg(
+            node_subcommand("jobs", "Lists jobs with their progress and estimated time remaining").args([json, watch]),
+            node_subcommand("cancel", "Cancels a job; completed replica and slot moves are not undone").arg(
                 operand("JOB", "Job number, as listed by 'kvorum cluster jobs'").value_parser(clap::value_parser!(u64)),
             ),
-            asking("recover", "Restarts a cluster that has permanently lost a majority; the last writes may be lost")
+            node_subcommand("recover", "Restarts a cluster that has permanently lost a majority; the last writes may be lost")
                 .arg(
                     operand("ADDRESS", "Client addresses of running, empty nodes: one for each lost node")
                         .num_args(1..)
@@ -122,13 +122,13 @@ pub(super) fn cluster_command() -> Command {
                     "force",
                     "Confirm that a server at a lost node's address that refuses the login is unrelated",
                 )),
-            asking(
+            node_subcommand(
                 "unset",
                 "Removes the cluster-wide value of a setting, so that each node uses its own configuration",
             )
             .arg(operand("SETTING", "Name of the setting")),
-            asking("pause", "Stops starting new moves, including repairs"),
-            asking("resume", "Resumes moves after a pause"),
+            node_subcommand("pause", "Stops starting new moves, including repairs"),
+            node_subcommand("resume", "Resumes moves after a pause"),
         ])
 }
 

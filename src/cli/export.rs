@@ -251,7 +251,7 @@ impl<W: Write + Seek> Export<W> {
         };
         for (key, replies) in keys.into_iter().zip(replies) {
             if !self.store(key, replies)? {
-                self.insist(key)?;
+                self.reread_until_stable(key)?;
             }
         }
         Ok(())
@@ -313,7 +313,7 @@ impl<W: Write + Seek> Export<W> {
     }
 
     /// Reads a key again until its expiry is stable during a read.
-    fn insist(&mut self, key: &[u8]) -> Result<(), AdminError> {
+    fn reread_until_stable(&mut self, key: &[u8]) -> Result<(), AdminError> {
         for _ in 0..ATTEMPTS_MAX {
             let replies = self.read(&[key])?.remove(0);
             if self.store(key, replies)? {

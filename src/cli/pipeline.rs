@@ -33,7 +33,7 @@ pub(super) struct Pipeline {
 impl Pipeline {
     /// Returns the source code of the node's function libraries.
     pub(super) fn libraries(&mut self) -> Result<Vec<Vec<u8>>, AdminError> {
-        match self.insist(&[b"FUNCTION", b"DUMP"], true) {
+        match self.call_with_retry(&[b"FUNCTION", b"DUMP"], true) {
             Ok(Value::Bytes(payload)) => {
                 crate::storage::rdb::functions::restore(&payload).map_err(|error| self.strange(&error.to_string()))
             }
@@ -59,7 +59,7 @@ impl Pipeline {
 
     /// Sends a read command. Returns `None` if the node lacks the command, or denies it to this user.
     pub(super) fn ask(&mut self, args: &[&[u8]]) -> Result<Option<Value>, AdminError> {
-        match self.insist(args, true) {
+        match self.call_with_retry(args, true) {
             Ok(reply) => Ok(Some(reply)),
             Err(AdminError::Refused { message, .. }) if is_unavailable(&message) => Ok(None),
             Err(error) => Err(error),
@@ -120,11 +120,11 @@ impl Pipeline {
 
     /// Like `call`, but retries after a transient error. An idempotent request is also retried after an unknown
     /// outcome.
-    pub(super) fn insist(&mut self, args: &[&[u8]], is_idempotent: bool) -> Result<Value, AdminError> {
+    pub(super) fn call_with_retry(&mut self, args: &[&[u8]], is_idempotent: bool) -> Result<Value, AdminError> {
         self.repeat(is_idempotent, |node| node.call(args))
     }
 
-    /// Runs an arbitrary exchange with the retries of `insist`.
+    /// Runs an arbitrary exchange with the retries of `call_with_retry`.
     pub(super) fn repeat<T>(
         &mut self,
         is_idempotent: bool,
@@ -142,7 +142,7 @@ impl Pipeline {
     }
 
     pub(super) fn set(&mut self, name: &str, value: &str) -> Result<(), AdminError> {
-        self.insist(&[b"CONFIG", b"SET", name.as_bytes(), value.as_bytes()], true).map(drop)
+        self.call_with_retry(&[b"CONFIG", b"SET", name.as_bytes(), value.as_bytes()], true).map(drop)
     }
 
     pub(super) fn reply(&mut self) -> Result<Value, AdminError> {

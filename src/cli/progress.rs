@@ -12,7 +12,7 @@ use crate::types::text::one_line;
 
 const REDRAW: Duration = Duration::from_millis(200);
 /// How often a status line is printed if stderr is not a terminal.
-const RELOG: Duration = Duration::from_secs(10);
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// The width of the bar, in characters.
 const CELLS: u64 = 24;
 
@@ -75,7 +75,7 @@ impl StatusLine {
 
     pub(super) fn show(&self, status: impl Display) {
         let (mut drawn, now) = (self.drawn.lock(), clock::instant());
-        let (pause, before, after) = if self.is_terminal { (REDRAW, "\r\x1b[K", "") } else { (RELOG, "", "\n") };
+        let (pause, before, after) = if self.is_terminal { (REDRAW, "\r\x1b[K", "") } else { (LOG_INTERVAL, "", "\n") };
         if now - *drawn >= pause {
             *drawn = now;
             let _ = write!(std::io::stderr(), "{before}{}{after}", one_line(status));

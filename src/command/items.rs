@@ -7,7 +7,7 @@ use crate::types::rng::Rng;
 
 /// The data that accompanies an item's name.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Companion<'c> {
+pub(super) enum ItemValue<'c> {
     /// A set member has no associated data.
     None,
     /// The value of a hash field.
@@ -19,7 +19,7 @@ pub(super) enum Companion<'c> {
 }
 
 /// Callback for each item. Returns whether to continue.
-pub(super) type VisitItem<'v> = dyn FnMut(&[u8], Companion<'_>) -> bool + 'v;
+pub(super) type VisitItem<'v> = dyn FnMut(&[u8], ItemValue<'_>) -> bool + 'v;
 
 /// A collection of uniquely named items.
 pub(super) trait Items {
@@ -40,11 +40,11 @@ impl Items for HashRead<'_> {
     }
 
     fn each(&self, visit: &mut VisitItem<'_>) -> StorageResult<()> {
-        self.for_each(&mut |field, value| visit(field, Companion::Value(value)))
+        self.for_each(&mut |field, value| visit(field, ItemValue::Value(value)))
     }
 
     fn draw(&self, rng: &mut Rng, visit: &mut VisitItem<'_>) -> StorageResult<()> {
-        self.random(rng, &mut |field, value| visit(field, Companion::Value(value)))
+        self.random(rng, &mut |field, value| visit(field, ItemValue::Value(value)))
     }
 
     fn draws_slowly(&self) -> bool {
@@ -52,7 +52,7 @@ impl Items for HashRead<'_> {
     }
 
     fn step(&self, cursor: ScanCursor, count: usize, visit: &mut VisitItem<'_>) -> StorageResult<ScanCursor> {
-        self.scan(cursor, count, &mut |field, value| visit(field, Companion::Value(value)))
+        self.scan(cursor, count, &mut |field, value| visit(field, ItemValue::Value(value)))
     }
 }
 
@@ -62,12 +62,12 @@ impl Items for SetRead<'_> {
     }
 
     fn each(&self, visit: &mut VisitItem<'_>) -> StorageResult<()> {
-        self.for_each(&mut |member| visit(member, Companion::None))
+        self.for_each(&mut |member| visit(member, ItemValue::None))
     }
 
     fn draw(&self, rng: &mut Rng, visit: &mut VisitItem<'_>) -> StorageResult<()> {
         self.random(rng, &mut |member| {
-            visit(member, Companion::None);
+            visit(member, ItemValue::None);
         })
     }
 
@@ -76,7 +76,7 @@ impl Items for SetRead<'_> {
     }
 
     fn step(&self, cursor: ScanCursor, count: usize, visit: &mut VisitItem<'_>) -> StorageResult<ScanCursor> {
-        self.scan(cursor, count, &mut |member| visit(member, Companion::None))
+        self.scan(cursor, count, &mut |member| visit(member, ItemValue::None))
     }
 }
 
@@ -86,11 +86,11 @@ impl Items for ZsetRead<'_> {
     }
 
     fn each(&self, visit: &mut VisitItem<'_>) -> StorageResult<()> {
-        self.walk(0..self.len(), false, &mut |member, score| visit(member, Companion::Score(score)))
+        self.walk(0..self.len(), false, &mut |member, score| visit(member, ItemValue::Score(score)))
     }
 
     fn draw(&self, rng: &mut Rng, visit: &mut VisitItem<'_>) -> StorageResult<()> {
-        self.random(rng, &mut |member, score| visit(member, Companion::Score(score)))
+        self.random(rng, &mut |member, score| visit(member, ItemValue::Score(score)))
     }
 
     fn draws_slowly(&self) -> bool {
@@ -100,7 +100,7 @@ impl Items for ZsetRead<'_> {
     fn step(&self, cursor: ScanCursor, count: usize, visit: &mut VisitItem<'_>) -> StorageResult<ScanCursor> {
         let compact = self.is_compact();
         self.scan(cursor, count, &mut |member, score| {
-            visit(member, if compact { Companion::Packed(score) } else { Companion::Score(score) })
+            visit(member, if compact { ItemValue::Packed(score) } else { ItemValue::Score(score) })
         })
     }
 }
@@ -108,25 +108,25 @@ impl Items for ZsetRead<'_> {
 /// Writes item names to a reply, optionally with their values or scores: as nested pairs in RESP3, flat in RESP2.
 pub(super) struct Pairs<'r, 'b> {
     pub(super) reply: &'r mut Reply<'b>,
-    pub(super) with_companions: bool,
+    pub(super) with_values: bool,
     pub(super) level: Level,
 }
 
 impl Pairs<'_, '_> {
     /// Writes the array header for `count` items.
     pub(super) fn begin(&mut self, count: usize) {
-        let flat = self.with_companions && self.reply.protocol() == Protocol::Resp2;
+        let flat = self.with_values && self.reply.protocol() == Protocol::Resp2;
         self.reply.array(if flat { count * 2 } else { count });
     }
 
-    pub(super) fn push(&mut self, name: &[u8], companion: Companion<'_>) {
-        if self.with_companions && self.reply.protocol() == Protocol::Resp3 {
+    pub(super) fn push(&mut self, name: &[u8], companion: ItemValue<'_>) {
+        if self.with_values && self.reply.protocol() == Protocol::Resp3 {
             self.reply.array(2);
         }
         self.reply.bulk(name);
         match companion {
-            Companion::Value(value) if self.with_companions => self.reply.bulk(value),
-            Companion::Score(score) if self.with_companions => self.reply.double_at(score, self.level),
+            ItemValue::Value(value) if self.with_values => self.reply.bulk(value),
+            ItemValue::Score(score) if self.with_values => self.reply.double_at(score, self.level),
             _ => {}
         }
     }

@@ -8,22 +8,22 @@
 use crate::storage::StorageResult;
 
 /// The sizes of the first and the largest portion. Starting small lets a command with a low limit finish early.
-const PORTION_ITEMS: std::ops::RangeInclusive<usize> = 16..=1024;
+const BATCH_ITEMS: std::ops::RangeInclusive<usize> = 16..=1024;
 
 /// Passes the items that `walk` yields to `test`, one portion at a time, until `test` returns false.
-pub(super) fn in_portions<T>(
+pub(super) fn in_batches<T>(
     walk: impl FnOnce(&mut dyn FnMut(T) -> bool) -> StorageResult<()>,
     mut test: impl FnMut(Vec<T>) -> StorageResult<bool>,
 ) -> StorageResult<()> {
     let mut portion = Vec::new();
-    let mut size = *PORTION_ITEMS.start();
+    let mut size = *BATCH_ITEMS.start();
     let mut going = Ok(true);
     walk(&mut |item| {
         portion.push(item);
         if portion.len() < size {
             return true;
         }
-        size = (size * 2).min(*PORTION_ITEMS.end());
+        size = (size * 2).min(*BATCH_ITEMS.end());
         going = test(std::mem::take(&mut portion));
         matches!(going, Ok(true))
     })?;
@@ -47,7 +47,7 @@ mod tests {
     fn everything_comes_once_and_in_order() {
         for end in [0, 1, 15, 16, 17, 48, 5000] {
             let (mut seen, mut largest) = (Vec::new(), 0);
-            in_portions(
+            in_batches(
                 |visit| walk_to(end, visit),
                 |portion| {
                     largest = largest.max(portion.len());
@@ -57,14 +57,14 @@ mod tests {
             )
             .unwrap();
             assert_eq!(seen, (0..end).collect::<Vec<_>>());
-            assert!(largest <= *PORTION_ITEMS.end());
+            assert!(largest <= *BATCH_ITEMS.end());
         }
     }
 
     #[test]
     fn it_ends_when_enough_was_seen_or_something_failed() {
         let mut portions = 0;
-        in_portions(
+        in_batches(
             |visit| walk_to(5000, visit),
             |_| {
                 portions += 1;
@@ -73,7 +73,7 @@ mod tests {
         )
         .unwrap();
         assert_eq!(portions, 2);
-        let failed = in_portions(|visit| walk_to(17, visit), |_| Err(StorageError::WrongType));
+        let failed = in_batches(|visit| walk_to(17, visit), |_| Err(StorageError::WrongType));
         assert!(matches!(failed, Err(StorageError::WrongType)));
     }
 }

@@ -5,7 +5,7 @@ use std::ops::Range;
 use super::context::ReadContext;
 use super::error::{CommandError, CommandResult, NOT_INTEGER, SYNTAX, not_between};
 use super::gathered::Gathered;
-use super::items::{Companion, Items, Pairs, VisitItem};
+use super::items::{ItemValue, Items, Pairs, VisitItem};
 use crate::resp::Reply;
 use crate::storage::StorageResult;
 use crate::types::number::parse_i64;
@@ -21,7 +21,7 @@ const WALK_MAX_ITEMS: u64 = 128;
 const DRAWS_PER_ITEM_MAX: u64 = 64;
 
 /// The maximum number of draws that one scan serves.
-const DRAWS_TOGETHER_MAX: u64 = 1 << 21;
+const DRAWS_PER_SCAN_MAX: u64 = 1 << 21;
 /// If `draws_slowly` is true, scanning this many items is cheaper than one draw.
 const STEPS_PER_DRAW: u64 = 16;
 
@@ -29,7 +29,7 @@ const STEPS_PER_DRAW: u64 = 16;
 #[derive(Clone, Copy)]
 pub(super) struct Count {
     items: i64,
-    with_companions: bool,
+    with_values: bool,
 }
 
 impl Count {
@@ -44,16 +44,16 @@ impl Count {
         if items == i64::MIN {
             return Err(not_between(-i64::MAX, i64::MAX));
         }
-        let with_companions = match (rest, word) {
+        let with_values = match (rest, word) {
             ([], _) => false,
             ([arg], Some(word)) if arg.eq_ignore_ascii_case(word.as_bytes()) => true,
             _ => return Err(SYNTAX),
         };
         let limit = i64::MAX / 2;
-        if with_companions && !(-limit..=limit).contains(&items) {
+        if with_values && !(-limit..=limit).contains(&items) {
             return Err(RANGE);
         }
-        Ok(Some(Self { items, with_companions }))
+        Ok(Some(Self { items, with_values }))
     }
 }
 
@@ -73,7 +73,7 @@ pub(super) fn reply_random(
             return Ok(());
         }
     };
-    let Some(Count { items: wanted, with_companions }) = count else {
+    let Some(Count { items: wanted, with_values }) = count else {
         ctx.with_rng(|rng| {
             items.draw(rng, &mut |name, _| {
                 reply.bulk(name);
@@ -82,7 +82,7 @@ pub(super) fn reply_random(
         })?;
         return Ok(());
     };
-    let mut out = Pairs { reply, with_companions, level: ctx.level };
+    let mut out = Pairs { reply, with_values, level: ctx.level };
     if wanted < 0 {
         return repeated(ctx, items, wanted.unsigned_abs(), &mut out);
     }
@@ -108,18 +108,18 @@ fn repeated(ctx: &ReadContext<'_>, items: &dyn Items, count: u64, out: &mut Pair
         return Err(TOO_LONG);
     }
     let end = out.reply.len().saturating_add(usize::try_from(room).unwrap_or(usize::MAX));
-    let with_companions = out.with_companions;
+    let with_values = out.with_values;
     out.begin(count as usize);
-    let mut push = |name: &[u8], companion: Companion<'_>| {
+    let mut push = |name: &[u8], companion: ItemValue<'_>| {
         out.push(name, companion);
         out.reply.len() <= end && !out.reply.is_cut()
     };
     let mut going = true;
     let mut left = count;
     while left > 0 && going {
-        let together = left.min(DRAWS_TOGETHER_MAX);
+        let together = left.min(DRAWS_PER_SCAN_MAX);
         if items.draws_slowly() && items.count()? / STEPS_PER_DRAW <= together {
-            let drawn = ctx.with_rng(|rng| draw_walking(items, together as usize, with_companions, room, rng))?;
+            let drawn = ctx.with_rng(|rng| draw_by_scanning(items, together as usize, with_values, room, rng))?;
             let Some(drawn) = drawn else { return Err(TOO_LONG) };
             going = drawn.each(&mut push);
         } else {
@@ -169,9 +169,9 @@ impl Drawn {
         self.draws.iter().all(|&index| {
             let DrawnItem { name, value, score } = &self.items[index as usize];
             let companion = match (value, score) {
-                (Some(value), _) => Companion::Value(&self.texts[value.clone()]),
-                (None, Some(score)) => Companion::Score(*score),
-                (None, None) => Companion::None,
+                (Some(value), _) => ItemValue::Value(&self.texts[value.clone()]),
+                (None, Some(score)) => ItemValue::Score(*score),
+                (None, None) => ItemValue::None,
             };
             visit(&self.texts[name.clone()], companion)
         })
@@ -179,11 +179,11 @@ impl Drawn {
 }
 
 /// Makes `draws` draws, allowing repeats, in one scan of a non-empty collection. Returns `None` if the drawn names and
-/// values exceed `room` bytes. Values are copied only if `with_companions` is set.
-fn draw_walking(
+/// values exceed `room` bytes. Values are copied only if `with_values` is set.
+fn draw_by_scanning(
     items: &dyn Items,
     draws: usize,
-    with_companions: bool,
+    with_values: bool,
     room: u64,
     rng: &mut Rng,
 ) -> StorageResult<Option<Drawn>> {
@@ -202,8 +202,8 @@ fn draw_walking(
         }
         let (name, mut value, mut score) = (drawn.keep(name), None, None);
         match companion {
-            Companion::Value(text) if with_companions => value = Some(drawn.keep(text)),
-            Companion::Score(number) => score = Some(number),
+            ItemValue::Value(text) if with_values => value = Some(drawn.keep(text)),
+            ItemValue::Score(number) => score = Some(number),
             _ => {}
         }
         for &(_, draw) in &ahead[..here] {
@@ -235,7 +235,7 @@ pub(super) fn distinct(items: &dyn Items, wanted: u64, rng: &mut Rng, visit: &mu
         });
     }
     let mut seen = Gathered::with_capacity(wanted as usize);
-    let mut note = |name: &[u8], companion: Companion<'_>| {
+    let mut note = |name: &[u8], companion: ItemValue<'_>| {
         if seen.add(name) {
             visit(name, companion);
         }
@@ -272,12 +272,12 @@ mod tests {
         }
 
         fn each(&self, visit: &mut VisitItem<'_>) -> StorageResult<()> {
-            (0..self.count).all(|number| visit(&number.to_be_bytes(), Companion::None));
+            (0..self.count).all(|number| visit(&number.to_be_bytes(), ItemValue::None));
             Ok(())
         }
 
         fn draw(&self, rng: &mut Rng, visit: &mut VisitItem<'_>) -> StorageResult<()> {
-            visit(&rng.below(self.drawn).to_be_bytes(), Companion::None);
+            visit(&rng.below(self.drawn).to_be_bytes(), ItemValue::None);
             Ok(())
         }
 
@@ -294,7 +294,7 @@ mod tests {
     fn a_walk_draws_every_item_alike() {
         let (count, draws) = (10, 20_000);
         let items = Uneven { count, drawn: 1 };
-        let drawn = draw_walking(&items, draws, false, u64::MAX, &mut Rng::new(3)).unwrap().expect("there is room");
+        let drawn = draw_by_scanning(&items, draws, false, u64::MAX, &mut Rng::new(3)).unwrap().expect("there is room");
         let mut seen = Vec::new();
         assert!(drawn.each(&mut |name, _| {
             seen.push(u64::from_be_bytes(name.try_into().unwrap()));
@@ -308,7 +308,7 @@ mod tests {
         // The draws must not be in collection order.
         let rises = seen.windows(2).filter(|pair| pair[0] < pair[1]).count();
         assert!((8000..10_000).contains(&rises), "{rises}");
-        assert!(draw_walking(&items, draws, false, 40, &mut Rng::new(3)).unwrap().is_none());
+        assert!(draw_by_scanning(&items, draws, false, 40, &mut Rng::new(3)).unwrap().is_none());
     }
 
     #[test]

@@ -264,7 +264,7 @@ impl Range<'_> {
 
     /// Returns whether every key in the range starts with the prefix. For an empty range, returns whether both bounds
     /// lie within the prefix.
-    fn lies_inside(&self, prefix: &[u8]) -> bool {
+    fn is_within_prefix(&self, prefix: &[u8]) -> bool {
         let next = successor(prefix);
         let below_next = |key: &[u8]| next.as_ref().is_none_or(|next| key < next.as_slice());
         let start_inside = match self.start {
@@ -300,7 +300,7 @@ impl Range<'_> {
     fn keyspaces<'c>(&self, db: Db, rules: &'c KeyspaceRules) -> Vec<Keyspace<'c>> {
         let rules = || rules.rules().iter().filter(|rule| rule.db == db);
         // The rules are sorted by descending prefix length.
-        let around = rules().find(|rule| self.lies_inside(&rule.prefix));
+        let around = rules().find(|rule| self.is_within_prefix(&rule.prefix));
         let longer = around.map_or(0, |rule| rule.prefix.len() + 1);
         let inside = rules().filter(|rule| rule.prefix.len() >= longer && !rule.prefix.is_empty());
         std::iter::once(around).chain(inside.filter(|rule| self.touches(&rule.prefix)).map(Some)).collect()
@@ -394,14 +394,14 @@ mod tests {
     #[test]
     fn ranges_inside_a_prefix() {
         for (start, end) in [("[user:", "(user;"), ("(user:a", "[user:b"), ("[user:", "[user:zzz")] {
-            assert!(range(start, end).lies_inside(b"user:"), "{start} {end}");
+            assert!(range(start, end).is_within_prefix(b"user:"), "{start} {end}");
         }
         for (start, end) in [("-", "[user:z"), ("[user:", "+"), ("[user:", "[user;"), ("[usa", "[user:")] {
-            assert!(!range(start, end).lies_inside(b"user:"), "{start} {end}");
+            assert!(!range(start, end).is_within_prefix(b"user:"), "{start} {end}");
             assert!(range(start, end).touches(b"user:"), "{start} {end}");
-            assert!(range(start, end).lies_inside(b""));
+            assert!(range(start, end).is_within_prefix(b""));
         }
-        assert!(!range("[z", "[a").lies_inside(b"user:"));
+        assert!(!range("[z", "[a").is_within_prefix(b"user:"));
         assert!(!range("[user;", "+").touches(b"user:"));
         assert!(!range("-", "(user:").touches(b"user:"));
         assert!(range("[\u{ff}", "+").touches(b"\xff"));

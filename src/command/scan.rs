@@ -2,7 +2,7 @@
 
 use super::cursor::Cursor;
 use super::error::{CommandError, CommandResult, SYNTAX};
-use super::items::{Companion, Items};
+use super::items::{ItemValue, Items};
 use crate::level::Level;
 use crate::resp::{Reply, ReplyBuffer};
 use crate::storage::{Kind, ScanCursor};
@@ -151,12 +151,12 @@ pub(super) fn reply_step(
             count += 1;
             match companion {
                 _ if options.no_values => return true,
-                Companion::None => return true,
-                Companion::Value(value) => out.bulk(value),
+                ItemValue::None => return true,
+                ItemValue::Value(value) => out.bulk(value),
                 // Scores are bulk strings in both RESP2 and RESP3. For a large sorted set, even Redis 8 formats them
                 // with 17 digits.
-                Companion::Score(score) => out.bulk(format_f64_17_digits(score).as_bytes()),
-                Companion::Packed(score) => match listpack_integer(score) {
+                ItemValue::Score(score) => out.bulk(format_f64_17_digits(score).as_bytes()),
+                ItemValue::Packed(score) => match listpack_integer(score) {
                     Some(whole) => out.bulk(itoa::Buffer::new().format(whole).as_bytes()),
                     None => out.bulk(format_f64_at(score, level).as_bytes()),
                 },

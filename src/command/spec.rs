@@ -322,7 +322,7 @@ pub enum Handler {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServerCommand {
     Acl,
-    Asking,
+    VoteKind,
     Auth,
     Backup,
     Bgsave,

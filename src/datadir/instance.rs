@@ -64,14 +64,14 @@ fn line(kind: &str, name: &str) -> String {
 impl Instance {
     /// Returns the server's data directory, if it has one. Blocking.
     pub fn find(&self) -> Result<Option<PathBuf>, DataDirError> {
-        let _turn = take_turn(&self.dir);
+        let _turn = lock_shared_dir(&self.dir);
         self.best_match()
     }
 
     /// Locks the server's data directory, creating one if there is none. Blocking.
     pub fn open(&self) -> Result<DataDir, DataDirError> {
         disk::create_dir_all(&self.dir).map_err(failed("create the directory", &self.dir))?;
-        let _turn = take_turn(&self.dir);
+        let _turn = lock_shared_dir(&self.dir);
         if let Some(path) = self.best_match()? {
             return DataDir::open(&path);
         }
@@ -252,7 +252,7 @@ fn is_in_use(path: &Path) -> bool {
 
 /// Locks `dir` until the result is dropped, so that servers that start concurrently do not choose the same data
 /// directory.
-fn take_turn(dir: &Path) -> Option<File> {
+fn lock_shared_dir(dir: &Path) -> Option<File> {
     let file = File::open(dir).ok()?;
     (0..TURN_ATTEMPTS).take_while(|_| is_locked(&file)).for_each(|_| std::thread::sleep(TURN_PAUSE));
     Some(file)

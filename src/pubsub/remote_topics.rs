@@ -26,7 +26,7 @@ pub enum Unannounced {
 }
 
 /// The counts that one process of a node has reported.
-pub(super) struct OfNode {
+pub(super) struct NodeCounts {
     process: u64,
     heard_at: Instant,
     /// The node has sent all its counts, not just changes.
@@ -36,7 +36,7 @@ pub(super) struct OfNode {
     patterns: BTreeMap<Vec<u8>, Pattern>,
 }
 
-impl OfNode {
+impl NodeCounts {
     fn new(process: u64, is_complete: bool) -> Self {
         Self { process, heard_at: Instant::now(), is_complete, counts: Default::default(), patterns: BTreeMap::new() }
     }
@@ -68,15 +68,15 @@ impl OfNode {
 
 /// The counts of all other nodes.
 #[derive(Default)]
-pub(super) struct RemoteTopics(pub(super) VecMap<NodeId, OfNode>);
+pub(super) struct RemoteTopics(pub(super) VecMap<NodeId, NodeCounts>);
 
 impl RemoteTopics {
     /// Records contact with a node's process, and returns its counts. They are reset if they had expired or the node
     /// has restarted.
-    pub(super) fn hear(&mut self, (node, process): (NodeId, u64)) -> &mut OfNode {
-        let known = self.0.entry(node).or_insert_with(|| OfNode::new(process, false));
+    pub(super) fn hear(&mut self, (node, process): (NodeId, u64)) -> &mut NodeCounts {
+        let known = self.0.entry(node).or_insert_with(|| NodeCounts::new(process, false));
         if known.process != process || !known.is_current() {
-            *known = OfNode::new(process, false);
+            *known = NodeCounts::new(process, false);
         }
         known.heard_at = Instant::now();
         known
@@ -101,7 +101,7 @@ impl RemoteTopics {
 
     /// Returns how many subscriptions on other nodes match a channel.
     pub(super) fn receivers(&self, channel: &[u8]) -> usize {
-        let of_node = |node: &OfNode| {
+        let of_node = |node: &NodeCounts| {
             let [channels, patterns, _] = &node.counts;
             let matching = node.patterns.iter().filter(|(_, pattern)| pattern.matches(channel));
             let count = matching.map(|(name, _)| &patterns[name]).chain(channels.get(channel)).sum();

@@ -21,14 +21,14 @@ const ROUND_TRIP_LASTS_NS: u64 = 2_000_000_000;
 
 #[derive(Default)]
 pub(super) struct Acknowledged {
-    account: Mutex<Account>,
+    account: Mutex<AckTimes>,
     round_trip_ns: AtomicU64,
     /// Notified when an acknowledgement is recorded.
     pub(super) changed: Notify,
 }
 
 #[derive(Default)]
-struct Account {
+struct AckTimes {
     /// The term in which the requests were sent.
     term: u64,
     /// For each voter, the send time (`boottime_ns`) of the latest request that it has acknowledged.
@@ -44,7 +44,7 @@ struct RoundTrip {
     node: u64,
 }
 
-impl Account {
+impl AckTimes {
     /// Records a round trip. If that changes it, returns the round trip to the nearer half of the followers.
     fn note_round_trip(&mut self, new: RoundTrip) -> Option<u64> {
         let is_recent = |it: &RoundTrip| new.ended_ns.saturating_sub(it.ended_ns) < ROUND_TRIP_LASTS_NS;
@@ -59,19 +59,19 @@ impl Account {
 
 impl Acknowledged {
     /// Records that `node` has acknowledged a request which this node sent at `sent_ns` as the leader of `term`.
-    pub(super) fn book(&self, term: u64, node: u64, sent_ns: u64) {
-        self.book_silently(term, node, sent_ns);
+    pub(super) fn record_ack(&self, term: u64, node: u64, sent_ns: u64) {
+        self.record_ack_without_notify(term, node, sent_ns);
         self.changed.notify_waiters();
     }
 
-    /// Like `book`, but does not notify [`Self::changed`].
-    pub(super) fn book_silently(&self, term: u64, node: u64, sent_ns: u64) {
+    /// Like `record_ack`, but does not notify [`Self::changed`].
+    pub(super) fn record_ack_without_notify(&self, term: u64, node: u64, sent_ns: u64) {
         let mut account = self.account.lock();
         if term < account.term {
             return;
         }
         if term > account.term {
-            *account = Account { term, ..Account::default() };
+            *account = AckTimes { term, ..AckTimes::default() };
         }
         let ended_ns = boottime_ns();
         if let Some(took_ns) = account.note_round_trip(RoundTrip { took_ns: ended_ns.saturating_sub(sent_ns), ended_ns, node }) {
@@ -128,25 +128,25 @@ mod tests {
         let account = Acknowledged::default();
         let five = [voters(&[1, 2, 3, 4, 5])];
         assert_eq!(account.by_quorum(7, 1, &five), None);
-        account.book(7, 2, 100);
+        account.record_ack(7, 2, 100);
         assert_eq!(account.by_quorum(7, 1, &five), None, "two of five");
-        account.book(7, 3, 200);
+        account.record_ack(7, 3, 200);
         assert_eq!(account.by_quorum(7, 1, &five), Some(100));
-        account.book(7, 4, 300);
+        account.record_ack(7, 4, 300);
         assert_eq!(account.by_quorum(7, 1, &five), Some(200));
-        account.book(7, 4, 150);
+        account.record_ack(7, 4, 150);
         assert_eq!(account.by_quorum(7, 1, &five), Some(200), "an answer that came late takes nothing back");
         assert_eq!(account.by_quorum(7, 9, &[voters(&[2, 3, 4])]), Some(200), "a leader without a vote does not count");
         // Acknowledgements count only in their own term.
         assert_eq!(account.by_quorum(8, 1, &five), None);
-        account.book(8, 2, 400);
-        account.book(7, 3, 500);
+        account.record_ack(8, 2, 400);
+        account.record_ack(7, 3, 500);
         assert_eq!((account.by_quorum(7, 1, &five), account.by_quorum(8, 1, &five)), (None, None));
     }
 
     #[test]
     fn the_round_trip_is_the_shortest_recent_one_to_the_nearer_followers() {
-        let mut account = Account::default();
+        let mut account = AckTimes::default();
         let mut note = |node, took_ns, ended_ns| account.note_round_trip(RoundTrip { took_ns, ended_ns, node });
         assert_eq!([note(2, 50, 0), note(2, 90, 1), note(3, 10, 2), note(4, 70, 3)], [Some(50), None, Some(10), Some(50)]);
         assert_eq!(note(4, 80, 3 + ROUND_TRIP_LASTS_NS), Some(80), "the others have stopped responding");
@@ -156,10 +156,10 @@ mod tests {
     fn while_voters_change_both_sides_are_asked() {
         let account = Acknowledged::default();
         let both = [voters(&[1, 2, 3]), voters(&[1, 4, 5])];
-        account.book(1, 2, 100);
-        account.book(1, 3, 110);
+        account.record_ack(1, 2, 100);
+        account.record_ack(1, 3, 110);
         assert_eq!(account.by_quorum(1, 1, &both), None);
-        account.book(1, 5, 50);
+        account.record_ack(1, 5, 50);
         assert_eq!(account.by_quorum(1, 1, &both), Some(50));
     }
 

@@ -33,7 +33,7 @@ impl Group {
     }
 
     /// Returns the newest entry whose effects a client may have seen, or `None` unless this node is the leader and
-    /// holds the lease. No follower has applied a later entry (see `notices::told_commit`).
+    /// holds the lease. No follower has applied a later entry (see `notices::announced_commit`).
     pub fn leader_position(&self) -> Option<LogId> {
         self.gate().leader_position()
     }

@@ -79,7 +79,7 @@ impl Copies {
     }
 
     /// Returns the progress of each snapshot that is not installed yet.
-    pub(super) fn under_way(&self) -> BTreeMap<NodeId, CopyProgress> {
+    pub(super) fn in_progress(&self) -> BTreeMap<NodeId, CopyProgress> {
         let copies = self.by_node.lock();
         copies
             .iter()

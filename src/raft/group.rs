@@ -148,7 +148,7 @@ impl Group {
             Some(cluster) => {
                 // Corruption or a reset can lose more than the tail of the log.
                 let may_have_lost = cluster.may_have_lost || view.may_lack_entries() || view.has_begun_anew();
-                let doubts = votes::take_doubts(&dir, &log, may_have_lost).await;
+                let doubts = votes::distrust_if_entries_lost(&dir, &log, may_have_lost).await;
                 doubts.map_err(|source| GroupError::Io { path: dir.clone(), source })?;
                 let quiet = (was_here && cluster.quiet_after_start).then(|| cluster.timing.election_max());
                 let votes = Votes::new(quiet, view.clone(), &dir);

@@ -45,7 +45,7 @@ use crate::types::{LogIndex, NodeId};
 /// The lease is shorter than the maximum election timeout by this fraction, to allow for clock drift.
 const DRIFT_MARGIN_DIVISOR: u32 = 10;
 /// The maximum number of times per lease period that a valid lease is recomputed from acknowledgements.
-const LOOKS_PER_LEASE: u32 = 12;
+const CHECKS_PER_LEASE: u32 = 12;
 /// After this long without a lease, reads must wait for the [proposals](Proposals) in flight. No client's write times
 /// out sooner.
 const OUTAGE_MIN_NS: u64 = 1_000_000_000;
@@ -243,7 +243,7 @@ impl Gate {
     }
 
     /// Gives up the lease, if this node is still the leader. Called after granting a vote to another node.
-    pub(super) fn give_way(&self) {
+    pub(super) fn give_up_current_lease(&self) {
         match self.leader_term.load(Acquire) {
             0 => {}
             term => self.give_up(term),
@@ -252,7 +252,7 @@ impl Gate {
 
     /// Ends the sole voter's exemption from the lease. Must be called before voters are added: a leader that is paused
     /// right after the change, and resumes after another was elected, must not assume that it is still the only voter.
-    pub(super) fn give_up_being_alone(&self) {
+    pub(super) fn end_sole_voter_exemption(&self) {
         self.may_grow.store(true, SeqCst);
         self.only_voter.store(false, SeqCst);
     }
@@ -260,7 +260,7 @@ impl Gate {
     fn set_only_voter(&self, is_only: bool) {
         let is_only = is_only && !self.may_grow.load(SeqCst) || self.ignores_lease.load(SeqCst);
         self.only_voter.store(is_only, SeqCst);
-        // `give_up_being_alone` may have run concurrently.
+        // `end_sole_voter_exemption` may have run concurrently.
         if is_only && self.may_grow.load(SeqCst) && !self.ignores_lease.load(SeqCst) {
             self.only_voter.store(false, SeqCst);
         }
@@ -397,7 +397,7 @@ pub(super) async fn watch_leadership(
         let acknowledged = async {
             let Some(lease) = lease else { return std::future::pending().await };
             if now.lease || is_alone {
-                tokio::time::sleep(lease / LOOKS_PER_LEASE).await;
+                tokio::time::sleep(lease / CHECKS_PER_LEASE).await;
             }
             if !is_alone {
                 answered.await;
@@ -472,7 +472,7 @@ mod tests {
         assert!(!gate.is_open(), "no lease");
         gate.lease_end_ns.store(now_ns() + 1_000_000_000, Release);
         assert!(gate.is_open());
-        gate.give_way();
+        gate.give_up_current_lease();
         assert!(!gate.is_open());
         // A new term starts without a lease, but the leader can acquire one again.
         leading(&gate, 5);
@@ -503,7 +503,7 @@ mod tests {
         leading(&gate, 1);
         gate.set_only_voter(true);
         assert!(gate.is_open());
-        gate.give_up_being_alone();
+        gate.end_sole_voter_exemption();
         assert!(!gate.is_open());
         // The membership in the metrics may be briefly stale.
         gate.set_only_voter(true);

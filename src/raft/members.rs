@@ -27,7 +27,7 @@ const CATCH_UP_INTERVAL: Duration = Duration::from_millis(20);
 /// A learner counts as caught up if it lacks at most this many entries. It receives them during the voter change.
 const CATCH_UP_ENTRIES: u64 = 64;
 /// A member counts as unresponsive after this many maximum election timeouts without a response.
-const UNHEARD_TIMEOUTS: u32 = 3;
+const UNRESPONSIVE_TIMEOUTS: u32 = 3;
 
 /// The committed members of a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -134,13 +134,13 @@ impl Group {
     /// Returns the members that have not responded to this leader recently.
     pub fn unheard(&self) -> BTreeSet<NodeId> {
         let since_ns =
-            boottime_ns().saturating_sub((self.timing().election_max() * UNHEARD_TIMEOUTS).as_nanos() as u64);
+            boottime_ns().saturating_sub((self.timing().election_max() * UNRESPONSIVE_TIMEOUTS).as_nanos() as u64);
         self.status().matched.into_keys().filter(|node| self.gate().acknowledged.by(node.0) < Some(since_ns)).into_set()
     }
 
     /// Returns the progress of the snapshots that this node is sending, by receiver.
     pub fn copies(&self) -> BTreeMap<NodeId, CopyProgress> {
-        self.member().map(|member| member.copies.under_way()).unwrap_or_default()
+        self.member().map(|member| member.copies.in_progress()).unwrap_or_default()
     }
 
     /// Returns whether a replica is receiving a snapshot or catching up after one. If so, the caller should trim the
@@ -215,7 +215,7 @@ impl Group {
         }
         let voters: BTreeSet<u64> = voters.iter().map(|node| node.0).into_set();
         if !voters.iter().eq([own]) {
-            self.gate().give_up_being_alone();
+            self.gate().end_sole_voter_exemption();
         }
         self.wake().await;
         let current = self.raft()?.with_raft_state(|state| Arc::clone(state.membership_state.effective()));

@@ -5,7 +5,7 @@
 //! for is not delayed.
 //!
 //! In every group, a notice also waits until the leader has applied the entry, because the leader announces only
-//! applied commits ([`told_commit`]). When the stream ends, a pending notice is sent at once.
+//! applied commits ([`announced_commit`]). When the stream ends, a pending notice is sent at once.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -28,7 +28,7 @@ use crate::types::{LogIndex, NodeId};
 /// The leader announces only commits that it has applied, so that no follower exposes a write which a read on the
 /// leader could miss. The limit does not apply until the leader has applied an entry of its own term: it serves no
 /// reads before that, and voters that lost entries are waiting for the term's first commit.
-pub(super) fn told_commit(request: &wire::Append, applied: Option<LogId>) -> Option<LogId> {
+pub(super) fn announced_commit(request: &wire::Append, applied: Option<LogId>) -> Option<LogId> {
     let serves = applied.is_some_and(|id| id.leader_id.term == request.vote.leader_id.term);
     if !serves {
         return request.leader_commit;
@@ -90,7 +90,7 @@ impl<S> Paced<S> {
         }
         held.is_delayed = false;
         match held.request.leader_commit {
-            Some(commit) if Some(commit) > told_commit(&held.request, self.gate.applied_id()) => {
+            Some(commit) if Some(commit) > announced_commit(&held.request, self.gate.applied_id()) => {
                 let applied = held.applied.get_or_insert_with(|| self.gate.applied(LogIndex(commit.index)));
                 Pin::new(applied).poll(context).map(drop)
             }
@@ -99,7 +99,7 @@ impl<S> Paced<S> {
     }
 
     fn pass(&mut self, request: Option<wire::Append>) -> Poll<Option<wire::Append>> {
-        let told = request.as_ref().and_then(|request| told_commit(request, self.gate.applied_id()));
+        let told = request.as_ref().and_then(|request| announced_commit(request, self.gate.applied_id()));
         self.told = self.told.max(told.map(|id| LogIndex(id.index)));
         self.is_first = false;
         Poll::Ready(request)

@@ -145,7 +145,7 @@ impl Member {
         if answer.vote_granted {
             // The candidate may become leader as soon as it gets this response, and `watch_leadership` may run too
             // late.
-            self.gate.give_way();
+            self.gate.give_up_current_lease();
         }
         Ok(answer)
     }
@@ -209,14 +209,14 @@ impl Member {
             if self.gate.unfit.load(Acquire) {
                 return Err(UNFIT.to_owned());
             }
-            self.check_way_to_majority().await?;
+            self.check_majority_reachable().await?;
         }
         let answer = self.pre_decide(request).await?;
         Ok(wire::vote_answer(&answer).into())
     }
 
     /// Fails unless this node can connect to a majority. Such a node can follow, but cannot request votes.
-    async fn check_way_to_majority(&self) -> Result<(), String> {
+    async fn check_majority_reachable(&self) -> Result<(), String> {
         let voters = self.raft.with_raft_state(|state| state.membership_state.effective().get_joint_config().clone());
         let is_reached = |voter: &&u64| **voter == self.node.0 || !self.bus.is_out_of_reach(NodeId(**voter));
         let has_majority = |side: &BTreeSet<u64>| side.iter().filter(is_reached).count() * 2 > side.len();
@@ -295,7 +295,7 @@ impl Registry {
         let attached = bus.attachment.get_or_init(|| {
             let registry = Arc::new(Self::default());
             bus.serve(services::APPEND, registry.handler(Member::append));
-            bus.serve_gathering(services::HEARTBEAT, registry.handler(Member::append));
+            bus.serve_batched(services::HEARTBEAT, registry.handler(Member::append));
             bus.serve(services::BALLOT, registry.handler(Member::ballot));
             bus.serve(services::PRE_BALLOT, registry.handler(Member::pre_ballot));
             bus.serve(services::VOTE, registry.handler(Member::vote));

@@ -99,12 +99,12 @@ pub async fn finish_emptying(log: &Arc<SharedLog>, id: ShardId, dir: &Path) -> i
 pub async fn remove_replica(log: &Arc<SharedLog>, id: ShardId, dir: &Path) -> io::Result<()> {
     finish_removal(log, id, dir).await?;
     let path = dir.to_owned();
-    let put_aside = move || {
+    let quarantine_segment = move || {
         fs::create_dir_all(&path)?;
         fs::rename(&path, path.with_extension(REMOVED))?;
         path.parent().map_or(Ok(()), sync_dir)
     };
-    blocking(put_aside).await??;
+    blocking(quarantine_segment).await??;
     FailPoint::ReplicaHalfDeleted.reach();
     finish_removal(log, id, dir).await
 }

@@ -26,10 +26,10 @@ const SYNC_EVERY_BYTES: u64 = 16 * 1024 * 1024;
 #[derive(Default)]
 pub(crate) struct Receiver {
     transfers: u64,
-    current: Option<Arriving>,
+    current: Option<IncomingSnapshot>,
 }
 
-struct Arriving {
+struct IncomingSnapshot {
     transfer: u64,
     path: PathBuf,
     file: Arc<File>,
@@ -42,7 +42,7 @@ struct Arriving {
     unsynced: u64,
 }
 
-impl Drop for Arriving {
+impl Drop for IncomingSnapshot {
     fn drop(&mut self) {
         // An installed file has already been renamed. If deletion fails, the file is deleted when the group is next
         // opened.
@@ -79,7 +79,7 @@ impl Receiver {
             && (arriving.index, arriving.length, arriving.check) == (index, length, check)
         {
             arriving.transfer = transfer;
-            return Ok(SnapshotAnswer::GoOn { transfer, offset: arriving.held });
+            return Ok(SnapshotAnswer::Continue { transfer, offset: arriving.held });
         }
         self.current = None;
         let path = snapshot::incoming_path(&member.dir, index);
@@ -88,11 +88,11 @@ impl Receiver {
             move || File::options().read(true).write(true).create(true).truncate(true).open(path)
         });
         let file = Arc::new(file.await??);
-        self.current = Some(Arriving { transfer, path, file, index, length, check, held: 0, unsynced: 0 });
-        Ok(SnapshotAnswer::GoOn { transfer, offset: 0 })
+        self.current = Some(IncomingSnapshot { transfer, path, file, index, length, check, held: 0, unsynced: 0 });
+        Ok(SnapshotAnswer::Continue { transfer, offset: 0 })
     }
 
-    fn arriving(&mut self, transfer: u64) -> io::Result<&mut Arriving> {
+    fn arriving(&mut self, transfer: u64) -> io::Result<&mut IncomingSnapshot> {
         let arriving = self.current.as_mut().filter(|arriving| arriving.transfer == transfer);
         arriving.ok_or_else(|| io::Error::other("superseded by another snapshot"))
     }
@@ -119,7 +119,7 @@ impl Receiver {
         }
         arriving.unsynced = if is_sync_due { 0 } else { arriving.unsynced + end - offset };
         arriving.held = end;
-        Ok(SnapshotAnswer::GoOn { transfer, offset: end })
+        Ok(SnapshotAnswer::Continue { transfer, offset: end })
     }
 
     async fn finish(&mut self, member: &Member, transfer: u64, vote: Vote) -> io::Result<SnapshotAnswer> {

@@ -45,38 +45,38 @@ impl Sender<'_> {
         let snapshot::Announced { length, check, header } = announced;
         let begin = self.step(&SnapshotCall::Begin { vote, length, check, header: header.into() }).await?;
         let (transfer, mut offset) = match begin {
-            SnapshotAnswer::GoOn { transfer, offset } if offset <= length => (transfer, offset),
-            SnapshotAnswer::GoOn { .. } => return Err(SendError::Answer("its offset is past the end of the snapshot")),
+            SnapshotAnswer::Continue { transfer, offset } if offset <= length => (transfer, offset),
+            SnapshotAnswer::Continue { .. } => return Err(SendError::Answer("its offset is past the end of the snapshot")),
             SnapshotAnswer::Vote(vote) => return Ok(vote),
         };
         tracing::info!(group = self.group, target = %self.target, bytes = length, from = offset, "sending a snapshot");
         self.sending.inspect(|it| it.note(CopyProgress { sent_bytes: offset, total_bytes: length }));
-        let mut under_way: VecDeque<(u64, PendingCall)> = VecDeque::new();
-        while offset < length || !under_way.is_empty() {
-            if offset < length && under_way.len() < SNAPSHOT_CHUNKS_IN_FLIGHT_MAX {
+        let mut in_flight: VecDeque<(u64, PendingCall)> = VecDeque::new();
+        while offset < length || !in_flight.is_empty() {
+            if offset < length && in_flight.len() < SNAPSHOT_CHUNKS_IN_FLIGHT_MAX {
                 let count = (length - offset).min(SNAPSHOT_CHUNK_BYTES as u64) as usize;
                 let bytes = read_chunk(&snapshot.file, offset, count).await?;
                 self.bus.take_snapshot_turn(count as u64).await;
                 let call = SnapshotCall::Chunk { transfer, offset, bytes };
                 offset += count as u64;
-                under_way.push_back((offset, self.start(&call)?));
+                in_flight.push_back((offset, self.start(&call)?));
                 continue;
             }
-            let (expected, call) = under_way.pop_front().expect("a request is in flight");
+            let (expected, call) = in_flight.pop_front().expect("a request is in flight");
             match decode(&call.await?)? {
-                SnapshotAnswer::GoOn { offset, .. } if offset == expected => {
+                SnapshotAnswer::Continue { offset, .. } if offset == expected => {
                     self.sending.inspect(|it| it.note(CopyProgress { sent_bytes: offset, total_bytes: length }));
                     if offset >= length / 2 {
                         FailPoint::SnapshotHalf.reach();
                     }
                 }
-                SnapshotAnswer::GoOn { .. } => return Err(SendError::Answer("it acknowledged an unexpected offset")),
+                SnapshotAnswer::Continue { .. } => return Err(SendError::Answer("it acknowledged an unexpected offset")),
                 SnapshotAnswer::Vote(vote) => return Ok(vote),
             }
         }
         match self.step(&SnapshotCall::Finish { transfer, vote }).await? {
             SnapshotAnswer::Vote(vote) => Ok(vote),
-            SnapshotAnswer::GoOn { .. } => Err(SendError::Answer("it did not complete the transfer")),
+            SnapshotAnswer::Continue { .. } => Err(SendError::Answer("it did not complete the transfer")),
         }
     }
 

@@ -163,13 +163,13 @@ fn temporary_path(dir: &Path, index: u64) -> PathBuf {
 }
 
 /// A snapshot that has been written but not renamed yet. Dropping it deletes the file.
-pub(super) struct Unnamed {
+pub(super) struct TemporarySnapshot {
     index: u64,
     temporary: PathBuf,
     file: Arc<File>,
 }
 
-impl Drop for Unnamed {
+impl Drop for TemporarySnapshot {
     fn drop(&mut self) {
         // A finished file has already been renamed. If deletion fails, the file is deleted when the group is next
         // opened.
@@ -177,7 +177,7 @@ impl Drop for Unnamed {
     }
 }
 
-impl Unnamed {
+impl TemporarySnapshot {
     /// Renames the file to its final name; [`sync_dir`] makes the rename durable. Only the state machine adapter may
     /// call this, because only it knows that there is no newer snapshot. Blocking.
     pub(super) fn name(self, dir: &Path) -> io::Result<SnapshotFile> {
@@ -188,18 +188,18 @@ impl Unnamed {
 }
 
 /// Writes and syncs a snapshot. A failure leaves no file behind. Blocking.
-pub(super) fn write(dir: &Path, meta: &SnapshotMeta, job: Box<dyn SnapshotJob>) -> io::Result<Unnamed> {
+pub(super) fn write(dir: &Path, meta: &SnapshotMeta, job: Box<dyn SnapshotJob>) -> io::Result<TemporarySnapshot> {
     let written = write_unsynced(dir, meta, job)?;
     written.file.sync_all()?;
     Ok(written)
 }
 
 /// Like `write`, but without the final sync. For a snapshot that need not outlive the process.
-pub(super) fn write_unsynced(dir: &Path, meta: &SnapshotMeta, job: Box<dyn SnapshotJob>) -> io::Result<Unnamed> {
+pub(super) fn write_unsynced(dir: &Path, meta: &SnapshotMeta, job: Box<dyn SnapshotJob>) -> io::Result<TemporarySnapshot> {
     let index = meta.last_log_id.map_or(0, |id| id.index);
     let temporary = temporary_path(dir, index);
     match write_file(&temporary, meta, job) {
-        Ok(file) => Ok(Unnamed { index, temporary, file: Arc::new(file) }),
+        Ok(file) => Ok(TemporarySnapshot { index, temporary, file: Arc::new(file) }),
         Err(error) => {
             drop(fs::remove_file(&temporary));
             Err(error)

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use super::blocking::blocking;
 use super::lease::Gate;
 use super::log::GroupLog;
-use super::snapshot::{self, SnapshotFile, Unnamed};
+use super::snapshot::{self, SnapshotFile, TemporarySnapshot};
 use super::types::{Entry, EntryPayload, LogId, SnapshotMeta, StoredMembership, TypeConfig};
 use super::{SnapshotJob, StateMachine};
 use crate::fail_point::FailPoint;
@@ -35,7 +35,7 @@ struct Current(Arc<Mutex<Option<Snapshot>>>);
 impl Current {
     /// Makes a locally written file the current snapshot, unless a newer one exists. Returns the resulting current
     /// snapshot.
-    async fn take(self, dir: PathBuf, meta: SnapshotMeta, file: Unnamed) -> io::Result<Snapshot> {
+    async fn take(self, dir: PathBuf, meta: SnapshotMeta, file: TemporarySnapshot) -> io::Result<Snapshot> {
         let is_newer = |current: &Snapshot| current.meta.last_log_id > meta.last_log_id;
         let newer = self.0.lock().clone().filter(is_newer);
         if let Some(newer) = newer {
@@ -146,7 +146,7 @@ impl Adapter {
     pub(super) fn offer_snapshot(
         &mut self,
         meta: SnapshotMeta,
-        file: Unnamed,
+        file: TemporarySnapshot,
     ) -> impl Future<Output = io::Result<Option<LogId>>> + use<> {
         self.is_prepared = true;
         let taken = self.current.clone().take(self.dir.clone(), meta, file);

@@ -64,7 +64,7 @@ struct Round {
     /// The voters with a request in flight.
     awaited: BTreeSet<u64>,
     /// The warning that this election may lose entries has been logged.
-    is_told: bool,
+    has_warned: bool,
 }
 
 /// An election, as seen by its candidate.
@@ -83,7 +83,7 @@ impl Tally {
     pub(super) fn ask(&self, election: &Election, node: u64) {
         let mut round = self.round.lock();
         round.take_if(|round| round.vote != election.vote);
-        let new = Round { vote: election.vote, words: BTreeMap::new(), awaited: BTreeSet::new(), is_told: false };
+        let new = Round { vote: election.vote, words: BTreeMap::new(), awaited: BTreeSet::new(), has_warned: false };
         let round = round.get_or_insert(new);
         round.words.remove(&node);
         round.awaited.insert(node);
@@ -110,7 +110,7 @@ impl Tally {
     pub(super) fn may_lose(&self, election: &Election) -> bool {
         let may_lose = !has_half(&election.voters, &self.words(election));
         let mut round = self.round.lock();
-        may_lose && round.as_mut().is_some_and(|round| !std::mem::replace(&mut round.is_told, true))
+        may_lose && round.as_mut().is_some_and(|round| !std::mem::replace(&mut round.has_warned, true))
     }
 
     /// Waits for the outcome, and returns whether the votes meet one of this module's conditions.

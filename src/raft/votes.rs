@@ -61,7 +61,7 @@ pub(super) struct Votes {
 }
 
 impl Votes {
-    /// `quiet` is the length of the quiet period, which starts now. Call [`take_doubts`] first.
+    /// `quiet` is the length of the quiet period, which starts now. Call [`distrust_if_entries_lost`] first.
     pub(super) fn new(quiet: Option<Duration>, log: GroupView, dir: &Path) -> io::Result<Self> {
         let read_marker = |name: &str| -> io::Result<AtomicBool> {
             let marker = dir.join(name);
@@ -168,7 +168,7 @@ impl Votes {
 }
 
 /// Marks the log as untrusted if the caller sets `may_have_lost`, or an earlier version has left its marker file.
-pub(super) async fn take_doubts(dir: &Path, log: &GroupLog, may_have_lost: bool) -> io::Result<()> {
+pub(super) async fn distrust_if_entries_lost(dir: &Path, log: &GroupLog, may_have_lost: bool) -> io::Result<()> {
     let marker = dir.join(OLD_MARKER);
     let is_marked = marker.try_exists()?;
     if may_have_lost {
@@ -226,7 +226,7 @@ mod tests {
     use openraft::raft::AppendError;
 
     use super::super::log::{FsyncPolicy, LogOptions, SharedLog};
-    use super::super::notices::told_commit;
+    use super::super::notices::announced_commit;
     use super::super::types::LeaderId;
     use super::*;
     use crate::types::ShardId;
@@ -242,7 +242,7 @@ mod tests {
             let options = LogOptions::new(FsyncPolicy::Always);
             let log = SharedLog::open(&dir.path().join("log"), options).expect("the log opens");
             let group = log.group(ShardId(1)).expect("nobody has it");
-            take_doubts(dir.path(), &group, lost).await.expect("written");
+            distrust_if_entries_lost(dir.path(), &group, lost).await.expect("written");
             let votes = Votes::new(None, log.view(ShardId(1)), dir.path()).expect("reads");
             (log, votes)
         };
@@ -286,7 +286,7 @@ mod tests {
         // The leader has committed 9 and 10, and is still applying 9.
         let told = |reached| {
             let request = request(id(5, reached), id(5, 10));
-            Append { leader_commit: told_commit(&request, Some(id(5, 8))), ..request }
+            Append { leader_commit: announced_commit(&request, Some(id(5, 8))), ..request }
         };
         assert!(!complete(&told(8), Ok(None)) && !complete(&told(9), Ok(None)));
         assert!(complete(&told(10), Ok(None)));

@@ -289,7 +289,7 @@ pub(super) enum SnapshotCall {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SnapshotAnswer {
     /// The receiver has all bytes before `offset`.
-    GoOn { transfer: u64, offset: u64 },
+    Continue { transfer: u64, offset: u64 },
     /// The receiver's vote. The snapshot was installed, or was rejected because this vote is higher.
     Vote(Vote),
 }
@@ -348,7 +348,7 @@ pub(super) fn read_snapshot(frame: &Bytes) -> Result<SnapshotCall, DecodeError> 
 pub(super) fn snapshot_answer(answer: &SnapshotAnswer) -> Vec<u8> {
     let mut out = vec![VERSION];
     match answer {
-        SnapshotAnswer::GoOn { transfer, offset } => {
+        SnapshotAnswer::Continue { transfer, offset } => {
             out.push(0);
             out.extend_from_slice(&transfer.to_le_bytes());
             out.extend_from_slice(&offset.to_le_bytes());
@@ -364,7 +364,7 @@ pub(super) fn snapshot_answer(answer: &SnapshotAnswer) -> Vec<u8> {
 pub(super) fn read_snapshot_answer(bytes: &[u8]) -> Result<SnapshotAnswer, DecodeError> {
     let mut reader = versioned(bytes)?;
     let answer = match reader.u8()? {
-        0 => SnapshotAnswer::GoOn { transfer: reader.u64()?, offset: reader.u64()? },
+        0 => SnapshotAnswer::Continue { transfer: reader.u64()?, offset: reader.u64()? },
         1 => SnapshotAnswer::Vote(codec::vote(&mut reader)?),
         _ => return Err(reader.error("unknown reply type")),
     };
@@ -501,7 +501,7 @@ mod tests {
         for cut in 0..18 {
             assert!(read_snapshot(&bytes.slice(..cut)).is_err(), "cut at {cut}");
         }
-        for answer in [SnapshotAnswer::GoOn { transfer: 4, offset: 12 }, SnapshotAnswer::Vote(a_vote())] {
+        for answer in [SnapshotAnswer::Continue { transfer: 4, offset: 12 }, SnapshotAnswer::Vote(a_vote())] {
             let bytes = Bytes::from(snapshot_answer(&answer));
             assert_eq!(read_snapshot_answer(&bytes), Ok(answer));
             every_cut_is_an_error(&bytes, |bytes| read_snapshot_answer(bytes));

@@ -47,7 +47,7 @@ impl Closed {
 
     /// Cuts the buffer if it exceeds its limit. Returns whether it is cut.
     pub(super) fn check_limit(&mut self, open: &[u8]) -> bool {
-        self.is_cut |= self.is_beyond(open.len());
+        self.is_cut |= self.exceeds_limit(open.len());
         self.is_cut
     }
 
@@ -70,7 +70,7 @@ impl Closed {
             open.clear();
             return false;
         }
-        if self.is_beyond(open.len() + bytes) {
+        if self.exceeds_limit(open.len() + bytes) {
             self.is_cut = true;
             self.close(open);
             return false;
@@ -89,7 +89,7 @@ impl Closed {
     }
 
     /// Returns whether `bytes` in addition to the closed chunks would exceed the limit.
-    fn is_beyond(&self, bytes: usize) -> bool {
+    fn exceeds_limit(&self, bytes: usize) -> bool {
         self.limit > 0 && self.bytes + bytes > self.limit
     }
 
@@ -211,17 +211,17 @@ impl ReplyBuffer {
         if self.is_empty() && !self.is_cut() {
             std::mem::swap(self, other);
         } else {
-            other.move_behind(&mut self.closed, &mut self.open);
+            other.append_to(&mut self.closed, &mut self.open);
         }
     }
 
     /// Moves the contents to the end of another buffer, given as its closed and open chunks.
     #[inline]
-    pub(super) fn move_behind(&mut self, closed: &mut Closed, open: &mut Vec<u8>) {
+    pub(super) fn append_to(&mut self, closed: &mut Closed, open: &mut Vec<u8>) {
         debug_assert_eq!(self.sent, 0, "an intermediate buffer is never partly sent");
         if self.closed.chunks.is_empty() && !self.is_cut() && fits(open, &self.open) {
             open.append(&mut self.open);
-        } else if self.is_cut() || closed.is_cut || closed.is_beyond(open.len() + self.len()) {
+        } else if self.is_cut() || closed.is_cut || closed.exceeds_limit(open.len() + self.len()) {
             *self = Self::default();
             closed.close(open);
             closed.is_cut = true;

@@ -269,7 +269,7 @@ impl<'a> Reply<'a> {
     /// Moves the contents of `replies` to the end of this buffer.
     pub fn append(&mut self, replies: &mut ReplyBuffer) {
         match &mut self.closed {
-            Some(closed) => replies.move_behind(closed, self.out),
+            Some(closed) => replies.append_to(closed, self.out),
             None => self.out.append(&mut replies.to_vec()),
         }
     }

@@ -70,7 +70,7 @@ pub(super) struct Commands<'c> {
     /// A call that may cross slots has accessed a slot outside `declared`.
     pub(super) has_left: bool,
     /// The call is undoable and may be in the log, so even a read-only script must behave identically on all replicas.
-    must_agree: bool,
+    must_be_deterministic: bool,
     pub(super) has_written: bool,
     /// Writes to full keyspaces are rejected. Cleared once the script has removed data, which it may be moving into
     /// such a keyspace.
@@ -92,7 +92,7 @@ impl<'c> Commands<'c> {
         let has_one_slot = !invocation.may_cross_slots && !invocation.is_undoable;
         let slot = keys.first().filter(|_| has_one_slot).map(|key| slot_of(key));
         let declared = if invocation.is_undoable { DeclaredSlots::of(keys) } else { DeclaredSlots::default() };
-        let must_agree = invocation.is_undoable && !invocation.may_cross_slots && host.is_urgent();
+        let must_be_deterministic = invocation.is_undoable && !invocation.may_cross_slots && host.is_urgent();
         let (protocol, has_written, last_error, spare) = (Protocol::Resp2, false, None, Vec::new());
         let is_bounded = invocation.obeys_keyspace_limits && !environment.full_keyspaces.is_empty();
         let renames = invocation.renames.map(Renames::decode).unwrap_or_default();
@@ -106,7 +106,7 @@ impl<'c> Commands<'c> {
             slot,
             declared,
             has_left: false,
-            must_agree,
+            must_be_deterministic,
             has_written,
             is_bounded,
             last_error,
@@ -119,7 +119,7 @@ impl<'c> Commands<'c> {
     /// steps as in a build that lacks it.
     fn find(&self, args: &[&[u8]]) -> Option<&'static CommandSpec> {
         let spec = self.renames.find(args[0]).filter(|spec| spec.level <= self.environment.level)?.in_transaction();
-        Some(match self.invocation.is_read_only && !self.must_agree {
+        Some(match self.invocation.is_read_only && !self.must_be_deterministic {
             _ if !self.is_redis_8() => spec,
             true => spec.for_shard(args),
             false => spec.for_all_replicas(args),
@@ -185,7 +185,7 @@ impl<'c> Commands<'c> {
         if buffer.is_cut() || buffer.len() > self.invocation.budget.memory_bytes {
             return Err(Abort::Memory);
         }
-        claim.cover_buffer(buffer.len(), &mut || self.host.poll())?;
+        claim.reserve_buffer(buffer.len(), &mut || self.host.poll())?;
         let reply = buffer.into_vec();
         self.is_bounded = self.is_bounded && !spec.is_some_and(|spec| has_removed(spec, args, &reply));
         Ok(reply)
@@ -301,13 +301,13 @@ impl<'c> Commands<'c> {
             }
             // A read-only script can safely repeat a command, so try with a small reply limit first. This avoids
             // holding a large reply while waiting for memory.
-            _ if self.invocation.is_read_only && !self.must_agree && !claim.is_exclusive() => {
+            _ if self.invocation.is_read_only && !self.must_be_deterministic && !claim.is_exclusive() => {
                 buffer.limit(SCRIPT_UNCLAIMED_REPLY_BYTES);
                 let mut outcome = self.host.execute(spec, db, args, &mut buffer.reply(self.protocol))?;
                 if buffer.is_cut() {
                     *buffer = ReplyBuffer::default();
                     buffer.limit(max_bytes);
-                    claim.cover_buffer(max_bytes, &mut || self.host.poll())?;
+                    claim.reserve_buffer(max_bytes, &mut || self.host.poll())?;
                     outcome = self.host.execute(spec, db, args, &mut buffer.reply(self.protocol))?;
                 }
                 outcome

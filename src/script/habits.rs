@@ -11,7 +11,7 @@ use super::invocation::Invocation;
 use crate::command::split_keys;
 use crate::types::slot::hashed_part;
 
-const PLACES: usize = 1 << 14;
+const TABLE_ENTRIES: usize = 1 << 14;
 /// The states, stored in the lowest two bits of a table entry. The other bits hold the [`HabitKey`].
 const STAYS: u64 = 1;
 const LEAVES: u64 = 2;
@@ -19,7 +19,7 @@ const LEAVES: u64 = 2;
 const VARIES: u64 = 3;
 const STATE: u64 = STAYS | LEAVES;
 
-static TABLE: [AtomicU64; PLACES] = [const { AtomicU64::new(0) }; PLACES];
+static TABLE: [AtomicU64; TABLE_ENTRIES] = [const { AtomicU64::new(0) }; TABLE_ENTRIES];
 
 /// The predicted behavior of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,7 +27,7 @@ pub enum Habit {
     /// There is no history, or the last call stayed in its slots but an earlier one did not.
     New,
     /// All calls have stayed in their slots.
-    Stays,
+    KeepElement,
     /// The last call left its slots, or this call declares no keys but may access some.
     Leaves,
 }
@@ -37,7 +37,7 @@ impl Habit {
     #[doc(hidden)]
     pub fn of(args: &[&[u8]]) -> Self {
         let Some((invocation, request)) = Invocation::split(args).filter(|(it, _)| it.is_undoable) else {
-            return Self::Stays;
+            return Self::KeepElement;
         };
         match split_keys(request) {
             Ok(([], _)) | Err(_) => Self::Leaves,
@@ -66,12 +66,12 @@ impl HabitKey {
     }
 
     fn place(self) -> &'static AtomicU64 {
-        &TABLE[(self.0 >> (u64::BITS - PLACES.ilog2())) as usize]
+        &TABLE[(self.0 >> (u64::BITS - TABLE_ENTRIES.ilog2())) as usize]
     }
 
     fn habit(self) -> Habit {
         match self.place().load(Relaxed) ^ self.0 {
-            STAYS => Habit::Stays,
+            STAYS => Habit::KeepElement,
             LEAVES => Habit::Leaves,
             _ => Habit::New,
         }
@@ -102,7 +102,7 @@ mod tests {
         let habit = |key: &[u8]| Habit::of_call(&invocation, &[key]);
         assert_eq!(habit(b"a"), Habit::New);
         HabitKey::new(&invocation, &[b"b"]).note(false);
-        assert_eq!(habit(b"a"), Habit::Stays);
+        assert_eq!(habit(b"a"), Habit::KeepElement);
         HabitKey::new(&invocation, &[b"b"]).note(true);
         assert_eq!((habit(b"a"), habit(b"{a}b")), (Habit::Leaves, Habit::New));
         HabitKey::new(&invocation, &[b"b"]).note(false);

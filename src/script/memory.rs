@@ -85,13 +85,13 @@ impl Claim {
     }
 
     /// Blocks until the Lua heap may grow to `bytes`.
-    pub(super) fn cover_heap(&self, bytes: usize, poll: Poll<'_>) -> Result<(), Abort> {
+    pub(super) fn reserve_heap(&self, bytes: usize, poll: Poll<'_>) -> Result<(), Abort> {
         self.cover(&self.heap_bytes, bytes, poll)
     }
 
     /// Blocks until a buffer may grow to `bytes`.
     #[inline]
-    pub(super) fn cover_buffer(&self, bytes: usize, poll: Poll<'_>) -> Result<(), Abort> {
+    pub(super) fn reserve_buffer(&self, bytes: usize, poll: Poll<'_>) -> Result<(), Abort> {
         self.cover(&self.buffer_bytes, bytes, poll)
     }
 
@@ -167,7 +167,7 @@ mod tests {
     /// Returns a claim on `bytes`, or `None` if it would have to wait.
     fn granted(pool: &'static Pool, is_urgent: bool, bytes: usize) -> Option<Claim> {
         let claim = Claim::on(pool, is_urgent);
-        claim.cover_heap(bytes, &mut || Err(Abort::Ended("it waits"))).is_ok().then_some(claim)
+        claim.reserve_heap(bytes, &mut || Err(Abort::Ended("it waits"))).is_ok().then_some(claim)
     }
 
     #[test]
@@ -193,7 +193,7 @@ mod tests {
                 let order = &order;
                 scope.spawn(move || {
                     let claim = Claim::on(&POOL, is_urgent);
-                    claim.cover_heap(LARGE_BYTES, &mut || Ok(())).unwrap();
+                    claim.reserve_heap(LARGE_BYTES, &mut || Ok(())).unwrap();
                     order.lock().push(number);
                 });
                 while POOL.state.lock().waiting.len() <= number {

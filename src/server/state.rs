@@ -86,7 +86,7 @@ pub struct OutputLimit {
 }
 
 /// How often a paused client polls for the arrival of the cluster's users, or for the end of a long-running script.
-const USERS_LOOK: Duration = Duration::from_millis(10);
+const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The shards and the state that they share.
 pub struct Data {
@@ -274,7 +274,7 @@ impl Server {
     /// Waits until the pause may have ended. The caller must check again.
     pub async fn wait_unpaused(&self) {
         if self.acl.is_awaited() || self.counters.scripts.any_long() {
-            return tokio::time::sleep(USERS_LOOK).await;
+            return tokio::time::sleep(PAUSE_POLL_INTERVAL).await;
         }
         self.pause.wait(|| self.replicas()).await;
     }
@@ -346,7 +346,7 @@ impl Subscriber for Server {
         node: crate::types::NodeId,
         question: ClientQuestion,
     ) -> futures_util::future::BoxFuture<'static, Vec<Vec<u8>>> {
-        Box::pin(self.answer_node(node, question))
+        Box::pin(self.serve_peer_request(node, question))
     }
 
     fn apply_pause(self: Arc<Self>, pause: Option<ClientPause>) -> futures_util::future::BoxFuture<'static, bool> {

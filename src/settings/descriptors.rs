@@ -24,7 +24,7 @@ const LSM_FILES_MIN: u64 = 32;
 /// The maximum number of open files for one LSM engine when descriptors are plentiful. Enough for 4 TiB.
 const LSM_SPARE_FILES_MAX: u64 = 1 << 16;
 /// The LSM engines and the bus each get at most the limit divided by this.
-const PART: u64 = 4;
+const SHARE_DIVISOR: u64 = 4;
 /// The number of replicas that a cluster node is assumed to have.
 const CLUSTER_SHARDS: u64 = 16;
 /// Stands for no limit.
@@ -54,18 +54,18 @@ impl Descriptors {
             || settings.keyspace_rules().rules().iter().any(|rule| rule.engine == EngineKind::Lsm);
         // A cluster node does not know yet how many replicas it will have.
         let (shards, bus) = match settings.bool(Setting::ClusterEnabled) {
-            true => (CLUSTER_SHARDS, (limit / PART).min(BUS_CONNECTIONS_MAX as u64)),
+            true => (CLUSTER_SHARDS, (limit / SHARE_DIVISOR).min(BUS_CONNECTIONS_MAX as u64)),
             false => (settings.unsigned(Setting::Shards), 0),
         };
-        let lsm = if has_lsm { (limit / PART).min(LSM_FILES_MAX * shards) } else { 0 };
+        let lsm = if has_lsm { (limit / SHARE_DIVISOR).min(LSM_FILES_MAX * shards) } else { 0 };
         let administrators = (ADMINISTRATORS_MAX + ADMINISTRATORS_UNKNOWN_MAX) as u64;
-        let handshakes = settings.port(Setting::TlsPort).map_or(0, |_| (limit / PART / 2).clamp(1, TLS_HANDSHAKES_MAX));
+        let handshakes = settings.port(Setting::TlsPort).map_or(0, |_| (limit / SHARE_DIVISOR / 2).clamp(1, TLS_HANDSHAKES_MAX));
         let http = settings.port(Setting::HttpPort).map_or(0, |_| HTTP_CONNECTIONS_MAX as u64);
         let others = PROCESS + administrators + SHARD * shards + lsm + bus + handshakes + http;
         let clients = limit.saturating_sub(others).max(1);
         // Give the LSM engines part of what `maxclients` leaves unused. Only a very large engine opens that many files,
         // so these descriptors are not deducted from what a later CONFIG SET of `maxclients` may claim.
-        let spare = clients.saturating_sub(settings.unsigned(Setting::Maxclients)) / PART;
+        let spare = clients.saturating_sub(settings.unsigned(Setting::Maxclients)) / SHARE_DIVISOR;
         Self { limit, lsm: lsm + spare, handshakes: handshakes as usize, clients }
     }
 

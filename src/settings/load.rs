@@ -146,7 +146,7 @@ impl Settings {
         if let Some((path, usual)) = sources.file.as_deref().zip(usual_dir)
             && !sources.flags.iter().any(|flag| Setting::named(&flag.name) == Some(Setting::Dir))
         {
-            check_data_are_found(path, &usual, &loader.settings.dir())?;
+            check_dir_hides_no_data(path, &usual, &loader.settings.dir())?;
         }
         let flags = if loader.settings.is_redis_format { sources.flags.clone() } else { join_lists(&sources.flags) };
         for flag in &flags {
@@ -211,7 +211,7 @@ impl Loader {
 
 /// Rejects a configuration file that names a nonexistent `dir` while the directory from `--defaults` has data. That
 /// data would otherwise appear to be lost.
-fn check_data_are_found(file: &Path, usual: &Path, dir: &Path) -> Result<(), LoadError> {
+fn check_dir_hides_no_data(file: &Path, usual: &Path, dir: &Path) -> Result<(), LoadError> {
     if dir.exists() || (!DataDir::has_data(usual) && data_directories(usual).iter().all(|it| !DataDir::has_data(it))) {
         return Ok(());
     }

@@ -75,7 +75,7 @@ impl Settings {
                 written = true;
             }
             let is_chosen = default != now || self.is_pinned(spec.setting);
-            if !written && is_chosen && (!spec.is_for_nodes_only() || spec.setting == Setting::Users) {
+            if !written && is_chosen && (!spec.is_node_secret() || spec.setting == Setting::Users) {
                 document.insert(spec.name, Item::Value(toml_value(spec.kind, &now)));
             }
         }

@@ -223,7 +223,7 @@ impl SettingSpec {
     /// Returns whether this is a start-only secret, such as the cluster secret or an S3 key. Such a secret may grant
     /// more access than any command, so CONFIG GET redacts it. CONFIG REWRITE does not add it to the file, except for
     /// `users`.
-    pub(super) fn is_for_nodes_only(&self) -> bool {
+    pub(super) fn is_node_secret(&self) -> bool {
         self.sensitive && !self.compat && self.when == When::StartOnly
     }
 

@@ -179,7 +179,7 @@ impl Settings {
     /// Returns the value for clients, with start-only secrets redacted.
     fn shown(&self, setting: Setting) -> String {
         let value = self.get(setting);
-        if setting.spec().is_for_nodes_only() && !value.is_empty() { "(redacted)".to_owned() } else { value }
+        if setting.spec().is_node_secret() && !value.is_empty() { "(redacted)".to_owned() } else { value }
     }
 
     /// Returns the names of the settings in `some` that differ from their default but have no effect.
@@ -237,7 +237,7 @@ impl Settings {
     }
 
     /// Returns the setting's value, raised to at least `needed` unless the setting is pinned.
-    pub(crate) fn unless_chosen_at_least(&self, setting: Setting, needed: u64) -> u64 {
+    pub(crate) fn at_least_unless_pinned(&self, setting: Setting, needed: u64) -> u64 {
         self.unsigned(setting).max(if self.is_pinned(setting) { 0 } else { needed })
     }
 
@@ -538,7 +538,7 @@ mod tests {
 
     #[test]
     fn a_chosen_value_is_not_raised_even_if_it_is_the_default() {
-        let rate = |settings: &Settings| settings.unless_chosen_at_least(Setting::ScrubBytesPerSecond, 9 << 20) >> 20;
+        let rate = |settings: &Settings| settings.at_least_unless_pinned(Setting::ScrubBytesPerSecond, 9 << 20) >> 20;
         let (settings, default) = (Settings::default(), [("scrub-bytes-per-second", "4mb")]);
         assert_eq!((rate(&settings), rate(&Settings::with(&default).unwrap())), (9, 4));
         settings.set_many(&default, Origin::Local, |_| Ok(())).unwrap();

@@ -37,7 +37,7 @@ impl ActiveExpiry {
 
 impl Shard {
     pub(super) fn expiry_is_paused(&self) -> bool {
-        if self.recovery.panics().hinder_sweeps() {
+        if self.recovery.panics().sweeps_are_disabled() {
             return true;
         }
         let until = self.expiry.paused_until.load(Ordering::Relaxed);

@@ -42,13 +42,13 @@ impl PlantedPanic {
 
     /// Panics if the expiry of `key` is the injected fault. Called for each expired key.
     #[cold]
-    pub(super) fn panic_if_expiry_is_meant(&self, key: &[u8]) {
+    pub(super) fn panic_if_expiry_is_targeted(&self, key: &[u8]) {
         assert!(self.when != PanicWhen::Expiry || self.key != key, "DEBUG PLANT: this removal was to panic");
     }
 
     /// Panics if this command is the injected fault. Called for each write.
     #[cold]
-    pub(super) fn panic_if_meant(&self, context: &mut WriteContext<'_>, args: &[&[u8]]) {
+    pub(super) fn panic_if_targeted(&self, context: &mut WriteContext<'_>, args: &[&[u8]]) {
         if self.when != PanicWhen::Expiry && args.get(1) == Some(&&self.key[..]) {
             if self.when == PanicWhen::HalfWay {
                 let (db, now) = (context.db, context.now);

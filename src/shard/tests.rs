@@ -263,7 +263,7 @@ async fn who_waits_for_a_key_hears_that_something_may_have_been_popped() {
     // Stop the proposer, so that the push and its speculative pop stay in the queue.
     shard.lifecycle.end_tasks().await;
     shard.submit(&write(&[b"RPUSH", b"q", b"v"]), &Mailbox::new(), Protocol::Resp2, true).expect("there is room");
-    drop(shard.queue.refuse_waiting());
+    drop(shard.queue.drain_waiting());
     let blocked = tokio::time::timeout(Duration::from_secs(20), waiting).await.expect("it is told").unwrap();
     let Blocked::Served(replies) = blocked else { panic!("{blocked:?}") };
     assert!(replies.to_vec().starts_with(b"-ERR outcome unknown"));

@@ -71,13 +71,13 @@ struct State {
     policies: Vec<Policy>,
     scopes: Vec<Scope>,
     /// The number of scopes that are over their limits, that block writers, and that are exhausted.
-    troubled: [usize; 3],
+    scope_counts: [usize; 3],
     /// `maxmemory`
     max_bytes: u64,
     /// The minimum non-data memory in the previous and the current window, and the start of the current one.
     overhead: ([u64; 2], Instant),
     /// The transient non-data memory in the last sample, such as the copies of a large write.
-    passing_bytes: u64,
+    transient_bytes: u64,
     /// Followers that are far above their limits, each with the time until which writers wait for it.
     held_until: VecMap<NodeId, Instant>,
     over_since: Option<Instant>,
@@ -156,7 +156,7 @@ impl State {
         }
     }
 
-    fn judge_scope(&mut self, number: usize) {
+    fn evaluate_scope(&mut self, number: usize) {
         let troubles = |scope: &Scope| [scope.is_over, scope.holds_writers, scope.is_exhausted].map(usize::from);
         let scope = &mut self.scopes[number];
         let before = troubles(scope);
@@ -166,7 +166,7 @@ impl State {
         }
         scope.is_exhausted = scope.is_over && scope.bytes - scope.evictable_bytes > scope.limit;
         scope.holds_writers = scope.is_over && !scope.is_exhausted && scope.bytes > scope.grace;
-        for ((count, before), after) in self.troubled.iter_mut().zip(before).zip(troubles(scope)) {
+        for ((count, before), after) in self.scope_counts.iter_mut().zip(before).zip(troubles(scope)) {
             *count = *count + after - before;
         }
     }
@@ -180,10 +180,10 @@ impl Budget {
             usage: smallvec![Default::default(); keyspaces.len() + 1],
             policies: vec![Policy::NoEviction; keyspaces.len() + 1],
             scopes: limits.map(|limit| Scope { limit, ..Scope::default() }).collect(),
-            troubled: [0; 3],
+            scope_counts: [0; 3],
             max_bytes: 0,
             overhead: ([u64::MAX; 2], clock::instant()),
-            passing_bytes: 0,
+            transient_bytes: 0,
             held_until: VecMap::new(),
             over_since: None,
             over_total: Duration::ZERO,
@@ -299,13 +299,13 @@ impl Budget {
         }
         let overhead_bytes = used_bytes.saturating_sub(data_bytes);
         *least = overhead_bytes.min(*least);
-        state.passing_bytes = (overhead_bytes - (*before).min(*least)).min(max_bytes / 2);
+        state.transient_bytes = (overhead_bytes - (*before).min(*least)).min(max_bytes / 2);
         let limit = if evicts { max_bytes - (max_bytes / 2).min(*before).min(*least) } else { 0 };
         let scope = &mut state.scopes[node];
         scope.is_shrinking |= scope.limit == 0 || limit + slack_bytes(limit) < scope.limit;
         scope.limit = limit;
         if limit == 0 {
-            self.is_full.store(max_bytes > 0 && used_bytes - state.passing_bytes > max_bytes, Relaxed);
+            self.is_full.store(max_bytes > 0 && used_bytes - state.transient_bytes > max_bytes, Relaxed);
         }
         state.held_until.retain(|_, until| *until > clock::instant());
         self.is_active.store(max_bytes > 0 || state.scopes.iter().any(|scope| scope.limit > 0), Relaxed);
@@ -360,12 +360,12 @@ impl Budget {
     fn judge(&self, state: &mut State, changed: impl IntoIterator<Item = usize>) {
         let node = self.keyspaces.len();
         for number in changed.into_iter().filter(|&number| number != node).chain([node]) {
-            state.judge_scope(number);
+            state.evaluate_scope(number);
             if state.scopes[number].demands_eviction() {
                 self.demanded.notify_one();
             }
         }
-        let ([over, holding, exhausted], node) = (state.troubled, &state.scopes[node]);
+        let ([over, holding, exhausted], node) = (state.scope_counts, &state.scopes[node]);
         let (holds, is_over) = (holding > 0 || !state.held_until.is_empty(), over > 0);
         if node.limit > 0 {
             self.is_full.store(node.is_exhausted, Relaxed);
@@ -416,7 +416,7 @@ impl Budget {
     pub fn uncounted_bytes(&self, used_bytes: u64, max_bytes: u64) -> u64 {
         let (state, node) = (self.state.lock(), self.keyspaces.len());
         match state.scopes[node].limit {
-            0 => state.passing_bytes,
+            0 => state.transient_bytes,
             limit => used_bytes.saturating_sub(state.scopes[node].bytes + max_bytes.saturating_sub(limit)),
         }
     }

@@ -39,7 +39,7 @@ pub(crate) fn corrupt(reader: &Reader<'_>, found: impl std::fmt::Display) -> Sto
     StorageError::Corrupt { what: reader.what(), detail: format!("{found}, before byte {}", reader.offset()) }
 }
 /// Returns an error if a field occurs twice.
-pub(crate) fn refuse_duplicates(reader: &Reader<'_>, fields: &[&[u8]]) -> StorageResult<()> {
+pub(crate) fn reject_duplicates(reader: &Reader<'_>, fields: &[&[u8]]) -> StorageResult<()> {
     let unique = if fields.len() <= PAIRWISE_MAX_FIELDS {
         fields.iter().enumerate().all(|(index, field)| !fields[..index].contains(field))
     } else {
@@ -114,7 +114,7 @@ impl Object {
             KIND_LIST => Self::List(decode_runs(&mut reader)?.into_iter().map(<[u8]>::to_vec).collect()),
             KIND_SET => {
                 let members = decode_runs(&mut reader)?;
-                refuse_duplicates(&reader, &members)?;
+                reject_duplicates(&reader, &members)?;
                 Self::Set(members.into_iter().map(<[u8]>::to_vec).collect())
             }
             KIND_ZSET => decode_zset(&mut reader)?,
@@ -168,7 +168,7 @@ fn decode_zset(reader: &mut Reader<'_>) -> StorageResult<Object> {
         members.push((member, score));
     }
     let names: Vec<&[u8]> = members.iter().map(|&(member, _)| member).collect();
-    refuse_duplicates(reader, &names)?;
+    reject_duplicates(reader, &names)?;
     Ok(Object::Zset(members.into_iter().map(|(member, score)| (member.to_vec(), score)).collect()))
 }
 
@@ -182,7 +182,7 @@ fn decode_expiring_hash(reader: &mut Reader<'_>) -> StorageResult<Object> {
         names.push(field);
         fields.push(ExpiringField { field: field.to_vec(), value: value.to_vec(), expires_at });
     }
-    refuse_duplicates(reader, &names)?;
+    reject_duplicates(reader, &names)?;
     Ok(Object::ExpiringHash(fields))
 }
 
@@ -197,7 +197,7 @@ fn decode_hash(reader: &mut Reader<'_>) -> StorageResult<Object> {
         pairs.push((reader.sized()?, reader.sized()?));
     }
     let fields: Vec<&[u8]> = pairs.iter().map(|(field, _)| *field).collect();
-    refuse_duplicates(reader, &fields)?;
+    reject_duplicates(reader, &fields)?;
     Ok(Object::Hash(pairs.into_iter().map(|(field, value)| (field.to_vec(), value.to_vec())).collect()))
 }
 

@@ -39,7 +39,7 @@ pub use slot_image::{SlotImage, WithStore};
 pub use space::Footprint;
 
 /// The keys that commands have accessed in a scratch store.
-type Asked = BTreeSet<(Db, Vec<u8>)>;
+type AccessedKeys = BTreeSet<(Db, Vec<u8>)>;
 
 /// The engines of one shard and the placement that chooses among them.
 pub struct Store {
@@ -61,7 +61,7 @@ pub struct Store {
     /// Whether an engine was borrowed mutably since the current command began.
     is_changing: bool,
     /// `Some` only in a scratch store.
-    asked: Option<Box<Mutex<Asked>>>,
+    asked: Option<Box<Mutex<AccessedKeys>>>,
     slots: slots::Visibility,
     observer: OnceLock<Arc<dyn Observer>>,
 }
@@ -88,12 +88,12 @@ impl Store {
     }
 
     /// Returns and clears the keys accessed in a scratch store.
-    pub fn take_asked(&mut self) -> Asked {
+    pub fn take_asked(&mut self) -> AccessedKeys {
         self.asked.as_mut().map(|asked| std::mem::take(asked.get_mut())).unwrap_or_default()
     }
 
     #[cold]
-    fn note_asked(asked: &Mutex<Asked>, db: Db, key: &[u8]) {
+    fn record_access(asked: &Mutex<AccessedKeys>, db: Db, key: &[u8]) {
         asked.lock().insert((db, key.to_vec()));
     }
 
@@ -309,7 +309,7 @@ impl Store {
     #[inline]
     pub fn engine(&self, db: Db, key: &[u8]) -> &dyn Engine {
         if let Some(asked) = &self.asked {
-            Self::note_asked(asked, db, key);
+            Self::record_access(asked, db, key);
         }
         let kind = self.placement.engine_for(db, key);
         if self.ahead[kind as usize] {
@@ -324,7 +324,7 @@ impl Store {
         self.is_changing = true;
         self.note_write(db, key);
         if let Some(asked) = &self.asked {
-            Self::note_asked(asked, db, key);
+            Self::record_access(asked, db, key);
         }
         let kind = self.placement.engine_for(db, key);
         if self.ahead[kind as usize] {

@@ -30,7 +30,7 @@ fn mask(offset: u64) -> u8 {
 }
 
 /// An inclusive range of bits: the bytes that it covers, with masks for the first and the last byte.
-struct Stretch<'a> {
+struct BitRange<'a> {
     /// Mask of the first byte's bits that are in the range.
     head: u8,
     /// Mask of the last byte's bits that are in the range.
@@ -38,7 +38,7 @@ struct Stretch<'a> {
     bytes: &'a [u8],
 }
 
-impl<'a> Stretch<'a> {
+impl<'a> BitRange<'a> {
     /// # Panics
     /// If the range is reversed or out of bounds.
     fn new(bytes: &'a [u8], first: u64, last: u64) -> Self {
@@ -63,7 +63,7 @@ impl<'a> Stretch<'a> {
 /// # Panics
 /// If the range is reversed or out of bounds.
 pub fn count(bytes: &[u8], first: u64, last: u64) -> u64 {
-    let (head, between, tail) = Stretch::new(bytes, first, last).parts();
+    let (head, between, tail) = BitRange::new(bytes, first, last).parts();
     let ends = head.count_ones() + tail.count_ones();
     // Independent sums let the CPU count several words in parallel.
     let mut sums = [0u64; 4];
@@ -84,7 +84,7 @@ pub fn count(bytes: &[u8], first: u64, last: u64) -> u64 {
 pub fn position(bytes: &[u8], on: bool, first: u64, last: u64) -> Option<u64> {
     // Searching for a clear bit is searching for a set bit in the complement.
     let flip = if on { 0 } else { 0xff };
-    let stretch = Stretch::new(bytes, first, last);
+    let stretch = BitRange::new(bytes, first, last);
     let start = first / BYTE * BYTE;
     let found = |index: usize, byte: u8| start + index as u64 * BYTE + u64::from(byte.leading_zeros());
     let (&first_byte, rest) = stretch.bytes.split_first()?;

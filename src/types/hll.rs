@@ -103,7 +103,7 @@ pub fn raise(bytes: &mut Vec<u8>, (index, value): (usize, u8), sparse_max_bytes:
         Encoding::Sparse => match sparse::raise(bytes, index, value, sparse_max_bytes)? {
             sparse::Raised::No => Ok(false),
             sparse::Raised::Yes => Ok(true),
-            sparse::Raised::TooSmall => {
+            sparse::Raised::NeedsDense => {
                 make_dense(bytes)?;
                 Ok(dense::raise(&mut bytes[HEADER_BYTES..], index, value))
             }

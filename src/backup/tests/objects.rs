@@ -100,7 +100,7 @@ async fn an_image_whose_source_fails_does_not_appear() {
 async fn an_image_in_clear_does_not_appear_once_others_encrypt() {
     static IS_ENCRYPTED: AtomicBool = AtomicBool::new(false);
     let sample = Sample::new().await;
-    sample.archive.refuse_clear_while(|| IS_ENCRYPTED.load(Relaxed));
+    sample.archive.reject_plaintext_while(|| IS_ENCRYPTED.load(Relaxed));
     let write = |out: &mut dyn Write| out.write_all(b"secret").map(|()| IS_ENCRYPTED.store(true, Relaxed));
     let error = sample.archive.put_image(CHAIN, header(SHARD, 5), write, |_| {}).await.unwrap_err();
     assert!(IS_ENCRYPTED.load(Relaxed) && error.to_string().contains("backup-encryption-key-file"));

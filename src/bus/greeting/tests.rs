@@ -27,7 +27,7 @@ async fn meet(dials: &Own<'_>, is_dialled: &Own<'_>) -> [Result<Peer, String>; 2
 }
 
 #[tokio::test]
-async fn nodes_of_a_cluster_know_each_other_and_strangers_are_guests_or_refused() {
+async fn members_are_recognised_and_others_are_guests_or_rejected() {
     let none = Secrets::default();
     let newest_level = Level::newest();
     let peer = |node, is_member| Ok(Peer { node: NodeId(node), class: Class::Bulk, is_member, newest_level });
@@ -100,7 +100,7 @@ async fn a_greeting_that_was_overheard_is_good_for_nothing() {
     let (node, other) = (own(1, CLUSTER, &secrets), own(2, CLUSTER, &secrets));
     let opening = Opening::new(0).expect("random").encode();
     // Build a valid introduction for one of node 2's openings, and replay it on a new connection.
-    let mut said = Said::new(&Binding::default());
+    let mut said = Transcript::new(&Binding::default());
     said.add(&opening);
     let (heard, _) = recite(std::slice::from_ref(&opening), &other).await;
     said.add(&heard[0]);
@@ -124,7 +124,7 @@ async fn a_greeting_that_was_overheard_is_good_for_nothing() {
 }
 
 #[tokio::test]
-async fn strangers_do_not_learn_the_cluster() {
+async fn outsiders_do_not_learn_the_cluster_id() {
     let tells = |heard: &[Bytes]| heard.iter().any(|said| said.windows(16).any(|part| part == CLUSTER.to_le_bytes()));
     let (none, secrets) = (Secrets::default(), Secrets::new(["secret"]));
     let opening = Opening::new(0).expect("random").encode();

@@ -55,7 +55,7 @@ struct Status {
 }
 
 fn status(connection: &mut Pipeline) -> Result<Status, AdminError> {
-    let Value::Array(flat) = connection.insist(&[b"RESTORING", b"STATUS"], true)? else {
+    let Value::Array(flat) = connection.call_with_retry(&[b"RESTORING", b"STATUS"], true)? else {
         return Err(connection.strange("the reply to RESTORING STATUS is not an array"));
     };
     let fields = flat.chunks_exact(2).map(|pair| (pair[0].text(), pair[1].text())).into_map();
@@ -108,7 +108,7 @@ pub(super) fn restore(node: &Node, dump: &Dump<'_>, replaces: bool) -> anyhow::R
         human::bytes(status.capacity_bytes)
     );
     let begin: [&[u8]; 4] = [b"RESTORING", b"BEGIN", dump.description.as_bytes(), b"REPLACE"];
-    let filled = match connection.insist(&begin[..3 + usize::from(replaces)], true) {
+    let filled = match connection.call_with_retry(&begin[..3 + usize::from(replaces)], true) {
         Err(AdminError::Refused { message, .. }) if message.contains("not empty") || message.starts_with("NOPERM") => {
             bail!("{} rejected the restore: {message}", node.address)
         }
@@ -124,7 +124,7 @@ fn fill(mut connection: Pipeline, node: &Node, dump: &Dump<'_>, is_cluster: bool
     // Define the indexes before the long load, so that an interrupted restore leaves them for the next attempt.
     let indexed = crate::cli::indexes::replace(&mut connection, &indexes);
     if !keeps_libraries {
-        connection.insist(&[b"FUNCTION", b"FLUSH"], true)?;
+        connection.call_with_retry(&[b"FUNCTION", b"FLUSH"], true)?;
     }
     let (mut connection, loaded) = load(connection, node, dump.path)?;
     let mut lines = vec![format!("restored {} keys into {}", loaded.stored, node.address)];
@@ -132,7 +132,7 @@ fn fill(mut connection: Pipeline, node: &Node, dump: &Dump<'_>, is_cluster: bool
         lines.push(format!("{} keys have expired since, and were left out; --shift-expiry keeps them", loaded.expired));
     }
     for script in scripts {
-        connection.insist(&[b"SCRIPT", b"LOAD", script], true)?;
+        connection.call_with_retry(&[b"SCRIPT", b"LOAD", script], true)?;
     }
     check_count(&mut connection, &loaded)?;
     if let Err(error) = indexed {
@@ -163,7 +163,7 @@ fn fill(mut connection: Pipeline, node: &Node, dump: &Dump<'_>, is_cluster: bool
 /// Deletes all keys. Sends FLUSHALL only if there are any, because the command may be disabled.
 fn empty(connection: &mut Pipeline) -> Result<(), AdminError> {
     if status(connection)?.keys > 0 {
-        connection.insist(&[b"FLUSHALL"], true)?;
+        connection.call_with_retry(&[b"FLUSHALL"], true)?;
     }
     Ok(())
 }
@@ -187,7 +187,7 @@ fn check_count(connection: &mut Pipeline, loaded: &Loaded) -> anyhow::Result<()>
 pub(super) fn abort(node: &Node) -> anyhow::Result<String> {
     let (mut connection, status) = connect(node, true)?;
     ensure!(status.is_closed, "{} has no unfinished restore", node.address);
-    connection.insist(&[b"RESTORING", b"BEGIN", b"an empty data set"], true)?;
+    connection.call_with_retry(&[b"RESTORING", b"BEGIN", b"an empty data set"], true)?;
     empty(&mut connection)?;
     connection.call(&[b"RESTORING", b"END"])?;
     Ok(format!("the restore was aborted: {} is empty and serves clients\n", node.address))

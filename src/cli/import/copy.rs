@@ -89,7 +89,7 @@ fn copy_definitions(source: &mut Pipeline, sender: &mut Sender<'_>, only: Option
     let (target, mut is_complete) = (sender.select(Db(0))?, true);
     let present = if wanted.is_empty() { Vec::new() } else { indexes::definitions(target)? };
     for command in wanted.iter().filter(|it| !present.iter().any(|other| other[..2] == it[..2])) {
-        if let Err(error) = target.insist(&Vec::from_iter(command.iter().map(Vec::as_slice)), false) {
+        if let Err(error) = target.call_with_retry(&Vec::from_iter(command.iter().map(Vec::as_slice)), false) {
             terminal::print(format_args!("skipped search index {}: {error}\n", text::key(&command[1])));
             is_complete = false;
         }

@@ -87,7 +87,7 @@ impl Builder<'_> {
     /// Checks the key's element count. If the key was evicted, the next piece has recreated it, so the number of keys
     /// would not reveal the loss.
     pub(super) fn check_count(&mut self, count_command: &str, count: usize) -> Result<(), AdminError> {
-        let stored = self.node.insist(&[count_command.as_bytes(), &self.key], true)?.text();
+        let stored = self.node.call_with_retry(&[count_command.as_bytes(), &self.key], true)?.text();
         if stored != count.to_string() {
             return Err(self.node.refused(format!(
                 "key {} has only {stored} of its {count} elements; if the target evicts keys, raise 'maxmemory'",
@@ -136,7 +136,7 @@ impl Builder<'_> {
                 }
             }
         }
-        let sent = self.node.insist(&args, args[0] != b"RPUSH");
+        let sent = self.node.call_with_retry(&args, args[0] != b"RPUSH");
         let restored = raised.into_iter().try_for_each(|(name, before)| self.node.set(name, &before));
         sent.and(restored)
     }

@@ -56,7 +56,7 @@ enum Verdict {
     /// The key already exists.
     Busy,
     /// The request can safely be retried.
-    Again,
+    Retry,
     /// Another node serves the key.
     Moved,
     /// Abort the import.
@@ -70,10 +70,10 @@ fn verdict(message: &str, replace: bool) -> Verdict {
     match code {
         "BUSYKEY" => Verdict::Busy,
         "MOVED" => Verdict::Moved,
-        "CLUSTERDOWN" | "LOADING" | "TRYAGAIN" => Verdict::Again,
+        "CLUSTERDOWN" | "LOADING" | "TRYAGAIN" => Verdict::Retry,
         "OOM" | "MISCONF" | "NOAUTH" | "NOPERM" | "WRONGPASS" | "READONLY" | "ABORTED" => Verdict::Stop,
         // It may have been executed, but a RESTORE with REPLACE is idempotent.
-        _ if message.starts_with("ERR outcome unknown") && replace => Verdict::Again,
+        _ if message.starts_with("ERR outcome unknown") && replace => Verdict::Retry,
         _ => Verdict::Failed,
     }
 }
@@ -160,7 +160,7 @@ impl<'i> Sender<'i> {
             return Ok(());
         }
         let (db, key) = (entry.db, entry.key.clone());
-        if let Some(reason) = self.refusal_of(db)? {
+        if let Some(reason) = self.select_error(db)? {
             self.tally.fail(db, &key, &reason);
             return Ok(());
         }
@@ -179,7 +179,7 @@ impl<'i> Sender<'i> {
 
     /// Returns the reason if the server rejects this database. The first SELECT of each database is sent by itself: if
     /// it failed in a pipeline, the keys after it would be stored in the previous database.
-    fn refusal_of(&mut self, db: Db) -> Result<Option<String>, AdminError> {
+    fn select_error(&mut self, db: Db) -> Result<Option<String>, AdminError> {
         if let Some(known) = self.databases.get(&db.0) {
             return Ok(known.clone());
         }
@@ -222,7 +222,7 @@ impl<'i> Sender<'i> {
         while self.links[position].sent.len() > in_flight {
             for request in self.links[position].sent.pop_front().into_iter().flatten() {
                 match (self.links[position].node.reply()?, request) {
-                    (Value::Error(message), Some(request)) => self.judge(position, request, &message)?,
+                    (Value::Error(message), Some(request)) => self.handle_error_reply(position, request, &message)?,
                     (Value::Error(message), None) => {
                         return Err(self.links[position].node.strange(&format!("SELECT failed: {message}")));
                     }
@@ -233,20 +233,20 @@ impl<'i> Sender<'i> {
         Ok(())
     }
 
-    fn judge(&mut self, position: usize, request: Request, message: &str) -> Result<(), AdminError> {
+    fn handle_error_reply(&mut self, position: usize, request: Request, message: &str) -> Result<(), AdminError> {
         let (db, key) = (request.db, &request.args[1]);
         match verdict(message, self.replace) {
             Verdict::Busy => self.tally.exists(db, key),
-            Verdict::Again | Verdict::Moved if request.attempts >= ATTEMPTS_MAX => {
+            Verdict::Retry | Verdict::Moved if request.attempts >= ATTEMPTS_MAX => {
                 self.tally.fail(db, key, message);
                 return Err(self.stopped(position, "the server was still unavailable after repeated retries"));
             }
-            verdict @ (Verdict::Again | Verdict::Moved) => {
+            verdict @ (Verdict::Retry | Verdict::Moved) => {
                 if verdict == Verdict::Moved {
                     let link = self.link_to(message.rsplit(' ').next().unwrap_or_default())?;
                     self.routes[usize::from(client_slot_of(key).0)] = link;
                 }
-                self.again.1 |= verdict == Verdict::Again || request.attempts > 0;
+                self.again.1 |= verdict == Verdict::Retry || request.attempts > 0;
                 self.again.0.push(Request { attempts: request.attempts + 1, ..request });
             }
             Verdict::Failed => {
@@ -297,9 +297,9 @@ mod tests {
     #[test]
     fn errors_are_judged_by_what_they_say() {
         assert_eq!(verdict("BUSYKEY Target key name already exists.", false), Verdict::Busy);
-        assert_eq!(verdict("CLUSTERDOWN no leader", false), Verdict::Again);
+        assert_eq!(verdict("CLUSTERDOWN no leader", false), Verdict::Retry);
         assert_eq!(verdict("OOM command not allowed", true), Verdict::Stop);
-        assert_eq!(verdict("ERR outcome unknown: lost", true), Verdict::Again);
+        assert_eq!(verdict("ERR outcome unknown: lost", true), Verdict::Retry);
         assert_eq!(verdict("ERR outcome unknown: lost", false), Verdict::Failed);
         assert_eq!(verdict("ERR Bad data format", true), Verdict::Failed);
     }

@@ -9,7 +9,7 @@ type Words = &'static [&'static [u8]];
 
 /// The commands that measure a key, best first, as the words before and after the key. `SAMPLES 0` avoids missing a
 /// collection's large elements, but Kvrocks lacks that option.
-const QUESTIONS: [(Words, Words); 3] =
+const SIZE_COMMANDS: [(Words, Words); 3] =
     [(&[b"MEMORY", b"USAGE"], &[b"SAMPLES", b"0"]), (&[b"MEMORY", b"USAGE"], &[]), (&[b"STRLEN"], &[])];
 /// The protocol overhead of the requests for one key, and of their replies.
 const FRAMING_BYTES: usize = 64;
@@ -25,7 +25,7 @@ pub(in crate::cli) enum Batch<'k> {
     Unmeasured(&'k [u8]),
 }
 
-/// Measures keys, and remembers which of the `QUESTIONS` the server rejects.
+/// Measures keys, and remembers which of the `SIZE_COMMANDS` the server rejects.
 #[derive(Default)]
 pub(in crate::cli) struct Sizer {
     refused: usize,
@@ -59,7 +59,7 @@ impl Sizer {
     }
 
     fn measure(&mut self, peer: &mut Peer, keys: &[&[u8]]) -> Result<Vec<Option<u64>>, AdminError> {
-        while let Some(&question) = QUESTIONS.get(self.refused) {
+        while let Some(&question) = SIZE_COMMANDS.get(self.refused) {
             let replies = peer.ask_each(keys, question)?;
             if !replies.iter().all(|reply| matches!(reply, Value::Error(error) if is_unavailable(error))) {
                 let size = |reply: &Value| match reply {

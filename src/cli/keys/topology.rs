@@ -96,7 +96,7 @@ fn probe(peer: &mut Peer, slots: &SlotSet) -> Result<Reach, AdminError> {
         for (key, reply) in batch.iter().zip(peer.ask_each(&batch, (&[command], &[]))?) {
             let Value::Error(mut error) = reply else { continue };
             if is_transient(&error) {
-                error = match peer.connection.insist(&[command, key], true) {
+                error = match peer.connection.call_with_retry(&[command, key], true) {
                     Ok(_) => continue,
                     Err(AdminError::Refused { message, .. }) if !is_transient(&message) => message,
                     Err(error) => return Err(error),
@@ -133,7 +133,7 @@ pub(in crate::cli) fn primaries(mut seed: Peer) -> Result<Vec<String>, AdminErro
     if reach(&mut seed)? == Reach::All {
         return Ok(vec![seed.node.address]);
     }
-    let reply = match seed.connection.insist(&[b"CLUSTER", b"SLOTS"], true) {
+    let reply = match seed.connection.call_with_retry(&[b"CLUSTER", b"SLOTS"], true) {
         Err(AdminError::Refused { message, .. }) => {
             return Err(seed.connection.refused(format!(
                 "{message}; it may be one of a cluster's primaries, so the user needs +info and +cluster|slots"
@@ -191,7 +191,7 @@ pub(in crate::cli) fn databases(peer: &mut Peer, only: Option<u16>) -> Result<Ve
         }
         // Only an empty SCAN proves that a database is empty, whatever the server's count says.
         let keys = peer.connection.ask(&[b"DBSIZE"])?.as_ref().and_then(number).unwrap_or(0);
-        if keys > 0 || peer.connection.insist(&[b"SCAN", b"0"], true)? != end_of_scan() {
+        if keys > 0 || peer.connection.call_with_retry(&[b"SCAN", b"0"], true)? != end_of_scan() {
             found.push((db, keys));
         }
     }

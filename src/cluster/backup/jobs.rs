@@ -31,7 +31,7 @@ const RETENTION_INTERVAL: Duration = Duration::from_secs(3600);
 const RETENTION_RETRY: Duration = Duration::from_secs(300);
 
 /// The last full backup is verified to exist once in this many check intervals.
-const CHECKS_PER_LOOK: u32 = 30;
+const CHECKS_PER_FULL_CHECK: u32 = 30;
 
 /// The coordinator's state between steps. A new coordinator does not need it.
 #[derive(Default)]
@@ -97,7 +97,7 @@ impl Jobs {
             backups.replace_unreadable_backup(&record).await?;
         }
         self.retain(backups, &record).await;
-        if self.checked.is_none_or(|at| at.elapsed() >= backups.check_interval() * CHECKS_PER_LOOK) {
+        if self.checked.is_none_or(|at| at.elapsed() >= backups.check_interval() * CHECKS_PER_FULL_CHECK) {
             check_last_full(backups).await?;
             self.checked = Some(Instant::now());
         }

@@ -18,7 +18,7 @@ const URGENT: Duration = Duration::from_millis(400);
 pub(super) enum Found {
     Own,
     Missing,
-    Foreign(ArchiveId),
+    Diverged(ArchiveId),
     /// The ID matches, but another copy of this server or cluster may hold the lease.
     Leased,
     /// Another copy was seen to hold the lease.

@@ -58,7 +58,7 @@ impl Backups {
         if !Level::BACKUP.is_in_force() {
             return Err(BackupError::LevelTooLow);
         }
-        self.outwait_lease().await;
+        self.wait_for_lease().await;
         let (mut request, deadline) = (Request::Order(order), Instant::now() + MARK_TIMEOUT);
         loop {
             let answer = timeout_at(deadline + READY_TIMEOUT, self.ask_coordinator(request.clone())).await;
@@ -83,7 +83,7 @@ impl Backups {
             writer::require_level()?;
         }
         if Level::ARCHIVE_WRITER.is_in_force() && self.options.is_continuous {
-            self.outwait_lease().await;
+            self.wait_for_lease().await;
             self.wait_for_archive().await?;
             if self.archive.keeper_of(name).await?.is_some() {
                 return Err(BackupError::Mark("a kept mark has this name; release it, or choose another".to_owned()));
@@ -161,7 +161,7 @@ impl Backups {
     }
 
     /// Waits for the first check of the archive, which takes a whole lease period after a reboot or an upgrade.
-    async fn outwait_lease(&self) {
+    async fn wait_for_lease(&self) {
         let (found, deadline) =
             (|| self.record().and_then(|record| self.storage.found(&record)), Instant::now() + LEASE_TIMEOUT);
         wait_until(|| found().is_some() || self.storage_problem().is_some()).await;

@@ -13,7 +13,7 @@ impl Backups {
     pub fn start(Configured { archive, options }: Configured, parts: Parts) -> Arc<Self> {
         let backups = Arc::new(Self::new(archive, options, parts));
         let weak = Arc::downgrade(&backups);
-        backups.archive.refuse_clear_while(move || weak.upgrade().is_some_and(|backups| backups.is_encrypted()));
+        backups.archive.reject_plaintext_while(move || weak.upgrade().is_some_and(|backups| backups.is_encrypted()));
         runtime::spawn(storage::check_forever(Arc::clone(&backups)));
         runtime::spawn(exchange::exchange_forever(Arc::clone(&backups)));
         runtime::spawn(jobs::run_forever(Arc::clone(&backups)));

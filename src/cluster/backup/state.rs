@@ -48,12 +48,12 @@ pub struct Parts {
 const SEGMENTS_AT_ONCE: usize = 2;
 
 /// Limits the concurrent uploads of a node's shards.
-pub(super) struct Turns {
+pub(super) struct UploadLimits {
     pub(super) segments: Semaphore,
     pub(super) image: Semaphore,
 }
 
-impl Default for Turns {
+impl Default for UploadLimits {
     fn default() -> Self {
         Self { segments: Semaphore::new(SEGMENTS_AT_ONCE), image: Semaphore::new(1) }
     }
@@ -80,7 +80,7 @@ pub struct Backups {
     pub(super) started: Instant,
     pub(super) storage: StorageState,
     pub(super) exchange: ExchangeState,
-    pub(super) archiver: Turns,
+    pub(super) archiver: UploadLimits,
     pub(super) marks: Marks,
     /// The full backup for which this node has uploaded image bytes, and how many.
     pub(super) uploaded: Mutex<(Option<FullJob>, u64)>,
@@ -106,7 +106,7 @@ impl Backups {
             started: Instant::now(),
             storage: StorageState::default(),
             exchange: ExchangeState::default(),
-            archiver: Turns::default(),
+            archiver: UploadLimits::default(),
             marks: Marks::default(),
             uploaded: Mutex::default(),
             held_bytes: AtomicU64::new(0),

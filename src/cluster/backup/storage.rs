@@ -19,7 +19,7 @@ use crate::level::Level;
 use crate::{clock, datadir};
 
 /// How long an upload error is shown, in addition to two upload intervals.
-const ERROR_LASTS: Duration = Duration::from_secs(60);
+const ERROR_DISPLAY_TIME: Duration = Duration::from_secs(60);
 /// A check that takes longer counts as failed, even if retries are left.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(200);
@@ -41,7 +41,7 @@ impl Backups {
             ));
         }
         // Failed calls are retried, so an old error must belong to work that another node has taken over.
-        let lasts = ERROR_LASTS + 2 * self.options.upload_interval;
+        let lasts = ERROR_DISPLAY_TIME + 2 * self.options.upload_interval;
         let call_error = self.storage.call_error.lock().clone().filter(|(_, at)| at.elapsed() < lasts);
         let check_error = self.storage.check_error.lock().clone();
         let problem = check_error.or_else(|| match self.storage.found(&record)? {
@@ -54,7 +54,7 @@ impl Backups {
                 "the archive at {url} is missing; check that it is mounted and shared by all nodes, or start a new \
                  one with 'kvorum backup now'"
             )),
-            Found::Foreign(id) => Some(format!(
+            Found::Diverged(id) => Some(format!(
                 "{url} holds the archive {id} of another server or cluster; choose an empty directory or prefix, or \
                  restore that archive here and then continue it with 'kvorum backup take-over'"
             )),
@@ -155,7 +155,7 @@ async fn check(backups: &Backups, record: &Record, claim: &mut Claim) -> Result<
     let found = match backups.archive.owner().await.inspect_err(end_lease_without_key)? {
         None => Found::Missing,
         Some((id, writer)) if id == record.archive => claim.check(backups, record, writer, asked).await?,
-        Some((id, _)) => Found::Foreign(id),
+        Some((id, _)) => Found::Diverged(id),
     };
     if found == Found::Own {
         backups.announce_key(record).await?;
@@ -166,7 +166,7 @@ async fn check(backups: &Backups, record: &Record, claim: &mut Claim) -> Result<
         backups.change(|now| now.is_claimed |= now.since == record.since).await?;
     }
     if let Some(chain) =
-        record.chain_id().filter(|_| was_verified && matches!(found, Found::Missing | Found::Foreign(_)))
+        record.chain_id().filter(|_| was_verified && matches!(found, Found::Missing | Found::Diverged(_)))
     {
         // Uploads since the last check may have gone into whatever is there now.
         let why = "the archive disappeared while it was being written";

@@ -19,7 +19,7 @@ use crate::runtime;
 use crate::types::ShardId;
 
 /// The timeout for recording founded shards in the metadata.
-const TELL_TIMEOUT: Duration = Duration::from_secs(5);
+const RECORD_FOUNDED_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Bootstraps the new groups whose first replica is on this node. Returns the errors.
 pub(super) async fn found_groups(node: &ClusterNode, state: &ClusterState) -> Vec<String> {
@@ -42,24 +42,24 @@ pub(super) async fn found_groups(node: &ClusterNode, state: &ClusterState) -> Ve
 }
 
 /// Records in the metadata that the shards which this node leads were founded.
-pub(super) fn tell_founded(node: &Arc<ClusterNode>, state: &ClusterState) {
+pub(super) fn record_founded(node: &Arc<ClusterNode>, state: &ClusterState) {
     let leads = |id: &ShardId| node.shard(*id).is_some_and(|shard| shard.leads());
     let new: BTreeSet<ShardId> =
         state.shards.keys().copied().filter(|id| !state.founded.contains(id) && leads(id)).into_set();
     let Some(metadata) = node.metadata().cloned().filter(|_| !new.is_empty()) else { return };
-    if node.controller.telling_founded.swap(true, Relaxed) {
+    if node.controller.is_recording_founded.swap(true, Relaxed) {
         return;
     }
     let changes: Vec<_> = new.iter().map(|id| (founded_name(*id), Some(Vec::new()))).collect();
     let node = Arc::clone(node);
     runtime::spawn(async move {
-        let deadline = Instant::now() + TELL_TIMEOUT;
+        let deadline = Instant::now() + RECORD_FOUNDED_TIMEOUT;
         if let Err(error) = node.commit(Transaction::new(None, changes), deadline).await {
             tracing::debug!(%error, "cannot record new shards in the metadata; will retry");
         }
         // Wait for the local metadata to show the change, so that the next round does not commit it again.
         let is_here = |state: &Arc<ClusterState>| new.is_subset(&state.founded);
         let _ = tokio::time::timeout_at(deadline, metadata.watch().wait_for(is_here)).await;
-        node.controller.telling_founded.store(false, Relaxed);
+        node.controller.is_recording_founded.store(false, Relaxed);
     });
 }

@@ -21,7 +21,7 @@ const SETTLED: Duration = Duration::from_secs(5);
 /// Replaces `SETTLED` on a node that is not allowed to lead.
 const RETRY: Duration = Duration::from_secs(1);
 /// The most entries by which a successor may lag.
-const CLOSE_ENTRIES: u64 = 1000;
+const SUCCESSOR_LAG_MAX_ENTRIES: u64 = 1000;
 
 /// For each group that this node leads: when it became leader, or when it last attempted a transfer.
 pub(super) type Since = VecMap<ShardId, Instant>;
@@ -37,9 +37,9 @@ pub(in crate::cluster) fn spread(node: &Arc<ClusterNode>, state: &ClusterState, 
             return None;
         }
         let since = *led_since.entry(id).or_insert(now);
-        let under_way = state.moves.get(&id);
+        let current_move = state.moves.get(&id);
         // Do not transfer during a move: a new leader would restart the move's copy.
-        if now.duration_since(since) < if may_lead { SETTLED } else { RETRY } || (may_lead && under_way.is_some()) {
+        if now.duration_since(since) < if may_lead { SETTLED } else { RETRY } || (may_lead && current_move.is_some()) {
             return None;
         }
         let preferred = state.shards.get(&id).and_then(|record| record.replicas.first());
@@ -58,7 +58,7 @@ pub(in crate::cluster) fn spread(node: &Arc<ClusterNode>, state: &ClusterState, 
                 && impairment(*other, Evidence::Suspected) <= impairment(node.number, Evidence::Suspected)
                 && !(may_lead && impairment(*other, Evidence::Suspected).refuses_writes)
                 && state.may_lead(*other)
-                && under_way.is_none_or(|record| record.planned.from != Some(*other))
+                && current_move.is_none_or(|record| record.planned.from != Some(*other))
                 && (!may_lead || Some(other) == preferred)
         });
         candidates.cold_sort_by_key(|other| Some(other) != preferred);
@@ -96,10 +96,10 @@ pub(in crate::cluster) fn spread(node: &Arc<ClusterNode>, state: &ClusterState, 
     }
 }
 
-/// Returns whether a member lags this leader's log by at most `CLOSE_ENTRIES`.
+/// Returns whether a member lags this leader's log by at most `SUCCESSOR_LAG_MAX_ENTRIES`.
 pub(super) fn is_caught_up(status: &GroupStatus, member: NodeId) -> bool {
     let matched = status.matched.get(&member).copied().flatten();
-    matched.is_some_and(|matched| matched + CLOSE_ENTRIES >= status.last_log_index.unwrap_or(0))
+    matched.is_some_and(|matched| matched + SUCCESSOR_LAG_MAX_ENTRIES >= status.last_log_index.unwrap_or(0))
 }
 
 /// Returns whether a member acknowledges the end of the log quickly, several times in a row. The group has no leader

@@ -25,14 +25,14 @@ use crate::shard::Shard;
 use crate::types::{LogIndex, NodeId, ShardId};
 
 /// The interval between checks of members that are not healthy yet.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The delay after a failed step.
 const RETRY: Duration = Duration::from_millis(500);
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout for a membership change. The next step discovers the outcome.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The most entries by which a new voter's log may lag. Commits may have to wait until it has caught up.
-const CLOSE_ENTRIES: u64 = 256;
+const NEW_VOTER_LAG_MAX_ENTRIES: u64 = 256;
 
 /// Starts a task for each group that this node leads and whose membership differs from the metadata or has a move in
 /// progress.
@@ -78,7 +78,7 @@ async fn change_members(node: &ClusterNode, group: &Group, shard: Option<&Shard>
     while group.leadership().borrow().role == Role::Leader && !node.is_ending() {
         match take_step(node, group, shard).await {
             Ok(Step::Done) => break,
-            Ok(Step::Wait) => tokio::time::sleep(LOOK).await,
+            Ok(Step::Wait) => tokio::time::sleep(POLL_INTERVAL).await,
             Ok(step) => tracing::debug!(group = group.id().0, ?step, "Raft membership changed"),
             Err(error) => {
                 tracing::debug!(group = group.id().0, %error, "Raft membership change failed");
@@ -156,7 +156,7 @@ async fn healthy(node: &ClusterNode, group: &Group, nodes: BTreeSet<NodeId>) -> 
     let status = group.status();
     let applied = status.applied.unwrap_or(0);
     let has_log =
-        |other: &NodeId| status.matched.get(other).copied().flatten().is_some_and(|it| it + CLOSE_ENTRIES >= applied);
+        |other: &NodeId| status.matched.get(other).copied().flatten().is_some_and(|it| it + NEW_VOTER_LAG_MAX_ENTRIES >= applied);
     let unheard = group.unheard();
     let is_there = |other: &NodeId| !unheard.contains(other);
     let asking = nodes.into_iter().filter(has_log).filter(is_there).map(|other| async move {

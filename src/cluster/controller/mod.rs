@@ -74,7 +74,7 @@ pub(super) async fn follow(server: Weak<dyn Subscriber>, node: Arc<ClusterNode>)
                 node.place(nodes.map(|(number, record)| (*number, record.bus_address())));
                 let mut troubles = round(&*server, &node, &state, &mut led_since, &mut routed).await;
                 if !is_replaying || node.peers.saved().is_empty() {
-                    troubles.extend(note_peers(&node, &state).await.err().map(|error| error.to_string()));
+                    troubles.extend(save_peer_addresses(&node, &state).await.err().map(|error| error.to_string()));
                 }
                 note(&node, troubles);
             }
@@ -112,13 +112,13 @@ async fn round(
     let mut troubles = Vec::new();
     state.removed.iter().for_each(|gone| node.bus.forget(*gone));
     troubles.extend(levels::follow(node, state).await.err().map(|error| error.to_string()));
-    troubles.extend(node.obey_settings(server).err().map(|error| error.to_string()));
+    troubles.extend(node.apply_cluster_settings(server).err().map(|error| error.to_string()));
     crate::cluster::relay::replication::follow(node);
     note_transit(node, state);
     replicas::follow(node, state);
     keyspaces::follow(server, node, state).await;
     troubles.extend(founding::found_groups(node, state).await);
-    founding::tell_founded(node, state);
+    founding::record_founded(node, state);
     set_routes(server, node, state, routed);
     membership::follow(node, state);
     surplus::follow(node, state);
@@ -140,7 +140,7 @@ async fn record_identity(node: &ClusterNode, state: &ClusterState) {
 }
 
 /// Saves the nodes' addresses in the `cluster-id` file if they have changed.
-async fn note_peers(node: &ClusterNode, state: &ClusterState) -> Result<(), NodeError> {
+async fn save_peer_addresses(node: &ClusterNode, state: &ClusterState) -> Result<(), NodeError> {
     let peers: Vec<_> = state.nodes.iter().map(|(number, record)| (*number, record.bus_address())).collect();
     let cluster = node.bus.cluster();
     if cluster == 0 || node.peers.saved() == peers {

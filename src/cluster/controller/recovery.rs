@@ -19,7 +19,7 @@ use crate::cluster::metadata::state::ClusterState;
 use crate::cluster::metadata::{METADATA_GROUP, MetadataError};
 use crate::cluster::node::reports::Report;
 use crate::cluster::node::{ClusterNode, ask, services};
-use crate::cluster::restore::{self, Lack, NoSource};
+use crate::cluster::restore::{self, StillNeeded, NoSource};
 use crate::level::Level;
 use crate::ordered::{IntoTree, VecMap};
 use crate::raft::log::OnlyVoter;
@@ -33,13 +33,13 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the other voters may take to receive the entries that only the leader and this node have.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 /// The polling interval during that wait.
-const CATCH_UP_LOOK: Duration = Duration::from_millis(200);
+const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The delay between attempts to open the metadata.
 const RETRY: Duration = Duration::from_secs(1);
 /// How long an operator's acceptance of data loss stays in effect.
 const LOSSES_ACCEPTED_FOR: Duration = Duration::from_secs(60);
 /// The polling interval while waiting for the metadata to open.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl ClusterNode {
     /// Accepts the loss of acknowledged writes for a limited time. Elections and vote recovery proceed without
@@ -63,7 +63,7 @@ impl ClusterNode {
                 "the metadata is not available yet: {}",
                 self.troubles().join("; ")
             );
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         // Any shards left at the deadline are handled when their replicas are next opened.
         for id in self.log.damaged().into_iter().take_while(|_| clock::instant() < deadline) {
@@ -82,8 +82,8 @@ impl ClusterNode {
         let is_alone =
             |state: &ClusterState| state.shards.get(&shard).is_some_and(|record| record.replicas == [self.number]);
         let ends_alone = |state: &ClusterState| {
-            let under_way = state.moves.get(&shard).zip(state.shards.get(&shard));
-            under_way.is_some_and(|(it, record)| it.planned.applied_to(&record.replicas) == [self.number])
+            let current_move = state.moves.get(&shard).zip(state.shards.get(&shard));
+            current_move.is_some_and(|(it, record)| it.planned.applied_to(&record.replicas) == [self.number])
         };
         // Confirm with the current metadata: a stale copy may date from when the cluster had one node.
         let state = match self.state()? {
@@ -154,10 +154,10 @@ impl ClusterNode {
         }
         let voters = self.voters(group, replicas).await;
         let source = match self.wait_for_others(group, replicas, &voters).await {
-            Err(Lack::Leader) if self.controller.accepts_losses() => {
-                self.any_of_all_sound(group, &voters).await.ok_or(Lack::Leader)
+            Err(StillNeeded::Leader) if self.controller.accepts_losses() => {
+                self.other_voter_if_all_intact(group, &voters).await.ok_or(StillNeeded::Leader)
             }
-            Err(Lack::Leader) => self.other_of_two(group, &voters).await.ok_or(Lack::Leader),
+            Err(StillNeeded::Leader) => self.other_of_two(group, &voters).await.ok_or(StillNeeded::Leader),
             found => found,
         };
         let source = source?;
@@ -167,7 +167,7 @@ impl ClusterNode {
 
     /// Returns one of the other voters, if all of them are intact and have data. During joint consensus they may be
     /// unable to elect a leader without this node's vote.
-    async fn any_of_all_sound(&self, group: ShardId, voters: &BTreeSet<NodeId>) -> Option<NodeId> {
+    async fn other_voter_if_all_intact(&self, group: ShardId, voters: &BTreeSet<NodeId>) -> Option<NodeId> {
         let others: Vec<NodeId> = voters.iter().copied().filter(|node| *node != self.number).collect();
         let answers = self.ask_all(&others, &ask::Question::Replicas).await;
         let with_data = answers.values().filter_map(|reply| sound(reply, group)).filter(|replica| replica.last_log > 0);
@@ -223,7 +223,7 @@ impl ClusterNode {
         group: ShardId,
         replicas: &[NodeId],
         voters: &BTreeSet<NodeId>,
-    ) -> Result<NodeId, Lack> {
+    ) -> Result<NodeId, StillNeeded> {
         let begun = clock::instant();
         // The end of the leader's log at the first poll. Later entries are committed without this node's
         // acknowledgement, so the others have them anyway.
@@ -233,15 +233,15 @@ impl ClusterNode {
             let others: Others<'_> =
                 answers.iter().filter_map(|(node, reply)| Some((*node, sound(reply, group)?))).collect();
             let Some((leader, status)) = others.iter().find(|(_, replica)| replica.leads) else {
-                return Err(Lack::Leader);
+                return Err(StillNeeded::Leader);
             };
             if have_everything(&others, *end.get_or_insert(status.last_log), voters, self.number) {
                 return Ok(*leader);
             }
             if begun.elapsed() >= CATCH_UP_TIMEOUT {
-                return Err(Lack::Entries);
+                return Err(StillNeeded::Entries);
             }
-            tokio::time::sleep(CATCH_UP_LOOK).await;
+            tokio::time::sleep(CATCH_UP_POLL_INTERVAL).await;
         }
     }
 
@@ -262,7 +262,7 @@ impl ClusterNode {
 
     /// Recovers this node's vote in a group that its log no longer has any record of. `replicas` are the nodes to ask.
     /// For a shard they are also treated as its voters.
-    pub(super) async fn remember_promises(
+    pub(super) async fn recover_votes(
         &self,
         group: ShardId,
         dir: &Path,
@@ -366,7 +366,7 @@ pub(in crate::cluster) async fn open_metadata(node: Arc<ClusterNode>) {
         let attempt = async {
             restore::recover_if_restored(&node, METADATA_GROUP).await?;
             if !rebuild::is_known(&node.log, METADATA_GROUP) {
-                node.remember_promises(METADATA_GROUP, &dir, &peers).await?;
+                node.recover_votes(METADATA_GROUP, &dir, &peers).await?;
             }
             match node.open_metadata().await {
                 Ok(()) => Ok(()),

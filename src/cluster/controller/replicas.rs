@@ -25,7 +25,7 @@ use crate::storage::KeyspaceRules;
 use crate::types::{NodeId, ShardId, SlotSet};
 
 /// Staggers the replicas of one shard that close to be rebuilt.
-const GIVE_UP_STEP: Duration = Duration::from_secs(1);
+const REBUILD_STAGGER: Duration = Duration::from_secs(1);
 /// A node that has just joined waits this long for the metadata's leader before it reports an error.
 const ELECTION_WAIT: Duration = Duration::from_secs(2);
 const ELECTION_POLL: Duration = Duration::from_millis(50);
@@ -33,7 +33,7 @@ const ELECTION_POLL: Duration = Duration::from_millis(50);
 /// Closes failed replicas, and opens missing ones whose retry is due. The work runs in background tasks.
 pub(super) fn follow(node: &Arc<ClusterNode>, state: &ClusterState) {
     let is_over =
-        |shard: &Arc<Shard>| shard.has_failed() || (is_another_history(shard) && node.keeps(state, shard.id()));
+        |shard: &Arc<Shard>| shard.has_failed() || (has_diverged(shard) && node.keeps(state, shard.id()));
     let over: Vec<Arc<Shard>> = node.shards.all().into_iter().filter(|shard| is_over(shard)).collect();
     for shard in over {
         let id = shard.id();
@@ -44,7 +44,7 @@ pub(super) fn follow(node: &Arc<ClusterNode>, state: &ClusterState) {
             node.shards.remove(id);
             runtime::spawn(close(Arc::clone(node), shard));
         } else {
-            runtime::spawn(give_up(Arc::clone(node), shard, state.holders(id)));
+            runtime::spawn(close_for_rebuild(Arc::clone(node), shard, state.holders(id)));
         }
     }
     if node.metadata().is_some_and(|metadata| metadata.began_as_one_shard()) {
@@ -64,7 +64,7 @@ pub(super) fn follow(node: &Arc<ClusterNode>, state: &ClusterState) {
                 count,
                 replicas: state.holders(*id),
                 is_arriving: is_arriving(node, state, *id),
-                is_spoilt: node.closed.is_spoilt(*id),
+                take_keeps_failing: node.closed.take_keeps_failing(*id),
             };
             old_encodings::repeat(node, state, *id);
             runtime::spawn(open(Arc::clone(node), wanted));
@@ -77,18 +77,18 @@ fn is_arriving(node: &ClusterNode, state: &ClusterState, id: ShardId) -> bool {
 }
 
 /// Returns whether the replica has diverged from the shard's leader and must be rebuilt.
-fn is_another_history(shard: &Shard) -> bool {
+fn has_diverged(shard: &Shard) -> bool {
     shard.group().is_contradicted() || shard.wants_rebuild()
 }
 
 /// Closes a replica that must be rebuilt, once the others form a majority without it. Until then it stays open: it serves no
 /// clients, but its leader may need its acknowledgements.
-async fn give_up(node: Arc<ClusterNode>, shard: Arc<Shard>, replicas: Vec<NodeId>) {
+async fn close_for_rebuild(node: Arc<ClusterNode>, shard: Arc<Shard>, replicas: Vec<NodeId>) {
     let id = shard.id();
     // Stagger the replicas, so that the later ones see that the first has closed.
     let place = replicas.iter().position(|one| *one == node.number).unwrap_or(0);
-    tokio::time::sleep(GIVE_UP_STEP * u32::try_from(place).unwrap_or(0)).await;
-    let may_go = node.can_do_without(id, &replicas).await && is_another_history(&shard) && !node.is_ending();
+    tokio::time::sleep(REBUILD_STAGGER * u32::try_from(place).unwrap_or(0)).await;
+    let may_go = node.can_do_without(id, &replicas).await && has_diverged(&shard) && !node.is_ending();
     if may_go && node.shards.remove(id).is_some() {
         close(node, shard).await;
     } else {
@@ -98,12 +98,12 @@ async fn give_up(node: Arc<ClusterNode>, shard: Arc<Shard>, replicas: Vec<NodeId
 
 async fn close(node: Arc<ClusterNode>, shard: Arc<Shard>) {
     let id = shard.id();
-    let is_foreign = is_another_history(&shard);
+    let is_foreign = has_diverged(&shard);
     // Wake the controller to replace the routing table, which still refers to this replica.
     node.closed.changed.notify_one();
     shard.close().await;
     let why = if is_foreign {
-        Stop::Foreign
+        Stop::Diverged
     } else if node.log.failure().is_some() {
         // The log has failed, which stops all groups on the node.
         Stop::Failed(Remedy::TryAgain)
@@ -129,7 +129,7 @@ struct Wanted {
     /// Whether the replica is the target of a move.
     is_arriving: bool,
     /// Whether the replica has failed repeatedly.
-    is_spoilt: bool,
+    take_keeps_failing: bool,
 }
 
 impl Wanted {
@@ -190,13 +190,13 @@ impl Wanted {
         if let Some(promise) = self.first_promise(node).await.or(was_deleted.then(Promise::default)) {
             rebuild::adopt_promise(&node.log, self.id, &dir, promise).await?;
         } else if is_forgotten {
-            node.remember_promises(self.id, &dir, &self.replicas).await?;
+            node.recover_votes(self.id, &dir, &self.replicas).await?;
         }
         if rebuild::is_half_empty(&node.log, self.id, &dir).await? {
             note_damage(&node.bus, self.id, true);
             node.finish_emptying(self.id, &dir, &self.replicas).await?;
         }
-        if self.is_spoilt
+        if self.take_keeps_failing
             && let Err(why) = node.empty_replica(self.id, &dir, &self.replicas).await
         {
             tracing::warn!(shard = self.id.0, %why, "cannot rebuild a replica that keeps failing; keeping its data");

@@ -21,7 +21,7 @@ pub(in crate::cluster) struct ControllerState {
     /// Kept until the metadata records the end of the move.
     pub(super) finished: Mutex<Finished>,
     /// Whether a task is recording founded shards in the metadata.
-    pub(super) telling_founded: AtomicBool,
+    pub(super) is_recording_founded: AtomicBool,
     /// Whether this node has taken over the identity of a lost node.
     pub(super) is_adopted: AtomicBool,
     /// When an operator's acceptance of lost entries and votes expires.

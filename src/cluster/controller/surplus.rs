@@ -30,14 +30,14 @@ pub(in crate::cluster) fn follow(node: &Arc<ClusterNode>, state: &ClusterState) 
     }
 }
 
-async fn may_go(node: &ClusterNode, id: ShardId) -> bool {
+async fn may_delete(node: &ClusterNode, id: ShardId) -> bool {
     let is_surplus = node.state().is_some_and(|state| state.is_retired(id))
         || membership::ask_leader(node, id).await.is_some_and(|membership| !membership.is_needed);
     is_surplus && !node.is_ending()
 }
 
 async fn delete(node: Arc<ClusterNode>, id: ShardId) {
-    if !may_go(&node, id).await {
+    if !may_delete(&node, id).await {
         return node.closed.keep(id);
     }
     FailPoint::LeaverAsked.reach();
@@ -46,7 +46,7 @@ async fn delete(node: Arc<ClusterNode>, id: ShardId) {
     if let Some(shard) = open {
         shard.close().await;
         // Check again: while the replica was open, a new move could have made it a voter.
-        if !may_go(&node, id).await {
+        if !may_delete(&node, id).await {
             return node.closed.keep(id);
         }
     }

@@ -33,7 +33,7 @@ pub(super) struct Census {
     /// The core counts of the nodes that responded.
     pub(in crate::cluster) cores: VecMap<NodeId, usize>,
     /// The retired shards to which no other shard has an open hand-over.
-    pub(super) done_with: BTreeSet<ShardId>,
+    pub(super) droppable: BTreeSet<ShardId>,
 }
 
 /// A leader's report on its shard. A majority confirmed the leader after the request arrived.
@@ -52,8 +52,8 @@ impl Census {
         if state.level < Level::SLOTS {
             return Self::default();
         }
-        let (cores, done_with) = tokio::join!(Self::of_cores(node, state), retire_emptied(node, state));
-        Self { done_with, ..cores }
+        let (cores, droppable) = tokio::join!(Self::of_cores(node, state), retire_emptied(node, state));
+        Self { droppable, ..cores }
     }
 
     /// Collects only the core counts. Has no side effects.

@@ -63,7 +63,7 @@ impl Detector {
                 (details.zone, details.endpoint) = (report.zone.clone(), Some(report.endpoint.clone()));
                 let is_expected = state.running_job(Some(node), JobKind::is_drain).is_some();
                 history.note_answer(&mut details, survey, is_expected);
-            } else if is_away_for_most(survey, node) {
+            } else if is_unreachable_for_most(survey, node) {
                 history.silent_ms += elapsed_ms;
                 if history.silent_ms >= survey.node_timeout_ms {
                     let since_ms = *details.suspect_since_ms.get_or_insert(survey.now_ms);
@@ -138,7 +138,7 @@ impl NodeHistory {
 
 /// Returns whether most reporting nodes cannot reach a node. Otherwise a silent node is just busy, or cut off only from
 /// the coordinator.
-fn is_away_for_most(survey: &Survey, node: NodeId) -> bool {
+fn is_unreachable_for_most(survey: &Survey, node: NodeId) -> bool {
     let reports = &survey.reports.nodes;
     reports.values().filter(|report| report.away.contains(&node)).count() * 2 > reports.len()
 }

@@ -77,20 +77,20 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
             }
             if node.bus.cluster() == invitation.cluster {
                 // This node has lost its metadata, and will reopen it once it has recovered its votes.
-                return Err(COMING.to_owned());
+                return Err(STILL_JOINING.to_owned());
             }
             runtime::spawn(async move {
                 if let Err(error) = node.enter(invitation.cluster).await {
                     tracing::error!(%error, "failed to join the cluster");
                 }
             });
-            Err(COMING.to_owned())
+            Err(STILL_JOINING.to_owned())
         }),
     );
 }
 
 /// The response of a node that is still joining. The caller should retry.
-const COMING: &str = "joining; ask again";
+const STILL_JOINING: &str = "joining; ask again";
 
 impl ClusterNode {
     /// Returns whether an empty node may replace a wiped one without an operator. An unauthenticated bus must not offer
@@ -280,7 +280,7 @@ impl ClusterNode {
             let asked = self.bus.call(&target, Class::Forward, services::JOIN, 0, payload.clone(), CALL_TIMEOUT).await;
             let problem = match asked {
                 Ok(_) => return Ok(()),
-                Err(BusError::Refused(reason)) if reason != COMING => return Err(JoinError::Refused(reason)),
+                Err(BusError::Refused(reason)) if reason != STILL_JOINING => return Err(JoinError::Refused(reason)),
                 // Retrying cannot fix a failed handshake.
                 Err(error @ BusError::Stranger(_)) => {
                     return Err(JoinError::NotAdmitted(record.name.clone(), record.bus_address(), error));
@@ -321,7 +321,7 @@ impl ClusterNode {
             let are_ready = reports.nodes.keys().all(is_ready);
             if missing == 0 && self.next_level(&state).is_none() && have_reported && (are_ready || is_late) {
                 levels::follow(self, &state).await?;
-                self.let_others_catch_up(&state).await;
+                self.wait_for_peers_to_apply(&state).await;
                 return Ok(state);
             }
             if is_late {

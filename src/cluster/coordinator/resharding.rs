@@ -30,8 +30,8 @@ pub(super) fn reshard(state: &mut ClusterState, survey: &Survey, census: &Census
     }
     let is_emptied = |id: &&ShardId| state.sharding.going.contains(id) && state.owners.slots_of(**id).is_empty();
     let has_failed = |node: &NodeId| state.details(*node).suspect_since_ms.is_some() || state.is_leaving(*node);
-    let in_vain = state.sharding.coming.iter().filter(|id| state.holders(**id).iter().any(has_failed));
-    let dropped: Vec<ShardId> = census.done_with.iter().filter(is_emptied).chain(in_vain).copied().collect();
+    let failed_attempts = state.sharding.coming.iter().filter(|id| state.holders(**id).iter().any(has_failed));
+    let dropped: Vec<ShardId> = census.droppable.iter().filter(is_emptied).chain(failed_attempts).copied().collect();
     dropped.into_iter().for_each(|id| drop_shard(state, id));
     sizing::choose(state, survey);
     let wanted = wanted(state, census);
@@ -41,10 +41,10 @@ pub(super) fn reshard(state: &mut ClusterState, survey: &Survey, census: &Census
     }
     // If an automatically chosen number cannot be reached for lack of space, keep a job open only while the `add-node`
     // job that caused it is running.
-    let insists = state.is_paused || !state.sharding.count.is_automatic() || sizing::is_awaited(state);
+    let must_reach_count = state.is_paused || !state.sharding.count.is_automatic() || sizing::is_awaited(state);
     let has_work = !state.sharding.coming.is_empty()
         || !state.sharding.going.is_empty()
-        || (insists && state.staying_shards() != wanted);
+        || (must_reach_count && state.staying_shards() != wanted);
     match state.resharding_job() {
         None if has_work => _ = begin_job(state),
         Some(job) if !has_work && state.owners.misplaced(&state.ring).is_empty() => {
@@ -74,7 +74,7 @@ pub(super) fn begin_job(state: &mut ClusterState) -> u64 {
 /// A hand-over that the claims do not show yet is reversed by a later migration.
 pub(super) fn cancel(state: &mut ClusterState) {
     state.sharding.coming.clone().into_iter().for_each(|id| drop_shard(state, id));
-    leave_slots(state);
+    reset_ring_to_owners(state);
     state.sharding.going = state.shards.keys().copied().filter(|id| state.ring.weight(*id).is_none()).into_set();
     let count = state.staying_shards().try_into().expect("there are fewer shards than slots");
     state.set_shard_count(ShardCount::Pinned(count));
@@ -84,7 +84,7 @@ pub(super) fn cancel(state: &mut ClusterState) {
 }
 
 /// Resets the ring to the current slot owners, so that no shard with slots is retired.
-fn leave_slots(state: &mut ClusterState) {
+fn reset_ring_to_owners(state: &mut ClusterState) {
     state.ring = state.ring.with_owners(state.owners.iter().map(|(_, claim)| claim.owner));
     state.sharding.going.retain(|id| state.ring.weight(*id).is_none());
 }
@@ -123,7 +123,7 @@ pub(super) fn change_number(state: &mut ClusterState, survey: &Survey, wanted: u
         && state.sharding.going.iter().any(has_slots)
     {
         // Abandon the merge in progress. It may be waiting for space that only the split would free.
-        leave_slots(state);
+        reset_ring_to_owners(state);
         state.ring.even_out();
     }
     let now = state.staying_shards();

@@ -58,7 +58,7 @@ pub(super) fn facts(state: &ClusterState, survey: &Survey) -> Facts {
 }
 
 /// Returns whether all nodes have reported, no job or import is running, and the cluster is not paused.
-pub(super) fn is_calm(state: &ClusterState, survey: &Survey) -> bool {
+pub(super) fn is_stable(state: &ClusterState, survey: &Survey) -> bool {
     state.nodes.keys().all(|&node| survey.reports.has(node))
         && state.running_jobs().next().is_none()
         && state.import.is_none()
@@ -71,7 +71,7 @@ pub(super) fn choose(state: &mut ClusterState, survey: &Survey) {
     let facts = facts(state, survey);
     // Without cross-shard transactions, a second shard makes multi-slot requests fail. The first split then happens
     // only when an operator changes the nodes.
-    if facts.nodes != before.nodes || (is_calm(state, survey) && (before.shards > 1 || survey.has_transactions)) {
+    if facts.nodes != before.nodes || (is_stable(state, survey) && (before.shards > 1 || survey.has_transactions)) {
         state.set_shard_count(ShardCount::Chosen(facts.decide_now(before)));
     }
 }

@@ -97,7 +97,7 @@ async fn resolve(node: &ClusterNode, target: &Target, attempt: Attempt, mut unti
         }
     };
     loop {
-        match LeaderSearch::past_fences(node, target, until).call_leader(ask).await {
+        match LeaderSearch::ignoring_fences(node, target, until).call_leader(ask).await {
             Ok(Some(fate)) => return Some(fate),
             Ok(None) => until = until.max(clock::instant() + FORWARD_TIMEOUT),
             Err(NoLeader::Moved) => return Some(Fate::Unknown),

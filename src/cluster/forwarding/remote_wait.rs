@@ -61,11 +61,11 @@ struct RemoteWaits(Mutex<BTreeMap<u128, Arc<CallOff>>>);
 
 /// It is unknown whether the client was served.
 const LOST: Answer = Answer::Over(Blocked::Lost(LogIndex(0)));
-const CALLED_OFF: u8 = 5;
+const CANCELLED: u8 = 5;
 const MOVED: u8 = 6;
 
 /// The delay before resending a cancellation to an unreachable leader.
-const CALL_OFF_RETRY: Duration = Duration::from_millis(100);
+const CANCEL_RETRY: Duration = Duration::from_millis(100);
 
 /// How long the response may take after the wait has ended.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -95,7 +95,7 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
         }),
     );
     node.bus.serve(
-        services::CALL_OFF,
+        services::CANCEL_WAIT,
         Arc::new(move |incoming| {
             let remote_waits = Arc::clone(&remote_waits);
             Box::pin(async move {
@@ -162,7 +162,7 @@ async fn wait_here(
     let call_off = remote_wait.as_ref().map(|remote_wait| Arc::clone(&remote_wait.call_off)).unwrap_or_default();
     if call_off.is_off() || *has_ended.borrow() {
         // No client would receive a popped element.
-        return Ok(vec![CALLED_OFF].into());
+        return Ok(vec![CANCELLED].into());
     }
     // Apply admission checks only to new waits. A client that already has a queue position keeps waiting.
     if let Some(refusal) = server::refusal(&shard, &batch).filter(|_| place == 0) {
@@ -209,9 +209,9 @@ async fn wait_here(
         }
         Blocked::Lost(_) => vec![wire::LOST].into(),
         Blocked::Refused(text) => refused(text),
-        Blocked::Unserved(Unserved::TimedOut) if !is_last => waits_on(order.unwrap_or(0), &now()),
+        Blocked::Unserved(Unserved::TimedOut) if !is_last => still_waiting(order.unwrap_or(0), &now()),
         Blocked::Unserved(Unserved::TimedOut) => vec![4].into(),
-        Blocked::Unserved(Unserved::Cancelled) => vec![CALLED_OFF].into(),
+        Blocked::Unserved(Unserved::Cancelled) => vec![CANCELLED].into(),
     })
 }
 
@@ -224,12 +224,12 @@ fn refused(text: &str) -> Body {
     [&[2], text.as_bytes()].concat().into()
 }
 
-fn waits_on(place: u64, commands: &[u8]) -> Body {
+fn still_waiting(place: u64, commands: &[u8]) -> Body {
     [&[3], &place.to_le_bytes()[..], commands].concat().into()
 }
 
 /// A request that is waiting at a leader. Dropping it cancels the wait.
-struct Asked<'a> {
+struct PendingWait<'a> {
     node: &'a Arc<ClusterNode>,
     shard: ShardId,
     leader: NodeId,
@@ -237,17 +237,17 @@ struct Asked<'a> {
     is_over: bool,
 }
 
-impl Asked<'_> {
+impl PendingWait<'_> {
     fn call_off(&self) {
         let ticket = self.ticket.to_le_bytes().to_vec();
         // Best effort: if the cancellation is lost, the wait times out.
         let peer = self.leader.into();
         let body = Body::from(ticket);
-        let _ = self.node.bus.send(&peer, Class::Forward, services::CALL_OFF, self.shard.0, body, Urgency::Now);
+        let _ = self.node.bus.send(&peer, Class::Forward, services::CANCEL_WAIT, self.shard.0, body, Urgency::Now);
     }
 }
 
-impl Drop for Asked<'_> {
+impl Drop for PendingWait<'_> {
     fn drop(&mut self) {
         if !self.is_over {
             self.call_off();
@@ -273,7 +273,7 @@ pub(crate) async fn ask(
     payload.extend_from_slice(&left_ms.to_le_bytes());
     payload.extend_from_slice(&wire::request(batch, options));
     node.forwarding.count_forwarded();
-    let mut waiting = Asked { node, shard, leader, ticket, is_over: false };
+    let mut waiting = PendingWait { node, shard, leader, ticket, is_over: false };
     let peer = leader.into();
     let timeout = REMOTE_WAIT_MAX + ANSWER_TIMEOUT;
     let asked = node.bus.call(&peer, Class::Forward, services::REMOTE_WAIT, shard.0, payload, timeout);
@@ -295,7 +295,7 @@ pub(crate) async fn ask(
         Err(BusError::Refused(_)) => Answer::Over(Blocked::Unserved(Unserved::NotLeader(None))),
         Err(_) => {
             if batch.attempt.is_none() && !batch.is_read_only() {
-                runtime::spawn(call_off_for_certain(Arc::clone(node), shard, leader, ticket));
+                runtime::spawn(cancel_with_retry(Arc::clone(node), shard, leader, ticket));
             }
             LOST
         }
@@ -304,15 +304,15 @@ pub(crate) async fn ask(
 
 /// Below level 7, cancels a wait whose response was lost, with retries. The leader may not have noticed that the
 /// connection is gone, and the client may wait there again. An element pushed for it must not go to the old wait.
-async fn call_off_for_certain(node: Arc<ClusterNode>, shard: ShardId, leader: NodeId, ticket: u128) {
+async fn cancel_with_retry(node: Arc<ClusterNode>, shard: ShardId, leader: NodeId, ticket: u128) {
     let peer = leader.into();
     let end = clock::instant() + REMOTE_WAIT_MAX;
     while clock::instant() < end {
         let body = Bytes::copy_from_slice(&ticket.to_le_bytes());
-        if node.bus.call(&peer, Class::Forward, services::CALL_OFF, shard.0, body, REMOTE_WAIT_MAX).await.is_ok() {
+        if node.bus.call(&peer, Class::Forward, services::CANCEL_WAIT, shard.0, body, REMOTE_WAIT_MAX).await.is_ok() {
             return;
         }
-        tokio::time::sleep(CALL_OFF_RETRY).await;
+        tokio::time::sleep(CANCEL_RETRY).await;
     }
 }
 
@@ -347,7 +347,7 @@ fn read_answer(bytes: &[u8], batch: &mut CommandBatch) -> Result<Answer, DecodeE
         wire::OUTDATED => Answer::Outdated(wire::read_position(&mut reader)?),
         wire::LOST => LOST,
         4 => Answer::Over(Blocked::Unserved(Unserved::TimedOut)),
-        CALLED_OFF => Answer::Over(Blocked::Unserved(Unserved::Cancelled)),
+        CANCELLED => Answer::Over(Blocked::Unserved(Unserved::Cancelled)),
         _ => return Err(reader.error("unknown response code")),
     })
 }
@@ -392,7 +392,7 @@ mod tests {
         now.push_read(spec, Db(1), &[b"GET", b"5-1"]);
         let options = ExecuteOptions { protocol: Protocol::Resp3, touch: true, policy: ReadPolicy::Lease, count: true };
         let commands = wire::request(&now, options);
-        let answer = read_answer(&flat(&waits_on(7, &commands)), &mut before).expect("it reads");
+        let answer = read_answer(&flat(&still_waiting(7, &commands)), &mut before).expect("it reads");
         assert!(matches!(answer, Answer::StillWaiting(7)));
         assert_eq!(wire::request(&before, options), commands);
         let answer = read_answer(&flat(&not_leader(Some(NodeId(3)), &[])), &mut before).expect("it reads");

@@ -39,7 +39,7 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
                 Err(position) if shard.is_leader() => return Ok(wire::answer_outdated(position)),
                 Err(_) => return Ok(answer(Executed::NotLeader(shard.leader()))),
             };
-            let cut_off = cut_off(&batch);
+            let interrupted_response = interrupted_response(&batch);
             while writes && node.pauses.lasted_ms().is_some() && shard.is_leader() && batch.may_change_data() {
                 if node.is_ending() || *incoming.has_ended.borrow() {
                     return Ok(answer(Executed::NotLeader(None)));
@@ -63,7 +63,7 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
                 let executed = match executed {
                     Some(Executed::Done(replies)) if replies.bytes.is_cut() => Executed::Refused(REPLIES_OVER_LIMIT),
                     Some(executed) => executed,
-                    None => self::cut_off(&batch),
+                    None => self::interrupted_response(&batch),
                 };
                 drop(admitted);
                 if let Some(node) = publisher {
@@ -72,7 +72,7 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
                 let logged = mailbox.take_relayed();
                 Ok(answer_with_work(executed, if wants_work { mailbox.take_work_ns() } else { 0 }, &logged))
             };
-            if is_short { executing.await } else { node.on_workers(executing).await.or_else(|_| Ok(answer(cut_off))) }
+            if is_short { executing.await } else { node.on_workers(executing).await.or_else(|_| Ok(answer(interrupted_response))) }
         }),
     );
 }
@@ -93,7 +93,7 @@ pub(super) fn refusal(shard: &Shard, batch: &CommandBatch) -> Option<&'static st
 }
 
 /// Returns the response for a batch whose execution is interrupted, for example by a shutdown.
-fn cut_off(batch: &CommandBatch) -> Executed {
+fn interrupted_response(batch: &CommandBatch) -> Executed {
     match batch.attempt {
         Some(attempt) => Executed::Lost(attempt.sent_at.index),
         None if batch.is_read_only() => Executed::NotLeader(None),
@@ -111,8 +111,8 @@ mod tests {
     fn a_write_that_was_cut_off_has_an_unknown_outcome() {
         let mut batch = CommandBatch::default();
         batch.push(find(b"GET").unwrap(), Db(0), &[b"GET", b"key"]);
-        assert!(matches!(cut_off(&batch), Executed::NotLeader(None)), "reads are asked again");
+        assert!(matches!(interrupted_response(&batch), Executed::NotLeader(None)), "reads are asked again");
         batch.push(find(b"INCR").unwrap(), Db(0), &[b"INCR", b"key"]);
-        assert!(matches!(cut_off(&batch), Executed::Refused(UNKNOWN)));
+        assert!(matches!(interrupted_response(&batch), Executed::Refused(UNKNOWN)));
     }
 }

@@ -24,7 +24,7 @@ use crate::types::NodeId;
 
 const TICK: Duration = Duration::from_millis(100);
 /// How long a node counts as full after its last message.
-const NOTICE_LASTS: Duration = Duration::from_secs(1);
+const NOTICE_TTL: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 struct Notices {
@@ -62,7 +62,7 @@ async fn watch(node: Weak<ClusterNode>, notices: Arc<Notices>) {
         if node.log.is_disk_full() && Level::INTEGRITY.is_in_force() {
             announce(&node);
         }
-        notices.times.lock().retain(|_, heard| heard.elapsed() < NOTICE_LASTS);
+        notices.times.lock().retain(|_, heard| heard.elapsed() < NOTICE_TTL);
         let full: Vec<NodeId> = notices.times.lock().keys().copied().collect();
         if std::mem::replace(&mut had_notices, !full.is_empty()) || had_notices {
             mark_shards(&node, &full);
@@ -77,7 +77,7 @@ fn announce(node: &Arc<ClusterNode>) {
         runtime::spawn(async move {
             // Ignore failures: the next tick resends the message.
             let peer = Target::Node(peer);
-            drop(node.bus.call(&peer, Class::Raft, services::DISK_FULL, 0, Body::default(), NOTICE_LASTS).await);
+            drop(node.bus.call(&peer, Class::Raft, services::DISK_FULL, 0, Body::default(), NOTICE_TTL).await);
         });
     }
 }

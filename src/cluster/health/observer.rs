@@ -95,7 +95,7 @@ pub(in crate::cluster) async fn watch(node: Weak<ClusterNode>) {
         // Use the bus's list, which includes nodes that are not in the local metadata yet.
         let others = node.bus.known_nodes().into_iter().filter(|number| !state.removed.contains(number));
         let (asked, with_indexes) = (&node, Level::FAILOVER.is_in_force());
-        let asking = others.map(|number| async move { (number, is_there(asked, number, with_indexes).await) });
+        let asking = others.map(|number| async move { (number, poll_presence(asked, number, with_indexes).await) });
         let mut led: VecMap<ShardId, (u64, NodeId, bool)> = VecMap::new();
         let own_terms: Vec<_> = node.shards.all().iter().map(|it| (it.id(), it.leadership().borrow().term)).collect();
         let answers = join_all(asking).await;
@@ -137,7 +137,7 @@ pub(in crate::cluster) async fn watch(node: Weak<ClusterNode>) {
 }
 
 /// Polls a node and returns its response. A refusal counts as an empty response.
-async fn is_there(node: &ClusterNode, number: NodeId, with_indexes: bool) -> Result<Bytes, BusError> {
+async fn poll_presence(node: &ClusterNode, number: NodeId, with_indexes: bool) -> Result<Bytes, BusError> {
     let peer = Target::Node(number);
     let answer =
         match node.bus.call(&peer, Class::Raft, services::PRESENCE, 0, vec![1; with_indexes.into()], ROUND).await {

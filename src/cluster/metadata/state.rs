@@ -345,7 +345,7 @@ impl ClusterState {
         };
         let shard = |(id, record): (&ShardId, &ShardRecord)| {
             let replicas = match self.moves.get(id) {
-                Some(under_way) if !under_way.is_aborted => under_way.planned.applied_to(&record.replicas),
+                Some(current_move) if !current_move.is_aborted => current_move.planned.applied_to(&record.replicas),
                 _ => record.replicas.clone(),
             };
             (*id, ShardView { replicas, is_moving: self.moves.contains_key(id), ..ShardView::default() })

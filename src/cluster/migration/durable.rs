@@ -19,7 +19,7 @@ use crate::shard::slots::Answer;
 use crate::types::NodeId;
 
 /// The polling interval for the group's status.
-const LOOK: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Returns once every entry that this leader has applied is durable on a majority.
 pub(in crate::cluster) async fn sync_majority(node: &ClusterNode, shard: &Shard) -> Result<(), MigrationError> {
@@ -31,7 +31,7 @@ pub(in crate::cluster) async fn sync_majority(node: &ClusterNode, shard: &Shard)
     let syncing = async {
         let mut status = shard.status();
         while status.is_changing {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             status = shard.status();
         }
         let mut lacking = status.voters.len() / 2 + 1;
@@ -51,7 +51,7 @@ async fn sync(node: &ClusterNode, shard: &Shard, voter: NodeId, index: u64) -> b
     }
     // Wait for the match index first: only the leader can tell that the voter's entries match its own.
     while shard.status().matched.get(&voter).copied().flatten() < Some(index) {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     let reply = send(node, (voter, shard.id()), Class::Forward, &Message::Sync { index }, Bytes::new()).await;
     matches!(reply, Ok(Reply::Answer(Answer::Done)))

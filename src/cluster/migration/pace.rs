@@ -31,7 +31,7 @@ pub(super) enum Progress {
     /// Send another part.
     Behind,
     /// Abort the attempt.
-    Hopeless,
+    Abort,
 }
 
 struct Period {
@@ -86,7 +86,7 @@ impl Pace {
             if lag_bytes <= accepted_bytes {
                 return Progress::CaughtUp;
             }
-            return if self.stalls < STALLS_MAX { Progress::Behind } else { Progress::Hopeless };
+            return if self.stalls < STALLS_MAX { Progress::Behind } else { Progress::Abort };
         }
         let is_lowest = gain_percent >= LEAST_GAIN_PERCENT && lag_bytes < self.lowest_lag_bytes;
         if is_lowest {
@@ -188,7 +188,7 @@ mod tests {
             assert!(lag_bytes <= HANDOVER_LAG_MAX_BYTES, "{lag_bytes}");
         }
         let outcome = catch_up(Pace::new(false), 2 * HANDOVER_LAG_MAX_BYTES, 1, steady);
-        assert_eq!(outcome.end.0, Progress::Hopeless);
+        assert_eq!(outcome.end.0, Progress::Abort);
         assert!(outcome.seconds.abs_diff(STALLS_MAX.into()) <= 1, "{} s", outcome.seconds);
     }
 }

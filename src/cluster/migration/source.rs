@@ -286,7 +286,7 @@ impl<'a> Attempt<'a> {
             match progress {
                 Progress::CaughtUp => return Ok(()),
                 Progress::Behind => {}
-                Progress::Hopeless => return Err(CopyEnded::TooSlow.into()),
+                Progress::Abort => return Err(CopyEnded::TooSlow.into()),
             }
         }
     }
@@ -322,12 +322,12 @@ impl<'a> Attempt<'a> {
         if stats.compares_digests.load(Relaxed) {
             self.compare_digests(given_at).await?;
         }
-        self.have_taken(given_at).await?;
+        self.send_take(given_at).await?;
         stats.longest_freeze_us.fetch_max(frozen.elapsed().as_micros() as u64, Relaxed);
         Ok(())
     }
 
-    async fn have_taken(&mut self, given_at: UnixMs) -> Result<(), MigrationError> {
+    async fn send_take(&mut self, given_at: UnixMs) -> Result<(), MigrationError> {
         let step = Step::Take { source: self.leader.shard.id(), id: self.migration.id, parts: self.parts };
         let take = Message::Step { step, not_before_ms: given_at.0 };
         let sent = async {

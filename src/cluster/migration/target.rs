@@ -133,6 +133,6 @@ pub(super) async fn send_to_leader(
         };
         if let Ok(Reply::NotLeader(leader)) = reply { Err(leader) } else { Ok(reply) }
     };
-    let search = LeaderSearch::past_fences(node, target, clock::instant() + SEARCH_TIMEOUT);
+    let search = LeaderSearch::ignoring_fences(node, target, clock::instant() + SEARCH_TIMEOUT);
     search.call_leader(ask).await.unwrap_or(Err(MigrationError::NoLeader(shard.0)))
 }

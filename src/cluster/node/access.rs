@@ -26,7 +26,7 @@ impl Access {
     pub fn load(settings: &Settings) -> anyhow::Result<Self> {
         let access = Self { tls: load_tls(settings)?, secrets: load_secrets(settings)? };
         if settings.bool(Setting::ClusterEnabled) {
-            access.check_closed(settings)?;
+            access.check_not_exposed(settings)?;
         }
         Ok(access)
     }
@@ -40,7 +40,7 @@ impl Access {
     pub fn load_for_conversion(settings: &Settings, tls: Option<Tls>, has_users: bool) -> anyhow::Result<Self> {
         let access = Self { tls, secrets: load_secrets(settings)? };
         anyhow::ensure!(
-            access.is_guarded() || (!has_users && access.check_closed(settings).is_ok()),
+            access.is_guarded() || (!has_users && access.check_not_exposed(settings).is_ok()),
             "this server has passwords or is reachable from other machines, but its bus port would be \
              unauthenticated: write the cluster secret to the file {SECRET_FILE} in its data directory, and \
              repeat the command"
@@ -53,12 +53,12 @@ impl Access {
     }
 
     /// Fails if the bus is unauthenticated and reachable from other machines.
-    fn check_closed(&self, settings: &Settings) -> anyhow::Result<()> {
+    fn check_not_exposed(&self, settings: &Settings) -> anyhow::Result<()> {
         if !self.is_guarded() {
             let host = bus_host(settings);
             let mut addresses =
                 (host.as_str(), 0).to_socket_addrs().with_context(|| format!("setting bind: {host}"))?;
-            anyhow::ensure!(addresses.all(is_loopback), "{}", open_to_the_world(&host));
+            anyhow::ensure!(addresses.all(is_loopback), "{}", unauthenticated_bus_error(&host));
         }
         Ok(())
     }
@@ -68,7 +68,7 @@ fn is_loopback(address: SocketAddr) -> bool {
     address.ip().to_canonical().is_loopback()
 }
 
-fn open_to_the_world(host: &str) -> String {
+fn unauthenticated_bus_error(host: &str) -> String {
     format!(
         "this cluster node is reachable from other machines at {host} (setting bind), and its unauthenticated bus \
          would let them read and change its data: give all nodes the same cluster-secret (as a flag, in the \

@@ -17,9 +17,9 @@ const RETRY_MIN: Duration = Duration::from_secs(1);
 /// The longest delay between retries.
 const RETRY_MAX: Duration = Duration::from_secs(60);
 /// How long a replica must stay open before its failure counts are reset.
-const SOUND_AFTER: Duration = Duration::from_secs(60);
+const STABLE_AFTER: Duration = Duration::from_secs(60);
 /// The delay before rechecking a replica that should close, but that the others still need.
-const KEPT_FOR: Duration = Duration::from_secs(3);
+const RECHECK_DELAY: Duration = Duration::from_secs(3);
 /// A replica that stops this many times soon after opening is rebuilt from its leader.
 const STOPS_MAX: u32 = 2;
 
@@ -54,7 +54,7 @@ impl Default for Attempts {
 #[derive(Clone, Copy)]
 pub(in crate::cluster) enum Stop {
     /// The replica has diverged from its leader, so reopening it is useless.
-    Foreign,
+    Diverged,
     /// The replica stopped with an error that has this remedy.
     Failed(Remedy),
 }
@@ -103,16 +103,16 @@ impl Closed {
     /// Ends an attempt to close or delete a replica without doing so, and schedules another.
     pub(in crate::cluster) fn keep(&self, id: ShardId) {
         if let Some(attempts) = self.replicas.lock().get_mut(&id) {
-            (attempts.is_busy, attempts.at) = (false, clock::instant() + KEPT_FOR);
+            (attempts.is_busy, attempts.at) = (false, clock::instant() + RECHECK_DELAY);
         }
     }
 
     /// Records that a replica has stopped on its own.
     pub(in crate::cluster) fn stopped(&self, id: ShardId, why: Stop) {
         if let Some(attempts) = self.replicas.lock().get_mut(&id) {
-            let is_soon = attempts.at.elapsed() < SOUND_AFTER;
+            let is_soon = attempts.at.elapsed() < STABLE_AFTER;
             attempts.stops = match why {
-                Stop::Foreign => STOPS_MAX,
+                Stop::Diverged => STOPS_MAX,
                 Stop::Failed(Remedy::Rebuild) => {
                     if is_soon {
                         attempts.stops + 1
@@ -133,7 +133,7 @@ impl Closed {
     }
 
     /// Returns whether a replica keeps stopping. If so, resets its count of stops.
-    pub(in crate::cluster) fn is_spoilt(&self, id: ShardId) -> bool {
+    pub(in crate::cluster) fn take_keeps_failing(&self, id: ShardId) -> bool {
         let mut replicas = self.replicas.lock();
         let Some(attempts) = replicas.get_mut(&id).filter(|attempts| attempts.stops >= STOPS_MAX) else { return false };
         attempts.stops = 0;
@@ -144,7 +144,7 @@ impl Closed {
     pub(in crate::cluster) fn failed(&self, id: ShardId, why: &str) -> bool {
         let mut replicas = self.replicas.lock();
         let Some(attempts) = replicas.get_mut(&id) else { return false };
-        if attempts.why.is_none() && attempts.at.elapsed() >= SOUND_AFTER {
+        if attempts.why.is_none() && attempts.at.elapsed() >= STABLE_AFTER {
             attempts.failures = 0;
         }
         let pause = (RETRY_MIN * 2u32.saturating_pow(attempts.failures)).min(RETRY_MAX);
@@ -198,12 +198,12 @@ mod tests {
         assert!(closed.reasons().is_empty());
         for _ in 0..5 {
             closed.stopped(id, Stop::Failed(Remedy::TryAgain));
-            assert!(!closed.is_spoilt(id), "what passes never costs the data");
+            assert!(!closed.take_keeps_failing(id), "what passes never costs the data");
         }
         closed.stopped(id, Stop::Failed(Remedy::Rebuild));
-        assert!(!closed.is_spoilt(id), "that can happen");
+        assert!(!closed.take_keeps_failing(id), "that can happen");
         closed.stopped(id, Stop::Failed(Remedy::Rebuild));
-        assert!(closed.is_spoilt(id) && !closed.is_spoilt(id));
+        assert!(closed.take_keeps_failing(id) && !closed.take_keeps_failing(id));
         assert!(!closed.is_damaged_again(id) && closed.is_damaged_again(id));
         closed.opened(id);
         assert!(!closed.is_damaged_again(id), "it was sound in between");

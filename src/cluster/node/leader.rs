@@ -70,7 +70,7 @@ impl<'a> LeaderSearch<'a> {
     }
 
     /// Starts a search that does not wait for fences. For the request that sets a fence, and for internal requests.
-    pub(in crate::cluster) fn past_fences(node: &'a ClusterNode, target: &'a Target, until: Instant) -> Self {
+    pub(in crate::cluster) fn ignoring_fences(node: &'a ClusterNode, target: &'a Target, until: Instant) -> Self {
         Self { waits_for_fences: false, ..Self::new(Some(node), target, until) }
     }
 

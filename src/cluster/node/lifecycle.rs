@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 pub struct Lifecycle {
     is_loading: AtomicBool,
     is_ending: AtomicBool,
-    has_heard_of_removal: AtomicBool,
+    is_removal_reported: AtomicBool,
 }
 
 impl Lifecycle {
@@ -31,10 +31,10 @@ impl Lifecycle {
 
     /// Records that another node has reported this node's removal. Returns `true` the first time.
     pub(super) fn note_removal(&self) -> bool {
-        !self.has_heard_of_removal.swap(true, Relaxed)
+        !self.is_removal_reported.swap(true, Relaxed)
     }
 
-    pub(super) fn has_heard_of_removal(&self) -> bool {
-        self.has_heard_of_removal.load(Relaxed)
+    pub(super) fn is_removal_reported(&self) -> bool {
+        self.is_removal_reported.load(Relaxed)
     }
 }

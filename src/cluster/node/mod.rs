@@ -224,12 +224,12 @@ impl ClusterNode {
 
     /// Returns whether this node was removed from its cluster.
     pub(super) fn is_removed(&self) -> bool {
-        self.lifecycle.has_heard_of_removal() || self.state().is_some_and(|state| state.removed.contains(&self.number))
+        self.lifecycle.is_removal_reported() || self.state().is_some_and(|state| state.removed.contains(&self.number))
     }
 
     /// Returns whether this node should hold a replica of a shard.
     pub(super) fn keeps(&self, state: &ClusterState, shard: ShardId) -> bool {
-        state.holders(shard).contains(&self.number) && !self.lifecycle.has_heard_of_removal()
+        state.holders(shard).contains(&self.number) && !self.lifecycle.is_removal_reported()
     }
 
     /// Returns whether a stored replica has yet to be opened or to replay its log. Replicas that have failed do not

@@ -53,7 +53,7 @@ impl Pauses {
     }
 
     /// Returns whether a newer UNPAUSE overrides the order.
-    pub(in crate::cluster) fn overrule(&self, order: PauseOrder) -> bool {
+    pub(in crate::cluster) fn is_overridden(&self, order: PauseOrder) -> bool {
         self.orders.lock().ended_ms > order.stamp_ms
     }
 

@@ -66,8 +66,8 @@ impl ClusterNode {
             let record = state.shards.get(&shard)?;
             let leader = self.target(state, shard).known_leader().filter(|leader| !down.contains(leader));
             let mut replicas = match state.moves.get(&shard) {
-                Some(under_way) if leader.is_some() && under_way.planned.to == leader => {
-                    under_way.planned.applied_to(&record.replicas)
+                Some(current_move) if leader.is_some() && current_move.planned.to == leader => {
+                    current_move.planned.applied_to(&record.replicas)
                 }
                 _ => record.replicas.clone(),
             };

@@ -45,7 +45,7 @@ pub struct Heard {
     /// The newest term known here when a node last reported itself as leader. 0 if no node does.
     term: AtomicU64,
     /// The number of failed attempts to find the leader. Rotates the replica that is tried next.
-    in_vain: AtomicUsize,
+    failed_attempts: AtomicUsize,
     /// Whether the leader is over its memory limit.
     is_over_memory: AtomicBool,
     /// Whether the local replica is being moved to or from this node. It may then be empty, and may not know the
@@ -94,7 +94,7 @@ impl Heard {
     /// Records that a node did not respond or is not the leader, so that another is tried next.
     pub fn note_in_vain(&self, node: NodeId) {
         let _ = self.leader.compare_exchange(node.0, 0, Ordering::Relaxed, Ordering::Relaxed);
-        self.in_vain.fetch_add(1, Ordering::Relaxed);
+        self.failed_attempts.fetch_add(1, Ordering::Relaxed);
     }
 }
 
@@ -179,7 +179,7 @@ impl Target {
         if let Some(leader) = self.leader_by_raft() {
             return leader.filter(possible);
         }
-        let first = self.heard.in_vain.load(Ordering::Relaxed) % self.replicas.len().max(1);
+        let first = self.heard.failed_attempts.load(Ordering::Relaxed) % self.replicas.len().max(1);
         let (before, from_first) = self.replicas.split_at(first);
         self.heard.leader().filter(possible).or_else(|| from_first.iter().chain(before).copied().find(possible))
     }

@@ -12,7 +12,7 @@ pub(in crate::cluster) const JOIN: u8 = SERVICE_FIRST_FREE + 2;
 /// Lets a blocked client wait at a leader; see `remote_wait`.
 pub(in crate::cluster) const REMOTE_WAIT: u8 = SERVICE_FIRST_FREE + 3;
 /// Cancels a `REMOTE_WAIT`.
-pub(in crate::cluster) const CALL_OFF: u8 = SERVICE_FIRST_FREE + 4;
+pub(in crate::cluster) const CANCEL_WAIT: u8 = SERVICE_FIRST_FREE + 4;
 /// A liveness poll; see `observer`.
 pub(in crate::cluster) const PRESENCE: u8 = SERVICE_FIRST_FREE + 5;
 /// Returns a node's report; see `reports`.

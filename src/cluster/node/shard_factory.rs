@@ -172,7 +172,7 @@ fn row_options(settings: &Settings, shards: usize) -> RowOptions {
     let bytes = |setting| usize::try_from(settings.unsigned(setting)).unwrap_or(usize::MAX);
     let map_bytes_max = BTREE_MAPS_MAX_BYTES / shards as u64;
     let of_memory = crate::stats::machine::allowed_total() / WRITE_BUFFER_DIVISOR;
-    let buffer_bytes = settings.unless_chosen_at_least(Setting::LsmWriteBufferBytes, of_memory);
+    let buffer_bytes = settings.at_least_unless_pinned(Setting::LsmWriteBufferBytes, of_memory);
     RowOptions {
         lsm_block_cache_bytes: bytes(Setting::LsmBlockCacheBytes),
         lsm_write_buffer_bytes: usize::try_from(buffer_bytes).unwrap_or(usize::MAX).max(LSM_WRITE_BUFFER_MIN_BYTES),

@@ -17,7 +17,7 @@ use crate::{clock, runtime};
 /// The interval between checks during a wait. Most waits end sooner, and so cost no ping.
 pub(in crate::cluster) const CHECK_INTERVAL: Duration = Duration::from_millis(4);
 /// How long a node counts as slow after a late response, unless a prompt one follows.
-const LATE_ANSWER_LASTS: Duration = Duration::from_secs(1);
+const SLOW_FOR: Duration = Duration::from_secs(1);
 const WARNING_PAUSE: Duration = Duration::from_secs(600);
 const PING_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -33,7 +33,7 @@ struct Pings {
 
 impl Pings {
     fn is_slow(&self, now: Instant, limit: Duration) -> bool {
-        self.sent_at.is_some_and(|at| now > at + limit) || self.late_at.is_some_and(|at| now < at + LATE_ANSWER_LASTS)
+        self.sent_at.is_some_and(|at| now > at + limit) || self.late_at.is_some_and(|at| now < at + SLOW_FOR)
     }
 }
 

@@ -48,9 +48,9 @@ pub(in crate::cluster) struct Demand {
 
 /// A value, and the number of half-lives for which it has not changed.
 #[derive(Default)]
-pub(super) struct Lasting<T>(T, f64);
+pub(super) struct Persistence<T>(T, f64);
 
-impl<T: PartialEq> Lasting<T> {
+impl<T: PartialEq> Persistence<T> {
     pub(super) fn age(&mut self, wish: T, half_lives: f64) -> f64 {
         let before = if wish == self.0 { self.1 } else { 0.0 };
         *self = Self(wish, before + half_lives);
@@ -62,7 +62,7 @@ impl<T: PartialEq> Lasting<T> {
 #[derive(Default)]
 pub(in crate::cluster) struct DemandPlanner {
     /// The desired client node, and whether the cluster is idle.
-    client_node: Lasting<(Option<NodeId>, bool)>,
+    client_node: Persistence<(Option<NodeId>, bool)>,
     /// The node that leading all shards has saturated, with its request rate at that time.
     saturated: Option<(NodeId, f64)>,
 }

@@ -218,7 +218,7 @@ impl<'a> Layout<'a> {
     }
 
     /// Returns why a replica must leave its node, if it must.
-    fn must_go(&self, shard: usize, node: usize) -> Option<Reason> {
+    fn reason_to_leave(&self, shard: usize, node: usize) -> Option<Reason> {
         let is_broken = self.shards[shard].broken.contains(&self.ids[node]);
         self.nodes[node].evacuated.or(is_broken.then_some(Reason::Broken))
     }
@@ -227,11 +227,11 @@ impl<'a> Layout<'a> {
     fn complete(&mut self, shard: usize, wanted: usize, staying: usize) {
         while self.replicas[shard].len() > wanted {
             let worst = self.replicas[shard].iter().copied().max_by_key(|&node| {
-                (self.must_go(shard, node).is_some(), !self.nodes[node].takes_replicas, self.rank(node))
+                (self.reason_to_leave(shard, node).is_some(), !self.nodes[node].takes_replicas, self.rank(node))
             });
             self.plan(shard, worst, None, Reason::TooMany);
         }
-        let going = self.replicas[shard].iter().filter_map(|&node| Some((self.must_go(shard, node)?, node)));
+        let going = self.replicas[shard].iter().filter_map(|&node| Some((self.reason_to_leave(shard, node)?, node)));
         for (reason, node) in going.into_set() {
             let successor = self.nodes[node].successor.and_then(|id| self.ids.binary_search(&id).ok());
             let has_room = |next| self.fits(shard, next, Purpose::Required) || self.fits_by_evicting(shard, next);

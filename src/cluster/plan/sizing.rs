@@ -8,7 +8,7 @@
 mod tests;
 
 use super::balance::DATA_AGE;
-use super::demand::{Lasting, SATURATED};
+use super::demand::{Persistence, SATURATED};
 use super::shards::fewest_shards;
 use crate::cluster::metadata::records::{Choice, Split, SplitCause};
 use crate::limits::SHARDS_MAX;
@@ -181,7 +181,7 @@ impl Facts {
 
 /// The change that one round's facts call for.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-enum Wish {
+enum DesiredChange {
     #[default]
     Stay,
     Split(Split),
@@ -193,7 +193,7 @@ enum Wish {
 /// Makes the decisions whose conditions must persist over several rounds.
 #[derive(Default)]
 pub(in crate::cluster) struct Sizer {
-    wish: Lasting<Wish>,
+    wish: Persistence<DesiredChange>,
     /// The most shards needed in any round since a merge was first called for.
     needed: (usize, Option<SplitCause>),
 }
@@ -205,19 +205,19 @@ impl Sizer {
         // Do not spread onto spare nodes while there is no traffic to judge by.
         let is_simple = facts.crossing.is_some_and(|share| share < CROSSING_MAX / 2.0);
         let wish = match (facts.split_for_load(), facts.split_for_nodes()) {
-            _ if let Some(split) = facts.split_for_room(facts.fullness) => Wish::Split(split),
-            (Some(split), _) if !facts.crosses() => Wish::Split(split),
-            (None, Some(split)) if is_simple => Wish::Split(split),
-            _ if needed.0 < facts.shards => Wish::Merge,
-            (Some(split), _) | (None, Some(split)) => Wish::Withhold(split),
-            (None, None) => Wish::Stay,
+            _ if let Some(split) = facts.split_for_room(facts.fullness) => DesiredChange::Split(split),
+            (Some(split), _) if !facts.crosses() => DesiredChange::Split(split),
+            (None, Some(split)) if is_simple => DesiredChange::Split(split),
+            _ if needed.0 < facts.shards => DesiredChange::Merge,
+            (Some(split), _) | (None, Some(split)) => DesiredChange::Withhold(split),
+            (None, None) => DesiredChange::Stay,
         };
         let lasted = self.wish.age(wish, half_lives);
         self.needed = if lasted > half_lives && self.needed.0 > needed.0 { self.needed } else { needed };
         let age_min = match wish {
-            Wish::Merge if before.cause == Some(SplitCause::Nodes) => MERGE_AGE,
-            Wish::Merge => before.merge_age.max(MERGE_AGE),
-            Wish::Split(Split { cause: SplitCause::Nodes, .. }) => before.spread_age.max(DATA_AGE as u32),
+            DesiredChange::Merge if before.cause == Some(SplitCause::Nodes) => MERGE_AGE,
+            DesiredChange::Merge => before.merge_age.max(MERGE_AGE),
+            DesiredChange::Split(Split { cause: SplitCause::Nodes, .. }) => before.spread_age.max(DATA_AGE as u32),
             _ => DATA_AGE as u32,
         };
         if lasted < f64::from(age_min) {
@@ -225,10 +225,10 @@ impl Sizer {
         }
         let mut choice = Choice { withheld: None, ..before };
         match wish {
-            Wish::Stay => {}
-            Wish::Withhold(split) => choice.withheld = Some(split),
-            Wish::Split(Split { shards, cause }) => (choice.shards, choice.cause) = (shards, Some(cause)),
-            Wish::Merge => {
+            DesiredChange::Stay => {}
+            DesiredChange::Withhold(split) => choice.withheld = Some(split),
+            DesiredChange::Split(Split { shards, cause }) => (choice.shards, choice.cause) = (shards, Some(cause)),
+            DesiredChange::Merge => {
                 (choice.shards, choice.cause) = self.needed;
                 choice.withheld = Facts { shards: choice.shards, ..*facts }.split_for_nodes();
             }

@@ -9,7 +9,7 @@ use crate::stats::awaited::KeyHash;
 use crate::{clock, runtime};
 
 /// Keys announced within this window are batched into one message.
-const GATHERING: Duration = Duration::from_millis(1);
+const BATCH_WINDOW: Duration = Duration::from_millis(1);
 
 pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
     let note = node.handler(|node, _, keys: Vec<KeyHash>| async move {
@@ -29,7 +29,7 @@ pub fn announce(node: &Arc<ClusterNode>, key: KeyHash) {
 }
 
 async fn send(node: Arc<ClusterNode>) {
-    tokio::time::sleep(GATHERING).await;
+    tokio::time::sleep(BATCH_WINDOW).await;
     let keys = std::mem::take(&mut *node.factory.counters.awaited.unsent.lock());
     let state = node.state().unwrap_or_default();
     let peers = state.nodes.keys().filter(|&&peer| peer != node.number && !node.is_down(peer));

@@ -146,7 +146,7 @@ struct Listener {
 
 impl Listener {
     /// Records the shards that a feed covers, and flushes the clients' caches if any has a new term or feed.
-    fn hear(&self, feed: u64, led: &[(ShardId, u64)]) {
+    fn record_sources(&self, feed: u64, led: &[(ShardId, u64)]) {
         let (tracking, heard_at) = (&self.node.factory.pubsub.tracking, clock::instant());
         let mut sources = self.sources.lock();
         let mut has_gap = false;
@@ -157,14 +157,14 @@ impl Listener {
         if has_gap {
             tracking.invalidate_all_here();
             drop(sources);
-            if self.hears_all() {
+            if self.all_leaders_reported() {
                 tracking.is_listening.send_replace(true);
             }
         }
     }
 
     /// Returns whether every shard's leader has reported recently.
-    fn hears_all(&self) -> bool {
+    fn all_leaders_reported(&self) -> bool {
         let (sources, now) = (self.sources.lock(), clock::instant());
         let is_heard = |shard: &ShardId| {
             sources.get(shard).is_some_and(|source| now.duration_since(source.heard_at) < TRACKING_SILENCE_MAX)
@@ -179,7 +179,7 @@ impl Listener {
         let led = (0..reader.varint()?).map(|_| Ok((ShardId(reader.u32()?), reader.u64()?)));
         let led = led.collect::<Result<Vec<_>, DecodeError>>()?;
         self.node.factory.pubsub.tracking.receive(reader.take_rest())?;
-        self.hear(feed, &led);
+        self.record_sources(feed, &led);
         Ok(feed)
     }
 
@@ -214,9 +214,9 @@ async fn listen(node: &Arc<ClusterNode>) {
         }
         peers.iter().filter(|(peer, _)| !state.nodes.contains_key(peer)).for_each(|(_, task)| task.abort());
         peers.retain(|peer, _| state.nodes.contains_key(peer));
-        listener.hear(0, &led_shards(node));
+        listener.record_sources(0, &led_shards(node));
         if emptied_at.elapsed() >= TRACKING_SILENCE_MAX {
-            if !listener.hears_all() {
+            if !listener.all_leaders_reported() {
                 emptied_at = clock::instant();
                 tracking.invalidate_all_here();
             }

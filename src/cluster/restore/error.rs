@@ -24,7 +24,7 @@ pub(in crate::cluster) enum NoSource {
     #[error("this node's log has failed: {0}")]
     LogFailed(String),
     #[error(transparent)]
-    Lack(#[from] Lack),
+    StillNeeded(#[from] StillNeeded),
     #[error(transparent)]
     Node(#[from] NodeError),
     #[error(transparent)]
@@ -33,7 +33,7 @@ pub(in crate::cluster) enum NoSource {
 
 /// Why the other replicas still need this one.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
-pub(in crate::cluster) enum Lack {
+pub(in crate::cluster) enum StillNeeded {
     /// No other replica is the leader.
     #[error("no other replica is the leader, so none is known to be up to date")]
     Leader,

@@ -86,7 +86,7 @@ impl Answers {
 
 /// Returns whether `trusted` replicas can provide a group's data without the restored one. With two voters, either has
 /// all data.
-fn suffice(trusted: usize, voters: usize) -> bool {
+fn have_enough_trusted(trusted: usize, voters: usize) -> bool {
     trusted * 2 > voters || (voters, trusted) == (2, 1)
 }
 
@@ -125,7 +125,7 @@ async fn recover(node: &ClusterNode, group: ShardId, holders: &[NodeId], is_foun
     let trusted = present.iter().filter(|voter| !answers.replicas[*voter].is_untrusted).count();
     let is_overruled = node.controller.accepts_losses() && !absent.iter().any(|voter| node.is_connected(*voter));
     // A majority of other voters overlaps the quorum of every leader that this replica has helped to elect.
-    if is_founded && suffice(trusted, answers.voters.len()) {
+    if is_founded && have_enough_trusted(trusted, answers.voters.len()) {
         restored::raise_vote(&node.log, group, answers.greatest_vote).await?;
         match node.empty_replica(group, &dir, holders).await {
             Ok(()) => return Ok(()),

@@ -54,7 +54,7 @@ pub(super) async fn compare(node: &ClusterNode, shard: &Shard) {
     let mut comparison = Comparison { node, shard, present: voters.clone(), voters, is_complete: true, agrees: true };
     let is_complete = Level::INTEGRITY.is_in_force() && comparison.run().await && comparison.is_complete;
     if is_complete && comparison.agrees {
-        comparison.tell_conflict(None).await;
+        comparison.broadcast_conflict(None).await;
     }
     let stats = &shard.counters.scrub;
     let counter = if is_complete { &stats.comparisons } else { &stats.incomplete_comparisons };
@@ -122,7 +122,7 @@ impl Comparison<'_> {
                      replica that is down, or stop the node with the wrong data and delete its directory shard-{0}",
                     shard.0
                 );
-                self.tell_conflict(Some(text)).await;
+                self.broadcast_conflict(Some(text)).await;
             }
             Verdict::Conflict => {}
         }
@@ -130,7 +130,7 @@ impl Comparison<'_> {
     }
 
     /// Sets or clears the conflict on all voters, so that the report survives a leader change.
-    async fn tell_conflict(&self, text: Option<String>) {
+    async fn broadcast_conflict(&self, text: Option<String>) {
         let request = Request::Conflict(self.shard.id(), text);
         join_all(self.voters.iter().map(|&voter| send(self.node, voter, request.clone()))).await;
     }

@@ -15,7 +15,7 @@ use crate::types::{NodeId, ShardId};
 
 /// How long a request for a digest waits for the result.
 const DIGEST_WAIT: Duration = Duration::from_secs(1);
-const DIGEST_LOOK: Duration = Duration::from_millis(10);
+const DIGEST_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Clone, Debug, Encode, Decode)]
 pub(super) enum Request {
@@ -92,6 +92,6 @@ async fn wait_for_digest(node: &ClusterNode, shard: ShardId, id: u64) -> DigestS
         if matches!(state, DigestState::Done(..) | DigestState::Unavailable) || begun.elapsed() >= DIGEST_WAIT {
             return state;
         }
-        tokio::time::sleep(DIGEST_LOOK).await;
+        tokio::time::sleep(DIGEST_POLL_INTERVAL).await;
     }
 }

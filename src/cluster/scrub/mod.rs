@@ -32,9 +32,9 @@ pub use messages::start_everywhere;
 use snapshots::{DamagedSnapshots, Owner};
 
 /// How often the scrub checks for work.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How often the scrub tries to replace corrupt snapshots.
-const REPAIR_LOOK: Duration = Duration::from_secs(1);
+const REPAIR_INTERVAL: Duration = Duration::from_secs(1);
 /// The first pass starts no later than this after startup, so that a server that restarts often is still scrubbed.
 const FIRST_PASS_AFTER: Duration = Duration::from_secs(3600);
 /// The delay before replicas with a conflict are compared again.
@@ -109,9 +109,9 @@ impl Scrubber {
         while self.server.strong_count() > 0 {
             let is_running = self.counters.scrub.is_running.load(Relaxed);
             let data_bytes = if is_running { self.replicas().iter().map(|shard| shard.bytes_about()).sum() } else { 0 };
-            let rate = self.settings.unless_chosen_at_least(Setting::ScrubBytesPerSecond, rate_for(data_bytes));
+            let rate = self.settings.at_least_unless_pinned(Setting::ScrubBytesPerSecond, rate_for(data_bytes));
             self.counters.scrub.set_rate(rate);
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -119,7 +119,7 @@ impl Scrubber {
         let stats = &self.counters.scrub;
         let (mut passed_at, mut compared_at) = (clock::instant(), clock::instant());
         loop {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             let interval = Duration::from_secs(self.settings.unsigned(Setting::ScrubInterval));
             let pause = if stats.passes.load(Relaxed) == 0 { interval.min(FIRST_PASS_AFTER) } else { interval };
             if stats.is_requested.load(SeqCst) || (!interval.is_zero() && passed_at.elapsed() >= pause) {
@@ -172,7 +172,7 @@ impl Scrubber {
 
     async fn repair_forever(&self) {
         loop {
-            tokio::time::sleep(REPAIR_LOOK).await;
+            tokio::time::sleep(REPAIR_INTERVAL).await;
             let replicas = self.replicas();
             let is_here = |id| id == METADATA_GROUP || replicas.iter().any(|shard| shard.id() == id);
             self.counters.scrub.retain_problems(is_here);

@@ -60,12 +60,12 @@ impl ClusterNode {
                 last => break last?,
             }
         };
-        self.let_others_catch_up(&state).await;
+        self.wait_for_peers_to_apply(&state).await;
         Ok(true)
     }
 
     /// Waits until the other responding nodes have applied all committed changes.
-    pub(in crate::cluster) async fn let_others_catch_up(&self, state: &ClusterState) {
+    pub(in crate::cluster) async fn wait_for_peers_to_apply(&self, state: &ClusterState) {
         if state.level < Level::PROGRAMS {
             return;
         }

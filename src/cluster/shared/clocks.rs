@@ -15,7 +15,7 @@ use crate::types::NodeId;
 /// until then.
 const PERIOD: Duration = Duration::from_secs(1);
 /// The interval while no majority has agreed.
-const HURRY: Duration = Duration::from_millis(200);
+const PERIOD_UNTIL_AGREED: Duration = Duration::from_millis(200);
 /// The response timeout. Half of it bounds the error of a reading.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -66,7 +66,7 @@ async fn ask_forever(node: Weak<ClusterNode>) {
             }
             was_wrong = is_wrong;
         }
-        tokio::time::sleep(if agreed { PERIOD } else { HURRY }).await;
+        tokio::time::sleep(if agreed { PERIOD } else { PERIOD_UNTIL_AGREED }).await;
     }
 }
 

@@ -114,10 +114,10 @@ impl ClusterNode {
         let committed =
             self.commit_everywhere(Transaction::new(None, changes.collect()), Instant::now() + TIMEOUT).await;
         {
-            let (mut obeyed, configured) = (self.shared.applied.lock(), self.shared.configured.lock());
+            let (mut last_applied, configured) = (self.shared.applied.lock(), self.shared.configured.lock());
             for name in values.iter().map(|(setting, _)| setting.spec().name) {
                 // Force the cluster's value to be reapplied, even if it equals the one applied before.
-                obeyed.remove(name);
+                last_applied.remove(name);
                 let is_unset = self.state().is_none_or(|state| !state.settings.contains_key(name));
                 if let Some(value) = configured.get(name).filter(|_| is_unset) {
                     server.obey(name, value)?;
@@ -128,7 +128,7 @@ impl ClusterNode {
             Ok(_) => self.apply_change(server).await,
             Err(error) => {
                 // Ignore the result: the controller reports a setting that this node rejects.
-                drop(self.obey_settings(server));
+                drop(self.apply_cluster_settings(server));
                 Err(error.into())
             }
         }
@@ -167,22 +167,22 @@ impl ClusterNode {
     }
 
     /// Applies changes of the cluster-wide settings to this node, and blocks data access during a restore.
-    pub(in crate::cluster) fn obey_settings(&self, server: &dyn Subscriber) -> Result<(), SharedError> {
+    pub(in crate::cluster) fn apply_cluster_settings(&self, server: &dyn Subscriber) -> Result<(), SharedError> {
         self.apply_settings(server, self.shared.has_current_settings())
     }
 
     /// `is_current` means that the metadata has caught up since the node started.
     fn apply_settings(&self, server: &dyn Subscriber, is_current: bool) -> Result<(), SharedError> {
         server.obey_restore();
-        let mut obeyed = self.shared.applied.lock();
+        let mut last_applied = self.shared.applied.lock();
         // Read under the lock, so that an older value is never applied after a newer one.
         let Some(state) = self.state() else { return Ok(()) };
-        for (name, _) in obeyed.extract_if(.., |name, _| !state.settings.contains_key(name)) {
+        for (name, _) in last_applied.extract_if(.., |name, _| !state.settings.contains_key(name)) {
             let configured = self.shared.configured.lock().get(name.as_str()).cloned();
             configured.map_or(Ok(()), |value| server.obey(&name, &value))?;
         }
         for (name, value) in &state.settings {
-            if obeyed.get(name) == Some(value) {
+            if last_applied.get(name) == Some(value) {
                 continue;
             }
             if let Some(setting) = Setting::named(name) {
@@ -190,7 +190,7 @@ impl ClusterNode {
             }
             server.obey(name, value).map_err(|error| SharedError::SettingRefused(name.clone(), error))?;
             tracing::info!(setting = %name, %value, "applied a cluster-wide setting");
-            obeyed.insert(name.clone(), value.clone());
+            last_applied.insert(name.clone(), value.clone());
         }
         if is_current && state.level >= Level::SHARED_ENCODINGS {
             let values = self.factory.settings.encoding();

@@ -68,7 +68,7 @@ pub type Obey = Box<dyn Fn(Users, bool) + Send + Sync>;
 pub struct SharedUsers {
     node: Arc<ClusterNode>,
     obey: Obey,
-    obeyed: tokio::sync::Mutex<List>,
+    last_applied: tokio::sync::Mutex<List>,
     is_confirmed: AtomicBool,
     /// Whether the node started with neither metadata nor a copy of the list.
     is_newcomer: bool,
@@ -93,7 +93,7 @@ impl SharedUsers {
             node: Arc::clone(node),
             obey,
             is_newcomer: node.metadata().is_none() && list.version == 0,
-            obeyed: list.into(),
+            last_applied: list.into(),
             is_confirmed: AtomicBool::new(false),
             awaited_since: OnceLock::new(),
         });
@@ -189,8 +189,8 @@ impl SharedUsers {
     /// Applies the list in this node's metadata. Unless `is_current` is set, does so only if it is newer than the
     /// applied list.
     async fn follow(&self, is_current: bool) -> Result<(), SharedError> {
-        let mut obeyed = self.obeyed.lock().await;
-        let is_new = |list: &List| list.version > obeyed.version || (is_current && *list != *obeyed);
+        let mut last_applied = self.last_applied.lock().await;
+        let is_new = |list: &List| list.version > last_applied.version || (is_current && *list != *last_applied);
         let Some(list) = self.list()?.filter(is_new) else { return Ok(()) };
         (self.obey)(list.users()?, !self.is_confirmed());
         let (path, bytes) = (copy_path(&self.node), codec::encode(&list));
@@ -202,7 +202,7 @@ impl SharedUsers {
                  outdated users"
             );
         }
-        *obeyed = list;
+        *last_applied = list;
         Ok(())
     }
 

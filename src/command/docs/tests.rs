@@ -28,7 +28,7 @@ fn help_shows_usage_and_purpose() {
 }
 
 #[test]
-fn all_commands_are_told() {
+fn all_commands_are_listed() {
     let count = all().count();
     for protocol in [Protocol::Resp2, Protocol::Resp3] {
         assert!(reply("COMMAND", protocol).starts_with(&format!("*{count}\r\n*10\r\n")));

@@ -13,7 +13,7 @@ const CONDITION: Arg = Arg::one_of(
 .optional();
 
 /// Defaults for the commands that read field expiries.
-const TELLS: CommandSpec = CommandSpec {
+const READS_EXPIRY: CommandSpec = CommandSpec {
     since: "7.4.0",
     group: Group::Hash,
     arity: Arity::at_least(5),
@@ -54,7 +54,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         name: "HEXPIRETIME",
         summary: "Returns the expiry of hash fields as a Unix time in seconds.",
         handler: Handler::Read(hexpiretime),
-        ..TELLS
+        ..READS_EXPIRY
     },
     CommandSpec {
         name: "HGETDEL",
@@ -127,14 +127,14 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         name: "HPEXPIRETIME",
         summary: "Returns the expiry of hash fields as a Unix time in milliseconds.",
         handler: Handler::Read(hpexpiretime),
-        ..TELLS
+        ..READS_EXPIRY
     },
     CommandSpec {
         name: "HPTTL",
         summary: "Returns the time to live of hash fields, in milliseconds.",
         tips: &["nondeterministic_output"],
         handler: Handler::Read(hpttl),
-        ..TELLS
+        ..READS_EXPIRY
     },
     CommandSpec {
         name: "HSETEX",
@@ -177,6 +177,6 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         summary: "Returns the time to live of hash fields, in seconds.",
         tips: &["nondeterministic_output"],
         handler: Handler::Read(httl),
-        ..TELLS
+        ..READS_EXPIRY
     },
 ];

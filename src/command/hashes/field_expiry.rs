@@ -59,8 +59,8 @@ pub(super) fn parse_fields<'a>(
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Condition {
     None,
-    NoneBefore,
-    SomeBefore,
+    IfNoExpiry,
+    IfHasExpiry,
     Greater,
     Less,
 }
@@ -68,8 +68,8 @@ pub(super) enum Condition {
 impl Condition {
     pub(super) fn parse(word: &[u8]) -> Option<Self> {
         Some(match word.to_ascii_uppercase().as_slice() {
-            b"NX" => Self::NoneBefore,
-            b"XX" => Self::SomeBefore,
+            b"NX" => Self::IfNoExpiry,
+            b"XX" => Self::IfHasExpiry,
             b"GT" => Self::Greater,
             b"LT" => Self::Less,
             _ => return None,
@@ -80,8 +80,8 @@ impl Condition {
     fn allows(self, before: Option<UnixMs>, after: UnixMs) -> bool {
         match self {
             Self::None => true,
-            Self::NoneBefore => before.is_none(),
-            Self::SomeBefore => before.is_some(),
+            Self::IfNoExpiry => before.is_none(),
+            Self::IfHasExpiry => before.is_some(),
             Self::Greater => before.is_some_and(|before| after > before),
             Self::Less => before.is_none_or(|before| after < before),
         }
@@ -190,22 +190,22 @@ pub(super) fn hpersist(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut R
 
 /// `HTTL key FIELDS numfields field [field ...]`
 pub(super) fn httl(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    tell(ctx, args, reply, |time, now| seconds(time.0 - now.0))
+    reply_field_expiries(ctx, args, reply, |time, now| seconds(time.0 - now.0))
 }
 
 /// `HPTTL key FIELDS numfields field [field ...]`
 pub(super) fn hpttl(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    tell(ctx, args, reply, |time, now| time.0 - now.0)
+    reply_field_expiries(ctx, args, reply, |time, now| time.0 - now.0)
 }
 
 /// `HEXPIRETIME key FIELDS numfields field [field ...]`
 pub(super) fn hexpiretime(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    tell(ctx, args, reply, |time, _now| seconds(time.0))
+    reply_field_expiries(ctx, args, reply, |time, _now| seconds(time.0))
 }
 
 /// `HPEXPIRETIME key FIELDS numfields field [field ...]`
 pub(super) fn hpexpiretime(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    tell(ctx, args, reply, |time, _now| time.0)
+    reply_field_expiries(ctx, args, reply, |time, _now| time.0)
 }
 
 /// Converts to seconds, rounding up. Key TTLs round to the nearest second instead.
@@ -213,7 +213,7 @@ fn seconds(ms: i64) -> i64 {
     (ms + SECOND_MS - 1) / SECOND_MS
 }
 
-fn tell(
+fn reply_field_expiries(
     ctx: &ReadContext<'_>,
     args: &[&[u8]],
     reply: &mut Reply<'_>,

@@ -32,8 +32,8 @@ pub(super) fn pexpireat(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut 
 /// The `NX`, `XX`, `GT` and `LT` options, in this order.
 #[derive(Default)]
 struct Conditions {
-    none_before: bool,
-    some_before: bool,
+    only_without_expiry: bool,
+    only_with_expiry: bool,
     greater: bool,
     less: bool,
 }
@@ -47,8 +47,8 @@ impl Conditions {
         let mut conditions = Self::default();
         for word in words {
             match word.to_ascii_uppercase().as_slice() {
-                b"NX" => conditions.none_before = true,
-                b"XX" => conditions.some_before = true,
+                b"NX" => conditions.only_without_expiry = true,
+                b"XX" => conditions.only_with_expiry = true,
                 b"GT" => conditions.greater = true,
                 b"LT" => conditions.less = true,
                 _ => {
@@ -57,7 +57,7 @@ impl Conditions {
                 }
             }
         }
-        if conditions.none_before && (conditions.some_before || conditions.greater || conditions.less) {
+        if conditions.only_without_expiry && (conditions.only_with_expiry || conditions.greater || conditions.less) {
             return Err(EXCLUSIVE);
         }
         if conditions.greater && conditions.less {
@@ -68,8 +68,8 @@ impl Conditions {
 
     /// Returns whether the expiry may change from `before` to `after`. No expiry compares as infinitely late.
     fn allow(&self, before: Option<UnixMs>, after: UnixMs) -> bool {
-        let refused = (self.none_before && before.is_some())
-            || (self.some_before && before.is_none())
+        let refused = (self.only_without_expiry && before.is_some())
+            || (self.only_with_expiry && before.is_none())
             || (self.greater && before.is_none_or(|before| after <= before))
             || (self.less && before.is_some_and(|before| after >= before));
         !refused
@@ -121,23 +121,23 @@ pub(super) fn persist(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Re
 }
 
 pub(super) fn ttl(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    tell(ctx, args[1], reply, |time, now| rounded_seconds(left_ms(time, now)))
+    reply_expiry(ctx, args[1], reply, |time, now| rounded_seconds(left_ms(time, now)))
 }
 
 pub(super) fn pttl(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    tell(ctx, args[1], reply, left_ms)
+    reply_expiry(ctx, args[1], reply, left_ms)
 }
 
 pub(super) fn expiretime(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    tell(ctx, args[1], reply, |time, _now| rounded_seconds(time.0))
+    reply_expiry(ctx, args[1], reply, |time, _now| rounded_seconds(time.0))
 }
 
 pub(super) fn pexpiretime(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    tell(ctx, args[1], reply, |time, _now| time.0)
+    reply_expiry(ctx, args[1], reply, |time, _now| time.0)
 }
 
 /// Replies with -2 if the key does not exist, -1 if it has no expiry, and otherwise `form(expiry, now)`.
-fn tell(ctx: &ReadContext<'_>, key: &[u8], reply: &mut Reply<'_>, form: fn(UnixMs, UnixMs) -> i64) -> CommandResult {
+fn reply_expiry(ctx: &ReadContext<'_>, key: &[u8], reply: &mut Reply<'_>, form: fn(UnixMs, UnixMs) -> i64) -> CommandResult {
     reply.integer(match ctx.probe(key)? {
         None => -2,
         Some(meta) => meta.expires_at.map_or(-1, |time| form(time, ctx.now)),

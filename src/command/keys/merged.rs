@@ -19,7 +19,7 @@ use crate::storage::{Engine, EngineKind, Kind, StorageResult};
 const GATHERED_SHARE: usize = 16;
 
 /// A collected key and its position.
-struct Met {
+struct CollectedKey {
     position: Position,
     key: Vec<u8>,
     kind: Kind,
@@ -44,7 +44,7 @@ pub(super) fn step(
     met.retain(|key| until.is_none_or(|until| key.position < until));
     met.sort_unstable_by(|a, b| (a.position, &a.key).cmp(&(b.position, &b.key)));
     let mut last = None;
-    for (number, Met { position, key, kind }) in met.iter().enumerate() {
+    for (number, CollectedKey { position, key, kind }) in met.iter().enumerate() {
         let start = step_start(*position, ctx.level);
         if number >= wanted && last != Some(start) {
             return Ok(Some(start));
@@ -63,7 +63,7 @@ fn gather(
     engine: &dyn Engine,
     &Range { start: from, end }: &Range<Position>,
     count: usize,
-    met: &mut Vec<Met>,
+    met: &mut Vec<CollectedKey>,
 ) -> StorageResult<Option<Position>> {
     let (before, mut last, mut until) = (met.len(), None, None);
     let begin = match kind {
@@ -84,7 +84,7 @@ fn gather(
         }
         if position >= from {
             last = Some(unit);
-            met.push(Met { position, key: key.to_vec(), kind: value_kind });
+            met.push(CollectedKey { position, key: key.to_vec(), kind: value_kind });
         }
         true
     })?;

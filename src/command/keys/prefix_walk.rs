@@ -70,7 +70,7 @@ impl<'a> PrefixWalk<'a> {
 
     /// If few keys have the prefix, adds all matching keys in ascending order and returns true. Otherwise adds nothing
     /// and returns false.
-    pub(super) fn take_whole(&self, found: &mut Found) -> StorageResult<bool> {
+    pub(super) fn try_scan_in_one_step(&self, found: &mut Found) -> StorageResult<bool> {
         let (limit, mut visited, empty) = (self.options.count.max(WHOLE_MAX_KEYS), 0, found.mark());
         self.walk(None, false, &mut |key, kind| {
             visited += 1;

@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cursor_of_one_engine_begins_anew_and_what_is_no_cursor_ends() {
+    fn engine_cursors_restart_and_invalid_cursors_end_the_scan() {
         assert_eq!([0, 7 << 14 | 5000, END + 9].map(from), [Some(Place::Position(0)); 3]);
         assert_eq!([5 * END, u64::MAX].map(from), [None; 2]);
     }

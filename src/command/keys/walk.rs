@@ -87,7 +87,7 @@ pub(super) fn scan(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>)
     let next = match &ordered {
         _ if is_key_cursor && is_part => resumed.map_or(Next::Cursor(0), Next::Key),
         Some(walk) if from.is_some() || (cursor == 0 && has_key_cursors) => {
-            let is_whole = from.is_none() && walk.take_whole(&mut found)?;
+            let is_whole = from.is_none() && walk.try_scan_in_one_step(&mut found)?;
             let next = if is_whole { None } else { walk.step(from, &mut found)? };
             next.map_or(Next::Cursor(0), Next::Key)
         }
@@ -135,7 +135,7 @@ fn step(
     };
     let begins = own.map_or(walk < POSITIONS, |(.., from)| from == ScanCursor::START);
     if let Some(ordered) = ordered.filter(|_| begins)
-        && ordered.take_whole(found)?
+        && ordered.try_scan_in_one_step(found)?
     {
         return Ok(ScanCursor::START);
     }

@@ -18,12 +18,12 @@ pub(super) fn rpush(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Repl
 
 /// `LPUSHX key element [element ...]`
 pub(super) fn lpushx(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    push_if_there(ctx, args, ListEnd::Head, reply)
+    push_if_exists(ctx, args, ListEnd::Head, reply)
 }
 
 /// `RPUSHX key element [element ...]`
 pub(super) fn rpushx(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    push_if_there(ctx, args, ListEnd::Tail, reply)
+    push_if_exists(ctx, args, ListEnd::Tail, reply)
 }
 
 pub(super) fn push_event(end: ListEnd) -> &'static str {
@@ -44,7 +44,7 @@ fn push_and_reply(ctx: &mut WriteContext<'_>, args: &[&[u8]], end: ListEnd, repl
     Ok(())
 }
 
-fn push_if_there(ctx: &mut WriteContext<'_>, args: &[&[u8]], end: ListEnd, reply: &mut Reply<'_>) -> CommandResult {
+fn push_if_exists(ctx: &mut WriteContext<'_>, args: &[&[u8]], end: ListEnd, reply: &mut Reply<'_>) -> CommandResult {
     if ctx.list(args[1])?.is_none() {
         reply.integer(0);
         return Ok(());

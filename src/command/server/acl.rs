@@ -2,8 +2,8 @@
 
 use crate::command::spec::{Arg, Arity, CommandSpec, Flags, Group, Handler, ServerCommand, Subcommand};
 
-const HARMLESS: Flags = Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE);
-const ADMIN: Flags = HARMLESS.or(Flags::ADMIN);
+const NON_ADMIN: Flags = Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE);
+const ADMIN: Flags = NON_ADMIN.or(Flags::ADMIN);
 
 const ON_ALL_NODES: &[&str] = &["request_policy:all_nodes", "response_policy:all_succeeded"];
 
@@ -20,7 +20,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[CommandSpec {
             name: "CAT",
             since: "6.0.0",
             arity: Arity::at_least(2),
-            flags: HARMLESS,
+            flags: NON_ADMIN,
             summary: "Lists the ACL categories, or the commands in a category.",
             complexity: "O(N)",
             args: &[Arg::string("category").optional()],
@@ -51,7 +51,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[CommandSpec {
             name: "GENPASS",
             since: "6.0.0",
             arity: Arity::at_least(2),
-            flags: HARMLESS,
+            flags: NON_ADMIN,
             summary: "Generates a random password.",
             complexity: "O(1)",
             args: &[Arg::integer("bits").optional()],
@@ -138,7 +138,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[CommandSpec {
             name: "WHOAMI",
             since: "6.0.0",
             arity: Arity::exactly(2),
-            flags: HARMLESS,
+            flags: NON_ADMIN,
             summary: "Returns the name of the connection's user.",
             complexity: "O(1)",
             ..Subcommand::BASE

@@ -15,7 +15,7 @@ const fn look(name: &'static str, since: &'static str, summary: &'static str, ar
 }
 
 /// Declares a read-only subcommand that Redis classifies as `@admin`.
-const fn admin_look(
+const fn admin_read_subcommand(
     name: &'static str,
     since: &'static str,
     summary: &'static str,
@@ -57,7 +57,7 @@ const DRY_RUN_WITH_ZONES: Arg = Arg::block("dry-run", &[ZONES]).after("DRY-RUN")
 const ZONES: Arg = Arg::string("zone").after("ZONE").optional().multiple().repeated_token();
 const SHARD_COUNT: Arg = Arg::one_of("shards", &[Arg::integer("count").shown_as("shards"), Arg::word("auto", "AUTO")]);
 const MEMBER: Arg = Arg::string("node");
-const NEWCOMER: Arg = Arg::block(
+const NEW_NODE: Arg = Arg::block(
     "newcomer",
     &[Arg::string("node-id"), Arg::string("host"), Arg::integer("port"), Arg::integer("bus-port")],
 );
@@ -86,7 +86,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         flags: Flags::FAST.or(Flags::CONNECTION).or(Flags::STATEFUL),
         summary: "Signals that the next command follows an ASK redirect.",
         complexity: "O(1)",
-        handler: Handler::Server(ServerCommand::Asking),
+        handler: Handler::Server(ServerCommand::VoteKind),
         ..CommandSpec::BASE
     },
     CommandSpec {
@@ -110,7 +110,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 "7.0.0",
                 ANY_ARGS,
                 "Adds nodes. Sent by `kvorum cluster add-node`.",
-                &[DRY_RUN_WITH_ZONES, NEWCOMER.multiple()],
+                &[DRY_RUN_WITH_ZONES, NEW_NODE.multiple()],
             ),
             change(
                 "ADDSLOTS",
@@ -131,7 +131,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 "7.0.0",
                 ANY_ARGS,
                 "Restarts an empty node as a lost member. Sent by `kvorum cluster recover`.",
-                &[Arg::string("cluster-id"), Arg::string("node-id"), NEWCOMER.multiple()],
+                &[Arg::string("cluster-id"), Arg::string("node-id"), NEW_NODE.multiple()],
             ),
             change("BALANCE", "7.0.0", ANY_ARGS, "Shows the load of the nodes and balances it.", &[DRY_RUN]),
             varying(change(
@@ -147,9 +147,9 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 "7.0.0",
                 ANY_ARGS,
                 "Converts a standalone server to a cluster. Sent by `kvorum cluster create`.",
-                &[Arg::integer("replicas"), NEWCOMER],
+                &[Arg::integer("replicas"), NEW_NODE],
             ),
-            varying(admin_look(
+            varying(admin_read_subcommand(
                 "COUNT-FAILURE-REPORTS",
                 "3.0.0",
                 "Always returns 0: kvorum does not gossip failure reports.",
@@ -169,7 +169,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 "7.0.0",
                 ANY_ARGS,
                 "Creates a cluster. Sent by `kvorum cluster create`.",
-                &[SHARD_COUNT, Arg::integer("replicas"), NEWCOMER.multiple()],
+                &[SHARD_COUNT, Arg::integer("replicas"), NEW_NODE.multiple()],
             ),
             change(
                 "DELSLOTS",
@@ -258,9 +258,9 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 "7.0.0",
                 ANY_ARGS,
                 "Moves all replicas of a node to a new node.",
-                &[DRY_RUN_WITH_ZONES, MEMBER, NEWCOMER],
+                &[DRY_RUN_WITH_ZONES, MEMBER, NEW_NODE],
             ),
-            varying(admin_look(
+            varying(admin_read_subcommand(
                 "REPLICAS",
                 "5.0.0",
                 "Returns the nodes that are listed as replicas of a node.",
@@ -321,7 +321,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                     &[Arg::word("raft", "RAFT").optional()],
                 ))
             },
-            varying(admin_look(
+            varying(admin_read_subcommand(
                 "SLAVES",
                 "3.0.0",
                 "Returns the nodes that are listed as replicas of a node.",

@@ -11,7 +11,7 @@ use crate::command::cursor::Cursor;
 use crate::command::error::{CommandError, CommandResult, SYNTAX};
 use crate::command::events::EventClass;
 use crate::command::gathered::Gathered;
-use crate::command::portions::in_portions;
+use crate::command::portions::in_batches;
 use crate::command::text::reply_len;
 use crate::level::Level;
 use crate::ordered::ColdSort;
@@ -46,19 +46,19 @@ struct Named<'k> {
 }
 
 /// Looks up every input once, so that a key of the wrong type fails the command before any work is done.
-fn name_all<'k>(
+fn look_up_inputs<'k>(
     keys: &[&'k [u8]],
     mut look_up: impl FnMut(&[u8]) -> StorageResult<usize>,
 ) -> StorageResult<Vec<Named<'k>>> {
     keys.iter().map(|&key| Ok(Named { key, members: look_up(key)? })).collect()
 }
 
-fn name_read<'k>(ctx: &ReadContext<'_>, keys: &[&'k [u8]]) -> StorageResult<Vec<Named<'k>>> {
-    name_all(keys, |key| Ok(ctx.members(key)?.as_ref().map_or(0, len)))
+fn inputs_for_read<'k>(ctx: &ReadContext<'_>, keys: &[&'k [u8]]) -> StorageResult<Vec<Named<'k>>> {
+    look_up_inputs(keys, |key| Ok(ctx.members(key)?.as_ref().map_or(0, len)))
 }
 
-fn name_written<'k>(ctx: &WriteContext<'_>, keys: &[&'k [u8]]) -> StorageResult<Vec<Named<'k>>> {
-    name_all(keys, |key| Ok(ctx.members(key)?.as_ref().map_or(0, len)))
+fn inputs_for_write<'k>(ctx: &WriteContext<'_>, keys: &[&'k [u8]]) -> StorageResult<Vec<Named<'k>>> {
+    look_up_inputs(keys, |key| Ok(ctx.members(key)?.as_ref().map_or(0, len)))
 }
 
 /// Returns the inputs without duplicate keys.
@@ -78,7 +78,7 @@ fn filter(
 ) -> StorageResult<Vec<Vec<u8>>> {
     let mut found = Vec::new();
     let Some(set) = sets.open(first.key)? else { return Ok(found) };
-    in_portions(
+    in_batches(
         |visit| set.for_each(&mut |member| visit(member.to_vec())),
         |mut portion| {
             for other in others {
@@ -198,14 +198,14 @@ fn store(
 }
 
 pub(super) fn sinter(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    let named = name_read(ctx, &args[1..])?;
+    let named = inputs_for_read(ctx, &args[1..])?;
     reply_members(&intersection(ctx, named, usize::MAX)?, reply);
     Ok(())
 }
 
 /// `SINTERSTORE destination key [key ...]`
 pub(super) fn sinterstore(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    let named = name_written(ctx, &args[2..])?;
+    let named = inputs_for_write(ctx, &args[2..])?;
     let members = intersection(ctx, named, usize::MAX)?;
     let least = SetEncoding::of_intersection(&members, ctx.store.encoding());
     store(ctx, args[1], members, least, "sinterstore", reply)
@@ -226,34 +226,34 @@ pub(super) fn sintercard(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Repl
         }
         limit = parse_i64(cursor.required()?).and_then(|limit| usize::try_from(limit).ok()).ok_or(NEGATIVE)?;
     }
-    let named = name_read(ctx, &args[2..2 + keys])?;
+    let named = inputs_for_read(ctx, &args[2..2 + keys])?;
     let members = intersection(ctx, named, if limit == 0 { usize::MAX } else { limit })?;
     reply_len(members.len(), reply);
     Ok(())
 }
 
 pub(super) fn sunion(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    let named = name_read(ctx, &args[1..])?;
+    let named = inputs_for_read(ctx, &args[1..])?;
     reply_members(&union(ctx, &named)?.into_members(), reply);
     Ok(())
 }
 
 /// `SUNIONSTORE destination key [key ...]`
 pub(super) fn sunionstore(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    let named = name_written(ctx, &args[2..])?;
+    let named = inputs_for_write(ctx, &args[2..])?;
     let members = union(ctx, &named)?.into_members();
     store(ctx, args[1], members, SetEncoding::Intset, "sunionstore", reply)
 }
 
 pub(super) fn sdiff(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    let named = name_read(ctx, &args[1..])?;
+    let named = inputs_for_read(ctx, &args[1..])?;
     reply_members(&difference(ctx, &named)?, reply);
     Ok(())
 }
 
 /// `SDIFFSTORE destination key [key ...]`
 pub(super) fn sdiffstore(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    let named = name_written(ctx, &args[2..])?;
+    let named = inputs_for_write(ctx, &args[2..])?;
     let members = difference(ctx, &named)?;
     // If Redis would remove the other sets from a copy of the first, the result keeps the encoding of that copy.
     let lookups = named[0].members.saturating_mul(named.iter().filter(|set| set.members > 0).count()) / 2;

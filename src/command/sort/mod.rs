@@ -98,7 +98,7 @@ impl CommandSpec {
     /// Returns whether the request is a SORT whose patterns may name keys in other slots.
     #[inline]
     pub fn sorts_across_slots(&self, args: &[&[u8]]) -> bool {
-        self.is_sort() && Options::leave_slot(args, self.is_write())
+        self.is_sort() && Options::may_cross_slots(args, self.is_write())
     }
 }
 
@@ -204,7 +204,7 @@ fn sorted(
     let kind = match engine.meta(at, source.now)?.map(|meta| meta.kind) {
         None => return Ok(Vec::new()),
         Some(kind @ (Kind::List | Kind::Zset)) if matches!(options.by, By::Nothing) => {
-            return Ok(in_own_order(source, key, kind, options)?);
+            return Ok(in_stored_order(source, key, kind, options)?);
         }
         Some(kind @ (Kind::List | Kind::Zset | Kind::Set)) => kind,
         Some(_) => return Err(StorageError::WrongType.into()),
@@ -267,7 +267,7 @@ fn for_each<T: Clone>(
 }
 
 /// Reads only the requested range of a list or a sorted set, in its stored order.
-fn in_own_order(source: Source<'_>, key: &[u8], kind: Kind, options: &Options<'_>) -> StorageResult<Vec<Vec<u8>>> {
+fn in_stored_order(source: Source<'_>, key: &[u8], kind: Kind, options: &Options<'_>) -> StorageResult<Vec<Vec<u8>>> {
     let (at, engine, mut elements) = (Address::new(source.db, key), source.store.engine(source.db, key), Vec::new());
     let ranks_among = |len: u64| {
         let range = options.range(len as usize);

@@ -116,7 +116,7 @@ impl<'a> Options<'a> {
     }
 
     /// Returns whether a pattern may name keys outside the slot of the sorted key.
-    pub(super) fn leave_slot(args: &'a [&'a [u8]], may_store: bool) -> bool {
+    pub(super) fn may_cross_slots(args: &'a [&'a [u8]], may_store: bool) -> bool {
         matches!(Self::parse(args, may_store, false), Err(CommandError::Static(BY_DENIED | GET_DENIED)))
     }
 

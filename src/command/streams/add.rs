@@ -1,7 +1,7 @@
 //! XADD, XTRIM, XDEL and XSETID.
 
 use super::args::{AddOptions, edit, id_time, reply_id, strict_id};
-use super::claimable::recall_after;
+use super::claimable::reindex_pending_after;
 use super::idempotence::InitialLimits;
 use super::references::{self, Trimmed};
 use crate::command::context::WriteContext;
@@ -188,7 +188,7 @@ pub(super) fn xsetid(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Rep
         }
         let max_deleted = if max_deleted.is_zero() { head.max_deleted } else { max_deleted };
         if level >= Level::REDIS_8 {
-            recall_after(stream, last)?;
+            reindex_pending_after(stream, last)?;
         }
         stream.set_counters(last, added.unwrap_or(head.added), max_deleted)?;
         Ok(((), true))

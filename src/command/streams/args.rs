@@ -282,7 +282,7 @@ impl Gathered {
     }
 
     /// Writes the buffered elements without an array header.
-    pub(super) fn finish_bare(mut self, reply: &mut Reply<'_>) {
+    pub(super) fn finish_without_header(mut self, reply: &mut Reply<'_>) {
         reply.append(&mut self.buffer);
     }
 }

@@ -21,7 +21,7 @@ const ATTEMPTS_FACTOR: u64 = 10;
 pub(super) const DELIVERIES_MAX: u64 = i64::MAX.unsigned_abs();
 
 /// Increments a delivery count.
-pub(super) fn one_more(deliveries: u64, level: Level) -> u64 {
+pub(super) fn increment_deliveries(deliveries: u64, level: Level) -> u64 {
     if level >= Level::REDIS_8 && deliveries >= DELIVERIES_MAX { deliveries } else { deliveries.saturating_add(1) }
 }
 
@@ -122,7 +122,7 @@ impl Claim {
             None if self.force => 1,
             None => return Ok((false, false)),
         };
-        let counted = if self.just_id { before } else { one_more(before, self.level) };
+        let counted = if self.just_id { before } else { increment_deliveries(before, self.level) };
         let deliveries = self.deliveries.unwrap_or(counted);
         stream.put_pending(group, id, Pending::delivered(consumer, self.delivered_at, deliveries))?;
         Ok((true, true))

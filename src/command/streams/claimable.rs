@@ -60,13 +60,13 @@ pub(super) fn has_idle(stream: &dyn StreamView, group: GroupId, min_idle_ms: i64
 }
 
 /// Removes deleted entries from a group's claim index.
-pub(super) fn forget_gone(stream: &mut dyn StreamEdit, group: GroupId, gone: &[StreamId]) -> StorageResult<()> {
+pub(super) fn unindex_deleted(stream: &mut dyn StreamEdit, group: GroupId, gone: &[StreamId]) -> StorageResult<()> {
     gone.iter().try_for_each(|&id| stream.unindex_pending(group, id))
 }
 
 /// Restores the pending entries after `last` to the claim indexes. Needed when the stream's last ID is lowered to
 /// `last`, because their IDs can then be added again.
-pub(super) fn recall_after(stream: &mut dyn StreamEdit, last: StreamId) -> StorageResult<()> {
+pub(super) fn reindex_pending_after(stream: &mut dyn StreamEdit, last: StreamId) -> StorageResult<()> {
     let Some(start) = last.next().filter(|_| last < stream.head().last) else { return Ok(()) };
     let mut groups = Vec::new();
     stream.groups(&mut |_, group, _| {

@@ -1,8 +1,8 @@
 //! XREADGROUP.
 
 use super::args::{Gathered, edit, reply_entry, reply_fields, reply_id, reply_one};
-use super::claim::one_more;
-use super::claimable::{claimable, forget_gone};
+use super::claim::increment_deliveries;
+use super::claimable::{claimable, unindex_deleted};
 use super::read::{From, ReadArgs, Streams, no_group};
 use crate::command::context::WriteContext;
 use crate::command::effects::{request, word};
@@ -36,15 +36,15 @@ pub(super) fn xreadgroup(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut
     }
     let mut streams = Streams::new();
     for (from, key) in from.into_iter().zip(read.keys) {
-        let is_unread = streams.is_cut();
+        let is_reply_discarded = streams.is_cut();
         let served = edit(ctx, key, false, |stream| {
             let Some((group, head)) = stream.group(group)? else { return Err(no_group(key, group)) };
             let (consumer, is_new) = consumer_of(stream, group, consumer, now)?;
             let (entries, pending) = (Gathered::new(), Vec::new());
-            let mut delivery = Delivery { group, head, consumer, now, level, is_unread, entries, pending };
+            let mut delivery = Delivery { group, head, consumer, now, level, is_reply_discarded, entries, pending };
             match from {
                 From::After(id) => delivery.add_history(stream, id, read.limit(), reply)?,
-                _ => delivery.add_news(stream, &read, reply)?,
+                _ => delivery.deliver_new_entries(stream, &read, reply)?,
             }
             Ok(((delivery, head.last, is_new), true))
         })?;
@@ -55,7 +55,7 @@ pub(super) fn xreadgroup(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut
             // No effect is needed: a Redis replica creates the consumer with its first pending entry.
             ctx.changed(is_new.into(), EventClass::Stream, "xgroup-createconsumer", key);
         }
-        delivery.name_effects(ctx, [*key, group, consumer], last_before);
+        delivery.record_effects(ctx, [*key, group, consumer], last_before);
         let has_news = from == From::Undelivered && delivery.entries.count() > 0;
         ctx.dirty += u64::from(has_news);
         if has_news || from != From::Undelivered {
@@ -106,7 +106,7 @@ struct Delivery {
     level: Level,
     /// The reply is already over its size limit, so avoid reading entries: a request may name one stream thousands of
     /// times.
-    is_unread: bool,
+    is_reply_discarded: bool,
     entries: Gathered,
     /// The entries now pending for the consumer, with their delivery counts.
     pending: Vec<(StreamId, u64)>,
@@ -119,20 +119,20 @@ impl Delivery {
     }
 
     /// Delivers idle pending entries if `CLAIM` is given, followed by entries that the group has not delivered yet.
-    fn add_news(&mut self, stream: &mut dyn StreamEdit, read: &ReadArgs<'_>, like: &Reply<'_>) -> CommandResult {
+    fn deliver_new_entries(&mut self, stream: &mut dyn StreamEdit, read: &ReadArgs<'_>, like: &Reply<'_>) -> CommandResult {
         if let Some(min_idle_ms) = read.claim_ms {
             stream.index_pending(self.group)?;
             let idle = claimable(&*stream, self.group, min_idle_ms, self.now, read.limit())?;
-            forget_gone(stream, self.group, &idle.gone)?;
+            unindex_deleted(stream, self.group, &idle.gone)?;
             for (id, idle_ms, deliveries) in idle.found {
                 let mut reply = self.entries.next(like);
-                if !self.is_unread && !reply.check_limit() {
+                if !self.is_reply_discarded && !reply.check_limit() {
                     stream.entries(IdRange::one(id), false, &mut |id, fields| {
                         reply_with_history(id, fields, (idle_ms, deliveries), &mut reply);
                         false
                     })?;
                 }
-                self.hand_over(stream, id, one_more(deliveries, self.level))?;
+                self.hand_over(stream, id, increment_deliveries(deliveries, self.level))?;
             }
         }
         let (stream_head, mut ids) = (stream.head(), Vec::new());
@@ -176,9 +176,9 @@ impl Delivery {
         })?;
         for (id, deliveries) in pending {
             let mut reply = self.entries.next(like);
-            let is_there = if self.is_unread { stream.contains(id)? } else { reply_one(&*stream, id, &mut reply)? };
+            let is_there = if self.is_reply_discarded { stream.contains(id)? } else { reply_one(&*stream, id, &mut reply)? };
             if is_there {
-                self.hand_over(stream, id, one_more(deliveries, self.level))?;
+                self.hand_over(stream, id, increment_deliveries(deliveries, self.level))?;
             } else {
                 reply.array(2);
                 reply_id(id, &mut reply);
@@ -190,7 +190,7 @@ impl Delivery {
 
     /// Records effects that bring a Redis replica to the same state, regardless of its clock and of how it counts
     /// deliveries and reads.
-    fn name_effects(&self, ctx: &mut WriteContext<'_>, [key, group, consumer]: [&[u8]; 3], last_before: StreamId) {
+    fn record_effects(&self, ctx: &mut WriteContext<'_>, [key, group, consumer]: [&[u8]; 3], last_before: StreamId) {
         for (id, deliveries) in &self.pending {
             ctx.effect(|| {
                 let (id, time, last) = (word(id), word(self.now.0), word(last_before));

@@ -230,7 +230,7 @@ impl Streams {
             (_, Protocol::Resp2) => self.gathered.finish(reply),
             (count, Protocol::Resp3) => {
                 reply.map(count);
-                self.gathered.finish_bare(reply);
+                self.gathered.finish_without_header(reply);
             }
         }
         count

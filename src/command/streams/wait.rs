@@ -20,8 +20,8 @@ pub struct StreamWait {
 enum Look {
     /// The client is not blocked yet.
     First,
-    ForNews,
-    ForWork,
+    ForWakeUp,
+    ForProposal,
 }
 
 /// Returns how a stream read must block. Returns `None` if it should execute immediately, because data is available, it
@@ -30,7 +30,7 @@ pub fn stream_wait(ctx: &ReadContext<'_>, args: &[&[u8]]) -> Result<Option<Strea
     let Ok(read @ ReadArgs { block_ms: Some(_), .. }) = ReadArgs::parse(args, ctx.now, ctx.level) else {
         return Ok(None);
     };
-    match find_news(ctx, args, Look::First) {
+    match has_available_entries(ctx, args, Look::First) {
         Ok(true) => return Ok(None),
         Err(error) if error.is_deterministic() => return Ok(None),
         found => found?,
@@ -50,7 +50,7 @@ pub fn stream_wait(ctx: &ReadContext<'_>, args: &[&[u8]]) -> Result<Option<Strea
 /// Returns whether a blocked stream read should be executed: there are entries to read or claim, or its group no longer
 /// exists. As in Redis, XREAD stays blocked if its key changes to another type. Fails only if an engine cannot be read.
 pub fn has_news(ctx: &ReadContext<'_>, args: &[&[u8]]) -> Result<bool, CommandError> {
-    match find_news(ctx, args, Look::ForNews) {
+    match has_available_entries(ctx, args, Look::ForWakeUp) {
         Err(error) if error.is_deterministic() => Ok(true),
         found => found,
     }
@@ -60,7 +60,7 @@ pub fn has_news(ctx: &ReadContext<'_>, args: &[&[u8]]) -> Result<bool, CommandEr
 /// checks from skipping it again. Replicas may differ in this, so use it only to decide what to propose. An error
 /// yields true, so that executing the read reports it.
 pub fn has_work(ctx: &ReadContext<'_>, args: &[&[u8]]) -> bool {
-    find_news(ctx, args, Look::ForWork).unwrap_or(true)
+    has_available_entries(ctx, args, Look::ForProposal).unwrap_or(true)
 }
 
 /// Returns whether a non-blocking XREADGROUP would reply with nil, and would only reset a consumer idle time that is
@@ -81,7 +81,7 @@ pub fn is_empty_poll(ctx: &ReadContext<'_>, args: &[&[u8]]) -> bool {
         && keys.iter().all(|key| seen_at(key).is_some_and(|at| at.0.abs_diff(ctx.now.0) < NEGLIGIBLE_MS))
 }
 
-fn find_news(ctx: &ReadContext<'_>, args: &[&[u8]], look: Look) -> Result<bool, CommandError> {
+fn has_available_entries(ctx: &ReadContext<'_>, args: &[&[u8]], look: Look) -> Result<bool, CommandError> {
     let waits = look != Look::First;
     let read = ReadArgs::parse(args, ctx.now, ctx.level)?;
     let mut found = false;
@@ -113,7 +113,7 @@ fn find_news(ctx: &ReadContext<'_>, args: &[&[u8]], look: Look) -> Result<bool, 
                 let Some((name, _)) = group else { continue };
                 let Some((group, head)) = stream.group(name)? else { return Err(no_group(key, name)) };
                 if let Some(min_idle_ms) = read.claim_ms.filter(|_| !found) {
-                    found = if look == Look::ForWork {
+                    found = if look == Look::ForProposal {
                         has_idle(&*stream, group, min_idle_ms, ctx.now)?
                     } else {
                         !claimable(&*stream, group, min_idle_ms, ctx.now, 1)?.found.is_empty()

@@ -28,7 +28,7 @@ struct Options<'a> {
     expire: Option<(Unit, &'a [u8])>,
     persist: bool,
     /// `ENX`: set the expiry only if the key has none.
-    only_first_expiry: bool,
+    only_if_no_expiry: bool,
 }
 
 fn integer(name: &str, text: &[u8]) -> Result<i64, CommandError> {
@@ -61,9 +61,9 @@ impl<'a> Options<'a> {
                 options.upper = Some(cursor.required()?);
             } else if !options.saturate && cursor.accept("SATURATE") {
                 options.saturate = true;
-            } else if !options.only_first_expiry && !options.persist && cursor.accept("ENX") {
-                options.only_first_expiry = true;
-            } else if !options.only_first_expiry && !has_expiry && cursor.accept("PERSIST") {
+            } else if !options.only_if_no_expiry && !options.persist && cursor.accept("ENX") {
+                options.only_if_no_expiry = true;
+            } else if !options.only_if_no_expiry && !has_expiry && cursor.accept("PERSIST") {
                 options.persist = true;
             } else {
                 let unit = Unit::of(cursor.required()?).filter(|_| !has_expiry).ok_or(SYNTAX)?;
@@ -77,7 +77,7 @@ impl<'a> Options<'a> {
         const INVALID: CommandError = CommandError::Static("ERR invalid expire time in 'increx' command");
         match self.expire {
             Some((unit, time)) => Ok(Expiry::At(unit.time(time, now, INVALID)?)),
-            None if self.only_first_expiry => Err(CommandError::Static("ERR ENX flag requires an expiration")),
+            None if self.only_if_no_expiry => Err(CommandError::Static("ERR ENX flag requires an expiration")),
             None if self.persist => Ok(Expiry::Clear),
             None => Ok(Expiry::Keep),
         }
@@ -131,7 +131,7 @@ impl<'a> Options<'a> {
     fn store(&self, ctx: &mut WriteContext<'_>, key: &[u8], value: &str, expiry: Expiry) -> CommandResult {
         let (at, now) = (ctx.at(key), ctx.now);
         let expires = ctx.meta(key)?.is_some_and(|meta| meta.expires_at.is_some());
-        let expiry = if expires && self.only_first_expiry { Expiry::Keep } else { expiry };
+        let expiry = if expires && self.only_if_no_expiry { Expiry::Keep } else { expiry };
         if matches!(expiry, Expiry::At(time) if time <= now) {
             ctx.remove(key)?;
             return Ok(());

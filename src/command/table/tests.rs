@@ -8,7 +8,7 @@ use crate::command::spec::{Arg, ArgKind, Flags, Handler};
 use crate::command::{Access, KeySpec, find_subcommand, keys_of};
 
 #[test]
-fn whoever_may_wait_says_for_what() {
+fn blocking_commands_declare_how_they_wait() {
     // These wait for replicas, not for keys.
     for spec in all().filter(|spec| !matches!(spec.name, "WAIT" | "WAITAOF")) {
         assert_eq!(spec.waits.is_some(), spec.flags.has(Flags::BLOCKING), "{}", spec.name);

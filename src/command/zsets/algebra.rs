@@ -8,8 +8,8 @@ use super::out::store;
 use crate::command::context::{ReadContext, WriteContext};
 use crate::command::cursor::Cursor;
 use crate::command::error::{CommandError, CommandResult, NOT_INTEGER, SYNTAX};
-use crate::command::items::{Companion, Pairs};
-use crate::command::portions::in_portions;
+use crate::command::items::{ItemValue, Pairs};
+use crate::command::portions::in_batches;
 use crate::command::text::reply_len;
 use crate::level::Level;
 use crate::ordered::ColdSort;
@@ -256,7 +256,7 @@ impl<'a, 'k> Query<'a, 'k> {
         let Some((smallest, others)) = self.sources.split_first() else { return Ok(()) };
         let Some(set) = self.place.open(smallest.key)? else { return Ok(()) };
         let aggregate = self.aggregate;
-        in_portions(
+        in_batches(
             |gather| {
                 set.for_each(&mut |member, score| {
                     gather((member.to_vec(), not_nan(aggregate.weighted(smallest.weight, score))))
@@ -285,7 +285,7 @@ impl<'a, 'k> Query<'a, 'k> {
         let mut members = Vec::new();
         let Some((first, others)) = self.sources.split_first() else { return Ok(members) };
         let Some(set) = self.place.open(first.key)? else { return Ok(members) };
-        in_portions(
+        in_batches(
             |gather| set.for_each(&mut |member, score| gather((member.to_vec(), score))),
             |mut portion| {
                 for source in others.iter().filter(|source| source.len > 0) {
@@ -329,9 +329,9 @@ fn reply_with(ctx: &ReadContext<'_>, args: &[&[u8]], operation: Operation, reply
     let with_scores = query.with_scores;
     let mut members = query.evaluate()?;
     members.sort_unstable_by(|a, b| crate::storage::zsets::compare((a.1, &a.0), (b.1, &b.0)));
-    let mut out = Pairs { reply, with_companions: with_scores, level: ctx.level };
+    let mut out = Pairs { reply, with_values: with_scores, level: ctx.level };
     out.begin(members.len());
-    members.iter().for_each(|(member, score)| out.push(member, Companion::Score(*score)));
+    members.iter().for_each(|(member, score)| out.push(member, ItemValue::Score(*score)));
     Ok(())
 }
 

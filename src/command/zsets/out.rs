@@ -5,7 +5,7 @@ use std::ops::Range;
 use crate::command::context::WriteContext;
 use crate::command::error::{CommandError, CommandResult};
 use crate::command::events::EventClass;
-use crate::command::items::{Companion, Pairs};
+use crate::command::items::{ItemValue, Pairs};
 use crate::level::Level;
 use crate::resp::Reply;
 use crate::storage::{StorageResult, ZsetRead};
@@ -19,10 +19,10 @@ pub(super) fn reply_ranks(
     level: Level,
     reply: &mut Reply<'_>,
 ) -> StorageResult<()> {
-    let mut out = Pairs { reply, with_companions: with_scores, level };
+    let mut out = Pairs { reply, with_values: with_scores, level };
     out.begin(length(ranks.end - ranks.start));
     zset.walk(ranks, reverse, &mut |member, score| {
-        out.push(member, Companion::Score(score));
+        out.push(member, ItemValue::Score(score));
         true
     })
 }

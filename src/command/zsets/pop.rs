@@ -107,7 +107,7 @@ fn pop_first(
                 false
             }
             Shape::Many => {
-                Pairs { reply, with_companions: true, level: ctx.level }.begin(length(count));
+                Pairs { reply, with_values: true, level: ctx.level }.begin(length(count));
                 reply.protocol() == Protocol::Resp3
             }
             Shape::Nested => {

@@ -32,7 +32,7 @@ use super::super::types::{Entry, EntryPayload, LeaderId, LogId, Membership, Peer
 use super::file::{LogFile, LogFiles};
 use super::group::{GroupInner, GroupState};
 use super::record::{self, Body};
-use super::spares::or_gone;
+use super::spares::ignore_not_found;
 use super::storage::{GroupLog, queue_entries};
 use super::{GroupView, LogError, Shared, SharedLog, segment};
 use crate::limits::LOG_DAMAGED_KEPT;
@@ -45,14 +45,14 @@ const PAGE_BYTES: usize = 4096;
 
 /// What a group may have lost in a hole.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Doubt {
+pub(super) struct PossibleLoss {
     /// Entries or truncations after the last readable entry may be missing.
     pub(super) entries: bool,
     /// The maximum number of votes that may be missing after the last readable one.
     pub(super) votes: u64,
 }
 
-impl Doubt {
+impl PossibleLoss {
     pub(super) fn is_any(self) -> bool {
         self != Self::default()
     }
@@ -97,11 +97,11 @@ impl GroupInner {
             Body::Entry(id, _) => self.is_continued_by(id) || self.follow(contained(), id.index),
             // Logs that have the same entry also have the same earlier entries.
             Body::TruncateAfter(last) => *last == self.last() || last.map(|id| id.index) <= purged,
-            Body::Anew => true,
+            Body::Reset => true,
             Body::Committed(_) => false,
             _ => return false,
         };
-        self.is_anew &= is_whole;
+        self.was_reset &= is_whole;
         self.doubt.entries = !is_whole;
         !is_whole
     }
@@ -150,13 +150,13 @@ fn read_part(file: &dyn LogFile, part: &mut [u8], at: usize) -> io::Result<usize
 
 /// Renames a corrupt segment that is no longer needed, to keep it for diagnosis. Deletes the oldest such files beyond
 /// `LOG_DAMAGED_KEPT`.
-pub(super) fn put_aside(shared: &Shared, number: u64) -> io::Result<()> {
+pub(super) fn quarantine_segment(shared: &Shared, number: u64) -> io::Result<()> {
     let mut kept = segment::list_damaged(&shared.dir)?;
     while kept.len() >= LOG_DAMAGED_KEPT {
-        or_gone(shared.files.remove(&kept.remove(0)))?;
+        ignore_not_found(shared.files.remove(&kept.remove(0)))?;
     }
     let name = segment::damaged_path(&shared.dir, number);
-    if or_gone(shared.files.rename(&segment::path(&shared.dir, number), &name))?.is_some() {
+    if ignore_not_found(shared.files.rename(&segment::path(&shared.dir, number), &name))?.is_some() {
         tracing::warn!(file = %name.display(), "no group needs this damaged raft log segment any more; it was set aside at this path");
     }
     Ok(())
@@ -210,7 +210,7 @@ impl GroupState {
 
 impl Shared {
     /// Returns whether any group may have lost data that has not been recovered yet.
-    pub(super) fn has_doubts(&self) -> bool {
+    pub(super) fn has_unrecovered_groups(&self) -> bool {
         self.groups.read().values().any(|group| group.is_in_doubt())
     }
 }

@@ -140,7 +140,7 @@ impl StallReason {
     }
 
     /// Returns whether freeing disk space would help.
-    pub(super) fn is_about_room(self) -> bool {
+    pub(super) fn is_out_of_space(self) -> bool {
         self != StallReason::TooManyFiles
     }
 

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::super::types::{Entry, EntryPayload, LogId, Vote};
-use super::damage::Doubt;
+use super::damage::PossibleLoss;
 use super::flushes::Flushes;
 use super::record::{ENTRY_OVERHEAD_BYTES, Position};
 use crate::limits::LOG_INDEX_STRIDE_BYTES;
@@ -99,9 +99,9 @@ pub(super) struct GroupInner {
     /// How many times the group has been reset.
     pub(super) life: u64,
     /// The group was reset, and no hole has made its later entries uncertain.
-    pub(super) is_anew: bool,
+    pub(super) was_reset: bool,
     /// What the group may have lost in a hole.
-    pub(super) doubt: Doubt,
+    pub(super) doubt: PossibleLoss,
     /// The highest index that was found to be unreadable in its segment.
     unreadable: Option<u64>,
     /// The total size of all entries ever appended. `purged_bytes` is the part up to the last purged entry.
@@ -158,8 +158,8 @@ impl GroupInner {
             point_forced: false,
             unplaced: VecDeque::new(),
             life: 0,
-            is_anew: false,
-            doubt: Doubt::default(),
+            was_reset: false,
+            doubt: PossibleLoss::default(),
             unreadable: None,
             total_bytes: 0,
             purged_bytes: 0,
@@ -168,7 +168,7 @@ impl GroupInner {
 
     /// Resets the commit index to the last purged entry. Used when entries may be missing here and on peers, so that
     /// the group may lose committed entries that are not in a snapshot.
-    pub(super) fn doubt_committed(&mut self) {
+    pub(super) fn forget_commit_index(&mut self) {
         self.committed = self.purged;
         self.committed_moved = false;
     }
@@ -189,9 +189,9 @@ impl GroupInner {
         let mut unplaced = std::mem::take(&mut self.unplaced);
         unplaced.iter_mut().for_each(|entries| entries.cut(0));
         let (vote, life) = (self.vote, self.life + 1);
-        let doubt = Doubt { entries: false, ..self.doubt };
+        let doubt = PossibleLoss { entries: false, ..self.doubt };
         let cache_max_bytes = self.cache_max_bytes;
-        *self = Self { vote, life, is_anew: true, doubt, unplaced, point_forced: true, ..Self::new(cache_max_bytes) };
+        *self = Self { vote, life, was_reset: true, doubt, unplaced, point_forced: true, ..Self::new(cache_max_bytes) };
     }
 
     /// Returns whether an entry has been written to a segment, even if it has since been purged.
@@ -201,7 +201,7 @@ impl GroupInner {
 
     /// Returns whether the group was reset and is still empty.
     pub(super) fn has_begun_anew(&self) -> bool {
-        self.is_anew && self.last().is_none()
+        self.was_reset && self.last().is_none()
     }
 
     fn is_empty(&self) -> bool {
@@ -262,7 +262,7 @@ impl GroupInner {
     /// Appends an entry that recovery found in a segment.
     ///
     /// An empty log may jump ahead, because the purge that explains the jump may be recorded later (see
-    /// [`GroupInner::first_behind_gap`]). An entry that is already purged is skipped, because the state at the head of
+    /// [`GroupInner::first_after_gap`]). An entry that is already purged is skipped, because the state at the head of
     /// a segment may be newer than the records after it.
     pub(super) fn recover(&mut self, entry: Entry, at: Position) -> io::Result<()> {
         let bytes_before = self.total_bytes;
@@ -288,7 +288,7 @@ impl GroupInner {
     }
 
     /// Returns the first usable index if entries are missing or unreadable between it and the last purged entry.
-    pub(super) fn first_behind_gap(&self) -> Option<u64> {
+    pub(super) fn first_after_gap(&self) -> Option<u64> {
         let purged = self.purged.map(|purged| purged.index);
         let unreadable = self.unreadable.filter(|index| Some(*index) > purged);
         let has_gap = self.first > purged.map_or(0, |purged| purged + 1);
@@ -649,13 +649,13 @@ mod tests {
         let at = |offset| Position { segment: 1, offset };
         group.purge(id(1));
         group.recover(entry(27, 10), at(32)).expect("a jump");
-        assert!(group.first_behind_gap().is_some());
+        assert!(group.first_after_gap().is_some());
         group.truncate_after(Some(id(3)));
         for index in 4..40 {
             group.recover(entry(index, 10), at(100 + index)).expect("in order");
         }
         group.purge(id(30));
-        assert!(group.first_behind_gap().is_none());
+        assert!(group.first_after_gap().is_none());
         assert_eq!((group.first, group.next()), (31, 40));
     }
 

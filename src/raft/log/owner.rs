@@ -221,7 +221,7 @@ impl GroupLog {
     /// Durably marks the log as untrusted, when the caller knows that acknowledged entries may be missing.
     pub async fn distrust(&self) -> io::Result<()> {
         self.write_synced(|group, inner, bytes| {
-            inner.doubt_committed();
+            inner.forget_commit_index();
             group.is_untrusted.store(true, Release);
             record::put_untrusted(bytes, group.id, true);
         })

@@ -68,7 +68,7 @@ const KIND_TRUNCATE_AFTER: u8 = 6;
 const KIND_PURGE: u8 = 7;
 const KIND_OPENED: u8 = 8;
 const KIND_SYNCED: u8 = 9;
-const KIND_ANEW: u8 = 10;
+const KIND_RESET: u8 = 10;
 const KIND_UNTRUSTED: u8 = 11;
 const KIND_EARLY: u8 = 12;
 
@@ -90,7 +90,7 @@ pub(super) enum Body<'a> {
     Purge(LogId),
     Opened(BootId),
     Synced(Position),
-    Anew,
+    Reset,
     Untrusted(bool),
     Early(bool),
 }
@@ -187,7 +187,7 @@ pub(super) struct Framer {
 }
 
 pub(super) fn put_reset(out: &mut Vec<u8>, group: u32) {
-    frame(out, group, KIND_ANEW, |_| {});
+    frame(out, group, KIND_RESET, |_| {});
 }
 
 pub(super) fn put_untrusted(out: &mut Vec<u8>, group: u32, untrusted: bool) {
@@ -335,7 +335,7 @@ pub(super) fn decode_body(body: &[u8]) -> Result<(u32, Body<'_>), DecodeError> {
         KIND_PURGE => Body::Purge(codec::log_id(&mut reader)?),
         KIND_OPENED => Body::Opened(reader.array()?),
         KIND_SYNCED => Body::Synced(Position { segment: reader.u64()?, offset: reader.u64()? }),
-        KIND_ANEW => Body::Anew,
+        KIND_RESET => Body::Reset,
         KIND_UNTRUSTED => Body::Untrusted(reader.flag()?),
         KIND_EARLY => Body::Early(reader.flag()?),
         _ => return Err(reader.error("unknown record type")),
@@ -381,7 +381,7 @@ mod tests {
             (4, Body::Purge(id(2))),
             (NODE_GROUP, Body::Opened([9; 16])),
             (NODE_GROUP, Body::Synced(Position { segment: 1, offset: 2 })),
-            (4, Body::Anew),
+            (4, Body::Reset),
             (4, Body::Untrusted(true)),
             (NODE_GROUP, Body::Early(false)),
         ];

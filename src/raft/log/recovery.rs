@@ -21,7 +21,7 @@ use super::scan::{Scan, UNKNOWN_BOOT};
 use super::segment::{self, HEADER_BYTES, Header};
 use super::space::RESERVE_FILE;
 use super::spares::Spares;
-use super::writer::{self, Caller, Closed, FSYNC_SLOW_US, Tops, Writer};
+use super::writer::{self, Caller, Closed, FSYNC_SLOW_US, LastEntries, Writer};
 use super::{
     Counters, FsyncPolicy, LOG_SEGMENT_MAX_BYTES, LOG_SEGMENT_MIN_BYTES, LogError, LogOptions, Segment, Shared,
 };
@@ -105,10 +105,10 @@ pub(super) fn open(dir: &Path, mut options: LogOptions) -> Result<Shared, LogErr
     let mut writer = open_end(&shared, tail, closed, scan.tops, is_early, next, scan.synced)?;
     damage::report(&shared, &scan.holes);
     // Unreadable segments must stay in place while any group may lack their data, so that every start detects them.
-    if shared.has_doubts() {
+    if shared.has_unrecovered_groups() {
         writer.lost = lost;
     } else {
-        lost.into_iter().try_for_each(|number| damage::put_aside(&shared, number)).map_err(io_error)?;
+        lost.into_iter().try_for_each(|number| damage::quarantine_segment(&shared, number)).map_err(io_error)?;
     }
     *shared.writer.lock() = Some(writer);
     if may_lack {
@@ -131,7 +131,7 @@ fn distrust_groups(shared: &Shared, knows_synced_group: bool) {
     let is_safe = |id: u32| knows_synced_group && shared.always_synced == Some(id);
     for (_, group) in shared.groups.read().iter().filter(|(id, _)| !is_safe(**id)) {
         let mut inner = group.inner.lock();
-        inner.doubt_committed();
+        inner.forget_commit_index();
         group.is_untrusted.store(true, Relaxed);
         // Groups affected by a hole need no record, because every start detects the hole (see `damage`).
         if !inner.doubt.is_any() {
@@ -237,9 +237,9 @@ impl Found {
             scan.note_hole(corrupt("the segment is empty"), record::votes_in(LOG_SEGMENT_MAX_BYTES));
         }
         let end = scan.segment(path, &header, bytes, is_last, boot_id);
-        let is_damaged = scan.holes.len() > holes + usize::from(scan.is_before_cut);
+        let is_damaged = scan.holes.len() > holes + usize::from(scan.is_previous_truncated);
         if let Some((_, before)) = self.closed.back_mut() {
-            before.precedes_gap |= scan.is_before_cut;
+            before.precedes_gap |= scan.is_previous_truncated;
         }
         if !is_last {
             let closed = Closed { is_damaged, ..Closed::new(number, end, std::mem::take(&mut scan.tops)) };
@@ -287,7 +287,7 @@ fn open_end(
     shared: &Shared,
     tail: Option<Tail>,
     closed: VecDeque<(Header, Closed)>,
-    mut tops: Tops,
+    mut tops: LastEntries,
     is_early: bool,
     next: u64,
     synced: Position,

@@ -7,11 +7,11 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::super::types::LogId;
 use super::LogError;
-use super::damage::{Doubt, Snapshots};
+use super::damage::{PossibleLoss, Snapshots};
 use super::group::GroupState;
 use super::record::{self, BadRecord, Body, BootId, Framer, NODE_GROUP, Position};
 use super::segment::{HEADER_BYTES, Header};
-use super::writer::Tops;
+use super::writer::LastEntries;
 use crate::types::ShardId;
 
 /// The boot ID used if the operating system provides none.
@@ -31,11 +31,11 @@ pub(super) struct Scan {
     /// The end of the previous segment.
     before: Position,
     /// The previous segment is shorter than its synced length.
-    pub(super) is_before_cut: bool,
+    pub(super) is_previous_truncated: bool,
     /// The end offset of the last unreadable page in the current segment.
     pub(super) unreadable: u64,
     /// Each group's last entry in the current segment.
-    pub(super) tops: Tops,
+    pub(super) tops: LastEntries,
     /// The value of the latest `early` record.
     pub(super) is_early: Option<bool>,
     /// The latest record says that everything before it is synced, as the last record of a clean shutdown does.
@@ -43,7 +43,7 @@ pub(super) struct Scan {
     /// The unreadable parts, in order; see `damage`.
     pub(super) holes: Vec<LogError>,
     /// What a group that has not appeared yet may have lost.
-    of_unmet: Doubt,
+    unseen_group_loss: PossibleLoss,
     /// Some group may have lost data. Set by `finish`.
     pub(super) has_losses: bool,
 }
@@ -70,13 +70,13 @@ impl Scan {
             boot: UNKNOWN_BOOT,
             synced: Position { segment: 0, offset: 0 },
             before: Position { segment: 0, offset: 0 },
-            is_before_cut: false,
+            is_previous_truncated: false,
             unreadable: 0,
-            tops: Tops::default(),
+            tops: LastEntries::default(),
             is_early: None,
             is_closed: false,
             holes: Vec::new(),
-            of_unmet: Doubt::default(),
+            unseen_group_loss: PossibleLoss::default(),
             has_losses: false,
         }
     }
@@ -88,7 +88,7 @@ impl Scan {
             // The hole may have contained an `untrusted` record.
             group.is_untrusted.store(true, Relaxed);
         }
-        self.of_unmet.note(votes);
+        self.unseen_group_loss.note(votes);
         // The hole may have contained an `early` record.
         self.is_early = self.is_early.map(|_| true);
         self.is_closed = false;
@@ -107,7 +107,7 @@ impl Scan {
         let framer = Framer::new(header);
         let mut holes = self.holes.len();
         let mut at = HEADER_BYTES.min(bytes.len());
-        self.is_before_cut = false;
+        self.is_previous_truncated = false;
         while at < bytes.len() {
             let position = Position { segment: header.segment, offset: at as u64 };
             let reason = match framer.read(&bytes[at..]) {
@@ -140,7 +140,7 @@ impl Scan {
         self.before = end;
         if self.holes.len() == holes && at > HEADER_BYTES {
             // The segment's head is intact and lists every group, so no unseen group can have lost anything.
-            self.of_unmet = Doubt::default();
+            self.unseen_group_loss = PossibleLoss::default();
         }
         at as u64
     }
@@ -149,12 +149,12 @@ impl Scan {
     /// did.
     fn note_cut(&mut self, path: &Path, body: &Body<'_>, at: Position) -> bool {
         let Body::Synced(upto) = body else { return false };
-        let is_cut = !self.is_before_cut && upto.segment == self.before.segment && *upto > self.before;
+        let is_cut = !self.is_previous_truncated && upto.segment == self.before.segment && *upto > self.before;
         if is_cut {
             let reason = "the end of the previous segment is missing".to_owned();
             let error = LogError::Corrupt { segment: path.to_owned(), offset: at.offset, reason };
             self.note_hole(error, record::votes_in(upto.offset - self.before.offset));
-            self.is_before_cut = true;
+            self.is_previous_truncated = true;
         }
         is_cut
     }
@@ -195,11 +195,11 @@ impl Scan {
             }
             return Ok(());
         }
-        let Self { groups, cache_bytes, of_unmet, snapshots, tops, .. } = self;
+        let Self { groups, cache_bytes, unseen_group_loss, snapshots, tops, .. } = self;
         let state = groups.entry(group).or_insert_with(|| {
             let new = GroupState::new(group, *cache_bytes);
-            new.inner.lock().doubt = *of_unmet;
-            new.is_untrusted.store(of_unmet.is_any(), Relaxed);
+            new.inner.lock().doubt = *unseen_group_loss;
+            new.is_untrusted.store(unseen_group_loss.is_any(), Relaxed);
             Arc::new(new)
         });
         let mut inner = state.inner.lock();
@@ -222,11 +222,11 @@ impl Scan {
                 }
                 inner.doubt.votes = 0;
             }
-            Body::Anew => inner.begin_anew(),
+            Body::Reset => inner.begin_anew(),
             Body::Untrusted(is_untrusted) => {
                 state.is_untrusted.store(*is_untrusted, Relaxed);
                 if *is_untrusted {
-                    inner.doubt_committed();
+                    inner.forget_commit_index();
                 }
             }
             Body::Committed(id) => inner.committed = Some(*id),
@@ -245,13 +245,13 @@ impl Scan {
 
     /// Runs the checks that need the whole log, and sets `has_losses`.
     pub(super) fn finish(&mut self) {
-        let Self { groups, snapshots, has_losses, of_unmet, .. } = self;
-        *has_losses = of_unmet.votes > 0;
+        let Self { groups, snapshots, has_losses, unseen_group_loss, .. } = self;
+        *has_losses = unseen_group_loss.votes > 0;
         for group in groups.values() {
             let mut inner = group.inner.lock();
             // The oldest segments are missing, and the snapshot does not cover their entries.
             if inner
-                .first_behind_gap()
+                .first_after_gap()
                 .is_some_and(|first| snapshots.of(group.id).is_none_or(|id| id.index + 1 < first))
             {
                 let purged = inner.purged;
@@ -266,13 +266,13 @@ impl Scan {
             if !inner.doubt.is_any() {
                 continue;
             }
-            inner.doubt_committed();
+            inner.forget_commit_index();
             group.is_untrusted.store(true, Relaxed);
-            let had_nothing = inner.last().is_none() && (inner.is_anew || !inner.doubt.entries);
+            let had_nothing = inner.last().is_none() && (inner.was_reset || !inner.doubt.entries);
             if had_nothing && inner.doubt.votes > 0 {
                 // The group had only a vote. With that vote lost, it is treated as unknown.
                 inner.vote = None;
-                inner.doubt = Doubt::default();
+                inner.doubt = PossibleLoss::default();
             } else {
                 *has_losses = true;
             }

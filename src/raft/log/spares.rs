@@ -88,10 +88,10 @@ impl Spares {
             && Arc::strong_count(&old.file) == 1
             && old.header.binds_records();
         if !fits {
-            return or_gone(shared.files.remove(&path)).map(drop);
+            return ignore_not_found(shared.files.remove(&path)).map(drop);
         }
         let spare = segment::spare_path(&shared.dir, old.header.segment);
-        if or_gone(shared.files.rename(&path, &spare))?.is_none() {
+        if ignore_not_found(shared.files.rename(&path, &spare))?.is_none() {
             return Ok(());
         }
         self.push(shared, Spare { file: Arc::clone(&old.file), path: spare, bytes });
@@ -100,7 +100,7 @@ impl Spares {
 }
 
 /// Maps a `NotFound` error to `Ok(None)`, for operations on a file that may already be deleted.
-pub(super) fn or_gone(done: io::Result<()>) -> io::Result<Option<()>> {
+pub(super) fn ignore_not_found(done: io::Result<()>) -> io::Result<Option<()>> {
     match done {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         done => done.map(Some),

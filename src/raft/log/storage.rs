@@ -91,7 +91,7 @@ impl GroupLog {
     pub fn follow_snapshot(&self, contained: Option<LogId>) -> Result<(), LogError> {
         let (first, last) = {
             let inner = self.group.inner.lock();
-            (inner.first_behind_gap(), inner.last())
+            (inner.first_after_gap(), inner.last())
         };
         let io_error = |error| LogError::io(&self.shared().dir, error);
         // The log ends with an earlier leader's entries, which the snapshot has superseded. The truncation record may

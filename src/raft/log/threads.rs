@@ -39,7 +39,7 @@ pub(super) struct Orders {
     /// A group has purged entries, so segments may no longer be needed.
     pub(super) collect: bool,
     /// The writer thread has passed `collect` on to the sync thread.
-    collect_behind: bool,
+    collect_in_background: bool,
     /// The size of the zero-filled spare file to create.
     pub(super) spare: Option<u64>,
     /// Bytes written under `everysec` since the last sync began.
@@ -55,7 +55,7 @@ impl Shared {
         let closing = orders.close.is_some();
         drop(orders);
         if !self.has_threads {
-            obey(self, false);
+            run_orders(self, false);
             return;
         }
         self.writer_wake.notify_one();
@@ -121,7 +121,7 @@ fn run_writer(shared: &Shared) {
             }
         }
         drop(orders);
-        match obey(shared, stalled) {
+        match run_orders(shared, stalled) {
             Some(still) => stalled = still,
             None => return,
         }
@@ -129,11 +129,11 @@ fn run_writer(shared: &Shared) {
 }
 
 /// Carries out the pending orders. Returns whether the log is stalled, or `None` once it is closed.
-fn obey(shared: &Shared, was_stalled: bool) -> Option<bool> {
+fn run_orders(shared: &Shared, was_stalled: bool) -> Option<bool> {
     let mut orders = shared.orders.lock();
     orders.work = false;
     let close = orders.close;
-    let collect = std::mem::take(&mut orders.collect) || (close.is_some() && orders.collect_behind);
+    let collect = std::mem::take(&mut orders.collect) || (close.is_some() && orders.collect_in_background);
     drop(orders);
     if close == Some(Close::Abandon) {
         return None;
@@ -154,7 +154,7 @@ fn obey(shared: &Shared, was_stalled: bool) -> Option<bool> {
         if stalled {
             shared.orders.lock().collect = true;
         } else if shared.has_threads && close.is_none() {
-            shared.orders.lock().collect_behind = true;
+            shared.orders.lock().collect_in_background = true;
             shared.syncer_wake.notify_one();
         } else {
             collect_segments(shared);
@@ -228,7 +228,7 @@ fn run_syncer(shared: &Shared) {
     let mut last = Instant::now();
     loop {
         let mut orders = shared.orders.lock();
-        while orders.close.is_none() && orders.spare.is_none() && !orders.collect_behind {
+        while orders.close.is_none() && orders.spare.is_none() && !orders.collect_in_background {
             let left = SYNC_PERIOD.saturating_sub(last.elapsed());
             if orders.unsynced_bytes == 0 {
                 shared.syncer_wake.wait(&mut orders);
@@ -242,7 +242,7 @@ fn run_syncer(shared: &Shared) {
             return;
         }
         let is_sync_due = orders.unsynced_bytes > 0 && last.elapsed() >= SYNC_PERIOD;
-        if std::mem::take(&mut orders.collect_behind) {
+        if std::mem::take(&mut orders.collect_in_background) {
             // Uncontended until the log closes.
             let _collecting = shared.collecting.lock();
             MutexGuard::unlocked(&mut orders, || collect_segments(shared));
@@ -259,13 +259,13 @@ fn run_syncer(shared: &Shared) {
         drop(orders);
         last = Instant::now();
         if shared.policy() == FsyncPolicy::EverySec {
-            sync_behind_the_writer(shared);
+            sync_in_background(shared);
         }
     }
 }
 
 /// Syncs the records written so far, without blocking further writes.
-fn sync_behind_the_writer(shared: &Shared) {
+fn sync_in_background(shared: &Shared) {
     let (file, upto) = shared.with_writer(|writer| (Arc::clone(&writer.file), writer.position()));
     // An error has already been logged, and fails later appends.
     drop(sync_upto(shared, &*file, upto));

@@ -47,7 +47,7 @@ pub(super) const FSYNC_SLOW_US: u64 = 10_000;
 pub(super) struct Closed {
     pub(super) segment: u64,
     pub(super) bytes: u64,
-    pub(super) tops: Tops,
+    pub(super) tops: LastEntries,
     /// The segment is partly unreadable.
     pub(super) is_damaged: bool,
     /// The next segment, or the end of this one, is missing.
@@ -55,20 +55,20 @@ pub(super) struct Closed {
 }
 
 impl Closed {
-    pub(super) fn new(segment: u64, bytes: u64, tops: Tops) -> Self {
+    pub(super) fn new(segment: u64, bytes: u64, tops: LastEntries) -> Self {
         Self { segment, bytes, tops, is_damaged: false, precedes_gap: false }
     }
 
     /// Returns whether the segment can be released. A hole must stay visible to every start until all groups have
     /// recovered from it.
-    fn is_unneeded(&self, shared: &Shared, has_doubts: bool) -> bool {
-        !(has_doubts && (self.is_damaged || self.precedes_gap)) && self.tops.are_unneeded(shared)
+    fn is_unneeded(&self, shared: &Shared, has_unrecovered_groups: bool) -> bool {
+        !(has_unrecovered_groups && (self.is_damaged || self.precedes_gap)) && self.tops.are_unneeded(shared)
     }
 }
 
 /// The last entry of each group in a segment.
 #[derive(Default)]
-pub(super) struct Tops(HashMap<u32, Top>);
+pub(super) struct LastEntries(HashMap<u32, Top>);
 
 struct Top {
     index: u64,
@@ -76,7 +76,7 @@ struct Top {
     life: u64,
 }
 
-impl Tops {
+impl LastEntries {
     pub(super) fn note(&mut self, group: u32, inner: &GroupInner, index: u64) {
         let top = self.0.entry(group).or_insert(Top { index, life: inner.life });
         let before = if top.life == inner.life { top.index } else { 0 };
@@ -103,7 +103,7 @@ pub(super) struct Writer {
     pub(super) allocated: u64,
     pub(super) spares: Spares,
     /// Each group's last entry in the current segment.
-    pub(super) tops: Tops,
+    pub(super) tops: LastEntries,
     pub(super) closed: VecDeque<Closed>,
     /// Nothing more may be written to the current segment, because the next one may already have its final name.
     pub(super) is_over: bool,
@@ -187,11 +187,11 @@ impl Writer {
                     self.complete_batch(shared);
                 }
                 Err(error) => match StallReason::of(&error) {
-                    Some(reason) if reason.is_about_room() && !self.spares.is_empty() => self.spares.clear(shared),
-                    Some(reason) if reason.is_about_room() && self.draw_on_reserve(shared) => {}
+                    Some(reason) if reason.is_out_of_space() && !self.spares.is_empty() => self.spares.clear(shared),
+                    Some(reason) if reason.is_out_of_space() && self.draw_on_reserve(shared) => {}
                     Some(reason) => {
                         if shared.stall.swap(reason as u8, Release) == 0 {
-                            let lacking = if reason.is_about_room() { "disk space" } else { "a file descriptor" };
+                            let lacking = if reason.is_out_of_space() { "disk space" } else { "a file descriptor" };
                             tracing::error!(dir = %shared.dir.display(), %error, "the log cannot grow; writes are blocked until {lacking} is freed");
                         }
                         return Progress::Stalled;
@@ -207,7 +207,7 @@ impl Writer {
 
     /// Releases space from the reserve for the batch. Returns false if none is available.
     fn draw_on_reserve(&self, shared: &Shared) -> bool {
-        let frees_segments = self.closed.front().is_some_and(|closed| closed.is_unneeded(shared, shared.has_doubts()));
+        let frees_segments = self.closed.front().is_some_and(|closed| closed.is_unneeded(shared, shared.has_unrecovered_groups()));
         let purpose = if frees_segments || self.is_closing { Purpose::Recovery } else { Purpose::Log };
         shared.reserve.draw(self.batch.len() as u64, purpose)
     }
@@ -381,12 +381,12 @@ impl Writer {
 
     /// Returns how many of the oldest segments are no longer needed. The purge records may not be on disk yet.
     pub(super) fn count_unneeded(&mut self, shared: &Shared) -> io::Result<usize> {
-        let has_doubts = shared.has_doubts();
-        if !has_doubts {
-            self.lost.drain(..).try_for_each(|number| damage::put_aside(shared, number))?;
+        let has_unrecovered_groups = shared.has_unrecovered_groups();
+        if !has_unrecovered_groups {
+            self.lost.drain(..).try_for_each(|number| damage::quarantine_segment(shared, number))?;
         }
-        let count = self.closed.iter().take_while(|closed| closed.is_unneeded(shared, has_doubts)).count();
-        let is_held = has_doubts && self.closed.get(count).is_some_and(|closed| closed.is_unneeded(shared, false));
+        let count = self.closed.iter().take_while(|closed| closed.is_unneeded(shared, has_unrecovered_groups)).count();
+        let is_held = has_unrecovered_groups && self.closed.get(count).is_some_and(|closed| closed.is_unneeded(shared, false));
         if is_held && !std::mem::replace(&mut self.has_warned, true) {
             damage::report_kept(shared);
         }
@@ -397,19 +397,19 @@ impl Writer {
     /// directory.
     pub(super) fn give_up(&mut self, shared: &Shared, count: usize) -> io::Result<()> {
         self.spares.are_unsynced = true;
-        let given_up = (0..count.min(self.count_unneeded(shared)?)).try_for_each(|_| self.give_up_oldest(shared));
+        let given_up = (0..count.min(self.count_unneeded(shared)?)).try_for_each(|_| self.release_oldest_segment(shared));
         shared.stats.segments.store(self.closed.len() as u64 + 1, Relaxed);
         given_up
     }
 
     /// Releases the oldest closed segment. On failure it remains the oldest, because releasing a later one first would
     /// look like a missing segment at the next start.
-    fn give_up_oldest(&mut self, shared: &Shared) -> io::Result<()> {
+    fn release_oldest_segment(&mut self, shared: &Shared) -> io::Result<()> {
         let Some(closed) = self.closed.front() else { return Ok(()) };
         let (segment, bytes) = (closed.segment, closed.bytes);
         let old = shared.segments.write().remove(&segment);
         let done = match &old {
-            Some(_) if closed.is_damaged => damage::put_aside(shared, segment),
+            Some(_) if closed.is_damaged => damage::quarantine_segment(shared, segment),
             Some(old) => self.spares.keep_or_remove(shared, old, bytes),
             None => Ok(()),
         };

@@ -20,7 +20,7 @@ use super::{Peer, RpcError, rpc_error};
 use crate::bus::{BusError, Class, PendingCall, Urgency, services};
 use crate::limits::{APPENDS_IN_FLIGHT_MAX, APPENDS_IN_FLIGHT_MAX_BYTES, BUS_REQUESTS_IN_FLIGHT_MAX};
 use crate::raft::clock::boottime_ns;
-use crate::raft::notices::told_commit;
+use crate::raft::notices::announced_commit;
 use crate::raft::types::LogId;
 use crate::raft::wire;
 
@@ -57,7 +57,7 @@ impl Peer {
 
     fn start_append(&self, mut request: wire::Append) -> Result<InFlight<'_>, BusError> {
         self.check_screen()?;
-        request.leader_commit = told_commit(&request, self.gate.applied_id());
+        request.leader_commit = announced_commit(&request, self.gate.applied_id());
         let (term, sent_ns) = (request.vote.leader_id.term, boottime_ns());
         let can_wait = self.heartbeats && self.urgent.load(Relaxed) == 0;
         let (service, urgency) =
@@ -75,7 +75,7 @@ impl Peer {
         let answer = wire::read_append_answer(answer, request.before, request.last);
         let answer = answer.map_err(|error| RpcError::from(Unreachable::from_string(error)))?;
         if !matches!(answer, Err(AppendError::HigherVote(_))) {
-            self.gate.acknowledged.book(request.term, self.node, request.sent_ns);
+            self.gate.acknowledged.record_ack(request.term, self.node, request.sent_ns);
         }
         Ok(answer)
     }

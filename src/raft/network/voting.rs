@@ -22,17 +22,17 @@ use crate::types::NodeId;
 const BACKOFF_MAX_TIMEOUTS: u32 = 8;
 
 /// The bus services and the tally for one kind of request: votes or pre-votes.
-pub(super) struct Asking {
+pub(super) struct VoteKind {
     service: u8,
     /// The fallback service for older nodes that lack `service`.
     older: u8,
     tally: fn(&Member) -> &Tally,
 }
 
-pub(super) const VOTES: Asking =
-    Asking { service: services::BALLOT, older: services::VOTE, tally: |member| &member.tally };
-pub(super) const PRE_VOTES: Asking =
-    Asking { service: services::PRE_BALLOT, older: services::PRE_VOTE, tally: |member| &member.pre_tally };
+pub(super) const VOTES: VoteKind =
+    VoteKind { service: services::BALLOT, older: services::VOTE, tally: |member| &member.tally };
+pub(super) const PRE_VOTES: VoteKind =
+    VoteKind { service: services::PRE_BALLOT, older: services::PRE_VOTE, tally: |member| &member.pre_tally };
 
 fn not_granted(why: impl ToString) -> RpcError {
     Unreachable::from_string(why).into()
@@ -56,7 +56,7 @@ impl Peer {
     /// is the minimum time that the other voters get to respond before accepted data loss counts.
     pub(super) async fn stand(
         &self,
-        asking: &Asking,
+        asking: &VoteKind,
         request: &VoteRequest<TypeConfig>,
         patience: Duration,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
@@ -112,7 +112,7 @@ impl Peer {
         Ok(answer)
     }
 
-    async fn ask_for_vote(&self, asking: &Asking, request: &VoteRequest<TypeConfig>) -> Result<wire::Ballot, BusError> {
+    async fn ask_for_vote(&self, asking: &VoteKind, request: &VoteRequest<TypeConfig>) -> Result<wire::Ballot, BusError> {
         let damaged = |error: crate::codec::DecodeError| BusError::Unreachable(error.to_string());
         match self.call(asking.service, wire::vote(request)).await {
             Err(BusError::Unserved(_)) => {

@@ -145,7 +145,7 @@ impl Round {
         for ((peer, (_, places)), accepted) in self.peers.iter().zip(answers) {
             for (place, _) in places.iter().zip(accepted.unwrap_or_default()).filter(|(_, accepted)| *accepted) {
                 let group = &mut self.groups[*place];
-                group.gate.acknowledged.book_silently(group.last.leader_id.term, *peer, sent_ns);
+                group.gate.acknowledged.record_ack_without_notify(group.last.leader_id.term, *peer, sent_ns);
                 group.missing -= 1;
             }
         }

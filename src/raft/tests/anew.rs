@@ -169,7 +169,7 @@ async fn a_founder_stands_for_election_again_when_it_knows_of_other_voters() {
     cluster.feed(3, 1, &entries).await;
     cluster.stop(2).await;
     cluster.group(3).raft().expect("it has a bus").runtime_config().elect(false);
-    cluster.open(2, How { quiet_after_start: false, ..USUAL }).await;
+    cluster.open(2, NodeOptions { quiet_after_start: false, ..USUAL }).await;
     cluster.group(2).raft().expect("it has a bus").runtime_config().elect(false);
     cluster.between(1, 2, Wire::Open);
     assert_eq!(cluster.leader().await, 1);

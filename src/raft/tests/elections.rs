@@ -142,7 +142,7 @@ async fn a_leader_that_nobody_hears_stops_reading_before_another_begins() {
 }
 
 async fn term_after_a_follower_was_cut_off(pre_vote: bool) -> (u64, u64, u64) {
-    let cluster = Cluster::of_voters(3, How { pre_vote, ..USUAL }).await;
+    let cluster = Cluster::of_voters(3, NodeOptions { pre_vote, ..USUAL }).await;
     let leader = cluster.leader().await;
     let before = cluster.group(leader).status().term;
     let cut = cluster.followers(leader)[0];

@@ -4,7 +4,7 @@ use super::*;
 
 /// Proposes an entry that reaches both followers, then delays their responses and all later requests. Returns the
 /// leader, the followers, the time of the cut, and the proposal's outcome.
-async fn cut_off_with_answers_on_their_way(
+async fn cut_off_with_responses_in_flight(
     cluster: &Cluster,
 ) -> (u64, [u64; 2], Instant, oneshot::Receiver<Result<LogIndex, ProposeError>>) {
     let leader = cluster.leader().await;
@@ -37,7 +37,7 @@ async fn answers_arrive(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_lease_rests_on_requests_that_arrived() {
     let cluster = Cluster::three().await;
-    let (leader, followers, cut, outcome) = cut_off_with_answers_on_their_way(&cluster).await;
+    let (leader, followers, cut, outcome) = cut_off_with_responses_in_flight(&cluster).await;
     tokio::time::sleep(Duration::from_millis(400).saturating_sub(cut.elapsed())).await;
     answers_arrive(&cluster, leader, followers, outcome).await;
     // The followers have received nothing since the cut, so their promises expire at most 600 ms after it.
@@ -48,7 +48,7 @@ async fn the_lease_rests_on_requests_that_arrived() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_read_index_is_confirmed_by_answers_to_what_was_sent_after_the_question() {
     let cluster = Cluster::three().await;
-    let (leader, followers, _, outcome) = cut_off_with_answers_on_their_way(&cluster).await;
+    let (leader, followers, _, outcome) = cut_off_with_responses_in_flight(&cluster).await;
     let asking = Arc::clone(cluster.group(leader));
     let mut asked = tokio::spawn(async move { asking.read_index().await });
     tokio::time::sleep(Duration::from_millis(20)).await;

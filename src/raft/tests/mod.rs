@@ -245,15 +245,15 @@ struct Node {
 
 /// Options for opening a node.
 #[derive(Clone, Copy)]
-struct How {
+struct NodeOptions {
     pre_vote: bool,
     quiet_after_start: bool,
     may_have_lost: bool,
     log_tail_entries: u64,
 }
 
-const USUAL: How =
-    How { pre_vote: true, quiet_after_start: true, may_have_lost: false, log_tail_entries: LOG_TAIL_KEPT_ENTRIES };
+const USUAL: NodeOptions =
+    NodeOptions { pre_vote: true, quiet_after_start: true, may_have_lost: false, log_tail_entries: LOG_TAIL_KEPT_ENTRIES };
 
 /// A cluster with nodes numbered from 1.
 struct Cluster {
@@ -265,7 +265,7 @@ struct Cluster {
 
 impl Cluster {
     /// Starts `count` nodes that are not members of the group yet.
-    async fn empty(count: u64, how: How) -> Self {
+    async fn empty(count: u64, how: NodeOptions) -> Self {
         let dir = tempfile::tempdir().expect("a directory");
         let mut cluster = Self { dir, nodes: BTreeMap::new(), proxies: BTreeMap::new() };
         for node in 1..=count {
@@ -280,7 +280,7 @@ impl Cluster {
     }
 
     /// Starts `count` voters and waits for a leader.
-    async fn of_voters(count: u64, how: How) -> Self {
+    async fn of_voters(count: u64, how: NodeOptions) -> Self {
         let cluster = Self::empty(count, how).await;
         let members = (1..=count).map(|node| (NodeId(node), format!("node-{node}:1"))).collect();
         cluster.group(1).initialize(&members).await.expect("initializes");
@@ -316,7 +316,7 @@ impl Cluster {
         bus
     }
 
-    async fn open(&mut self, node: u64, how: How) {
+    async fn open(&mut self, node: u64, how: NodeOptions) {
         let bus = self.start_bus(node).await;
         let dir = self.dir.path().join(format!("node-{node}"));
         let disk = Disk::default();

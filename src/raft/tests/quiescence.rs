@@ -76,7 +76,7 @@ async fn a_follower_that_has_lost_its_log_wakes_the_leader_and_catches_up() {
     let last = cluster.group(leader).applied();
     cluster.stop(follower).await;
     fs::remove_dir_all(cluster.dir.path().join(format!("node-{follower}"))).expect("removed");
-    cluster.open(follower, How { may_have_lost: true, ..USUAL }).await;
+    cluster.open(follower, NodeOptions { may_have_lost: true, ..USUAL }).await;
     let group = cluster.group(follower);
     eventually("it has caught up", || group.applied() >= last && !group.status().untrusted).await;
 }

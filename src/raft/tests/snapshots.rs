@@ -25,7 +25,7 @@ async fn a_half_emptied_replica_is_not_opened() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_snapshot_that_took_long_does_not_take_the_place_of_a_newer_one() {
-    let usual = How { log_tail_entries: 0, ..USUAL };
+    let usual = NodeOptions { log_tail_entries: 0, ..USUAL };
     let mut cluster = Cluster::of_voters(3, usual).await;
     let leader = cluster.leader().await;
     let follower = cluster.followers(leader)[0];
@@ -63,7 +63,7 @@ async fn a_snapshot_that_took_long_does_not_take_the_place_of_a_newer_one() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn entries_follow_a_copy_that_was_sent_while_replication_backed_off() {
-    let usual = How { log_tail_entries: 0, ..USUAL };
+    let usual = NodeOptions { log_tail_entries: 0, ..USUAL };
     let mut cluster = Cluster::of_voters(3, usual).await;
     let mut numbers = vec![];
     // The snapshot must be installed within one 500 ms backoff. Each round starts at a different point of the backoff.
@@ -86,7 +86,7 @@ async fn entries_follow_a_copy_that_was_sent_while_replication_backed_off() {
         tokio::time::sleep(Duration::from_millis(1300 + round * 125)).await;
         write(&cluster).await;
         cluster.group(leader).snapshot().await.expect("written");
-        cluster.open(follower, How { may_have_lost: true, ..usual }).await;
+        cluster.open(follower, NodeOptions { may_have_lost: true, ..usual }).await;
         // An incoming connection makes the leader redial at once.
         drop(
             cluster.nodes[&follower]
@@ -102,7 +102,7 @@ async fn entries_follow_a_copy_that_was_sent_while_replication_backed_off() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn one_copy_is_enough_however_much_is_written_meanwhile() {
-    let cluster = Cluster::of_voters(3, How { log_tail_entries: 0, ..USUAL }).await;
+    let cluster = Cluster::of_voters(3, NodeOptions { log_tail_entries: 0, ..USUAL }).await;
     let leader = cluster.leader().await;
     let follower = cluster.followers(leader)[0];
     cluster.around(follower, Wire::Cut);

@@ -36,7 +36,7 @@ async fn vote_after_a_restart(quiet_after_start: bool) -> Result<bool, BusError>
     tokio::time::sleep(Duration::from_millis(300)).await;
     cluster.stop(restarted).await;
     cluster.proxies[&(leader, restarted)].wire.send_replace(Wire::Cut);
-    cluster.open(restarted, How { quiet_after_start, ..USUAL }).await;
+    cluster.open(restarted, NodeOptions { quiet_after_start, ..USUAL }).await;
     ask_for_vote(&cluster, candidate, restarted).await
 }
 
@@ -87,7 +87,7 @@ async fn a_voter_that_lost_its_log_is_given_it_again_and_votes_then() {
     fs::remove_dir_all(cluster.dir.path().join(format!("node-{lost}"))).expect("removed");
     // Without the leader, the emptied voter cannot catch up, so the two remaining nodes elect no leader.
     cluster.around(leader, Wire::Cut);
-    cluster.open(lost, How { may_have_lost: true, quiet_after_start: false, ..USUAL }).await;
+    cluster.open(lost, NodeOptions { may_have_lost: true, quiet_after_start: false, ..USUAL }).await;
     assert!(cluster.group(lost).status().untrusted);
     let refused = ask_for_vote(&cluster, other, lost).await;
     assert!(matches!(refused, Err(BusError::Refused(_))), "{refused:?}");
@@ -110,7 +110,7 @@ async fn distrust_outlives_a_restart_and_can_be_lifted_by_hand() {
         cluster.stop(node).await;
     }
     for node in 1..=3 {
-        cluster.open(node, How { may_have_lost: true, ..USUAL }).await;
+        cluster.open(node, NodeOptions { may_have_lost: true, ..USUAL }).await;
     }
     cluster.stop(1).await;
     cluster.open(1, USUAL).await;
@@ -199,7 +199,7 @@ async fn of_two_one_that_lost_nothing_is_enough() {
     for lost in 1..=2 {
         cluster.stop(lost).await;
         fs::remove_dir_all(cluster.dir.path().join(format!("node-{lost}"))).expect("removed");
-        cluster.open(lost, How { may_have_lost: true, ..USUAL }).await;
+        cluster.open(lost, NodeOptions { may_have_lost: true, ..USUAL }).await;
         cluster.agree_on(&[0, 1, 2, 3, 4]).await;
         eventually("it is trusted again", || !cluster.group(lost).status().untrusted).await;
     }
@@ -218,7 +218,7 @@ async fn it_notices_it_below_its_snapshot_too() {
 /// Two of three nodes lose entries that the third has applied, and then write `new` entries. If `purges` is set, the
 /// third has purged its log.
 async fn notices_what_others_gave_up(purges: bool, new: u64) {
-    let how = How { log_tail_entries: 0, ..USUAL };
+    let how = NodeOptions { log_tail_entries: 0, ..USUAL };
     let mut cluster = Cluster::of_voters(3, how).await;
     let leader = cluster.leader().await;
     for number in 0..5 {

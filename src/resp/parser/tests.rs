@@ -6,7 +6,7 @@ use super::*;
 
 const LIMITS: ParseLimits =
     ParseLimits { max_args: 1024 * 1024, max_bulk_bytes: 512 * 1024 * 1024, authenticated: true };
-const STRANGER: ParseLimits = ParseLimits { authenticated: false, ..LIMITS };
+const UNAUTHENTICATED: ParseLimits = ParseLimits { authenticated: false, ..LIMITS };
 
 type Requests = Vec<Vec<Vec<u8>>>;
 
@@ -161,22 +161,22 @@ fn errors_of_redis() {
 }
 
 #[test]
-fn strangers_have_tighter_bounds() {
-    assert_eq!(error_of(b"*10\r\n", &STRANGER), "");
-    assert_eq!(error_of(b"*11\r\n", &STRANGER), "unauthenticated multibulk length");
-    assert_eq!(error_of(b"*1\r\n$16384\r\n", &STRANGER), "");
-    assert_eq!(error_of(b"*1\r\n$16385\r\n", &STRANGER), "unauthenticated bulk length");
-    assert_eq!(error_of(b"*1\r\n$600000000\r\n", &STRANGER), "invalid bulk length");
+fn unauthenticated_clients_have_tighter_limits() {
+    assert_eq!(error_of(b"*10\r\n", &UNAUTHENTICATED), "");
+    assert_eq!(error_of(b"*11\r\n", &UNAUTHENTICATED), "unauthenticated multibulk length");
+    assert_eq!(error_of(b"*1\r\n$16384\r\n", &UNAUTHENTICATED), "");
+    assert_eq!(error_of(b"*1\r\n$16385\r\n", &UNAUTHENTICATED), "unauthenticated bulk length");
+    assert_eq!(error_of(b"*1\r\n$600000000\r\n", &UNAUTHENTICATED), "invalid bulk length");
 }
 
 #[test]
 fn limits_may_change_between_calls() {
     let buffer = b"AUTH secret\r\n*11\r\n$99\r\n";
     let mut parser = RequestParser::new();
-    assert_eq!(parser.parse(buffer, &STRANGER), Ok(Parsed::Request));
+    assert_eq!(parser.parse(buffer, &UNAUTHENTICATED), Ok(Parsed::Request));
     let mut refused = RequestParser::new();
-    assert_eq!(refused.parse(buffer, &STRANGER), Ok(Parsed::Request));
-    assert_eq!(refused.parse(buffer, &STRANGER), Err(ProtocolError::UnauthenticatedCount));
+    assert_eq!(refused.parse(buffer, &UNAUTHENTICATED), Ok(Parsed::Request));
+    assert_eq!(refused.parse(buffer, &UNAUTHENTICATED), Err(ProtocolError::UnauthenticatedCount));
     assert_eq!(parser.parse(buffer, &LIMITS), Ok(Parsed::Incomplete));
     assert_eq!(parser.wanted(), Some(101));
     let short = ParseLimits { max_bulk_bytes: 98, ..LIMITS };

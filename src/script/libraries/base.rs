@@ -19,7 +19,7 @@ pub(super) fn restrict(lua: Lua<'_>, globals: i32) {
     lua.guard(globals, &[("tostring", tostring), ("unpack", unpack), ("getmetatable", getmetatable)]);
     lua.guard(globals, &[("setmetatable", refuse_views), ("rawset", refuse_views)]);
     if lua.is_redis_8() {
-        lua.guard(globals, &[("rawget", read_behind_view)]);
+        lua.guard(globals, &[("rawget", unwrap_view_argument)]);
         lua.field(globals, "next");
         lua.push_closure(pairs, 1);
         lua.set_field(globals, "pairs");
@@ -27,7 +27,7 @@ pub(super) fn restrict(lua: Lua<'_>, globals: i32) {
 }
 
 /// If the value at `at` is a read-only view, replaces it with the underlying table.
-pub(super) fn look_behind_view(lua: Lua<'_>, at: i32) {
+pub(super) fn unwrap_view(lua: Lua<'_>, at: i32) {
     let top = lua.top();
     if lua.type_of(at) == Type::Table && lua.metatable(at) && lua.field(-1, MARK) != Type::Nil {
         lua.field(top + 1, "__index");
@@ -37,8 +37,8 @@ pub(super) fn look_behind_view(lua: Lua<'_>, at: i32) {
 }
 
 /// Guard that lets a read-only function see the table behind a view in its first argument.
-fn read_behind_view(lua: Lua<'_>) -> Returned {
-    look_behind_view(lua, 1);
+fn unwrap_view_argument(lua: Lua<'_>) -> Returned {
+    unwrap_view(lua, 1);
     ORIGINAL
 }
 
@@ -50,7 +50,7 @@ fn pairs(lua: Lua<'_>) -> Returned {
     }
     lua.push_copy(upvalue(1));
     if has_metafield(lua, MARK) {
-        lua.push_closure(read_behind_view, 1);
+        lua.push_closure(unwrap_view_argument, 1);
     }
     lua.push_copy(1);
     lua.push_nil();

@@ -4,7 +4,7 @@ mod decode;
 mod decode_first_edition;
 mod options;
 
-use super::base::look_behind_view;
+use super::base::unwrap_view;
 use crate::script::context::{JSON_DEPTH_MAX, JsonOptions};
 use crate::script::vm::{Lua, Native, Raise, Returned, Type, format_number};
 use options::{depth, invalid_numbers, precision, sparse_array, switch};
@@ -73,7 +73,7 @@ fn encode(lua: Lua<'_>) -> Returned {
     lua.return_bytes(&out)
 }
 
-fn unfit(lua: Lua<'_>, at: i32, why: &str) -> Raise {
+fn serialize_error(lua: Lua<'_>, at: i32, why: &str) -> Raise {
     format!("Cannot serialise {}: {why}", lua.type_name(at)).into()
 }
 
@@ -86,7 +86,7 @@ fn write_value(lua: Lua<'_>, options: &JsonOptions, at: i32, depth: usize, out: 
         Type::Number => write_number(lua, options, at, out)?,
         Type::String => write_string(lua, at, out),
         Type::Table => write_table(lua, options, at, depth, out)?,
-        Type::Function | Type::Thread => return Err(unfit(lua, at, "type not supported")),
+        Type::Function | Type::Thread => return Err(serialize_error(lua, at, "type not supported")),
     }
     Ok(())
 }
@@ -95,7 +95,7 @@ fn write_number(lua: Lua<'_>, options: &JsonOptions, at: i32, out: &mut Vec<u8>)
     let number = lua.number_argument(at)?;
     lua.charge(40);
     if !number.is_finite() && !options.encodes_invalid {
-        return Err(unfit(lua, at, "must not be NaN or Inf"));
+        return Err(serialize_error(lua, at, "must not be NaN or Inf"));
     }
     match number {
         _ if !number.is_finite() && options.invalid_is_null => out.extend(b"null"),
@@ -155,7 +155,7 @@ fn write_table(lua: Lua<'_>, options: &JsonOptions, table: i32, depth: usize, ou
     let (length, ratio) = (highest.unwrap_or(0), options.sparse_ratio);
     let is_sparse = ratio > 0 && length > count.saturating_mul(ratio).max(options.sparse_safe);
     if is_sparse && !options.converts_sparse {
-        return Err(unfit(lua, table, "excessively sparse array"));
+        return Err(serialize_error(lua, table, "excessively sparse array"));
     }
     if length > 0 && !is_sparse {
         return write_array(lua, options, (table, length), depth, out);
@@ -169,7 +169,7 @@ fn write_table(lua: Lua<'_>, options: &JsonOptions, table: i32, depth: usize, ou
                 write_number(lua, options, key, out)?;
                 out.push(b'"');
             }
-            _ => return Err(unfit(lua, key, "table key must be a number or string")),
+            _ => return Err(serialize_error(lua, key, "table key must be a number or string")),
         }
         out.push(b':');
         write_value(lua, options, value, depth + 1, out)?;
@@ -184,7 +184,7 @@ fn write_table(lua: Lua<'_>, options: &JsonOptions, table: i32, depth: usize, ou
 fn is_marked_as_array(lua: Lua<'_>, table: i32) -> bool {
     let top = lua.top();
     let is_marked = lua.metatable(table) && lua.reserve(4).is_ok() && {
-        look_behind_view(lua, top + 1);
+        unwrap_view(lua, top + 1);
         lua.type_of(-1) == Type::Table && lua.field(-1, ARRAY_MARK) != Type::Nil && lua.is_true(-1)
     };
     lua.truncate(top);

@@ -47,7 +47,7 @@ pub(super) struct Heap {
     /// The offset of the first free block of each class, or 0.
     free: Cell<[u32; CLASSES]>,
     /// A bitmap of the classes that have a free block.
-    stocked: Cell<u128>,
+    nonempty_classes: Cell<u128>,
     free_bytes: Cell<usize>,
     reuses: Cell<bool>,
     /// Bytes freed since the last merge.
@@ -61,7 +61,7 @@ pub(super) struct Saved {
     base: *mut u8,
     pub(super) bytes: Box<[u8]>,
     free: [u32; CLASSES],
-    stocked: u128,
+    nonempty_classes: u128,
     free_bytes: usize,
 }
 
@@ -87,7 +87,7 @@ fn size_of_class(class: usize) -> usize {
 
 impl Heap {
     pub(super) fn new() -> io::Result<Self> {
-        let (top, limit, usable_bytes, stocked, free_bytes, reuses, unmerged_bytes, steps) = Default::default();
+        let (top, limit, usable_bytes, nonempty_classes, free_bytes, reuses, unmerged_bytes, steps) = Default::default();
         let (region, free) = (Region::new()?, [0; CLASSES].into());
         let resident_bytes = UNIT_BYTES.into();
         Ok(Self {
@@ -97,7 +97,7 @@ impl Heap {
             usable_bytes,
             resident_bytes,
             free,
-            stocked,
+            nonempty_classes,
             free_bytes,
             reuses,
             unmerged_bytes,
@@ -108,7 +108,7 @@ impl Heap {
     /// Starts a call with an empty heap that may grow by `budget_bytes`, without reuse.
     pub(super) fn clear(&self, budget_bytes: usize) {
         self.free.set([0; CLASSES]);
-        self.stocked.set(0);
+        self.nonempty_classes.set(0);
         self.free_bytes.set(0);
         self.begin(STEP_BYTES, budget_bytes, false);
     }
@@ -127,7 +127,7 @@ impl Heap {
         // SAFETY: `make_usable` has mapped the range, and the saved bytes are outside the region.
         unsafe { saved.base.copy_from_nonoverlapping(saved.bytes.as_ptr(), saved.bytes.len()) };
         self.free.set(saved.free);
-        self.stocked.set(saved.stocked);
+        self.nonempty_classes.set(saved.nonempty_classes);
         self.free_bytes.set(saved.free_bytes);
         self.begin(saved.bytes.len(), budget_bytes, reuses);
         Ok(())
@@ -145,7 +145,7 @@ impl Heap {
         let base = self.region.base();
         // SAFETY: mapped memory is initialised, and `top` is inside it.
         let bytes = unsafe { std::slice::from_raw_parts(base, self.top.get()) }.into();
-        Saved { base, bytes, free: self.free.get(), stocked: self.stocked.get(), free_bytes: self.free_bytes.get() }
+        Saved { base, bytes, free: self.free.get(), nonempty_classes: self.nonempty_classes.get(), free_bytes: self.free_bytes.get() }
     }
 
     /// Ends a call, and returns the pages of a large state to the operating system.
@@ -203,7 +203,7 @@ impl Heap {
         let next = self.free.as_array_of_cells()[class].replace(offset as u32);
         // SAFETY: the block is below `top`, unused, aligned, and has room for an offset.
         unsafe { self.region.base().add(offset).cast::<u32>().write(next) };
-        self.stocked.update(|stocked| stocked | 1 << class);
+        self.nonempty_classes.update(|nonempty_classes| nonempty_classes | 1 << class);
         self.free_bytes.update(|free| free + size);
     }
 
@@ -214,7 +214,7 @@ impl Heap {
         // SAFETY: `push` has written the link.
         first.set(unsafe { self.region.base().add(offset).cast::<u32>().read() });
         if first.get() == 0 {
-            self.stocked.update(|stocked| stocked & !(1 << class));
+            self.nonempty_classes.update(|nonempty_classes| nonempty_classes & !(1 << class));
         }
         self.free_bytes.update(|free| free - size);
         Some(offset)
@@ -257,7 +257,7 @@ impl Heap {
     /// Allocates from the start of the smallest sufficient free block, and frees the rest of it.
     #[inline]
     fn split(&self, class: usize, size: usize) -> Option<usize> {
-        let sufficient @ 1.. = self.stocked.get() >> class else { return None };
+        let sufficient @ 1.. = self.nonempty_classes.get() >> class else { return None };
         let found = class + sufficient.trailing_zeros() as usize;
         let found_size = size_of_class(found);
         let offset = self.pop(found, found_size)?;

@@ -84,7 +84,7 @@ impl Core {
     }
 
     fn admit_heap(&self, bytes: usize) -> Result<(), Abort> {
-        self.context().claim.cover_heap(bytes, &mut || self.context().poll())
+        self.context().claim.reserve_heap(bytes, &mut || self.context().poll())
     }
 
     /// Schedules the next collection early if the memory limit would be reached first. By default Lua waits until its

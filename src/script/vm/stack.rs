@@ -171,7 +171,7 @@ impl<'l> Lua<'l> {
         if bytes > context.memory_bytes {
             super::abort(super::Abort::Memory);
         }
-        context.claim.cover_buffer(bytes, &mut || context.poll()).unwrap_or_else(|why| super::abort(why));
+        context.claim.reserve_buffer(bytes, &mut || context.poll()).unwrap_or_else(|why| super::abort(why));
     }
 
     pub(crate) fn top(self) -> i32 {

@@ -57,7 +57,7 @@ impl Index {
 
     /// Updates the owned slots, and marks the documents in `stale` slots for re-indexing. Returns the keys that must be
     /// re-indexed before any query can run.
-    pub(crate) fn follow_slots(&mut self, owned: &SlotSet, stale: &SlotSet) -> Vec<Box<[u8]>> {
+    pub(crate) fn set_owned_slots(&mut self, owned: &SlotSet, stale: &SlotSet) -> Vec<Box<[u8]>> {
         let (deferred, mut urgent) = (&mut self.deferred, Vec::new());
         deferred.owned = (!owned.is_all()).then(|| owned.clone());
         let behind = std::mem::take(&mut deferred.foreign) & &deferred.unread;

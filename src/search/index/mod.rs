@@ -254,7 +254,7 @@ impl Index {
         self.check_built(field)?;
         let terms = &self.columns[field].terms;
         let tags =
-            terms.with_prefix(b"").filter(|&term| terms.postings(term).meets(scope)).map(|term| terms.text(term));
+            terms.with_prefix(b"").filter(|&term| terms.postings(term).intersects(scope)).map(|term| terms.text(term));
         tags.map(|tag| budget.keep(size_of::<Vec<u8>>() + tag.len()).map(|()| tag.to_vec())).collect()
     }
 

@@ -12,7 +12,7 @@ use crate::types::keyed_hash::keyed_hash;
 /// The names are split over many hash tables, so that resizing a table or copying it on write stays fast.
 const TABLES: usize = 64;
 /// Up to this many names, a single hash table is used.
-const UNDIVIDED_MAX: usize = 4096;
+const SINGLE_TABLE_MAX: usize = 4096;
 
 #[derive(Clone, Default)]
 pub(super) struct Names<T> {
@@ -48,7 +48,7 @@ impl<T: Clone + Default> Names<T> {
 
     /// Inserts an item and returns its number. The name must not exist yet.
     pub(super) fn insert(&mut self, name: &[u8], item: T) -> u32 {
-        if self.tables.is_empty() || (self.tables.len() == 1 && self.len() == UNDIVIDED_MAX) {
+        if self.tables.is_empty() || (self.tables.len() == 1 && self.len() == SINGLE_TABLE_MAX) {
             self.tables = vec![Default::default(); if self.len() == 0 { 1 } else { TABLES }];
             Vec::from_iter(self.starting(b"")).into_iter().for_each(|number| self.enter(number));
         }

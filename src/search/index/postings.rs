@@ -96,7 +96,7 @@ impl Postings {
     }
 
     /// Returns whether any posting is in `filter` or, without a filter, whether there are any postings.
-    pub(in crate::search) fn meets(&self, filter: Option<&RoaringBitmap>) -> bool {
+    pub(in crate::search) fn intersects(&self, filter: Option<&RoaringBitmap>) -> bool {
         match (self.parts(), filter) {
             (_, None) => !self.is_empty(),
             ((_, Some(many)), Some(filter)) => !many.is_disjoint(filter),

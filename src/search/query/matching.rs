@@ -21,7 +21,7 @@ use crate::types::geo::{Functions, Point, Shape, point_of};
 const GAP_POSITIONS: usize = 100;
 /// The estimated memory per expanded term, excluding its name.
 const EXPANSION_BYTES: usize = 160;
-const SIEVE_TERMS: usize = 1024;
+const TERM_FILTER_SIZE: usize = 1024;
 
 /// The matches of a query node, and those of its children that contribute to the score.
 pub(in crate::search) struct Matched<'q> {
@@ -103,7 +103,7 @@ pub(in crate::search) struct Matcher<'q> {
     /// Maps `(field, term)` to its indexes in `expansions`.
     wanted: HashMap<(usize, u32), Vec<usize>>,
     /// A filter over term numbers that lets most words of a document skip the lookup in `wanted`.
-    may_be_wanted: [bool; SIEVE_TERMS],
+    term_filter: [bool; TERM_FILTER_SIZE],
     /// The documents that contain each expansion name. Only collected for statistics.
     pub(super) frequencies: Option<BTreeMap<Vec<u8>, RoaringBitmap>>,
     /// Vector distances, by alias and document.
@@ -128,7 +128,7 @@ impl<'q> Matcher<'q> {
             texts,
             expansions,
             wanted,
-            may_be_wanted: [false; SIEVE_TERMS],
+            term_filter: [false; TERM_FILTER_SIZE],
             frequencies: None,
             distances,
         }
@@ -235,7 +235,7 @@ impl<'q> Matcher<'q> {
             let all = self.frequencies.as_mut().map_or(&mut documents, |all| all.entry(name.clone()).or_default());
             for (field, term) in terms {
                 self.index.columns[field].terms.postings(term).add_to(all, among);
-                self.may_be_wanted[term as usize % SIEVE_TERMS] = true;
+                self.term_filter[term as usize % TERM_FILTER_SIZE] = true;
                 self.wanted.entry((field, term)).or_default().push(self.expansions.len());
             }
             self.expansions.push(name);
@@ -307,7 +307,7 @@ impl<'q> Matcher<'q> {
             let weight = self.index.definition.fields[field].weight;
             for &term in self.index.columns[field].terms.of_documents.get(document) {
                 position += if term == GAP { GAP_POSITIONS } else { 1 };
-                if !self.may_be_wanted[term as usize % SIEVE_TERMS] {
+                if !self.term_filter[term as usize % TERM_FILTER_SIZE] {
                     continue;
                 }
                 for &expansion in self.wanted.get(&(field, term)).into_iter().flatten() {

@@ -86,7 +86,7 @@ pub(in crate::search) struct Scoring<'s> {
     /// False if the index has NOFREQS.
     counts_words: bool,
     /// The inverse document frequency of each expansion.
-    rarities: Vec<f64>,
+    inverse_document_frequencies: Vec<f64>,
 }
 
 impl<'s> Scoring<'s> {
@@ -113,7 +113,7 @@ impl<'s> Scoring<'s> {
             scorer,
             average_length: length / documents,
             counts_words: !matcher.index.definition.options.contains("NOFREQS"),
-            rarities: matcher.expansions.iter().map(rarity).collect(),
+            inverse_document_frequencies: matcher.expansions.iter().map(rarity).collect(),
         }
     }
 
@@ -137,7 +137,7 @@ impl<'s> Scoring<'s> {
     fn sum(&self, matched: &Matched<'_>, document: u32, length: f64, hits: &[Hit]) -> f64 {
         let of_term = |hits: &[Hit]| {
             let (rarity, frequency) = (
-                self.rarities[hits[0].expansion],
+                self.inverse_document_frequencies[hits[0].expansion],
                 if self.counts_words { hits.iter().map(|hit| hit.weight).sum() } else { 1.0 },
             );
             match self.scorer {

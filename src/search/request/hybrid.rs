@@ -175,7 +175,7 @@ impl Hybrid {
         Ok((fusion, window, alias.map(<[u8]>::to_vec)))
     }
 
-    pub(super) fn pass_on(&mut self, parameters: &Parameters<'_>) {
+    pub(super) fn forward_parameters(&mut self, parameters: &Parameters<'_>) {
         for command in &mut self.commands {
             command.extend(["PARAMS".into(), (2 * parameters.len()).to_string().into()]);
             command.extend(parameters.iter().flat_map(|(name, value)| [name.to_vec(), value.to_vec()]));

@@ -122,8 +122,8 @@ impl Request {
         }
         let (query, mut pipeline) = (options.parse(index, text)?, Pipeline { level, ..Pipeline::default() });
         if let Some(hybrid) = &mut hybrid {
-            hybrid.pass_on(&options.parameters);
-            pipeline.begin_behind(hybrid, &mut clauses)?;
+            hybrid.forward_parameters(&options.parameters);
+            pipeline.add_hybrid_defaults(hybrid, &mut clauses)?;
         }
         for (at, alias) in query.aliases().into_iter().enumerate() {
             if index.field(alias).is_some() || pipeline.columns.add(alias, Origin::Distance(alias.to_vec()))? != at {
@@ -171,12 +171,12 @@ impl Request {
     pub(crate) fn has_deep_page(&self) -> bool {
         let loads =
             self.pipeline.loads_all || self.pipeline.columns.0.iter().any(|it| it.0.is_some() && it.1.path().is_some());
-        loads && matches!(self.divided_steps().1, [Step::Arrange(_, range), ..] if range.start >= DEEP_PAGE_OFFSET)
+        loads && matches!(self.split_steps().1, [Step::Arrange(_, range), ..] if range.start >= DEEP_PAGE_OFFSET)
     }
 
     /// Returns the range of rows for the request's cursor, if those rows can be produced incrementally.
     pub(crate) fn streamed_range(&self) -> Option<std::ops::Range<usize>> {
-        match self.divided_steps().1 {
+        match self.split_steps().1 {
             _ if self.cursor.is_none() || self.query.nearest.is_some() => None,
             [] => Some(0..usize::MAX),
             [Step::Arrange(None, range)] => Some(range.clone()),
@@ -191,7 +191,7 @@ impl Request {
 
     /// Splits the steps into those that shards run on each row and the rest. With KNN, shards run none, because no
     /// shard knows whether its nearest documents are the nearest overall.
-    fn divided_steps(&self) -> (&[Step], &[Step]) {
+    fn split_steps(&self) -> (&[Step], &[Step]) {
         let steps = &self.pipeline.steps;
         steps.split_at(
             steps

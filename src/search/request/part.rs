@@ -17,8 +17,8 @@ use crate::search::query::syntax::Node;
 use crate::search::value::{Row, Value};
 
 /// The limits on one batch of a cursor's rows from one shard.
-const STRETCH_DOCUMENTS: usize = 4096;
-const STRETCH_BYTES: usize = 512 << 10;
+const BATCH_DOCUMENTS: usize = 4096;
+const BATCH_BYTES: usize = 512 << 10;
 
 impl Request {
     pub(crate) fn statistics(
@@ -56,7 +56,7 @@ impl Request {
                 part.total = found.len() as u64;
                 found.iter().map(|near| near.1).collect()
             }
-            (_, Portion::Starting(least), _) => in_key_order(index, &root.documents, least, STRETCH_DOCUMENTS + 1),
+            (_, Portion::Starting(least), _) => in_key_order(index, &root.documents, least, BATCH_DOCUMENTS + 1),
             (_, Portion::Whole | Portion::Ranks, Some(count)) => in_key_order(index, &root.documents, b"", count),
             _ => root.documents.iter().collect(),
         };
@@ -74,7 +74,7 @@ impl Request {
             }
             Portion::Starting(_) => {
                 let (mut done, mut bytes) = (0, 0);
-                while done < documents.len().min(STRETCH_DOCUMENTS) && bytes < STRETCH_BYTES {
+                while done < documents.len().min(BATCH_DOCUMENTS) && bytes < BATCH_BYTES {
                     let (end, before) = (documents.len().min(done + done.clamp(1, 16)), part.rows.len());
                     rows.collect(&documents[done..end], None, false, &mut part)?;
                     (done, bytes) = (end, bytes + part.rows[before..].iter().map(Row::bytes).sum::<usize>());
@@ -91,7 +91,7 @@ impl Request {
             Portion::Only(_) => rows.collect(&documents, None, false, &mut part)?,
             Portion::Whole | Portion::Ranks => {
                 rows.preselect(&mut documents)?;
-                rows.collect(&documents, self.divided_steps().1.first(), matches!(portion, Portion::Ranks), &mut part)?;
+                rows.collect(&documents, self.split_steps().1.first(), matches!(portion, Portion::Ranks), &mut part)?;
             }
         }
         Ok((part, next.map(|document| index.key(document).to_vec())))
@@ -110,10 +110,10 @@ impl Request {
             }
             // The first batch, which has an empty start key, must count all matches and so is never restricted.
             (Portion::Starting(least), _)
-                if !least.is_empty() && self.query.root.estimate(index, budget)? > STRETCH_DOCUMENTS =>
+                if !least.is_empty() && self.query.root.estimate(index, budget)? > BATCH_DOCUMENTS =>
             {
                 let mut documents = index.starting(least);
-                (Some(documents.by_ref().take(STRETCH_DOCUMENTS).collect()), documents.next())
+                (Some(documents.by_ref().take(BATCH_DOCUMENTS).collect()), documents.next())
             }
             _ => (None, None),
         })
@@ -121,7 +121,7 @@ impl Request {
 
     /// Returns how many matches are needed, if key order alone determines which ones are returned.
     fn first_by_key(&self, index: &Index) -> Option<usize> {
-        let ([], [Step::Arrange(order, range), ..]) = self.divided_steps() else { return None };
+        let ([], [Step::Arrange(order, range), ..]) = self.split_steps() else { return None };
         let are_tied = !self.needs_statistics() && index.definition.score_field.is_none();
         let is_constant = |by: &(usize, bool)| are_tied && self.pipeline.columns.0[by.0].1 == Origin::Score;
         if range.is_empty() { Some(0) } else { order.iter().flat_map(|it| &it.0).all(is_constant).then_some(range.end) }

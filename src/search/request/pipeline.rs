@@ -117,7 +117,7 @@ impl Pipeline {
     }
 
     /// Adds the default columns and LIMIT of FT.HYBRID.
-    pub(super) fn begin_behind(&mut self, hybrid: &Hybrid, clauses: &mut Vec<Clause<'_>>) -> Result<()> {
+    pub(super) fn add_hybrid_defaults(&mut self, hybrid: &Hybrid, clauses: &mut Vec<Clause<'_>>) -> Result<()> {
         self.is_hybrid = true;
         let loads = clauses.iter().any(|clause| matches!(clause, Clause::Load(_)));
         self.columns.0.extend((!loads).then(|| (Some(b"__key".to_vec()), Origin::Key)));

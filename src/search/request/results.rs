@@ -32,7 +32,7 @@ impl Request {
     }
 
     pub(crate) fn merge(&self, parts: Vec<Part>, budget: &Budget) -> Result<Results> {
-        let steps = self.divided_steps().1;
+        let steps = self.split_steps().1;
         let ([Step::Group(grouping), rest @ ..], None) = (steps, &self.query.nearest) else {
             return self.finish(self.gather(parts, budget)?, steps, budget);
         };
@@ -46,13 +46,13 @@ impl Request {
     /// Selects the page's rows from the results of `Portion::Ranks`.
     pub(crate) fn choose_page(&self, parts: Vec<Part>, budget: &Budget) -> Result<Part> {
         let (total, rows) = self.gather(parts, budget)?;
-        Ok(Part { total, rows: self.divided_steps().1[0].run(rows, budget)?, ..Part::default() })
+        Ok(Part { total, rows: self.split_steps().1[0].run(rows, budget)?, ..Part::default() })
     }
 
     /// Merges the rows loaded for the keys of `page`. Returns `None` if a document was removed or its sort values
     /// changed since the page was selected.
     pub(crate) fn merge_page(&self, page: &Part, parts: Vec<Part>, budget: &Budget) -> Result<Option<Results>> {
-        let (mut rows, steps) = (self.gather(parts, budget)?.1, self.divided_steps().1);
+        let (mut rows, steps) = (self.gather(parts, budget)?.1, self.split_steps().1);
         let order = if let Step::Arrange(order, _) = &steps[0] { order.as_ref() } else { None };
         order.inspect(|order| order.keep_first(&mut rows, usize::MAX, budget));
         let is_same = |(one, other): (&Row, &Row)| {
@@ -66,7 +66,7 @@ impl Request {
     /// Merges one batch of `Portion::Starting` results, keeping the rows before `end`, the lowest key at which any
     /// shard stopped. `wanted` is relative to the batch's first row, and is updated to be relative to the next batch.
     /// `counted` is the total from `Portion::Count`.
-    pub(crate) fn merge_stretch(
+    pub(crate) fn merge_cursor_batch(
         &self,
         parts: Vec<Part>,
         (start, end): (&[u8], Option<&[u8]>),

@@ -31,7 +31,7 @@ impl Rows<'_> {
 
     /// If a single column determines the order, drops the documents that come after the end of the page.
     pub(super) fn preselect(&self, documents: &mut Vec<u32>) -> Result<()> {
-        let (distance, ([], [Step::Arrange(order, range), ..])) = (self.distance(), self.request.divided_steps())
+        let (distance, ([], [Step::Arrange(order, range), ..])) = (self.distance(), self.request.split_steps())
         else {
             return Ok(());
         };
@@ -58,7 +58,7 @@ impl Rows<'_> {
         let (request, budget, by_key, distance) =
             (self.request, self.matcher.budget, Order::default(), self.distance());
         let (local, order) =
-            (request.divided_steps().0, if let Some(Step::Arrange(Some(order), _)) = next { order } else { &by_key });
+            (request.split_steps().0, if let Some(Step::Arrange(Some(order), _)) = next { order } else { &by_key });
         let is_kept = |at: usize| !only_ranks || order.0.iter().any(|by| by.0 == at);
         let origins = request.pipeline.columns.0.iter().enumerate();
         let origins = Vec::from_iter(

@@ -79,11 +79,11 @@ impl Vectors {
             let mut found = found.unwrap_or_default();
             found.retain(|near| near.1 != number);
             start = found.first().copied().or(start);
-            let chosen = self.spread(Vec::new(), &found, self.options.links);
+            let chosen = self.select_neighbors(Vec::new(), &found, self.options.links);
             for &other in chosen.iter().filter(|&&other| !self.nodes[other].links(layer).contains(&number)) {
                 let mut links = [self.nodes[other].links(layer), &[number]].concat();
                 if links.len() > self.links_max(layer) {
-                    links = self.spread(Vec::new(), &self.by_distance(other, links), self.links_max(layer));
+                    links = self.select_neighbors(Vec::new(), &self.by_distance(other, links), self.links_max(layer));
                 }
                 all.push((other, layer, links));
             }
@@ -104,7 +104,7 @@ impl Vectors {
 
     /// Extends `chosen` to at most `count` nodes with HNSW's neighbor heuristic. A candidate is skipped if it is closer
     /// to a chosen node than to the base node, so that links point in different directions.
-    fn spread(&self, mut chosen: Vec<u32>, candidates: &[Near], count: usize) -> Vec<u32> {
+    fn select_neighbors(&self, mut chosen: Vec<u32>, candidates: &[Near], count: usize) -> Vec<u32> {
         for &Near(distance, node) in candidates {
             if chosen.len() < count && chosen.iter().all(|&it| self.near(&self.nodes[node].vector, it).0 >= distance) {
                 chosen.push(node);
@@ -120,7 +120,7 @@ impl Vectors {
         let beyond = lost.iter().flat_map(|&link| self.nodes[link].links(layer)).copied();
         let candidates = beyond.filter(|it| *it != node && self.nodes[*it].is_alive() && !kept.contains(it));
         let candidates = self.by_distance(node, candidates.collect());
-        let mut chosen = self.spread(kept, &candidates, links.len());
+        let mut chosen = self.select_neighbors(kept, &candidates, links.len());
         for Near(_, other) in candidates {
             if chosen.len() < links.len() && !chosen.contains(&other) {
                 chosen.push(other);
@@ -132,7 +132,7 @@ impl Vectors {
     fn begin_sweep(&mut self) {
         let linked = self.len() as u64 - self.unlinked.len();
         let sweep = Sweep { doomed: std::mem::take(&mut self.dead), ..Sweep::default() };
-        sweep.doomed.iter().for_each(|node| self.forget_content(node));
+        sweep.doomed.iter().for_each(|node| self.remove_from_content_table(node));
         if sweep.doomed.len() <= 2 * linked {
             self.sweep = Some(sweep);
             return;

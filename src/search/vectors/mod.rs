@@ -77,7 +77,7 @@ impl Vectors {
             if self.nodes[node].layers() > 0 {
                 self.dead.insert(node);
             } else {
-                self.forget_content(node);
+                self.remove_from_content_table(node);
                 self.nodes.remove(node);
             }
         }
@@ -94,7 +94,7 @@ impl Vectors {
         node
     }
 
-    fn forget_content(&mut self, node: u32) {
+    fn remove_from_content_table(&mut self, node: u32) {
         if let Ok(entry) = self.by_content.find_entry(self.nodes[node].hash, |&other| other == node) {
             entry.remove();
         }

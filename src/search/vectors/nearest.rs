@@ -86,7 +86,7 @@ impl Vectors {
                 if best.len() < count || best.peek().is_some_and(|worst| near < *worst) {
                     self.nodes[near.1].links.first().inspect(|link| prefetch(*link));
                     open.push(Reverse(near));
-                    if self.nodes[near.1].documents.meets(filter) {
+                    if self.nodes[near.1].documents.intersects(filter) {
                         best.push(near);
                     }
                     if best.len() > count {
@@ -113,7 +113,7 @@ impl Vectors {
         budget: &Budget,
     ) -> Result<Vec<Near>> {
         let walked = if target.is_exact { None } else { self.walk_for(target, filter, budget) };
-        let passes = |node: &u32| self.nodes[*node].documents.meets(filter);
+        let passes = |node: &u32| self.nodes[*node].documents.intersects(filter);
         let scanned: Vec<u32> = match (&walked, filter) {
             (Some(_), _) => self.unlinked.iter().filter(passes).collect(),
             (None, Some(filter)) if filter.len() < self.len() as u64 => {

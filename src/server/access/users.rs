@@ -107,7 +107,7 @@ impl Server {
                     client.authenticated.store(false, Relaxed);
                     return client.commands.load(Relaxed) == 0 && login.user == DEFAULT_USER;
                 }
-                user.permissions().rules() == before.permissions().rules() || may_go_on(&client, user)
+                user.permissions().rules() == before.permissions().rules() || may_stay_connected(&client, user)
             });
             login.is_revoked |= !stays || (!self.admits(&client) && is_receiving(&client));
             if login.is_revoked && !login.is_changing_users {
@@ -119,11 +119,11 @@ impl Server {
 
     /// Rechecks a client that has just started to block or listen. A change of users after `generation`, which
     /// authorized it, could not see that state.
-    pub(in crate::server) fn check_again(&self, client: &Client, generation: u64) {
+    pub(in crate::server) fn recheck_permissions(&self, client: &Client, generation: u64) {
         let users = self.acl.users.read();
         let is_closed = || client.waits.load(Relaxed) && self.restore_record().is_some();
         if self.acl.generation.load(Relaxed) != generation
-            && (is_closed() || !users.get(&client.login.lock().user).is_some_and(|user| may_go_on(client, user)))
+            && (is_closed() || !users.get(&client.login.lock().user).is_some_and(|user| may_stay_connected(client, user)))
         {
             client.kill();
         }
@@ -170,7 +170,7 @@ impl Server {
     }
 
     /// Makes `requirepass` the password of the default user.
-    pub(in crate::server) async fn obey_requirepass(&self, client: &Client) -> Result<(), UsersError> {
+    pub(in crate::server) async fn apply_requirepass(&self, client: &Client) -> Result<(), UsersError> {
         let edit = |users: &mut Users| {
             users.set_default_password(&self.settings.string(Setting::Requirepass));
             Ok(())
@@ -216,7 +216,7 @@ impl Server {
         session.set_authenticated(true);
         // Otherwise the client would keep receiving data under its previous user's permissions, which deleting that
         // user no longer revokes.
-        if !may_go_on(&session.client, user) {
+        if !may_stay_connected(&session.client, user) {
             session.closing = true;
         }
         true
@@ -233,7 +233,7 @@ fn is_receiving(client: &Client) -> bool {
 }
 
 /// Returns whether a user may run the commands that are still in effect on a connection, such as its subscriptions.
-fn may_go_on(client: &Client, user: &User) -> bool {
+fn may_stay_connected(client: &Client, user: &User) -> bool {
     let may_run = |args: &[&[u8]]| may_run(client, user, args);
     let may_listen = |kind| {
         let names = client.inbox.subscriptions(kind);

@@ -79,18 +79,18 @@ impl Server {
     }
 
     /// Returns whether this server presents itself to the client as a cluster node.
-    pub(super) fn says_cluster(&self, session: &Session) -> bool {
+    pub(super) fn presents_as_cluster(&self, session: &Session) -> bool {
         self.cluster.is_some() && (self.redirects(session) || self.settings.word(Setting::ClusterIdentity) == "cluster")
     }
 
     /// Sets whether the client receives events from other nodes. A client that follows redirects does not, unless it
     /// reads from replicas.
-    pub(super) fn note_listener(&self, session: &Session) {
+    pub(super) fn update_event_scope(&self, session: &Session) {
         let is_local = self.redirects(session) && !session.read_policy.is_some_and(ReadPolicy::any_replica);
         session.client.inbox.is_local.store(is_local, Relaxed);
     }
 
-    pub(in crate::server) async fn answer_node(
+    pub(in crate::server) async fn serve_peer_request(
         self: Arc<Self>,
         node: NodeId,
         question: ClientQuestion,
@@ -110,7 +110,7 @@ impl Server {
             ClientQuestion::Search(message) => Vec::from_iter(crate::server::search::serve(&self, &message).await),
             ClientQuestion::Redirected(message) => Vec::from_iter(deliver(&self, message).map(|()| Vec::new())),
             ClientQuestion::Export(message) => self.supply(&message).await,
-            ClientQuestion::KeyCounts(shards) => self.supply_counts(&shards),
+            ClientQuestion::KeyCounts(shards) => self.serve_key_counts(&shards),
             ClientQuestion::BeginMonitor => {
                 self.monitor_for(node).feed.lock().clear();
                 Vec::new()
@@ -145,7 +145,7 @@ impl Server {
     }
 
     /// Relays the commands of the other nodes to this node's cluster-wide monitors, for as long as there are any.
-    pub(super) async fn follow_nodes(self: Arc<Self>, node: Arc<ClusterNode>) {
+    pub(super) async fn relay_remote_monitors(self: Arc<Self>, node: Arc<ClusterNode>) {
         let (monitors, node) = (&self.monitors, &node);
         while monitors.any_of_all_nodes() && !monitors.is_following.swap(true, Relaxed) {
             let until = tokio::time::Instant::now() + MONITOR_ROUND;

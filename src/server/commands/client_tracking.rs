@@ -39,7 +39,7 @@ pub(super) fn tracking(call: &mut Call<'_>) -> Executed {
     if options.mode == Broadcast {
         options.prefixes = joined_prefixes(before.unwrap_or_default().prefixes, options.prefixes)?;
     }
-    call.server.note_listener(call.session);
+    call.server.update_event_scope(call.session);
     turn_on(call, options)
 }
 
@@ -115,7 +115,7 @@ fn turn_on(call: &mut Call<'_>, options: TrackingOptions) -> Executed {
     let tracker = call.session.tracker.clone().unwrap_or_else(start);
     tracking.configure(&tracker, options);
     call.session.set_tracker(Some(Arc::clone(&tracker)));
-    call.server.check_again(&call.session.client, call.session.user_generation);
+    call.server.recheck_permissions(&call.session.client, call.session.user_generation);
     if call.server.cluster.is_none() {
         tracker.has_begun.store(true, Relaxed);
         return call.ok();

@@ -29,13 +29,13 @@ const FAILOVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout of CLUSTER FAILOVER TAKEOVER, which may first have to open replicas and elect leaders.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(30);
 const DISABLED: CommandError = CommandError::Static("ERR This instance has cluster support disabled");
-const PLACED: CommandError = CommandError::Static(
+const PLACED_AUTOMATICALLY: CommandError = CommandError::Static(
     "ERR slots and replicas are placed and balanced automatically; use 'kvorum cluster add-node' to add a node and \
      'kvorum cluster remove-node' to remove one",
 );
 const NOT_CREATED: CommandError =
     CommandError::Static("ERR this node is not in a cluster yet; use 'kvorum cluster create' to create one");
-const AGREED: CommandError = CommandError::Static(
+const MANAGED_BY_METADATA: CommandError = CommandError::Static(
     "ERR nodes and epochs are managed by the metadata group; see 'kvorum cluster --help' for the available operations",
 );
 
@@ -52,14 +52,14 @@ pub(super) fn asking(call: &mut Call<'_>) -> Executed {
 pub(super) fn readonly(call: &mut Call<'_>) -> Executed {
     node(call)?;
     call.session.read_policy = Some(ReadPolicy::Follower);
-    call.server.note_listener(call.session);
+    call.server.update_event_scope(call.session);
     call.ok()
 }
 
 pub(super) fn readwrite(call: &mut Call<'_>) -> Executed {
     node(call)?;
     call.session.read_policy = None;
-    call.server.note_listener(call.session);
+    call.server.update_event_scope(call.session);
     call.ok()
 }
 
@@ -77,7 +77,7 @@ pub(super) fn read_policy(call: &mut Call<'_>) -> Executed {
     let chosen =
         if call.is_word(2, "DEFAULT") { None } else { Some(ReadPolicy::from_name(&lossy(name)).ok_or(SYNTAX)?) };
     call.session.read_policy = chosen;
-    call.server.note_listener(call.session);
+    call.server.update_event_scope(call.session);
     call.ok()
 }
 
@@ -91,7 +91,7 @@ pub(super) fn cluster(call: &mut Call<'_>) -> Executed {
         "DESCRIBE" => return describe(call),
         "STATUS" => return cluster_orders::show(call),
         // Clients use these subcommands to detect cluster mode.
-        "INFO" | "KEYSLOT" | "MYID" | "NODES" | "SHARDS" | "SLOTS" if !call.server.says_cluster(call.session) => {
+        "INFO" | "KEYSLOT" | "MYID" | "NODES" | "SHARDS" | "SLOTS" if !call.server.presents_as_cluster(call.session) => {
             return Err(DISABLED);
         }
         _ => {}
@@ -102,9 +102,9 @@ pub(super) fn cluster(call: &mut Call<'_>) -> Executed {
             Err(NOT_CREATED)
         }
         "ADDSLOTS" | "ADDSLOTSRANGE" | "DELSLOTS" | "DELSLOTSRANGE" | "FLUSHSLOTS" | "SETSLOT" | "REPLICATE" => {
-            Err(PLACED)
+            Err(PLACED_AUTOMATICALLY)
         }
-        "BUMPEPOCH" | "SET-CONFIG-EPOCH" => Err(AGREED),
+        "BUMPEPOCH" | "SET-CONFIG-EPOCH" => Err(MANAGED_BY_METADATA),
         "MEET" => Err(CommandError::Static("ERR use 'kvorum cluster add-node NEW --node MEMBER' to add a node")),
         "FORGET" => Err(CommandError::Static("ERR use 'kvorum cluster remove-node NODE' to remove a node")),
         "RESET" => Err(CommandError::Static(

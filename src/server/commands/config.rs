@@ -105,7 +105,7 @@ pub(super) fn set(call: &mut Call<'_>, args: &[&[u8]]) -> Executed {
     let (server, protocol) = (Arc::clone(server), call.session.protocol);
     let client = Arc::clone(&call.session.client);
     Ok(Some(Box::pin(async move {
-        let password = if sets_password { server.obey_requirepass(&client).await } else { Ok(()) };
+        let password = if sets_password { server.apply_requirepass(&client).await } else { Ok(()) };
         let shared = match server.cluster.as_ref().filter(|_| !cluster_wide.is_empty()) {
             Some(node) => node.set_cluster_wide(&*server, &cluster_wide).await,
             None => Ok(()),
@@ -125,11 +125,11 @@ pub(super) fn set(call: &mut Call<'_>, args: &[&[u8]]) -> Executed {
 
 fn rewrite(call: &mut Call<'_>) -> Executed {
     let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
-    Ok(Some(Box::pin(async move { rewritten(server, protocol).await })))
+    Ok(Some(Box::pin(async move { rewrite_config_reply(server, protocol).await })))
 }
 
 /// Rewrites the configuration file on a blocking thread, and returns the reply.
-pub(super) async fn rewritten(server: Arc<Server>, protocol: crate::resp::Protocol) -> LateReply {
+pub(super) async fn rewrite_config_reply(server: Arc<Server>, protocol: crate::resp::Protocol) -> LateReply {
     if let Err(problem) = server.store_users_in_settings() {
         return late_error(&server, protocol, &format!("ERR Rewriting config file: {problem}"));
     }

@@ -97,7 +97,7 @@ pub(super) fn hello(call: &mut Call<'_>) -> Executed {
         }
     }
     let id = client::id(call.session);
-    let mode = if call.server.says_cluster(call.session) { "cluster" } else { "standalone" };
+    let mode = if call.server.presents_as_cluster(call.session) { "cluster" } else { "standalone" };
     let version = if call.session.protocol == Protocol::Resp3 { 3 } else { 2 };
     let mut reply = call.reply();
     reply.map(7);
@@ -127,7 +127,7 @@ pub(super) fn echo(call: &mut Call<'_>) -> Executed {
 /// `PING [message]`
 pub(super) fn ping(call: &mut Call<'_>) -> Executed {
     match *call.args {
-        [_] | [_, _] if call.session.only_listens() => {
+        [_] | [_, _] if call.session.is_resp2_subscriber() => {
             let message = call.args.get(1).copied().unwrap_or_default();
             let mut reply = call.reply();
             reply.array(2);
@@ -148,12 +148,12 @@ pub(super) fn quit(call: &mut Call<'_>) -> Executed {
 }
 
 pub(super) fn monitor(call: &mut Call<'_>) -> Executed {
-    call.server.note_listener(call.session);
+    call.server.update_event_scope(call.session);
     call.server.monitors.add(&call.session.client);
     if let Some(node) = call.server.whole_cluster(call.session) {
-        crate::runtime::spawn(std::sync::Arc::clone(call.server).follow_nodes(node));
+        crate::runtime::spawn(std::sync::Arc::clone(call.server).relay_remote_monitors(node));
     }
-    call.server.check_again(&call.session.client, call.session.user_generation);
+    call.server.recheck_permissions(&call.session.client, call.session.user_generation);
     call.ok()
 }
 

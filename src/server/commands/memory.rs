@@ -14,7 +14,7 @@ use crate::storage::Address;
 use crate::types::{ReadPolicy, ShardId};
 
 /// MEMORY DOCTOR does not analyze a server that uses less than this.
-const JUDGED_BYTES_MIN: u64 = 5 << 20;
+const DOCTOR_MIN_USED_BYTES: u64 = 5 << 20;
 /// MEMORY DOCTOR reports an overhead only if it exceeds this.
 const EXCESS_BYTES_MIN: i64 = 10 << 20;
 /// MEMORY DOCTOR reports an average client size above this.
@@ -154,7 +154,7 @@ fn stats(call: &mut Call<'_>) -> Executed {
 
 /// Returns the MEMORY DOCTOR report.
 fn doctor(report: &MemoryReport, clients: u64) -> String {
-    if report.used < JUDGED_BYTES_MIN {
+    if report.used < DOCTOR_MIN_USED_BYTES {
         return "This server uses too little memory for a meaningful analysis.\n".to_owned();
     }
     let mut findings = Vec::new();

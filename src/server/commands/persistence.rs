@@ -13,7 +13,7 @@ use crate::raft::SnapshotError;
 use crate::runtime;
 use crate::server::persistence::save::error::{ImageError, SaveError};
 use crate::server::persistence::save::state::Occasion;
-use crate::server::process::ending::FileNeed;
+use crate::server::process::ending::SaveRequirement;
 use crate::server::replies::lossy;
 
 type SaveResult = Result<(), SaveError>;
@@ -66,8 +66,8 @@ pub(super) fn bgrewriteaof(call: &mut Call<'_>) -> Executed {
 /// Starts a snapshot, optionally with an RDB file. Replies only after it has started, so that a following INFO reports
 /// it.
 fn in_background(call: &mut Call<'_>, with_file: bool, started: &'static str, in_progress: &'static str) -> Executed {
-    let is_under_way = if with_file { call.server.is_saving() } else { call.server.is_rewriting() };
-    if is_under_way {
+    let is_in_progress = if with_file { call.server.is_saving() } else { call.server.is_rewriting() };
+    if is_in_progress {
         return Err(CommandError::Static(in_progress));
     }
     let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
@@ -127,20 +127,20 @@ pub(super) fn shutdown(call: &mut Call<'_>) -> Executed {
         return call.ok();
     }
     tracing::warn!(client = %call.session.client.peer, "User requested shutdown...");
-    if !call.server.saves_at_end(save, no_save) {
+    if !call.server.saves_on_shutdown(save, no_save) {
         call.server.ask_shutdown();
         call.session.closing = true;
         return DONE;
     }
     let (need, occasion) = match (force, save) {
-        (true, _) => (FileNeed::Never, Occasion::Exit),
-        (false, true) => (FileNeed::Always, occasion(call)),
-        (false, false) => (FileNeed::IfComplete, Occasion::Exit),
+        (true, _) => (SaveRequirement::Never, Occasion::Exit),
+        (false, true) => (SaveRequirement::Always, occasion(call)),
+        (false, false) => (SaveRequirement::IfComplete, Occasion::Exit),
     };
     let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
     let client = Arc::clone(&call.session.client);
     Ok(Some(Box::pin(async move {
-        match server.save_and_end(need, occasion).await {
+        match server.save_and_shut_down(need, occasion).await {
             Err(error) => tracing::error!(%error, "SHUTDOWN failed; the server keeps running"),
             // There is a reply only if the shutdown is aborted. Otherwise the connection closes when the process exits.
             Ok(()) => {

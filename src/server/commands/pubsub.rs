@@ -14,12 +14,12 @@ use crate::server::connection::session::ReplyMode;
 /// `SUBSCRIBE`, `PSUBSCRIBE` and `SSUBSCRIBE`
 pub(super) fn subscribe(call: &mut Call<'_>, kind: Subscription) -> Executed {
     let (server, args, inbox) = (call.server, call.args, Arc::clone(&call.session.client.inbox));
-    server.note_listener(call.session);
+    server.update_event_scope(call.session);
     for name in &args[1..] {
         server.pubsub.subscribe(&inbox, kind, name, || confirm(call, kind, Some(name)));
     }
     call.session.is_subscribed = true;
-    call.server.check_again(&call.session.client, call.session.user_generation);
+    call.server.recheck_permissions(&call.session.client, call.session.user_generation);
     announce(call, kind, Unannounced::ShardChannels)
 }
 

@@ -15,7 +15,7 @@ use crate::resp::Reply;
 use crate::runtime;
 use crate::server::Server;
 use crate::server::connection::waiter::Waiter;
-use crate::server::dispatch::blocking::{CALLED_OFF, Shown};
+use crate::server::dispatch::blocking::{CALLED_OFF, WaitRegistration};
 use crate::server::import::status::Phase;
 use crate::server::replies::lossy;
 
@@ -220,7 +220,7 @@ fn wait_for_copies(call: &Call<'_>, mut known: Copies, wanted: Copies, timeout_m
     let wanted = if call.session.is_in_exec { (0, 0) } else { wanted };
     Ok(Some(Box::pin(async move {
         let waiter = Arc::new(Waiter::default());
-        let shown = Shown::new(&client, &waiter);
+        let shown = WaitRegistration::new(&client, &waiter);
         let counting = async {
             let (mut marks, mut pause, mut timeout) = (Marks::new(), COUNT_PAUSE_MIN, ANSWER_TIMEOUT_MIN);
             loop {

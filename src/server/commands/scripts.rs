@@ -89,7 +89,7 @@ fn change(call: &mut Call<'_>, like: &[u8]) -> Executed {
         while server.pause_concerns(like) {
             server.wait_unpaused().await;
         }
-        let edit = |all: &mut Libraries| if is_repeated && change.is_made(all) { Ok(()) } else { change.apply(all) };
+        let edit = |all: &mut Libraries| if is_repeated && change.is_already_applied(all) { Ok(()) } else { change.apply(all) };
         match (server.change_libraries(|all| change.select(all), edit).await, &change) {
             (Ok(()), LibraryChange::Load { library, .. }) => late_bulk(&library.name),
             (Ok(()), _) => late_ok(),
@@ -155,7 +155,7 @@ impl LibraryChange {
         }
     }
 
-    fn is_made(&self, all: &Libraries) -> bool {
+    fn is_already_applied(&self, all: &Libraries) -> bool {
         let is_there = |new: &Arc<Library>| all.get(&new.name).is_some_and(|old| old.source.id == new.source.id);
         match self {
             Self::Delete(name) => all.get(name).is_none(),

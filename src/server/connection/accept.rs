@@ -14,7 +14,7 @@ use super::{administrators, serve};
 use crate::clock;
 use crate::runtime::queued;
 use crate::server::Server;
-use crate::server::network::loading::Entrance;
+use crate::server::network::loading::LoadingGate;
 use crate::server::network::tls::Tls;
 use crate::settings::Setting;
 
@@ -29,7 +29,7 @@ const PROTECTED: &str = "DENIED kvorum is running in protected mode because prot
     protected-mode no' sent from the same machine, or start the server with '--protected-mode no'.";
 
 /// Accepts connections until the process ends.
-pub(in crate::server) async fn accept_forever(entrance: Entrance, listener: TcpListener, tls: Option<Arc<Tls>>) {
+pub(in crate::server) async fn accept_forever(entrance: LoadingGate, listener: TcpListener, tls: Option<Arc<Tls>>) {
     loop {
         match listener.accept().await {
             Ok((tcp, peer)) => match &tls {
@@ -52,7 +52,7 @@ pub(in crate::server) async fn accept_forever(entrance: Entrance, listener: TcpL
 }
 
 /// Accepts connections to the Unix socket until the process ends.
-pub(in crate::server) async fn accept_unix_forever(entrance: Entrance, listener: UnixListener) {
+pub(in crate::server) async fn accept_unix_forever(entrance: LoadingGate, listener: UnixListener) {
     loop {
         match listener.accept().await.and_then(|(stream, _)| Stream::try_from(stream)) {
             Ok(stream) => enter(&entrance, stream, (Ipv4Addr::LOCALHOST, 0).into()),
@@ -67,10 +67,10 @@ async fn pause_after(error: &std::io::Error) {
     tokio::time::sleep(ACCEPT_RETRY).await;
 }
 
-fn enter(entrance: &Entrance, stream: Stream, peer: SocketAddr) {
+fn enter(entrance: &LoadingGate, stream: Stream, peer: SocketAddr) {
     match entrance.server() {
         Some(server) => welcome(&server, stream, peer, Vec::new()),
-        None => entrance.clone().wait_with(stream, peer),
+        None => entrance.clone().serve_while_loading(stream, peer),
     }
 }
 

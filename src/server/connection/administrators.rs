@@ -21,7 +21,7 @@ use crate::server::dispatch::renames;
 /// Timeout for the first command, so that silent clients do not occupy the reserved connections.
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// How often the connection is polled.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The first request must fit into this many bytes.
 const FIRST_BYTES: usize = 4096;
 
@@ -43,7 +43,7 @@ pub(super) async fn serve(server: Arc<Server>, mut stream: Stream, client: Arc<C
     loop {
         tokio::select! {
             () = &mut serving => return,
-            () = tokio::time::sleep(LOOK) => {
+            () = tokio::time::sleep(POLL_INTERVAL) => {
                 let last = client.last_command.load(Ordering::Relaxed).checked_sub(1);
                 let last = last.and_then(|position| table::all().nth(position));
                 if last.is_some_and(|spec| !spec.flags.has(Flags::BEYOND_MAXCLIENTS)) {
@@ -74,17 +74,17 @@ async fn begins_as_administrator(stream: &mut Stream) -> bool {
         match stream.peek(&mut first).await {
             Ok(0) | Err(_) => return false,
             Ok(count) => {
-                if let Some(is_one) = is_administrators(&first[..count]) {
+                if let Some(is_one) = is_admin_request(&first[..count]) {
                     return is_one;
                 }
             }
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Returns whether a request is administrative, or `None` while it is incomplete.
-fn is_administrators(request: &[u8]) -> Option<bool> {
+fn is_admin_request(request: &[u8]) -> Option<bool> {
     let limits = ParseLimits { max_args: 1024, max_bulk_bytes: FIRST_BYTES as i64, authenticated: true };
     let mut parser = RequestParser::new();
     match parser.parse(request, &limits) {
@@ -103,11 +103,11 @@ mod tests {
 
     #[test]
     fn the_first_request_decides() {
-        assert_eq!(is_administrators(b"*1\r\n$4\r\ninfo\r\n"), Some(true));
-        assert_eq!(is_administrators(b"CLIENT LIST\r\nGET a\r\n"), Some(true));
-        assert_eq!(is_administrators(b"*1\r\n$4\r\nPING\r\n"), Some(false));
-        assert_eq!(is_administrators(b"*2\r\n$3\r\nGET\r\n"), None);
-        assert_eq!(is_administrators(b"*1\r\nx\r\n"), Some(false));
-        assert_eq!(is_administrators(&[b'a'; FIRST_BYTES]), Some(false));
+        assert_eq!(is_admin_request(b"*1\r\n$4\r\ninfo\r\n"), Some(true));
+        assert_eq!(is_admin_request(b"CLIENT LIST\r\nGET a\r\n"), Some(true));
+        assert_eq!(is_admin_request(b"*1\r\n$4\r\nPING\r\n"), Some(false));
+        assert_eq!(is_admin_request(b"*2\r\n$3\r\nGET\r\n"), None);
+        assert_eq!(is_admin_request(b"*1\r\nx\r\n"), Some(false));
+        assert_eq!(is_admin_request(&[b'a'; FIRST_BYTES]), Some(false));
     }
 }

@@ -272,7 +272,7 @@ impl Client {
 }
 
 /// Kills the longest-idle clients until `left` remain.
-fn end_silent(clients: &mut Vec<Arc<Client>>, left: usize) {
+fn kill_longest_idle(clients: &mut Vec<Arc<Client>>, left: usize) {
     while clients.len() > left {
         let silent = (0..clients.len()).min_by_key(|&at| clients[at].active_ms.load(Ordering::Relaxed)).unwrap_or(0);
         clients.remove(silent).kill();
@@ -326,8 +326,8 @@ impl Clients {
         let mut by_id = self.by_id.lock();
         let mut administrators = self.administrators.lock();
         let (mut known, mut unknown): (Vec<_>, Vec<_>) = administrators.drain(..).partition(|client| is_known(client));
-        end_silent(&mut known, ADMINISTRATORS_MAX);
-        end_silent(&mut unknown, ADMINISTRATORS_UNKNOWN_MAX - 1);
+        kill_longest_idle(&mut known, ADMINISTRATORS_MAX);
+        kill_longest_idle(&mut unknown, ADMINISTRATORS_UNKNOWN_MAX - 1);
         administrators.extend(known.into_iter().chain(unknown));
         administrators.push(Arc::clone(&client));
         by_id.insert(client.id, client);

@@ -20,7 +20,7 @@ use crate::server::dispatch::transaction::{Block, Exec, Queued};
 use crate::shard::{ExecuteOptions, Replies};
 
 /// Whether the replies of a transaction are still sent.
-struct Audience {
+struct ReplyState {
     /// The connection has ended. The transaction continues, because EXEC executes all commands or none.
     gone: Option<End>,
     /// The client has turned replies off (`CLIENT REPLY`).
@@ -82,7 +82,7 @@ fn is_executed(outcome: &CommandOutcome) -> bool {
 impl Connection {
     pub(super) async fn exec(&mut self, transaction: Exec) -> Result<(), End> {
         let is_silent = self.session.reply_mode != ReplyMode::On;
-        let mut audience = Audience { gone: None, is_silent };
+        let mut audience = ReplyState { gone: None, is_silent };
         self.session.is_in_exec = true;
         self.execute_commands(transaction, &mut audience).await;
         self.session.is_in_exec = false;
@@ -98,7 +98,7 @@ impl Connection {
         }
     }
 
-    async fn execute_commands(&mut self, transaction: Exec, audience: &mut Audience) {
+    async fn execute_commands(&mut self, transaction: Exec, audience: &mut ReplyState) {
         let Exec { commands, mut block, decides, has_messages } = transaction;
         let is_block_alone = commands.iter().all(Queued::is_in_block);
         let mut block_replies = BlockReplies::default();
@@ -136,7 +136,7 @@ impl Connection {
             if is_sent {
                 let (is_redirected, is_sharded) = (self.server.redirects(&self.session), queued.spec.is_sharded_message());
                 let receivers = self.server.receivers(is_redirected, is_sharded, queued.borrowed()[1]);
-                let count = self.see_through(Box::pin(receivers), audience).await;
+                let count = self.await_to_completion(Box::pin(receivers), audience).await;
                 self.answer(audience, |out| out.reply(protocol).integer(count as i64));
             } else if let Handler::Server(command) = queued.spec.handler
                 && !(needs_block && has_failed)
@@ -161,7 +161,7 @@ impl Connection {
     }
 
     /// Executes the reads and writes of a transaction atomically.
-    async fn execute_block(&mut self, block: Block, audience: &mut Audience) -> Replies {
+    async fn execute_block(&mut self, block: Block, audience: &mut ReplyState) -> Replies {
         let Block { shard, batch, watches, policy } = block;
         let (server, router) = (Arc::clone(&self.server), Arc::clone(&self.router));
         if let Some(node) = server.cluster.as_deref() {
@@ -178,7 +178,7 @@ impl Connection {
             let target = server.target_of(&router, shard).unwrap_or(Cow::Borrowed(router.target(0)));
             single.at_shard(&server, &target).await
         });
-        let replies = self.see_through(executing, audience).await;
+        let replies = self.await_to_completion(executing, audience).await;
         if drops_indexes
             && is_executed(&replies.outcome)
             && let Err(error) = self.server.drop_all_indexes().await
@@ -189,7 +189,7 @@ impl Connection {
     }
 
     /// Executes a command about the session or the process.
-    async fn serve_queued(&mut self, queued: &Queued, command: ServerCommand, audience: &mut Audience) {
+    async fn serve_queued(&mut self, queued: &Queued, command: ServerCommand, audience: &mut ReplyState) {
         let (server, router) = (Arc::clone(&self.server), Arc::clone(&self.router));
         if let (ServerCommand::Publish | ServerCommand::Spublish, Some(node)) = (command, server.cluster.as_deref()) {
             self.batches.last_publisher.before_publish(node).await;
@@ -206,16 +206,16 @@ impl Connection {
             outcome
         };
         if let Outcome::Wait(pending) = outcome {
-            replies.push(self.see_through(pending, audience).await.bytes);
+            replies.push(self.await_to_completion(pending, audience).await.bytes);
         }
         self.answer(audience, |out| out.append(&mut replies));
     }
 
     /// Awaits a part of the transaction to completion, even if the client disconnects.
-    async fn see_through<T>(
+    async fn await_to_completion<T>(
         &mut self,
         mut part: Pin<Box<dyn Future<Output = T> + Send + '_>>,
-        audience: &mut Audience,
+        audience: &mut ReplyState,
     ) -> T {
         if audience.gone.is_none() {
             match self.attend(&mut part).await {
@@ -227,14 +227,14 @@ impl Connection {
     }
 
     /// Appends a reply, unless the client has disconnected or turned replies off.
-    fn answer(&mut self, audience: &Audience, write: impl FnOnce(&mut ReplyBuffer)) {
+    fn answer(&mut self, audience: &ReplyState, write: impl FnOnce(&mut ReplyBuffer)) {
         if audience.gone.is_none() && !audience.is_silent {
             write(&mut self.socket.output);
         }
     }
 
     /// Sends the replies so far, and yields to other tasks.
-    async fn give_turn(&mut self, audience: &mut Audience) {
+    async fn give_turn(&mut self, audience: &mut ReplyState) {
         if audience.gone.is_none() {
             audience.gone = self.flush().err();
         }

@@ -50,7 +50,7 @@ pub(super) async fn export(server: &Arc<Server>, session: &Session, socket: &mut
     let limit = usize::try_from(server.settings.output_buffer_limits().replica.hard_bytes).ok();
     let feed = Feed::new(limit.filter(|&bytes| bytes > 0).unwrap_or(FEED_MAX_BYTES));
     let replica = client.replica.get_or_init(|| RedisReplica::new(options.port, &feed, clock::now().0));
-    server.check_again(client, session.user_generation);
+    server.recheck_permissions(client, session.user_generation);
     if client.is_killed() {
         return;
     }

@@ -92,12 +92,12 @@ impl Monitors {
 
     /// Returns whether any monitor also gets the commands of other nodes.
     pub fn any_of_all_nodes(&self) -> bool {
-        self.clients.lock().iter().any(|client| hears_all_nodes(client))
+        self.clients.lock().iter().any(|client| monitors_all_nodes(client))
     }
 
     /// Sends another node's lines to the monitors that follow all nodes.
     pub fn show_of_node(&self, lines: &[u8]) {
-        self.feed(lines, None, hears_all_nodes);
+        self.feed(lines, None, monitors_all_nodes);
     }
 
     fn feed(&self, lines: &[u8], from: Option<&Client>, is_for: fn(&Client) -> bool) {
@@ -119,7 +119,7 @@ impl Monitors {
     }
 }
 
-fn hears_all_nodes(client: &Client) -> bool {
+fn monitors_all_nodes(client: &Client) -> bool {
     !client.inbox.is_local.load(Ordering::Relaxed)
 }
 

@@ -54,7 +54,7 @@ impl Session {
 
     /// Returns whether the client is a subscriber in RESP2, where it could not tell a reply from a message.
     #[inline]
-    pub(in crate::server) fn only_listens(&self) -> bool {
+    pub(in crate::server) fn is_resp2_subscriber(&self) -> bool {
         self.is_subscribed && self.protocol == Protocol::Resp2
     }
 }

@@ -48,7 +48,7 @@ enum Step {
 }
 
 /// An owned copy of a request that is dispatched later.
-type Kept = Vec<Vec<u8>>;
+type OwnedRequest = Vec<Vec<u8>>;
 
 pub(super) struct Connection {
     pub(super) server: Arc<Server>,
@@ -62,9 +62,9 @@ pub(super) struct Connection {
     /// Parsed requests that have not been dispatched.
     read_ahead: ReadAhead,
     /// An inline request that follows those in `read_ahead`.
-    inline: Option<Kept>,
+    inline: Option<OwnedRequest>,
     /// A command that waits for the batches, a prerequisite or the end of a pause. It is dispatched first.
-    aside: Option<Kept>,
+    aside: Option<OwnedRequest>,
 }
 
 /// Serves a connection until it ends. `input` has already been read from it.
@@ -298,7 +298,7 @@ impl Connection {
                 dispatcher.requests += 1;
                 if !matches!(outcome, Outcome::Done) || self.session.closing || self.session.skips_next() {
                     let keep = matches!(outcome, Outcome::FlushFirst | Outcome::After(_) | Outcome::Paused);
-                    let kept: Kept = if keep { args.iter().map(|arg| arg.to_vec()).collect() } else { Vec::new() };
+                    let kept: OwnedRequest = if keep { args.iter().map(|arg| arg.to_vec()).collect() } else { Vec::new() };
                     drop(args);
                     if let Some(step) = self.after(outcome, || kept) {
                         return step;
@@ -318,7 +318,7 @@ impl Connection {
     }
 
     /// Maps the outcome of a request to the next step. `None` means to continue with the next request.
-    fn after(&mut self, outcome: Outcome, request: impl FnOnce() -> Kept) -> Option<Step> {
+    fn after(&mut self, outcome: Outcome, request: impl FnOnce() -> OwnedRequest) -> Option<Step> {
         Some(match outcome {
             Outcome::Done if self.session.closing => Step::Close,
             // Submit now, so that only this command's reply is skipped.

@@ -20,7 +20,7 @@ use crate::resp::ReplyBuffer;
 use crate::server::Server;
 
 /// The minimum and maximum capacity that is reserved for the replies of a turn.
-const REPLIES_ROOM_BYTES: (usize, usize) = (256, 8 * 1024);
+const REPLIES_RESERVE_BYTES: (usize, usize) = (256, 8 * 1024);
 
 /// Why a connection ends.
 pub(super) enum End {
@@ -61,7 +61,7 @@ impl Socket {
     #[inline]
     pub(super) fn make_room(&mut self) {
         if self.output.is_empty() {
-            let (least, most) = REPLIES_ROOM_BYTES;
+            let (least, most) = REPLIES_RESERVE_BYTES;
             self.output.open().reserve((self.last_replies_bytes + least / 2).clamp(least, most));
         }
     }
@@ -146,7 +146,7 @@ impl Socket {
 
     /// Enforces the idle timeout and the output buffer limits. An idle connection has no events of its own, so the
     /// housekeeping task wakes it for this check.
-    pub(super) fn look_after(&mut self) -> Result<(), End> {
+    pub(super) fn enforce_idle_and_output_limits(&mut self) -> Result<(), End> {
         let idle_ms = self.server.limits.idle_ms.load(Ordering::Relaxed);
         let silent_ms = clock::now().0 - self.client.active_ms.load(Ordering::Relaxed);
         if idle_ms > 0 && silent_ms > idle_ms && !self.client.is_listening() {
@@ -207,7 +207,7 @@ impl Socket {
             let woken = std::future::poll_fn(|cx| {
                 is_open = is_open && self.poll_drop_input(cx).is_pending();
                 if self.client.mailbox.poll_poked(cx).is_ready() {
-                    return Poll::Ready(self.look_after());
+                    return Poll::Ready(self.enforce_idle_and_output_limits());
                 }
                 self.stream.poll_write_ready(cx).map(|_| Ok(()))
             });
@@ -217,7 +217,7 @@ impl Socket {
             }
         }
         if self.server.drain.has_begun() && self.output.unsent() == 0 {
-            expects_input |= Box::pin(self.outwait_delivery()).await;
+            expects_input |= Box::pin(self.wait_for_delivery()).await;
         }
         if self.output.unsent() == 0 && !self.client.is_killed() && (expects_input || self.has_input()) {
             self.stream.close(Shutdown::Write);
@@ -233,7 +233,7 @@ impl Socket {
     /// Waits until the kernel has delivered the replies. A client that does not expect the close may send more data. A
     /// closed socket would respond with a reset, which discards undelivered replies. Returns whether the client did
     /// send more.
-    async fn outwait_delivery(&mut self) -> bool {
+    async fn wait_for_delivery(&mut self) -> bool {
         const POLL: Duration = Duration::from_millis(20);
         self.stream.close(Shutdown::Write);
         let mut has_sent = false;

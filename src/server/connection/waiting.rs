@@ -150,7 +150,7 @@ impl Connection {
                 self.session.take_pushes(&self.server, &mut self.socket.output);
                 self.flush()?;
             } else {
-                self.socket.look_after()?;
+                self.socket.enforce_idle_and_output_limits()?;
             }
         }
     }

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use super::attempt::Attempt;
-use super::failure::{Apart, Failure, too_slow};
+use super::failure::{NeedsMigration, Failure, too_slow};
 use super::mirrors::Mirrors;
 use super::predictions::Predictions;
 use super::routes::{Routes, brief};
@@ -30,7 +30,7 @@ const READ_WAIT_MIN: Duration = Duration::from_millis(20);
 /// A read-only script takes locks after this many calls, because under locks its calls need not wait for the leaders.
 const UNLOCKED_CALLS_MAX: usize = 64;
 /// A run that has used more than this many unlocked slots ends at once, and the next one locks all slots.
-const STRAYED_SLOTS_MAX: usize = 2048;
+const UNLOCKED_SLOTS_MAX: usize = 2048;
 
 /// Why a run stops.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,7 +40,7 @@ pub(super) enum Stop {
     /// The run is void, and must be retried.
     Retry,
     /// The run would copy a large key to rename it.
-    Apart(Apart),
+    NeedsMigration(NeedsMigration),
     /// The current request fails with this error, and nothing of it is written.
     Failed(String),
 }
@@ -155,7 +155,7 @@ impl Access {
         }
         self.calls += 1;
         actions.iter().for_each(|&(slot, _)| self.note_slot(slot));
-        self.usage.is_all |= self.usage.unlocked.len() > STRAYED_SLOTS_MAX;
+        self.usage.is_all |= self.usage.unlocked.len() > UNLOCKED_SLOTS_MAX;
         if (self.usage.is_all && !self.has_all_slots()) || (self.trial.is_none() && self.calls > UNLOCKED_CALLS_MAX) {
             return Err(Stop::NeedsLocks);
         }
@@ -225,7 +225,7 @@ impl Access {
                 Ok(outcomes)
             }
             // The watch itself may be too large or unable to cover the keys. Retry as a trial, which needs no watch.
-            (Response::TooLarge, None) => Err(Failure::Strayed(None)),
+            (Response::TooLarge, None) => Err(Failure::NeedsMoreLocks(None)),
             (response, _) => Err(Failure::of(shard, response, self.limits.1)),
         }
     }

@@ -128,7 +128,7 @@ impl Attempt {
     }
 
     /// Extends the deadline, because there is no limit on waiting for a transaction that is making progress.
-    fn outwait(&mut self) {
+    fn renew_deadline(&mut self) {
         self.deadline = self.deadline.max(clock::instant() + LOCK_WAIT_MAX);
     }
 

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::failure::Apart;
+use super::failure::NeedsMigration;
 use super::routes::Routes;
 use crate::clock;
 use crate::server::Server;
@@ -17,7 +17,7 @@ const BYTES_PER_SECOND_MIN: u64 = 4 << 20;
 const POLL: Duration = Duration::from_millis(10);
 
 /// Migrates the slot, and returns whether both slots are now on one shard.
-pub(super) async fn colocate(server: &Arc<Server>, Apart { staying, moving, bytes }: Apart) -> bool {
+pub(super) async fn colocate(server: &Arc<Server>, NeedsMigration { staying, moving, bytes }: NeedsMigration) -> bool {
     let Some(node) = server.cluster.as_deref() else { return false };
     let wanted_at = |slot| node.state().filter(|state| !state.is_paused && state.import.is_none())?.ring.owner(slot);
     let Some((shard, former)) = wanted_at(staying).zip(wanted_at(moving)) else { return false };

@@ -17,7 +17,7 @@ pub(super) const ENDING: &str = "TRYAGAIN the server is shutting down; the comma
 pub(super) const ENTRY_TOO_LARGE: &str =
     "ERR a shard's part of the transaction is too large for one log entry; it was not executed";
 pub(super) const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
-const UNSTEADY: &str = "TRYAGAIN the transaction kept losing its locks, to changes of leader or because a step took \
+const LOCKS_LOST_ERROR: &str = "TRYAGAIN the transaction kept losing its locks, to changes of leader or because a step took \
     longer than two seconds or twice cross-shard-max-ms; the command was not executed";
 
 const ADVICE: &str = "nothing was written. Give the keys a common hash tag, or raise the limit";
@@ -44,7 +44,7 @@ pub(super) fn is_shared_limit(text: &str) -> bool {
 
 /// A large key and its new name are on different shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Apart {
+pub(super) struct NeedsMigration {
     /// The slot of one of the two names, which is to migrate to the shard of the other.
     pub(super) moving: Slot,
     pub(super) staying: Slot,
@@ -63,13 +63,13 @@ pub(super) enum Failure {
     /// A shard's leader was not found, or did not respond.
     NoLeader(ShardId),
     /// The run must be repeated with these slots locked too, or with all slots if `None`.
-    Strayed(Option<Vec<Slot>>),
+    NeedsMoreLocks(Option<Vec<Slot>>),
     /// The transaction as a whole gets this error.
     Refused(String),
     /// The member at this position gets this error.
     Stopped(usize, String),
     /// The member at this position has to wait for a [migration](super::colocation).
-    Apart(usize, Apart),
+    NeedsMigration(usize, NeedsMigration),
     /// Blocked clients must be served first. The probes wait for them.
     Claimed(Vec<Probe>),
     /// The client of a member has disconnected while its request was delayed.
@@ -101,7 +101,7 @@ impl Failure {
             self,
             Self::Refused(_)
                 | Self::Stopped(..)
-                | Self::Apart(..)
+                | Self::NeedsMigration(..)
                 | Self::Claimed(_)
                 | Self::ClientLeft
                 | Self::Stalled
@@ -113,10 +113,10 @@ impl Failure {
     pub(super) fn or_worse(self, other: Option<Self>) -> Self {
         let rank = |failure: &Self| match failure {
             Self::Void => 0,
-            Self::Conflict | Self::Strayed(_) | Self::Claimed(_) => 1,
+            Self::Conflict | Self::NeedsMoreLocks(_) | Self::Claimed(_) => 1,
             Self::Moved(_) => 2,
             Self::NoLeader(_) => 3,
-            Self::Refused(_) | Self::Stopped(..) | Self::Apart(..) | Self::ClientLeft => 4,
+            Self::Refused(_) | Self::Stopped(..) | Self::NeedsMigration(..) | Self::ClientLeft => 4,
             Self::Stalled | Self::Unknown => 5,
         };
         other.filter(|other| rank(other) >= rank(&self)).unwrap_or(self)
@@ -125,10 +125,10 @@ impl Failure {
     /// Returns the error for the client if there is no further attempt.
     pub(super) fn text(&self) -> &str {
         match self {
-            Self::Conflict | Self::Strayed(_) | Self::Claimed(_) => SLOTS_LOCKED,
-            Self::Void => UNSTEADY,
+            Self::Conflict | Self::NeedsMoreLocks(_) | Self::Claimed(_) => SLOTS_LOCKED,
+            Self::Void => LOCKS_LOST_ERROR,
             Self::ClientLeft => CLIENT_LEFT,
-            Self::Moved(_) | Self::Apart(..) => STILL_MIGRATING,
+            Self::Moved(_) | Self::NeedsMigration(..) => STILL_MIGRATING,
             Self::NoLeader(_) => NO_LEADER,
             Self::Refused(text) | Self::Stopped(_, text) => text,
             Self::Stalled | Self::Unknown => UNDECIDED,

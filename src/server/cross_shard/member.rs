@@ -209,7 +209,7 @@ impl Member {
 
     pub(super) fn refuse(mut self, server: &Server, text: &str) {
         if let Some(caller) = self.caller.as_ref().filter(|_| text == super::UNBUILT) {
-            caller.has_met_build.store(true, Relaxed);
+            caller.hit_index_build.store(true, Relaxed);
             self.is_counted = false;
         }
         let counters = &server.counters.cross_shard;

@@ -28,7 +28,7 @@ const BATCH_MAX_BYTES: usize = 8 << 20;
 /// predicted correctly.
 const VOID_CALLS_PER_RIGHT_CALL: usize = 32;
 /// A run is suspected of looping after this many consecutive calls that it has made before.
-const CIRCLING_CALLS: usize = 32;
+const LOOP_SUSPECT_CALLS: usize = 32;
 /// Prediction stops after this many void runs that have not doubled the number of correct calls.
 const STALLED_RUNS_MAX: u32 = 8;
 /// A key is mirrored after this many wrong predictions.
@@ -260,14 +260,14 @@ impl Predictions {
                 }
             }
         }
-        if self.run.repeated_calls >= CIRCLING_CALLS {
-            self.note_circle(&wrong);
+        if self.run.repeated_calls >= LOOP_SUSPECT_CALLS {
+            self.note_loop(&wrong);
         }
     }
 
     /// Pauses guessing for the kind of the batch's first wrong call. A loop through an older call, such as a queue's
     /// pop, is left to the mirrors.
-    fn note_circle(&mut self, wrong: &[Tag]) {
+    fn note_loop(&mut self, wrong: &[Tag]) {
         let new: HashSet<u64> = wrong.iter().filter(|tag| tag.exact.1 == 0).map(|tag| tag.exact.0).collect();
         if wrong.iter().all(|tag| new.contains(&tag.exact.0))
             && let Some(first) = wrong.iter().min_by_key(|tag| tag.number)

@@ -9,7 +9,7 @@ use futures_util::future::OptionFuture;
 use tokio::runtime::Handle;
 
 use super::colocation::colocate;
-use super::failure::{Apart, ENDING, Failure, is_shared_limit};
+use super::failure::{NeedsMigration, ENDING, Failure, is_shared_limit};
 use super::gathering::Gathering;
 use super::groups::{Group, Size};
 use super::member::{Member, by_client, counts_by_client, deadline_of, names_of, size_of_all, slots_of, stalls_of, unrelated};
@@ -135,7 +135,7 @@ async fn enter_after_stall(server: Arc<Server>, mut members: Vec<Member>) {
 }
 
 /// Waits outside the groups for a migration that the first of one client's members needs.
-async fn enter_after_migration(server: Arc<Server>, mut members: VecDeque<Member>, apart: Apart) {
+async fn enter_after_migration(server: Arc<Server>, mut members: VecDeque<Member>, apart: NeedsMigration) {
     // Migrate each slot only once, because a request's renames can disagree about where the slot should be.
     if let Some(mut migrated) = members[0].migrated.take().filter(|it| !it.contains(&apart.moving))
         && colocate(&server, apart).await
@@ -223,7 +223,7 @@ pub(super) fn is_overloaded(server: &Server) -> bool {
 }
 
 /// Unblocks waiters held up only by the places of stuck groups, or by other clients' slots in their gathering.
-pub(super) fn relieve_waiters(server: &Arc<Server>) {
+pub(super) fn unblock_waiters(server: &Arc<Server>) {
     let is_overloaded = is_overloaded(server);
     server.driver.groups.lock().reclaim_places(is_overloaded);
     let groups =
@@ -260,7 +260,7 @@ pub(super) fn renew_deadlines(pending: &mut VecDeque<Member>) {
 
 /// Waits out a cluster-wide pause. A pause and its end reach the nodes at different times, so a leader can be paused
 /// while this node is not.
-async fn outwait_pause(server: &Server) {
+async fn wait_for_pause_end(server: &Server) {
     tokio::time::sleep(PAUSE_RETRY).await;
     while server.cluster.as_deref().is_some_and(is_cluster_paused) && !server.driver.is_ending.load(Relaxed) {
         tokio::time::sleep(PAUSE_RETRY).await;
@@ -307,12 +307,12 @@ async fn run(guard: &mut GroupGuard, mut pending: VecDeque<Member>, width: Optio
                 counts_max.push(1)
             }
             Err(Failure::Stopped(position, text)) => batch.remove(position).refuse(server, &text),
-            Err(Failure::Apart(0, apart)) => {
+            Err(Failure::NeedsMigration(0, apart)) => {
                 put_back(&mut pending, std::mem::take(&mut batch));
                 let count = counts_by_client(pending.make_contiguous())[0];
                 runtime::spawn(enter_after_migration(Arc::clone(server), pending.drain(..count).collect(), apart));
             }
-            Err(Failure::Apart(position, _)) => counts_max.push(position),
+            Err(Failure::NeedsMigration(position, _)) => counts_max.push(position),
             Err(Failure::Claimed(probes)) => {
                 let (yielding, others) = batch.drain(..).chain(pending).partition(|member| member.yields);
                 pending = others;
@@ -330,7 +330,7 @@ async fn run(guard: &mut GroupGuard, mut pending: VecDeque<Member>, width: Optio
             }
             Err(Failure::Refused(text)) if text == PAUSED => {
                 is_late = false;
-                outwait_pause(server).await;
+                wait_for_pause_end(server).await;
             }
             Err(Failure::Refused(_)) if batch.len() > 1 => counts_max = vec![1; batch.len()],
             Err(Failure::Conflict | Failure::NoLeader(_)) if is_shared => {

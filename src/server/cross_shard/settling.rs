@@ -24,7 +24,7 @@ use crate::shard::locks::{Answer, Basis, Call, OpenTransaction, Phase, Response,
 use crate::types::ShardId;
 
 /// How often the leaders check for overdue transactions.
-const LOOK: Duration = Duration::from_millis(200);
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// A driver gets at least this long for a step, however small `cross-shard-max-ms` is.
 const OVERDUE_MIN: Duration = Duration::from_millis(500);
 /// This many renewals must be lost or late before a running transaction is overdue.
@@ -67,7 +67,7 @@ pub(in crate::server) async fn settle_forever(server: Arc<Server>) {
     // A driver counts as lost only at the second consecutive check, so that it has time to reconnect.
     let mut lost = BTreeSet::new();
     while !server.driver.is_ending.load(Relaxed) {
-        super::running::relieve_waiters(&server);
+        super::running::unblock_waiters(&server);
         let (overdue_after, were_lost) = (server.counters.cross_shard.overdue_after(), std::mem::take(&mut lost));
         let working = server.driver.renewals.take_due(overdue_after / RENEWALS_UNTIL_OVERDUE);
         if !working.is_empty() {
@@ -91,7 +91,7 @@ pub(in crate::server) async fn settle_forever(server: Arc<Server>) {
                 });
             }
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
     }
     running.values().for_each(JoinHandle::abort);
 }
@@ -129,7 +129,7 @@ async fn settle_one(routes: Routes, shard: Arc<Shard>, transaction: OpenTransact
             Some(step) => break (step, patience),
             None if !matches!(phase, Phase::Revocable | Phase::Promised) || !shard.is_leader() => return,
             None if begun.elapsed() >= ALONE_AFTER => break (Step::CommitAlone { id, time }, patience),
-            None => tokio::time::sleep(LOOK).await,
+            None => tokio::time::sleep(CHECK_INTERVAL).await,
         }
     };
     let is_commit = matches!(step, Step::Commit { .. } | Step::CommitAlone { .. });

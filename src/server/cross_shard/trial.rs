@@ -73,9 +73,9 @@ pub(super) async fn run(
         Some(Stop::Failed(text)) if text == KILLED || (!is_void && (unlocked.is_empty() || is_shared_limit(&text))) => {
             Err(Failure::Stopped(answers.len(), text))
         }
-        Some(Stop::NeedsLocks) if used.is_all || unlocked.is_empty() => Err(Failure::Strayed(None)),
-        _ if is_void || !unlocked.is_empty() => Err(Failure::Strayed(Some(unlocked))),
-        Some(Stop::Apart(apart)) => Err(Failure::Apart(answers.len(), apart)),
+        Some(Stop::NeedsLocks) if used.is_all || unlocked.is_empty() => Err(Failure::NeedsMoreLocks(None)),
+        _ if is_void || !unlocked.is_empty() => Err(Failure::NeedsMoreLocks(Some(unlocked))),
+        Some(Stop::NeedsMigration(apart)) => Err(Failure::NeedsMigration(answers.len(), apart)),
         Some(_) => Err(Failure::Void),
         None => Ok(Ran { answers, results }),
     };

@@ -81,7 +81,7 @@ async fn read_batch(server: &Arc<Server>, batch: &[Member], policy: ReadPolicy) 
             server.counters.cross_shard.conflicts.fetch_add(1, Relaxed);
         }
         conflicts += u32::from(matches!(failure, Failure::Conflict | Failure::Void));
-        let needs_locks = conflicts >= CONFLICTS_MAX || matches!(failure, Failure::Strayed(_));
+        let needs_locks = conflicts >= CONFLICTS_MAX || matches!(failure, Failure::NeedsMoreLocks(_));
         if needs_locks || !failure.is_transient() || clock::instant() >= deadline {
             return Err(failure);
         }
@@ -118,7 +118,7 @@ pub(super) async fn read_divided(routes: Routes, batch: &[Member]) -> Result<Vec
         Ok(replies) => replies,
         Err(Stop::Failed(text)) if batch.len() == 1 => return Err(Failure::Stopped(0, text)),
         Err(Stop::Failed(text)) => return Err(Failure::Refused(text)),
-        Err(Stop::Retry | Stop::NeedsLocks | Stop::Apart(_)) => {
+        Err(Stop::Retry | Stop::NeedsLocks | Stop::NeedsMigration(_)) => {
             return Err(access.take_failure().unwrap_or(Failure::Void));
         }
     };

@@ -325,7 +325,7 @@ impl Transaction<'_> {
             }
             let found = match ran {
                 Ok(ran) if !is_checked => return lock_late(attempt, ran).await,
-                Err(Failure::Strayed(found)) if found.is_some() || !locked.is_all() => found,
+                Err(Failure::NeedsMoreLocks(found)) if found.is_some() || !locked.is_all() => found,
                 other => return other,
             };
             server.counters.cross_shard.reruns.fetch_add(u64::from(has_script), Relaxed);

@@ -254,7 +254,7 @@ impl AllKeys {
         let (mut batch, mailbox, shards) =
             (CommandBatch::default(), self.mailbox.sibling(), self.server.router().len());
         batch.push(spec, self.db, &args);
-        if self.names_scopes(spec) {
+        if self.sends_scopes(spec) {
             batch.limit_to(scope);
         }
         // Concurrent parts get equal shares of the reply budget. Larger parts are retried one at a time.
@@ -281,7 +281,7 @@ impl AllKeys {
     }
 
     /// Returns whether parts carry their scopes. Without migrations only SCAN needs them; older nodes lack them.
-    pub(super) fn names_scopes(&self, spec: &CommandSpec) -> bool {
+    pub(super) fn sends_scopes(&self, spec: &CommandSpec) -> bool {
         self.server.may_migrate_slots() || (self.server.cluster.is_none() && matches!(spec.shards, Shards::InTurn))
     }
 

@@ -21,7 +21,7 @@ use crate::types::{Db, NodeId, ReadPolicy, SlotSet};
 /// Poll interval while a snapshot waits for a running snapshot or for startup.
 const SNAPSHOT_POLL: Duration = Duration::from_millis(5);
 /// How long a snapshot waits for the replicas of a starting node.
-const SNAPSHOT_WAITS_FOR_START: Duration = Duration::from_secs(60);
+const SNAPSHOT_STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyCount {
@@ -169,7 +169,7 @@ impl Server {
     /// If such a snapshot is already in progress, or a file cannot be written.
     pub async fn snapshot(&self) -> Result<(), SnapshotError> {
         let _rewriting = self.snapshot_flags.begin_rewriting()?;
-        let deadline = clock::instant() + SNAPSHOT_WAITS_FOR_START;
+        let deadline = clock::instant() + SNAPSHOT_STARTUP_TIMEOUT;
         while self.cluster.as_ref().is_some_and(|node| node.is_starting()) {
             if clock::instant() >= deadline {
                 tracing::warn!(

@@ -76,7 +76,7 @@ impl Dispatcher<'_> {
             _ => closed.filter(|_| is_admitted).map_or(NO_AUTH, CommandError::Static),
         };
         self.release();
-        let error = self.spoil_transaction(request.session, args[0], error);
+        let error = self.fail_transaction(request.session, args[0], error);
         self.note_rejection(args);
         self.refuse(request.session, &error, request.out);
         Some(Outcome::Done)

@@ -47,9 +47,9 @@ use command::BlockingCommand;
 pub(in crate::server) const CALLED_OFF: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
 
 /// Registers a client's wait until dropped, so that CLIENT UNBLOCK and CLIENT KILL can end it.
-pub(in crate::server) struct Shown(Arc<Client>);
+pub(in crate::server) struct WaitRegistration(Arc<Client>);
 
-impl Shown {
+impl WaitRegistration {
     pub(in crate::server) fn new(client: &Arc<Client>, waiter: &Arc<Waiter>) -> Self {
         *client.waiter.lock() = Some(Arc::clone(waiter));
         client.waits.store(true, Ordering::Relaxed);
@@ -68,7 +68,7 @@ impl Shown {
     }
 }
 
-impl Drop for Shown {
+impl Drop for WaitRegistration {
     fn drop(&mut self) {
         *self.0.waiter.lock() = None;
         self.0.blocked.store(false, Ordering::Relaxed);
@@ -137,8 +137,8 @@ impl Blocking {
     /// Runs `wait` with the client reported as blocked, and builds the reply.
     async fn reply(&self, wait: impl Future<Output = End>) -> LateReply {
         let Self { server, client, waiter, options, .. } = self;
-        let shown = Shown::new(client, waiter);
-        server.check_again(client, self.user_generation);
+        let shown = WaitRegistration::new(client, waiter);
+        server.recheck_permissions(client, self.user_generation);
         let end = shown.during(pin!(wait)).await;
         if server.cluster.is_some() && end.is_unknown() {
             // Disconnect instead of replying: workers reconnect when their connection breaks, but exit on an error.

@@ -96,7 +96,7 @@ fn is_ordinary(session: &Session, spec: &CommandSpec, args: &[&[u8]]) -> bool {
         && spec.subcommands.is_empty()
         && spec.arity.accepts(args.len())
         && session.authenticated
-        && !session.only_listens()
+        && !session.is_resp2_subscriber()
         && session.reply_mode == ReplyMode::On
         && renames::of_node().is_none()
 }
@@ -196,7 +196,7 @@ impl<'s> Dispatcher<'s> {
             _ => self.dispatch_any(session, batches, (spec, args), out),
         };
         if session.has_opted && !matches!(outcome, Outcome::FlushFirst | Outcome::After(_) | Outcome::Paused) {
-            session.spend_caching(spec.map_or(args[0], |spec| spec.name.as_bytes()));
+            session.consume_caching_flag(spec.map_or(args[0], |spec| spec.name.as_bytes()));
         }
         outcome
     }
@@ -219,13 +219,13 @@ impl<'s> Dispatcher<'s> {
             None => args,
         };
         if session.reply_mode == ReplyMode::On {
-            self.dispatch_loudly(session, batches, (spec, args), out)
+            self.dispatch_with_reply(session, batches, (spec, args), out)
         } else {
             self.dispatch_silently(session, batches, (spec, args), out)
         }
     }
 
-    fn dispatch_loudly(
+    fn dispatch_with_reply(
         &mut self,
         session: &mut Session,
         batches: &mut PendingBatches,
@@ -245,7 +245,7 @@ impl<'s> Dispatcher<'s> {
             }
             Err(error) => {
                 // The old name of a renamed command is treated like any other unknown command.
-                let error = self.spoil_transaction(session, spec.map_or(&[], |_| args[0]), error);
+                let error = self.fail_transaction(session, spec.map_or(&[], |_| args[0]), error);
                 if spec.is_some() {
                     self.note_rejection(args);
                 }
@@ -333,7 +333,7 @@ impl<'s> Dispatcher<'s> {
         out: &mut ReplyBuffer,
     ) -> Outcome {
         let (before, start, was_cut) = (session.reply_mode, out.len(), out.is_cut());
-        let outcome = self.dispatch_loudly(session, batches, (spec, args), out);
+        let outcome = self.dispatch_with_reply(session, batches, (spec, args), out);
         let is_client = args[0].eq_ignore_ascii_case(b"client");
         if session.reply_mode == ReplyMode::On && (is_client || before == ReplyMode::Off) {
             // The command was CLIENT REPLY ON or RESET.
@@ -375,7 +375,7 @@ impl<'s> Dispatcher<'s> {
         if !session.authenticated && !spec.flags.has(Flags::NO_AUTH) && !self.server.admits(&session.client) {
             return Err(NO_AUTH);
         }
-        if session.only_listens() {
+        if session.is_resp2_subscriber() {
             check_listener(spec, args)?;
         }
         Ok(spec)
@@ -445,7 +445,7 @@ impl<'s> Dispatcher<'s> {
                 timed.answered(shown, false, 0);
                 Outcome::Wait(pending)
             }
-            Ok(Some(pending)) => timed.until_the_end(shown, pending),
+            Ok(Some(pending)) => timed.record_on_completion(shown, pending),
             Ok(None) => {
                 self.busy_ns += timed.answered(shown, false, request.out.len().saturating_sub(length));
                 Outcome::Done
@@ -579,7 +579,7 @@ impl Timed<'_> {
     }
 
     /// Records the command when `pending` completes.
-    pub(super) fn until_the_end(self, args: &[&[u8]], pending: Pending) -> Outcome {
+    pub(super) fn record_on_completion(self, args: &[&[u8]], pending: Pending) -> Outcome {
         let (spec, started) = (self.spec, self.started);
         let (server, client) = (Arc::clone(self.server), Arc::clone(self.client));
         let args: Vec<Vec<u8>> = args.iter().map(|arg| arg.to_vec()).collect();

@@ -75,7 +75,7 @@ impl Single {
             let (watches, mailbox, requests) = (watches.clone(), Arc::clone(&mailbox), batch.requests());
             let job = Job { requests, watches, mailbox, options, is_redirected, caller: caller.clone() };
             let replies = server.transact(job).await;
-            if !caller.as_ref().is_some_and(|caller| caller.has_met_build.swap(false, Relaxed)) {
+            if !caller.as_ref().is_some_and(|caller| caller.hit_index_build.swap(false, Relaxed)) {
                 break replies;
             }
             if clock::instant() >= deadline {

@@ -23,7 +23,7 @@ pub enum PauseMode {
 }
 
 /// How often a waiting client checks whether the pause is over. Polling is needed because the clock may be adjusted.
-const PAUSE_LOOK_MS: i64 = 1000;
+const PAUSE_POLL_MS: i64 = 1000;
 
 #[derive(Default)]
 pub(in crate::server) struct Pause {
@@ -34,7 +34,7 @@ pub(in crate::server) struct Pause {
     for_last_file: AtomicBool,
     over: Notify,
     /// Held while the shards are updated, so that the last update reflects all changes.
-    telling: Mutex<()>,
+    expiry_update_lock: Mutex<()>,
 }
 
 impl Pause {
@@ -65,7 +65,7 @@ impl Pause {
 
     /// Suspends expiry until the pause ends. The data must not change during a pause, so that a replica can catch up.
     fn pause_expiry(&self, replicas: impl Fn() -> Vec<Arc<Shard>>) {
-        let _last = self.telling.lock();
+        let _last = self.expiry_update_lock.lock();
         let for_last_file = self.for_last_file.load(Ordering::Relaxed);
         let until_ms = if for_last_file { i64::MAX } else { self.until_ms.load(Ordering::Relaxed) };
         replicas().iter().for_each(|shard| shard.expiry.pause_until(UnixMs(until_ms)));
@@ -125,7 +125,7 @@ impl Pause {
         let for_last_file = self.for_last_file.load(Ordering::Relaxed);
         let until_ms = self.current(replicas).map(|(_, until_ms)| until_ms).or(for_last_file.then_some(i64::MAX));
         if let Some(until_ms) = until_ms {
-            let left_ms = until_ms.saturating_sub(clock::now().0).clamp(1, PAUSE_LOOK_MS);
+            let left_ms = until_ms.saturating_sub(clock::now().0).clamp(1, PAUSE_POLL_MS);
             let _ = tokio::time::timeout(Duration::from_millis(left_ms.unsigned_abs()), over).await;
         }
     }

@@ -127,7 +127,7 @@ impl Dispatcher<'_> {
             // Stateful commands run anyway: after a rejected SELECT, later commands would use the wrong database.
             Busy::Refused(error) if request.session.transaction.is_some() || !spec.flags.has(Flags::STATEFUL) => {
                 self.release();
-                let error = self.spoil_transaction(request.session, args[0], error);
+                let error = self.fail_transaction(request.session, args[0], error);
                 self.refuse_in_turn(request, &error)
             }
             Busy::Refused(_) => return None,

@@ -46,7 +46,7 @@ impl AllKeys {
             Ok(step) => step,
             Err(error) => return LateReply::error(&error.to_string(), protocol),
         };
-        let has_windows = self.names_scopes(spec);
+        let has_windows = self.sends_scopes(spec);
         let prefix = ScanOptions::after_cursor(&args[2..]).map(|options| options.prefix).unwrap_or_default();
         let key_slot = parse_u64(args[1]).and_then(slot_of_cursor).filter(|_| !prefix.is_empty() && has_windows);
         let resumed = key_slot.or(from.filter(|&from| from != Place::before(Slot(0))).map(Place::slot));

@@ -52,7 +52,7 @@ impl Dispatcher<'_> {
     /// Marks an open transaction as failed because a request is malformed or not allowed, and returns the error for the
     /// client. As in Redis, if that request is EXEC, the transaction is discarded at once.
     #[cold]
-    pub(super) fn spoil_transaction(&self, session: &mut Session, name: &[u8], error: CommandError) -> CommandError {
+    pub(super) fn fail_transaction(&self, session: &mut Session, name: &[u8], error: CommandError) -> CommandError {
         if !name.eq_ignore_ascii_case(b"exec") {
             session.abort_transaction();
             return error;

@@ -176,7 +176,7 @@ pub struct Exec {
 }
 
 /// A session's watch at one shard.
-pub(super) struct OfShard {
+pub(super) struct ShardWatch {
     pub(super) shard: ShardId,
     /// The slot of the first key.
     pub(super) slot: Slot,
@@ -186,7 +186,7 @@ pub(super) struct OfShard {
 
 #[derive(Default)]
 pub(in crate::server) struct WatchList {
-    pub(super) shards: Vec<OfShard>,
+    pub(super) shards: Vec<ShardWatch>,
     pub(super) keys: usize,
     /// A watch was lost or could not be set, so EXEC returns nil.
     pub(in crate::server) lost: bool,
@@ -207,7 +207,7 @@ impl WatchList {
         match (watch, self.shards.iter().position(|of| of.shard == shard)) {
             (Some(watch), Some(at)) if self.shards[at].watch == watch => self.shards[at].slots.extend(slots),
             (Some(watch), None) => {
-                self.shards.push(OfShard { shard, slot: slot_of(keys[0].as_ref()), slots: slots.into_set(), watch });
+                self.shards.push(ShardWatch { shard, slot: slot_of(keys[0].as_ref()), slots: slots.into_set(), watch });
             }
             // After a migration, two parts of one WATCH may each have created a watch at the same shard.
             _ => self.lost = true,
@@ -217,7 +217,7 @@ impl WatchList {
     /// Returns the watches in the form that the transaction driver takes.
     pub(in crate::server) fn for_driver(&self) -> Vec<Watched> {
         let watched =
-            |of: &OfShard| Watched { shard: of.shard, watch: of.watch, slots: of.slots.iter().copied().collect() };
+            |of: &ShardWatch| Watched { shard: of.shard, watch: of.watch, slots: of.slots.iter().copied().collect() };
         self.shards.iter().map(watched).collect()
     }
 
@@ -276,7 +276,7 @@ impl WatchList {
             return;
         }
         let router = server.router();
-        for OfShard { shard, watch, .. } in shards {
+        for ShardWatch { shard, watch, .. } in shards {
             let Some(target) = server.target_of(&router, shard) else { continue };
             if let Some(shard) = target.local() {
                 shard.events.unwatch(watch);

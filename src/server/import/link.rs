@@ -73,7 +73,7 @@ impl Link<'_> {
             (["FULLRESYNC", ..], Some(_)) => {
                 let problem = "the source refused a partial resync; check its repl-backlog-size and its \
                     client-output-buffer-limit for replicas";
-                return Err(Fault::CopyAgain(problem.to_owned()));
+                return Err(Fault::FullResync(problem.to_owned()));
             }
             (["FULLRESYNC", history, offset], decoder) => {
                 let position =

@@ -47,7 +47,7 @@ use crate::runtime::{self, block_in_place};
 use crate::settings::Setting;
 
 /// Maximum number of full syncs before the import stops. Each costs the source a fork.
-const COPIES_MAX: u64 = 10;
+const FULL_SYNCS_MAX: u64 = 10;
 /// The delay before the next full sync, and the interval at which the shards' time is advanced.
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -123,8 +123,8 @@ impl Server {
         }
         tracing::warn!(host, port, "import started; client writes are rejected until REPLICAOF NO ONE");
         self.import.status.lock().enter(Phase::Copying, String::new());
-        let (keep_on, abandoned) = watch::channel(());
-        *running = Some(Running { keep_on, task: runtime::spawn(run(Arc::clone(self), source, abandoned)) });
+        let (cancel_on_drop, abandoned) = watch::channel(());
+        *running = Some(Running { cancel_on_drop, task: runtime::spawn(run(Arc::clone(self), source, abandoned)) });
         Ok(())
     }
 
@@ -135,7 +135,7 @@ impl Server {
         let Some(status) = self.import_status() else { return Ok(()) };
         if !is_forced {
             if status.phase.has_copy() {
-                self.until_switched().await;
+                self.wait_for_switchover().await;
             }
             let Some(Status { phase, problem, .. }) = self.import_status() else { return Ok(()) };
             if phase != Phase::Complete {
@@ -152,19 +152,19 @@ impl Server {
     }
 
     /// Asks the survey to complete the import once it has caught up, and waits for that for up to `repl-timeout`.
-    async fn until_switched(&self) {
+    async fn wait_for_switchover(&self) {
         const LOOK: Duration = Duration::from_millis(5);
         let (asked, timeout) = (clock::instant(), Duration::from_secs(self.settings.unsigned(Setting::ReplTimeout)));
-        self.import.status.lock().switch_asked = Some(asked);
+        self.import.status.lock().switchover_requested_at = Some(asked);
         self.import.survey_now.notify_one();
         loop {
             tokio::time::sleep(LOOK).await;
             let mut status = self.import.status.lock();
-            // The survey clears `switch_asked` when it accepts the switchover. After that the timeout no longer
+            // The survey clears `switchover_requested_at` when it accepts the switchover. After that the timeout no longer
             // applies.
-            let is_overdue = asked.elapsed() > timeout && status.switch_asked.is_some();
+            let is_overdue = asked.elapsed() > timeout && status.switchover_requested_at.is_some();
             if is_overdue || !status.phase.has_copy() {
-                status.switch_asked = None;
+                status.switchover_requested_at = None;
                 return;
             }
         }
@@ -193,8 +193,8 @@ async fn run(server: Arc<Server>, mut source: Source, mut abandoned: watch::Rece
         match round(&server, &mut source, &mut abandoned).await {
             Ok(()) => return status.lock().enter(Phase::Complete, String::new()),
             Err(Fault::Stop(problem)) => break problem,
-            Err(fault) if status.lock().copies >= COPIES_MAX => {
-                break format!("{COPIES_MAX} full syncs failed: {fault}");
+            Err(fault) if status.lock().copies >= FULL_SYNCS_MAX => {
+                break format!("{FULL_SYNCS_MAX} full syncs failed: {fault}");
             }
             Err(fault) => {
                 tracing::warn!(%fault, "import: starting over with a full sync");
@@ -218,7 +218,7 @@ async fn round(server: &Arc<Server>, source: &mut Source, abandoned: &mut watch:
     source.remember(&masters);
     let source = &*source;
     let sink = Sink::new(server);
-    let keys = server.count_all_keys().await.map_err(|error| Fault::CopyAgain(error.to_string()))?;
+    let keys = server.count_all_keys().await.map_err(|error| Fault::FullResync(error.to_string()))?;
     let all_received = (keys > 0).then(|| Barrier::new(masters.len()));
     server.import.status.lock().begin_copy(masters.len());
     let applied: Vec<_> = masters.iter().map(|_| watch::Sender::new(Position::default())).collect();
@@ -233,7 +233,7 @@ async fn round(server: &Arc<Server>, source: &mut Source, abandoned: &mut watch:
         tokio::select! {
             (fault, ..) = links => Err(fault),
             surveyed = survey::until_switch(server, source, masters, applied) => surveyed,
-            () = let_time_follow(server) => Err(ended()),
+            () = advance_shard_time(server) => Err(ended()),
             _ = abandoned.changed() => Err(ended()),
             () = chunks.closed() => Err(ended()),
         }
@@ -258,10 +258,10 @@ async fn round(server: &Arc<Server>, source: &mut Source, abandoned: &mut watch:
 
 /// Keeps advancing the shards' time to the point that the import has caught up to. Returns when another node releases
 /// the hold.
-async fn let_time_follow(server: &Server) {
+async fn advance_shard_time(server: &Server) {
     while server.counters.import.is_held() {
-        let level_ms = server.import.status.lock().level_ms;
-        match (level_ms.map(|at| at - CLOCK_MARGIN_MS), server.cluster.as_ref()) {
+        let caught_up_ms = server.import.status.lock().caught_up_ms;
+        match (caught_up_ms.map(|at| at - CLOCK_MARGIN_MS), server.cluster.as_ref()) {
             (Some(time_ms), Some(node)) => node.tell_import_time(time_ms).await,
             (Some(time_ms), None) => server.counters.import.advance(time_ms),
             (None, _) => {}

@@ -51,7 +51,7 @@ pub(super) struct Sink<'s> {
 pub(super) fn refused(args: &[&[u8]], why: &str) -> Fault {
     const SHOWN_BYTES: usize = 64;
     if [UNKNOWN, "CLUSTERDOWN", "TRYAGAIN"].iter().any(|passing| why.starts_with(passing)) {
-        return Fault::CopyAgain(why.to_owned());
+        return Fault::FullResync(why.to_owned());
     }
     let shown = args.iter().take(2).map(|arg| arg[..arg.len().min(SHOWN_BYTES)].escape_ascii().to_string());
     Fault::Stop(format!("the source's {} cannot be executed here: {why}", shown.collect::<Vec<_>>().join(" ")))
@@ -69,7 +69,7 @@ fn place<'c>(router: &Router, parts: &mut [Part<'c>], (spec, db, args): Write<'c
         Route::One(position) => parts[position].push((spec, db, args)),
         Route::Split(split) => split.parts.into_iter().for_each(|(at, args)| parts[at].push((spec, db, args))),
         _ => {
-            return Err(Fault::CopyAgain("the shards have changed".to_owned()));
+            return Err(Fault::FullResync("the shards have changed".to_owned()));
         }
     }
     Ok(())
@@ -175,7 +175,7 @@ impl<'s> Sink<'s> {
             }
             tokio::time::sleep(ATTEMPT_PAUSE).await;
         }
-        Err(Fault::CopyAgain(NO_LEADER.to_owned()))
+        Err(Fault::FullResync(NO_LEADER.to_owned()))
     }
 
     fn check_not_cancelled(&self) -> Result<(), Fault> {
@@ -223,13 +223,13 @@ impl<'s> Sink<'s> {
                     } else if let Some(at) = newest.targets().iter().position(|other| other.id() == target.id()) {
                         parts[at].push(write);
                     } else {
-                        return Err(Fault::CopyAgain(NO_LEADER.to_owned()));
+                        return Err(Fault::FullResync(NO_LEADER.to_owned()));
                     }
                 }
             }
             router = newest;
         }
-        Err(Fault::CopyAgain(NO_LEADER.to_owned()))
+        Err(Fault::FullResync(NO_LEADER.to_owned()))
     }
 
     /// Executes a write that affects all keys, exactly once for each slot.
@@ -237,7 +237,7 @@ impl<'s> Sink<'s> {
         let part = &vec![write];
         let execute = |target: Target, scope: SlotSet| async move {
             if part[0].0.is_swap() && !scope.is_all() {
-                return Ok(Err(Fault::CopyAgain("the source ran SWAPDB".to_owned())));
+                return Ok(Err(Fault::FullResync("the source ran SWAPDB".to_owned())));
             }
             match self.execute_part((&target, Some(scope)), part, is_copy).await {
                 Ok(false) => Err(Moved { shard: target.id(), slots: Vec::new() }),
@@ -245,7 +245,7 @@ impl<'s> Sink<'s> {
             }
         };
         let mut done = self.server.each_slot_once(SlotSet::all(), execute).await.into_iter();
-        done.try_for_each(|(_, done)| done.unwrap_or_else(|| Err(Fault::CopyAgain(NO_LEADER.to_owned()))))
+        done.try_for_each(|(_, done)| done.unwrap_or_else(|| Err(Fault::FullResync(NO_LEADER.to_owned()))))
     }
 
     /// Returns `false` if the part must be retried.

@@ -26,7 +26,7 @@ pub(in crate::server) enum Fault {
     Link(String),
     /// The local keys may differ from the source's. A full sync fixes that.
     #[error("{0}")]
-    CopyAgain(String),
+    FullResync(String),
     /// A permanent error.
     #[error("{0}")]
     Stop(String),
@@ -112,7 +112,7 @@ pub(super) fn masters_in(nodes: &str, asked: &Address) -> Result<Vec<Master>, Fa
         let words: Vec<&str> = line.splitn(9, ' ').collect();
         let [_, address, _, _, _, _, _, _, slots] = words[..] else { continue };
         if slots.contains('[') {
-            return Err(Fault::CopyAgain("the source is migrating slots".to_owned()));
+            return Err(Fault::FullResync("the source is migrating slots".to_owned()));
         }
         let address = address.split('@').next().and_then(|address| address.rsplit_once(':'));
         let Some((host, Ok(port))) = address.map(|(host, port)| (host, port.parse())) else {
@@ -170,23 +170,23 @@ impl Source {
 
     /// Returns the masters, according to the first seed that responds.
     pub(super) async fn masters(&self) -> Result<Vec<Master>, Fault> {
-        let mut found = self.masters_known_to(&self.seeds[0]).await;
+        let mut found = self.fetch_masters_from(&self.seeds[0]).await;
         for seed in &self.seeds[1..] {
             if let Err(Fault::Link(_)) = found {
-                found = self.masters_known_to(seed).await;
+                found = self.fetch_masters_from(seed).await;
             }
         }
         let masters = found?;
         // Ask every master: only the source and the target of a slot migration report it.
         for Master { address, .. } in masters.iter().filter(|master| master.slots.is_some()) {
-            if self.masters_known_to(address).await? != masters {
+            if self.fetch_masters_from(address).await? != masters {
                 return Err(Fault::Link("the source masters disagree on slot ownership".to_owned()));
             }
         }
         Ok(masters)
     }
 
-    async fn masters_known_to(&self, address: &Address) -> Result<Vec<Master>, Fault> {
+    async fn fetch_masters_from(&self, address: &Address) -> Result<Vec<Master>, Fault> {
         let mut remote = self.connect(address).await?;
         let asked_ms = clock::now().0;
         let info = ask(&mut remote, &["INFO"]).await?;

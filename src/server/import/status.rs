@@ -17,14 +17,14 @@ pub(in crate::server) struct Import {
 /// A handle to the running import task.
 pub(in crate::server) struct Running {
     /// Dropping this stops the task.
-    pub(super) keep_on: watch::Sender<()>,
+    pub(super) cancel_on_drop: watch::Sender<()>,
     pub(super) task: JoinHandle<()>,
 }
 
 impl Running {
     /// Stops the task, and waits until it no longer writes.
     pub(super) async fn abandon(self) {
-        drop(self.keep_on);
+        drop(self.cancel_on_drop);
         // A panic has already been logged.
         drop(self.task.await);
     }
@@ -77,8 +77,8 @@ pub(in crate::server) struct Status {
     pub(in crate::server) offset: u64,
     pub(in crate::server) lag_bytes: u64,
     /// Every write that the source accepted before this Unix time has been applied.
-    pub(in crate::server) level_ms: Option<i64>,
-    pub(super) switch_asked: Option<Instant>,
+    pub(in crate::server) caught_up_ms: Option<i64>,
+    pub(super) switchover_requested_at: Option<Instant>,
 }
 
 impl Default for Status {
@@ -95,8 +95,8 @@ impl Default for Status {
             skipped_module_data: 0,
             offset: 0,
             lag_bytes: 0,
-            level_ms: None,
-            switch_asked: None,
+            caught_up_ms: None,
+            switchover_requested_at: None,
         }
     }
 }
@@ -108,7 +108,7 @@ impl Status {
 
     pub(super) fn begin_copy(&mut self, masters: usize) {
         self.copies += 1;
-        (self.masters, self.copied_keys, self.skipped_module_data, self.level_ms) = (masters, 0, 0, None);
+        (self.masters, self.copied_keys, self.skipped_module_data, self.caught_up_ms) = (masters, 0, 0, None);
     }
 
     pub(in crate::server) fn is_link_up(&self) -> bool {

@@ -30,19 +30,19 @@ pub(super) struct Decoder {
     /// The number of arguments parsed after `position`.
     arguments: usize,
     /// Whether the source is a cluster, in which case this master has only some of the keys.
-    is_of_cluster: bool,
+    source_is_cluster: bool,
     pub(super) is_valkey: bool,
 }
 
 impl Decoder {
-    pub(super) fn new(position: Position, is_of_cluster: bool) -> Self {
-        Self { position, is_of_cluster, ..Self::default() }
+    pub(super) fn new(position: Position, source_is_cluster: bool) -> Self {
+        Self { position, source_is_cluster, ..Self::default() }
     }
 
     /// Prepares for a partial resync: discards the bytes after `position`, which the master will send again.
     pub(super) fn resume(&mut self, history: &str) {
         let position = Position { history: history.to_owned(), offset: self.position.offset };
-        *self = Self { db: self.db, is_valkey: self.is_valkey, ..Self::new(position, self.is_of_cluster) };
+        *self = Self { db: self.db, is_valkey: self.is_valkey, ..Self::new(position, self.source_is_cluster) };
     }
 
     /// Consumes all complete commands and transactions from the input.
@@ -93,9 +93,9 @@ impl Decoder {
                 }
                 // A deletion on one master must not remove keys that belong to another master.
                 b"FLUSHALL" | b"FLUSHDB" | b"SFLUSH" | b"RESTORE-ASKING" | b"CLUSTER" | b"TRIMSLOTS"
-                    if self.is_of_cluster =>
+                    if self.source_is_cluster =>
                 {
-                    return Err(Fault::CopyAgain("a source master flushed its data or migrated slots".to_owned()));
+                    return Err(Fault::FullResync("a source master flushed its data or migrated slots".to_owned()));
                 }
                 b"RESTORE" | b"RESTORE-ASKING" if args.len() > 3 => {
                     args[0] = "RESTORE".into();

@@ -18,7 +18,7 @@ use crate::server::network::remote::Remote;
 /// The poll interval.
 const INTERVAL: Duration = Duration::from_millis(200);
 /// An import that lags less than this is in `Phase::Level`.
-const LEVEL_LAG_MS: i64 = 1000;
+const CAUGHT_UP_LAG_MS: i64 = 1000;
 
 /// The end offsets of all streams, and a time just before the masters were polled for them.
 struct Goal {
@@ -71,16 +71,16 @@ pub(super) async fn until_switch(
         status.lag_bytes = newest.lag_bytes(&applied).unwrap_or(status.lag_bytes);
         for goal in [pending.take(), Some(newest)].into_iter().flatten() {
             match goal.lag_bytes(&applied) {
-                Some(0) if status.switch_asked.take_if(|asked| *asked <= goal.asked).is_some() => return Ok(()),
+                Some(0) if status.switchover_requested_at.take_if(|asked| *asked <= goal.asked).is_some() => return Ok(()),
                 Some(0) => {
-                    status.level_ms = Some(goal.asked_ms);
+                    status.caught_up_ms = Some(goal.asked_ms);
                     status.problem.clear();
                 }
                 Some(_) if pending.is_none() => pending = Some(goal),
                 Some(_) | None => {}
             }
         }
-        let is_level = status.level_ms.is_some_and(|at| clock::now().0 - at < LEVEL_LAG_MS);
+        let is_level = status.caught_up_ms.is_some_and(|at| clock::now().0 - at < CAUGHT_UP_LAG_MS);
         status.phase = if is_level { Phase::Level } else { Phase::Behind };
     }
 }
@@ -98,11 +98,11 @@ async fn end_of(
     };
     let info = ask(&mut remote, &["INFO", "replication"]).await?;
     if master.slots.is_some() && masters_in(&ask(&mut remote, &["CLUSTER", "NODES"]).await?, &master.address)? != all {
-        return Err(Fault::CopyAgain("slot ownership changed in the source cluster".to_owned()));
+        return Err(Fault::FullResync("slot ownership changed in the source cluster".to_owned()));
     }
     *kept = Some(remote);
     match (field(&info, "role"), field(&info, "master_replid"), field(&info, "master_repl_offset").map(str::parse)) {
         (Some("master"), Some(history), Some(Ok(offset))) => Ok(Position { history: history.to_owned(), offset }),
-        _ => Err(Fault::CopyAgain(format!("{} is no longer a master", master.address))),
+        _ => Err(Fault::FullResync(format!("{} is no longer a master", master.address))),
     }
 }

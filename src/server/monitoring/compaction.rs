@@ -51,8 +51,8 @@ impl Schedule {
     /// Records a finished pass. The bytes that it moved are not counted as unavoidable: after a productive pass, the
     /// remaining fragmentation may be new.
     fn note_pass(&mut self, now: Instant, moved_bytes: u64, fragmented_bytes: u64) {
-        let in_vain = self.retry.filter(|_| moved_bytes < GAIN_MIN_BYTES);
-        let pause = in_vain.map_or(RETRY_MIN, |(_, pause)| RETRY_MAX.min(2 * pause));
+        let failed_attempts = self.retry.filter(|_| moved_bytes < GAIN_MIN_BYTES);
+        let pause = failed_attempts.map_or(RETRY_MIN, |(_, pause)| RETRY_MAX.min(2 * pause));
         *self =
             Self { unavoidable_bytes: fragmented_bytes.saturating_sub(moved_bytes), retry: Some((now + pause, pause)) };
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use anyhow::{Context as _, ensure};
 use tokio::net::TcpListener;
 
-use super::loading::Entrance;
+use super::loading::LoadingGate;
 use super::ports::listen_on;
 use super::tls::Tls;
 use super::unix_socket;
@@ -70,7 +70,7 @@ impl Listeners {
     pub(in crate::server) fn accept(
         self,
         settings: &Settings,
-        entrance: &Entrance,
+        entrance: &LoadingGate,
         tls: &Arc<Tls>,
     ) -> anyhow::Result<()> {
         if let Some(path) = unix_socket::path(settings) {

@@ -30,13 +30,13 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Holds connections until the server is ready.
 #[derive(Clone)]
-pub(in crate::server) struct Entrance {
+pub(in crate::server) struct LoadingGate {
     server: watch::Receiver<Option<Arc<Server>>>,
     waiting: Arc<AtomicUsize>,
     clients_max: usize,
 }
 
-impl Entrance {
+impl LoadingGate {
     /// Creates an entrance for up to `clients_max` clients. Sending the server through the sender opens it.
     pub(in crate::server) fn new(clients_max: usize) -> (watch::Sender<Option<Arc<Server>>>, Self) {
         let (sender, server) = watch::channel(None);
@@ -49,7 +49,7 @@ impl Entrance {
     }
 
     /// Serves a client with LOADING errors until the server is ready.
-    pub(in crate::server) fn wait_with(self, mut stream: Stream, peer: SocketAddr) {
+    pub(in crate::server) fn serve_while_loading(self, mut stream: Stream, peer: SocketAddr) {
         if self.waiting.fetch_add(1, Ordering::Relaxed) >= self.clients_max {
             self.waiting.fetch_sub(1, Ordering::Relaxed);
             return serve::refuse(&mut stream, TOO_MANY_CLIENTS);

@@ -11,7 +11,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 
 use super::listeners::listen_at;
-use super::loading::Entrance;
+use super::loading::LoadingGate;
 use crate::cluster::node::ClusterNode;
 use crate::cluster::node::listings::MemberPorts;
 use crate::level::Level;
@@ -59,7 +59,7 @@ struct Open {
 }
 
 impl Open {
-    fn new(server: &Server, node: &ClusterNode, entrance: &Entrance) -> anyhow::Result<Self> {
+    fn new(server: &Server, node: &ClusterNode, entrance: &LoadingGate) -> anyhow::Result<Self> {
         let open = |setting, port: Option<u16>| port.map(|port| listen(&server.settings, setting, port)).transpose();
         let plain_port = Some(server.port).filter(|port| server.tls.port() != Some(*port));
         let (plain, plain_listeners) = open(Setting::ClusterMemberPort, plain_port)?.unzip();
@@ -83,7 +83,7 @@ impl Drop for Open {
 }
 
 /// Opens and closes the member ports according to the cluster's settings, and keeps this node's listing up to date.
-pub(in crate::server) async fn serve(server: Arc<Server>, entrance: Entrance) {
+pub(in crate::server) async fn serve(server: Arc<Server>, entrance: LoadingGate) {
     let (mut open, mut last_problem) = (None::<Open>, None);
     loop {
         if let Some((node, state)) = server.cluster.as_ref().and_then(|node| Some((node, node.state()?))) {

@@ -41,7 +41,7 @@ use crate::types::human;
 /// A certificate is reported this long before it expires.
 const EXPIRY_NOTICE_SECONDS: i64 = 7 * 24 * 3600;
 /// How often the files and `tls-auto-reload-interval` are checked.
-const RELOAD_LOOK: Duration = Duration::from_secs(1);
+const RELOAD_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The certificate in a file that expires first.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -71,7 +71,7 @@ pub struct Tls {
     settings: Arc<Settings>,
     loaded: RwLock<Loaded>,
     /// Why the files currently on disk would not work after a restart.
-    files_flaw: Mutex<Option<String>>,
+    files_error: Mutex<Option<String>>,
     /// Serializes reloads, so that the last one uses the newest settings.
     reloading: Mutex<()>,
     bus: Option<bus::Tls>,
@@ -91,7 +91,7 @@ impl Tls {
         let tls = Self {
             settings: Arc::clone(settings),
             loaded: RwLock::default(),
-            files_flaw: Mutex::default(),
+            files_error: Mutex::default(),
             reloading: Mutex::default(),
             bus: access.tls.clone(),
             bus_has_secret: !access.secrets.is_empty(),
@@ -131,7 +131,7 @@ impl Tls {
         const RENEW: &str = "put a valid certificate in place, and send SIGHUP";
         let loaded = self.loaded.read();
         let left_seconds = loaded.own.as_ref()?.unix_seconds - clock::wall().0 / 1000;
-        let (code, cause) = match (&loaded.flaw, &*self.files_flaw.lock()) {
+        let (code, cause) = match (&loaded.flaw, &*self.files_error.lock()) {
             (Some(flaw), _) => (Code::CertificateUnusable, format!("new TLS connections fail: {flaw}")),
             _ if left_seconds < 0 => (Code::CertificateUnusable, "the certificate in use has expired".to_owned()),
             (_, Some(flaw)) => (Code::CertificateUnusable, format!("TLS would fail after a restart: {flaw}")),
@@ -149,9 +149,9 @@ impl Tls {
         let versions = [Setting::TlsCertFile, Setting::TlsKeyFile, Setting::TlsCaCertFile].map(|setting| {
             self.settings.path(setting).metadata().ok().map(|it| (it.ino(), it.len(), it.ctime(), it.ctime_nsec()))
         });
-        if versions != seen || self.files_flaw.lock().is_some() {
+        if versions != seen || self.files_error.lock().is_some() {
             let flaw = self.load().map_or_else(|error| Some(format!("{error:#}")), |loaded| loaded.flaw);
-            *self.files_flaw.lock() = flaw;
+            *self.files_error.lock() = flaw;
         }
         versions
     }
@@ -171,7 +171,7 @@ impl Tls {
         if let Some(Expiry { serial, .. }) = loaded.own.as_ref().filter(|_| loaded.own != self.loaded.read().own) {
             tracing::info!(%serial, "new TLS connections use a new certificate");
         }
-        *self.files_flaw.lock() = None;
+        *self.files_error.lock() = None;
         *self.loaded.write() = loaded;
         Ok(())
     }
@@ -180,7 +180,7 @@ impl Tls {
     pub(in crate::server) async fn reload_forever(self: Arc<Self>, mut hangup: Signal) {
         let (mut last, mut versions) = (clock::instant(), FileVersions::default());
         loop {
-            let is_asked = tokio::time::timeout(RELOAD_LOOK, hangup.recv()).await.is_ok();
+            let is_asked = tokio::time::timeout(RELOAD_POLL_INTERVAL, hangup.recv()).await.is_ok();
             let interval_seconds = self.settings.unsigned(Setting::TlsAutoReloadInterval);
             if is_asked || (interval_seconds > 0 && last.elapsed().as_secs() >= interval_seconds) {
                 let tls = Arc::clone(&self);

@@ -12,7 +12,7 @@ use crate::server::scripts::{LIBRARY, SCRIPT};
 
 impl Server {
     /// Registers the callback that backups need before they can take marks. A no-op if backups are not configured.
-    pub(in crate::server) fn describe_to_backups(self: &Arc<Self>) {
+    pub(in crate::server) fn register_backup_metadata(self: &Arc<Self>) {
         let Some(backups) = self.backups.get() else { return };
         let (server, cached) = (Arc::downgrade(self), Mutex::new((None, Arc::new(Vec::new()))));
         backups.describe_with(Box::new(move || {

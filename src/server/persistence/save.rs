@@ -57,7 +57,7 @@ impl Server {
     }
 
     /// Starts a background save if a save point is due.
-    pub(in crate::server) fn obey_save_points(self: &Arc<Self>) {
+    pub(in crate::server) fn save_if_due(self: &Arc<Self>) {
         let points = self.settings.save_points();
         if points.is_empty() || self.snapshot_running() {
             return;
@@ -78,7 +78,7 @@ impl Server {
     }
 
     /// Returns whether a shutdown writes an RDB file, given its SAVE and NOSAVE options.
-    pub(in crate::server) fn saves_at_end(&self, save: bool, no_save: bool) -> bool {
+    pub(in crate::server) fn saves_on_shutdown(&self, save: bool, no_save: bool) -> bool {
         save || (!no_save && !self.settings.save_points().is_empty())
     }
 

@@ -23,7 +23,7 @@ const SETTLE_MAX: Duration = Duration::from_secs(1);
 
 /// Whether a shutdown requires its final RDB file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::server) enum FileNeed {
+pub(in crate::server) enum SaveRequirement {
     /// The process exits only if the file was written (`SHUTDOWN SAVE`).
     Always,
     /// The file is not required if the replicas are not known to be complete. The cluster has the data, and the last
@@ -35,14 +35,14 @@ pub(in crate::server) enum FileNeed {
 
 #[derive(Default)]
 pub(in crate::server) struct Shutdown {
-    ends: Mutex<Ends>,
+    ends: Mutex<ShutdownState>,
     /// Notified when a shutdown is requested.
     asked: Notify,
 }
 
 /// The shutdowns in progress.
 #[derive(Debug, Default)]
-struct Ends {
+struct ShutdownState {
     /// The number of aborts so far. A save that began before the latest abort is ignored.
     aborts: u64,
     /// The number of final saves in progress.
@@ -55,7 +55,7 @@ struct Ends {
     certain: bool,
 }
 
-impl Ends {
+impl ShutdownState {
     /// Registers a final save. Returns the token for [`end_file`](Self::end_file).
     fn begin_file(&mut self) -> u64 {
         self.saving += 1;
@@ -94,15 +94,15 @@ impl Ends {
 }
 
 /// A guard for a final save in progress. Dropping it counts as a failed save, so that writes do not stay paused.
-struct LastFile<'a> {
+struct FinalSave<'a> {
     server: &'a Server,
     begun: u64,
     is_over: bool,
 }
 
-impl<'a> LastFile<'a> {
+impl<'a> FinalSave<'a> {
     fn begin(server: &'a Server) -> Self {
-        Self { server, begun: server.change_ends(Ends::begin_file), is_over: false }
+        Self { server, begun: server.update_shutdown_state(ShutdownState::begin_file), is_over: false }
     }
 
     /// Returns whether the shutdown has not been aborted.
@@ -113,11 +113,11 @@ impl<'a> LastFile<'a> {
     /// Returns whether the process should now exit.
     fn end(&mut self, written: bool, force: bool) -> bool {
         self.is_over = true;
-        self.server.change_ends(|ends| ends.end_file(self.begun, written, force))
+        self.server.update_shutdown_state(|ends| ends.end_file(self.begun, written, force))
     }
 }
 
-impl Drop for LastFile<'_> {
+impl Drop for FinalSave<'_> {
     fn drop(&mut self) {
         if !self.is_over {
             self.end(false, false);
@@ -126,7 +126,7 @@ impl Drop for LastFile<'_> {
 }
 
 impl Server {
-    fn change_ends<T>(&self, change: impl FnOnce(&mut Ends) -> T) -> T {
+    fn update_shutdown_state<T>(&self, change: impl FnOnce(&mut ShutdownState) -> T) -> T {
         let mut ends = self.shutdown.ends.lock();
         let result = change(&mut ends);
         self.pause.hold_writes(ends.hold_writes(), || self.replicas());
@@ -135,20 +135,20 @@ impl Server {
 
     /// Requests a shutdown without a final save.
     pub fn ask_shutdown(&self) {
-        self.change_ends(|ends| ends.asked = true);
+        self.update_shutdown_state(|ends| ends.asked = true);
         self.shutdown.asked.notify_one();
     }
 
     /// Cancels the shutdown. Returns whether one was in progress.
     pub fn abort_shutdown(&self) -> bool {
-        self.change_ends(Ends::abort)
+        self.update_shutdown_state(ShutdownState::abort)
     }
 
     /// Waits for a shutdown request. After this returns, the shutdown cannot be aborted.
     pub async fn shutdown_asked(&self) {
         loop {
             self.shutdown.asked.notified().await;
-            if self.change_ends(Ends::settle) {
+            if self.update_shutdown_state(ShutdownState::settle) {
                 return;
             }
         }
@@ -168,19 +168,19 @@ impl Server {
     ///
     /// # Errors
     /// If a required file cannot be written, or the shutdown was aborted.
-    pub(in crate::server) async fn save_and_end(
+    pub(in crate::server) async fn save_and_shut_down(
         self: &Arc<Self>,
-        need: FileNeed,
+        need: SaveRequirement,
         occasion: Occasion,
     ) -> Result<(), SaveError> {
         // Do not report STOPPING yet: systemd would kill a server that keeps running after a failed save or SHUTDOWN
         // ABORT.
-        let saved = supervisor::during(State::Saving, self.save_last_file(need, occasion)).await;
+        let saved = supervisor::during(State::Saving, self.write_final_rdb(need, occasion)).await;
         saved.inspect_err(|_| supervisor::notify(State::Ready))
     }
 
-    async fn save_last_file(self: &Arc<Self>, need: FileNeed, occasion: Occasion) -> Result<(), SaveError> {
-        let mut file = LastFile::begin(self);
+    async fn write_final_rdb(self: &Arc<Self>, need: SaveRequirement, occasion: Occasion) -> Result<(), SaveError> {
+        let mut file = FinalSave::begin(self);
         if !self.settle().await {
             tracing::warn!("writes are still in flight during the final RDB save; they are kept in the log");
         }
@@ -193,11 +193,11 @@ impl Server {
             }
         };
         let force = match need {
-            FileNeed::Always => false,
-            FileNeed::IfComplete => {
+            SaveRequirement::Always => false,
+            SaveRequirement::IfComplete => {
                 matches!(&saved, Err(SaveError::Images(error)) if !matches!(error, ImageError::Unreadable(_)))
             }
-            FileNeed::Never => true,
+            SaveRequirement::Never => true,
         };
         if !file.end(saved.is_ok(), force) {
             return saved.and(Err(SaveError::Aborted));
@@ -238,7 +238,7 @@ mod tests {
 
     #[test]
     fn writes_are_held_up_as_long_as_a_last_file_needs_it() {
-        let mut ends = Ends::default();
+        let mut ends = ShutdownState::default();
         let (first, second) = (ends.begin_file(), ends.begin_file());
         assert!(!ends.end_file(first, false, false) && ends.hold_writes(), "the other is being written");
         assert!(!ends.end_file(second, false, false) && !ends.hold_writes(), "both have failed");
@@ -251,7 +251,7 @@ mod tests {
 
     #[test]
     fn an_end_is_taken_back_until_it_is_certain() {
-        let mut ends = Ends::default();
+        let mut ends = ShutdownState::default();
         assert!(!ends.abort(), "there is none");
         let first = ends.begin_file();
         assert!(ends.abort() && !ends.hold_writes() && !ends.abort());

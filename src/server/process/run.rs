@@ -37,7 +37,7 @@ use crate::server::console::Console;
 use crate::server::monitoring::health::{Health, why_broken};
 use crate::server::monitoring::{logging, memory};
 use crate::server::network::listeners::Listeners;
-use crate::server::network::loading::Entrance;
+use crate::server::network::loading::LoadingGate;
 use crate::server::network::ports::{listen_on, listen_to_peers};
 use crate::server::network::tls::Tls;
 use crate::server::persistence::save::startup::InitialLoad;
@@ -54,7 +54,7 @@ use crate::types::{NodeId, ShardId};
 const HOUSEKEEPING: Duration = Duration::from_millis(100);
 const FATAL_ERROR_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long Redis replicas get to read the last writes at shutdown.
-const FAREWELL: Duration = Duration::from_millis(50);
+const REPLICA_DRAIN_DELAY: Duration = Duration::from_millis(50);
 /// Timeout for each shutdown step, in case the disk hangs.
 const SHUTDOWN_STEP_MAX: Duration = Duration::from_secs(20);
 /// How long a node that rejoins its cluster waits to learn the shards' leaders before it admits clients.
@@ -91,7 +91,7 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
         let settings = Arc::clone(&settings);
         move || InitialLoad::plan(&settings, &data_dir).map(|initial_load| (initial_load, data_dir))
     });
-    let (initial_load, data_dir) = signals.unless_asked_to_end(planning).await??;
+    let (initial_load, data_dir) = signals.exit_on_signal_during(planning).await??;
     if settings.persistence() == Persistence::SavePoints {
         tracing::info!(
             "save points are configured, so the log is written to disk despite 'appendonly no' to keep the data \
@@ -118,15 +118,15 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
 
     let checks_memory = upgrade::is_check_due(&data_dir)?;
     if !clustered {
-        raise_level_alone(&data_dir, if checks_memory { Level::SEARCH } else { Level::newest() })?;
+        raise_standalone_level(&data_dir, if checks_memory { Level::SEARCH } else { Level::newest() })?;
     }
     let machine_went_down = data_dir.was_in_use_at_a_crash(clean)?;
 
     let (server_ready, entrance) =
-        Entrance::new(usize::try_from(settings.unsigned(Setting::Maxclients)).unwrap_or(usize::MAX));
+        LoadingGate::new(usize::try_from(settings.unsigned(Setting::Maxclients)).unwrap_or(usize::MAX));
     listeners.accept(&settings, &entrance, &tls)?;
     let loading = load(settings, Loading { data_dir, port, tls, access, machine_went_down, startup_memory, raft });
-    let (server, alone) = signals.unless_asked_to_end(loading).await?;
+    let (server, alone) = signals.exit_on_signal_during(loading).await?;
     server.start_scripts(alone.as_ref());
     server.start_users(users)?;
     if let Some(configured) = backups {
@@ -137,8 +137,8 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     runtime::spawn(crate::server::cross_shard::settle_forever(Arc::clone(&server)));
     runtime::spawn(crate::server::search::follow_forever(Arc::clone(&server)));
     let admit_clients = || drop(server_ready.send_replace(Some(Arc::clone(&server))));
-    signals.unless_asked_to_end(initial_load.run(&server, admit_clients)).await?;
-    server.describe_to_backups();
+    signals.exit_on_signal_during(initial_load.run(&server, admit_clients)).await?;
+    server.register_backup_metadata();
     let facts = BannerFacts {
         addresses: &addresses,
         node_id: server.data_dir.node_id(),
@@ -146,7 +146,7 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
         cluster: server.cluster.as_deref(),
     };
     logging::print(&banner(&server.settings, &facts));
-    runtime::spawn(keep_house(Arc::clone(&server)));
+    runtime::spawn(run_housekeeping(Arc::clone(&server)));
     runtime::spawn(crate::server::network::member_ports::serve(Arc::clone(&server), entrance.clone()));
     runtime::spawn(crate::server::network::sentinel::watch(Arc::clone(&server)));
     let subscriber: Arc<dyn Subscriber> = Arc::clone(&server) as _;
@@ -166,14 +166,14 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
         let checking = async {
             tokio::select! {
                 checked = upgrade::check_memory(&server) => checked,
-                why = until_broken(&server) => Err(why),
+                why = wait_for_fatal_error(&server) => Err(why),
             }
         };
-        if let Err(refusal) = signals.unless_asked_to_end(checking).await {
+        if let Err(refusal) = signals.exit_on_signal_during(checking).await {
             return shut_down(&server, alone.as_deref()).await.and(Err(refusal));
         }
         if !clustered {
-            raise_level_alone(&server.data_dir, Level::newest())?;
+            raise_standalone_level(&server.data_dir, Level::newest())?;
         }
     }
     let evictor = Evictor::new(Arc::clone(&server.settings), Arc::clone(&server.counters), server.cluster.share());
@@ -189,8 +189,8 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     supervisor::notify(State::Ready);
     daemon::report_started();
     let ended = tokio::select! {
-        () = signals.until_asked(&server) => Ok(()),
-        why = until_broken(&server) => {
+        () = signals.wait_for_shutdown(&server) => Ok(()),
+        why = wait_for_fatal_error(&server) => {
             tracing::error!("{why}; shutting down");
             Err(why)
         }
@@ -202,7 +202,7 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
 }
 
 /// Raises the feature level of a standalone server. It needs no agreement, because no other node reads what it writes.
-fn raise_level_alone(data_dir: &DataDir, level: Level) -> Result<(), datadir::DataDirError> {
+fn raise_standalone_level(data_dir: &DataDir, level: Level) -> Result<(), datadir::DataDirError> {
     datadir::require_level(data_dir.path(), level).map(|()| level.enforce())
 }
 
@@ -261,7 +261,7 @@ async fn load(settings: Arc<Settings>, what: Loading) -> anyhow::Result<(Arc<Ser
         let options = ClusterNodeOptions { listener, port, access, factory, raft };
         (Router::empty(), None, Some(ClusterNode::start(options, &data_dir).await?))
     } else {
-        let (router, metadata) = open_alone(&settings, &factory).await?;
+        let (router, metadata) = open_standalone(&settings, &factory).await?;
         (router, Some(metadata), None)
     };
     let applied: u64 = router.shards().map(|shard| shard.applied_index().0).sum();
@@ -271,7 +271,7 @@ async fn load(settings: Arc<Settings>, what: Loading) -> anyhow::Result<(Arc<Ser
 }
 
 /// Opens the metadata and all shards of a standalone server.
-async fn open_alone(settings: &Settings, factory: &ShardFactory) -> anyhow::Result<(Router, Arc<Metadata>)> {
+async fn open_standalone(settings: &Settings, factory: &ShardFactory) -> anyhow::Result<(Router, Arc<Metadata>)> {
     let node = NodeId::STANDALONE;
     let metadata =
         Metadata::open(factory.dir.join("metadata"), node, Arc::clone(&factory.log), clock::entropy()).await?;
@@ -317,7 +317,7 @@ fn serve_http(settings: &Settings, health: &Arc<Health>) -> anyhow::Result<Optio
     Ok(Some(HttpPort::start(listener, Arc::clone(health) as _, console.map(|console| console as _))?))
 }
 
-async fn keep_house(server: Arc<Server>) {
+async fn run_housekeeping(server: Arc<Server>) {
     let mut interval = tokio::time::interval(HOUSEKEEPING);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
@@ -334,13 +334,13 @@ async fn keep_house(server: Arc<Server>) {
         server.audit.end_windows();
         server.stats.sample_rates(clock::now().0);
         server.wake_silent_clients();
-        server.obey_save_points();
+        server.save_if_due();
         server.forget_keyspaces();
     }
 }
 
 /// Waits for a fatal error, and returns it. The supervisor should then restart the process.
-async fn until_broken(server: &Server) -> anyhow::Error {
+async fn wait_for_fatal_error(server: &Server) -> anyhow::Error {
     loop {
         tokio::time::sleep(FATAL_ERROR_POLL_INTERVAL).await;
         if let Some(stop) = server.cluster.as_ref().and_then(|node| node.must_stop()) {
@@ -388,7 +388,7 @@ async fn shut_down(server: &Arc<Server>, alone: Option<&Metadata>) -> anyhow::Re
         }
     }
     if !server.clients.is_empty() {
-        tokio::time::sleep(FAREWELL).await;
+        tokio::time::sleep(REPLICA_DRAIN_DELAY).await;
     }
     let closed = match closed_early {
         Some(closed) => closed,

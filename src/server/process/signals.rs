@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use super::ending::FileNeed;
+use super::ending::SaveRequirement;
 use super::runtime_files;
 use super::supervisor::{self, State};
 use crate::runtime;
@@ -43,7 +43,7 @@ impl Signals {
     /// Runs a step of loading the data. A signal during it exits the process immediately: no acknowledged write can be
     /// lost, and nothing needs to be closed yet.
     #[expect(clippy::disallowed_methods, reason = "the log is still being read, so there is nothing to close")]
-    pub(in crate::server) async fn unless_asked_to_end<T>(&mut self, loading: impl Future<Output = T>) -> T {
+    pub(in crate::server) async fn exit_on_signal_during<T>(&mut self, loading: impl Future<Output = T>) -> T {
         tokio::select! {
             loaded = supervisor::during(State::Loading, loading) => loaded,
             (name, _) = self.next() => {
@@ -56,7 +56,7 @@ impl Signals {
 
     /// Waits for a shutdown request. On a signal it also starts the final save, if one is configured. SHUTDOWN does its
     /// own save.
-    pub(in crate::server) async fn until_asked(&mut self, server: &Arc<Server>) {
+    pub(in crate::server) async fn wait_for_shutdown(&mut self, server: &Arc<Server>) {
         loop {
             let (name, setting) = tokio::select! {
                 biased;
@@ -66,15 +66,15 @@ impl Signals {
             tracing::info!("{name}");
             let flags = server.settings.string(setting);
             let has = |flag: &str| flags.split(' ').any(|word| word == flag);
-            if !server.saves_at_end(has("save"), has("nosave")) {
+            if !server.saves_on_shutdown(has("save"), has("nosave")) {
                 server.ask_shutdown();
             } else {
                 // Save in a separate task, so that a client or another signal can still request a shutdown without a
                 // save.
                 let server = Arc::clone(server);
-                let need = if has("force") { FileNeed::Never } else { FileNeed::IfComplete };
+                let need = if has("force") { SaveRequirement::Never } else { SaveRequirement::IfComplete };
                 runtime::spawn(async move {
-                    if let Err(error) = server.save_and_end(need, Occasion::Exit).await {
+                    if let Err(error) = server.save_and_shut_down(need, Occasion::Exit).await {
                         tracing::error!(%error, "{name}: shutdown failed; the server keeps running");
                     }
                 });

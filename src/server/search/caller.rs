@@ -12,5 +12,5 @@ pub(in crate::server) struct Caller {
     pub(super) context: Context,
     /// Set when the client's transaction was rejected because an index is being built, so it can be retried. The reply
     /// text cannot signal this, because a script could forge it.
-    pub(in crate::server) has_met_build: AtomicBool,
+    pub(in crate::server) hit_index_build: AtomicBool,
 }

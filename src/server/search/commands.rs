@@ -49,7 +49,7 @@ impl Caller {
     pub(in crate::server) fn of(session: &Session) -> Arc<Self> {
         let (client, user) = (Arc::clone(&session.client), Arc::clone(&session.user));
         let context = if session.is_in_exec { Context::Multi } else { Context::TopLevel };
-        Arc::new(Self { client, user, context, has_met_build: false.into() })
+        Arc::new(Self { client, user, context, hit_index_build: false.into() })
     }
 }
 

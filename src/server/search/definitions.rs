@@ -24,7 +24,7 @@ impl From<CommandError> for SearchError {
 }
 
 /// Returns the catalog with the metadata changes since epoch `since` applied, or `None` if there are none.
-fn followed(catalog: &Catalog, metadata: &Metadata, since: u64) -> Option<Catalog> {
+fn updated_catalog(catalog: &Catalog, metadata: &Metadata, since: u64) -> Option<Catalog> {
     let (mut next, records) = match metadata.changed_since(since, RECORDS) {
         Some(changed) if changed.is_empty() => return None,
         Some(changed) => (catalog.clone(), Vec::from_iter(changed)),
@@ -45,7 +45,7 @@ impl Server {
         let Some(metadata) = self.metadata().filter(|metadata| metadata.epoch() != epoch) else { return catalog };
         let (epoch, catalog) = &mut *self.search.catalog.write();
         let since = std::mem::replace(epoch, metadata.epoch());
-        if let Some(mut next) = followed(catalog, metadata, since) {
+        if let Some(mut next) = updated_catalog(catalog, metadata, since) {
             next.epoch = catalog.epoch + 1;
             *catalog = Arc::new(next);
             self.search.stamps.lock().clear();

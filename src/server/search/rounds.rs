@@ -232,7 +232,7 @@ impl Stream {
             (&self.rounds, self.next_key.clone().unwrap_or_default(), self.wanted.clone());
         let (parts, end) = rounds.ask(fan_out, Portion::Starting(start.clone())).await?;
         let results = rounds.merge(fan_out, parts, |parts, budget| {
-            rounds.request.merge_stretch(parts, (&start, end.as_deref()), &mut wanted, self.counted, budget)
+            rounds.request.merge_cursor_batch(parts, (&start, end.as_deref()), &mut wanted, self.counted, budget)
         })?;
         (self.next_key, self.wanted) = (end, wanted);
         Ok(results)

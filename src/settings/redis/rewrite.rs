@@ -79,7 +79,7 @@ impl Settings {
                 },
                 _ if is_same && (is_included || !positions.is_empty() || !self.is_pinned(setting)) => {}
                 Setting::Users => self.rewrite_users(&file, &positions, &mut draft)?,
-                _ if spec.is_for_nodes_only() && positions.is_empty() => {}
+                _ if spec.is_node_secret() && positions.is_empty() => {}
                 _ => {
                     positions.iter().for_each(|&position| draft.lines[position].clear());
                     match positions.last().filter(|_| !is_included) {

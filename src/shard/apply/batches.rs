@@ -153,7 +153,7 @@ impl<'p> Execution<'_, 'p> {
     #[inline]
     pub(super) fn deliver(&mut self, batch: &Submitted, replies: ReplyBuffer, outcome: CommandOutcome) {
         self.wakers.extend(batch.deliver(replies, outcome));
-        if batch.is_given_up() {
+        if batch.is_abandoned_by_client() {
             // The client stopped waiting, and its node is querying the outcome. If this replica leads again, it must
             // not report that nothing was executed.
             self.shard.outcomes.note_gap(self.index);

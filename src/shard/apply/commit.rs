@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use smallvec::{SmallVec, smallvec};
 
 use super::guard::{NOT_OWNED, owns_keys};
-use super::outcome::LEFT_OUT;
+use super::outcome::SKIPPED_AFTER_PANIC;
 use super::{Execution, UNREAD_REPLY_MAX_BYTES};
 use crate::clock::Tick;
 use crate::command::events::EventFilter;
@@ -78,7 +78,7 @@ impl Execution<'_, '_> {
                 call.answers.push(answer);
             }
             if has_committed && self.is_commit_awaited() {
-                self.serve_behind_operations(TrackerId::NONE)?;
+                self.serve_after_operations(TrackerId::NONE)?;
             }
         }
         self.executed_calls.extend(call);
@@ -167,7 +167,7 @@ impl Execution<'_, '_> {
                 // after the transaction's time.
                 let of_commit = self.header;
                 self.set_context(of_entry, self.shared);
-                self.serve_behind_operations(client.tracker())?;
+                self.serve_after_operations(client.tracker())?;
                 self.set_context(of_commit, self.shared);
             }
             buffer.take_back(0, false);
@@ -189,8 +189,8 @@ impl Execution<'_, '_> {
         self.operations += 1;
         let part = Part::Operation(self.operations);
         if self.shard.recovery.panics().leave_out(self.index, part) {
-            self.shard.note_left_out(self.index);
-            reply.error(LEFT_OUT);
+            self.shard.note_skipped_part(self.index);
+            reply.error(SKIPPED_AFTER_PANIC);
             return Ok(());
         }
         let begun = self.shard.queue.is_own(&self.header).then(Tick::now);
@@ -208,7 +208,7 @@ impl Execution<'_, '_> {
                 } else if let Some(client) = reader.filter(|_| self.shard.queue.is_own(&self.header)) {
                     self.read(spec, *db, args, client.touch(), reply)?;
                 } else if reader.is_some() {
-                    self.read_without_trace(spec, *db, args, reply)?;
+                    self.read_uncounted(spec, *db, args, reply)?;
                 }
                 self.sample(spec, args, begun);
             }

@@ -2,7 +2,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use super::outcome::{LEFT_OUT, STOPPED_UNKNOWN, conclude, fail};
+use super::outcome::{SKIPPED_AFTER_PANIC, STOPPED_UNKNOWN, conclude, fail};
 use super::undo::announce;
 use super::{Execution, guard};
 use crate::command::{
@@ -27,7 +27,7 @@ use crate::types::Db;
 use crate::types::rng::Rng;
 
 /// Error for a script's command whose reply depends on how one replica stores the key.
-const OF_ONE_REPLICA: &str =
+const REPLICA_SPECIFIC_IN_SCRIPT: &str =
     "ERR This Redis command is not allowed from a script that may write: replicas answer it differently";
 
 impl Execution<'_, '_> {
@@ -46,8 +46,8 @@ impl Execution<'_, '_> {
         let part = Part::Command(self.ordinal);
         let start = reply.len();
         if self.shard.recovery.panics().leave_out(self.index, part) {
-            self.shard.note_left_out(self.index);
-            return Ok(fail(CommandError::Static(LEFT_OUT), reply, start));
+            self.shard.note_skipped_part(self.index);
+            return Ok(fail(CommandError::Static(SKIPPED_AFTER_PANIC), reply, start));
         }
         if may_span_engines(spec) && self.spans_engines(spec, db, args) {
             return Ok(fail(CommandError::Static(KEYS_ARE_MOVING), reply, start));
@@ -94,7 +94,7 @@ impl Execution<'_, '_> {
                 return Ok(CommandOutcome::Done);
             }
             if spec.name == "OBJECT" {
-                return Ok(CommandOutcome::Failed(CommandError::Static(OF_ONE_REPLICA)));
+                return Ok(CommandOutcome::Failed(CommandError::Static(REPLICA_SPECIFIC_IN_SCRIPT)));
             }
             if let Some(error) = guard::refusal_in_script(self.store, spec, args, false) {
                 return Ok(CommandOutcome::Failed(error));
@@ -198,7 +198,7 @@ impl Execution<'_, '_> {
         let planted = self.planted.as_ref();
         let result = catch_unwind(AssertUnwindSafe(|| {
             if let Some(planted) = planted {
-                planted.panic_if_meant(&mut context, args);
+                planted.panic_if_targeted(&mut context, args);
             }
             handler(&mut context, args, reply)
         }));
@@ -206,7 +206,7 @@ impl Execution<'_, '_> {
             if !self.store.may_have_changed() {
                 self.shard.recovery.log_panic(self.index, self.ordinal, spec, args);
                 self.shard.recovery.note_departure(self.index, "a command panicked");
-                return Ok(fail(CommandError::Static(LEFT_OUT), reply, start));
+                return Ok(fail(CommandError::Static(SKIPPED_AFTER_PANIC), reply, start));
             }
             return Err(self.shard.recovery.note_panic(self.index, part, Some(spec), args));
         };

@@ -54,7 +54,7 @@ impl StateMachine for Machine {
         let (busy, now) = (self.busy.take(), clock::instant());
         let applied = self.guarded("applying a log entry", |shard| apply(shard, index, term, payload, (busy, now)));
         if self.shard.events.feeds().any() {
-            self.shard.events.feeds().end_unless_of(self.shard.store.read().owned());
+            self.shard.events.feeds().end_if_slots_changed(self.shard.store.read().owned());
         }
         self.busy = Some(now..clock::instant());
         applied
@@ -81,8 +81,8 @@ impl StateMachine for Machine {
                 return Err(io::Error::other("this replica has diverged from the log and cannot send a snapshot"));
             }
             // The newest snapshot may date from when the shard still used row engines.
-            let rests_on_files = newest.map_or(Ok(false), |(body, offset)| snapshot::rests_on_files(body, offset))?;
-            if !rests_on_files && shard.store.read().row_engine_bits() == 0 {
+            let depends_on_engine_files = newest.map_or(Ok(false), |(body, offset)| snapshot::depends_on_engine_files(body, offset))?;
+            if !depends_on_engine_files && shard.store.read().row_engine_bits() == 0 {
                 return Ok(None);
             }
             let job = snapshot::begin_whole(shard).map_err(io::Error::other)?;
@@ -101,7 +101,7 @@ impl StateMachine for Machine {
             if !shard.slots.has_first_holdings() {
                 shard.queue.set_knows_slots(true);
             }
-            shard.note_service();
+            shard.update_service_state();
             shard.reads.note_free();
             shard.events.tell(KeyEvent::Restored);
             shard.note_applied(index);

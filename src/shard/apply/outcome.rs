@@ -7,7 +7,7 @@ use crate::script::Fault;
 use crate::storage::{StorageError, StorageResult};
 
 /// Error for a command that had no effect because it panicked, now or in an earlier run.
-pub(in crate::shard) const LEFT_OUT: &str =
+pub(in crate::shard) const SKIPPED_AFTER_PANIC: &str =
     "ERR the command was not executed: it failed with an internal error; see the server log";
 
 /// Error for commands that were already in the log when the shard stopped.

@@ -177,7 +177,7 @@ impl<'p> Execution<'_, 'p> {
             // SCRIPT KILL could stop a script only on the leader.
             && matches!(spec.handler, Handler::Read(_)) && !spec.flags.has(Flags::SCRIPT)
         {
-            self.read_without_trace(spec, db, &args, reply)?;
+            self.read_uncounted(spec, db, &args, reply)?;
         } else {
             batch.is_whole = false;
         }
@@ -186,7 +186,7 @@ impl<'p> Execution<'_, 'p> {
     }
 
     /// Executes a read without counting hits or misses and without publishing. Only the leader does those.
-    pub(super) fn read_without_trace(
+    pub(super) fn read_uncounted(
         &mut self,
         spec: &'static CommandSpec,
         db: Db,

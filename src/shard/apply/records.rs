@@ -29,7 +29,7 @@ impl Execution<'_, '_> {
                 self.sweeps += 1;
                 let part = Part::Sweep(self.sweeps);
                 if self.shard.recovery.panics().leave_out(self.index, part) {
-                    self.shard.note_left_out(self.index);
+                    self.shard.note_skipped_part(self.index);
                     return Ok(());
                 }
                 self.part = part;
@@ -100,7 +100,7 @@ impl Execution<'_, '_> {
             let begun = (kind != EngineKind::Hash).then(clock::instant);
             let keys = engine.expire_due(until, limit, &mut |db, key| {
                 if let Some(planted) = planted {
-                    planted.panic_if_expiry_is_meant(key);
+                    planted.panic_if_expiry_is_targeted(key);
                 }
                 shard.events.tell(KeyEvent::Expired(db, key));
                 propagate(db, &[b"DEL", key]);

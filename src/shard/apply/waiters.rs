@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::Execution;
-use super::outcome::{LEFT_OUT, fail};
+use super::outcome::{SKIPPED_AFTER_PANIC, fail};
 use crate::clock::Tick;
 use crate::command::streams::has_news;
 use crate::command::{CommandError, CommandOutcome, CommandSpec, ReadContext, Waiting, find};
@@ -133,7 +133,7 @@ impl<'p> Execution<'_, 'p> {
     }
 
     /// Serves the blocked clients that a commit's operations have made ready so far. Runs on every replica.
-    pub(super) fn serve_behind_operations(&mut self, writer: TrackerId) -> StorageResult<()> {
+    pub(super) fn serve_after_operations(&mut self, writer: TrackerId) -> StorageResult<()> {
         self.shard.events.invalidations().report(writer);
         self.begun = Tick::now();
         self.waiters.iter_mut().for_each(|waiters| waiters.is_due = true);
@@ -215,9 +215,9 @@ impl<'p> Execution<'_, 'p> {
         let protocol = client.map(|it| it.protocol).or(label.map(|it| it.protocol)).unwrap_or(Protocol::Resp2);
         let seed = self.header.seed.wrapping_add(self.ordinal);
         let outcome = if self.shard.recovery.panics().leave_out(self.index, part) {
-            self.shard.note_left_out(self.index);
+            self.shard.note_skipped_part(self.index);
             let start = replies.len();
-            fail(CommandError::Static(LEFT_OUT), &mut replies.reply(protocol), start)
+            fail(CommandError::Static(SKIPPED_AFTER_PANIC), &mut replies.reply(protocol), start)
         } else {
             self.change(part, spec, db, args, seed, &mut replies.reply(protocol))?
         };

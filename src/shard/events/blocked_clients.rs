@@ -193,7 +193,7 @@ impl BlockedClients {
 
     /// Removes a client and returns true, unless it is being served. In that case a popped element would be lost, so
     /// the client is only marked as leaving.
-    fn leave_at_rest(&self, order: u64) -> bool {
+    fn leave_unless_served(&self, order: u64) -> bool {
         let mut state = self.state.lock();
         if let Some(client) = state.clients.get_mut(&order).filter(|client| client.stage == Stage::Served) {
             client.is_leaving = true;

@@ -70,7 +70,7 @@ struct State {
 }
 
 impl State {
-    fn hears_all(&self) -> bool {
+    fn all_nodes_are_current(&self) -> bool {
         self.current_at.values().all(|at| at.elapsed() < CURRENT_WITHIN)
     }
 
@@ -159,7 +159,7 @@ impl Feed {
     /// Returns false if the feed has ended, or if changes may be delayed on another node.
     pub fn is_current(&self) -> bool {
         let state = self.state.lock();
-        state.end.is_none() && state.hears_all()
+        state.end.is_none() && state.all_nodes_are_current()
     }
 
     /// Returns the total number of bytes ever appended.
@@ -193,7 +193,7 @@ impl Feed {
     pub async fn take(&self) -> Result<Vec<u8>, String> {
         self.wait_for(|state| {
             // Other shards' writes may depend on the delayed ones, so send nothing.
-            if !state.hears_all() {
+            if !state.all_nodes_are_current() {
                 return Vec::new();
             }
             state.release();
@@ -291,7 +291,7 @@ impl Feeds {
     /// Ends the feeds that began when the shard owned different slots. Writes from a slot's old and new owner are not
     /// ordered, and the new owner may have no replica on this node.
     #[cold]
-    pub(in crate::shard) fn end_unless_of(&self, owned: &SlotSet) {
+    pub(in crate::shard) fn end_if_slots_changed(&self, owned: &SlotSet) {
         let list = self.list.lock();
         for feed in list.iter().filter(|(_, slots)| slots != owned).filter_map(|(feed, _)| feed.upgrade()) {
             feed.end("slots have moved to another shard");

@@ -181,12 +181,12 @@ impl Events {
         only: Option<&[u8]>,
     ) {
         if !before.is_empty() {
-            self.tell_changed(store, now, before, only);
+            self.emit_changes(store, now, before, only);
         }
     }
 
     #[cold]
-    fn tell_changed(&self, store: &Store, now: UnixMs, before: Vec<KeyBefore>, only: Option<&[u8]>) {
+    fn emit_changes(&self, store: &Store, now: UnixMs, before: Vec<KeyBefore>, only: Option<&[u8]>) {
         for change in before.into_iter().filter_map(|key| key.change(store, now, only)) {
             self.tell(change.event());
         }

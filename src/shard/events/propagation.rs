@@ -97,7 +97,7 @@ fn derive(effects: &mut Effects, context: &WriteContext<'_>, spec: &CommandSpec,
             Some(None) => effects.push(db, &[b"PERSIST", key]),
             None => effects.push(db, &[b"DEL", key]),
         },
-        "RESTORE" | "RESTORE-ASKING" if !is_widely_known(args[3]) || rdb::extension_of(args[3]).is_some() => {
+        "RESTORE" | "RESTORE-ASKING" if !has_portable_rdb_version(args[3]) || rdb::extension_of(args[3]).is_some() => {
             effects.push_value(context.store, context.at(key), context.now)?;
         }
         "RESTORE" | "RESTORE-ASKING" => match context.meta(key)?.map(|meta| meta.expires_at) {
@@ -141,7 +141,7 @@ fn derive(effects: &mut Effects, context: &WriteContext<'_>, spec: &CommandSpec,
 }
 
 /// Returns whether the RDB version in a DUMP payload's footer is one that every replica accepts.
-fn is_widely_known(payload: &[u8]) -> bool {
+fn has_portable_rdb_version(payload: &[u8]) -> bool {
     payload.last_chunk::<10>().is_some_and(|&[low, high, ..]| u16::from_le_bytes([low, high]) <= rdb::VERSION)
 }
 

@@ -19,7 +19,7 @@ pub(super) struct Lifecycle {
     replicated: AtomicBool,
     stopped: AtomicBool,
     /// Whether the shard stopped after an error that does not indicate corrupt files.
-    stopped_in_passing: AtomicBool,
+    stopped_by_transient_error: AtomicBool,
     /// Set while the shard is stopped, has diverged from the log, or is restoring a snapshot.
     out_of_service: AtomicBool,
     /// The proposer and the ticker, which keep the shard alive until they end.
@@ -32,7 +32,7 @@ impl Lifecycle {
         Self {
             replicated: AtomicBool::new(replicated),
             stopped: AtomicBool::new(false),
-            stopped_in_passing: AtomicBool::new(false),
+            stopped_by_transient_error: AtomicBool::new(false),
             out_of_service: AtomicBool::new(out_of_service),
             tasks: Mutex::default(),
             alarm: Alarm::default(),
@@ -45,8 +45,8 @@ impl Lifecycle {
     }
 
     /// Returns whether the error that stopped the shard may be transient.
-    pub(super) fn has_stopped_in_passing(&self) -> bool {
-        self.stopped_in_passing.load(Ordering::Acquire)
+    pub(super) fn is_stop_transient(&self) -> bool {
+        self.stopped_by_transient_error.load(Ordering::Acquire)
     }
 
     #[inline]
@@ -60,7 +60,7 @@ impl Lifecycle {
         self.alarm.ring();
     }
 
-    /// Takes the replica out of service until the next [`Shard::note_service`].
+    /// Takes the replica out of service until the next [`Shard::update_service_state`].
     pub(super) fn suspend_service(&self) {
         self.out_of_service.store(true, Ordering::Relaxed);
     }
@@ -83,7 +83,7 @@ impl Shard {
     }
 
     /// Recomputes whether the replica is in service. Call this whenever one of the conditions changes.
-    pub(super) fn note_service(&self) {
+    pub(super) fn update_service_state(&self) {
         let is_out = self.lifecycle.is_stopped() || self.recovery.is_foreign();
         self.lifecycle.out_of_service.store(is_out, Ordering::Relaxed);
         self.lifecycle.wake_ticker();

@@ -56,12 +56,12 @@ impl Shard {
         };
         let group = Group::open(group_options, machine).await?;
         group.delay_commit_notices();
-        shard.tell_time(&group);
+        shard.install_read_time_source(&group);
         let _ = shard.group.set(group);
         shard.snapshots.set_last_index(shard.status().snapshot_index.unwrap_or(0));
         shard.keep_running("the log proposer task", runtime::queued(Proposer::new(Arc::clone(&shard)).run()));
         if !shard.is_replicated() {
-            shard.pass_engines().await;
+            shard.advance_log_past_engines().await;
         }
         shard.keep_running("the shard maintenance task", ticker::tick_forever(Arc::clone(&shard)));
         Ok(shard)
@@ -147,7 +147,7 @@ impl Shard {
     /// If the raft group has stopped or cannot read its directory.
     pub async fn join(self: &Arc<Self>, cluster: &ClusterOptions, first_slots: SlotSet) -> Result<(), GroupError> {
         self.group().join(&cluster.bus).await?;
-        self.tell_time(self.group());
+        self.install_read_time_source(self.group());
         self.slots.begin_with(&mut self.lock_for_machine(), Holdings::new(self.id, first_slots));
         self.note_conversion();
         self.queue.fence_entries();
@@ -158,7 +158,7 @@ impl Shard {
     }
 
     /// Installs the callback through which the group reports this shard's read time to other replicas.
-    fn tell_time(self: &Arc<Self>, group: &Group) {
+    fn install_read_time_source(self: &Arc<Self>, group: &Group) {
         let weak = Arc::downgrade(self);
         group.set_time(move || weak.upgrade().map_or(i64::MIN, |shard| shard.time.of_read(clock::now()).0));
     }

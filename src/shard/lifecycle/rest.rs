@@ -38,13 +38,13 @@ impl Alarm {
 }
 
 /// Sleeps for up to `REST` if the shard has applied nothing since index `ticked` and has no timed work pending.
-pub(super) async fn rest_if_idle(shard: &Shard, ticked: LogIndex, leadership: &mut watch::Receiver<Leadership>) {
+pub(super) async fn sleep_if_idle(shard: &Shard, ticked: LogIndex, leadership: &mut watch::Receiver<Leadership>) {
     let alarm = &shard.lifecycle.alarm;
     // Set this before locking the store, so that a concurrent entry is either seen by `is_idle` or rings the alarm.
     alarm.is_set.store(true, Relaxed);
     if is_idle(shard, ticked) {
         tokio::select! {
-            () = tokio::time::sleep_until(end_of_rest()) => {}
+            () = tokio::time::sleep_until(next_idle_tick()) => {}
             () = alarm.rung.notified() => {}
             Ok(()) = leadership.changed() => {}
         }
@@ -53,7 +53,7 @@ pub(super) async fn rest_if_idle(shard: &Shard, ticked: LogIndex, leadership: &m
 }
 
 /// Returns the next multiple of `REST`, so that one thread wake-up serves all idle shards.
-fn end_of_rest() -> Instant {
+fn next_idle_tick() -> Instant {
     static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
     let (origin, now) = (*ORIGIN, Instant::now());
     now + REST - Duration::from_nanos(((now - origin).as_nanos() % REST.as_nanos()) as u64)

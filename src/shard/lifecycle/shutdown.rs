@@ -26,11 +26,11 @@ impl Shard {
         while !self.queue.is_empty() && writable() && begun.elapsed() < DRAIN_MAX {
             tokio::time::sleep(std::time::Duration::from_millis(1)).await;
         }
-        let drained = writable() && self.queue.submit_and_wait_bounded().await;
+        let drained = writable() && self.queue.await_log_barrier().await;
         tracing::debug!(drained, "stopping the shard");
         self.stop();
         self.lifecycle.end_tasks().await;
-        self.queue.close_for_good();
+        self.queue.close_permanently();
         proposer::refuse_all(self);
         self.group().shutdown().await;
         crate::shard::search::close(self).await;
@@ -59,28 +59,28 @@ impl Shard {
 
     /// Stops the shard after an error that is local to this replica.
     pub(in crate::shard) fn fail(&self, what: &str, error: &StorageError) {
-        self.lifecycle.stopped_in_passing.store(!error.is_damage(), Ordering::Release);
+        self.lifecycle.stopped_by_transient_error.store(!error.is_damage(), Ordering::Release);
         tracing::error!(shard = self.id.0, %error, "{what}; stopping the shard");
         self.end();
     }
 
     pub(in crate::shard) fn stop(&self) {
         self.lifecycle.stopped.store(true, Ordering::Relaxed);
-        self.note_service();
+        self.update_service_state();
     }
 
     /// Stops the shard after a panic. A panic does not indicate corrupt files.
     #[cold]
     pub(in crate::shard) fn fail_after_panic(&self, what: &str) {
         tracing::error!(shard = self.id.0, "{what} panicked: this is a bug in kvorum; stopping the shard");
-        self.lifecycle.stopped_in_passing.store(true, Ordering::Release);
+        self.lifecycle.stopped_by_transient_error.store(true, Ordering::Release);
         self.end();
     }
 
     /// Stops accepting commands, and replies to all waiting clients.
     fn end(&self) {
         self.stop();
-        self.queue.close_for_good();
+        self.queue.close_permanently();
         proposer::refuse_all(self);
         for proposal in self.queue.abandon_all() {
             proposer::lose(proposal, ENDED_UNKNOWN);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::rest::rest_if_idle;
+use super::rest::sleep_if_idle;
 use crate::clock;
 use crate::limits::{GARBAGE_STEP_ROWS, GARBAGE_STEPS_PER_TICK};
 use crate::shard::expiry::sweep_expired;
@@ -46,13 +46,13 @@ pub(super) async fn tick_forever(shard: Arc<Shard>) {
             // A retry blocks reads and may write gigabytes, so back off in proportion to its duration.
             retry_at = clock::instant() + ENGINE_RETRY.max(begun.elapsed() * ENGINE_RETRY_PAUSE);
         }
-        answer_those_who_wait(&shard, &mut stalled_since);
-        give_up_leading(&shard, &mut cut_off_since);
+        time_out_stalled_log(&shard, &mut stalled_since);
+        time_out_lost_quorum(&shard, &mut cut_off_since);
         if is_stuck_follower(&shard) {
             shard.reads.note_stuck();
         }
         shard.maintain_integrity();
-        shard.settle_rows_if_due();
+        shard.reconcile_if_due();
         sweep_expired(&shard);
         sweep_garbage(&shard);
         shard.report_memory();
@@ -69,29 +69,29 @@ pub(super) async fn tick_forever(shard: Arc<Shard>) {
         search::start_if_due(&shard);
         // Do not sleep after the first tick following an entry: it may have skipped work on a locked store.
         if ticked.replace(applied) == Some(applied) && cut_off_since.is_none() {
-            rest_if_idle(&shard, applied, &mut leadership).await;
+            sleep_if_idle(&shard, applied, &mut leadership).await;
         }
     }
 }
 
 /// Fails the waiting commands once the log has been stalled for `STALL_TIMEOUT`.
-fn answer_those_who_wait(shard: &Shard, stalled_since: &mut Option<Instant>) {
+fn time_out_stalled_log(shard: &Shard, stalled_since: &mut Option<Instant>) {
     if shard.log.is_stalled().is_none() {
         *stalled_since = None;
     } else if stalled_since.get_or_insert_with(clock::instant).elapsed() >= STALL_TIMEOUT {
-        give_up_waiting(shard);
+        fail_stalled_commands(shard);
     }
 }
 
 /// Releases waiting clients once a leader has had no lease for `QUORUM_TIMEOUT`. Proposed entries get an unknown
 /// outcome, and queued batches are retried at the current leader. Idle time as a follower does not count. A former
 /// leader with a stalled disk would never learn the outcomes, so it does not wait for the timeout.
-fn give_up_leading(shard: &Shard, cut_off_since: &mut Option<Instant>) {
+fn time_out_lost_quorum(shard: &Shard, cut_off_since: &mut Option<Instant>) {
     // A leader that is out of service because it has diverged has its own entries in flight.
     if !shard.is_replicated() || shard.group().has_lease() || (!shard.is_leader() && shard.queue.is_idle()) {
         *cut_off_since = None;
     } else if cut_off_since.get_or_insert_with(clock::instant).elapsed() >= QUORUM_TIMEOUT || is_stuck_follower(shard) {
-        shard.queue.refuse_waiting().into_iter().for_each(bounce);
+        shard.queue.drain_waiting().into_iter().for_each(bounce);
         for proposal in shard.queue.abandon_all() {
             lose(proposal, OUTCOME_UNKNOWN);
         }
@@ -100,11 +100,11 @@ fn give_up_leading(shard: &Shard, cut_off_since: &mut Option<Instant>) {
 
 /// Fails all commands that wait for a stalled log. Proposed entries may still execute once there is space; queued
 /// batches never will.
-fn give_up_waiting(shard: &Shard) {
+fn fail_stalled_commands(shard: &Shard) {
     // Reads are still served on a full disk.
     shard.group().release_reads();
     let lacks_files = shard.log.is_stalled() == Some(crate::raft::StallReason::TooManyFiles);
-    for proposal in shard.queue.refuse_waiting() {
+    for proposal in shard.queue.drain_waiting() {
         refuse(proposal, shard.space.refusal());
     }
     for proposal in shard.queue.abandon_all() {

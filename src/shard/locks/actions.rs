@@ -14,7 +14,7 @@ use crate::level::Level;
 use crate::resp::{Reply, ReplyBuffer};
 use crate::runtime::block_in_place;
 use crate::shard::Shard;
-use crate::shard::apply::outcome::{LEFT_OUT, conclude};
+use crate::shard::apply::outcome::{SKIPPED_AFTER_PANIC, conclude};
 use crate::shard::events::key_events::{KeyBefore, is_there, may_keep_entries};
 use crate::shard::events::notifications::{PriorKeys, misses_of_read, of_expired_hash};
 use crate::shard::moving::KEYS_ARE_MOVING;
@@ -147,7 +147,7 @@ impl Trial {
             // The fork may be partly modified, and dropping it could panic again.
             std::mem::forget(self.fork.take());
             tracing::error!(shard = setting.shard.id().0, "a command panicked in a trial; this is a bug in kvorum");
-            Err(Response::refused(LEFT_OUT))
+            Err(Response::refused(SKIPPED_AFTER_PANIC))
         })
     }
 

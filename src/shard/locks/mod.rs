@@ -139,7 +139,7 @@ impl Locking {
     }
 
     /// Returns whether transactions are making progress and none is stuck. If so, lock waiters do not time out.
-    pub(super) fn is_occupied(&self) -> bool {
+    pub(super) fn is_making_progress(&self) -> bool {
         let is_renewed = self.known.read().renewed_at.is_some_and(|at| at.elapsed() < DRIVER_SILENCE_MAX);
         (is_renewed || (self.has_recent_commit() && Level::LONG_TRANSACTIONS.is_in_force())) && !self.has_stuck_lock()
     }

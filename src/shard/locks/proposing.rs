@@ -91,7 +91,7 @@ fn fail_point(step: &Step) -> Option<FailPoint> {
 /// Makes a large flush on a disk engine abort incoming migrations first. During a migration a flush deletes keys one by
 /// one, for which the engine would hold all of them in memory. Returns `Some(false)` if the flush must wait for a
 /// hand-over to finish, and `None` if the replica is stuck.
-async fn make_way_for_flush(shard: &Shard, steps: &mut [Step]) -> Option<bool> {
+async fn prepare_large_flush(shard: &Shard, steps: &mut [Step]) -> Option<bool> {
     let Some(Step::Prepare { work, slots, .. }) = steps.first_mut() else { return Some(true) };
     if !shard.keyspaces.has_row_engines() || !work.replaces_databases() {
         return Some(true);
@@ -168,7 +168,7 @@ impl Steps {
             return Response::refused(BELOW_LEVEL);
         }
         let until = clock::instant() + Duration::from_millis(wait_ms).min(WAIT_MAX);
-        match make_way_for_flush(shard, &mut steps).await {
+        match prepare_large_flush(shard, &mut steps).await {
             Some(true) => {}
             Some(false) => return Response::Moved(Vec::new()),
             None => return shard.not_leading(),
@@ -393,7 +393,7 @@ impl StepAdmission<'_> {
         if !self.shard.is_leader() {
             return self.shard.not_leading();
         }
-        if self.shard.locks.is_occupied() {
+        if self.shard.locks.is_making_progress() {
             return Response::Occupied;
         }
         let answers = vec![Answer::Busy { epoch: self.shard.locks.epoch() }; self.steps.len()];

@@ -31,7 +31,7 @@ impl Shard {
 
     /// Waits until the currently prepared transactions whose work `matters` have finished. Their clients may already
     /// have replies, and a read of all keys ignores locks, so it would miss their writes. Returns false on timeout.
-    pub(in crate::shard) async fn outwait_prepared(&self, matters: impl Fn(&Work) -> bool) -> bool {
+    pub(in crate::shard) async fn wait_for_prepared(&self, matters: impl Fn(&Work) -> bool) -> bool {
         const POLL: Duration = Duration::from_millis(1);
         let until = clock::instant() + LOCK_WAIT_MAX;
         let mut ids: Vec<_> = self
@@ -39,7 +39,7 @@ impl Shard {
             .with_locks(|locks| locks.transactions().filter(|it| matters(&it.work)).map(|it| it.id).collect());
         loop {
             self.locks.with_locks(|locks| ids.retain(|id| locks.get(*id).is_some_and(|it| it.phase.is_prepared())));
-            if ids.is_empty() || (clock::instant() >= until && !self.locks.is_occupied()) {
+            if ids.is_empty() || (clock::instant() >= until && !self.locks.is_making_progress()) {
                 return ids.is_empty();
             }
             self.locks.hasten_commits();
@@ -58,7 +58,7 @@ pub(super) async fn wait_for_turn(shard: &Shard, ticket: Ticket, mode: Mode, unt
             return Some(ticket);
         }
         // Only shared waiters extend their wait. An exclusive waiter may hold other locks, so it times out and retries.
-        let is_patient = || mode == Mode::Shared && shard.locks.is_occupied();
+        let is_patient = || mode == Mode::Shared && shard.locks.is_making_progress();
         if clock::instant() >= until && !is_patient() {
             return None;
         }

@@ -61,7 +61,7 @@ impl Attempt {
                 tokio::time::sleep(FORWARD_RETRY).await;
             }
             // The attempt's entry may still be in flight although no client waits for it.
-            if !shard.queue.submit_and_wait_bounded().await {
+            if !shard.queue.await_log_barrier().await {
                 return not_leader();
             }
             shard.outcomes.fence(id, shard.applied_index());

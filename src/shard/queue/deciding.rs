@@ -245,7 +245,7 @@ impl Queue {
     }
 
     /// Removes everything that is waiting to be decided, for the caller to reject.
-    pub(super) fn refuse_deciding(&self) -> Option<Proposal> {
+    pub(super) fn drain_deciding(&self) -> Option<Proposal> {
         let Deciding { conditional, cross_engine, tasks, .. } = std::mem::take(&mut *self.deciding.lock());
         let cross_engine = cross_engine.into_iter().map(|commands| commands.submitted);
         let batches: Vec<Submitted> =

@@ -83,21 +83,21 @@ impl Queue {
         }
         proposal.sequence = sequence;
         proposal.moments.closed = Some(clock::instant());
-        self.under_way.lock().push_back(proposal);
+        self.proposals_in_flight.lock().push_back(proposal);
         log
     }
 
     /// Attaches events to the most recently closed entry, to be published when it is applied. Must be called before the
     /// entry is proposed.
     pub(crate) fn attach_notifications(&self, notifications: Vec<Notification>, messages: Vec<Step>) {
-        if let Some(proposal) = self.under_way.lock().back_mut() {
+        if let Some(proposal) = self.proposals_in_flight.lock().back_mut() {
             (proposal.notifications, proposal.messages) = (notifications, messages);
         }
     }
 
     /// Modifies the proposal of an entry that is closed but not yet proposed.
     pub(crate) fn with_proposal<T>(&self, sequence: u64, change: impl FnOnce(&mut Proposal) -> T) -> Option<T> {
-        self.under_way.lock().back_mut().filter(|proposal| proposal.sequence == sequence).map(change)
+        self.proposals_in_flight.lock().back_mut().filter(|proposal| proposal.sequence == sequence).map(change)
     }
 
     /// Returns the number of closed entries that are neither applied nor abandoned.
@@ -123,20 +123,20 @@ impl Queue {
         if !self.is_own(header) {
             return None;
         }
-        let mut under_way = self.under_way.lock();
-        let position = under_way.iter().position(|proposal| proposal.sequence == header.sequence)?;
-        under_way.remove(position)
+        let mut proposals_in_flight = self.proposals_in_flight.lock();
+        let position = proposals_in_flight.iter().position(|proposal| proposal.sequence == header.sequence)?;
+        proposals_in_flight.remove(position)
     }
 
     /// Removes and returns the proposal with this sequence number, if it was not applied.
     pub(crate) fn abandon(&self, sequence: u64) -> Option<Proposal> {
-        let mut under_way = self.under_way.lock();
-        let position = under_way.iter().position(|proposal| proposal.sequence == sequence)?;
-        under_way.remove(position)
+        let mut proposals_in_flight = self.proposals_in_flight.lock();
+        let position = proposals_in_flight.iter().position(|proposal| proposal.sequence == sequence)?;
+        proposals_in_flight.remove(position)
     }
 
     /// Removes and returns all unapplied proposals. The caller reports an unknown outcome to their clients.
     pub(crate) fn abandon_all(&self) -> Vec<Proposal> {
-        self.under_way.lock().drain(..).collect()
+        self.proposals_in_flight.lock().drain(..).collect()
     }
 }

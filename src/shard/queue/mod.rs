@@ -86,7 +86,7 @@ impl Waiting {
         self.log.len() + self.text_bytes >= ENTRY_TARGET_BYTES
     }
 
-    fn make_room(&mut self, sizes: Sizes) {
+    fn reserve_like(&mut self, sizes: Sizes) {
         self.log.reserve((sizes.log_bytes + sizes.log_bytes / 4).saturating_sub(self.log.len()));
         self.proposal.batches.reserve(sizes.batches);
         self.proposal.ops.reserve(sizes.ops);
@@ -138,7 +138,7 @@ pub(crate) struct Queue {
     waiting: Mutex<VecDeque<Waiting>>,
     last_sizes: Mutex<Sizes>,
     deciding: Mutex<Deciding>,
-    under_way: Mutex<VecDeque<Proposal>>,
+    proposals_in_flight: Mutex<VecDeque<Proposal>>,
     /// The number of closed entries that are neither applied nor abandoned.
     in_flight: AtomicUsize,
     /// The maximum number of keys that the next sweep removes.
@@ -169,7 +169,7 @@ impl Queue {
             last_sizes: Mutex::default(),
             deciding: Mutex::default(),
             microseconds: microseconds::Microseconds::default(),
-            under_way: Mutex::default(),
+            proposals_in_flight: Mutex::default(),
             in_flight: AtomicUsize::new(0),
             sweep_max_keys: AtomicU32::new(EXPIRE_SWEEP_MAX_KEYS),
             changed: Notify::new(),
@@ -324,7 +324,7 @@ impl Queue {
         {
             batch.log.move_into(&mut entry.log);
         } else if entry.proposal.batches.is_empty() || entry.log.capacity() - entry.log.len() < batch.log.len() {
-            entry.make_room(*self.last_sizes.lock());
+            entry.reserve_like(*self.last_sizes.lock());
         }
         entry.push(submitted, needs.as_ref(), (&batch.log, &batch.local, &batch.ops));
         drop(waiting);
@@ -378,7 +378,7 @@ impl Queue {
 
     /// Returns whether nothing is queued or in flight.
     pub(crate) fn is_idle(&self) -> bool {
-        self.under_way.lock().is_empty() && self.is_empty()
+        self.proposals_in_flight.lock().is_empty() && self.is_empty()
     }
 
     /// Returns the number of batches and transaction calls currently in the next entry.
@@ -391,15 +391,15 @@ impl Queue {
     }
 
     /// Removes and returns everything that is waiting to be proposed, for the caller to reject.
-    pub(crate) fn refuse_waiting(&self) -> Vec<Proposal> {
+    pub(crate) fn drain_waiting(&self) -> Vec<Proposal> {
         let mut refused: Vec<Proposal> = self.waiting.lock().drain(..).map(|entry| entry.proposal).collect();
-        refused.extend(self.refuse_deciding());
+        refused.extend(self.drain_deciding());
         self.room.notify_waiters();
         refused
     }
 
-    /// Closes the queue permanently. The caller must then [reject](Self::refuse_waiting) what is still queued.
-    pub(crate) fn close_for_good(&self) {
+    /// Closes the queue permanently. The caller must then [reject](Self::drain_waiting) what is still queued.
+    pub(crate) fn close_permanently(&self) {
         let _nothing_is_added_now = (self.waiting.lock(), self.deciding.lock());
         self.closed.store(true, Ordering::Relaxed);
     }
@@ -412,7 +412,7 @@ impl Queue {
 
     /// Logs an empty sweep as a barrier, and waits up to five seconds. Returns true if it was applied, and with it all
     /// earlier entries.
-    pub(crate) async fn submit_and_wait_bounded(&self) -> bool {
+    pub(crate) async fn await_log_barrier(&self) -> bool {
         let last = self.submit_and_wait(|encoder| encoder.expire(UnixMs(i64::MIN), 0));
         tokio::time::timeout(Duration::from_secs(5), last).await.unwrap_or(false)
     }

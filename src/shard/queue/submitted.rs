@@ -14,7 +14,7 @@ use crate::shard::log_entry::Marker;
 use crate::shard::outcomes::Attempt;
 
 /// Error for a batch that was dropped without a response.
-const FORGOTTEN: &str = "ERR outcome unknown: the server failed while the command was in flight; see its log";
+const DROPPED_UNKNOWN: &str = "ERR outcome unknown: the server failed while the command was in flight; see its log";
 
 /// The reply destination and layout of a submitted batch. If it is dropped without a response, for any reason, the
 /// batch is [lost](Self::lose).
@@ -81,7 +81,7 @@ impl Submitted {
     }
 
     /// Returns whether the client has stopped waiting, so that a response would be discarded.
-    pub(crate) fn is_given_up(&self) -> bool {
+    pub(crate) fn is_abandoned_by_client(&self) -> bool {
         self.mailbox.turn() != self.turn
     }
 
@@ -138,6 +138,6 @@ impl Submitted {
 
 impl Drop for Submitted {
     fn drop(&mut self) {
-        self.lose(FORGOTTEN);
+        self.lose(DROPPED_UNKNOWN);
     }
 }

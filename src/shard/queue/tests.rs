@@ -69,7 +69,7 @@ fn transactions_on_a_condition_have_a_bound() {
         let mut verdict = Some(verdict);
         let mut decide = |_: &Conditional| {
             // The queue may be drained concurrently while a decision runs.
-            queue.refuse_waiting();
+            queue.drain_waiting();
             verdict.take().expect("there is one")
         };
         let entry = queue.take_conditional((1, UnixMs(77), 0), 5, &mut decide, &mut Vec::new());

@@ -216,7 +216,7 @@ impl Shard {
         if self.barrier(ReadPolicy::Follower).await.is_err() {
             return false;
         }
-        let _ = tokio::time::timeout(PREPARED_WAIT_MAX, self.outwait_prepared(|_| true)).await;
+        let _ = tokio::time::timeout(PREPARED_WAIT_MAX, self.wait_for_prepared(|_| true)).await;
         true
     }
 
@@ -275,7 +275,7 @@ impl Shard {
             let mut ticket = None;
             if must_wait {
                 let until = *deadline.get_or_insert_with(|| clock::instant() + LOCK_WAIT_MAX);
-                if clock::instant() < until || self.locks.is_occupied() {
+                if clock::instant() < until || self.locks.is_making_progress() {
                     ticket = Box::pin(self.wait_in_line(batch.lock_names(), Mode::Shared, until)).await;
                 }
                 if ticket.is_none() {
@@ -340,7 +340,7 @@ impl Shard {
                 Ok(told) => {
                     let may_miss = self.locks.has_locks() && policy != ReadPolicy::Stale && batch.is_about_all_keys();
                     if may_miss {
-                        match Box::pin(self.reads.unless_stuck(self.outwait_prepared(|_| true))).await {
+                        match Box::pin(self.reads.unless_stuck(self.wait_for_prepared(|_| true))).await {
                             Some(true) => {}
                             Some(false) => return Executed::Refused(SLOTS_LOCKED),
                             None => return Executed::NotLeader(self.leader()),
@@ -387,7 +387,7 @@ impl Shard {
             return Executed::Refused(refusal);
         }
         batch.want_ends();
-        batch.only_whole = batch.scope.as_ref().is_some_and(|scope| self.is_too_large_for_keys(batch, scope));
+        batch.only_whole = batch.scope.as_ref().is_some_and(|scope| self.is_too_large_to_flush_by_key(batch, scope));
         loop {
             if mailbox.drops_write() {
                 return Executed::Refused(CLIENT_LEFT);
@@ -576,7 +576,7 @@ impl Shard {
 
     /// Returns whether a scope has too many keys for a disk engine to delete one by one, which would hold them all in
     /// memory. The leader decides this for all replicas, because a replica cannot count keys during a replay.
-    fn is_too_large_for_keys(&self, batch: &CommandBatch, scope: &SlotSet) -> bool {
+    fn is_too_large_to_flush_by_key(&self, batch: &CommandBatch, scope: &SlotSet) -> bool {
         self.keyspaces.has_row_engines() && {
             let store = self.replica();
             let one_database = batch.single().filter(|step| step.spec.flushes_one_database());

@@ -14,7 +14,7 @@ use crate::level::Level;
 use crate::resp::Reply;
 use crate::runtime::block_in_place;
 use crate::script::as_sent;
-use crate::shard::apply::outcome::{LEFT_OUT, conclude, fail};
+use crate::shard::apply::outcome::{SKIPPED_AFTER_PANIC, conclude, fail};
 use crate::shard::events::notifications::misses_of_read;
 use crate::shard::{Mailbox, Shard};
 use crate::stats::counters::Tally;
@@ -157,7 +157,7 @@ impl Shard {
             Ok(result) => conclude(result, context.found_nothing.get(), reply, start),
             Err(_) => {
                 self.recovery.log_panic(self.applied_index(), 0, spec, args);
-                Ok(fail(CommandError::Static(LEFT_OUT), reply, start))
+                Ok(fail(CommandError::Static(SKIPPED_AFTER_PANIC), reply, start))
             }
         }
     }

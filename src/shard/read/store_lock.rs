@@ -24,7 +24,7 @@ const MACHINE_TIMEOUT: Duration = Duration::from_millis(1);
 /// How long a read blocks its thread for the store. This is longer than nearly all entries take.
 pub(super) const READ_TIMEOUT: Duration = Duration::from_millis(5);
 /// How often a waiting read retries the lock without being notified.
-const BUSY_LOOK: Duration = Duration::from_millis(50);
+const BUSY_POLL: Duration = Duration::from_millis(50);
 
 /// Returns whether this replica is a follower with a stalled disk, so that waiting requests should go elsewhere.
 pub(in crate::shard) fn is_stuck_follower(shard: &Shard) -> bool {
@@ -35,7 +35,7 @@ pub(in crate::shard) fn is_stuck_follower(shard: &Shard) -> bool {
 pub(in crate::shard) fn read_unless_stuck(shard: &Shard) -> Option<RwLockReadGuard<'_, Store>> {
     let mut store = shard.store.try_read_for(READ_TIMEOUT);
     while store.is_none() && !is_stuck_follower(shard) {
-        store = block_in_place(|| shard.store.try_read_for(BUSY_LOOK));
+        store = block_in_place(|| shard.store.try_read_for(BUSY_POLL));
     }
     store
 }
@@ -89,7 +89,7 @@ impl Shard {
                 return Some(store);
             }
             // Retry after a timeout, because a reader may have set `busy` just after the store was released.
-            if self.reads.unless_stuck(tokio::time::timeout(BUSY_LOOK, free)).await?.is_err()
+            if self.reads.unless_stuck(tokio::time::timeout(BUSY_POLL, free)).await?.is_err()
                 && let Some(store) = self.try_lock_for_read()
             {
                 self.reads.note_free();

@@ -106,8 +106,8 @@ impl History {
 }
 
 /// Returns whether a replica that rejected a leadership transfer is reachable, and so may accept one later.
-fn is_there(error: &MembershipError) -> bool {
-    !matches!(error, MembershipError::Unwilling { is_there: false, .. })
+fn is_reachable(error: &MembershipError) -> bool {
+    !matches!(error, MembershipError::Unwilling { is_reachable: false, .. })
 }
 
 /// Marks a leader as diverged if its engines are ahead of its log. A leader's log has every committed entry, so such
@@ -128,7 +128,7 @@ impl Shard {
     }
 
     /// Sets whether this replica has diverged from the log, and persists that.
-    pub(in crate::shard) fn set_rows_are_foreign(&self, are_foreign: bool) {
+    pub(in crate::shard) fn set_diverged(&self, are_foreign: bool) {
         if self.is_replicated() && self.recovery.history.is_foreign.swap(are_foreign, Ordering::AcqRel) != are_foreign {
             if are_foreign {
                 tracing::error!(
@@ -140,7 +140,7 @@ impl Shard {
             if let Err(error) = self.recovery.history.mark(are_foreign) {
                 tracing::error!(path = %self.recovery.history.marker.display(), %error, "cannot update the divergence marker file");
             }
-            self.note_service();
+            self.update_service_state();
         }
     }
 
@@ -148,7 +148,7 @@ impl Shard {
     #[cold]
     pub(in crate::shard) fn note_rows_of_lost_entries(&self, ahead_until: u64) {
         self.recovery.note_departure(LogIndex(ahead_until), "an engine's files hold writes that the log has lost");
-        self.set_rows_are_foreign(true);
+        self.set_diverged(true);
     }
 
     /// Applies a `rows-of` entry, which declares `node`'s state authoritative.
@@ -158,19 +158,19 @@ impl Shard {
         // The reconciliation that the operator allowed is complete.
         *self.recovery.history.loss_accepted_until.lock() = None;
         self.recovery.history.withheld.store(if node == self.node { index.0 } else { 0 }, Ordering::Relaxed);
-        self.set_rows_are_foreign(node != self.node);
+        self.set_diverged(node != self.node);
     }
 
     /// Records that part of an entry was skipped on this replica. See `panics` and `slow_scripts`.
     #[cold]
-    pub(in crate::shard) fn note_left_out(&self, index: LogIndex) {
+    pub(in crate::shard) fn note_skipped_part(&self, index: LogIndex) {
         self.recovery.note_departure(index, "a command was left out or a script was cut off");
         self.recovery.withhold_up_to(index);
-        self.set_rows_are_foreign(true);
+        self.set_diverged(true);
     }
 
     /// On the leader, starts a reconciliation if one is due: one replica's state is chosen and copied to the others.
-    pub(in crate::shard) fn settle_rows_if_due(self: &Arc<Self>) {
+    pub(in crate::shard) fn reconcile_if_due(self: &Arc<Self>) {
         let history = &self.recovery.history;
         self.group().set_unfit(history.is_foreign.load(Ordering::Relaxed));
         let is_due = history.is_foreign.load(Ordering::Relaxed) || history.withheld.load(Ordering::Relaxed) != 0;
@@ -191,7 +191,7 @@ impl Shard {
 
     /// Fills the log with empty entries up to the index that the engines' files have reached, after the log has lost
     /// those entries. The engines would otherwise skip new entries as already applied. Returns whether it finished.
-    pub(in crate::shard) async fn pass_engines(&self) -> bool {
+    pub(in crate::shard) async fn advance_log_past_engines(&self) -> bool {
         let ahead_until = self.store.read().ahead_until();
         let missing = (ahead_until + 1).saturating_sub(self.applied_index().0);
         if ahead_until == 0 || missing == 0 {
@@ -202,7 +202,7 @@ impl Shard {
             entries = missing,
             "the end of the log was lost in a machine crash, but an engine's files still contain some of those writes"
         );
-        if !self.write_nothing(missing).await {
+        if !self.log_empty_entries(missing).await {
             return false;
         }
         while self.store.read().ahead_until() != 0 && !self.lifecycle.is_stopped() {
@@ -214,7 +214,7 @@ impl Shard {
     }
 
     /// Logs `count` no-op entries, many at a time. Returns whether all were applied.
-    pub(in crate::shard) async fn write_nothing(&self, count: u64) -> bool {
+    pub(in crate::shard) async fn log_empty_entries(&self, count: u64) -> bool {
         let mut entry = vec![0; HEADER_BYTES];
         Header { level: Level::FIRST, now: UnixMs(0), seed: 0, origin: 0, sequence: 0 }.write(&mut entry);
         // No leader has this term, so every replica skips the entry.
@@ -271,13 +271,13 @@ impl Reconciliation<'_> {
                 match shard.group().transfer_leader(NodeId(owner)).await {
                     Ok(()) => return Ok(()),
                     Err(MembershipError::Unwilling { is_unfit: true, .. }) if history.accepts_loss() => {}
-                    Err(error) if is_there(&error) || !history.accepts_loss() => return Err(error.to_string()),
+                    Err(error) if is_reachable(&error) || !history.accepts_loss() => return Err(error.to_string()),
                     Err(_) => {}
                 }
             }
-            match self.found_better().await {
+            match self.transfer_to_intact_replica().await {
                 Ok(true) => return Ok(()),
-                Err(error) if is_there(&error) || !history.accepts_loss() => return Err(error.to_string()),
+                Err(error) if is_reachable(&error) || !history.accepts_loss() => return Err(error.to_string()),
                 _ => {}
             }
             if shard.recovery.damage().is_some() {
@@ -290,13 +290,13 @@ impl Reconciliation<'_> {
 
     /// Transfers leadership to a replica that has not diverged. Returns false if all others have diverged. Returns an
     /// error if some replica's state is unknown, preferring the error of a reachable replica.
-    async fn found_better(&self) -> Result<bool, MembershipError> {
+    async fn transfer_to_intact_replica(&self) -> Result<bool, MembershipError> {
         let mut problem: Option<MembershipError> = None;
         for voter in self.shard.status().voters.into_iter().filter(|voter| *voter != self.shard.node) {
             match self.shard.group().transfer_leader(voter).await {
                 Ok(()) => return Ok(true),
                 Err(MembershipError::Unwilling { is_unfit: true, .. }) => {}
-                Err(error) if problem.as_ref().is_none_or(|before| !is_there(before)) => problem = Some(error),
+                Err(error) if problem.as_ref().is_none_or(|before| !is_reachable(before)) => problem = Some(error),
                 Err(_) => {}
             }
         }
@@ -310,7 +310,7 @@ impl Reconciliation<'_> {
             shard = self.shard.id.0,
             "no replica's state matches the log; keeping this leader's state and copying it to the other replicas"
         );
-        if !self.shard.pass_engines().await {
+        if !self.shard.advance_log_past_engines().await {
             return Err(LOST.to_owned());
         }
         self.sync_rows().await.map_err(|error| error.to_string())?;

@@ -112,7 +112,7 @@ impl Shard {
         if let Err(error) = self.recovery.integrity.mark(reason) {
             tracing::error!(shard = self.id.0, %error, "cannot record that the replica is damaged");
         }
-        self.set_rows_are_foreign(true);
+        self.set_diverged(true);
     }
 
     fn add_checksums(&self) {

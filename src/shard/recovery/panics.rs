@@ -78,7 +78,7 @@ pub(in crate::shard) enum Part {
 
 /// The record of a part that has panicked.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Known {
+struct PanicRecord {
     /// The index of the entry.
     index: u64,
     part: Part,
@@ -92,13 +92,13 @@ struct Known {
 pub(in crate::shard) struct Panics {
     path: PathBuf,
     replicated: bool,
-    hinders_sweeps: bool,
+    sweeps_disabled: bool,
     /// The index at which the log ended when the replica was opened.
     log_end: LogIndex,
     /// The file's contents when the replica was opened.
-    known: Vec<Known>,
+    known: Vec<PanicRecord>,
     /// The file's current contents.
-    noted: Mutex<Vec<Known>>,
+    noted: Mutex<Vec<PanicRecord>>,
 }
 
 impl Panics {
@@ -114,8 +114,8 @@ impl Panics {
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
             Err(error) => return Err(error.into()),
         };
-        let mut known: Vec<Known> = text.lines().filter_map(Known::read).collect();
-        let hinders = |known: &Known| replicated && known.times > 0 && known.times.is_multiple_of(2);
+        let mut known: Vec<PanicRecord> = text.lines().filter_map(PanicRecord::read).collect();
+        let hinders = |known: &PanicRecord| replicated && known.times > 0 && known.times.is_multiple_of(2);
         if let Some(position) = known.iter().position(hinders) {
             known[position].times += 1;
             write(&path, &known)?;
@@ -127,9 +127,9 @@ impl Panics {
             return Err(StorageError::Corrupt { what: "state", detail });
         }
         let no_sweeps = dir.join(NO_SWEEPS);
-        let hinders_sweeps = no_sweeps.try_exists()?;
-        let panics = Self { path, replicated, hinders_sweeps, log_end, noted: Mutex::new(known.clone()), known };
-        if hinders_sweeps {
+        let sweeps_disabled = no_sweeps.try_exists()?;
+        let panics = Self { path, replicated, sweeps_disabled, log_end, noted: Mutex::new(known.clone()), known };
+        if sweeps_disabled {
             tracing::error!(
                 path = %no_sweeps.display(),
                 "removing expired keys panicked, so they stay in storage, hidden from clients; upgrade to a version \
@@ -148,14 +148,14 @@ impl Panics {
     #[cold]
     fn is_left_out(&self, index: LogIndex, part: Part) -> bool {
         let times_min = if self.replicated { TIMES_MAX } else { 1 };
-        let is_it = |known: &Known| (known.index, known.part) == (index.0, part) && known.times >= times_min;
-        self.known.iter().any(|known| is_it(known) && known.may_be_left_out())
+        let is_it = |known: &PanicRecord| (known.index, known.part) == (index.0, part) && known.times >= times_min;
+        self.known.iter().any(|known| is_it(known) && known.may_be_skipped())
     }
 
     /// Returns whether sweeps are disabled because one has panicked.
     #[inline]
-    pub(in crate::shard) fn hinder_sweeps(&self) -> bool {
-        self.hinders_sweeps
+    pub(in crate::shard) fn sweeps_are_disabled(&self) -> bool {
+        self.sweeps_disabled
     }
 
     /// Records a panic that may have left the store partly modified. Returns the end of the error message, which
@@ -168,7 +168,7 @@ impl Panics {
                 Part::Sweep(_) => "a sweep of expired keys",
                 _ => spec.map_or("an entry", |spec| spec.name),
             };
-            noted.push(Known { index: index.0, part, is_old: index <= self.log_end, times: 0, name: name.to_owned() });
+            noted.push(PanicRecord { index: index.0, part, is_old: index <= self.log_end, times: 0, name: name.to_owned() });
             noted.len() - 1
         });
         noted[position].times += 1;
@@ -179,8 +179,8 @@ impl Panics {
         }
         let until = if self.replicated { " until another replica applies it and is copied" } else { "" };
         match noted[position] {
-            ref known if known.may_be_left_out() => String::new(),
-            Known { part: Part::Command(_) | Part::Waiter(_) | Part::Operation(_), .. } => format!(
+            ref known if known.may_be_skipped() => String::new(),
+            PanicRecord { part: Part::Command(_) | Part::Waiter(_) | Part::Operation(_), .. } => format!(
                 ". Its client may have been told that it was executed, so it is retried at every start{until}; to \
                  skip it, remove the 'r' from its line in {}",
                 self.path.display()
@@ -228,9 +228,9 @@ impl Recovery {
     }
 }
 
-impl Known {
+impl PanicRecord {
     /// Returns whether the part may be skipped, because no client was told that it succeeded.
-    fn may_be_left_out(&self) -> bool {
+    fn may_be_skipped(&self) -> bool {
         match self.part {
             Part::Command(_) | Part::Waiter(_) | Part::Operation(_) => !self.is_old,
             Part::Sweep(_) => true,
@@ -253,9 +253,9 @@ impl Known {
     }
 }
 
-fn write(path: &Path, known: &[Known]) -> io::Result<()> {
+fn write(path: &Path, known: &[PanicRecord]) -> io::Result<()> {
     let mut text = String::new();
-    for Known { index, part, is_old, times, name } in known {
+    for PanicRecord { index, part, is_old, times, name } in known {
         let part = match part {
             Part::Command(number) => format!("{}{number}", if *is_old { "r" } else { "" }),
             Part::Waiter(position) => format!("{}w{position}", if *is_old { "r" } else { "" }),
@@ -298,7 +298,7 @@ mod tests {
         let panics = open(dir.path(), false);
         assert!(panics.leave_out(LogIndex(7), COMMAND));
         assert!(!panics.leave_out(LogIndex(7), Part::Command(1)) && !panics.leave_out(LogIndex(8), COMMAND));
-        assert!(!panics.hinder_sweeps());
+        assert!(!panics.sweeps_are_disabled());
     }
 
     #[test]
@@ -355,10 +355,10 @@ mod tests {
         open(dir.path(), false).note(LogIndex(3), Part::Sweep(1), None);
         let panics = open(dir.path(), false);
         assert!(panics.leave_out(LogIndex(3), Part::Sweep(1)) && !panics.leave_out(LogIndex(3), Part::Command(1)));
-        assert!(panics.hinder_sweeps());
+        assert!(panics.sweeps_are_disabled());
         std::fs::remove_file(dir.path().join(FILE_NAME)).unwrap();
         assert!(NO_SWEEPS.starts_with(crate::raft::rebuild::LASTING));
-        assert!(open(dir.path(), false).hinder_sweeps(), "a copy of another replica has no other sweeps either");
+        assert!(open(dir.path(), false).sweeps_are_disabled(), "a copy of another replica has no other sweeps either");
     }
 
     #[test]

@@ -33,7 +33,7 @@ const TURN: Duration = Duration::from_millis(10);
 const ESCAPE_NS_PER_STEP: u64 = 60;
 pub(super) const ESCAPE_MIN: Duration = Duration::from_secs(10);
 /// A follower allows this many times the leader's CPU time, to finish any script that the leader has acknowledged.
-const FOLLOWER_PATIENCE: u32 = 2;
+const FOLLOWER_CPU_FACTOR: u32 = 2;
 /// Maximum number of arguments, and bytes of each, that FUNCTION STATS shows.
 const SHOWN_MAX: usize = 128;
 
@@ -237,7 +237,7 @@ impl Run<'_> {
         let allowed = Duration::from_nanos(invocation.budget.steps.saturating_mul(ESCAPE_NS_PER_STEP)).max(ESCAPE_MIN);
         let escaped_at = match self.occasion {
             Occasion::Repetition => Duration::MAX,
-            Occasion::Replay if self.shard.is_replicated() => processor_time() + allowed * FOLLOWER_PATIENCE,
+            Occasion::Replay if self.shard.is_replicated() => processor_time() + allowed * FOLLOWER_CPU_FACTOR,
             _ => processor_time() + allowed,
         };
         (script, escaped_at)

@@ -133,7 +133,7 @@ impl LoggedScript<'_> {
         let known = &shard.scripts.slow.known;
         let writes_max = known.cut_off.get(&place).copied();
         if writes_max.is_some() {
-            shard.note_left_out(place.0);
+            shard.note_skipped_part(place.0);
         }
         if writes_max == Some(0) {
             return Err(CommandError::Static(CUT_OFF));
@@ -185,7 +185,7 @@ impl LoggedScript<'_> {
         if shard.is_replicated() {
             return Err(Fault::CutOff.into());
         }
-        shard.note_left_out(place.0);
+        shard.note_skipped_part(place.0);
         Ok(())
     }
 }

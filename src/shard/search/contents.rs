@@ -53,9 +53,9 @@ impl Contents {
     }
 
     /// Adds changed keys, stale slots and expired documents to the pending keys, or defers them.
-    pub(super) fn take_on(&mut self, Changes { definition, dirty, slots, now }: Changes) {
+    pub(super) fn enqueue_changes(&mut self, Changes { definition, dirty, slots, now }: Changes) {
         let index = self.index_mut();
-        let mut keys = slots.map(|(owned, stale)| index.follow_slots(&owned, &stale)).unwrap_or_default();
+        let mut keys = slots.map(|(owned, stale)| index.set_owned_slots(&owned, &stale)).unwrap_or_default();
         index.extend(&definition);
         keys.extend(index.due_keys(now).map(Box::from));
         keys.extend(dirty.into_iter().filter(|key| !index.defer(key)));

@@ -145,7 +145,7 @@ fn index_changes(shard: &Shard, indexed: &Indexed) -> Result<bool> {
         shard.search.watcher.reread(indexed, &SlotSet::all());
     }
     if let Some(changes) = changes {
-        contents.take_on(changes);
+        contents.enqueue_changes(changes);
     }
     // Deferred keys get half of each step, so that steady writes cannot starve them.
     let deferred = Vec::from_iter(contents.index.deferred_keys().take(count.div_ceil(2)).map(Box::from));

@@ -105,7 +105,7 @@ impl Question {
                 return Answer::Undefined;
             }
             if shard.locks.has_locks() {
-                let commits = shard.outwait_prepared(|work| work.writes_to(|key| definition.covers(key)));
+                let commits = shard.wait_for_prepared(|work| work.writes_to(|key| definition.covers(key)));
                 match shard.reads.unless_stuck(commits).await {
                     Some(true) => {}
                     Some(false) => return Answer::Failed(SearchError::Unavailable(SLOTS_LOCKED.to_owned())),

@@ -131,7 +131,7 @@ impl<'d> Demand<'d> {
             store: Some(store).filter(|_| self.mode == Mode::LockStore),
             ..self.view(&contents.index, &snapshot)
         };
-        contents.take_on(changes);
+        contents.enqueue_changes(changes);
         let mut stepped = Ok(());
         while stepped.is_ok() && !contents.pending.is_empty() {
             stepped = contents.step(&view, STEP_KEYS);

@@ -128,7 +128,7 @@ impl Capture {
     pub(super) fn begin_entry(&mut self, header: &Header, settings: &Settings) -> bool {
         if header.now < self.now {
             // A key that clients have seen expire would be live again at the target.
-            self.overtake("the shard's clock moved backwards");
+            self.abort_copy("the shard's clock moved backwards");
         }
         self.set_context(header, settings);
         self.end.is_none() && self.given_at.is_none()
@@ -192,7 +192,7 @@ impl Capture {
         let inside: SmallVec<[usize; 4]> =
             keys.iter().map(|&(index, _)| index).filter(|&index| self.slots.contains(slot_of(args[index]))).collect();
         match spec.shards {
-            _ if keys.is_empty() => self.overtake("a command changed the whole dataset"),
+            _ if keys.is_empty() => self.abort_copy("a command changed the whole dataset"),
             _ if inside.is_empty() => {}
             _ if inside.len() == keys.len() => self.command(write, args),
             Shards::ByKey { width, .. } => {
@@ -208,7 +208,7 @@ impl Capture {
                         self.value(store, Address::new(db, key))?;
                     }
                 }
-                (Narrowed::Values, _) => self.overtake("a command used keys both inside and outside these slots"),
+                (Narrowed::Values, _) => self.abort_copy("a command used keys both inside and outside these slots"),
             },
         }
         Ok(())
@@ -219,7 +219,7 @@ impl Capture {
         let db = if matches!(write.spec.databases, Databases::All) { ALL_DATABASES } else { write.db.0 };
         match write.scope {
             Some(scope) if scope.is_disjoint(&self.slots) => {}
-            Some(scope) if !self.slots.is_subset(scope) => self.overtake("a flush cleared some of the slots"),
+            Some(scope) if !self.slots.is_subset(scope) => self.abort_copy("a flush cleared some of the slots"),
             _ => self.push(ITEM_ARGS, |data| {
                 data.push(FLUSH);
                 data.extend_from_slice(&db.to_le_bytes());
@@ -277,7 +277,7 @@ impl Capture {
     }
 
     /// Aborts the copy, unless the slots were already given, in which case it is complete.
-    pub(super) fn overtake(&mut self, why: &'static str) {
+    pub(super) fn abort_copy(&mut self, why: &'static str) {
         self.give_up(CopyEnded::Overtaken(why));
     }
 
@@ -286,7 +286,7 @@ impl Capture {
         if is_given && *lost == self.slots {
             self.given_at.get_or_insert(self.now);
         } else if !lost.is_disjoint(&self.slots) {
-            self.overtake("the shard no longer owns the slots");
+            self.abort_copy("the shard no longer owns the slots");
         }
     }
 

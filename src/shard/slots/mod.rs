@@ -92,19 +92,19 @@ impl Slots {
 
     /// Replaces the holdings with those of a snapshot.
     pub(super) fn restore(&self, store: &mut Store, read: Option<(Holdings, Vec<MigrationId>)>, events: &Events) {
-        self.with_capture(|capture| capture.overtake("a snapshot has replaced the keys"));
+        self.with_capture(|capture| capture.abort_copy("a snapshot has replaced the keys"));
         let (holdings, spoilt) = read.unwrap_or_else(|| (self.first.read().clone(), Vec::new()));
         let lost = store.owned().difference(holdings.owned());
         *self.holdings.write() = holdings;
         *self.spoilt.lock() = spoilt;
-        self.show_holdings(store);
+        self.propagate_holdings(store);
         if !lost.is_empty() {
             events.tell(KeyEvent::Given(&lost));
         }
     }
 
     /// Propagates the current holdings to the store, and notifies waiters.
-    fn show_holdings(&self, store: &mut Store) {
+    fn propagate_holdings(&self, store: &mut Store) {
         let holdings = self.holdings.read();
         store.set_slots(holdings.owned().clone(), holdings.hidden(), !holdings.given().is_empty());
         store.set_arrivals(holdings.arrivals().flat_map(|(_, migration, _)| migration.slots.iter()).collect());
@@ -143,7 +143,7 @@ impl Slots {
             *holdings = first;
         }
         store.join_cluster();
-        self.show_holdings(store);
+        self.propagate_holdings(store);
     }
 
     /// Returns a copy of the holdings in this replica's applied state.
@@ -202,7 +202,7 @@ impl Slots {
     /// Aborts all migrations that have not reached the hand-over, because an operation affects all keys.
     #[cold]
     pub(super) fn end_copies(&self, store: &mut Store, why: &'static str) {
-        self.with_capture(|capture| capture.overtake(why));
+        self.with_capture(|capture| capture.abort_copy(why));
         self.decline_arrivals(store);
     }
 
@@ -211,7 +211,7 @@ impl Slots {
     pub(super) fn decline_arrivals(&self, store: &mut Store) {
         if self.holdings.read().arrivals().next().is_some() {
             self.holdings.write().decline_all();
-            self.show_holdings(store);
+            self.propagate_holdings(store);
         }
     }
 }

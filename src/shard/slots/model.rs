@@ -349,7 +349,7 @@ impl Search {
         }
     }
 
-    fn hear(&mut self, world: &mut World, who: usize, driver: Driver, answer: Answer) {
+    fn handle_answer(&mut self, world: &mut World, who: usize, driver: Driver, answer: Answer) {
         let phase = match (driver.phase, answer) {
             (Phase::Expecting, Answer::Expected(id)) => {
                 let attempt = Attempt { id: id.1 as u8, ..driver.attempt };
@@ -478,7 +478,7 @@ impl Search {
                 }
                 let answer = self.apply(world, request);
                 if let Some(who) = answered {
-                    self.hear(world, who, driver(who), answer);
+                    self.handle_answer(world, who, driver(who), answer);
                 }
             }
             Event::Write(side, slot) => {

@@ -56,7 +56,7 @@ impl Shard {
         // A prepared flush or swap must apply only to the shard's current slots, because the source of the arriving
         // slots may already have executed it.
         if matches!(step, Step::Take { .. })
-            && !(self.read_barrier().await && self.outwait_prepared(Work::replaces_databases).await)
+            && !(self.read_barrier().await && self.wait_for_prepared(Work::replaces_databases).await)
         {
             return None;
         }
@@ -90,7 +90,7 @@ impl Execution<'_, '_> {
         let shard = self.shard;
         let unknown = |error: std::io::Error| StorageError::TooNew { what: "log entry", detail: error.to_string() };
         let (term, step): (u64, Step) = crate::codec::decode(step).map_err(unknown)?;
-        if term != place.0 || !suits_engines(self.store, &step, data) || !self.suits_locks(&step) {
+        if term != place.0 || !keyspaces_allow(self.store, &step, data) || !self.locks_allow(&step) {
             return Ok(Answer::Refused);
         }
         shard.queue.set_knows_slots(true);
@@ -118,7 +118,7 @@ impl Execution<'_, '_> {
             _ => {}
         }
         let lost = self.store.owned().difference(shard.slots.holdings.read().owned());
-        shard.slots.show_holdings(self.store);
+        shard.slots.propagate_holdings(self.store);
         if let (Step::Expect { slots, .. }, Answer::Expected(_)) = (&step, &answer) {
             self.store.note_arrival(slots);
         }
@@ -130,7 +130,7 @@ impl Execution<'_, '_> {
     }
 
     /// Returns whether no transaction blocks a step. Transactions name their shards, so they cannot migrate.
-    fn suits_locks(&self, step: &Step) -> bool {
+    fn locks_allow(&self, step: &Step) -> bool {
         match step {
             Step::Give { migration, .. } => !self.store.has_locks() || migration.slots.is_subset(self.store.served()),
             Step::Retire => !self.shard.locks.has_transactions(),
@@ -183,7 +183,7 @@ impl Execution<'_, '_> {
 
 /// Returns whether the keyspace configuration allows a step: it must not be changing, and both shards must assign keys
 /// to the same engines.
-fn suits_engines(store: &Store, step: &Step, data: &[u8]) -> bool {
+fn keyspaces_allow(store: &Store, step: &Step, data: &[u8]) -> bool {
     let placement = store.placement();
     match step {
         Step::Expect { .. } => {

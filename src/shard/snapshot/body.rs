@@ -68,7 +68,7 @@ const HEADER_BYTES: usize = 10;
 /// Signals that a 64-bit length follows, because a single value may exceed 4 GiB.
 const LONG_CHUNK: u32 = u32::MAX;
 /// Polling interval while a snapshot waits for the B+ tree's commit.
-const COMMIT_LOOK: Duration = Duration::from_millis(2);
+const COMMIT_POLL: Duration = Duration::from_millis(2);
 
 /// A snapshot being written.
 pub(in crate::shard) struct Job {
@@ -128,7 +128,7 @@ fn sync_btree(shard: &Arc<Shard>) -> SyncJob {
             };
             match job {
                 Some(job) => return job(),
-                None => std::thread::sleep(COMMIT_LOOK),
+                None => std::thread::sleep(COMMIT_POLL),
             }
         }
     })
@@ -270,7 +270,7 @@ fn read_length(input: &mut impl Read) -> io::Result<u64> {
 }
 
 /// Returns whether a snapshot depends on the row engines' files, so that it is useless to another node.
-pub(in crate::shard) fn rests_on_files(body: &Path, body_offset: u64) -> io::Result<bool> {
+pub(in crate::shard) fn depends_on_engine_files(body: &Path, body_offset: u64) -> io::Result<bool> {
     let mut header = [0u8; HEADER_BYTES];
     File::open(body)?.read_exact_at(&mut header, body_offset)?;
     Ok(matches!(
@@ -346,7 +346,7 @@ pub(in crate::shard) fn restore(
     // Once the shard is open, any snapshot that it restores comes from the leader.
     let is_all_new = has_new_rows || (header[9] == 0 && shard.group.get().is_some());
     if is_all_new {
-        shard.set_rows_are_foreign(false);
+        shard.set_diverged(false);
     }
     shard.time.note_applied(crate::types::UnixMs(now_ms));
     shard.stats.set_snapshot_bytes(bytes);

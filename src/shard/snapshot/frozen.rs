@@ -28,7 +28,7 @@ impl Frozen {
         let missing = departed.saturating_sub(shard.applied_index().0);
         if missing > 0 {
             // Advance the log past the departure, which an idle shard would never reach. `begin` detects a failure.
-            shard.write_nothing(missing).await;
+            shard.log_empty_entries(missing).await;
         }
         let own = Arc::clone(shard);
         let frozen = shard.group().between_entries(move || Self::begin(&own)).await;

@@ -14,7 +14,7 @@ use crate::raft::SnapshotError;
 use crate::runtime;
 use crate::types::LogIndex;
 
-pub(super) use body::{begin, begin_whole, restore, rests_on_files};
+pub(super) use body::{begin, begin_whole, restore, depends_on_engine_files};
 
 /// The voters' snapshot thresholds are spread over this last fraction of the limits.
 const STAGGER: f64 = 1.0 / 3.0;

@@ -111,7 +111,7 @@ impl Shard {
         let Some(store) = self.store.try_read() else { return };
         let reserve = self.log.reserve();
         let room_bytes = reserve.free_bytes() / 4;
-        let (is_hollow, has_dead_ranges) = (store.has_hollow_files(), store.has_dead_ranges());
+        let (is_large_without_keys, has_dead_ranges) = (store.has_hollow_files(), store.has_dead_ranges());
         let (is_sparse, has_waiting_batch) = (store.is_due_for_shrinking(room_bytes), store.has_waiting_batch());
         let directories = store.row_directories();
         drop(store);
@@ -119,7 +119,7 @@ impl Shard {
         self.remove_replaced_files(&directories);
         if reserve.is_tight() {
             self.shrink_files(BACKGROUND_COPY_MAX_BYTES.min(room_bytes));
-        } else if is_hollow {
+        } else if is_large_without_keys {
             self.shrink_files(0);
         } else if is_sparse {
             self.shrink_engines(|store| store.advance_shrinking(room_bytes));

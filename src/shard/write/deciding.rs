@@ -32,7 +32,7 @@ impl Proposer {
     /// Returns an entry that sets the shard's time back to that of `header`. It first removes the keys that had expired
     /// by the last entry's time, because reads have already seen them as gone. Returns `None` while a slot is locked or
     /// expiry is paused. No entry may be in flight.
-    pub(super) fn decide_to_go_back(&self, header: Header) -> Option<Vec<u8>> {
+    pub(super) fn decide_time_reset(&self, header: Header) -> Option<Vec<u8>> {
         let shard = &*self.shard;
         let leadership = *shard.leadership().borrow();
         let may_write = leadership.role == Role::Leader && shard.group().applied_term() == leadership.term;

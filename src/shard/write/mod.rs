@@ -71,7 +71,7 @@ impl Shard {
     /// On the leader, waits with a timeout until everything submitted so far is applied.
     pub async fn apply_all(&self) {
         if self.is_leader() {
-            self.queue.submit_and_wait_bounded().await;
+            self.queue.await_log_barrier().await;
         }
     }
 

@@ -77,7 +77,7 @@ impl Proposer {
             // A yield costs a system call, which is negligible compared with an fsync.
             let few = if shard.log.policy() == FsyncPolicy::Always { 1 } else { FEW_BATCHES_MAX };
             if expected > few || !runtime::has_waited_in_queue() {
-                let_others_join(&shard).await;
+                yield_to_connections(&shard).await;
             }
             gather(&shard, expected).await;
             while self.wait_for_pace().await {
@@ -106,7 +106,7 @@ impl Proposer {
                 {
                     // After an outage, the queued batches' outcomes may have been reported as unknown. They must not
                     // run now, because reads wait only for entries in flight.
-                    shard.queue.refuse_waiting().into_iter().for_each(bounce);
+                    shard.queue.drain_waiting().into_iter().for_each(bounce);
                 }
                 let full_keyspaces = shard.counters.budget.full_keyspaces();
                 shard.queue.change_settings(|settings| settings.full_keyspaces = full_keyspaces);
@@ -121,7 +121,7 @@ impl Proposer {
                         break;
                     }
                     if let Some(payload) =
-                        self.decide_to_go_back((sequence, machine_now, clock_seed(machine_now, sequence)))
+                        self.decide_time_reset((sequence, machine_now, clock_seed(machine_now, sequence)))
                     {
                         last_now = machine_now;
                         propose(&shard, sequence, payload).await;
@@ -189,7 +189,7 @@ impl Proposer {
 
 /// Yields so that ready connections can add their commands to the next entry, and repeats while more arrive. An entry
 /// costs as much as several commands with their system calls. Connections that are not ready are not waited for.
-async fn let_others_join(shard: &Shard) {
+async fn yield_to_connections(shard: &Shard) {
     let begun = clock::instant();
     for _ in 0..JOIN_ROUNDS_MAX {
         let before = shard.queue.next_batches();
@@ -303,7 +303,7 @@ pub(in crate::shard) fn lose(mut proposal: Proposal, text: &str) {
 
 /// Bounces or rejects all commands queued on a shard that has stopped.
 pub(in crate::shard) fn refuse_all(shard: &Shard) {
-    for proposal in shard.queue.refuse_waiting() {
+    for proposal in shard.queue.drain_waiting() {
         if shard.is_replicated() {
             bounce(proposal);
         } else {

@@ -39,9 +39,9 @@ pub fn has_part_name(path: &Path) -> bool {
 
 /// Returns whether the bytes start with a command or an annotation.
 pub fn has_text_start(bytes: &[u8]) -> bool {
-    matches!(without_mark(bytes), [b'*', b'1'..=b'9', ..] | [b'#', ..])
+    matches!(strip_byte_order_mark(bytes), [b'*', b'1'..=b'9', ..] | [b'#', ..])
 }
 
-fn without_mark(bytes: &[u8]) -> &[u8] {
+fn strip_byte_order_mark(bytes: &[u8]) -> &[u8] {
     bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(bytes)
 }

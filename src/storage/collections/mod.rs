@@ -10,6 +10,6 @@ mod zsets;
 
 pub use hashes::HashRead;
 pub use lists::{ListEngine, ListRead};
-pub(super) use sets::draw_and_remove;
+pub(super) use sets::pop_random_by_name;
 pub use sets::{SetEngine, SetRead};
 pub use zsets::{ZsetEngine, ZsetRead};

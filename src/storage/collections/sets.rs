@@ -24,7 +24,7 @@ pub trait SetEngine {
         now: UnixMs,
         popped: &mut dyn FnMut(&[u8]),
     ) -> StorageResult<bool> {
-        draw_and_remove(self, at, rng, now, popped)
+        pop_random_by_name(self, at, rng, now, popped)
     }
     /// Copies the whole set at a key.
     fn set_object(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<Object>> {
@@ -48,7 +48,7 @@ pub trait SetEngine {
 }
 
 /// Implements [`SetEngine::set_pop`] by picking a member and removing it by name.
-pub(in crate::storage) fn draw_and_remove(
+pub(in crate::storage) fn pop_random_by_name(
     engine: &mut (impl SetEngine + ?Sized),
     at: Address<'_>,
     rng: &mut Rng,

@@ -84,7 +84,7 @@ pub(super) fn is_tracked() -> bool {
 }
 
 /// Returns whether frequency is tracked and the clock's counter equals that of a new key.
-pub(super) fn counts_as_new(clock: u32, now: u32) -> bool {
+pub(super) fn has_initial_frequency(clock: u32, now: u32) -> bool {
     counts_accesses() && u32::from(frequency(clock, now)) == FIRST_COUNT
 }
 

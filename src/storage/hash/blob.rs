@@ -237,21 +237,21 @@ impl Clone for Blob {
 }
 
 /// Returns whether all references counted in `owners` are held only by snapshots.
-fn is_all_kept(owners: u16) -> bool {
+fn is_snapshot_only(owners: u16) -> bool {
     owners / KEPT == owners & OWNERS_MASK
 }
 
 impl Keep for Blob {
     fn keep(&self) -> usize {
         let Some(owners) = self.owners() else { return self.taken_bytes() };
-        if is_all_kept(owners.fetch_add(KEPT, Ordering::Relaxed) + KEPT) {
+        if is_snapshot_only(owners.fetch_add(KEPT, Ordering::Relaxed) + KEPT) {
             sharing::count(self.taken_bytes() as isize);
         }
         0
     }
 
     fn release(&self) {
-        if self.owners().is_some_and(|owners| is_all_kept(owners.fetch_sub(KEPT, Ordering::Relaxed))) {
+        if self.owners().is_some_and(|owners| is_snapshot_only(owners.fetch_sub(KEPT, Ordering::Relaxed))) {
             sharing::count(-(self.taken_bytes() as isize));
         }
     }
@@ -264,7 +264,7 @@ impl Drop for Blob {
             // As in `Arc`: accesses by the other owners must happen before the memory is freed.
             let before = owners.fetch_sub(1, Ordering::Release);
             if before & OWNERS_MASK > 1 {
-                if is_all_kept(before - 1) {
+                if is_snapshot_only(before - 1) {
                     sharing::count(slab::taken_bytes(bytes) as isize);
                 }
                 return;

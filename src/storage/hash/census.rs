@@ -94,7 +94,7 @@ impl Census {
     }
 
     /// Returns each class's prefix, and whether its keys have an expiry.
-    pub(super) fn meanings(&self) -> impl Iterator<Item = (&[u8], bool)> {
+    pub(super) fn class_definitions(&self) -> impl Iterator<Item = (&[u8], bool)> {
         (0..self.classes.len()).map(|class| self.prefixes.meaning(class))
     }
 

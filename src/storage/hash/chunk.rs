@@ -32,7 +32,7 @@ use super::blob::Blob;
 use super::compact;
 use super::compact_zset;
 use super::database::Database;
-use super::frozen::{FrozenKey, fits_part, start_part};
+use super::frozen::{FrozenKey, part_has_space, part_header};
 use super::layout::{CHUNK_FULL_BYTES, RECORD_MIN_BYTES, VERSION, VERSION_KEYS, push_section, split_record};
 use super::originals::Originals;
 use super::paged::FLAT_MAX;
@@ -101,13 +101,13 @@ impl ChunkWriter {
         let start = self.open.len();
         let count_at = push_section(&mut self.open, db, slot, 0);
         let (count, frozen) =
-            originals.take(table, &mut self.open, |count, bytes| count == 0 || fits_part(count, bytes));
+            originals.take(table, &mut self.open, |count, bytes| count == 0 || part_has_space(count, bytes));
         self.open[count_at..count_at + 4].copy_from_slice(&(count as u32).to_le_bytes());
         let written = self.open.len() - start;
         if count == 0 {
             self.open.truncate(if start > 1 { start } else { 0 });
         } else if is_part {
-            self.open.splice(..0, start_part(VERSION_KEYS, before, originals.len - before - count));
+            self.open.splice(..0, part_header(VERSION_KEYS, before, originals.len - before - count));
         }
         if let Some((blob, value)) = frozen {
             self.close();
@@ -191,7 +191,7 @@ fn load_record(
     if !admits(key) {
         return Err(corrupt(reader, "unexpected key"));
     }
-    if position.is_of_value() && !(tag & FORM_MASK == FORM_LARGE && payload.is_empty()) {
+    if position.is_value_part() && !(tag & FORM_MASK == FORM_LARGE && payload.is_empty()) {
         return Err(corrupt(reader, "a partial value of a type that is never split"));
     }
     let large = match tag & FORM_MASK {

@@ -38,7 +38,7 @@ impl HashEngine {
                     }
                     seen += 1;
                     let blob = &entries[position];
-                    if !access::counts_as_new(blob.clock(), self.clock) {
+                    if !access::has_initial_frequency(blob.clock(), self.clock) {
                         out.extend_from_slice(&db.0.to_le_bytes());
                         push_sized(out, Record::of(blob).key());
                         out.extend_from_slice(&blob.clock().to_le_bytes());

@@ -9,7 +9,7 @@
 
 use crate::codec::{Reader, push_sized, push_varint, read_varint, varint_bytes};
 use crate::storage::StorageResult;
-use crate::storage::object_codec::{corrupt, refuse_duplicates};
+use crate::storage::object_codec::{corrupt, reject_duplicates};
 
 /// A field and its value.
 pub(super) type Pair<'a> = (&'a [u8], &'a [u8]);
@@ -131,7 +131,7 @@ pub(super) fn verify(compact: &[u8]) -> StorageResult<()> {
     if count == 0 {
         return Err(corrupt(&reader, "it has no fields"));
     }
-    refuse_duplicates(&reader, &fields)?;
+    reject_duplicates(&reader, &fields)?;
     Ok(reader.end()?)
 }
 

@@ -13,7 +13,7 @@
 
 use crate::codec::{Reader, push_sized, push_varint, read_varint};
 use crate::storage::StorageResult;
-use crate::storage::object_codec::{corrupt, refuse_duplicates};
+use crate::storage::object_codec::{corrupt, reject_duplicates};
 use crate::storage::zsets::compare;
 
 /// The first byte of a score that is stored as an f64.
@@ -165,7 +165,7 @@ pub(super) fn verify(compact: &[u8]) -> StorageResult<()> {
     if count == 0 {
         return Err(corrupt(&reader, "it has no members"));
     }
-    refuse_duplicates(&reader, &members)?;
+    reject_duplicates(&reader, &members)?;
     Ok(reader.end()?)
 }
 

@@ -282,22 +282,22 @@ impl Database {
     fn slot_to_reorder(&mut self, slot: Slot, position: usize) -> &mut SlotTable {
         if !self.frozen.is_empty() {
             let last = self.slot(slot).expect("the position was found").table.len() - 1;
-            self.serve_snapshots(slot, &[position, last]);
+            self.save_for_snapshots(slot, &[position, last]);
         }
         self.slots.get_mut(slot).expect("the position was found")
     }
 
     /// Lets running snapshots save the slot's length and the keys at `positions`. Every change to a slot must first
-    /// call this or `serve_snapshots`.
+    /// call this or `save_for_snapshots`.
     #[inline]
     fn before_change(&mut self, slot: Slot, positions: &[usize]) {
         if !self.frozen.is_empty() {
-            self.serve_snapshots(slot, positions);
+            self.save_for_snapshots(slot, positions);
         }
     }
 
     #[cold]
-    fn serve_snapshots(&mut self, slot: Slot, positions: &[usize]) {
+    fn save_for_snapshots(&mut self, slot: Slot, positions: &[usize]) {
         self.frozen.retain(|part| !part.is_over());
         let table = self.slots.get(slot);
         for part in &self.frozen {
@@ -348,7 +348,7 @@ impl Database {
         let blob = record::create(key, expires_at, payload, access::first(clock));
         let bytes = record_bytes(&blob) + large_bytes;
         table.table.push(hash, blob);
-        self.note_added(slot, bytes);
+        self.count_added_key(slot, bytes);
         self.census.add(slot, key, expires_at.is_some(), bytes);
         self.change_expiry((slot, hash, key), None, expires_at);
         self.change_field_expiry((slot, hash, key), None, fields_due);
@@ -373,7 +373,7 @@ impl Database {
         let bytes = table.key_bytes(&blob);
         let expires_at = Record::of(&blob).expires_at();
         table.table.push(hash, blob);
-        self.note_added(slot, bytes);
+        self.count_added_key(slot, bytes);
         self.census.add(slot, key, expires_at.is_some(), bytes);
         self.change_expiry((slot, hash, key), None, expires_at);
         self.change_field_expiry((slot, hash, key), None, fields_due);
@@ -389,19 +389,19 @@ impl Database {
 
     /// Updates the byte count of the database, and that of the slot if it still has a table.
     #[inline]
-    fn note_bytes(&mut self, slot: Slot, freed: usize, added: usize) {
+    fn update_byte_counts(&mut self, slot: Slot, freed: usize, added: usize) {
         self.bytes = self.bytes - freed + added;
         if let Some(table) = self.slots.get_mut(slot) {
             table.bytes = table.bytes - freed + added;
         }
     }
 
-    fn note_added(&mut self, slot: Slot, bytes: usize) {
+    fn count_added_key(&mut self, slot: Slot, bytes: usize) {
         let group = usize::from(slot.0) / GROUP;
         self.occupied[group] |= 1 << (usize::from(slot.0) % GROUP);
         self.group_keys[group] += 1;
         self.keys += 1;
-        self.note_bytes(slot, 0, bytes);
+        self.update_byte_counts(slot, 0, bytes);
     }
 
     fn replace(
@@ -441,7 +441,7 @@ impl Database {
         record::replace(blob, key, expires_at, payload, clock);
         added += record_bytes(blob);
         if (freed, old_expires_at.is_some()) != (added, expires_at.is_some()) {
-            self.note_bytes(slot, freed, added);
+            self.update_byte_counts(slot, freed, added);
             self.census.remove(slot, key, old_expires_at.is_some(), freed);
             self.census.add(slot, key, expires_at.is_some(), added);
         }
@@ -467,7 +467,7 @@ impl Database {
         let new = record::create(key, expires_at, old.payload(), blob.clock());
         let added = freed - record_bytes(blob) + record_bytes(&new);
         *blob = new;
-        self.note_bytes(slot, freed, added);
+        self.update_byte_counts(slot, freed, added);
         self.census.remove(slot, key, old_expires_at.is_some(), freed);
         self.census.add(slot, key, expires_at.is_some(), added);
         self.change_expiry((slot, hash, key), old_expires_at, expires_at);
@@ -504,12 +504,12 @@ impl Database {
         if self.has_savepoint() {
             self.before_change_large(slot, position);
         }
-        self.alter_large(slot, position, index, change)
+        self.change_large_unjournaled(slot, position, index, change)
     }
 
     /// Like `change_large_untouched`, but adds no journal entry for the key.
     #[inline]
-    fn alter_large<T>(
+    fn change_large_unjournaled<T>(
         &mut self,
         slot: Slot,
         position: usize,
@@ -566,7 +566,7 @@ impl Database {
         }
         self.group_keys[group] -= 1;
         self.keys -= 1;
-        self.note_bytes(slot, freed, 0);
+        self.update_byte_counts(slot, freed, 0);
         let key = Record::of(&blob).key();
         self.census.remove(slot, key, expires_at.is_some(), freed);
         self.change_expiry((slot, hash, key), expires_at, None);
@@ -616,13 +616,13 @@ impl Database {
     // ---- snapshots ----
 
     /// Registers a snapshot, so that later writes preserve the current state for it.
-    pub(super) fn freeze_for(&mut self, part: Arc<Part>) {
+    pub(super) fn register_snapshot(&mut self, part: Arc<Part>) {
         self.frozen.retain(|part| !part.is_over());
         self.frozen.push(part);
     }
 
     /// Returns whether `part` is registered with this database.
-    pub(super) fn is_frozen_for(&self, part: &Arc<Part>) -> bool {
+    pub(super) fn has_snapshot_part(&self, part: &Arc<Part>) -> bool {
         self.frozen.iter().any(|other| Arc::ptr_eq(other, part))
     }
 

@@ -260,7 +260,7 @@ impl DenseTable {
         // A segmented index grows one segment at a time, so it needs no reservation.
         let is_segmented = self.entries.len() > FEW_SEGMENTS_MAX;
         if !is_segmented && records > self.positions.capacity().min(self.positions.limit()).max(TAGS_MAX) {
-            self.index_anew(records);
+            self.rebuild_index(records);
         }
     }
 
@@ -274,7 +274,7 @@ impl DenseTable {
     pub(super) fn push(&mut self, hash: u64, blob: Blob) {
         let position = self.entries.len();
         if position == self.positions.limit() {
-            self.index_anew(position + 1);
+            self.rebuild_index(position + 1);
         }
         self.entries.push(blob);
         self.positions.push(hash, position);
@@ -312,7 +312,7 @@ impl DenseTable {
 
     /// Rebuilds the index in the form that suits `records` records.
     #[cold]
-    fn index_anew(&mut self, records: usize) {
+    fn rebuild_index(&mut self, records: usize) {
         assert!(records <= u32::MAX as usize, "a table holds at most 2^32 records");
         self.positions = Positions::for_records(records);
         for (position, blob) in prefetched(&self.entries).enumerate() {
@@ -325,7 +325,7 @@ impl DenseTable {
         let len = self.entries.len();
         match &mut self.positions {
             Positions::Few(_) => {}
-            _ if len <= FEW_MAX / 2 => self.index_anew(len),
+            _ if len <= FEW_MAX / 2 => self.rebuild_index(len),
             Positions::Tags(tags) if tags.capacity() > SHRINK_MIN && len < tags.capacity() / 4 => {
                 tags.shrink_to(len * 2)
             }
@@ -333,7 +333,7 @@ impl DenseTable {
             Positions::Wide(table) => {
                 let smaller_form_max = if table.has_many_segments() { FEW_SEGMENTS_MAX } else { MEDIUM_MAX };
                 if len < smaller_form_max / 4 {
-                    self.index_anew(len * 2);
+                    self.rebuild_index(len * 2);
                 }
             }
         }
@@ -341,7 +341,7 @@ impl DenseTable {
 
     /// Visits the records below position `below` in descending order, until `visit` returns false. Returns the `below`
     /// at which to resume, or 0 at the end.
-    pub(super) fn walk_down(&self, below: usize, visit: &mut dyn FnMut(Record<'_>) -> bool) -> usize {
+    pub(super) fn scan_descending(&self, below: usize, visit: &mut dyn FnMut(Record<'_>) -> bool) -> usize {
         let mut position = below.min(self.entries.len());
         while position > 0 {
             position -= 1;
@@ -370,9 +370,9 @@ impl DenseTable {
             }
             (0, Positions::Wide(segments)) => segments.compact(compaction),
             _ => self.entries.compact(compaction, |compaction, blobs| {
-                blobs.iter().take(WALK_AHEAD).for_each(Blob::prefetch);
+                blobs.iter().take(PREFETCH_DISTANCE).for_each(Blob::prefetch);
                 compaction.each(blobs.len(), |compaction, position| {
-                    blobs.get(position + WALK_AHEAD).into_iter().for_each(Blob::prefetch);
+                    blobs.get(position + PREFETCH_DISTANCE).into_iter().for_each(Blob::prefetch);
                     blobs[position].compact(compaction);
                     visit(compaction, &mut blobs[position])
                 })
@@ -389,7 +389,7 @@ pub(super) fn grown<T>(len: usize) -> usize {
 }
 
 /// Prefetch distance, in blobs, when iterating.
-pub(super) const WALK_AHEAD: usize = 16;
+pub(super) const PREFETCH_DISTANCE: usize = 16;
 
 /// Iterates over the blobs in order, prefetching ahead.
 pub(super) fn prefetched(blobs: &Paged<Blob>) -> impl Iterator<Item = &Blob> {
@@ -398,9 +398,9 @@ pub(super) fn prefetched(blobs: &Paged<Blob>) -> impl Iterator<Item = &Blob> {
 
 /// Like `prefetched`, for a slice.
 pub(super) fn prefetched_run(blobs: &[Blob]) -> impl Iterator<Item = &Blob> {
-    blobs.iter().take(WALK_AHEAD).for_each(Blob::prefetch);
+    blobs.iter().take(PREFETCH_DISTANCE).for_each(Blob::prefetch);
     (0..blobs.len()).map(move |position| {
-        if let Some(ahead) = blobs.get(position + WALK_AHEAD) {
+        if let Some(ahead) = blobs.get(position + PREFETCH_DISTANCE) {
             ahead.prefetch();
         }
         &blobs[position]
@@ -492,7 +492,7 @@ mod tests {
             let mut fresh = 1000u32;
             while next != 0 {
                 let mut budget = 7;
-                next = table.walk_down(next, &mut |record| {
+                next = table.scan_descending(next, &mut |record| {
                     if let Some(seen) = staying.get_mut(record.key()) {
                         *seen = true;
                     }

@@ -158,7 +158,7 @@ impl HashEngine {
 
     /// Looks up an unexpired key, and records an access if `at.touch` is set.
     #[inline]
-    pub(super) fn looked_up(&self, at: Address<'_>, now: UnixMs) -> Option<Found<'_>> {
+    pub(super) fn lookup_and_touch(&self, at: Address<'_>, now: UnixMs) -> Option<Found<'_>> {
         let found = self.live(at, now)?;
         if at.touch {
             access::touch(found.blob(), clock_of(now));
@@ -168,23 +168,23 @@ impl HashEngine {
 
     /// Returns the list at a key, or `WrongType`.
     pub(super) fn list_elements(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<ListElements<'_>>> {
-        let found = self.looked_up(at, now);
+        let found = self.lookup_and_touch(at, now);
         found.map(|found| found.list().ok_or(StorageError::WrongType)).transpose()
     }
 
     /// Returns the sorted set at a key, or `WrongType`.
     pub(super) fn sorted_set(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<SortedSet<'_>>> {
-        match self.looked_up(at, now).map(|found| found.view(now)) {
+        match self.lookup_and_touch(at, now).map(|found| found.view(now)) {
             None => Ok(None),
             Some(View::Zset(zset)) => Ok(Some(zset)),
             Some(_) => Err(StorageError::WrongType),
         }
     }
 
-    /// Like `looked_up`, but returns the table and the record.
+    /// Like `lookup_and_touch`, but returns the table and the record.
     #[inline]
-    pub(super) fn looked_up_record(&self, at: Address<'_>, now: UnixMs) -> Option<(&SlotTable, Record<'_>)> {
-        self.looked_up(at, now).map(|found| (found.table, found.record))
+    pub(super) fn lookup_record_and_touch(&self, at: Address<'_>, now: UnixMs) -> Option<(&SlotTable, Record<'_>)> {
+        self.lookup_and_touch(at, now).map(|found| (found.table, found.record))
     }
 
     /// Returns the position of an unexpired key. Removes the key if it has expired.
@@ -273,7 +273,7 @@ impl HashEngine {
                 below = usize::MAX;
             }
             let table = database.slot(slot).expect("its bit is set");
-            let next = table.table.walk_down(below, &mut |record| {
+            let next = table.table.scan_descending(below, &mut |record| {
                 if !record.is_expired(now) {
                     stopped = !visit(record.key(), kind_of(table, record));
                 }
@@ -533,7 +533,7 @@ impl Engine for HashEngine {
 
     #[inline]
     fn string(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<StringValue<'_>>> {
-        match self.looked_up(at, now).map(|found| found.view(now)) {
+        match self.lookup_and_touch(at, now).map(|found| found.view(now)) {
             None => Ok(None),
             Some(View::String(value)) => Ok(Some(value)),
             Some(_) => Err(StorageError::WrongType),
@@ -582,7 +582,7 @@ impl Engine for HashEngine {
     }
 
     fn hash(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<HashRead<'_>>> {
-        match self.looked_up(at, now).map(|found| found.view(now)) {
+        match self.lookup_and_touch(at, now).map(|found| found.view(now)) {
             None => Ok(None),
             Some(View::Hash(hash)) => Ok(Some(HashRead::Native(hash))),
             Some(_) => Err(StorageError::WrongType),

@@ -27,20 +27,20 @@ fn value_of<'a>(
 }
 
 /// Pages whose changes are recorded for the savepoint.
-struct NotedPages<'a> {
+struct JournaledPages<'a> {
     pages: &'a mut PageTable,
     changes: &'a mut Changes,
     scratch: &'a mut Vec<u8>,
 }
 
-impl Pages for NotedPages<'_> {
+impl Pages for JournaledPages<'_> {
     fn read(&self, number: u32, found: &mut dyn FnMut(&[u8])) -> StorageResult<()> {
         self.pages.get(number).into_iter().for_each(found);
         Ok(())
     }
 }
 
-impl PagesMut for NotedPages<'_> {
+impl PagesMut for JournaledPages<'_> {
     fn edit(&mut self, number: u32, edit: &mut dyn FnMut(&mut Vec<u8>)) -> StorageResult<()> {
         self.pages.get(number).unwrap_or_default().clone_into(self.scratch);
         edit(self.scratch);
@@ -57,7 +57,7 @@ impl ExtensionEngine for HashEngine {
         id: ExtensionId,
         now: UnixMs,
     ) -> StorageResult<Option<Box<dyn ExtensionView + '_>>> {
-        let Some((table, record)) = self.looked_up_record(at, now) else { return Ok(None) };
+        let Some((table, record)) = self.lookup_record_and_touch(at, now) else { return Ok(None) };
         Ok(Some(Box::new(value_of(table, record.payload(), id)?.1)))
     }
 
@@ -75,7 +75,7 @@ impl ExtensionEngine for HashEngine {
         let (index, _) = value_of(table, table.table.record(position).payload(), id)?;
         database.change_large(at.slot, position, index, self.clock, |large, changes| {
             let Large::Extension(ExtensionValue { head, pages }) = large else { unreachable!("its type was checked") };
-            changes.edit_head(head, |head, changes| _ = edit(head, &mut NotedPages { pages, changes, scratch }));
+            changes.edit_head(head, |head, changes| _ = edit(head, &mut JournaledPages { pages, changes, scratch }));
         });
         Ok(())
     }

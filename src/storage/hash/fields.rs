@@ -333,7 +333,7 @@ impl<'a> HashFields<'a> {
         };
         let below = if cursor == ScanCursor::START { usize::MAX } else { cursor.0 as usize };
         let mut left = count.max(1);
-        let next = hash.table.walk_down(below, &mut |record| {
+        let next = hash.table.scan_descending(below, &mut |record| {
             left -= 1;
             (record.is_expired(self.now) || visit(record.key(), record.payload_bytes())) && left > 0
         });

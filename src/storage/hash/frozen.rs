@@ -37,7 +37,7 @@ const FROZEN_MIN_CHUNKS: usize = 32;
 const PART_ITEMS_MAX: usize = 8192;
 
 /// Returns whether a value is large enough to be frozen instead of serialized under the lock.
-pub(super) fn is_to_freeze(value: &Large) -> bool {
+pub(super) fn should_freeze(value: &Large) -> bool {
     match value {
         Large::String(bytes) => bytes.len() >= FROZEN_MIN_BYTES,
         Large::List(list) => list.chunk_count() >= FROZEN_MIN_CHUNKS,
@@ -80,7 +80,7 @@ pub(super) struct FrozenValue {
 }
 
 impl FrozenValue {
-    /// Freezes a value for which [`is_to_freeze`] is true.
+    /// Freezes a value for which [`should_freeze`] is true.
     pub(super) fn of(value: &Large) -> Box<Self> {
         let elements = match value {
             Large::String(bytes) => Elements::String(bytes.freeze()),
@@ -118,11 +118,11 @@ impl FrozenValue {
             return Some(out);
         }
         let mut body = Vec::with_capacity(CHUNK_FULL_BYTES);
-        let count = self.take(&mut body, |count, bytes| count == 0 || fits_part(count, bytes));
+        let count = self.take(&mut body, |count, bytes| count == 0 || part_has_space(count, bytes));
         let mut out = match (is_list, count == left) {
             (true, true) => vec![VERSION_LAST_PART],
             (true, false) => vec![VERSION_PART],
-            (false, _) => start_part(VERSION_VALUE, before, left - count),
+            (false, _) => part_header(VERSION_VALUE, before, left - count),
         };
         out.extend_from_slice(head);
         self.push_start(&mut out, count);
@@ -193,12 +193,12 @@ impl FrozenValue {
 }
 
 /// Returns whether a part that has `items` items can take another one that brings its length to `bytes`.
-pub(super) fn fits_part(items: usize, bytes: usize) -> bool {
+pub(super) fn part_has_space(items: usize, bytes: usize) -> bool {
     items < PART_ITEMS_MAX && bytes <= CHUNK_FULL_BYTES
 }
 
 /// Returns the header of a part that `before` elements or keys precede and `after` follow.
-pub(super) fn start_part(version: u8, before: usize, after: usize) -> Vec<u8> {
+pub(super) fn part_header(version: u8, before: usize, after: usize) -> Vec<u8> {
     let mut out = vec![version];
     push_varint(&mut out, before as u64);
     push_varint(&mut out, after as u64);

@@ -20,7 +20,7 @@ use crate::types::UnixMs;
 const SMALL_MAX_BYTES: usize = 1024;
 
 /// Free space in front of a small list in the scratch buffer, for pushes at the head.
-const SCRATCH_ROOM_BYTES: usize = 128;
+const SCRATCH_HEADROOM_BYTES: usize = 128;
 /// Maximum capacity of the scratch buffer that is retained between writes.
 const SCRATCH_KEPT_BYTES: usize = 64 * 1024;
 
@@ -57,7 +57,7 @@ impl HashEngine {
         self.clock = clock_of(now);
         let HashEngine { databases, scratch, .. } = self;
         let Some(position) = position else {
-            let form = Found::Small(in_scratch(scratch, &[], 0));
+            let form = Found::Small(copy_to_scratch(scratch, &[], 0));
             return Ok(Place { hash, position: None, expires_at: None, form });
         };
         let database = database_mut(databases, at.db);
@@ -65,7 +65,7 @@ impl HashEngine {
         let form = match record.payload() {
             Payload::List(payload) => {
                 let (count, packed) = split(payload);
-                Found::Small(in_scratch(scratch, packed, count))
+                Found::Small(copy_to_scratch(scratch, packed, count))
             }
             Payload::Large(index) if is_list(database, at, index) => Found::Large(index),
             _ => return Err(StorageError::WrongType),
@@ -83,7 +83,7 @@ impl HashEngine {
 
     /// Stores a modified small list: inline, as a quicklist if it has become too large, or by removing the key if it is
     /// empty.
-    fn close_small(&mut self, at: Address<'_>, place: &Place, chunk: Chunk) {
+    fn store_small_list(&mut self, at: Address<'_>, place: &Place, chunk: Chunk) {
         let (limits, clock) = (self.limits(), self.clock);
         let database = database_mut(&mut self.databases, at.db);
         if chunk.len() == 0 {
@@ -129,7 +129,7 @@ impl HashEngine {
             Found::Small(chunk) => {
                 let mut chunk = std::mem::take(chunk);
                 let result = change(ListMut::Small(&mut chunk), limits);
-                self.close_small(at, &place, chunk);
+                self.store_small_list(at, &place, chunk);
                 Ok(Some(result))
             }
             Found::Large(index) => {
@@ -148,12 +148,12 @@ impl HashEngine {
 }
 
 /// Copies packed elements into the scratch buffer, with free space in front of them.
-fn in_scratch(scratch: &mut Vec<u8>, packed: &[u8], count: usize) -> Chunk {
+fn copy_to_scratch(scratch: &mut Vec<u8>, packed: &[u8], count: usize) -> Chunk {
     let mut bytes = std::mem::take(scratch);
     bytes.clear();
-    bytes.resize(SCRATCH_ROOM_BYTES, 0);
+    bytes.resize(SCRATCH_HEADROOM_BYTES, 0);
     bytes.extend_from_slice(packed);
-    Chunk::behind(bytes, SCRATCH_ROOM_BYTES, count)
+    Chunk::behind(bytes, SCRATCH_HEADROOM_BYTES, count)
 }
 
 fn fits_small(bytes: usize, count: usize, limits: ChunkLimits) -> bool {
@@ -197,7 +197,7 @@ impl ListEngine for HashEngine {
             let mut chunk = Chunk::behind(Vec::with_capacity(bytes + 2), 0, 0);
             elements.iter().for_each(|element| chunk.push(ListEnd::Tail, element, limits));
             place.form = Found::Small(Chunk::default());
-            self.close_small(at, &place, chunk);
+            self.store_small_list(at, &place, chunk);
             return Ok(());
         }
         let mut list = Quicklist::new();
@@ -246,7 +246,7 @@ impl ListEngine for HashEngine {
             chunk.push(end, element, limits);
         }
         let len = chunk.len() as u64;
-        self.close_small(at, &place, chunk);
+        self.store_small_list(at, &place, chunk);
         Ok(len)
     }
 

@@ -24,7 +24,7 @@
 //!   it. So all replicas iterate in the same order.
 //! - Each process hashes with its own secret key, so nothing observable may depend on those hashes. Items that expire
 //!   in the same millisecond are ordered by `expiry::Tiebreaker` and by name.
-//! - A slot changes only after `Database::serve_snapshots` has let the running snapshots save its state.
+//! - A slot changes only after `Database::save_for_snapshots` has let the running snapshots save its state.
 //! - Compaction moves allocations, but changes nothing that a command or a snapshot can observe.
 //! - No value is accounted at more bytes than in an earlier release. Otherwise an upgrade would evict data that used to
 //!   fit its limit.
@@ -237,7 +237,7 @@ impl HashEngine {
 
     /// Returns the database that a snapshot's `part` reads from.
     fn database_of(&self, part: &Arc<Part>) -> Option<&Database> {
-        self.databases.iter().flatten().map(Box::as_ref).find(|database| database.is_frozen_for(part))
+        self.databases.iter().flatten().map(Box::as_ref).find(|database| database.has_snapshot_part(part))
     }
 }
 

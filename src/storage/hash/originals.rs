@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 
 use super::blob::Blob;
-use super::dense::WALK_AHEAD;
-use super::frozen::{FrozenValue, is_to_freeze};
+use super::dense::PREFETCH_DISTANCE;
+use super::frozen::{FrozenValue, should_freeze};
 use super::layout::{push_large_head, write_large};
 use super::record::{Payload, Record};
 use super::sharing::Counted;
@@ -45,7 +45,7 @@ fn write_key(out: &mut Vec<u8>, table: &SlotTable, position: usize) -> Option<(B
     let blob = &table.table.entries()[position];
     match large_value(table, blob) {
         None => push_sized(out, blob.bytes()),
-        Some(value) if is_to_freeze(value) => return Some((blob.clone(), FrozenValue::of(value))),
+        Some(value) if should_freeze(value) => return Some((blob.clone(), FrozenValue::of(value))),
         Some(value) => {
             push_large_head(out, blob);
             write_large(out, value);
@@ -87,11 +87,11 @@ impl Originals {
                 entries[position].prefetch();
             }
         };
-        (self.given..self.given + WALK_AHEAD).for_each(prefetch);
+        (self.given..self.given + PREFETCH_DISTANCE).for_each(prefetch);
         let mut count = 0;
         while self.given < self.len && fits(count, out.len()) {
             let position = self.given;
-            prefetch(position + WALK_AHEAD);
+            prefetch(position + PREFETCH_DISTANCE);
             self.given += 1;
             let frozen = match self.keys.first_entry().filter(|first| *first.key() == position).map(|it| it.remove().0)
             {

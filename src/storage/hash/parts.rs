@@ -18,9 +18,9 @@ use crate::storage::object_codec::corrupt;
 use crate::types::Slot;
 
 /// Maximum number of elements or keys to preallocate, so that a corrupt count cannot exhaust memory.
-const ROOM_MAX_ITEMS: usize = 1 << 26;
+const PREALLOCATE_MAX_ITEMS: usize = 1 << 26;
 /// Maximum number of bytes to preallocate for a string.
-const ROOM_MAX_BYTES: usize = 512 << 20;
+const PREALLOCATE_MAX_BYTES: usize = 512 << 20;
 
 /// How a chunk relates to its neighbours.
 #[derive(Clone, Copy)]
@@ -49,7 +49,7 @@ impl Position {
     }
 
     /// Returns whether the chunk holds a part of a value.
-    pub(super) fn is_of_value(self) -> bool {
+    pub(super) fn is_value_part(self) -> bool {
         matches!(self, Self::InList { .. } | Self::InValue { .. })
     }
 
@@ -64,7 +64,7 @@ impl Position {
         if let Self::InSlot { before, after } = self
             && database.slot(slot).is_some_and(|table| table.table.len() == before)
         {
-            database.reserve_more(slot, count + after.min(ROOM_MAX_ITEMS));
+            database.reserve_more(slot, count + after.min(PREALLOCATE_MAX_ITEMS));
         }
     }
 
@@ -80,7 +80,7 @@ impl Position {
         slot: Slot,
         key: &[u8],
     ) -> StorageResult<Option<Large>> {
-        let found = if self.is_of_value() { database.find(slot, hash_of(key), key) } else { None };
+        let found = if self.is_value_part() { database.find(slot, hash_of(key), key) } else { None };
         let Some(position) = found else { return self.begin_value(reader).map(Some) };
         let Payload::Large(index) = database.record(slot, position).payload() else {
             return Err(corrupt(reader, "a part whose key has another value"));
@@ -119,9 +119,9 @@ impl Position {
 
 /// Reserves capacity for `elements` more elements, within the preallocation limits.
 fn reserve(value: &mut Large, elements: usize) {
-    let items = elements.min(ROOM_MAX_ITEMS);
+    let items = elements.min(PREALLOCATE_MAX_ITEMS);
     match value {
-        Large::String(_) => value.edit_string(|bytes| bytes.reserve_exact(elements.min(ROOM_MAX_BYTES))),
+        Large::String(_) => value.edit_string(|bytes| bytes.reserve_exact(elements.min(PREALLOCATE_MAX_BYTES))),
         Large::Hash(hash) => hash.reserve(items),
         Large::Set(set) => set.reserve(items),
         Large::Zset(zset) => zset.reserve(items),

@@ -107,7 +107,7 @@ impl HashEngine {
         for (db, database) in self.numbered() {
             let census = database.census();
             let wanted = Vec::from_iter(
-                census.meanings().map(|(prefix, is_volatile)| is_wanted(KeyClass { db, prefix, is_volatile })),
+                census.class_definitions().map(|(prefix, is_volatile)| is_wanted(KeyClass { db, prefix, is_volatile })),
             );
             let keys_of = |class: usize| {
                 if class == 0 { database.len() - census.counted.keys } else { census.classes[class].amount.keys }
@@ -116,7 +116,7 @@ impl HashEngine {
             databases.push((db, database, wanted));
         }
         let run = (keys / stride / RUNS).max(1);
-        let comb = Comb { run, gap: run * (stride - 1), left: 0, skip: rng.below(run * (stride - 1) + 1) };
+        let comb = SamplingPattern { run, gap: run * (stride - 1), left: 0, skip: rng.below(run * (stride - 1) + 1) };
         let mut sampler = Sampler {
             order,
             comb,
@@ -153,7 +153,7 @@ fn index_bytes(is_volatile: bool) -> u64 {
 }
 
 /// A repeating selection pattern: take `run` keys, then skip `gap` keys.
-struct Comb {
+struct SamplingPattern {
     run: u64,
     gap: u64,
     /// Keys left in the current run. `skip` counts those left in the gap after it.
@@ -161,7 +161,7 @@ struct Comb {
     skip: u64,
 }
 
-impl Comb {
+impl SamplingPattern {
     /// Advances by `keys` keys and returns how many of them are selected.
     fn pass(&mut self, mut keys: u64) -> u64 {
         let mut taken = 0;
@@ -179,7 +179,7 @@ impl Comb {
 
 struct Sampler<'a> {
     order: Order,
-    comb: Comb,
+    comb: SamplingPattern,
     now: UnixMs,
     rng: Rng,
     samples: Vec<Sample<'a>>,

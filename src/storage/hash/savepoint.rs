@@ -29,7 +29,7 @@ impl HashEngine {
 
     /// Journals the removal of a record that the caller will store under another key next. `large_to` is the database
     /// that receives its large value, if it has one.
-    pub(super) fn note_move(&mut self, from: Address<'_>, position: usize, record: Blob, large_to: Option<Db>) {
+    pub(super) fn journal_move(&mut self, from: Address<'_>, position: usize, record: Blob, large_to: Option<Db>) {
         let source = database_mut(&mut self.databases, from.db);
         let taken = (from.db, source.journal_len());
         source.after_take(from.slot, position, record, None);

@@ -176,7 +176,7 @@ impl<'a> SetMembers<'a> {
         };
         let below = if cursor == ScanCursor::START { usize::MAX } else { cursor.0 as usize };
         let mut left = count.max(1);
-        let next = set.table.walk_down(below, &mut |record| {
+        let next = set.table.scan_descending(below, &mut |record| {
             left -= 1;
             visit(record.key()) && left > 0
         });

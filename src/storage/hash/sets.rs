@@ -7,7 +7,7 @@ use super::record::Payload;
 use super::set_members::{LargeSet, SetMembers};
 use super::slot_table::Large;
 use super::{HashEngine, clock_of, database_mut, small_set};
-use crate::storage::collections::draw_and_remove;
+use crate::storage::collections::pop_random_by_name;
 use crate::storage::sets::SetEncoding;
 use crate::storage::{Address, EncodingSettings, SetEngine, SetRead, StorageError, StorageResult};
 use crate::types::UnixMs;
@@ -27,7 +27,7 @@ pub(super) fn view(found: Found<'_>) -> StorageResult<SetMembers<'_>> {
 
 impl SetEngine for HashEngine {
     fn members(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<SetRead<'_>>> {
-        self.looked_up(at, now).map(|found| view(found).map(SetRead::Native)).transpose()
+        self.lookup_and_touch(at, now).map(|found| view(found).map(SetRead::Native)).transpose()
     }
 
     fn set_add(&mut self, at: Address<'_>, members: &[&[u8]], now: UnixMs) -> StorageResult<usize> {
@@ -133,7 +133,7 @@ impl SetEngine for HashEngine {
         let Some(found) = self.live(at, now) else { return Ok(false) };
         let (position, len) = (found.position, view(found)?.len());
         let (Payload::Large(index), 2..) = (found.record.payload(), len) else {
-            return draw_and_remove(self, at, rng, now, popped);
+            return pop_random_by_name(self, at, rng, now, popped);
         };
         let drawn = rng.below(len) as usize;
         self.clock = clock_of(now);

@@ -20,7 +20,7 @@ static SNAPSHOT_BYTES: AtomicIsize = AtomicIsize::new(0);
 #[cfg(test)]
 thread_local! {
     /// This thread's contribution to the count, which concurrent tests cannot disturb.
-    pub(super) static COUNTED_HERE: std::cell::Cell<isize> = const { std::cell::Cell::new(0) };
+    pub(super) static THREAD_SNAPSHOT_BYTES: std::cell::Cell<isize> = const { std::cell::Cell::new(0) };
 }
 
 /// Returns the bytes that only snapshots keep alive. This memory is temporary and does not count as data.
@@ -32,7 +32,7 @@ pub fn snapshot_bytes() -> usize {
 pub(super) fn count(bytes: isize) {
     SNAPSHOT_BYTES.fetch_add(bytes, Ordering::Relaxed);
     #[cfg(test)]
-    COUNTED_HERE.set(COUNTED_HERE.get() + bytes);
+    THREAD_SNAPSHOT_BYTES.set(THREAD_SNAPSHOT_BYTES.get() + bytes);
 }
 
 /// Counts an allocation as snapshot memory until this guard is dropped.
@@ -150,13 +150,13 @@ impl<T: Keep> Live<T> {
     #[inline]
     pub(super) fn make_mut(&mut self) -> &mut T {
         if self.shared().is_some() {
-            self.leave_to_snapshots();
+            self.copy_on_write();
         }
         &mut self.0.0.as_mut().and_then(Arc::get_mut).expect("no snapshot has it").value
     }
 
     #[cold]
-    fn leave_to_snapshots(&mut self) {
+    fn copy_on_write(&mut self) {
         *self = Self::new(T::clone(self));
     }
 
@@ -221,17 +221,17 @@ mod tests {
 
     #[test]
     fn a_piece_is_counted_once_its_last_clone_has_let_go() {
-        let before = COUNTED_HERE.get();
+        let before = THREAD_SNAPSHOT_BYTES.get();
         let data = Live::new(vec![1_u8; 1000]);
         let (mut changed, moved, frozen) = (data.clone(), data.clone(), data.freeze());
         changed.make_mut()[0] = 2;
         std::thread::spawn(move || drop(moved)).join().unwrap();
         let last = data.clone();
         drop(data);
-        assert_eq!((last[0], changed[0], COUNTED_HERE.get()), (1, 2, before));
+        assert_eq!((last[0], changed[0], THREAD_SNAPSHOT_BYTES.get()), (1, 2, before));
         drop(last);
-        assert!(COUNTED_HERE.get() > before + 1000);
+        assert!(THREAD_SNAPSHOT_BYTES.get() > before + 1000);
         drop(frozen);
-        assert_eq!(COUNTED_HERE.get(), before);
+        assert_eq!(THREAD_SNAPSHOT_BYTES.get(), before);
     }
 }

@@ -103,7 +103,7 @@ fn own_set() -> usize {
 }
 
 /// Returns the size class for `bytes`, which must not be zero.
-const fn size_of_block(bytes: usize) -> usize {
+const fn size_class_of(bytes: usize) -> usize {
     (bytes - 1) / STEP_BYTES
 }
 
@@ -133,7 +133,7 @@ pub(super) fn allocate(bytes: usize) -> NonNull<u8> {
         let memory = unsafe { alloc(layout) };
         return NonNull::new(memory).unwrap_or_else(|| handle_alloc_error(layout));
     }
-    let (set, size) = (own_set(), size_of_block(bytes));
+    let (set, size) = (own_set(), size_class_of(bytes));
     let mut list = LISTS[set][size].lock();
     list.used += 1;
     if list.spares == 0 && list.first.is_null() {
@@ -158,7 +158,7 @@ pub(super) unsafe fn free(memory: NonNull<u8>, bytes: usize) {
         // SAFETY: the caller guarantees that it was allocated with this layout.
         return unsafe { dealloc(memory.as_ptr(), large_layout(bytes)) };
     }
-    let size = size_of_block(bytes);
+    let size = size_class_of(bytes);
     let mut list = LISTS[own_set()][size].lock();
     list.used -= 1;
     if list.spares < SPARE_MAX {
@@ -214,7 +214,7 @@ pub(super) unsafe fn compact(memory: NonNull<u8>, bytes: usize, compaction: &mut
         }
         return moved;
     }
-    let (slab, size) = (slab_of(memory.as_ptr()), size_of_block(bytes));
+    let (slab, size) = (slab_of(memory.as_ptr()), size_class_of(bytes));
     // SAFETY: the block keeps its slab alive. The set never changes, and the count is read under the lock of the slab's list.
     let (source, is_sparse) = unsafe {
         let source = &LISTS[usize::from((*slab).set)][size];
@@ -517,12 +517,12 @@ mod tests {
         }
         const BYTES: usize = 508;
         let count = |list: &List| (list.slabs, list.used);
-        let own = || count(&LISTS[own_set()][size_of_block(BYTES)].lock());
+        let own = || count(&LISTS[own_set()][size_class_of(BYTES)].lock());
         let (slabs, used) = own();
         let live: Vec<Filled> = (0..3000).map(|_| Filled::new(BYTES, 1)).collect();
         let (more_slabs, more_used) = own();
         assert_eq!(more_used - used, 3000);
-        assert!(more_slabs - slabs >= 3000 / blocks(size_of_block(BYTES)));
+        assert!(more_slabs - slabs >= 3000 / blocks(size_class_of(BYTES)));
         drop(live);
         let (after, after_used) = own();
         assert_eq!(after_used, used);
@@ -573,7 +573,7 @@ mod tests {
             return;
         }
         const BYTES: usize = 404;
-        let idle = || LISTS[own_set()][size_of_block(BYTES)].lock().idle(size_of_block(BYTES));
+        let idle = || LISTS[own_set()][size_class_of(BYTES)].lock().idle(size_class_of(BYTES));
         let before = idle();
         let one = Filled::new(BYTES, 1);
         let with_one = idle();

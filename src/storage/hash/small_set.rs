@@ -10,7 +10,7 @@
 
 use crate::codec::{Reader, push_sized, push_varint, read_varint};
 use crate::storage::StorageResult;
-use crate::storage::object_codec::{corrupt, refuse_duplicates};
+use crate::storage::object_codec::{corrupt, reject_duplicates};
 use crate::storage::sets::{SetEncoding, VisitMember};
 use crate::types::number::parse_i64;
 
@@ -209,7 +209,7 @@ pub(super) fn verify(set: &[u8]) -> StorageResult<()> {
             if count == 0 {
                 return Err(corrupt(&reader, "it has no members"));
             }
-            refuse_duplicates(&reader, &members)?;
+            reject_duplicates(&reader, &members)?;
             Ok(reader.end()?)
         }
         width @ (2 | 4 | 8) => {

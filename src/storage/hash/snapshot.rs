@@ -139,7 +139,7 @@ impl HashSnapshot {
                 shared: Arc::clone(&shared),
                 retired: Mutex::new(None),
             });
-            database.freeze_for(Arc::clone(&part));
+            database.register_snapshot(Arc::clone(&part));
             parts.push(part);
         }
         Self { parts, shared, walked: AtomicBool::new(false) }

@@ -73,7 +73,7 @@ impl LargeZset {
 
     /// Builds a set of distinct members to replace `before`. Members that `before` also has keep their relative order,
     /// so that a running scan still visits them.
-    pub(super) fn in_place_of(before: &Self, members: Vec<(f64, &[u8])>) -> Self {
+    pub(super) fn with_scan_order_of(before: &Self, members: Vec<(f64, &[u8])>) -> Self {
         let place = |member: &[u8]| before.table.find(hash_of(member), member).unwrap_or(usize::MAX);
         let mut placed: Vec<_> = members.into_iter().map(|(score, member)| (place(member), score, member)).collect();
         placed.sort_by_key(|(place, ..)| *place);

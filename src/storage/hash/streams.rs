@@ -23,7 +23,7 @@ fn stream_of<'a>(table: &'a SlotTable, payload: Payload<'_>) -> StorageResult<(u
 
 impl StreamEngine for HashEngine {
     fn stream(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<Box<dyn StreamView + '_>>> {
-        let Some((table, record)) = self.looked_up_record(at, now) else { return Ok(None) };
+        let Some((table, record)) = self.lookup_record_and_touch(at, now) else { return Ok(None) };
         let (_, stream) = stream_of(table, record.payload())?;
         Ok(Some(Box::new(MemoryView(stream))))
     }
@@ -55,7 +55,7 @@ impl StreamEngine for HashEngine {
         let table = database.slot(at.slot).expect("the position was found");
         let (index, _) = stream_of(table, table.table.record(position).payload())?;
         let edited = database.change_large(at.slot, position, index, clock, |large, changes| match large {
-            Large::Stream(stream) => edit(&mut stream.edit_noting(encoding, changes.of_stream())),
+            Large::Stream(stream) => edit(&mut stream.edit_journaled(encoding, changes.of_stream())),
             _ => unreachable!("it was a stream"),
         });
         edited.map(|_changed| true)

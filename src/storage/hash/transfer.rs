@@ -23,7 +23,7 @@ impl HashEngine {
         let Some(position) = self.live_position(from, hash, now) else { return false };
         let (blob, large) = database_mut(&mut self.databases, from.db).take(from.slot, hash, position);
         if self.has_savepoint() {
-            self.note_move(from, position, blob.clone(), large.is_some().then_some(to.db));
+            self.journal_move(from, position, blob.clone(), large.is_some().then_some(to.db));
         }
         let record = Record::of(&blob);
         let value = match large {

@@ -166,7 +166,7 @@ impl ZsetEngine for HashEngine {
                 _ => None,
             });
             let zset = match before {
-                Some(before) => LargeZset::in_place_of(before, members.collect()),
+                Some(before) => LargeZset::with_scan_order_of(before, members.collect()),
                 None => LargeZset::from_ordered(members),
             };
             NewValue::Large(Large::Zset(Box::new(zset)))

@@ -75,7 +75,7 @@ pub(super) fn load(kind: u8, input: &mut Input<'_>) -> Result<Vec<ExpiringField>
         return if fields.is_empty() { Err(input.error("a hash without fields")) } else { Ok(fields) };
     }
     debug_assert_eq!(kind, HASH_METADATA);
-    let count = input.count_of_value(3)?;
+    let count = input.nonzero_count(3)?;
     input.keep_items(2 * count)?;
     for _ in 0..count {
         let time = input.length()?;

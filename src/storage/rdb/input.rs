@@ -58,7 +58,7 @@ impl Memory {
     }
 
     /// Refunds the overhead of items that are discarded.
-    pub(super) fn give_back_items(&mut self, count: usize) {
+    pub(super) fn refund_items(&mut self, count: usize) {
         self.left += count * ITEM_BYTES;
     }
 }
@@ -143,7 +143,7 @@ impl<'a> Input<'a> {
     }
 
     /// Like `count`, but also rejects zero, because collections cannot be empty.
-    pub(super) fn count_of_value(&mut self, item_bytes: usize) -> Result<usize, DecodeError> {
+    pub(super) fn nonzero_count(&mut self, item_bytes: usize) -> Result<usize, DecodeError> {
         match self.count(item_bytes)? {
             0 => Err(self.error("a value without items")),
             count => Ok(count),

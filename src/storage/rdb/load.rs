@@ -50,13 +50,13 @@ fn packed<T>(
 fn load_list(kind: u8, input: &mut Input<'_>) -> Result<Object, DecodeError> {
     let elements = match kind {
         LIST => {
-            let count = input.count_of_value(1)?;
+            let count = input.nonzero_count(1)?;
             input.strings(count)?
         }
         LIST_ZIPLIST => packed(input, ziplist::decode, owned)?,
         _ => {
             let mut elements = Vec::new();
-            for _ in 0..input.count_of_value(1)? {
+            for _ in 0..input.nonzero_count(1)? {
                 if kind == LIST_QUICKLIST {
                     packed(input, ziplist::decode, |items| elements.append(&mut owned(items)))?;
                     continue;
@@ -87,7 +87,7 @@ fn check_names<'n>(input: &Input<'_>, names: impl Iterator<Item = &'n [u8]>) -> 
 fn load_set(kind: u8, input: &mut Input<'_>) -> Result<Object, DecodeError> {
     let members = match kind {
         SET => {
-            let count = input.count_of_value(1)?;
+            let count = input.nonzero_count(1)?;
             input.strings(count)?
         }
         SET_LISTPACK => packed(input, listpack::decode, owned)?,
@@ -118,7 +118,7 @@ fn paired(input: &Input<'_>, items: Vec<Vec<u8>>) -> Result<Pairs, DecodeError> 
 fn load_hash(kind: u8, input: &mut Input<'_>) -> Result<Object, DecodeError> {
     let items = match kind {
         HASH => {
-            let count = input.count_of_value(2)?;
+            let count = input.nonzero_count(2)?;
             input.strings(2 * count)?
         }
         HASH_ZIPMAP => {
@@ -156,7 +156,7 @@ fn load_zset(kind: u8, input: &mut Input<'_>) -> Result<Object, DecodeError> {
     match kind {
         ZSET | ZSET_2 => {
             let score_bytes = if kind == ZSET { 1 } else { 8 };
-            let count = input.count_of_value(1 + score_bytes)?;
+            let count = input.nonzero_count(1 + score_bytes)?;
             input.keep_items(count)?;
             for _ in 0..count {
                 let member = input.string()?.into_owned();

@@ -25,7 +25,7 @@ mod load;
 mod save;
 
 pub(super) use load::{load, load_node};
-pub(super) use save::{form_of, save, save_behind_nodes, save_node};
+pub(super) use save::{form_of, save, save_after_nodes, save_node};
 
 const FLAG_REMOVED: i64 = 1;
 const FLAG_SAME_FIELDS: i64 = 2;

@@ -138,7 +138,7 @@ impl BTreeStore {
         Arc::clone(&self.last.read())
     }
 
-    fn explain(&self, error: heed::Error) -> StorageError {
+    fn classify_error(&self, error: heed::Error) -> StorageError {
         if matches!(&error, heed::Error::Io(error) if error.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error()))
             && self.has_less_room_than(FULL_DISK_BYTES)
         {
@@ -208,7 +208,7 @@ impl BTreeStore {
             tree.walk(&range.start, &range.end, false, &mut |_, _| Ok(true))?;
         }
         tree.check_before_writing(rows)?;
-        self.write_in_transaction(rows, removed, coverage).map_err(|error| self.explain(error))?;
+        self.write_in_transaction(rows, removed, coverage).map_err(|error| self.classify_error(error))?;
         let next = Commit::new(tree.reload(&self.file.file)?, journal, &self.env)?;
         *self.last.write() = next;
         self.peak_row_bytes.fetch_max(tree.used_bytes(), Relaxed);

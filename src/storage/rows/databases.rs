@@ -199,25 +199,25 @@ impl Database {
         self.earliest_field.at_or_after() < now
     }
 
-    /// Returns the earliest field expiry of any visible hash; see [`Self::look`].
+    /// Returns the earliest field expiry of any visible hash; see [`Self::find_earliest`].
     pub(super) fn next_field_expiry(&self, reads: &Merged<'_>, last: UnixMs) -> Option<UnixMs> {
-        let at = self.look(&self.earliest_field, last, |last, visit| self.field_dues_until(reads, last, visit));
+        let at = self.find_earliest(&self.earliest_field, last, |last, visit| self.field_dues_until(reads, last, visit));
         Some(at).filter(|&at| at < UnixMs(i64::MAX))
     }
 
-    /// Returns the earliest expiry of any visible key; see [`Self::look`].
+    /// Returns the earliest expiry of any visible key; see [`Self::find_earliest`].
     pub(super) fn next_expiry(&self, reads: &Merged<'_>, last: UnixMs) -> Option<UnixMs> {
         if self.expires == 0 {
             return None;
         }
-        let at = self.look(&self.earliest, last, |last, visit| self.expiries_until(reads, last, visit));
+        let at = self.find_earliest(&self.earliest, last, |last, visit| self.expiries_until(reads, last, visit));
         // All keys with an expiry may be hidden.
         Some(at).filter(|&at| at < UnixMs(i64::MAX) || self.hidden.slots().is_none())
     }
 
     /// Returns the earliest time in an index. If that is after `last`, may return any time between the two. On a read
     /// error, returns the current lower bound.
-    fn look(
+    fn find_earliest(
         &self,
         earliest: &Earliest,
         last: UnixMs,

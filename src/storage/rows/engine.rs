@@ -129,7 +129,7 @@ impl Engine for RowEngine {
     }
 
     fn random_key(&self, db: Db, now: UnixMs, rng: &mut Rng) -> StorageResult<Option<Vec<u8>>> {
-        self.draw_key(db, now, rng)
+        self.pick_random_key(db, now, rng)
     }
 
     fn scan(
@@ -294,12 +294,12 @@ impl Engine for RowEngine {
     fn flush_db(&mut self, db: Db) -> StorageResult<()> {
         let Some(physical) = self.databases.empty(db) else { return Ok(()) };
         self.note_garbage(Garbage::Database(physical), Vec::new());
-        self.wrote()
+        self.after_write()
     }
 
     fn swap_db(&mut self, a: Db, b: Db) -> StorageResult<()> {
         self.databases.swap(a, b);
-        self.wrote()
+        self.after_write()
     }
 
     fn set_encoding(&mut self, settings: &EncodingSettings) {
@@ -382,7 +382,7 @@ impl Engine for RowEngine {
         assert!(!self.entry_open, "a sync is prepared between log entries");
         self.finish_batch()?;
         if self.overlay.len() > 0 || self.flushed != self.committed {
-            self.write_out()?;
+            self.flush_overlay()?;
         }
         Ok(Some(self.users.during(self.files.sync_job())))
     }

@@ -20,8 +20,8 @@ impl RowEngine {
         self.databases.get(db).is_some_and(|database| database.may_have_due_fields(now))
     }
 
-    /// Removes the rows of a field's expiry, and returns that expiry. The caller must then call `settle_earliest`.
-    pub(super) fn forget_time(&mut self, times: &mut FieldTimes, field: &[u8]) -> StorageResult<Option<UnixMs>> {
+    /// Removes the rows of a field's expiry, and returns that expiry. The caller must then call `recompute_earliest`.
+    pub(super) fn remove_field_expiry(&mut self, times: &mut FieldTimes, field: &[u8]) -> StorageResult<Option<UnixMs>> {
         let Some(at) = field_time(&self.reads(), *times, field)? else { return Ok(None) };
         self.overlay.remove(element_row(times.expiries, field));
         self.overlay.remove(field_time_row(times.times(), at, field));
@@ -31,7 +31,7 @@ impl RowEngine {
 
     /// Clears the expiries of fields that are about to be set. With `keep`, clears only those that have passed. Returns
     /// how many of the fields had expired.
-    pub(super) fn forget_times(
+    pub(super) fn clear_field_expiries(
         &mut self,
         times: &mut FieldTimes,
         pairs: &[(&[u8], &[u8])],
@@ -43,18 +43,18 @@ impl RowEngine {
             let is_due = times.due().is_some_and(|due| now > due)
                 && field_time(&self.reads(), *times, field)?.is_some_and(|at| now > at);
             if is_due || !keep {
-                self.forget_time(times, field)?;
+                self.remove_field_expiry(times, field)?;
             }
             expired += usize::from(is_due);
         }
         let mut settled = Some(*times);
-        self.settle_earliest(&mut settled)?;
+        self.recompute_earliest(&mut settled)?;
         *times = settled.expect("it was there");
         Ok(expired)
     }
 
     /// Recomputes the earliest expiry after expiries have been removed.
-    pub(super) fn settle_earliest(&mut self, times: &mut Option<FieldTimes>) -> StorageResult<()> {
+    pub(super) fn recompute_earliest(&mut self, times: &mut Option<FieldTimes>) -> StorageResult<()> {
         let Some(times) = times else { return Ok(()) };
         let mut earliest = UnixMs(0);
         if times.count > 0 {
@@ -124,12 +124,12 @@ impl RowEngine {
             return Err(missing());
         }
         for field in &fields {
-            self.forget_time(&mut times, field)?;
+            self.remove_field_expiry(&mut times, field)?;
             self.overlay.remove(element_row(version, field));
             removed(at.db, at.key, field);
         }
         let mut times = Some(times);
-        self.settle_earliest(&mut times)?;
+        self.recompute_earliest(&mut times)?;
         let left = len.checked_sub(fields.len() as u64).expect("the length counts every field");
         let known = self.note_removed(known, fields.len(), left)?;
         if left == 0 {
@@ -172,10 +172,10 @@ impl FieldExpiryEngine for RowEngine {
             if field_time(&self.reads(), times, field)?.is_some_and(|at| now > at) {
                 return Ok(false);
             }
-            self.forget_time(&mut times, field)?;
+            self.remove_field_expiry(&mut times, field)?;
         }
         let mut settled = Some(times);
-        self.settle_earliest(&mut settled)?;
+        self.recompute_earliest(&mut settled)?;
         let mut times = settled.expect("it was there");
         if let Some(expires_at) = expires_at {
             self.add_time(&mut times, field, expires_at);

@@ -52,7 +52,7 @@ impl RowEngine {
     ) -> StorageResult<usize> {
         let mut times = live.and_then(|known| known.times);
         let expired = match &mut times {
-            Some(times) if times.count > 0 => self.forget_times(times, pairs, keep, now)?,
+            Some(times) if times.count > 0 => self.clear_field_expiries(times, pairs, keep, now)?,
             _ => 0,
         };
         let kept = live.and_then(|known| known.collection);
@@ -107,14 +107,14 @@ impl RowEngine {
                 removed += 1;
                 self.overlay.remove(row);
                 if let Some(times) = times.as_mut().filter(|times| times.count > 0) {
-                    expired += usize::from(self.forget_time(times, field)?.is_some_and(|at| now > at));
+                    expired += usize::from(self.remove_field_expiry(times, field)?.is_some_and(|at| now > at));
                 }
             }
         }
         if removed == 0 {
             return Ok(0);
         }
-        self.settle_earliest(&mut times)?;
+        self.recompute_earliest(&mut times)?;
         let left = len.checked_sub(removed as u64).expect("the length counts every field");
         let known = self.note_removed(known, removed, left)?;
         if left == 0 {

@@ -39,7 +39,7 @@ impl Drop for Counted {
     }
 }
 
-struct Kept {
+struct CachedHead {
     head: Head,
     /// The head was edited, so its row is stale.
     is_unwritten: bool,
@@ -47,20 +47,20 @@ struct Kept {
     bytes: Counted,
 }
 
-impl Kept {
+impl CachedHead {
     fn new(head: Head, is_unwritten: bool) -> Self {
         USED_BYTES.fetch_add(head.bytes(), Relaxed);
         Self { bytes: Counted(head.bytes()), head, is_unwritten, idle_periods: 0 }
     }
 }
 
-fn is_worth_keeping(head: &Head) -> bool {
+fn is_worth_caching(head: &Head) -> bool {
     head.bytes() >= HEAD_MIN_BYTES && USED_BYTES.load(Relaxed) + head.bytes() <= LIMIT_BYTES.load(Relaxed)
 }
 
 /// The information that a rollback needs to restore a head.
 #[derive(Default)]
-struct Before {
+struct HeadUndo {
     /// If false, the head's row has the old state, so nothing needs journaling.
     was_unwritten: bool,
     edits: Vec<Undo>,
@@ -71,8 +71,8 @@ struct Before {
 /// An engine's cached heads, by version. Only values without pages are cached.
 #[derive(Default)]
 pub(super) struct Heads {
-    kept: Mutex<BTreeMap<u64, Kept>>,
-    savepoint: Option<BTreeMap<u64, Before>>,
+    kept: Mutex<BTreeMap<u64, CachedHead>>,
+    savepoint: Option<BTreeMap<u64, HeadUndo>>,
 }
 
 impl Heads {
@@ -94,21 +94,21 @@ impl Heads {
 
     /// Caches a head that was decoded from its row, if it is large enough and the cache has room.
     pub(super) fn offer(&self, version: u64, head: &Head) {
-        if is_worth_keeping(head) {
-            self.kept.lock().entry(version).or_insert_with(|| Kept::new(head.clone(), false));
+        if is_worth_caching(head) {
+            self.kept.lock().entry(version).or_insert_with(|| CachedHead::new(head.clone(), false));
         }
     }
 
     /// Copies the real engine's cached head of a value, if any, into a fork.
     pub(super) fn copy_from(&mut self, real: &Self, version: u64) {
-        self.kept.get_mut().extend(real.get(version).map(|head| (version, Kept::new(head, true))));
+        self.kept.get_mut().extend(real.get(version).map(|head| (version, CachedHead::new(head, true))));
     }
 
     /// Returns a copy with only the heads whose rows are stale.
     pub(super) fn copy_unwritten(&self) -> Self {
         let mut copy = Self::default();
         for (&version, kept) in self.kept.lock().iter().filter(|(_, kept)| kept.is_unwritten) {
-            copy.kept.get_mut().insert(version, Kept::new(kept.head.clone(), true));
+            copy.kept.get_mut().insert(version, CachedHead::new(kept.head.clone(), true));
         }
         copy
     }
@@ -116,22 +116,22 @@ impl Heads {
     /// Edits a cached head. Returns the head if it has left the cache with unwritten changes; the caller must then
     /// write its row.
     pub(super) fn edit(&mut self, version: u64, edit: &mut dyn FnMut(&mut dyn AnyHead) -> bool) -> Option<Head> {
-        let Kept { mut head, mut is_unwritten, .. } = self.kept.get_mut().remove(&version).expect("it is kept");
-        let first = Before { was_unwritten: is_unwritten, ..Before::default() };
+        let CachedHead { mut head, mut is_unwritten, .. } = self.kept.get_mut().remove(&version).expect("it is kept");
+        let first = HeadUndo { was_unwritten: is_unwritten, ..HeadUndo::default() };
         let before = self.savepoint.as_mut().map(|all| all.entry(version).or_insert(first));
         let mut before = before.filter(|before| before.was_unwritten && before.copy.is_none());
         match &mut before {
             Some(before) => before.edits.push(head.edit_undoably(&mut |head| is_unwritten |= edit(head))),
             None => is_unwritten |= edit(&mut *head),
         }
-        let stays = is_worth_keeping(&head);
+        let stays = is_worth_caching(&head);
         if let Some(before) = before.filter(|before| !stays || before.edits.len() >= NOTED_EDITS_MAX) {
             before.copy = Some(head.clone());
         }
         if !stays {
             return is_unwritten.then_some(head);
         }
-        self.kept.get_mut().insert(version, Kept::new(head, is_unwritten));
+        self.kept.get_mut().insert(version, CachedHead::new(head, is_unwritten));
         None
     }
 
@@ -143,12 +143,12 @@ impl Heads {
         let kept = self.kept.get_mut();
         // Clean heads may have been decoded from rows that are being rolled back.
         kept.retain(|_, kept| kept.is_unwritten);
-        for (version, Before { was_unwritten, edits, copy }) in self.savepoint.take().unwrap_or_default() {
+        for (version, HeadUndo { was_unwritten, edits, copy }) in self.savepoint.take().unwrap_or_default() {
             let latest = kept.remove(&version).map(|kept| kept.head);
             if was_unwritten {
                 let mut head = copy.or(latest).expect("a head that leaves is copied");
                 edits.into_iter().rev().for_each(|undo| undo(&mut *head));
-                kept.insert(version, Kept::new(head, true));
+                kept.insert(version, CachedHead::new(head, true));
             }
         }
     }

@@ -89,7 +89,7 @@ impl RowEngine {
             }
             _ => {}
         }
-        self.wrote()
+        self.after_write()
     }
 
     /// Updates the indexes and counters for a key that changes from `old` to `new`. Returns the physical number of its

@@ -41,7 +41,7 @@ pub(super) use view::walk_rows;
 use compactions::{Compactions, LAST_LEVEL};
 use geometry::{Geometry, LEVEL_0_TRIGGER};
 use row_cache::RowCache;
-use view::{LsmView, Shortcuts};
+use view::{LsmView, ReadCaches};
 
 use super::damage::DamageReport;
 use super::dead_ranges::DeadRanges;
@@ -77,9 +77,9 @@ const MEMTABLE_BLOOM_SHARE: f64 = 0.01;
 const BLOCK_BYTES: usize = 4 << 10;
 const LOG_FILE_BYTES: usize = 1 << 20;
 /// The polling interval while waiting for memtables to be flushed.
-const WRITTEN_OUT_LOOK: Duration = Duration::from_millis(5);
+const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Timeout for that wait, because RocksDB may have stopped flushing after an error.
-const WRITTEN_OUT_WITHIN: Duration = Duration::from_secs(300);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// State shared by all instances in the process. The first instance creates it.
 struct Shared {
@@ -169,7 +169,7 @@ pub(super) struct LsmStore {
     ranges: AtomicU64,
     dead: DeadRanges,
     dead_rows: Arc<DeadRows>,
-    shortcuts: Shortcuts,
+    shortcuts: ReadCaches,
     damage: DamageReport,
 }
 
@@ -192,16 +192,16 @@ impl LsmStore {
             ranges: AtomicU64::new(0),
             dead: DeadRanges::default(),
             dead_rows: Arc::default(),
-            shortcuts: Shortcuts::new(&shared.rows),
+            shortcuts: ReadCaches::new(&shared.rows),
             damage: DamageReport::default(),
         })
     }
 
     /// Starts a flush if the memtable is full or has too many range deletions, or if the shared budget is nearly used
     /// up and this memtable holds a fair share of it.
-    fn write_out_if_large(&self) -> StorageResult<()> {
+    fn flush_memtable_if_large(&self) -> StorageResult<()> {
         if self.ranges.load(Ordering::Relaxed) >= MEMTABLE_RANGES_MAX {
-            return self.begin_to_write_out();
+            return self.start_memtable_flush();
         }
         let bytes = self.property(properties::CUR_SIZE_ACTIVE_MEM_TABLE);
         let is_full = || self.shared.buffers.get_usage() as u64 >= self.shared.buffers_max_bytes / 8 * 7;
@@ -209,11 +209,11 @@ impl LsmStore {
         if bytes < self.geometry.memtable_bytes() && (bytes < fair_share || !is_full()) {
             return Ok(());
         }
-        self.begin_to_write_out()
+        self.start_memtable_flush()
     }
 
     /// Syncs the log, then seals the memtable and starts flushing it. Must not run concurrently with a write.
-    fn begin_to_write_out(&self) -> StorageResult<()> {
+    fn start_memtable_flush(&self) -> StorageResult<()> {
         self.log.run()?;
         // RocksDB does not seal an empty memtable.
         let has_rows = || self.property(properties::NUM_ENTRIES_ACTIVE_MEM_TABLE) > 0;
@@ -241,7 +241,7 @@ fn property(db: &DB, name: &PropName) -> u64 {
 
 /// Waits until the first `wanted` sealed memtables are flushed. Flushes happen in order, so this holds once the number
 /// of unflushed memtables (`waiting`) is at most the number sealed later.
-fn wait_until_written_out(
+fn wait_until_flushed(
     closed: &AtomicU64,
     wanted: u64,
     waiting: &mut dyn FnMut() -> StorageResult<u64>,
@@ -253,11 +253,11 @@ fn wait_until_written_out(
         if waiting()? <= later {
             return Ok(());
         }
-        if waited > WRITTEN_OUT_WITHIN {
-            return Err(not_written_out());
+        if waited > FLUSH_TIMEOUT {
+            return Err(flush_failed());
         }
-        std::thread::sleep(WRITTEN_OUT_LOOK);
-        waited += WRITTEN_OUT_LOOK;
+        std::thread::sleep(FLUSH_POLL_INTERVAL);
+        waited += FLUSH_POLL_INTERVAL;
     }
 }
 
@@ -267,14 +267,14 @@ fn compact_level_0(db: &DB) -> StorageResult<()> {
     let set_trigger = |files: u64| db.set_options(&[("level0_file_num_compaction_trigger", &files.to_string())]);
     let (lowered, mut waited) = (set_trigger(1), Duration::ZERO);
     while lowered.is_ok() && waited < LOW_TRIGGER_MAX && property(db, &properties::num_files_at_level(0)) > 0 {
-        std::thread::sleep(WRITTEN_OUT_LOOK);
-        waited += WRITTEN_OUT_LOOK;
+        std::thread::sleep(FLUSH_POLL_INTERVAL);
+        waited += FLUSH_POLL_INTERVAL;
     }
     // An option takes effect even if RocksDB then fails to write its options file.
     Ok(set_trigger(LEVEL_0_TRIGGER).and(lowered)?)
 }
 
-fn not_written_out() -> StorageError {
+fn flush_failed() -> StorageError {
     io::Error::other("RocksDB could not flush a memtable").into()
 }
 
@@ -294,7 +294,7 @@ impl OrderedStore for LsmStore {
     }
 
     fn write(&self, rows: &Rows, removed: &[RowRange]) -> StorageResult<()> {
-        self.write_out_if_large()?;
+        self.flush_memtable_if_large()?;
         let mut batch = WriteBatch::default();
         for range in removed {
             batch.delete_range(&range.start, &range.end);
@@ -315,14 +315,14 @@ impl OrderedStore for LsmStore {
 
     fn sync_job(&self) -> SyncJob {
         let errors = self.property(properties::BACKGROUND_ERRORS);
-        let begun = self.begin_to_write_out();
+        let begun = self.start_memtable_flush();
         let (db, closed) = (Arc::clone(&self.db), Arc::clone(&self.closed));
         let wanted = closed.load(Ordering::Acquire);
         Box::new(move || {
             begun?;
-            wait_until_written_out(&closed, wanted, &mut || {
+            wait_until_flushed(&closed, wanted, &mut || {
                 if property(&db, properties::BACKGROUND_ERRORS) > errors {
-                    return Err(not_written_out());
+                    return Err(flush_failed());
                 }
                 Ok(property(&db, properties::NUM_IMMUTABLE_MEM_TABLE))
             })

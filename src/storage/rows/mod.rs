@@ -327,13 +327,13 @@ impl RowEngine {
     /// Returns a snapshot of all rows as of the last commit, for copying to another replica. Must be called between log
     /// entries.
     pub fn freeze(&mut self) -> StorageResult<Box<dyn FrozenRows>> {
-        self.write_out()?;
+        self.flush_overlay()?;
         Ok(self.users.reading(self.files.freeze()?))
     }
 
     /// Returns a read-only engine with the state as of the last commit. Must be called between log entries.
     pub fn pin(&mut self) -> StorageResult<Self> {
-        self.write_out()?;
+        self.flush_overlay()?;
         let mut pinned = Self::open(self.files.pin()?, &self.directory, self.order, self.flush)?;
         pinned.databases.hide(self.databases.hidden());
         pinned.users = self.users.clone();
@@ -408,7 +408,7 @@ impl RowEngine {
     }
 
     /// Must be called after each change to the rows.
-    fn wrote(&mut self) -> StorageResult<()> {
+    fn after_write(&mut self) -> StorageResult<()> {
         self.entry_open = true;
         if !self.loading {
             return Ok(());
@@ -443,7 +443,7 @@ impl RowEngine {
 
     fn write_if_large(&mut self) -> StorageResult<()> {
         if let Some(writer) = &mut self.writer
-            && writer.lets_rows_gather(self.overlay.len(), self.overlay.new_bytes(), self.flush)
+            && writer.can_buffer_more(self.overlay.len(), self.overlay.new_bytes(), self.flush)
         {
             return Ok(());
         }
@@ -451,7 +451,7 @@ impl RowEngine {
         if !self.is_overlay_large() {
             return Ok(());
         }
-        if had_room && self.can_start_batch() { self.start_batch() } else { self.write_out() }
+        if had_room && self.can_start_batch() { self.start_batch() } else { self.flush_overlay() }
     }
 
     /// Handles a full-disk error. Returns it unchanged, as a transient error, unless the overlay has outgrown
@@ -486,7 +486,7 @@ impl RowEngine {
     }
 
     /// Writes all rows, the counters and the applied index to the files, and waits for the write.
-    fn write_out(&mut self) -> StorageResult<()> {
+    fn flush_overlay(&mut self) -> StorageResult<()> {
         self.finish_batch()?;
         self.complete_batch();
         self.overlay.flush(&*self.files)?;

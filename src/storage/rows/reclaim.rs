@@ -32,7 +32,7 @@ const ROW_OVERHEAD_BYTES: u64 = 16;
 /// A copy must free at least this much.
 const GAIN_MIN_BYTES: u64 = 256 << 10;
 /// From this size on, files with few or no keys are replaced even if the disk has room.
-pub(super) const HOLLOW_MIN_BYTES: u64 = 16 << 20;
+pub(super) const REPLACE_MIN_BYTES: u64 = 16 << 20;
 /// An overlay with deletions and at least this many rows is written soon, however small the files are.
 const WAITING_ROWS_MIN: usize = 128;
 /// Number of garbage rows to sweep before measuring the live rows.
@@ -73,8 +73,8 @@ impl RowEngine {
         self.databases.iter().all(|(_, database)| database.len == 0)
     }
 
-    pub(in crate::storage) fn is_hollow(&self) -> bool {
-        self.has_no_keys() && self.files.stored_bytes() >= HOLLOW_MIN_BYTES
+    pub(in crate::storage) fn is_large_without_keys(&self) -> bool {
+        self.has_no_keys() && self.files.stored_bytes() >= REPLACE_MIN_BYTES
     }
 
     /// Returns the approximate size of all rows, excluding free pages.
@@ -98,7 +98,7 @@ impl RowEngine {
     fn has_waiting_rows(&self) -> bool {
         let may_write = || !self.entry_open && !self.loading && self.backlog.is_none();
         let has_removals = self.overlay.has_removals()
-            && (self.overlay.len() >= WAITING_ROWS_MIN || self.files.stored_bytes() >= HOLLOW_MIN_BYTES);
+            && (self.overlay.len() >= WAITING_ROWS_MIN || self.files.stored_bytes() >= REPLACE_MIN_BYTES);
         let has_idle_rows = self.is_idle() && self.overlay.len() > 0 && self.files.stored_bytes() >= IDLE_MIN_BYTES;
         (has_removals || has_idle_rows || self.heads.awaits_write())
             && if self.writer.is_some() { self.can_start_batch() } else { may_write() }
@@ -111,7 +111,7 @@ impl RowEngine {
         match self.writer {
             _ if !self.has_waiting_rows() => Ok(()),
             Some(_) => self.start_batch(),
-            None => self.write_out(),
+            None => self.flush_overlay(),
         }
     }
 
@@ -143,7 +143,7 @@ impl RowEngine {
 
     /// Flushes the overlay, and returns a job that makes the range deletions durable and compacts their rows away.
     pub(in crate::storage) fn prepare_compaction(&mut self) -> StorageResult<SyncJob> {
-        self.write_out()?;
+        self.flush_overlay()?;
         Ok(self.users.during(self.files.compaction_job(self.is_idle())))
     }
 
@@ -232,7 +232,7 @@ impl RowEngine {
             copy.databases = databases;
         }
         (copy.committed, copy.term, copy.next_version) = (self.committed, self.term, self.next_version);
-        copy.write_out()?;
+        copy.flush_overlay()?;
         copy.prepare_sync()?.map_or(Ok(()), |job| job())?;
         Ok(path.ancestors().take(2).try_for_each(disk::sync_dir)?)
     }

@@ -31,7 +31,7 @@ const STEP_BYTES: usize = 1 << 20;
 const ROOM_MIN_BYTES: u64 = 64 << 20;
 
 /// Called with the row key and value of an element; returns whether to keep it.
-pub(super) type Stays<'s> = dyn Fn(&[u8], &[u8]) -> StorageResult<bool> + 's;
+pub(super) type KeepElement<'s> = dyn Fn(&[u8], &[u8]) -> StorageResult<bool> + 's;
 
 impl RowEngine {
     /// Returns whether to [`rewrite`](Self::rewrite) a tree instead of deleting `removed` items. `tombstone_bytes` maps
@@ -68,7 +68,7 @@ impl RowEngine {
         &mut self,
         tree: &CountedBTree,
         removed: &[Range<u64>],
-        stays: Option<&Stays<'_>>,
+        stays: Option<&KeepElement<'_>>,
     ) -> StorageResult<Option<CountedBTree>> {
         if self.is_fork_or_view() {
             return self.rewrite_in_view(tree, removed, stays).map(Some);
@@ -102,7 +102,7 @@ impl RowEngine {
         &mut self,
         tree: &CountedBTree,
         removed: &[Range<u64>],
-        stays: Option<&Stays<'_>>,
+        stays: Option<&KeepElement<'_>>,
     ) -> StorageResult<CountedBTree> {
         let kept = tree.len() - removed.iter().map(|range| range.end - range.start).sum::<u64>();
         if kept * self.item_bytes(tree)? > STEP_BYTES as u64 {
@@ -120,7 +120,7 @@ impl RowEngine {
 
     fn copy_rest(
         &self,
-        (tree, removed, stays): (&CountedBTree, &[Range<u64>], Option<&Stays<'_>>),
+        (tree, removed, stays): (&CountedBTree, &[Range<u64>], Option<&KeepElement<'_>>),
         copy: &mut CountedBTree,
         rows: &mut Overlay,
     ) -> StorageResult<()> {
@@ -146,7 +146,7 @@ impl RowEngine {
     }
 
     /// Copies the element rows in key order, so that a B+ tree writes each page only once.
-    fn copy_elements(&self, (from, to): (u64, u64), stays: &Stays<'_>, rows: &mut Overlay) -> StorageResult<()> {
+    fn copy_elements(&self, (from, to): (u64, u64), stays: &KeepElement<'_>, rows: &mut Overlay) -> StorageResult<()> {
         let prefix = element_prefix(to);
         let mut rest = Some(RowRange::with_prefix(element_prefix(from)));
         while let Some(range) = rest.take() {

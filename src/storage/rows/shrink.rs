@@ -11,7 +11,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use super::idle::IDLE_MIN_BYTES;
-use super::reclaim::{HOLLOW_MIN_BYTES, remove};
+use super::reclaim::{REPLACE_MIN_BYTES, remove};
 use super::store::OrderedStore;
 use super::{RowEngine, RowOptions};
 use crate::disk;
@@ -50,7 +50,7 @@ impl Shrinker {
             let (files, path, options) = given;
             if let Err(error) = copy(&*files, &path, &options, &stop) {
                 tracing::warn!(%error, "the B+ tree's file cannot be shrunk now");
-                give_up(&*files, &path);
+                abandon_copy(&*files, &path);
                 let _ = stop.recv_timeout(FAILURE_PAUSE);
             }
         })?;
@@ -76,7 +76,7 @@ fn copy(files: &dyn OrderedStore, path: &Path, options: &RowOptions, stop: &Rece
 }
 
 /// Abandons a copy. Errors are ignored, because the next copy or restart deletes any leftover directory.
-fn give_up(files: &dyn OrderedStore, path: &Path) {
+fn abandon_copy(files: &dyn OrderedStore, path: &Path) {
     drop(files.end_mirror());
     drop(remove(path));
 }
@@ -88,7 +88,7 @@ impl Drop for Shrinker {
             drop(thread.join());
         }
         if let Some(path) = &self.path {
-            give_up(&*self.files, path);
+            abandon_copy(&*self.files, path);
         }
         PLANNED_BYTES.fetch_sub(self.planned_bytes, Relaxed);
     }
@@ -103,7 +103,7 @@ impl RowEngine {
             None => {
                 let file_bytes = self.files.stored_bytes();
                 let row_bytes = self.row_bytes();
-                let min_bytes = if self.is_idle() { IDLE_MIN_BYTES } else { HOLLOW_MIN_BYTES };
+                let min_bytes = if self.is_idle() { IDLE_MIN_BYTES } else { REPLACE_MIN_BYTES };
                 let has_halved = self.files.peak_row_bytes() >= min_bytes.max(2 * row_bytes);
                 let is_sparse = file_bytes >= min_bytes.max(SPARSE_FACTOR * row_bytes);
                 let fits = row_bytes + PLANNED_BYTES.load(Relaxed) <= room_bytes;
@@ -128,7 +128,7 @@ impl RowEngine {
             self.shrinker = Some(Shrinker::start(&self.files, path, options, self.row_bytes())?);
             return Ok(false);
         };
-        self.write_out()?;
+        self.flush_overlay()?;
         let is_complete = self.files.end_mirror()?;
         shrinker.path.take_if(|_| is_complete);
         Ok(is_complete)

@@ -209,7 +209,7 @@ impl RowEngine {
             } else if number < old_count as usize {
                 self.overlay.remove(pages.row(number));
             }
-            self.wrote()?;
+            self.after_write()?;
         }
         Ok(pages)
     }
@@ -224,7 +224,7 @@ impl RowEngine {
             }
             apply(&mut page, (start, piece));
             self.overlay.put(row, page);
-            self.wrote()?;
+            self.after_write()?;
             (offset, rest) = (offset + piece.len(), after);
         }
         Ok(())

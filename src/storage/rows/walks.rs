@@ -29,12 +29,12 @@ const RANDOM_WINDOW: usize = 16;
 const RANDOM_ROWS_MAX: usize = 256;
 /// Maximum number of random positions to try. A position in an empty slot is retried; otherwise the first keys after
 /// the slots of other shards would be chosen far too often.
-const RANDOM_PLACES_MAX: usize = 8;
+const RANDOM_POSITIONS_MAX: usize = 8;
 /// Maximum rows scanned for any live key after random sampling has found none.
 const RANDOM_FALLBACK_ROWS_MAX: usize = 100_000;
 
 /// Returns the smallest byte string greater than all strings with this prefix, if there is one.
-fn behind_prefix(prefix: &[u8]) -> Option<Vec<u8>> {
+fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
     prefix.iter().any(|&byte| byte != 0xff).then(|| after_prefix(prefix))
 }
 
@@ -206,7 +206,7 @@ impl RowEngine {
                 Ok(!wanted || visit(key, meta.shape.kind()))
             }),
             KeyOrder::Bytes => {
-                let behind = behind_prefix(prefix);
+                let behind = prefix_end(prefix);
                 let end = behind.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
                 self.walk_range(db, (Bound::Included(prefix), end), false, now, visit)
             }
@@ -279,18 +279,18 @@ impl RowEngine {
     }
 
     /// Returns a random live key.
-    pub(super) fn draw_key(&self, db: Db, now: UnixMs, rng: &mut Rng) -> StorageResult<Option<Vec<u8>>> {
+    pub(super) fn pick_random_key(&self, db: Db, now: UnixMs, rng: &mut Rng) -> StorageResult<Option<Vec<u8>>> {
         let Some(database) = self.databases.get(db).filter(|database| database.len > 0) else { return Ok(None) };
         let (reads, physical) = (self.reads(), database.physical);
         if database.len <= COUNTED_MAX {
             let (keys, _) = self.live_keys_from(&reads, physical, 0, (usize::MAX, usize::MAX), now)?;
             return Ok(pick(keys, rng));
         }
-        for place in 1..=RANDOM_PLACES_MAX {
+        for place in 1..=RANDOM_POSITIONS_MAX {
             let position = rng.below(POSITION_COUNT);
             let (_, first) = self.live_keys_from(&reads, physical, position, (1, 1), now)?;
             let in_slot = first.is_some_and(|first| slot_of_position(first) == slot_of_position(position));
-            let Some(first) = first.filter(|_| in_slot || place == RANDOM_PLACES_MAX) else { continue };
+            let Some(first) = first.filter(|_| in_slot || place == RANDOM_POSITIONS_MAX) else { continue };
             let (keys, _) = self.live_keys_from(&reads, physical, first, (RANDOM_WINDOW, RANDOM_ROWS_MAX), now)?;
             if !keys.is_empty() {
                 return Ok(pick(keys, rng));

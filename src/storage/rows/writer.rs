@@ -58,7 +58,7 @@ impl Writer {
 
     /// Returns whether a batch is still being written and the overlay, with these new `rows` and `bytes`, has room for
     /// more.
-    pub(super) fn lets_rows_gather(&mut self, rows: usize, bytes: usize, limits: FlushLimits) -> bool {
+    pub(super) fn can_buffer_more(&mut self, rows: usize, bytes: usize, limits: FlushLimits) -> bool {
         let Some(batch) = &mut self.0 else { return false };
         let rows_max = limits.rows * (ROWS_GROWTH_SHARED / count()).max(GROWTH_MIN);
         let parts = (rows * ROOM_PARTS / rows_max.max(1)).max(bytes * ROOM_PARTS / (limits.bytes * GROWTH_MIN));
@@ -108,7 +108,7 @@ impl RowEngine {
             thread::Builder::new().name("kvorum-btree".to_owned()).spawn(move || files.write(frozen.rows(), &[]));
         let Ok(thread) = spawned else {
             self.overlay.thaw();
-            return self.write_out();
+            return self.flush_overlay();
         };
         let writer = self.writer.as_mut().expect("only an engine with a writer starts batches");
         writer.0 = Some(Batch { thread, index: self.committed, paused_parts: (ROOM_PARTS / 2).into(), used_parts: 0 });
@@ -137,7 +137,7 @@ impl RowEngine {
             if had_room && self.can_start_batch() {
                 return self.start_batch().map(|()| None);
             }
-            self.write_out()?;
+            self.flush_overlay()?;
         }
         Ok(Some(self.users.during(self.files.sync_job())))
     }

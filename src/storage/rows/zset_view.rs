@@ -122,7 +122,7 @@ impl<'a> RowZset<'a> {
             ZsetEdge::Lex { member, after } => {
                 let lowest = self.score_of_rank(0)?;
                 if lowest != self.score_of_rank(self.len() - 1)? {
-                    return self.halve(edge);
+                    return self.count_before_by_bisection(edge);
                 }
                 let mut bound = item(lowest, member);
                 if after {
@@ -140,7 +140,7 @@ impl<'a> RowZset<'a> {
     }
 
     /// Finds a lexicographical boundary by binary search over ranks, for a set whose scores are not all equal.
-    fn halve(&self, edge: ZsetEdge<'_>) -> StorageResult<u64> {
+    fn count_before_by_bisection(&self, edge: ZsetEdge<'_>) -> StorageResult<u64> {
         let mut failure = None;
         let before = partition_rank(self.len(), |rank| {
             let read = |item: &[u8]| split_item(item).map(|(score, member)| edge.is_behind(score, || member));

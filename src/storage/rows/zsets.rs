@@ -138,7 +138,7 @@ impl RowEngine {
 
     /// Removes the key if `old` is `Some`. The caller has already decided that it must go, for example because it has
     /// expired.
-    fn remove_if_expired(&mut self, at: Address<'_>, old: Option<Known>) -> StorageResult<()> {
+    fn remove_if_present(&mut self, at: Address<'_>, old: Option<Known>) -> StorageResult<()> {
         match old {
             Some(_) => self.replace(at, old, None),
             None => Ok(()),
@@ -176,7 +176,7 @@ impl ZsetEngine for RowEngine {
         let (old, live) = self.zset_to_change(at, now)?;
         let mut outcome = ZaddOutcome::default();
         if live.is_none() && rule.only_present {
-            self.remove_if_expired(at, old)?;
+            self.remove_if_present(at, old)?;
             return Ok(outcome);
         }
         let mut head = match live {
@@ -199,7 +199,7 @@ impl ZsetEngine for RowEngine {
     fn zset_remove(&mut self, at: Address<'_>, members: &[&[u8]], now: UnixMs) -> StorageResult<u64> {
         let (old, live) = self.zset_to_change(at, now)?;
         let (Some(known), Some(head)) = (old, live) else {
-            self.remove_if_expired(at, old)?;
+            self.remove_if_present(at, old)?;
             return Ok(0);
         };
         let mut members = members.to_vec();
@@ -229,7 +229,7 @@ impl ZsetEngine for RowEngine {
     ) -> StorageResult<u64> {
         let (old, live) = self.zset_to_change(at, now)?;
         let (Some(known), Some(head)) = (old, live) else {
-            self.remove_if_expired(at, old)?;
+            self.remove_if_present(at, old)?;
             return Ok(0);
         };
         let ranks = ranks.start..ranks.end.min(head.tree.len());
@@ -258,7 +258,7 @@ impl ZsetEngine for RowEngine {
     ) -> StorageResult<()> {
         let old = self.known(at)?;
         if members.is_empty() {
-            return self.remove_if_expired(at, old);
+            return self.remove_if_present(at, old);
         }
         let mut head = Head::new(self.new_version());
         head.big = !members.iter().all(|(member, _)| self.is_small(member, members.len() as u64));

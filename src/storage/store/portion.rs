@@ -47,7 +47,7 @@ impl Store {
         for (kind, engine) in self.engines() {
             let databases = (0..DATABASES_MAX).map(Db).filter(|&db| engine.len(db) > 0);
             for db in databases.filter(|&db| self.placement.engines_of(db).nth(1).is_some()) {
-                until = until.min(self.look(kind, engine, db, reached, keys_max, &mut found)?);
+                until = until.min(self.find_keys_to_move(kind, engine, db, reached, keys_max, &mut found)?);
             }
         }
         found.retain(|key| key.position < until);
@@ -71,7 +71,7 @@ impl Store {
     }
 
     /// Scans whole slots for keys that must move. Returns the position up to which all keys were scanned.
-    fn look(
+    fn find_keys_to_move(
         &self,
         kind: EngineKind,
         engine: &dyn Engine,

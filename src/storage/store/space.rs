@@ -41,7 +41,7 @@ impl Store {
 
     /// Returns whether a row engine has large files but no keys.
     pub fn has_hollow_files(&self) -> bool {
-        self.lsm.iter().chain(&self.btree).any(RowEngine::is_hollow)
+        self.lsm.iter().chain(&self.btree).any(RowEngine::is_large_without_keys)
     }
 
     /// Returns the approximate size of all data, in memory and in files. Unlike [`Self::footprint`], it does not visit

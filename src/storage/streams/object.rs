@@ -121,7 +121,7 @@ impl StreamEntry {
 impl StreamNode {
     /// Returns the ID of the last remaining entry. Unlike this, `last_id` can be that of a deleted entry, and after
     /// XSETID can even exceed the IDs in later nodes.
-    pub(in crate::storage) fn last_left(&self) -> StreamId {
+    pub(in crate::storage) fn last_live_id(&self) -> StreamId {
         self.entries.last().map_or(self.master_id, |entry| entry.id)
     }
 
@@ -282,8 +282,8 @@ impl StreamObject {
         let mut nodes: Vec<StreamNode> = Vec::with_capacity(count);
         for _ in 0..count {
             let node = decode_node(reader)?;
-            let in_order = nodes.last().is_none_or(|before| before.last_left() < node.master_id);
-            if !in_order || node.last_left() > last_id {
+            let in_order = nodes.last().is_none_or(|before| before.last_live_id() < node.master_id);
+            if !in_order || node.last_live_id() > last_id {
                 return Err(corrupt(reader, "a node of a stream that is out of order"));
             }
             nodes.push(node);

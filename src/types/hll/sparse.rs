@@ -114,13 +114,13 @@ pub(super) enum Raised {
     No,
     Yes,
     /// The change needs the dense encoding. Nothing was changed.
-    TooSmall,
+    NeedsDense,
 }
 
 /// Raises a register to at least `value`. `bytes` includes the header.
 pub(super) fn raise(bytes: &mut Vec<u8>, index: usize, value: u8, max_bytes: usize) -> Result<Raised, Corrupt> {
     if value > VALUE_MAX {
-        return Ok(Raised::TooSmall);
+        return Ok(Raised::NeedsDense);
     }
     let (mut before, mut at, mut first) = (None, HEADER_BYTES, 0);
     let run = loop {
@@ -145,7 +145,7 @@ pub(super) fn raise(bytes: &mut Vec<u8>, index: usize, value: u8, max_bytes: usi
     let growth = pieces.len.saturating_sub(run.byte_len());
     // A change that does not grow the string is allowed even above `max_bytes`.
     if growth > 0 && bytes.len() + growth > max_bytes {
-        return Ok(Raised::TooSmall);
+        return Ok(Raised::NeedsDense);
     }
     bytes.splice(at..at + run.byte_len(), pieces.bytes[..pieces.len].iter().copied());
     join(bytes, before.unwrap_or(HEADER_BYTES));

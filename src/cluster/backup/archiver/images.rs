@@ -45,7 +45,7 @@ impl Archiver {
         self.sync().await?;
         let bytes = self.transfer(frozen).await?;
         // Without this check, a successor may have missed this image and begun the segments after a later one.
-        self.confirm_office().await?;
+        self.confirm_leadership().await?;
         if matches!(self.end(), End::Nothing) {
             self.move_end(last);
         }

@@ -135,9 +135,9 @@ async fn archive_forever(backups: Arc<Backups>) {
     while !backups.is_ending() {
         let (replicas, recorded) = (backups.replicas(), backups.recorded_chain());
         backups.note_held_bytes(replicas.iter().map(|shard| shard.group().unarchived_bytes()).sum());
-        running.retain(|_, running| Some(running.archiver.chain) == recorded && running.archiver.is_in_office());
+        running.retain(|_, running| Some(running.archiver.chain) == recorded && running.archiver.is_leader_in_term());
         *backups.storage.shard_error.lock() = running.values().find_map(|running| running.archiver.storage_error());
-        give_up_on_retired(&backups, &replicas, &mut retired).await;
+        break_chain_for_retired(&backups, &replicas, &mut retired).await;
         if let Some(chain) = backups.chain().filter(|chain| Some(*chain) == recorded) {
             for shard in replicas.into_iter().filter(|shard| shard.leads()) {
                 running.entry(shard.id()).or_insert_with(|| Running::new(&backups, shard, chain)).start_due_tasks();
@@ -148,7 +148,7 @@ async fn archive_forever(backups: Arc<Backups>) {
 }
 
 /// Breaks the chain for a retired shard that has waited too long. Its archiver may be hung, or may not have started.
-async fn give_up_on_retired(backups: &Backups, replicas: &[Arc<Shard>], since: &mut VecMap<ShardId, Instant>) {
+async fn break_chain_for_retired(backups: &Backups, replicas: &[Arc<Shard>], since: &mut VecMap<ShardId, Instant>) {
     let Some((chain, state)) = backups.recorded_chain().zip(backups.node().and_then(|node| node.state())) else {
         return since.clear();
     };
@@ -213,13 +213,13 @@ impl Archiver {
         [&self.segments_failure, &self.image_failure].iter().find_map(|it| it.lock().as_ref()?.storage_error.clone())
     }
 
-    fn is_in_office(&self) -> bool {
+    fn is_leader_in_term(&self) -> bool {
         self.shard.is_leader() && !self.shard.has_failed() && self.shard.leadership().borrow().term == self.term
     }
 
     /// Confirms that this node still leads the shard in the same term.
-    async fn confirm_office(&self) -> Result<(), Setback> {
-        let leads = self.shard.read_barrier().await && self.is_in_office();
+    async fn confirm_leadership(&self) -> Result<(), Setback> {
+        let leads = self.shard.read_barrier().await && self.is_leader_in_term();
         if leads { Ok(()) } else { Err(Setback::transient("this node may not lead the shard any more")) }
     }
 

@@ -59,7 +59,7 @@ impl Archiver {
             return Err(Setback::Storage(error));
         }
         // Confirm leadership before breaking the chain, because a successor may have archived the entries.
-        self.confirm_office().await?;
+        self.confirm_leadership().await?;
         let entry = end.index.0 + 1;
         Err(Setback::Broken(format!("log entry {entry} was deleted before it was archived; is the disk full?")))
     }

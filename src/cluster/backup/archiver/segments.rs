@@ -50,7 +50,7 @@ impl Archiver {
             listed => listed?,
         };
         // A successor's uploads would look like a diverged history.
-        self.confirm_office().await?;
+        self.confirm_leadership().await?;
         let Some(end) = found else {
             *self.end.lock() = End::Nothing;
             return Ok(None);

@@ -14,7 +14,7 @@ const LIMIT_MAX: Duration = Duration::from_millis(320);
 pub(super) type Positions = BTreeMap<ShardId, EntryId>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(in crate::cluster::backup) enum Spoiled {
+pub(in crate::cluster::backup) enum CutError {
     /// No shard was held.
     #[error("shard {} has no leader that answers", .0.0)]
     NoLeader(ShardId),
@@ -25,10 +25,10 @@ pub(in crate::cluster::backup) enum Spoiled {
 
 /// Returns the positions of all shards if they are the same in two rounds. The second round must have begun after the
 /// first ended. Positions only grow, so all shards were at these positions between the rounds.
-pub(super) fn agree(shards: &[ShardId], first: &Positions, second: &Positions) -> Result<Positions, Spoiled> {
+pub(super) fn agree(shards: &[ShardId], first: &Positions, second: &Positions) -> Result<Positions, CutError> {
     let unmoved = |shard: &ShardId| match first.get(shard) {
         Some(position) if second.get(shard) == Some(position) => Ok((*shard, *position)),
-        _ => Err(Spoiled::Moved(*shard)),
+        _ => Err(CutError::Moved(*shard)),
     };
     shards.iter().map(unmoved).collect()
 }
@@ -83,8 +83,8 @@ mod tests {
         let (shards, first) = ([ShardId(1), ShardId(2)], at(&[(1, 1, 5), (2, 3, 9), (7, 1, 1)]));
         assert_eq!(agree(&shards, &first, &first), Ok(at(&[(1, 1, 5), (2, 3, 9)])));
         for second in [at(&[(1, 1, 5), (2, 3, 10)]), at(&[(1, 1, 5), (2, 4, 9)]), at(&[(1, 1, 5)])] {
-            assert_eq!(agree(&shards, &first, &second), Err(Spoiled::Moved(ShardId(2))));
-            assert_eq!(agree(&shards, &second, &first), Err(Spoiled::Moved(ShardId(2))));
+            assert_eq!(agree(&shards, &first, &second), Err(CutError::Moved(ShardId(2))));
+            assert_eq!(agree(&shards, &second, &first), Err(CutError::Moved(ShardId(2))));
         }
     }
 

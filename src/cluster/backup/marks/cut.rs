@@ -9,7 +9,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::agreement::{Positions, Spoiled, agree};
+use super::agreement::{Positions, CutError, agree};
 use super::state::Cutter;
 use crate::backup::EntryId;
 use crate::cluster::backup::state::Backups;
@@ -110,7 +110,7 @@ impl Cutter {
         backups: &Backups,
         shards: &[ShardId],
         cause: Cause,
-    ) -> Result<Positions, Spoiled> {
+    ) -> Result<Positions, CutError> {
         let present = |node: &Arc<ClusterNode>| {
             let all = node.state().map(|state| state.nodes.keys().copied().collect::<Vec<_>>());
             all.into_iter().flatten().filter(|other| *other == node.number || !node.is_down(*other)).into_set()
@@ -118,7 +118,7 @@ impl Cutter {
         let nodes: BTreeSet<NodeId> = backups.node().map(present).unwrap_or_default();
         let look = ask(backups, (shards, &nodes), Request::Look, ROUND_TIMEOUT).await;
         if let Some(shard) = shards.iter().find(|shard| !look.positions.contains_key(shard)) {
-            return Err(Spoiled::NoLeader(*shard));
+            return Err(CutError::NoLeader(*shard));
         }
         // A single shard needs no second round. For idle shards, the previous round serves as the first.
         let before = std::mem::replace(&mut self.seen, look.positions);

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 
-use super::taking::{MarkError, insist};
+use super::taking::{MarkError, take_with_retry};
 use crate::backup::Label;
 use crate::cluster::backup::state::Backups;
 use crate::cluster::node::{ClusterNode, services};
@@ -36,7 +36,7 @@ enum Answer {
 
 async fn answer(backups: Arc<Backups>, request: Request) -> Answer {
     match request {
-        Request::Take => match insist(&backups, Instant::now() + FLUSH_WAIT).await {
+        Request::Take => match take_with_retry(&backups, Instant::now() + FLUSH_WAIT).await {
             Ok(mark) => {
                 let time = mark.time;
                 backups.marks.outbox.lock().offer(mark);

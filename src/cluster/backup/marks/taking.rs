@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::agreement::Spoiled;
+use super::agreement::CutError;
 use super::cut::Cause;
 use super::outbox::Taken;
 use super::state::Describe;
@@ -19,13 +19,13 @@ use crate::cluster::metadata::state::RESTORE;
 use crate::types::UnixMs;
 
 /// How long a named mark, or that of a full backup, is retried.
-const WANTED_TIMEOUT: Duration = Duration::from_secs(2);
+const REQUESTED_MARK_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY: Duration = Duration::from_millis(20);
 
 #[derive(Debug, thiserror::Error)]
 pub(in crate::cluster::backup) enum MarkError {
     #[error(transparent)]
-    Spoiled(#[from] Spoiled),
+    CutError(#[from] CutError),
     #[error("this node is not the coordinator, or the chain has ended")]
     NotCoordinator,
     #[error("the list of shards has changed")]
@@ -95,12 +95,12 @@ async fn attempt(backups: &Backups, asked: Instant, cause: Cause) -> Result<Take
 }
 
 /// Takes a mark, retrying transient errors until `deadline`.
-pub(super) async fn insist(backups: &Backups, deadline: Instant) -> Result<Taken, MarkError> {
+pub(super) async fn take_with_retry(backups: &Backups, deadline: Instant) -> Result<Taken, MarkError> {
     let asked = Instant::now();
     loop {
         match attempt(backups, asked, Cause::Requested).await {
             // The lease of a busy coordinator may expire briefly.
-            Err(MarkError::NotCoordinator | MarkError::Spoiled(_) | MarkError::ShardsChanged | MarkError::Meta(_))
+            Err(MarkError::NotCoordinator | MarkError::CutError(_) | MarkError::ShardsChanged | MarkError::Meta(_))
                 if Instant::now() + RETRY < deadline && backups.recorded_chain().is_some() =>
             {
                 sleep(RETRY).await;
@@ -112,7 +112,7 @@ pub(super) async fn insist(backups: &Backups, deadline: Instant) -> Result<Taken
 
 /// Takes a mark, and uploads it with its `meta` object.
 pub(in crate::cluster::backup) async fn take(backups: &Arc<Backups>, name: Option<String>) -> Result<Mark, MarkError> {
-    let taken = insist(backups, Instant::now() + WANTED_TIMEOUT).await?;
+    let taken = take_with_retry(backups, Instant::now() + REQUESTED_MARK_TIMEOUT).await?;
     upload(backups, Some(Taken { label: name.map(Label::Named), ..taken })).await?.ok_or(MarkError::NotCoordinator)
 }
 
@@ -125,7 +125,7 @@ pub(super) async fn take_forever(backups: Arc<Backups>) {
         let next_hold = backups.marks.taker.lock().await.cutter.next_periodic_hold;
         sleep_until(next_hold.unwrap_or_else(Instant::now)).await;
         let result = attempt(&backups, Instant::now(), Cause::Periodic).await;
-        has_failed = matches!(result, Err(MarkError::Spoiled(Spoiled::Moved(_))));
+        has_failed = matches!(result, Err(MarkError::CutError(CutError::Moved(_))));
         match result {
             Ok(mark) => {
                 if backups.marks.outbox.lock().add_periodic(&mark) {

@@ -115,7 +115,7 @@ impl DemandRounds {
     fn shard_count(&mut self, state: &ClusterState, survey: &Survey, demand: &Demand) -> ShardCount {
         let (count, facts) = (state.sharding.count, sizing::facts(state, survey));
         // Without cross-shard transactions, a second shard would make multi-slot requests fail.
-        if !sizing::is_calm(state, survey) || (facts.shards == 1 && !survey.has_transactions) {
+        if !sizing::is_stable(state, survey) || (facts.shards == 1 && !survey.has_transactions) {
             self.sizer = Sizer::default();
             return count;
         }

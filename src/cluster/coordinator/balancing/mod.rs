@@ -35,7 +35,7 @@ use crate::stats::cpu::CpuTimes;
 use crate::types::{NodeId, ShardId, Slot, SlotSet};
 
 /// How often a node checks whether it is the coordinator.
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Load is collected this many times per half-life, and at least once per [`ROUND_MAX`].
 const ROUNDS_PER_HALF_LIFE: u32 = 6;
 const ROUND_MAX: Duration = Duration::from_secs(10);
@@ -148,7 +148,7 @@ pub(in crate::cluster) async fn balance_forever(node: Weak<ClusterNode>) {
     let mut last_round: Option<Instant> = None;
     let mut demand = demand::DemandRounds::default();
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let Some(node) = node.upgrade().filter(|node| !node.is_ending()) else { return };
         if mode(&node) == "off" {
             node.factory.counters.load.stop();
@@ -187,7 +187,7 @@ pub(in crate::cluster) async fn balance_forever(node: Weak<ClusterNode>) {
         {
             tracing::debug!(why = why.to_string(), "following the clients failed; retrying in the next round");
         }
-        if is_due && let Err(why) = balance(&node, Urge::Due).await {
+        if is_due && let Err(why) = balance(&node, Trigger::Due).await {
             tracing::debug!(why = why.to_string(), "load balancing failed; retrying in the next round");
         }
     }
@@ -204,7 +204,7 @@ fn note_withdrawal(node: &ClusterNode, policy: &Policy) {
 
 /// The trigger for a plan.
 #[derive(Clone, Copy, PartialEq)]
-enum Urge {
+enum Trigger {
     Due,
     Ordered,
     DryRun,
@@ -237,12 +237,12 @@ fn obstacle(state: &ClusterState, survey: &Survey, view: &View) -> Option<String
 }
 
 /// Makes a plan, commits it unless this is a dry run, and returns its description.
-async fn balance(node: &ClusterNode, urge: Urge) -> Result<String, BalanceError> {
+async fn balance(node: &ClusterNode, urge: Trigger) -> Result<String, BalanceError> {
     let state = coordinated(node).ok_or(BalanceError::CoordinatorChanged)?;
     let survey = Survey::new(Reports::gather(node, &state).await, node);
     let (view, owners, policy) = (survey.view(&state), wanted_owners(&state), policy(&node.factory.settings));
     let obstacle = obstacle(&state, &survey, &view);
-    if let Some(why) = obstacle.as_ref().filter(|_| urge != Urge::DryRun) {
+    if let Some(why) = obstacle.as_ref().filter(|_| urge != Trigger::DryRun) {
         return Err(BalanceError::Blocked(why.clone()));
     }
     note_withdrawal(node, &policy);
@@ -254,19 +254,19 @@ async fn balance(node: &ClusterNode, urge: Urge) -> Result<String, BalanceError>
         // rejected.
         let policy = Policy { budget_bytes: policy.budget_bytes.min(evidence.free_bytes / 2), ..policy };
         let plan = match urge {
-            Urge::Due => evidence.balancer.plan_due(&view, &owners, &policy),
-            Urge::Ordered | Urge::DryRun => evidence.balancer.plan_now(&view, &owners, &policy),
+            Trigger::Due => evidence.balancer.plan_due(&view, &owners, &policy),
+            Trigger::Ordered | Trigger::DryRun => evidence.balancer.plan_now(&view, &owners, &policy),
         };
-        if urge == Urge::Due && plan.decisions.is_empty() {
+        if urge == Trigger::Due && plan.decisions.is_empty() {
             return Ok(String::new());
         }
         let mut description = text::describe(&state, evidence, &plan, &policy);
-        if urge == Urge::DryRun {
+        if urge == Trigger::DryRun {
             description += &text::outlook(evidence, &plan, &policy, mode(node), obstacle.as_deref());
         }
         (plan, description)
     };
-    if urge == Urge::DryRun || plan.decisions.is_empty() {
+    if urge == Trigger::DryRun || plan.decisions.is_empty() {
         return Ok(description);
     }
     let changes = decided(&state, &plan)?.changes_since(&state)?;
@@ -316,7 +316,7 @@ async fn answer(node: &ClusterNode, question: Question) -> Answer {
             Ok(Answer::Keys(keys.unwrap_or_default()))
         }
         Question::Balance { is_dry_run } => {
-            balance(node, if is_dry_run { Urge::DryRun } else { Urge::Ordered }).await.map(Answer::Text)
+            balance(node, if is_dry_run { Trigger::DryRun } else { Trigger::Ordered }).await.map(Answer::Text)
         }
         Question::LoadMap => load_map(node).map(Answer::LoadMap),
     };

@@ -241,7 +241,7 @@ async fn take_step(node: &ClusterNode, round: usize) -> Result<(), Waiting> {
 /// Fails if another node could also consider itself first in the list, or if a cluster may exist outside the list.
 async fn check_only_creator(node: &ClusterNode, list: &PeerList, round: usize) -> Result<(), Waiting> {
     let (settings, first) = (&node.factory.settings, list.host(0));
-    if list.first_leads_elsewhere(node).await {
+    if list.first_resolves_to_other_nodes(node).await {
         return Err(Waiting::SharedName(first.to_owned()));
     }
     // A Kubernetes headless service may at first resolve to only the querying node's own address.

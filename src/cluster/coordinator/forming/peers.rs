@@ -74,7 +74,7 @@ impl PeerList {
     }
 
     /// Returns whether the first entry resolves to several addresses of one family, not all of which are this node's.
-    pub(super) async fn first_leads_elsewhere(&self, node: &ClusterNode) -> bool {
+    pub(super) async fn first_resolves_to_other_nodes(&self, node: &ClusterNode) -> bool {
         let found = tokio::net::lookup_host((self.host(0), self.bus_port(0))).await;
         let (v4, v6): (BTreeSet<IpAddr>, _) = found.into_iter().flatten().map(|it| it.ip()).partition(IpAddr::is_ipv4);
         let family = if v4.is_empty() || (node.bus.local_address().is_ipv6() && v4.len() == 1) { v6 } else { v4 };

@@ -54,16 +54,16 @@ fn end_moves(state: &mut ClusterState, survey: &Survey) {
 /// that block a repair of their shard.
 fn abort_moves(state: &mut ClusterState, survey: &Survey) {
     let plan = std::cell::LazyCell::new(|| plan_moves(&survey.view(state)));
-    let is_in_vain = |under_way: &Move| match under_way.to {
+    let is_in_vain = |current_move: &Move| match current_move.to {
         Some(to) => {
             let details = state.details(to);
-            let broken_since = details.broken_since_ms.get(&under_way.shard);
+            let broken_since = details.broken_since_ms.get(&current_move.shard);
             let is_broken = broken_since.is_some_and(|since_ms| survey.replaced_in_ms(*since_ms) == 0);
-            let is_back = |from| survey.reports.is_healthy(under_way.shard, from) && !state.is_leaving(from);
+            let is_back = |from| survey.reports.is_healthy(current_move.shard, from) && !state.is_leaving(from);
             // Let a repair finish if the new replica is already healthy.
-            let is_needless = under_way.reason <= Reason::Broken
-                && under_way.from.is_some_and(is_back)
-                && !survey.reports.is_healthy(under_way.shard, to);
+            let is_needless = current_move.reason <= Reason::Broken
+                && current_move.from.is_some_and(is_back)
+                && !survey.reports.is_healthy(current_move.shard, to);
             // Deleting the copy lets the node accept writes again. If the node reports no figures, the planner would
             // only restart the move, so keep it.
             let is_full = survey
@@ -74,11 +74,11 @@ fn abort_moves(state: &mut ClusterState, survey: &Survey) {
             details.suspect_since_ms.is_some() || is_broken || state.is_leaving(to) || is_needless || is_full
         }
         // This removal may be stuck: the remaining voters may not form a healthy majority until the shard is repaired.
-        None => plan.iter().any(|planned| planned.shard == under_way.shard && planned.reason <= Reason::Broken),
+        None => plan.iter().any(|planned| planned.shard == current_move.shard && planned.reason <= Reason::Broken),
     };
-    let in_vain: Vec<Move> = state.moves.values().map(|record| record.planned).filter(is_in_vain).collect();
+    let failed_attempts: Vec<Move> = state.moves.values().map(|record| record.planned).filter(is_in_vain).collect();
     drop(plan);
-    for planned in in_vain {
+    for planned in failed_attempts {
         state.moves.entry(planned.shard).and_modify(|record| record.is_aborted = true);
     }
 }

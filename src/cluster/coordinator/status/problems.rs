@@ -232,11 +232,11 @@ fn missing_voters(facts: &Facts) -> Vec<String> {
     let possible = state.replication_factor.min(state.nodes.keys().filter(|node| !state.is_leaving(**node)).count());
     let mut short = VecMap::<(usize, usize, &str), Vec<ShardId>>::new();
     for (group, voters) in facts.groups_in_use() {
-        let under_way = state.moves.get(group).map(|record| &record.planned);
+        let current_move = state.moves.get(group).map(|record| &record.planned);
         let (recorded, wanted) = match state.shards.get(group).map(|record| &record.replicas) {
             // A shard that is about to be retired gets no more replicas.
             Some(replicas) => (
-                under_way.map_or(replicas.len(), |planned| planned.applied_to(replicas).len().min(replicas.len())),
+                current_move.map_or(replicas.len(), |planned| planned.applied_to(replicas).len().min(replicas.len())),
                 if state.sharding.going.contains(group) { 0 } else { possible },
             ),
             None if *group == METADATA_GROUP && state.level >= Level::MEMBERSHIP => {
@@ -244,7 +244,7 @@ fn missing_voters(facts: &Facts) -> Vec<String> {
             }
             None => continue,
         };
-        let is_planned = facts.plan.iter().chain(under_way).any(|planned| planned.shard == *group);
+        let is_planned = facts.plan.iter().chain(current_move).any(|planned| planned.shard == *group);
         let remedy = match voters.len() {
             count if count < recorded => {
                 "the metadata lists more; if the leader's directory was restored from a copy, stop that node"

@@ -18,7 +18,7 @@ use crate::types::{NodeId, SLOT_COUNT, ShardId};
 /// How long to keep polling.
 const HAND_OVER_MAX: Duration = Duration::from_millis(400);
 /// The delay between polls.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The timeout for a busy or distant node's report. The HTTP port waits three seconds for a status.
 const REPORT_WAIT_MAX: Duration = Duration::from_secs(2);
 
@@ -67,7 +67,7 @@ pub(super) async fn gather(node: &ClusterNode, state: &ClusterState) -> (Reports
     let mut unowned = Unowned::of(state, &reports);
     let end = clock::instant() + HAND_OVER_MAX;
     while clock::instant() < end && (unowned.is_some() || may_be_in_transition(state, &reports)) {
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         reports = Reports::gather_within(node, state, REPORT_WAIT_MAX).await;
         unowned = unowned.zip(Unowned::of(state, &reports)).and_then(|(earlier, later)| earlier.and(later));
     }

@@ -27,7 +27,7 @@ impl Ring {
         if coming.is_empty() {
             return Ok(());
         }
-        let mut kept = self.kept_beside(coming.len() as u64, weight);
+        let mut kept = self.slots_kept_after_growth(coming.len() as u64, weight);
         let mut given: Vec<usize> = Vec::new();
         for (slot, owner) in self.owners.iter().enumerate() {
             match kept.get_mut(owner) {
@@ -67,7 +67,7 @@ impl Ring {
 
     /// Returns how many slots each member keeps when `count` shards are added. The most loaded member donates one slot
     /// at a time, as long as that leaves it at least as loaded as the receiver.
-    fn kept_beside(&self, count: u64, weight: u32) -> Slots {
+    fn slots_kept_after_growth(&self, count: u64, weight: u32) -> Slots {
         let load = |slots: u64, weight: u32| (slots << u32::BITS) / u64::from(weight);
         let mut kept = slots_of(&self.members, &self.tokens);
         let after_giving = |shard: ShardId, slots: u64| (load(slots - 1, self.members[&shard].weight), Reverse(shard));

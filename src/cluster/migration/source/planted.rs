@@ -14,7 +14,7 @@ use crate::stats::planted::Bug;
 use crate::types::{ShardId, SlotSet, UnixMs};
 
 /// The length of the window in which a planted bug can do harm.
-const MISTAKE_LASTS: Duration = Duration::from_millis(300);
+const BUG_WINDOW: Duration = Duration::from_millis(300);
 
 /// Returns the bug that a test has planted, if any.
 pub(super) fn mistake(leader: &Leader) -> Option<Bug> {
@@ -51,8 +51,8 @@ pub(super) async fn migrate(
 /// Makes the target take the slots while the source still serves them.
 async fn take_early(attempt: &mut Attempt<'_>) -> Result<(), Failure> {
     attempt.announce().await?;
-    attempt.have_taken(UnixMs(0)).await?;
-    tokio::time::sleep(MISTAKE_LASTS).await;
+    attempt.send_take(UnixMs(0)).await?;
+    tokio::time::sleep(BUG_WINDOW).await;
     attempt.give().await?;
     Ok(())
 }
@@ -68,7 +68,7 @@ pub(super) async fn settle(
         return settling::settle(leader, target, migration).await;
     }
     let asking = async {
-        let reply = tokio::time::timeout(MISTAKE_LASTS, settling::ask_target(leader, target, migration)).await;
+        let reply = tokio::time::timeout(BUG_WINDOW, settling::ask_target(leader, target, migration)).await;
         Ok(reply.ok().and_then(Result::ok).unwrap_or(Reply::Answer(Answer::NotTaken)))
     };
     settling::settle_with(leader, target, migration, asking).await

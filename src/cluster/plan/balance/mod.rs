@@ -35,11 +35,11 @@ pub const DATA_AGE: u64 = 5;
 /// The half-lives for which a migration must keep failing before its source withdraws it.
 pub const WITHDRAWAL_AGE: u32 = 5;
 /// The cooldown in half-lives after the balancer changes a shard's leader.
-const LEADERS_REST: u64 = 5;
+const LEADERS_COOLDOWN: u64 = 5;
 /// The cooldown in half-lives after replicas or slots move. After a withdrawal, it applies to all slots.
-const DATA_REST: u64 = 10;
+const DATA_COOLDOWN: u64 = 10;
 /// If the latest total load is below this fraction of the average, the burst is over and no node counts as overloaded.
-const FADED: f64 = 0.25;
+const BURST_OVER_FRACTION: f64 = 0.25;
 
 /// The load averages and the cooldowns of recent decisions. Its clock is the sum of the observed intervals.
 #[derive(Clone, Debug)]
@@ -115,7 +115,7 @@ impl Balancer {
             (latest, usual) = (latest + load.leader, usual + average.leader);
         }
         let before = std::mem::take(&mut self.overloaded_since_ms);
-        if latest >= FADED * usual {
+        if latest >= BURST_OVER_FRACTION * usual {
             let layout = Layout::new(view, owners, (&self.loads, &self.sizes), policy);
             let since = |node| (node, before.get(&node).copied().unwrap_or(self.now_ms));
             self.overloaded_since_ms = layout.overloaded().map(since).collect();
@@ -186,7 +186,7 @@ impl Balancer {
     pub fn note_withdrawal(&mut self, owners: &[ShardId], policy: &Policy) {
         if self.migrating.iter().any(|(slot, source)| owners.get(usize::from(*slot)) == Some(source)) {
             self.migrating.clear();
-            self.pause_until_ms = self.now_ms + DATA_REST * policy.half_life_ms;
+            self.pause_until_ms = self.now_ms + DATA_COOLDOWN * policy.half_life_ms;
         }
     }
 
@@ -205,15 +205,15 @@ impl Balancer {
         for Decision { action, .. } in &plan.decisions {
             match action {
                 Action::Lead { shard, .. } => {
-                    self.leaders_rest_until_ms.insert(*shard, after(LEADERS_REST));
+                    self.leaders_rest_until_ms.insert(*shard, after(LEADERS_COOLDOWN));
                     continue;
                 }
                 Action::Move(planned) => {
-                    self.replicas_rest_until_ms.insert(planned.shard, after(DATA_REST));
+                    self.replicas_rest_until_ms.insert(planned.shard, after(DATA_COOLDOWN));
                 }
                 Action::Migrate { source, slots, .. } => {
                     for slot in slots.iter().cloned().flatten() {
-                        self.slots_rest_until_ms[usize::from(slot)] = after(DATA_REST);
+                        self.slots_rest_until_ms[usize::from(slot)] = after(DATA_COOLDOWN);
                         self.migrating.push((slot, *source));
                     }
                 }

@@ -148,8 +148,8 @@ fn no_slots_migrate_for_a_while_after_a_withdrawal() {
     assert_eq!(cluster.balancer.pause_left_ms(), None);
     cluster.owners = before;
     cluster.balancer.note_withdrawal(&cluster.owners, &POLICY);
-    assert_eq!(cluster.balancer.pause_left_ms(), Some(DATA_REST * POLICY.half_life_ms));
-    assert!(!migrates(cluster.run(DATA_REST - 1)));
+    assert_eq!(cluster.balancer.pause_left_ms(), Some(DATA_COOLDOWN * POLICY.half_life_ms));
+    assert!(!migrates(cluster.run(DATA_COOLDOWN - 1)));
     assert!(migrates(cluster.run(2)));
 }
 
@@ -162,7 +162,7 @@ fn a_hot_slot_stays_and_a_second_one_leaves_it() {
     let leader = cluster.view.shards[&ShardId(0)].replicas[0];
     cluster.run(DATA_AGE + 1);
     assert!(cluster.owners[100] == ShardId(0) && cluster.owners[200] != ShardId(0));
-    assert_eq!(cluster.run(2 * DATA_REST), []);
+    assert_eq!(cluster.run(2 * DATA_COOLDOWN), []);
     assert_eq!(cluster.view.shards[&ShardId(0)].replicas[0], leader);
 }
 

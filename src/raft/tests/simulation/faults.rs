@@ -69,7 +69,7 @@ impl Faults {
     }
 
     /// Ends the faults that have expired, and starts a new one if it is due.
-    pub(super) fn come_and_go(&mut self, sim: &mut Sim<'_>, world: &World) {
+    pub(super) fn step_faults(&mut self, sim: &mut Sim<'_>, world: &World) {
         let now = sim.elapsed();
         let due: Vec<End> = self.ends.iter().filter(|(at, _)| *at <= now).map(|(_, end)| *end).collect();
         self.ends.retain(|(at, _)| *at > now);

@@ -152,7 +152,7 @@ fn run(seed: u64, members: Members, defect: Defect) -> Result<Summary, String> {
     };
     while sim.elapsed() < STORM {
         step(&mut sim)?;
-        faults.come_and_go(&mut sim, &world);
+        faults.step_faults(&mut sim, &world);
     }
     faults.end(&mut sim);
     if !distance.is_zero() && defect == Defect::None {

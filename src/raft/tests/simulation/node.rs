@@ -102,7 +102,7 @@ async fn serve(world: &Arc<World>, id: u64, group: Arc<Group>, machine: Machine)
     }
     tokio::select! {
         biased;
-        () = obey(world, id, &group, told) => world.cut.lock().insert(id),
+        () = run_orders(world, id, &group, told) => world.cut.lock().insert(id),
         () = members::wait_to_go(world, id), if is_changing => world.replicas.lock().remove(&id),
     };
     world.forget(id);
@@ -111,7 +111,7 @@ async fn serve(world: &Arc<World>, id: u64, group: Arc<Group>, machine: Machine)
 }
 
 /// Executes orders. Returns when the replica must be emptied.
-async fn obey(world: &World, id: u64, group: &Group, mut told: mpsc::UnboundedReceiver<Order>) {
+async fn run_orders(world: &World, id: u64, group: &Group, mut told: mpsc::UnboundedReceiver<Order>) {
     loop {
         match told.recv().await.expect("the world keeps the sender while the node runs") {
             // These operations may fail because of injected faults.

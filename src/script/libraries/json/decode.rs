@@ -130,7 +130,7 @@ impl Parser<'_> {
                 (Token::Scalar("T_NULL"), 4)
             }
             [b'-' | b'0'..=b'9', ..] => self.number(rest),
-            _ if self.options.decodes_invalid && is_beyond_json(rest) => self.number(rest),
+            _ if self.options.decodes_invalid && is_non_json_number(rest) => self.number(rest),
             _ => (Token::Invalid("invalid token"), 0),
         };
         self.at += length;
@@ -138,7 +138,7 @@ impl Parser<'_> {
     }
 
     fn number(&self, text: &[u8]) -> (Token, usize) {
-        match leading_number(text).filter(|_| self.options.decodes_invalid || !is_beyond_json(text)) {
+        match leading_number(text).filter(|_| self.options.decodes_invalid || !is_non_json_number(text)) {
             Some((number, length)) => {
                 self.lua.push_number(number);
                 (Token::Scalar("T_NUMBER"), length)
@@ -193,7 +193,7 @@ fn begins_with(text: &[u8], word: &str) -> bool {
 }
 
 /// Returns whether the input starts like a number that is valid in C but not in JSON.
-fn is_beyond_json(text: &[u8]) -> bool {
+fn is_non_json_number(text: &[u8]) -> bool {
     let digits = text.strip_prefix(b"-").unwrap_or(text);
     text.starts_with(b"+")
         || matches!(digits, [b'0', b'x' | b'X' | b'0'..=b'9', ..])

@@ -21,7 +21,7 @@ use crate::types::{Db, UnixMs};
 const LRU_CLOCK_MASK: i64 = (1 << 24) - 1;
 
 /// A subcommand that inspects keys on this node's replicas.
-type Look = fn(&Keys, &mut Reply<'_>) -> Result<(), CommandError>;
+type Inspector = fn(&Keys, &mut Reply<'_>) -> Result<(), CommandError>;
 
 /// The key arguments of a subcommand.
 pub(super) struct Keys {
@@ -31,7 +31,7 @@ pub(super) struct Keys {
 }
 
 /// Runs `look` once this node's replicas have applied all acknowledged writes, so that a client sees its own writes.
-pub(super) fn look(call: &mut Call<'_>, look: Look) -> Executed {
+pub(super) fn look(call: &mut Call<'_>, look: Inspector) -> Executed {
     let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
     let names = call.args[2..].iter().map(|name| name.to_vec()).collect();
     let mut keys = Keys { router: server.router(), db: call.session.db, names };

@@ -41,7 +41,7 @@ pub(super) fn debug(call: &mut Call<'_>) -> Executed {
         ("CLOCK", 4) => faults::clock(call),
         ("CONFIG-REWRITE-FORCE-ALL", 2) => {
             let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
-            Ok(Some(Box::pin(async move { config::rewritten(server, protocol).await })))
+            Ok(Some(Box::pin(async move { config::rewrite_config_reply(server, protocol).await })))
         }
         ("DIGEST", 2) => inspect::digest(call),
         ("DIGEST", 3) if call.is_word(2, "REPLICAS") => inspect::replica_digests(call),

@@ -125,7 +125,7 @@ fn import(out: &mut Writer, status: &Status) {
     out.field("import_copied_keys", status.copied_keys);
     out.field("import_skipped_module_data", status.skipped_module_data);
     out.field("import_lag_bytes", status.lag_bytes);
-    out.field("import_lag_ms", status.level_ms.map_or(-1, |at| clock::now().0 - at));
+    out.field("import_lag_ms", status.caught_up_ms.map_or(-1, |at| clock::now().0 - at));
 }
 
 pub(super) fn shards(out: &mut Writer, server: &Server) {
@@ -151,7 +151,7 @@ pub(super) fn shards(out: &mut Writer, server: &Server) {
 
 pub(super) fn cluster(out: &mut Writer, server: &Server) {
     out.title("Cluster");
-    out.field("cluster_enabled", u8::from(out.says_cluster));
+    out.field("cluster_enabled", u8::from(out.presents_as_cluster));
     let Some(node) = server.cluster.as_ref() else { return };
     let state = node.state();
     out.field("cluster_epoch", state.as_ref().map_or(0, |state| state.epoch));

@@ -101,7 +101,7 @@ impl Server {
     }
 
     /// Serves another node's `KeyCounts` request.
-    pub(in crate::server) fn supply_counts(&self, shards: &[ShardId]) -> Vec<Vec<u8>> {
+    pub(in crate::server) fn serve_key_counts(&self, shards: &[ShardId]) -> Vec<Vec<u8>> {
         let router = self.router();
         let targets = router.targets().iter().filter(|target| shards.contains(&target.id()) && self.keeps(target));
         let report = |shard: &Shard| Report {

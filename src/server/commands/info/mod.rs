@@ -104,7 +104,7 @@ struct Writer {
     /// Whether to report TLS ports.
     is_tls: bool,
     /// Whether to present this server as a cluster node.
-    says_cluster: bool,
+    presents_as_cluster: bool,
 }
 
 impl Writer {
@@ -161,7 +161,7 @@ pub(super) fn info(call: &mut Call<'_>) -> Executed {
     let mut writer = Writer {
         own_shards: call.server.redirects(call.session).then(|| call.server.own_shards()),
         is_tls: call.server.is_tls_client(&call.session.client),
-        says_cluster: call.server.says_cluster(call.session),
+        presents_as_cluster: call.server.presents_as_cluster(call.session),
         ..Writer::default()
     };
     for section in SECTIONS.iter().filter(|section| wanted.includes(section)) {

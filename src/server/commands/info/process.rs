@@ -30,7 +30,7 @@ pub(super) fn server(out: &mut Writer, server: &Server) {
     out.field("kvorum_version", KVORUM_VERSION);
     out.field("feature_level", Level::in_force());
     out.field("planted_bugs", server.counters.planted.names());
-    out.field("redis_mode", if out.says_cluster { "cluster" } else { "standalone" });
+    out.field("redis_mode", if out.presents_as_cluster { "cluster" } else { "standalone" });
     out.field("os", os.join(" "));
     out.field("arch_bits", usize::BITS);
     out.field("monotonic_clock", "POSIX clock_gettime");

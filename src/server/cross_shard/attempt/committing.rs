@@ -255,7 +255,7 @@ impl Attempt {
                 }
                 Response::Unknown => None,
                 Response::Occupied => {
-                    self.outwait();
+                    self.renew_deadline();
                     votes.failure = Some(Failure::Conflict.or_worse(votes.failure.take()));
                     Some(Answer::No)
                 }

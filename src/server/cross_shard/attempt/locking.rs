@@ -102,7 +102,7 @@ impl Attempt {
         let (mut busy, mut failure) = (None, None);
         for (shard, response) in responses {
             if response == Response::Occupied {
-                self.outwait();
+                self.renew_deadline();
                 busy = busy.or(Some(shard));
                 continue;
             }

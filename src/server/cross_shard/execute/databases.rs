@@ -45,7 +45,7 @@ fn write_keys(keys: &[Vec<u8>], reply: &mut Reply<'_>) {
 }
 
 impl TrialExecutor {
-    pub(super) async fn about_all_keys(&mut self, command: Command<'_>) -> Result<Vec<u8>, Stop> {
+    pub(super) async fn run_on_all_keys(&mut self, command: Command<'_>) -> Result<Vec<u8>, Stop> {
         let ((spec, db, args), protocol) = (command, self.client.protocol());
         if (spec.is_key_range() || spec.is_swap()) && !Level::ENGINE_TRANSACTIONS.is_in_force() {
             let text = format!("ERR {} is not allowed in a script or a transaction across shards", spec.name);
@@ -128,7 +128,7 @@ impl TrialExecutor {
         let probes: Vec<Part> = stale.iter().map(|(db, key)| Part::type_of(*db, key)).collect();
         let replies = self.probe(probes).await?;
         for (key, reply) in stale.into_iter().zip(replies) {
-            self.overlay.learn_current(key, kind_of(&reply)?);
+            self.overlay.set_current_kind(key, kind_of(&reply)?);
         }
         Ok(())
     }

@@ -213,7 +213,7 @@ impl TrialExecutor {
             Plan::AllKeys if command.0.is_driven_search() => self.search(command).await,
             Plan::AllKeys => {
                 self.results.overtaking.note_use_of_all_keys();
-                Box::pin(self.about_all_keys(command)).await
+                Box::pin(self.run_on_all_keys(command)).await
             }
         }
     }

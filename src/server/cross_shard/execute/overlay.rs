@@ -28,7 +28,7 @@ pub(super) struct Overlay {
 }
 
 impl Overlay {
-    /// Returns true before the first write to a key. The caller must then [record](Self::learn_stored) its stored type.
+    /// Returns true before the first write to a key. The caller must then [record](Self::set_stored_kind) its stored type.
     pub(super) fn is_first_write(&mut self, key: &Key) -> bool {
         let is_first = !self.written.contains_key(key);
         if is_first {
@@ -37,7 +37,7 @@ impl Overlay {
         is_first
     }
 
-    pub(super) fn learn_stored(&mut self, key: Key, kind: Option<Kind>) {
+    pub(super) fn set_stored_kind(&mut self, key: Key, kind: Option<Kind>) {
         self.written.insert(key, Kinds { stored: kind, current: kind });
     }
 
@@ -45,7 +45,7 @@ impl Overlay {
         self.stale.insert((position(&key.1), key));
     }
 
-    /// Takes the keys whose current type the caller must [record](Self::learn_current) before it reads the overlay
+    /// Takes the keys whose current type the caller must [record](Self::set_current_kind) before it reads the overlay
     /// between two positions.
     pub(super) fn take_stale(&mut self, from: Position, stop: Option<Position>) -> Vec<Key> {
         let before = |at| (at, (Db(0), Vec::new()));
@@ -55,7 +55,7 @@ impl Overlay {
             .collect()
     }
 
-    pub(super) fn learn_current(&mut self, key: Key, kind: Option<Kind>) {
+    pub(super) fn set_current_kind(&mut self, key: Key, kind: Option<Kind>) {
         let Some(kinds) = self.written.get_mut(&key) else { return };
         *self.gains.entry(key.0).or_default() += i64::from(kind.is_some()) - i64::from(kinds.current.is_some());
         kinds.current = kind;
@@ -74,8 +74,8 @@ impl Overlay {
                 Replacement::Swap(from, to) | Replacement::Swap(to, from) if db == from => to,
                 _ => db,
             };
-            self.learn_stored((db, key.clone()), kinds.stored);
-            self.learn_current((db, key), kinds.current);
+            self.set_stored_kind((db, key.clone()), kinds.stored);
+            self.set_current_kind((db, key), kinds.current);
         }
     }
 

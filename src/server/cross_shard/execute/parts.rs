@@ -253,7 +253,7 @@ impl TrialExecutor {
             match purpose {
                 Purpose::Part => outcomes.push(outcome),
                 Purpose::NotedWrite => {}
-                Purpose::StoredKind(key) => self.overlay.learn_stored(key, kind_of(&reply_of(outcome)?)?),
+                Purpose::StoredKind(key) => self.overlay.set_stored_kind(key, kind_of(&reply_of(outcome)?)?),
             }
         }
         Ok(outcomes)

@@ -140,7 +140,7 @@ impl Run<'_> {
 
     fn check_time(&mut self, now: Instant) -> Result<(), Abort> {
         if self.long.is_none() && now - self.begun >= LONG {
-            self.long = Some(self.become_long());
+            self.long = Some(self.register_as_long_running());
         }
         if self.long.as_ref().is_some_and(|script| script.is_killed.load(Relaxed)) {
             return Err(self.abort(Stop::Failed(KILLED.to_owned())));
@@ -162,7 +162,7 @@ impl Run<'_> {
         if access.hints.predictions.is_wrong() { Err(Stop::Retry) } else { Ok(()) }
     }
 
-    fn become_long(&self) -> Arc<LongScript> {
+    fn register_as_long_running(&self) -> Arc<LongScript> {
         let name = self.invocation.kind.spec().name.to_ascii_lowercase().into_bytes();
         let shown = self.request[1..].iter().take(SHOWN_MAX).map(|arg| arg[..arg.len().min(SHOWN_MAX)].to_vec());
         let script = Arc::new(LongScript {

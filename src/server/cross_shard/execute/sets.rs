@@ -1,7 +1,7 @@
 //! Intersections and differences. Only the members of one source, the *base*, can be in the result.
 //!
 //! A small base is copied, and its members are looked up in the large sources. A large base is first filtered against
-//! them (`sift`), so that memory use depends on the size of the result.
+//! them (`filter_base`), so that memory use depends on the size of the result.
 
 use std::collections::BTreeMap;
 
@@ -124,7 +124,7 @@ impl TrialExecutor {
         let sifted = Vec::from_iter(sources.iter().copied().filter(|it| it.0 > SMALL_MAX));
         let may_shrink = 2 * sifted.iter().skip(1).map(|it| it.0).sum::<usize>() > base_count;
         let (members, value) = if base_count > COPIED_BASE_MAX && may_shrink {
-            let members = self.sift(command, &sifted, size).await?;
+            let members = self.filter_base(command, &sifted, size).await?;
             let reply = self.probe(vec![look_up(db, base, kind, &members)]).await?.swap_remove(0);
             let kept = Some(found(&members, &reply)?).filter(|kept| !kept.is_empty()).ok_or(Stop::Retry)?;
             (members, Some(value_of(&collection(kind, kept), None)))
@@ -156,7 +156,7 @@ impl TrialExecutor {
 
     /// Returns the members of the result, or stores their number in `size`. One extra member is included, so that the
     /// stand-in for the base, the first source, is not empty.
-    async fn sift(
+    async fn filter_base(
         &mut self,
         (spec, db, args): Command<'_>,
         sources: &[Source<'_>],

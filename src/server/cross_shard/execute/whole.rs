@@ -11,7 +11,7 @@ use crate::ordered::IntoTree;
 use crate::resp::ReplyBuffer;
 use crate::runtime::block_in_place;
 use crate::server::cross_shard::access::Stop;
-use crate::server::cross_shard::failure::Apart;
+use crate::server::cross_shard::failure::NeedsMigration;
 use crate::shard::Scratch;
 use crate::shard::locks::{Event, Value};
 use crate::storage::{Address, Object};
@@ -175,7 +175,7 @@ impl TrialExecutor {
             [false, true] => (source, destination, RENAMED_COPY_MAX_BYTES),
             [true, true] => (destination, source, RENAMED_COPY_MAX_BYTES.max(self.access.max_bytes() / 2)),
         };
-        if bytes > max_bytes { Err(Stop::Apart(Apart { moving, staying, bytes })) } else { Ok(()) }
+        if bytes > max_bytes { Err(Stop::NeedsMigration(NeedsMigration { moving, staying, bytes })) } else { Ok(()) }
     }
 
     /// Records a command's events, and returns its reply.

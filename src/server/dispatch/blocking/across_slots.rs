@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use super::command::BlockingCommand;
-use super::polling::{poll, probe_for_reply, turn_of};
+use super::polling::{poll, probe_for_reply, queue_position_of};
 use super::queues::QueueTicket;
 use super::{Blocking, End};
 use crate::clock;
@@ -109,7 +109,7 @@ impl Blocking {
                 biased;
                 () = call_off.wait() => return End::CalledOff,
                 key = place.woken() => candidate = key,
-                () = self.time_is_over() => {}
+                () = self.sleep_until_deadline() => {}
             }
         }
     }
@@ -123,7 +123,7 @@ impl Blocking {
         seen: Option<usize>,
     ) -> Result<Survey, &'static str> {
         let (mut survey, mut next, count) = (Survey::default(), 0, seen.unwrap_or(command.key_count()));
-        let turn = turn_of(&self.server, place.order, None);
+        let turn = queue_position_of(&self.server, place.order, None);
         while next < count {
             if command.is_divisible && survey.ready.is_some() {
                 break;
@@ -167,7 +167,7 @@ impl Blocking {
             tokio::select! {
                 biased;
                 () = self.waiter.call_off.wait() => return Some(End::CalledOff),
-                () = self.time_is_over() => return Some(End::TimedOut),
+                () = self.sleep_until_deadline() => return Some(End::TimedOut),
                 () = self.server.wait_unpaused() => {}
             }
         }
@@ -178,7 +178,7 @@ impl Blocking {
         self.waiter.has_ended().then_some(End::CalledOff)
     }
 
-    async fn time_is_over(&self) {
+    async fn sleep_until_deadline(&self) {
         match self.deadline {
             Some(at) => tokio::time::sleep_until(at.into()).await,
             None => std::future::pending().await,

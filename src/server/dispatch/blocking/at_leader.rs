@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use super::polling::ROUTE_LASTS;
+use super::polling::LEADER_SEARCH_TIMEOUT;
 use super::{Blocking, End};
 use crate::clock;
 use crate::cluster::forwarding::recovery::recover;
@@ -22,7 +22,7 @@ use crate::types::{LogIndex, Slot};
 /// A replica that keeps a client waiting for this long must have been the leader.
 const LEADERSHIP_PROOF: Duration = Duration::from_secs(1);
 /// The minimum interval between requests to a leader that has no room for more waiters.
-const ASK_AGAIN: Duration = Duration::from_millis(50);
+const WAIT_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// How long to try to recover a lost reply. Failing may lose an element, so a pop gets more time than other writes.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -33,7 +33,7 @@ const LEADER_LOST: &str =
 /// Why a client has to be routed again.
 enum Reroute {
     /// The client keeps waiting, at the same queue position.
-    WaitsOn,
+    KeepWaiting,
     Moved {
         sent_to: SentTo,
         has_waited: bool,
@@ -47,13 +47,13 @@ struct Wait<'a> {
     /// The client's position in the leader's queue.
     order: Option<u64>,
     /// When the client was last known to be waiting at a leader.
-    attended_at: Instant,
+    last_seen_at_leader: Instant,
 }
 
 impl Blocking {
     /// Waits at the leader that owns `slot`. Replaces `$` in the batch's command by concrete stream IDs.
     pub(super) async fn run_at_leader(&self, slot: Slot, batch: &mut CommandBatch) -> End {
-        let mut wait = Wait { blocking: self, batch, order: None, attended_at: clock::instant() };
+        let mut wait = Wait { blocking: self, batch, order: None, last_seen_at_leader: clock::instant() };
         let mut hints = Hints::default();
         loop {
             let router = self.server.router();
@@ -61,14 +61,14 @@ impl Blocking {
             let failure = match wait.at_shard(target).await {
                 Ok(end) => return end,
                 Err(_) if self.waiter.has_ended() => return End::CalledOff,
-                Err(Reroute::WaitsOn) => {
-                    wait.attended_at = clock::instant();
+                Err(Reroute::KeepWaiting) => {
+                    wait.last_seen_at_leader = clock::instant();
                     continue;
                 }
                 Err(Reroute::Moved { sent_to, has_waited }) => {
                     if has_waited {
                         // This is a new migration, so reset the hints and the timeout.
-                        (hints, wait.attended_at) = (Hints::default(), clock::instant());
+                        (hints, wait.last_seen_at_leader) = (Hints::default(), clock::instant());
                     }
                     hints.learn(&Moved { shard: target.id(), slots: vec![(slot, sent_to.0)] });
                     hints.next_round().await;
@@ -83,7 +83,7 @@ impl Blocking {
                     errors::NO_LEADER
                 }
             };
-            if wait.attended_at.elapsed() > FORWARD_TIMEOUT {
+            if wait.last_seen_at_leader.elapsed() > FORWARD_TIMEOUT {
                 return End::Failed(failure.to_owned());
             }
         }
@@ -93,7 +93,7 @@ impl Blocking {
 impl Wait<'_> {
     async fn at_shard(&mut self, target: &Target) -> Result<End, Reroute> {
         let Blocking { server, waiter, options, deadline, .. } = self.blocking;
-        let mut search = LeaderSearch::new(server.cluster.as_deref(), target, clock::instant() + ROUTE_LASTS);
+        let mut search = LeaderSearch::new(server.cluster.as_deref(), target, clock::instant() + LEADER_SEARCH_TIMEOUT);
         let mut lane = if self.batch.is_read_only() { None } else { target.lane() };
         loop {
             let replica = search.next(|| waiter.has_ended()).await.map_err(|_| Reroute::NoLeader)?;
@@ -110,10 +110,10 @@ impl Wait<'_> {
                 }
                 Answer::StillWaiting(place) => {
                     if self.order.is_some() || place == 0 {
-                        tokio::time::sleep(ASK_AGAIN.saturating_sub(asked.elapsed())).await;
+                        tokio::time::sleep(WAIT_RETRY_INTERVAL.saturating_sub(asked.elapsed())).await;
                     }
                     self.order = (place != 0).then_some(place);
-                    return Err(Reroute::WaitsOn);
+                    return Err(Reroute::KeepWaiting);
                 }
                 Answer::Moved(moved, place) => {
                     self.order = (place != 0).then_some(place);
@@ -126,7 +126,7 @@ impl Wait<'_> {
             };
             // A request that is sent after the deadline only checks the keys once more, so its duration proves nothing.
             if asked.elapsed() > LEADERSHIP_PROOF && deadline.is_none_or(|at| at > asked) {
-                self.attended_at = clock::instant();
+                self.last_seen_at_leader = clock::instant();
             }
             match blocked {
                 Blocked::Served(replies) if replies.is_cut() => {
@@ -137,7 +137,7 @@ impl Wait<'_> {
                 Blocked::Refused(text) => return Ok(End::Failed(text.to_owned())),
                 Blocked::Unserved(Unserved::TimedOut) => return Ok(End::TimedOut),
                 // Unless the client cancelled the wait, the leader considered this node lost.
-                Blocked::Unserved(Unserved::Cancelled) => return Err(Reroute::WaitsOn),
+                Blocked::Unserved(Unserved::Cancelled) => return Err(Reroute::KeepWaiting),
                 Blocked::Unserved(Unserved::Moved { sent_to, has_waited }) => {
                     return Err(Reroute::Moved { sent_to, has_waited });
                 }
@@ -147,7 +147,7 @@ impl Wait<'_> {
                     if let Some(end) = Box::pin(self.recover(target, after)).await {
                         return Ok(end);
                     }
-                    self.attended_at = clock::instant();
+                    self.last_seen_at_leader = clock::instant();
                 }
             }
             // A node that is stopping closes the connection instead.

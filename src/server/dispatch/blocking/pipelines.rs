@@ -52,7 +52,7 @@ impl Pushes {
 
     /// Drops keys that are no longer awaited, so that an old push does not make the connection wait for a leader that
     /// it no longer needs.
-    fn forget_lapsed(&mut self, awaited: &AwaitedKeys, now: UnixMs) {
+    fn remove_unawaited(&mut self, awaited: &AwaitedKeys, now: UnixMs) {
         self.keys.retain(|(_, key)| awaited.has(KeyHash::of(key), now));
     }
 
@@ -129,7 +129,7 @@ impl Dispatcher<'_> {
         if follows || !pushed.is_empty() {
             let pushes = pushes.get_or_insert_default();
             if follows {
-                pushes.forget_lapsed(&self.server.counters.awaited, self.now);
+                pushes.remove_unawaited(&self.server.counters.awaited, self.now);
             } else {
                 pushes.remember(pushed);
             }
@@ -150,7 +150,7 @@ mod tests {
         assert_eq!(pushes.keys.len(), KEYS_MAX);
         awaited.note(KeyHash::of(b"7"), UnixMs(0));
         awaited.note(KeyHash::of(b"8"), UnixMs(60_000));
-        pushes.forget_lapsed(&awaited, UnixMs(60_000));
+        pushes.remove_unawaited(&awaited, UnixMs(60_000));
         assert_eq!(Vec::from_iter(pushes.keys), [(Db(0), b"8".to_vec())]);
     }
 }

@@ -21,14 +21,14 @@ use crate::stats::awaited::KeyHash;
 use crate::types::{ReadPolicy, Slot};
 
 /// How long to search for a leader before rerouting. The shard may have handed the slot over and then lost its quorum.
-pub(super) const ROUTE_LASTS: Duration = Duration::from_secs(1);
+pub(super) const LEADER_SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
 /// The minimum interval between probes of an empty key, in case the leader has no room for another waiting probe.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval is at least this long for each queue on the node, which bounds the total rate of probes.
 const POLL_INTERVAL_PER_QUEUE: Duration = Duration::from_micros(200);
 
 /// Returns the queue position of a client that arrived at `order`, if the feature level supports positions.
-pub(super) fn turn_of(server: &Server, order: u64, claim: Option<u64>) -> Option<QueuePosition> {
+pub(super) fn queue_position_of(server: &Server, order: u64, claim: Option<u64>) -> Option<QueuePosition> {
     let node = server.cluster.as_ref().map_or(0, |node| node.number.0);
     Level::ORDER.is_in_force().then_some(QueuePosition { node, order, claim })
 }
@@ -65,7 +65,7 @@ pub(super) async fn probe_for_reply(
             };
             if let Ok(Probed::NotLeader(leader)) = probed { Err(leader) } else { Ok(probed) }
         };
-        let search = LeaderSearch::new(node, target, until.min(clock::instant() + ROUTE_LASTS));
+        let search = LeaderSearch::new(node, target, until.min(clock::instant() + LEADER_SEARCH_TIMEOUT));
         let failure = match search.call_leader(ask).await.unwrap_or(Ok(Probed::NotLeader(None)))? {
             Probed::Found(finding) => return Ok(finding),
             Probed::Locked => return Err(SLOTS_LOCKED),
@@ -100,7 +100,7 @@ pub(super) async fn poll(server: Arc<Server>, topic: Arc<Topic>) {
     let (db, args) = (topic.name.0, topic.name.1.clone());
     let mut probe = Probe { db, args, is_first: false, wait_ms: 0 };
     let (claim, competes) = (Some(clock::entropy()), topic.spec.group != Group::Stream || probe.group().is_some());
-    let turn_at = |order| turn_of(&server, order, claim).filter(|_| competes);
+    let turn_at = |order| queue_position_of(&server, order, claim).filter(|_| competes);
     while let Some(order) = server.wait_queues.first_waiter(&topic) {
         if turn_at(order).is_some() {
             note_awaited(&server, topic.key);

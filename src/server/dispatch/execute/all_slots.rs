@@ -12,7 +12,7 @@ use crate::server::replies::LateReply;
 use crate::shard::ExecuteOptions;
 use crate::types::{ReadPolicy, SLOT_COUNT, Slot, SlotSet};
 
-const CUT_OFF: &str = "ERR outcome unknown: the server failed while the command was in flight; see its log";
+const TASK_FAILED_ERROR: &str = "ERR outcome unknown: the server failed while the command was in flight; see its log";
 
 impl Dispatcher<'_> {
     #[cold]
@@ -42,12 +42,12 @@ impl Dispatcher<'_> {
             if drops_indexes { command.drop_indexes(reply).await } else { reply }
         });
         if !spec.is_write() {
-            return self.timed(request).until_the_end(args, executing);
+            return self.timed(request).record_on_completion(args, executing);
         }
         // A write continues even if its client disconnects. The shards count its parts.
         let executing = runtime::spawn(executing);
         Outcome::Wait(Box::pin(async move {
-            executing.await.unwrap_or_else(|_| LateReply::error(CUT_OFF, options.protocol))
+            executing.await.unwrap_or_else(|_| LateReply::error(TASK_FAILED_ERROR, options.protocol))
         }))
     }
 

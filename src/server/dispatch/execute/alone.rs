@@ -29,6 +29,6 @@ impl Dispatcher<'_> {
             return Outcome::Wait(Box::pin(async move { single.at_driver(&server).await.into() }));
         };
         let executing = Box::pin(async move { single.at_shard(&server, router.target(position)).await.into() });
-        self.timed(request).until_the_end(args, executing)
+        self.timed(request).record_on_completion(args, executing)
     }
 }

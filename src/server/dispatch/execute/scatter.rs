@@ -53,7 +53,7 @@ impl Dispatcher<'_> {
             let mut bytes = Vec::new();
             LateReply { is_error: merge(how, &routes, &parts, protocol, &mut bytes), bytes }
         });
-        self.timed(request).until_the_end(args, reading)
+        self.timed(request).record_on_completion(args, reading)
     }
 
     /// Executes a small read atomically. Returns `None` unless this process can read all the shards involved right now.

@@ -89,7 +89,7 @@ impl Dispatcher<'_> {
             client.watched_keys.store(watches.lock().keys, Ordering::Relaxed);
             b"+OK\r\n".to_vec().into()
         });
-        timed.until_the_end(args, asked)
+        timed.record_on_completion(args, asked)
     }
 }
 

@@ -19,9 +19,9 @@ use crate::types::{SLOT_COUNT, ShardId, Slot, SlotSet};
 use crate::{clock, runtime};
 
 /// How long a stopping node tries to take images without locks.
-const STOPPING_PATIENCE: Duration = Duration::from_millis(200);
+const STOPPING_TIMEOUT: Duration = Duration::from_millis(200);
 /// How long to keep retrying while slots or replicas are moving.
-const MOVING_PATIENCE: Duration = Duration::from_secs(30);
+const MOVING_RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The shards that a file covers.
 pub(in crate::server) enum Scope {
@@ -119,7 +119,7 @@ impl Server {
         // other shards.
         let (shards, sources) = try_join(self.complete_replicas(&own), Source::find(self, &others)).await?;
         if matches!(scope, Scope::StoppingNode)
-            && let Ok(images) = self.images_between_commits(shards.clone(), STOPPING_PATIENCE).await
+            && let Ok(images) = self.images_between_commits(shards.clone(), STOPPING_TIMEOUT).await
         {
             return Ok(images);
         }
@@ -170,7 +170,7 @@ impl Server {
             };
             let patience = match error {
                 ImageError::Unreadable(_) => Duration::ZERO,
-                _ if self.router().epoch() != router.epoch() => MOVING_PATIENCE,
+                _ if self.router().epoch() != router.epoch() => MOVING_RETRY_TIMEOUT,
                 ImageError::Migrating | ImageError::Unavailable(..) => FORWARD_TIMEOUT,
                 _ => Duration::ZERO,
             };

@@ -23,7 +23,7 @@ use crate::{clock, runtime};
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(15);
 /// Long-poll timeout: after this long, a request gets an empty response.
 pub(super) const HEARTBEAT: Duration = Duration::from_millis(250);
-pub(super) const GIVEN_UP: &str = "it has given the export up";
+pub(super) const EXPORT_ABANDONED: &str = "it has given the export up";
 const PIECE_MAX_BYTES: usize = 1 << 20;
 /// The number of pieces buffered at each end.
 pub(super) const PIECES_AHEAD: usize = 2;
@@ -66,8 +66,8 @@ pub(super) struct Supply {
     unencoded: Mutex<Option<(Vec<ShardImage>, mpsc::Sender<Pieces>)>>,
     pieces: tokio::sync::Mutex<mpsc::Receiver<Pieces>>,
     pub(super) feed: Option<Arc<Feed>>,
-    last_piece: LastAnswer,
-    last_changes: LastAnswer,
+    last_piece: LastResponse,
+    last_changes: LastResponse,
     pub(super) asked_at: Mutex<Instant>,
     /// The replicas have applied every write that was acknowledged before this time.
     pub(super) current_at: Mutex<Instant>,
@@ -75,9 +75,9 @@ pub(super) struct Supply {
 
 /// The number and encoding of the last response, kept for retries.
 #[derive(Default)]
-struct LastAnswer(tokio::sync::Mutex<(u64, Vec<u8>)>);
+struct LastResponse(tokio::sync::Mutex<(u64, Vec<u8>)>);
 
-impl LastAnswer {
+impl LastResponse {
     async fn or_next<T: Encode>(
         &self,
         number: u64,
@@ -89,7 +89,7 @@ impl LastAnswer {
             *last = (number, Vec::new());
             last.1 = codec::encode(&next.await.map_err(io::Error::other)?)?;
         }
-        if number == last.0 && !last.1.is_empty() { Ok(last.1.clone()) } else { Err(io::Error::other(GIVEN_UP)) }
+        if number == last.0 && !last.1.is_empty() { Ok(last.1.clone()) } else { Err(io::Error::other(EXPORT_ABANDONED)) }
     }
 }
 
@@ -114,8 +114,8 @@ impl Supply {
             unencoded: Some((images, sender)).into(),
             pieces: pieces.into(),
             feed,
-            last_piece: LastAnswer::default(),
-            last_changes: LastAnswer::default(),
+            last_piece: LastResponse::default(),
+            last_changes: LastResponse::default(),
             asked_at: clock::instant().into(),
             current_at: current_at.into(),
         }

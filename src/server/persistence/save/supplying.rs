@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tokio::time::{sleep, timeout};
 
-use super::supply::{GIVEN_UP, HEARTBEAT, Request, SILENCE_MAX, Supply};
+use super::supply::{EXPORT_ABANDONED, HEARTBEAT, Request, SILENCE_MAX, Supply};
 use crate::runtime::join_all;
 use crate::server::Server;
 use crate::shard::{Feed, Shard};
@@ -21,7 +21,7 @@ impl Server {
     async fn try_supply(self: &Arc<Self>, message: &[u8]) -> io::Result<Vec<u8>> {
         let (id, request): (String, Request) = codec::decode(message)?;
         let supplies = &self.saves.supplies;
-        let open = supplies.lock().get(&id).cloned().ok_or_else(|| io::Error::other(GIVEN_UP));
+        let open = supplies.lock().get(&id).cloned().ok_or_else(|| io::Error::other(EXPORT_ABANDONED));
         match request {
             Request::Check(shards) => drop(self.replicas_to_supply(&shards).await?),
             Request::Open(shards, limit) => return codec::encode(&self.open_supply(id, &shards, limit).await?),

@@ -98,7 +98,7 @@ struct Place<'a> {
 impl Place<'_> {
     /// Makes a final attempt that ignores claims, so that a stale claim cannot make the client time out while an
     /// element is available.
-    fn take_last_look(&self) {
+    fn attempt_before_timeout(&self) {
         let blocked = &self.shard.events.blocked;
         if blocked.has_claims() {
             blocked.state.lock().clients.entry(self.order).and_modify(|client| client.is_leaving = true);
@@ -334,7 +334,7 @@ impl<'a> BlockingRequest<'a> {
         // A client that hit a lock may have an element waiting, so it does not time out before this.
         let mut held_until: Option<Instant> = None;
         loop {
-            if let Some(end) = end.filter(|_| ticket.is_some() || shard.events.blocked.leave_at_rest(place.order)) {
+            if let Some(end) = end.filter(|_| ticket.is_some() || shard.events.blocked.leave_unless_served(place.order)) {
                 return Some(Blocked::Unserved(end));
             }
             let its_turn = async {
@@ -379,7 +379,7 @@ impl<'a> BlockingRequest<'a> {
                     Executed::NotLeader(_) | Executed::Moved(_) => None,
                 },
                 () = due => {
-                    place.take_last_look();
+                    place.attempt_before_timeout();
                     end = Some(Unserved::TimedOut);
                     continue;
                 }

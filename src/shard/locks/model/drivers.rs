@@ -95,7 +95,7 @@ impl Search {
             }
             Stage::Aborting => {
                 client.abandon(shard);
-                return self.go_on_aborting(client, plan, shard);
+                return self.continue_aborting(client, plan, shard);
             }
             Stage::Preparing => {}
             _ => return client.retry(plan),
@@ -124,14 +124,14 @@ impl Search {
         let has_failed = client.answers().any(|answer| matches!(answer, Some(Answer::No | Answer::Refused { .. })));
         let is_moved = client.answers.contains(&Some(Answer::NotOwned));
         match client.stage {
-            Stage::Aborting => self.go_on_aborting(client, plan, shard),
+            Stage::Aborting => self.continue_aborting(client, plan, shard),
             // An `Abort` that overtakes a `Lock` or `Prepare` is safe, but leaves locks that only a timer frees.
             _ if !is_complete && !plan.has_faults => {}
             Stage::Preparing | Stage::Withdrawing => return self.decide(client, plan),
             Stage::Reading | Stage::Confirming { .. } if has_failed => client.retry(plan),
             Stage::Locking if is_moved => client.retry(plan),
             _ if !is_complete => {}
-            Stage::Locking => self.go_on_locking(client),
+            Stage::Locking => self.continue_locking(client),
             Stage::Reading => {
                 let attempt = &mut client.attempts[client.number];
                 let confirming = Stage::Confirming { is_serial: attempt.has_read(&world.serial) };
@@ -162,7 +162,7 @@ impl Search {
     }
 
     /// Handles a shard's response to the abort of its part, or its timeout.
-    fn go_on_aborting(&self, client: &mut Client, plan: Plan, shard: usize) {
+    fn continue_aborting(&self, client: &mut Client, plan: Plan, shard: usize) {
         if !is_aborted(client.answers[shard].take()) && !self.has(Mistake::RepeatsUnconfirmedPart) {
             client.unknown |= client.attempts[client.number].slots[shard];
         }
@@ -174,7 +174,7 @@ impl Search {
     }
 
     /// To avoid deadlock, a driver waits at a shard only while all its locks are on lower-numbered shards.
-    fn go_on_locking(&self, client: &mut Client) {
+    fn continue_locking(&self, client: &mut Client) {
         let held = client.shards_with(|answer| matches!(answer, Some(Answer::Locked { .. })));
         let busy = client.shards_with(|answer| matches!(answer, Some(Answer::Busy { .. })));
         match members(busy).next() {

@@ -36,10 +36,10 @@ impl CommandBatch {
     /// Decodes the output of [`encode`](Self::encode). Checks that every command exists, is a read or write as
     /// declared, and has a valid number of arguments.
     pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        const ROOM_AT_ONCE_MAX: u64 = 256;
+        const PREALLOCATED_OPS_MAX: u64 = 256;
         let commands = reader.varint()?;
         let mut batch = CommandBatch::default();
-        let room = commands.min(ROOM_AT_ONCE_MAX) as usize;
+        let room = commands.min(PREALLOCATED_OPS_MAX) as usize;
         let mut databases = Vec::with_capacity(room);
         batch.ops.reserve(room);
         // The commands still expected in the current transaction, and the start and length of each transaction.

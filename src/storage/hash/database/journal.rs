@@ -84,7 +84,7 @@ impl Database {
     /// Takes the large value out of a key that is about to be replaced, leaving an empty string.
     fn detach(&mut self, slot: Slot, position: usize) -> Option<Large> {
         let index = self.large_index(slot, position)?;
-        Some(self.alter_large(slot, position, index, |large, _| std::mem::replace(large, Large::string(Vec::new()))))
+        Some(self.change_large_unjournaled(slot, position, index, |large, _| std::mem::replace(large, Large::string(Vec::new()))))
     }
 
     #[inline(never)]
@@ -153,7 +153,7 @@ impl Database {
             self.journal.entries.push((slot, position, Undo::Replaced(record, string)));
             self.journal.copied.insert((slot, position));
         }
-        self.alter_large(slot, position, index, |large, changes| {
+        self.change_large_unjournaled(slot, position, index, |large, changes| {
             if let (true, Some(ranges), Large::String(string)) = (is_noted, ranges, &*large) {
                 changes.before_patch(string, ranges);
             }
@@ -216,7 +216,7 @@ impl Database {
             }
             Undo::Changed(first) => {
                 let index = self.large_index(slot, position).expect("the value was large when it changed");
-                self.alter_large(slot, position, index, |large, changes| changes.undo_from(first, large));
+                self.change_large_unjournaled(slot, position, index, |large, changes| changes.undo_from(first, large));
                 None
             }
         }

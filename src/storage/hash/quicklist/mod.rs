@@ -320,7 +320,7 @@ impl Quicklist {
             // A fully removed chunk is dropped unmodified, since modifying a shared chunk would copy it.
             if cuts.iter().map(Range::len).sum::<usize>() < chunk.len() {
                 chunk.remove(&cuts);
-                if kept > 0 && fit_together(&self.chunks[kept - 1], &chunk, limits) {
+                if kept > 0 && should_merge(&self.chunks[kept - 1], &chunk, limits) {
                     self.change(kept - 1, |last| last.append(&chunk));
                 } else {
                     self.change(kept, |place| *place = chunk);
@@ -343,7 +343,7 @@ impl Quicklist {
     /// Merges a chunk with the next one, if both are small.
     fn join(&mut self, at: usize, limits: ChunkLimits) {
         let (Some(chunk), Some(next)) = (self.chunks.get(at), self.chunks.get(at + 1)) else { return };
-        if !fit_together(chunk, next, limits) {
+        if !should_merge(chunk, next, limits) {
             return;
         }
         let next = self.chunks.remove(at + 1).expect("the chunk is there");
@@ -362,7 +362,7 @@ impl Quicklist {
 }
 
 /// Returns whether two chunks together fill at most half a chunk.
-fn fit_together(chunk: &Chunk, next: &Chunk, limits: ChunkLimits) -> bool {
+fn should_merge(chunk: &Chunk, next: &Chunk, limits: ChunkLimits) -> bool {
     chunk.packed().len() + next.packed().len() <= limits.bytes_max / 2
         && chunk.len() + next.len() <= limits.count_max / 2
 }

@@ -100,11 +100,11 @@ impl MemoryStream {
 
     /// Returns an editor that uses the node size limits in `settings`.
     pub(in crate::storage) fn edit<'e>(&'e mut self, settings: &'e EncodingSettings) -> MemoryEdit<'e> {
-        self.edit_noting(settings, None)
+        self.edit_journaled(settings, None)
     }
 
     /// Like `edit`, but records the changes in `journal` for [`undo`](Self::undo).
-    pub(super) fn edit_noting<'e>(
+    pub(super) fn edit_journaled<'e>(
         &'e mut self,
         settings: &'e EncodingSettings,
         journal: Option<&'e mut StreamJournal>,

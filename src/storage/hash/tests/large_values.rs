@@ -5,7 +5,7 @@ use crate::storage::digest::digest_engine;
 use crate::storage::hash::dense::DenseTable;
 use crate::storage::hash::paged::{FLAT_MAX, PAGE_ITEMS};
 use crate::storage::hash::record::Payload;
-use crate::storage::hash::sharing::COUNTED_HERE;
+use crate::storage::hash::sharing::THREAD_SNAPSHOT_BYTES;
 use crate::storage::hash::slot_table::Large;
 use crate::storage::streams::{Pending, StreamEdit, StreamEngine};
 use crate::storage::{ScoreRule, SetEngine, ZsetEngine};
@@ -238,7 +238,7 @@ fn a_copied_page_shares_long_records() {
 
 /// Returns the snapshot memory that this thread has counted.
 fn counted() -> usize {
-    usize::try_from(COUNTED_HERE.get()).unwrap()
+    usize::try_from(THREAD_SNAPSHOT_BYTES.get()).unwrap()
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Pops from sets and sorted sets, from a size that enables prefetching down to empty.
 
 use super::*;
-use crate::storage::collections::draw_and_remove;
+use crate::storage::collections::pop_random_by_name;
 use crate::storage::hash::paged::FLAT_MAX;
 use crate::storage::{ScoreRule, SetEngine, ZsetEngine};
 
@@ -20,7 +20,7 @@ fn a_pop_by_position_takes_what_a_draw_and_a_removal_by_name_take() {
         }
         let (mut popped, mut expected) = (Vec::new(), Vec::new());
         let found = direct.set_pop(at("set"), &mut Rng::new(seed), NOW, &mut |it| popped.push(it.to_vec()));
-        draw_and_remove(&mut by_name, at("set"), &mut Rng::new(seed), NOW, &mut |it| expected.push(it.to_vec()))
+        pop_random_by_name(&mut by_name, at("set"), &mut Rng::new(seed), NOW, &mut |it| expected.push(it.to_vec()))
             .unwrap();
         assert_eq!((found.unwrap(), popped), (seed < members.len() as u64, expected));
         assert_eq!(direct.usage().memory_bytes, by_name.usage().memory_bytes);

@@ -101,7 +101,7 @@ fn a_write_serialises_no_slot() {
         }
         chunks.extend(snapshot.finish());
         assert!(chunks == expected, "case {case}");
-        assert_eq!(crate::storage::hash::sharing::COUNTED_HERE.get(), 0);
+        assert_eq!(crate::storage::hash::sharing::THREAD_SNAPSHOT_BYTES.get(), 0);
     }
 }
 

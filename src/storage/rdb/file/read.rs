@@ -20,7 +20,7 @@ type FileResult<T> = Result<T, FileError>;
 /// The first version with a checksum.
 const CHECKSUM_VERSION: u16 = 5;
 /// Maximum bytes allocated before the data has been read, which bounds the cost of a corrupt length.
-const TRUSTED_BYTES: u64 = 64 * 1024;
+const PREALLOCATE_MAX_BYTES: u64 = 64 * 1024;
 /// The buffer shrinks to this capacity after a large value.
 const KEPT_BYTES: usize = 4 << 20;
 
@@ -214,7 +214,7 @@ impl<R: Read> FileReader<R> {
     fn take(&mut self, count: u64) -> FileResult<&[u8]> {
         const EARLY: &str = "it ends too early";
         let start = self.taken.len();
-        if count <= TRUSTED_BYTES {
+        if count <= PREALLOCATE_MAX_BYTES {
             self.taken.resize(start + count as usize, 0);
             self.input.read_exact(&mut self.taken[start..]).map_err(|error| match error.kind() {
                 ErrorKind::UnexpectedEof => FileError::Damaged { reason: EARLY, offset: self.offset },

@@ -15,7 +15,7 @@ use crate::types::{Db, UnixMs};
 pub(in crate::storage) use large::{Items, Outline};
 
 /// The buffer is flushed once it reaches this size.
-const GATHERED_BYTES: usize = 256 * 1024;
+const BUFFER_FLUSH_BYTES: usize = 256 * 1024;
 
 /// Writes an RDB file. The header gets the oldest version that supports all values, so `finish` may rewrite it.
 pub struct FileWriter<W> {
@@ -95,7 +95,7 @@ impl<W: Write> FileWriter<W> {
     }
 
     fn flush_if_large(&mut self) -> io::Result<()> {
-        if self.gathered.len() >= GATHERED_BYTES { self.flush() } else { Ok(()) }
+        if self.gathered.len() >= BUFFER_FLUSH_BYTES { self.flush() } else { Ok(()) }
     }
 
     fn flush(&mut self) -> io::Result<()> {

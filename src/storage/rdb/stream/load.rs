@@ -36,7 +36,7 @@ pub(in super::super) fn load(form: u8, input: &mut Input<'_>) -> Result<StreamOb
         }
         // Only live entries count: after XSETID, a removed entry may have a greater ID than later ones.
         if !node.entries.is_empty() {
-            last = Some(node.last_left());
+            last = Some(node.last_live_id());
         }
         // Drop a node whose entries have all been removed.
         if !node.entries.is_empty() {
@@ -79,7 +79,7 @@ pub(in super::super) fn load_node(input: &mut Input<'_>) -> Result<StreamNode, D
     let packed = input.string()?;
     let items = listpack::decode(&packed, &mut input.memory)?;
     // The items that are kept are charged again below, entry by entry.
-    input.memory.give_back_items(items.len());
+    input.memory.refund_items(items.len());
     let node = node(StreamId::from_bytes(master), &items, &mut input.memory).map_err(|reason| input.error(reason))?;
     let counts = [items[0], items[1]].map(|item| item.int().map_or(0, listpack::int_bytes));
     let weight = packed.len().saturating_sub(counts[0] + counts[1]);

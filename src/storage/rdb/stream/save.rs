@@ -42,7 +42,7 @@ pub(in super::super) fn save(stream: &StreamObject, dialect: Dialect, out: &mut 
     }
     out.count(nodes.len());
     nodes.into_iter().for_each(|(master, entries)| save_node(master, entries, out));
-    save_behind_nodes(stream, (stream.len(), stream.first_id()), form, out);
+    save_after_nodes(stream, (stream.len(), stream.first_id()), form, out);
     form
 }
 
@@ -53,7 +53,7 @@ pub(in super::super) fn save_node(master: StreamId, entries: &[StreamEntry], out
 }
 
 /// Writes the part of a stream that follows its nodes. `len` and `first` are its length and first ID.
-pub(in super::super) fn save_behind_nodes(
+pub(in super::super) fn save_after_nodes(
     stream: &StreamObject,
     (len, first): (u64, StreamId),
     form: u8,

@@ -169,7 +169,7 @@ impl CountedBTree {
         let (mut entries, index) = if self.len == 0 {
             self.height = 0;
             self.root = self.new_node();
-            (self.write_leafs(rows, self.root, items.to_vec(), added, growth)?, 0)
+            (self.write_leaves(rows, self.root, items.to_vec(), added, growth)?, 0)
         } else {
             self.splice_node(rows, (self.root, self.height), self.len, splice)?
         };
@@ -210,7 +210,7 @@ impl CountedBTree {
             let end = old.len() - items.remaining();
             node::replace(&mut old, start..end, splice.items);
             let count = count + splice.added - splice.removed;
-            return Ok((self.write_leafs(rows, node, old, count, splice.growth)?, index));
+            return Ok((self.write_leaves(rows, node, old, count, splice.growth)?, index));
         };
         let Child { entry, bytes, before } = match splice.place {
             // The position after the last item belongs to the last leaf.
@@ -237,7 +237,7 @@ impl CountedBTree {
     }
 
     /// Writes a leaf, splitting it if it is too large. The first part keeps the node number.
-    fn write_leafs(
+    fn write_leaves(
         &mut self,
         rows: &mut NodeWriter<'_>,
         node: u64,

@@ -19,7 +19,7 @@ fn a_sync_does_not_wait_for_what_is_written_meanwhile() {
     let closed = AtomicU64::new(7);
     let mut looks = 0;
     // Two memtables are always unflushed: each time one is flushed, another is sealed.
-    wait_until_written_out(&closed, 7, &mut || {
+    wait_until_flushed(&closed, 7, &mut || {
         looks += 1;
         assert!(looks <= 4, "both are in files");
         closed.fetch_add(1, Ordering::Relaxed);
@@ -241,7 +241,7 @@ fn a_slow_compaction_holds_up_the_writer_but_no_flush() {
     let (may_go_on, deadline) = (Arc::clone(&is_done), Instant::now() + Duration::from_secs(120));
     options.set_compaction_filter("slow", move |_: u32, _: &[u8], _: &[u8]| {
         while !may_go_on.load(Ordering::Relaxed) && Instant::now() < deadline {
-            std::thread::sleep(WRITTEN_OUT_LOOK);
+            std::thread::sleep(FLUSH_POLL_INTERVAL);
         }
         CompactionDecision::Keep
     });
@@ -260,6 +260,6 @@ fn a_slow_compaction_holds_up_the_writer_but_no_flush() {
     assert!((5..=15).contains(&waits), "{waits} waits");
     while compactions.are_behind(&db) {
         assert!(Instant::now() < deadline, "the compaction has not caught up");
-        std::thread::sleep(WRITTEN_OUT_LOOK);
+        std::thread::sleep(FLUSH_POLL_INTERVAL);
     }
 }

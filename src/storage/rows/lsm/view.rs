@@ -17,7 +17,7 @@ use crate::storage::{StorageError, StorageResult};
 const SKIPPED_MAX: u64 = 64;
 
 /// An engine's cached rows and gaps. Both are always consistent with the database.
-pub(super) struct Shortcuts {
+pub(super) struct ReadCaches {
     rows: &'static RowCache,
     owner: AtomicU64,
     gaps: Mutex<Gaps>,
@@ -30,7 +30,7 @@ pub(super) struct Shortcuts {
     memory_options: ReadOptions,
 }
 
-impl Shortcuts {
+impl ReadCaches {
     pub(super) fn new(rows: &'static RowCache) -> Self {
         Self {
             rows,
@@ -96,7 +96,7 @@ fn memory_options() -> ReadOptions {
 /// A view of the live database. It needs no snapshot, because nothing is written while a command's view is alive.
 pub(super) struct LsmView<'a> {
     pub(super) db: &'a DB,
-    pub(super) shortcuts: &'a Shortcuts,
+    pub(super) shortcuts: &'a ReadCaches,
     pub(super) damage: &'a DamageReport,
 }
 

@@ -57,7 +57,7 @@ const RANK: u8 = 5;
 /// Encodes an unknown `entries_read`.
 const UNKNOWN: u64 = u64::MAX;
 /// The consumer ID of an entry released by XNACK.
-const NOBODY: u64 = u64::MAX;
+const RELEASED_CONSUMER: u64 = u64::MAX;
 
 /// Decodes fixed-size fields from the front of a byte slice.
 struct Parts<'r> {
@@ -320,7 +320,7 @@ pub(super) fn pending_rows(version: u64, group: GroupId, range: IdRange) -> RowR
 pub(super) fn pending_value(pending: &Pending) -> Vec<u8> {
     let (consumer, order) = match pending.holder {
         Holder::Consumer(ConsumerId(consumer), at) => (consumer, at.0.cast_unsigned()),
-        Holder::Nobody { turn } => (NOBODY, turn),
+        Holder::Nobody { turn } => (RELEASED_CONSUMER, turn),
     };
     [consumer, order, pending.deliveries].map(u64::to_be_bytes).concat()
 }
@@ -328,7 +328,7 @@ pub(super) fn pending_value(pending: &Pending) -> Vec<u8> {
 pub(super) fn decode_pending(value: &[u8]) -> StorageResult<Pending> {
     let mut parts = Parts::new(value, "pending entry");
     let holder = match parts.u64()? {
-        NOBODY => Holder::Nobody { turn: parts.u64()? },
+        RELEASED_CONSUMER => Holder::Nobody { turn: parts.u64()? },
         consumer => Holder::Consumer(ConsumerId(consumer), parts.time()?),
     };
     Ok(Pending { holder, deliveries: parts.u64()? })

@@ -170,7 +170,7 @@ fn write_large(replica: &mut Replica) -> Vec<(Db, Vec<u8>)> {
 }
 
 /// Returns what commands can observe of a key, including the order of its elements and some random members.
-fn looks_of(replica: &mut Replica, (db, key): &(Db, Vec<u8>)) -> impl PartialEq + use<> {
+fn observable_state(replica: &mut Replica, (db, key): &(Db, Vec<u8>)) -> impl PartialEq + use<> {
     let (engine, at) = (replica.engine(), Address::new(*db, key));
     let mut drawn = Vec::new();
     if let Ok(Some(set)) = engine.members(at, EARLY) {
@@ -204,7 +204,7 @@ fn an_image_beside_writes_gives_the_values_of_its_moment() {
         keys.retain(|(_, key)| slots.contains(slot_of(key)));
         source = source.restarted();
         let digest = digest_slots(&source.store, &slots, EARLY).unwrap();
-        let looks: Vec<_> = keys.iter().map(|key| looks_of(&mut source, key)).collect();
+        let looks: Vec<_> = keys.iter().map(|key| observable_state(&mut source, key)).collect();
         // Make the target use versions that the source also uses.
         let own = target.write(|engine| write_values(engine, Db(0), "{h}", 3, 2));
         assert!(!slots.contains(slot_of(&own[0])));
@@ -228,7 +228,7 @@ fn an_image_beside_writes_gives_the_values_of_its_moment() {
         assert_eq!(digest_slots(&target.store, &slots, EARLY).unwrap(), digest, "{kind}");
         assert_eq!(digest_store(&target.store, EARLY).unwrap(), own_digest, "{kind}");
         for (key, looks) in keys.iter().zip(looks) {
-            assert!(looks_of(&mut target, key) == looks, "{kind} {}", key.1.escape_ascii());
+            assert!(observable_state(&mut target, key) == looks, "{kind} {}", key.1.escape_ascii());
         }
         // Reading the image has counted the slots as of before the writes, and the counts must include those writes
         // too.

@@ -42,7 +42,7 @@ impl Cluster {
         self.found();
         self.run(1);
         self.migrate();
-        self.census.done_with.clone_from(&self.state.sharding.going);
+        self.census.droppable.clone_from(&self.state.sharding.going);
         self.run(30);
         self.assert_at_rest();
     }
@@ -78,7 +78,7 @@ fn new_shards_get_slots_when_they_are_founded_and_whole() {
 fn a_shard_goes_when_it_is_empty_and_retired_and_its_number_with_it() {
     let mut cluster = Cluster::elastic(3);
     let job = cluster.pin(10);
-    cluster.census.done_with = [ShardId(12)].into();
+    cluster.census.droppable = [ShardId(12)].into();
     cluster.run(3);
     assert_eq!((cluster.state.shards.len(), cluster.state.ring.shards().count()), (12, 10), "it still owns slots");
     cluster.migrate();

@@ -104,7 +104,7 @@ impl<W: Write> Items<'_, W> {
         }
         if let Outline::Stream(rest, head) = &self.outline {
             let mut out = Output::new(&mut self.writer.gathered, self.compress);
-            stream::save_behind_nodes(rest, (head.len, head.first), self.form, &mut out);
+            stream::save_after_nodes(rest, (head.len, head.first), self.form, &mut out);
         }
         Ok(())
     }
