@@ -19,11 +19,11 @@ pub const SLAB_OBJECT_MAX_BYTES: usize = 14 * 1024;
 const BYTES_PER_VISIT: usize = 128;
 /// Number of tree entries that are moved together.
 const TREE_BATCH_ENTRIES: usize = 1024;
-/// Overlap between batches. The nodes at the start of a batch stay in place, so a batch starts among the nodes that the
-/// previous one reallocated.
+/// Entries by which consecutive batches overlap. The nodes at the start of a batch are not reallocated, so a batch
+/// starts among the nodes that the previous batch has reallocated.
 const TREE_OVERLAP_ENTRIES: usize = 256;
 
-/// `Break` means that the step has used up its work budget.
+/// The result of compacting a value. `Break` means that the step has used up its work budget.
 pub type Step<T = ()> = ControlFlow<(), T>;
 /// The value has been compacted completely.
 pub const DONE: Step = Step::Continue(());

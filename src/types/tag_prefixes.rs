@@ -10,7 +10,6 @@ const RULE_MAX_BYTES: usize = 64;
 
 static OF_PROCESS: OnceLock<TagPrefixes> = OnceLock::new();
 
-/// The reason why a list of rules is invalid.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidPrefixes {
     /// The rules are limited because they are matched against every key.

@@ -1,6 +1,6 @@
 //! Escapes untrusted text from clients, peers and files, so that it cannot forge a line or control a terminal.
 //!
-//! Logs, INFO, metrics and the CLI escape everything when they write it, so their callers need not.
+//! Logs, INFO, metrics and the CLI escape text where they write it, so their callers need not.
 
 use std::fmt::{self, Display, Write};
 

@@ -113,7 +113,7 @@ impl<'a> HashRead<'a> {
         }
     }
 
-    /// Visits every field, in an order that depends only on the history of writes.
+    /// Visits the unexpired fields, in an order that is the same on all replicas.
     pub fn for_each(&self, visit: &mut VisitField<'_>) -> StorageResult<()> {
         match self {
             Self::Native(hash) => {

@@ -100,7 +100,7 @@ impl SetRead<'_> {
         }
     }
 
-    /// Visits every member, in an order that depends only on the history of writes.
+    /// Visits the members, in an order that is the same on all replicas.
     pub fn for_each(&self, visit: &mut VisitMember<'_>) -> StorageResult<()> {
         match self {
             Self::Native(set) => {

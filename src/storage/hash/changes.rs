@@ -214,8 +214,8 @@ impl Changes {
         }
     }
 
-    /// Edits the head of an extension value. Up to `NOTED_EDITS_MAX` changes, each edit gets its own undo record.
-    /// Beyond that the whole head is saved once, so that a loop of edits uses bounded memory.
+    /// Edits the head of an extension value. While the log has fewer than `NOTED_EDITS_MAX` changes, each edit gets its
+    /// own undo record. After that the whole head is saved once, so that a loop of edits uses bounded memory.
     pub(super) fn edit_head(&mut self, head: &mut Live<Head>, mut edit: impl FnMut(&mut dyn AnyHead, &mut Self)) {
         let address = |head: &Head| std::ptr::from_ref(head).addr();
         if self.is_open && self.list.len() < NOTED_EDITS_MAX {

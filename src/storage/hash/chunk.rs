@@ -47,7 +47,7 @@ use crate::storage::{Address, StorageResult};
 use crate::types::slot::slot_of;
 use crate::types::{Db, SLOT_COUNT, Slot};
 
-/// The cost of freezing a value, expressed as bytes written.
+/// Freezing a value counts as writing this many bytes.
 const FROZEN_BYTES: usize = CHUNK_FULL_BYTES;
 
 /// An item of a snapshot's output.

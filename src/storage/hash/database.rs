@@ -478,7 +478,7 @@ impl Database {
         access::touch(&self.slot(slot).expect("the position was found").table.entries()[position], clock);
     }
 
-    /// Modifies a large value in place, as an access, and returns the result of `change`. `change` must record its
+    /// Records an access, modifies a large value in place, and returns the result of `change`. `change` must record its
     /// writes in [`Changes`].
     pub(super) fn change_large<T>(
         &mut self,

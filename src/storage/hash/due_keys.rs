@@ -1,7 +1,7 @@
 //! A database's keys in expiry order for background expiry, skipping the keys of hidden slots.
 //!
-//! A single index holds all keys, so hiding a slot moves nothing. The search for the first visible key skips hidden
-//! keys and remembers how far it got, so each hidden key is skipped only once across all sweeps. This bound is only a
+//! A single index holds all keys, so hiding a slot moves nothing. The search for the first visible key remembers how
+//! far it got, so it skips a hidden key only once until the set of hidden slots changes. That bound (`passed`) is a
 //! cache and does not affect results.
 
 use std::collections::BTreeSet;

@@ -91,7 +91,7 @@ impl TreeKey for FieldDue {
 pub(super) struct ExpiryIndex<D> {
     /// For each sort key, the keyed hash of one name.
     hashes: SmallMap<D, u64>,
-    /// The further names of sort keys that several names share. An attacker can craft any number of such collisions.
+    /// If several names share a sort key, all but the one in `hashes`. An attacker can craft many such collisions.
     others: BTreeMap<D, BTreeSet<Box<[u8]>>>,
     others_bytes: usize,
 }

@@ -52,8 +52,8 @@ impl ExtensionValue {
         Self { head: Live::new(object.head), pages }
     }
 
-    /// Returns the size of the head's own allocation. It counts as overhead instead of data, because memory limits that
-    /// were chosen for 0.6.0 do not allow for it.
+    /// Returns the size of the head's own allocation. It counts as overhead instead of data, so that data that fit its
+    /// memory limit in release 0.6.0 still fits.
     pub(super) fn uncounted_bytes(&self) -> usize {
         allocated_bytes(size_of_val(&**self.head))
     }

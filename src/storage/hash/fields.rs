@@ -29,7 +29,7 @@ pub(super) struct LargeHash {
     table: DenseTable,
     /// Approximate bytes of all fields.
     bytes: usize,
-    /// `None` if no field has ever had an expiry.
+    /// `None` until a field gets an expiry or `make_small` is called.
     expiries: Option<Box<FieldExpiries>>,
 }
 

@@ -1,6 +1,6 @@
 //! Frozen values: copy-on-write views of large values, taken under the lock and serialized without it.
 //!
-//! | value | frozen from | a concurrent write copies |
+//! | value | minimum size to be frozen | a concurrent write copies |
 //! |---|---|---|
 //! | hash, set, sorted set | 256 KiB of memory | one or two pages (`paged`) per element |
 //! | extension type | 256 KiB of memory | the same, and the head once |
@@ -197,7 +197,7 @@ pub(super) fn part_has_space(items: usize, bytes: usize) -> bool {
     items < PART_ITEMS_MAX && bytes <= CHUNK_FULL_BYTES
 }
 
-/// Returns the header of a part that `before` elements or keys precede and `after` follow.
+/// Returns the header of a part. `before` and `after` count the elements or keys in the earlier and later parts.
 pub(super) fn part_header(version: u8, before: usize, after: usize) -> Vec<u8> {
     let mut out = vec![version];
     push_varint(&mut out, before as u64);

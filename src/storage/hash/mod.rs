@@ -14,8 +14,8 @@
 //!
 //! All writes go through `Database`, which maintains the expiry indexes (`expiry`, `due_keys`), the counts for eviction
 //! (`census`, `sampling`), and the undo journal of a savepoint (`database/journal`, `changes`). Snapshots run
-//! concurrently with writes: a write first saves the keys that it changes (`snapshot`, `originals`), and large values
-//! are shared copy-on-write (`frozen`, `paged`, `sharing`). Only `blob`, `slab` and `cpu` contain unsafe code.
+//! concurrently with writes: a write first saves the keys that it changes (`snapshot`, `originals`), and the largest
+//! values are shared copy-on-write (`frozen`, `paged`, `sharing`). Only `blob`, `slab` and `cpu` contain unsafe code.
 //!
 //! See `docs/internals/memory.md` and `docs/internals/snapshots.md` for the design.
 //!
@@ -114,7 +114,7 @@ use super::{EncodingSettings, StorageResult};
 use crate::types::compaction::{Compaction, DONE, Step};
 use crate::types::{Db, SLOT_COUNT, Slot, SlotSet, UnixMs};
 
-/// Number of keys or elements from which a database or value is freed on a background thread.
+/// A database or value with at least this many keys or elements is freed on a background thread.
 const LAZY_FREE_MIN_ITEMS: usize = 4096;
 
 /// Longest string that is stored in its key's record. Longer strings are stored separately, so that changing the expiry

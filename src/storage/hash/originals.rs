@@ -1,7 +1,7 @@
 //! The original keys that a snapshot saves when a slot changes before it has been serialized.
 //!
-//! A write changes at most two positions of a slot, since a removal also moves the last key. The slot's original state
-//! is the current table with the saved keys put back at their positions, so no write waits for a slot to be serialized.
+//! A write to a key affects one position of the slot's table, and a removal also the last one. The slot's original
+//! state is the current table with the saved keys put back, so no write waits for a slot to be serialized.
 
 use std::collections::BTreeMap;
 

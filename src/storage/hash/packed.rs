@@ -68,7 +68,7 @@ impl<'a> Iterator for Elements<'a> {
     #[inline]
     fn next(&mut self) -> Option<&'a [u8]> {
         let first = usize::from(*self.rest.first()?);
-        // Fast path: length and size take one byte each. Iteration cannot advance until they are decoded.
+        // Fast path for a one-byte length and size. Decoding them limits the speed of iteration.
         if first < 0x7f {
             let (element, rest) = self.rest.split_at(first + 2);
             self.rest = rest;

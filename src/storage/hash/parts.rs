@@ -58,8 +58,8 @@ impl Position {
         matches!(self, Self::InList { is_last: false } | Self::InValue { after: 1.., .. })
     }
 
-    /// Reserves capacity for a section's `count` keys and all that follow. Does nothing if the engine lacks the
-    /// preceding keys, since such an engine loads only single chunks.
+    /// Reserves capacity for a section's `count` keys and all that follow. Does nothing unless the slot has as many
+    /// keys as precede the section, because an engine that loads just one chunk needs no room for the rest.
     pub(super) fn reserve_keys(self, database: &mut Database, slot: Slot, count: usize) {
         if let Self::InSlot { before, after } = self
             && database.slot(slot).is_some_and(|table| table.table.len() == before)
@@ -72,7 +72,8 @@ impl Position {
     /// existing value.
     ///
     /// # Errors
-    /// `Corrupt`, also if a part is missing or duplicated. The elements before the error may stay loaded.
+    /// `Corrupt` if the value is malformed, or a part does not continue the existing value. A missing or repeated part
+    /// of a list is not detected here. The elements before the error may stay loaded.
     pub(super) fn load_value(
         self,
         reader: &mut Reader<'_>,

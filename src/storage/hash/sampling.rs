@@ -21,8 +21,8 @@ use crate::types::{Db, Slot, UnixMs};
 /// unrelated to age.
 const SCATTER: u64 = 1_000_000_000_000_000_003;
 
-/// Minimum number of runs in a sample. With fewer, one hash tag could dominate the sample; with many more, sampling
-/// would visit every slot.
+/// Approximate number of runs in a large sample. With fewer, one hash tag could dominate the sample; with many more,
+/// sampling would visit every slot.
 const RUNS: u64 = 64;
 
 /// The keys of a database that share their longest metered prefix, and either all have an expiry or all have none.
@@ -94,7 +94,7 @@ impl HashEngine {
         }
     }
 
-    /// Samples one in every `stride` visible keys of the wanted classes, and assigns each an eviction rank.
+    /// Samples about one in `stride` visible keys of the wanted classes, and assigns each an eviction rank.
     pub fn sample(
         &self,
         is_wanted: impl Fn(KeyClass<'_>) -> bool,

@@ -6,7 +6,7 @@
 use super::index::Index;
 use crate::types::compaction::{Compaction, DONE, Step};
 
-/// Maximum number of positions for `FEW_SEGMENTS` segments.
+/// An index for up to this many records has `FEW_SEGMENTS` segments; a larger one has `MANY_SEGMENTS`.
 pub(super) const FEW_SEGMENTS_MAX: usize = 1 << 16;
 const FEW_SEGMENTS: usize = 16;
 const MANY_SEGMENTS: usize = 1024;

@@ -297,8 +297,9 @@ impl List {
         (self.slabs * SLAB_BYTES) as isize - self.used * block_bytes(size) as isize
     }
 
-    /// Takes spare blocks from another set that has several slabs with free space, or else allocates a slab. Writes
-    /// move between threads, so free blocks would otherwise be stranded in a set that no longer allocates.
+    /// Fills the spares with free blocks from another set that has several slabs with free space, or else allocates a
+    /// slab. Writes do not stay on one thread, so free blocks would otherwise be stranded in a set that no longer
+    /// allocates.
     #[cold]
     fn refill(&mut self, set: usize, size: usize) {
         // This list is locked already, and blocking on a second lock could deadlock.

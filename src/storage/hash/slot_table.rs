@@ -17,9 +17,10 @@ use super::stream::MemoryStream;
 use crate::types::UnixMs;
 use crate::types::compaction::{Compaction, DONE, Step};
 
-/// Minimum size of a value that a snapshot shares instead of serializing it under the lock.
+/// A snapshot shares a value of at least this size instead of serializing it under the lock. Lists have their own
+/// limit.
 pub(super) const FROZEN_MIN_BYTES: usize = 256 * 1024;
-/// Number of chunks from which a list is freed on a background thread. Each chunk is an allocation of a few KiB.
+/// A list with at least this many chunks is freed on a background thread. Each chunk is a separate allocation.
 const LAZY_FREE_MIN_CHUNKS: usize = 256;
 
 /// A value that is stored outside its key's record, because it is large or grows in place. A clone shares its pages,
@@ -119,8 +120,8 @@ struct LargeValues {
 }
 
 impl LargeValues {
-    /// Moves a value to the lowest free index, if its index is not below the number of values. Returns its resulting
-    /// index.
+    /// Moves the value at `index` to the lowest free index, unless `index` is below the number of values. Returns the
+    /// value's resulting index.
     fn lower(&mut self, index: u32) -> u32 {
         let count = self.values.len() - self.free.len();
         let Some(mut lowest) = self.free.peek_mut().filter(|_| index as usize >= count) else { return index };

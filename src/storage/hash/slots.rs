@@ -8,7 +8,7 @@ use crate::storage::hidden::Hidden;
 use crate::storage::{Address, SlotUsage, StorageResult};
 use crate::types::{Db, Slot, SlotSet};
 
-/// Total size from which cleared values are freed on a background thread.
+/// Cleared values of at least this total size are freed on a background thread.
 const LAZY_FREE_MIN_BYTES: usize = 1 << 20;
 
 impl HashEngine {

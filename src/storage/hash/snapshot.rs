@@ -8,8 +8,8 @@
 //! So each slot is written as it was at the start. A database that is flushed meanwhile is passed to its part, and read
 //! from there. Swapped databases keep their parts.
 //!
-//! Large values are not serialized under the lock: the snapshot shares their pieces, copy-on-write (`frozen`). If the
-//! task stalls, the saved keys can grow to the size of the data set.
+//! Values above a size limit are not serialized under the lock: the snapshot shares their pieces, copy-on-write
+//! (`frozen`). If the task stalls, the saved keys can grow to the size of the data set.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use super::originals::Originals;
 use super::slot_table::SlotTable;
 use crate::types::{Db, SLOT_COUNT, Slot};
 
-/// A step ends after this many bytes, so that the lock is held for less than a millisecond.
+/// A step ends after this many bytes, so that the lock is held only briefly.
 const STEP_BYTES: usize = 64 * 1024;
 
 #[derive(Default)]
@@ -53,8 +53,7 @@ impl Part {
         self.shared.over.load(Ordering::Relaxed)
     }
 
-    /// Returns a slot's word and bit in `done`. The shard's lock keeps the snapshot's task and writes from using it
-    /// concurrently.
+    /// Returns a slot's word and bit in `done`. Writes and the snapshot's task access it under the shard's lock.
     fn done_bit(&self, slot: Slot) -> (&AtomicU64, u64) {
         (&self.done[usize::from(slot.0) / 64], 1 << (slot.0 % 64))
     }

@@ -1,8 +1,8 @@
 //! Moves and copies values between keys, for RENAME, MOVE and COPY.
 //!
 //! An encoding depends on the value's history: an edited string stays `raw`, and a collection that shrank keeps its
-//! table. To preserve this, values are not decoded and rebuilt as they are for a move to another engine, except where
-//! `copy_of` allows it.
+//! table. To preserve the encoding, a value is moved or copied in its stored form. Only a copy that `copy_of` declines
+//! is decoded and rebuilt, as for a move to another engine.
 
 use super::database::NewValue;
 use super::database_mut;
@@ -17,7 +17,7 @@ use crate::storage::{Address, Engine, Expiry, StorageResult};
 use crate::types::UnixMs;
 
 impl HashEngine {
-    /// Moves a value and its expiry, in constant time. Returns `false` if the source does not exist.
+    /// Moves a value and its expiry. A large value is not copied. Returns `false` if the source does not exist.
     pub(super) fn move_value(&mut self, from: Address<'_>, to: Address<'_>, now: UnixMs) -> bool {
         let hash = hash_of(from.key);
         let Some(position) = self.live_position(from, hash, now) else { return false };

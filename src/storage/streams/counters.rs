@@ -2,8 +2,8 @@
 //!
 //! A stream counts all entries ever added. If no entry was deleted from the middle of the remaining ones, that count
 //! gives the logical position of the first and the last ID, and a group's counter can be incremented with each
-//! delivery. Otherwise the counter is unknown. The rules are those of Redis 8, or below feature level 5 those of Redis
-//! 7.0.
+//! delivery. Otherwise the counter may be unknown. The rules are those of Redis 8, or below feature level 5 those of
+//! Redis 7.0.
 
 use super::{GroupHead, StreamHead};
 use crate::level::Level;
@@ -39,7 +39,7 @@ impl StreamHead {
         if !self.max_deleted.is_zero() && self.max_deleted >= self.first {
             return None;
         }
-        // XSETID can set `added` below the length.
+        // Decoding a stream does not check that `added` is at least the length.
         let before_first = self.added.saturating_sub(self.len);
         match id.cmp(&self.first) {
             std::cmp::Ordering::Less => Some(before_first),

@@ -38,8 +38,8 @@ pub struct StreamObject {
     pub producers: Producers,
 }
 
-/// A run of entries that approximate trimming removes together. After loading a node, an engine sizes new entries
-/// against the fields of its first remaining entry, whereas Redis keeps using those of its original first entry.
+/// A run of entries that approximate trimming removes together. When an entry is added to a loaded node, its weight is
+/// computed against the field names of the node's first remaining entry; Redis uses the original first entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StreamNode {
     /// The ID of the node's original first entry, which may have been deleted.
@@ -94,7 +94,6 @@ pub struct StreamPending {
     pub consumer: usize,
     /// Time of the last delivery.
     pub delivered_at: UnixMs,
-    /// Number of deliveries.
     pub deliveries: u64,
 }
 
@@ -103,7 +102,6 @@ pub struct StreamPending {
 pub struct StreamReleased {
     /// The entry may have been deleted since.
     pub id: StreamId,
-    /// The delivery count.
     pub deliveries: u64,
 }
 
@@ -119,7 +117,7 @@ impl StreamEntry {
 }
 
 impl StreamNode {
-    /// Returns the ID of the last remaining entry. Unlike this, `last_id` can be that of a deleted entry, and after
+    /// Returns the ID of the last remaining entry. In contrast, `last_id` can be that of a deleted entry, and after
     /// XSETID can even exceed the IDs in later nodes.
     pub(in crate::storage) fn last_live_id(&self) -> StreamId {
         self.entries.last().map_or(self.master_id, |entry| entry.id)

@@ -9,7 +9,6 @@ use crate::types::{StreamId, UnixMs};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pending {
     pub holder: Holder,
-    /// Number of deliveries.
     pub deliveries: u64,
 }
 

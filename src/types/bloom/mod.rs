@@ -1,8 +1,8 @@
 //! Scalable Bloom filters.
 //!
-//! A filter is a sequence of sub-filters, and new items go into the last one. Each is a blocked Bloom filter (Putze,
-//! Sanders and Singler, 2007): all bits of an item are in one page, so a command reads one page per sub-filter,
-//! regardless of its size. A page that was never written is not stored, and reads as zeros.
+//! A filter is a sequence of sub-filters, and new items go into the last one. In kvorum's own layout each is a blocked
+//! Bloom filter (Putze, Sanders and Singler, 2007): all bits of an item are in one page, so a command reads one page
+//! per sub-filter, regardless of its size. A page that was never written is not stored, and reads as zeros.
 //!
 //! ```text
 //! head       := version: u8 = 1 | error rate: f64 | expansion: u16 | items: u64 | sub-filter+        little-endian
@@ -35,11 +35,11 @@ const VALKEY_VERSION: u8 = 2;
 pub const CAPACITIES: RangeInclusive<u64> = 1..=1 << 30;
 /// Valid expansion rates, as in Redis. 0 means that the filter does not scale.
 pub const EXPANSIONS: RangeInclusive<u64> = 0..=1 << 15;
-/// Error rates are clamped to this range. The maximum is Redis's, and the minimum follows from the 128-bit hash.
+/// kvorum's layout clamps error rates to this range. The maximum is Redis's; the minimum follows from the 128-bit hash.
 const ERROR_RATES: RangeInclusive<f64> = 1e-24..=0.25;
 /// Limits a filter to about 16 GiB.
 const PAGES_MAX: u32 = 1 << 25;
-/// The limit in Valkey's layout, so that adding and expanding capacities cannot overflow.
+/// Maximum capacity of a sub-filter in Valkey's layout, so that adding and expanding capacities cannot overflow.
 const SUB_FILTER_CAPACITY_MAX: u64 = 1 << 40;
 const SUB_FILTERS_MAX: usize = 1024;
 
@@ -104,8 +104,8 @@ impl Filter {
         Ok(filter)
     }
 
-    /// Adds a sub-filter. In kvorum's layout, the nth of a scaling filter gets 1 / (n (n + 1)) of the error rate. Like
-    /// successive halves these shares sum to 1, but late sub-filters need far fewer bits.
+    /// Adds a sub-filter. In kvorum's layout, the nth of a scaling filter gets 1 / (n (n + 1)) of the error rate. These
+    /// shares sum to 1, as 1 / 2^n would, but leave late sub-filters a higher rate, which needs far fewer bits.
     fn grow(&mut self, capacity: u64) -> Result<(), BloomError> {
         if let Some(layout) = &self.valkey {
             return self.push(capacity, layout.shape(self.sub_filters.len(), capacity, self.error_rate));

@@ -1,8 +1,8 @@
 //! Maps an item to its bits.
 //!
-//! An item's hash is its unseeded XXH3-128. Each sub-filter derives a sequence of words from the hash: the first
-//! selects the page, and each further word one bit. Double hashing would be cheaper, but a page has too few distinct
-//! arithmetic progressions for low error rates.
+//! In kvorum's layout, an item's hash is its unseeded XXH3-128. Each sub-filter derives a sequence of words from the
+//! hash: the first selects the page, and each further word one bit. Double hashing would be cheaper, but a page has too
+//! few distinct arithmetic progressions for low error rates.
 
 use twox_hash::XxHash3_128;
 

@@ -2,11 +2,11 @@
 
 use libm::{ceil, exp, log, log2, pow, round, sqrt};
 
-/// Smaller pages would fill more unevenly, and larger ones cost more to rewrite. With its number and header, a page of
-/// this size fits a 512-byte allocation.
+/// Maximum size of a page. Smaller pages would fill more unevenly, and larger ones cost more to rewrite. With its
+/// number and header, a page of this size fits a 512-byte allocation.
 pub(super) const PAGE_MAX_BYTES: u16 = 496;
 const PAGE_MAX_BITS: f64 = PAGE_MAX_BYTES as f64 * 8.0;
-/// Filters are sized for this fraction of the requested error rate, so that the measured rate stays below it.
+/// Filters are sized for this fraction of the requested error rate, so that the real rate stays below the request.
 const MARGIN: f64 = 0.85;
 
 /// The dimensions of a sub-filter.

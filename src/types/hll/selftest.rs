@@ -5,7 +5,7 @@ use crate::types::rng::Rng;
 
 /// Number of distinct elements to add. The estimate is checked at each power of ten.
 const ELEMENTS: u64 = 200_000;
-/// Five times the standard error of 1.04 / √16384. A correct estimate exceeds this about once in two million runs.
+/// Five times the standard error of 1.04 / √16384. About one correct estimate in two million is off by more.
 const ERROR_MAX: f64 = 5.0 * 0.008_125;
 
 /// Runs the self-test.

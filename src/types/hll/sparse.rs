@@ -107,7 +107,6 @@ pub(super) fn describe(bytes: &[u8]) -> Result<String, Corrupt> {
     Ok(words.join(" "))
 }
 
-/// The result of `raise`.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Raised {
     /// The register already had at least this value.

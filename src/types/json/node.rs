@@ -143,7 +143,8 @@ impl<'a> Node<'a> {
     }
 }
 
-/// Unpacks an array for editing. The journal saves the packed array, because the size that an undo restores assumes it.
+/// Unpacks an array for editing. The journal saves the packed array, so that an undo restores both the packing and the
+/// document's earlier `saved_bytes`.
 pub(super) fn unpack<'a>(array: &'a mut Array, document_size: &mut Size, journal: &mut Journal) -> &'a mut Vec<Value> {
     if array.saved_bytes() > 0 {
         document_size.saved_bytes -= array.saved_bytes();

@@ -162,7 +162,7 @@ fn random_value(rng: &mut Rng, depth: u32) -> Value {
     }
 }
 
-/// The hash engine keeps a document between commands, while the disk engines decode it for each.
+/// The hash engine keeps a document between commands, while the disk engines may decode it for each.
 #[test]
 fn an_edited_document_equals_its_decoded_copy() {
     const PATHS: [&str; 7] = ["$", "$", "$.*", "$..*", "$..[0,0,-1]", "$..['n','nn']", "$[?(@>0)]"];

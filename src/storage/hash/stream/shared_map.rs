@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::storage::hash::small_map::SmallMap;
 use crate::types::compaction::{Compaction, DONE, Step};
 
-/// A larger page is split in half. A write copies at most one page.
+/// A page with more entries is split in half. A write copies at most one page.
 const PAGE_MAX_ENTRIES: usize = 1024;
 
 /// A small map has only a `tail`.

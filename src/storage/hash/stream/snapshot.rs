@@ -55,7 +55,7 @@ impl FrozenStream {
 }
 
 impl MemoryStream {
-    /// Returns a point-in-time view. Closed nodes are shared, while groups and producers are serialized immediately.
+    /// Returns a point-in-time view. Nodes are shared or copied, and groups and producers are serialized immediately.
     pub(in crate::storage::hash) fn freeze(&self) -> FrozenStream {
         let (mut counters, mut groups) = (Vec::new(), Vec::new());
         self.write_counters(&mut counters);

@@ -26,7 +26,7 @@ pub(super) enum StreamChange {
     CreatedConsumer(GroupId, Box<[u8]>),
     /// A consumer's previous `seen_at` and `active_at`.
     Touched(GroupId, u64, UnixMs, Option<UnixMs>),
-    /// The consumer's pending entries are recorded as separate `Pending` changes.
+    /// A removed consumer. Its pending entries are recorded as separate `Pending` changes.
     RemovedConsumer(GroupId, u64, Consumer),
     Pending(GroupId, StreamId, Option<Pending>),
     Producer(Vec<u8>, Option<Vec<u8>>),

@@ -1,4 +1,4 @@
-//! Tests of the hash engine through its public interface.
+//! Tests of the hash engine as a whole.
 
 mod compaction;
 mod large_values;

@@ -80,7 +80,7 @@ impl Budget {
         self.charge(bytes / BYTES_PER_STEP)
     }
 
-    /// Runs `test` and then refunds the memory that it was charged. It must not retain any allocation.
+    /// Runs `test` and then refunds the memory that it was charged. `test` must free that memory before it returns.
     pub(super) fn with_temporary_memory(&mut self, test: impl FnOnce(&mut Self) -> Limited<bool>) -> Limited<bool> {
         let memory_bytes = self.memory_bytes;
         let result = test(self);

@@ -1,7 +1,7 @@
 //! JSONPath and the legacy path syntax, in Redis's dialect.
 //!
 //! [`Path::parse`] borrows names from the text. [`Path::select`] returns the matching values, and [`Path::locate`]
-//! their positions, for commands that edit them. A short path of names and indexes allocates nothing.
+//! their positions, for commands that edit them. Parsing a short path of unescaped names and indexes allocates nothing.
 //!
 //! The grammar is that of Redis 8.8, plus the operators, functions and projections that Redis documents for 8.10. Where
 //! the two conflict, a path that is valid in 8.8 keeps its meaning. `docs/reference/json-paths.md` lists the
@@ -57,7 +57,6 @@ pub type Location = SmallVec<[usize; 6]>;
 /// The values that a path selects or computes, in order.
 pub type Matches<'v> = SmallVec<[Cow<'v, Value>; 1]>;
 
-/// The reason why a path was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PathError {
     #[error("Error occurred at position {position}, Error at position {position}: expected {expected}")]
