@@ -329,7 +329,7 @@ fn create(
         }
         return convert(&described, replicas, credentials);
     }
-    // Let a node from an earlier, interrupted attempt continue. Otherwise the two attempts would create two clusters.
+    // Prefer a node that an interrupted attempt has made a member. Otherwise the attempts would create two clusters.
     let maker = first.map_or(described[0].address, |(address, _)| address);
     let (shards, replicas) = (shard_count(shards), replicas.to_string());
     let mut args = vec!["CLUSTER", "CREATE", &shards, &replicas];

@@ -1,4 +1,5 @@
-//! The options with which every subcommand connects to a node: user, password and TLS. They are named as in redis-cli.
+//! The options with which the tools connect to a node: user, password and TLS. The TLS options are named as in
+//! redis-cli.
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;

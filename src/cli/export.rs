@@ -85,7 +85,7 @@ pub fn export(options: &ExportOptions) -> Result<(String, bool), AdminError> {
         }
         found => found?,
     };
-    // Select the fullest database: the check needs a key that the user may read.
+    // Select the fullest database: `check_lists_all_keys` needs a key that the user may read.
     databases.iter().max_by_key(|(_, keys)| keys).map_or(Ok(()), |&(db, _)| peer.select(db))?;
     check_lists_all_keys(&mut peer)?;
     let total: u64 = databases.iter().map(|(_, keys)| keys).sum();
@@ -312,7 +312,6 @@ impl<W: Write + Seek> Export<W> {
         Ok(true)
     }
 
-    /// Reads a key again until its expiry is stable during a read.
     fn reread_until_stable(&mut self, key: &[u8]) -> Result<(), AdminError> {
         for _ in 0..ATTEMPTS_MAX {
             let replies = self.read(&[key])?.remove(0);

@@ -16,7 +16,7 @@ fn is_secret_flag(name: &[u8]) -> bool {
 /// Finds the arguments that contain a secret. Returns the index of each, and the offset at which the secret starts.
 fn find(args: &[OsString]) -> Vec<(usize, usize)> {
     let mut found = Vec::new();
-    // For the other subcommands, `--user` takes only a name.
+    // Except in `kvorum server`, `--user` takes only a name, which is no secret.
     let is_server = args.iter().take(2).any(|arg| arg == "server");
     let is_secret_directive =
         |name: &[u8]| name.eq_ignore_ascii_case(b"user") || name.eq_ignore_ascii_case(b"rename-command");

@@ -55,7 +55,8 @@ impl Server {
             && split_keys(args).is_ok_and(|(keys, _)| keys.is_empty() || keys.iter().any(is_on_disk))
     }
 
-    /// On a standalone server, drops the old list once the keys have been moved according to the new one.
+    /// On a standalone server, rebuilds the known lists. That drops the old list once all keys have moved to their new
+    /// engines.
     pub fn forget_keyspaces(&self) {
         if self.cluster.is_none() && self.keyspaces.lists.read().iter().count() > 1 {
             self.know_keyspaces(&[]);

@@ -1,15 +1,15 @@
 //! The server process: it accepts connections, and turns each request into a reply.
 //!
 //! # Requests
-//! A connection is one task. It parses **all** complete requests in its buffer, executes reads and session commands
-//! immediately, collects writes into one batch per shard, and sends all replies with one system call. [`Server`]
+//! A connection is one task. In each turn it parses the complete requests in its buffer, executes reads and session
+//! commands immediately, collects writes into one batch per shard, and sends the replies together. [`Server`]
 //! (`state.rs`) holds the state that connections share.
 //!
-//! [`network`] owns the ports and TLS. **The port decides whether a client sees one server or a Redis Cluster**
-//! (`network/member_ports.rs`). [`connection`] owns sockets and sessions, and [`access`] users and authentication.
-//! [`dispatch`] gives each request a plan and executes it. **`dispatch/plan/` reads no server state:** all its inputs
-//! are arguments. Commands about the session or the process, such as CONFIG and INFO, need no plan and are in
-//! [`commands`]. `search` runs `FT.*` queries on all shards (`docs/internals/search.md`).
+//! [`network`] owns the ports and TLS. **By default, the port decides whether a client sees one server or a Redis
+//! Cluster** (`network/member_ports.rs`). [`connection`] owns sockets and sessions, and [`access`] users and
+//! authentication. [`dispatch`] gives each request a plan and executes it. **`dispatch/plan/` reads no server state:**
+//! all its inputs are arguments. Commands about the session or the process, such as CONFIG and INFO, need no plan and
+//! are in [`commands`]. `search` runs `FT.*` queries on all shards (`docs/internals/search.md`).
 //!
 //! `cross_shard` drives transactions across shards (`docs/internals/cross-shard.md`). **A transaction is committed
 //! exactly when all its shards have prepared it.** The driver stores nothing durable, so the shards' leaders can finish

@@ -37,7 +37,7 @@ impl RoutingTable {
         Arc::clone(&self.router.read())
     }
 
-    /// Installs a newer table. Requests in flight keep the table they began with, except for blocking commands.
+    /// Installs a newer table. Connections switch to it in `refresh`, so a request in flight may still use the old one.
     pub(super) fn replace(&self, router: Router) {
         let mut current = self.router.write();
         assert!(router.epoch() > current.epoch(), "epochs grow");

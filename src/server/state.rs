@@ -50,8 +50,8 @@ pub struct HotLimits {
     pub normal_output: OutputLimit,
     /// `client-output-buffer-limit pubsub`
     pub pubsub_output: OutputLimit,
-    /// Maximum size of the replies that are buffered before any is sent: the hard output limit or, if there is none,
-    /// half of the memory available to the process.
+    /// Maximum size of the replies that are buffered before any is sent: the hard output limit of normal clients or, if
+    /// there is none, half of the memory available to the process.
     pub replies_max_bytes: AtomicUsize,
     /// `maxmemory`; 0 means no limit.
     pub memory_max_bytes: AtomicU64,
@@ -85,7 +85,7 @@ pub struct OutputLimit {
     pub soft_ms: AtomicI64,
 }
 
-/// How often a paused client polls for the arrival of the cluster's users, or for the end of a long-running script.
+/// How often a delayed client checks whether the cluster's users have arrived, or a long-running script has ended.
 const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The shards and the state that they share.
@@ -106,7 +106,6 @@ pub struct Server {
     pub(super) routing: RoutingTable,
     /// The keyspace rules in this node's configuration.
     pub rules: Arc<KeyspaceRules>,
-    /// All keyspace rules that may be in effect.
     pub keyspaces: KnownKeyspaces,
     pub counters: Arc<Counters>,
     /// Empty on a standalone server.

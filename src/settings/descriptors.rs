@@ -23,7 +23,7 @@ const SHARD: u64 = 4;
 const LSM_FILES_MIN: u64 = 32;
 /// The maximum number of open files for one LSM engine when descriptors are plentiful. Enough for 4 TiB.
 const LSM_SPARE_FILES_MAX: u64 = 1 << 16;
-/// The LSM engines and the bus each get at most the limit divided by this.
+/// At most the limit divided by this is reserved for the LSM engines, and at most as much for the bus.
 const SHARE_DIVISOR: u64 = 4;
 /// The number of replicas that a cluster node is assumed to have.
 const CLUSTER_SHARDS: u64 = 16;

@@ -150,7 +150,6 @@ pub enum RewriteError {
     /// Like `Syntax`, for a file in Redis's format.
     #[error("ERR Rewriting config file: the file is no longer valid: {0}")]
     Invalid(String),
-    /// A user that is declared in an included file has changed.
     #[error(
         "ERR Rewriting config file: the user at {0} has changed, but included files are not rewritten; move the line to \
          the main file, or use an aclfile"

@@ -28,6 +28,7 @@ impl Settings {
     }
 
     /// Rewrites or creates a configuration file, so that a start with only that file gives the current values.
+    /// Start-only secrets other than `users` are not added.
     pub fn rewrite(&self, path: &Path) -> Result<(), RewriteError> {
         static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
         let _turn = ONE_AT_A_TIME.lock();

@@ -106,12 +106,12 @@ pub struct SettingSpec {
     pub setting: Setting,
     /// The same as in Redis, if Redis has the setting.
     pub name: &'static str,
-    /// Older names of the setting.
+    /// Other names of the setting, such as older ones or Valkey's.
     pub aliases: &'static [&'static str],
     pub group: Group,
     pub kind: Kind,
     pub default: &'static str,
-    /// The help text: one or two sentences.
+    /// The help text. `-h` shows only its first sentence.
     pub doc: &'static str,
     pub when: When,
     /// The setting has no effect. It is stored and reported so that tools and scripts written for Redis work.

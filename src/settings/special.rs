@@ -202,7 +202,7 @@ pub(super) fn keyspace_events(_current: &str, asked: &str) -> Result<String, Str
         false => all.chars().filter(has).collect(),
     };
     canonical.extend(others.chars().filter(has));
-    // `A` includes `a`, the class of Redis's arrays. kvorum has no arrays, so all other classes already amount to `A`.
+    // In Redis, `A` also covers `a`, the class of arrays. kvorum has no arrays, so it reports `A` even without `a`.
     Ok(canonical.replace("Aa", "A"))
 }
 

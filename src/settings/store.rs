@@ -303,7 +303,7 @@ impl Settings {
         if self.is_redis_format && !name.is_empty() { self.dir().join(&*name) } else { PathBuf::from(&*name) }
     }
 
-    /// Returns the number of worker threads. 0 means the number of cores minus one, but at least one.
+    /// Returns the number of worker threads. `io-threads 0` gives the number of cores minus one, but at least one.
     pub fn io_threads(&self) -> usize {
         match usize::try_from(self.int(Setting::IoThreads)) {
             // Leave one core for the log, the engines' own threads and the kernel's networking.
@@ -335,8 +335,8 @@ impl Settings {
     pub fn persistence(&self) -> Persistence {
         match (self.bool(Setting::Appendonly), self.had_save_points) {
             (true, _) => Persistence::AppendOnly,
-            // Data of a `SavePoints` server may be set aside by a later start as a cache. That must never happen to a
-            // cluster node's log and votes.
+            // The data of a `SavePoints` server may be set aside if it is later started as a cache. That must never
+            // happen to a cluster node's log and votes.
             (false, true) if self.bool(Setting::ClusterEnabled) => Persistence::AppendOnly,
             (false, true) => Persistence::SavePoints,
             (false, false) => Persistence::None,

@@ -16,7 +16,6 @@ use super::table::Setting;
 /// The name of the tables that define keyspaces.
 const KEYSPACE: &str = "keyspace";
 
-/// A parsed TOML file.
 pub(super) struct TomlFile {
     path: Arc<Path>,
     document: Document<String>,

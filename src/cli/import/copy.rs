@@ -34,7 +34,7 @@ fn hash(db: Db, key: &[u8]) -> [u8; 16] {
     XxHash3_128::oneshot_with_seed(db.0.into(), key).to_le_bytes()
 }
 
-/// Returns the time before which an expiring key may already be gone on one side only.
+/// Returns a time slightly in the future. A key that expires before then may already be gone on only one side.
 fn horizon() -> UnixMs {
     UnixMs(clock::now().0 + TIME_SLACK_MS)
 }

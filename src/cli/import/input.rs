@@ -13,7 +13,6 @@ use crate::storage::{EncodingSettings, aof};
 
 pub(super) type Reader = FileReader<BufReader<Box<dyn Read>>>;
 
-/// The size of the read buffer.
 const READ_BYTES: usize = 1 << 20;
 /// The auxiliary fields that mark an append-only file are within this many bytes of its start.
 const HEADER_BYTES: u64 = 4096;

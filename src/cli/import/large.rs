@@ -66,7 +66,7 @@ pub(super) struct Builder<'p> {
 }
 
 impl Builder<'_> {
-    /// Adds the next part of a collection.
+    /// Decodes a further RDB part of the collection, and sends its elements to the target.
     pub(super) fn add_part(&mut self, part: &[u8]) -> Result<(), AdminError> {
         let object = rdb::decode(part).map_err(|error| self.node.strange(&error.to_string()))?;
         self.add(&Pieces::of(&self.key, object).expect("only collections come in parts"))

@@ -1,5 +1,4 @@
-//! Counts the outcome of each key. A skipped key is printed immediately instead of being stored, so their number is
-//! unbounded.
+//! Counts the outcome of each key. Skipped keys are printed immediately rather than collected, so they take no memory.
 
 use std::time::Instant;
 

@@ -249,8 +249,7 @@ impl Server {
         self.log_denial_of(&described, user, denial, context);
     }
 
-    /// Like `log_denial`, with the client given as a description. For scripts, whose client is not known where they
-    /// run.
+    /// Like `log_denial`, with the client given as a description. For scripts and the console, which have no `Client`.
     pub fn log_denial_of(&self, described: &str, user: &[u8], denial: &Denial, context: Context) {
         let counter = match denial.reason {
             Reason::Auth => &self.stats.auth_failures,

@@ -61,7 +61,6 @@ impl<'a> Call<'a> {
         self.args.get(index).is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
     }
 
-    /// Parses the argument as an integer.
     pub(super) fn integer_at(&self, index: usize) -> Result<i64, CommandError> {
         parse_i64(self.args[index]).ok_or(NOT_INTEGER)
     }

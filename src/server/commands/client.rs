@@ -169,7 +169,7 @@ fn pause(call: &mut Call<'_>) -> Executed {
 }
 
 /// Begins or ends a pause on all nodes, or only on this node for a client that sees a Redis Cluster. The reply waits
-/// for writes in flight, so that a copy made afterwards contains every acknowledged write.
+/// for the writes in flight, for up to half of the pause, so that a copy made afterwards has every acknowledged write.
 fn change_pause(call: &mut Call<'_>, pause: Option<ClientPause>) -> Executed {
     let server = Arc::clone(call.server) as Arc<dyn Subscriber>;
     let is_for_all = !call.server.redirects(call.session) && Level::CLUSTER_PAUSE.is_in_force();

@@ -119,8 +119,8 @@ pub(super) fn cluster(call: &mut Call<'_>) -> Executed {
         "GETKEYSINSLOT" => keys_of_slot(call),
         "BALANCE" => super::balance::balance(call, node),
         "ACCEPT-LOSS" => cluster_orders::ok_after(call, async move {
-            // The acceptance takes effect even while the metadata group is unavailable, so that is not an error. The
-            // group may open only after other nodes have accepted the loss too.
+            // A node without metadata ignores the error: the acceptance takes effect anyway, and the metadata group may
+            // open only after other nodes have accepted the loss too.
             let has_metadata = node.state().is_some();
             node.accept_losses(clock::instant()).await.or_else(|error| if has_metadata { Err(error) } else { Ok(()) })
         }),
@@ -161,8 +161,8 @@ fn known(call: &Call<'_>, node: &ClusterNode) -> Result<NodeId, CommandError> {
     found.ok_or_else(|| CommandError::Text(format!("ERR Unknown node {name}")))
 }
 
-/// Visits up to `most` keys of a slot, and returns their number. Any replica can serve this, but a client that follows
-/// redirects sees the keys only on the primary, unless it has sent READONLY.
+/// Visits up to `most` keys of a slot in the local replica, and returns their number. A client that follows redirects
+/// and has not sent READONLY sees keys only on the shard's leader or primary.
 fn keys_in_slot(
     server: &Server,
     session: &Session,

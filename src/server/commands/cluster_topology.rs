@@ -123,7 +123,7 @@ impl View {
         self.topology.node.shard(shard).map_or(0, |shard| shard.applied_index().0)
     }
 
-    /// Returns each raft group that owns slots, with the main ports of its nodes.
+    /// Returns a group for each shard that owns slots. Its nodes are listed with their main ports.
     fn raft_groups(&self) -> Vec<Group> {
         let mut ranges: VecMap<ShardId, Vec<Range>> = VecMap::new();
         self.owners.iter().for_each(|(range, shard)| ranges.entry(*shard).or_default().push(*range));

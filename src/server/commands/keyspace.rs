@@ -169,8 +169,8 @@ fn count(server: &Server, keyspace: &Keyspace) -> Result<Figures, CommandError> 
     Ok(all)
 }
 
-/// Counts the keyspace's keys in one shard. Uses the engine's counters if the engine has no other keys of the database.
-/// Otherwise it scans, releasing the store's lock between steps.
+/// Counts the keyspace's keys in one shard. Uses the engine's counters if no other keyspace of the database shares the
+/// engine, and no keys are moving. Otherwise it scans, releasing the store's lock between steps.
 fn count_in(shard: &Shard, rules: &KeyspaceRules, keyspace: &Keyspace) -> Result<Figures, CommandError> {
     let is_settled = shard.keyspaces.progress().is_none();
     let mut all = Figures::default();

@@ -57,8 +57,8 @@ fn usage(call: &mut Call<'_>) -> Executed {
     let (here, at) = (target.serving().or_else(|| target.local().filter(|_| !is_known)), Address::new(db, key));
     let policy = server.policy_for(call.session, db, [key]);
     let trusts_lease = policy != ReadPolicy::ReadIndex || !is_known;
-    // Do not read a locked slot directly: the transaction that holds it may already have been acknowledged to its
-    // client.
+    // Do not read directly if the slot or a key in it is locked: the transaction that holds the lock may already have
+    // been acknowledged to its client.
     let here = here.filter(|shard| server.cluster.is_none() || (trusts_lease && !shard.locks.is_locked(at.slot)));
     if let Some(bytes) = here.and_then(|shard| shard.memory_usage(at, samples)) {
         write(&mut call.reply(), bytes?);
@@ -152,7 +152,6 @@ fn stats(call: &mut Call<'_>) -> Executed {
     DONE
 }
 
-/// Returns the MEMORY DOCTOR report.
 fn doctor(report: &MemoryReport, clients: u64) -> String {
     if report.used < DOCTOR_MIN_USED_BYTES {
         return "This server uses too little memory for a meaningful analysis.\n".to_owned();

@@ -5,9 +5,9 @@
 //! the command and subcommand, so handlers index the required arguments directly.
 //!
 //! # Invariants
-//! - No handler blocks a worker thread: file writes and scans of whole databases run outside the runtime.
-//! - The store is read under [`crate::shard::Shard::read`], whose guard is never held across an await. It is changed
-//!   only through the log.
+//! - Slow work, such as a save or a scan of a whole database, runs in `run_blocking` or `block_in_place`, so that it
+//!   does not delay other connections.
+//! - A store's read lock is never held across an await, and keys are changed only through the log.
 
 mod acl;
 mod all_nodes;

@@ -211,7 +211,7 @@ pub(super) fn waitaof(call: &mut Call<'_>) -> Executed {
     wait_for_copies(call, (0, 0), (local, wanted.min(followers(call.server))), timeout_ms, true)
 }
 
-/// The number of leaders and the number of followers that have the writes.
+/// Whether the leader has the writes (0 or 1), and how many followers have them. Each is the minimum over all shards.
 type Copies = (usize, usize);
 
 fn wait_for_copies(call: &Call<'_>, mut known: Copies, wanted: Copies, timeout_ms: i64, on_disk: bool) -> Executed {

@@ -32,8 +32,8 @@ pub(super) fn of(server: &Server, permissions: &Permissions) -> Value {
     json!({ "threshold_micros": server.settings.int(Setting::SlowlogLogSlowerThan), "entries": Value::from_iter(entries) })
 }
 
-/// A truncated entry may have lost keys, and the arguments of a keyless command may mention any key. Both require
-/// permission to read all keys.
+/// Returns whether the user may read all keys of a logged command. A truncated entry may have lost keys, and the
+/// arguments of a keyless command may mention any key, so both require permission to read every key.
 fn may_see_arguments(permissions: &Permissions, args: &[&[u8]]) -> bool {
     let may_read = |key: &[u8]| key.len() <= ENTRY_ARG_BYTES_MAX && permissions.allows_reading(Some(key));
     let spec = args.first().and_then(|name| find(name));

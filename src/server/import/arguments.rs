@@ -19,8 +19,9 @@ pub(in crate::server) fn normalize(args: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
 
 /// Returns the reason why a command from Redis or Valkey must not be executed here, if there is one.
 ///
-/// If a Bloom filter was skipped, BF.ADD would create a new one without the earlier items. Even replaying the complete
-/// history is not enough: with a different hash function, a filter fills up at a different item.
+/// Writes to types without a portable format are rejected. A full sync skips Redis's Bloom filters, for example, so
+/// BF.ADD would create a new filter without the earlier items. Even replaying the complete history is not enough: with
+/// a different hash function, a filter fills up at a different item.
 pub(in crate::server) fn refusal(spec: &CommandSpec, args: &[&[u8]]) -> Option<String> {
     let Group::Extension(id) = spec.group else { return None };
     let is_adapted = spec.name == "BF.INSERT" && matches!(args[2], b"SEED" | b"NOCREATE");
@@ -73,7 +74,7 @@ pub(in crate::server) fn adapt_valkey(args: &mut Vec<Vec<u8>>) -> Result<(), &'s
             args.push("KEEPEMPTY".into());
             Ok(())
         }
-        // Valkey does not count negative indexes from the end here.
+        // In Valkey, JSON.ARRTRIM does not count negative indexes from the end.
         [name, _, _, start, stop] if name == b"JSON.ARRTRIM" => {
             if is_negative(stop) {
                 (*start, *stop) = ("1".into(), "0".into());

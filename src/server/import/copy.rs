@@ -31,7 +31,7 @@ pub(super) struct Parser {
     pub(super) value_max_bytes: u64,
 }
 
-/// Receives and parses an RDB file, and copies its bytes to `stage`. Returns the number of module data records skipped.
+/// Receives and parses an RDB file, and writes a copy to `stage`. Returns the number of module data records skipped.
 pub(super) async fn receive(
     remote: &mut Remote,
     parser: Parser,

@@ -1,7 +1,8 @@
 //! Executes the writes of an import on the shards, wherever their leaders are.
 //!
-//! A chunk becomes one command batch per shard. So a transaction of the source is atomic on each shard, unless one of
-//! its commands spans engines or shards. A command that spans shards runs by itself, as a cross-shard transaction.
+//! A chunk normally becomes one command batch per shard. So a transaction of the source is atomic on each shard, unless
+//! one of its commands has no keys, or spans engines or shards. A command that spans shards runs by itself, as a
+//! cross-shard transaction.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -71,7 +71,7 @@ pub(in crate::server) struct Status {
     pub(in crate::server) masters: usize,
     pub(in crate::server) copies: u64,
     pub(in crate::server) copied_keys: u64,
-    /// The number of skipped module data items that belong to no key, such as index definitions.
+    /// The number of skipped module data records that belong to no key, plus the index changes that failed.
     pub(in crate::server) skipped_module_data: u64,
     /// The sum of the applied offsets of all masters' streams.
     pub(in crate::server) offset: u64,

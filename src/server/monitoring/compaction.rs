@@ -27,8 +27,8 @@ const PURGE_INTERVAL: Duration = Duration::from_millis(20);
 /// A pass starts when it could free more than the used memory divided by this, and more than [`GAIN_MIN_BYTES`].
 const GAIN_DIVISOR: u64 = 16;
 const GAIN_MIN_BYTES: u64 = 1 << 20;
-/// How long the fragmentation left by a pass is considered unavoidable. It is retried afterwards, because a snapshot
-/// may have been sharing the data. The delay doubles with each unproductive pass.
+/// Bounds of the time for which the fragmentation left by a pass counts as unavoidable. The time doubles with each
+/// unproductive pass. It is finite because the cause may have been a snapshot that shared the data.
 const RETRY_MIN: Duration = Duration::from_secs(10);
 const RETRY_MAX: Duration = Duration::from_secs(3600);
 

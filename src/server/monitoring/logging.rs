@@ -5,11 +5,11 @@
 //! | `debug` | everything | debug and up; warnings and errors of openraft |
 //! | `verbose` | debug and up | warnings and errors |
 //! | `notice` | info and up | warnings and errors; errors of openraft |
-//! | `warning` | warnings and errors | errors |
+//! | `warning` | warnings, errors and the audit trail | errors |
 //! | `nothing` | nothing | nothing |
 //!
-//! openraft is filtered more strictly because it warns on every heartbeat to an unreachable peer. `cluster::observer`
-//! reports such a peer instead.
+//! openraft is filtered more strictly because it warns on every heartbeat to an unreachable peer.
+//! `cluster/health/observer.rs` reports such a peer instead.
 //!
 //! Every event is one line: control characters in its message and fields are escaped here.
 

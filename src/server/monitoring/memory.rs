@@ -69,8 +69,8 @@ fn is_in_sparse_slab(mut address: usize) -> bool {
 pub(in crate::server) struct ProgramPages(Vec<Range<usize>>);
 
 impl ProgramPages {
-    /// Must be called while no other thread can resolve a name: for that the C library maps files, and unmaps some of
-    /// them again.
+    /// Must be called while no other thread can resolve a host name: the C library's resolver maps files, and unmaps
+    /// some of them again.
     pub(in crate::server) fn find() -> Self {
         Self(unchanged_file_mappings(&std::fs::read_to_string("/proc/self/smaps").unwrap_or_default()))
     }

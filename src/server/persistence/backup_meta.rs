@@ -1,4 +1,4 @@
-//! Supplies the current users, scripts, libraries and settings that each backup mark records.
+//! Supplies the users, scripts, libraries and settings that are recorded with each mark (restore point) of a backup.
 
 use std::io;
 use std::sync::Arc;

@@ -27,7 +27,7 @@ const REFRESH: Duration = Duration::from_millis(100);
 /// one.
 const PAUSE: Duration = Duration::from_millis(500);
 const PAUSE_FACTOR: u32 = 4;
-/// The minimum pause instead if no entry was applied since the last compaction, or an engine is still reclaiming space.
+/// Replaces `PAUSE` if no entry was applied since the last compaction, or an engine is still reclaiming space.
 const RETRY: Duration = Duration::from_secs(5);
 /// How often the engines are asked to release dead space.
 const DEAD_SPACE_PERIOD: Duration = Duration::from_secs(2);
@@ -116,7 +116,7 @@ async fn release_outdated(server: Arc<Server>, alone: Option<Arc<Metadata>>) {
         if !is_due || shards.iter().any(|shard| shard.group().sends_copies() || shard.snapshots.is_running()) {
             continue;
         }
-        // Otherwise the new segment would reuse a full-size spare file.
+        // Drop the spare files first. Otherwise the log's new segment would reuse one, at its full size.
         block_in_place(|| server.log.drop_spares());
         let (round, costs) = (round_of(&server, alone.as_ref()), block_in_place(|| snapshot_costs(&shards)));
         round.run(costs, Choice::Fitting, &|| u64::MAX).await;

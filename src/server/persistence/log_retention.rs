@@ -44,7 +44,7 @@ pub(in crate::server) async fn follow_snapshots(server: Arc<Server>, alone: Opti
             // A stopped shard is reported elsewhere.
             drop(shard.group().trim_log().await);
         }
-        // While one shard holds the log, snapshots of other shards cannot shorten it.
+        // While any shard must keep its log entries, snapshots of other shards cannot shorten the shared log.
         let absence_bytes = if any_group(&server, Group::is_held_for_absent) { absence_max_bytes } else { 0 };
         if !any_group(&server, Group::holds_log)
             && let Some(shard) = straggler(&server, absence_bytes)

@@ -2,8 +2,8 @@
 //!
 //! The file is a point-in-time image of all its shards (`images`). Shards without a local replica are fetched from
 //! other nodes (`fetching`, `supplying`). If a shard is incomplete, only SAVE writes a file, and under a different
-//! name. The server never overwrites a file that it did not write (`ownership`), and loads one only if it has no data
-//! (`startup`).
+//! name. The server never overwrites a file that it did not write (`ownership`). `startup` decides whether a file is
+//! loaded.
 //!
 //! With save points (the `save` setting), a file is also written after enough changes, and at shutdown. There are none
 //! by default: the log makes writes durable, and RDB files exist for other programs to read.
@@ -104,7 +104,7 @@ impl Server {
         Ok(())
     }
 
-    /// Writes an anonymous RDB file for a live export. The feed receives every change that the file lacks.
+    /// Writes an anonymous RDB file for a live export. `feed`, the stream to the Redis replica, gets all later changes.
     pub(in crate::server) async fn copy_for_replica(
         self: &Arc<Self>,
         libraries: Libraries,

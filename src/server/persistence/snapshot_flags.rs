@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use crate::raft::SnapshotError;
 
-/// The two flags are independent.
 #[derive(Default)]
 pub(in crate::server) struct SnapshotFlags {
     /// An RDB file is being written.

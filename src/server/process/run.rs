@@ -55,7 +55,7 @@ const HOUSEKEEPING: Duration = Duration::from_millis(100);
 const FATAL_ERROR_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long Redis replicas get to read the last writes at shutdown.
 const REPLICA_DRAIN_DELAY: Duration = Duration::from_millis(50);
-/// Timeout for each shutdown step, in case the disk hangs.
+/// Timeout for stopping the raft groups and for closing the log at shutdown, in case the disk hangs.
 const SHUTDOWN_STEP_MAX: Duration = Duration::from_secs(20);
 /// How long a node that rejoins its cluster waits to learn the shards' leaders before it admits clients.
 const LEADERS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -84,8 +84,7 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     let _http = serve_http(&settings, &health)?;
     let startup_memory = memory::allocator().allocated;
     let data_dir = super::directory::open(&settings)?;
-    // Write it only after locking the directory, so that an accidental second start does not overwrite the running
-    // server's file.
+    // Lock the directory first, so that an accidental second start does not overwrite the running server's PID file.
     runtime_files::write_pidfile(&settings);
     let planning = runtime::run_blocking({
         let settings = Arc::clone(&settings);
@@ -231,7 +230,7 @@ async fn load(settings: Arc<Settings>, what: Loading) -> anyhow::Result<(Arc<Ser
         hold_from_start(&log);
     }
     // Record the boot ID only after the log has persisted which entries it may have lost. A stalled log may not have
-    // yet.
+    // done so yet.
     if log.is_stalled().is_none()
         && let Err(error) = data_dir.note_boot()
     {

@@ -1,8 +1,9 @@
 //! Converts a backup archive to an RDB file, without a running server. `docs/internals/backup.md` describes the design.
 //!
-//! Each shard is replayed in a work directory, from its image to its entry in a mark, and its keys are appended to one
-//! RDB file. If the keys to restore from a shard depend on the other shards ([`resolution`](crate::shard::resolution)),
-//! the shard is kept as a snapshot on disk until all have been replayed.
+//! A *mark* is a restore point: one log entry of each shard. Each shard is replayed in a work directory, from its image
+//! to that entry, and its keys are appended to one RDB file. If the keys to restore from a shard depend on the other
+//! shards ([`resolution`](crate::shard::resolution)), the shard is kept as a snapshot on disk until all have been
+//! replayed.
 //!
 //! # Invariants
 //! - Only one shard is open at a time.

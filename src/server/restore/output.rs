@@ -31,7 +31,7 @@ impl Selection {
 /// How expiry times are translated.
 #[derive(Clone, Copy)]
 pub(super) struct Expiries {
-    /// The time of the mark. Keys that had expired by then are left out, even if they were not deleted yet.
+    /// The mark's `expiry_time`. Keys that had expired by then are left out, even if they were not deleted yet.
     pub(super) now: UnixMs,
     pub(super) shift_ms: i64,
 }

@@ -18,7 +18,8 @@ pub struct RdbOptions {
     /// An existing directory for temporary files.
     pub work_dir: PathBuf,
     pub selection: Selection,
-    /// The expiry clock at the mark.
+    /// Keys that had expired by this time are left out. It is the mark's time, by the clock that expired keys on the
+    /// source.
     pub expiry_time: UnixMs,
     /// Added to the expiry times of keys and hash fields.
     pub shift_expiry_ms: i64,
@@ -26,7 +27,6 @@ pub struct RdbOptions {
     pub libraries: Vec<Vec<u8>>,
 }
 
-/// A summary of the written file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Written {
     pub keys: u64,

@@ -68,7 +68,7 @@ pub(in crate::server) fn execute(
     spec.is_write().then(|| server.refusal_without_keys(spec, None)).flatten().map_or(Ok(()), Err)?;
     let options = ExecuteOptions { policy: session.read_policy.unwrap_or(server.read_policy()), ..session.options() };
     let command = Command::new(Arc::clone(server), (spec, args), Caller::of(session), options);
-    // Spawn a task, so that the command completes even if its client disconnects: it may hold locks.
+    // The command may hold locks, so spawn a task that completes even if the client disconnects.
     let (server, protocol, running) =
         (Arc::clone(server), session.protocol, runtime::spawn(session.on_behalf(async move { command.run().await })));
     Ok(Box::pin(async move {

@@ -14,7 +14,7 @@ use crate::shard::search::{Output, Task};
 /// are not delayed.
 pub(super) const QUICK_ROWS_MAX: usize = 1000;
 const QUICK_BYTES_MAX: usize = 64 << 10;
-/// After this many failed attempts, a deep page is loaded in a single round, together with all rows before it.
+/// After this many failed attempts, a page at a large offset is loaded in one round, with all rows before it.
 const PAGE_ATTEMPTS_MAX: usize = 3;
 
 pub(super) fn aside<T>(is_long: bool, work: impl FnOnce() -> T) -> T {
@@ -28,8 +28,8 @@ pub(super) fn needs_level<T>(what: &str) -> Result<T> {
     ))
 }
 
-/// Maps an exceeded time or memory limit to `None`. Invalid input has the same error variant, and makes the stream fail
-/// later.
+/// Maps an exceeded time or memory limit to `None`. Invalid input has the same error variant, so it also gives `None`,
+/// and is reported later by the stream.
 fn within_limits<T>(result: Result<T>) -> Result<Option<T>> {
     match result {
         Err(SearchError::TimedOut | SearchError::Invalid(_)) => Ok(None),

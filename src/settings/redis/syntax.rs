@@ -11,7 +11,6 @@ pub const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SyntaxError {
-    /// A quote is left open, or closed in the middle of a word.
     #[error("unbalanced quotes: a quote must be closed, and a space must follow the closing quote")]
     Quotes,
     /// Rejected, because Redis would silently drop the rest of the line.

@@ -67,7 +67,8 @@ pub(super) fn panic(call: &mut Call<'_>) -> Executed {
 
 /// `DEBUG PLANT bug [key]`: injects a bug into this node until it restarts.
 ///
-/// A panic tied to a key is recorded in the log, so it also happens on every replica and in every replay.
+/// A panic tied to a key is recorded in the log entries that this node proposes, so it also happens on every replica
+/// and in every replay.
 pub(super) fn plant(call: &mut Call<'_>) -> Executed {
     if call.server.counters.planted.plant_resend(call.args[2]) {
         tracing::error!(bug = "Resend", "DEBUG PLANT: injected a bug into this node");

@@ -12,8 +12,8 @@ const SAMPLE_KEYS: usize = 64;
 /// No key is expired at this time, so sampling never has to skip expired keys.
 const EARLIEST: UnixMs = UnixMs(i64::MIN);
 
-/// Estimates the average TTL of a shard's keys that have one. The sample is split among `shards` shards. Returns 0 if
-/// the shard is busy or cannot be read.
+/// Estimates the average TTL of a shard's expiring keys. `shards` is the number of shards that share `SAMPLE_KEYS`.
+/// Returns 0 if the shard is busy or cannot be read.
 pub(super) fn average_ttl_ms(shard: &Shard, db: Db, shards: usize) -> u64 {
     let (mut total_ms, mut keys) = (0.0, 0);
     let Some(store) = shard.replica_unless_busy() else { return 0 };

@@ -99,7 +99,8 @@ fn problems_of_cluster(call: &Call<'_>) -> Executed {
 #[derive(Default)]
 struct Writer {
     text: String,
-    /// The shards that this node is the primary of. Set if the client sums the key counts of all primaries.
+    /// The shards whose keys this node reports to a client that sums the key counts of all primaries. `None` for other
+    /// clients.
     own_shards: Option<Vec<ShardId>>,
     /// Whether to report TLS ports.
     is_tls: bool,

@@ -13,7 +13,6 @@ pub enum SaveError {
     File { path: PathBuf, source: io::Error },
     #[error("{0}; the previous RDB file is unchanged")]
     Images(#[from] ImageError),
-    /// The save was part of a shutdown that has been aborted.
     #[error("the shutdown was aborted")]
     Aborted,
 }
@@ -38,7 +37,6 @@ pub enum ImageError {
     Unlocked,
     #[error("{0}")]
     Unreadable(#[from] io::Error),
-    /// The node is not in a cluster yet, or has not learned its shards.
     #[error("this node does not know its shards yet")]
     NoShards,
 }

@@ -1,8 +1,8 @@
-//! Decides at startup which of Redis's files to load.
+//! Decides at startup which of Redis's files to load. A *cache* is a server with `appendonly no` and no save points.
 //!
 //! | the directory | what is loaded |
 //! |---|---|
-//! | is used for the first time | with `appendonly yes` the append-only files, if any; otherwise `dbfilename`. A cluster node refuses to start |
+//! | is used for the first time | with `appendonly yes` the append-only files, if any; otherwise `dbfilename`. A cluster node that finds such files refuses to start |
 //! | belonged to a cache, and is now durable | `dbfilename` |
 //! | belongs to a cache that is configured in Redis's format | `dbfilename`, at every start |
 //! | has its own data, but Redis has rewritten its files since | depends on `changed-redis-files` |

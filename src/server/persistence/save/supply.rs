@@ -53,7 +53,8 @@ pub(super) enum Piece {
 #[derive(Encode, Decode)]
 pub(super) struct Changes {
     pub(super) changes: Vec<Change>,
-    /// Including these changes, every write acknowledged at least this long before the request has been sent.
+    /// How far the feed may lag. These changes and the earlier ones include every write that was acknowledged at least
+    /// this long before the request.
     pub(super) age: Duration,
 }
 

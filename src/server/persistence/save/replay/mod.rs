@@ -57,7 +57,7 @@ pub trait Observer {
     /// Reports the bytes replayed from all files so far, and the current number of keys.
     fn progress(&mut self, bytes: u64, keys: u64);
 
-    /// Reports that something was skipped that Redis would skip too, or that is not a key's value.
+    /// Reports a harmless omission: a command that fails in Redis too, or data that is not a key's value.
     fn warn(&mut self, warning: String);
 
     /// Reports that the last file is truncated, and that its incomplete tail was skipped.
