@@ -27,8 +27,8 @@
 //!
 //! # Backups
 //! [`backup`] uploads images and logs (`docs/internals/archiving.md`), and takes *marks*: the entry that each shard had
-//! reached at one real instant. A backup never stops writes; if the log cannot be retained any longer, the archive gets
-//! a gap. An archive has one writer, which holds a lease stored in the archive.
+//! reached at one real instant. Writes never wait for the archive; if the log cannot be retained any longer, the
+//! archive gets a gap. An archive has one writer, which holds a lease stored in the archive.
 //!
 //! # Safeguards
 //! - A restored data directory is never trusted. [`restore`] detects one before any replica opens, and raft

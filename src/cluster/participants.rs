@@ -31,7 +31,7 @@ use crate::types::{NodeId, ReadPolicy, ShardId};
 /// How long to keep waiting for a former leader's response after another leader is elected. Also the interval at which
 /// the peer is checked for being down.
 const GRACE: Duration = Duration::from_millis(500);
-/// The largest call that may run on the bus's threads. Larger calls go to the worker threads.
+/// The largest call that may run on raft's threads, which also run the bus. Larger calls go to the worker threads.
 const QUICK_CALL_MAX_BYTES: usize = 16 * 1024;
 
 /// The error with which a leader rejects writes during CLIENT PAUSE. The driver waits and retries.
@@ -73,8 +73,8 @@ fn prepares_writes(call: &Call) -> bool {
     matches!(call, Call::Steps(call) | Call::YieldingSteps(call) if call.steps.iter().any(Step::prepares_writes))
 }
 
-/// Returns whether a `Prepare` can reach the replica without delay. If not, the driver must first recheck that its
-/// clients are still connected.
+/// Returns whether a `Prepare` can reach the replica without delay. If not, it is not sent, so that the driver can
+/// first check that its clients are still connected.
 async fn is_ready(node: &ClusterNode, target: &Target, replica: &Replica) -> bool {
     let begun = clock::instant();
     let is_reached = match replica {

@@ -17,8 +17,8 @@ use crate::types::ShardId;
 
 /// Memory for the parts in flight and for the target's cached log entries.
 const PARTS_MEMORY_BYTES: u64 = 1 << 20;
-/// A full cache counts its memory limit divided by this as spare. Each migration reuses the memory that was evicted or
-/// freed for the previous one.
+/// A full cache may grant its memory limit divided by this to one migration. The next migration reuses the memory that
+/// was evicted or freed in the meantime.
 const STEP_DIVISOR: u64 = 32;
 /// How long a released reservation waits for the local replica to apply the migration's parts.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -50,8 +50,8 @@ pub(in crate::cluster) fn answer(node: &Arc<ClusterNode>, target: ShardId, quest
     }
 }
 
-/// Returns the resources available to migrations from `sources`. They may exceed the node's limits during a split that
-/// frees memory, but only if the node also holds the sources and so gets the space back.
+/// Returns the resources available to migrations from `sources`. A split that frees memory may exceed the node's
+/// limits, but only if the node also holds the sources and so gets the space back.
 fn resources_for(node: &ClusterNode, sources: &[ShardId]) -> Resources {
     let is_relief = node.state().is_some_and(|state| state.is_resharding() && state.split_frees_memory());
     let health = Health::of(node);
@@ -87,8 +87,8 @@ fn reserve(node: &Arc<ClusterNode>, target: ShardId, request: &Request) -> Admis
     node.capacity.ledger.lock().admit((request, target), spare, is_freeing, clock::instant())
 }
 
-/// Lets a migration continue until half of the smallest margin is used up. That happens if its estimate was wrong or
-/// clients took the space.
+/// Lets a migration continue until half of the margin for temporary data is used up. That happens if the migration's
+/// estimate was wrong or clients took the space.
 fn check(resources: &Resources, granted: Space) -> Admission {
     let margin = resources.room().margin(Purpose::Temporary).scaled(1, 2);
     let needed = margin.zip(granted, |margin, granted| if granted > 0 { margin.max(1) } else { 0 });

@@ -58,8 +58,8 @@ impl Ledger {
     /// is about to be freed.
     ///
     /// A migration gets at most half of the remaining space, because its size is an estimate and clients keep writing.
-    /// Only a single slot may take all of it. When space is scarce, migrations run one at a time, because concurrent
-    /// ones would each be tiny.
+    /// It gets more only if its first slot needs more. When space is scarce, migrations run one at a time, because
+    /// concurrent ones would each be tiny.
     pub(super) fn admit(
         &mut self,
         (request, target): (&Request, ShardId),

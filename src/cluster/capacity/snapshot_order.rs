@@ -10,8 +10,8 @@ pub(crate) struct Cost {
     pub(super) new_bytes: u64,
     /// The size of the snapshot that the new one replaces.
     old_bytes: u64,
-    /// The size of the shared log before the replica's first entry. At most this much can be deleted until the snapshot
-    /// is taken.
+    /// The size of the part of the shared log that precedes the replica's first entry. Until the snapshot is taken, no
+    /// more than this can be deleted.
     pub(super) log_before_bytes: u64,
 }
 
@@ -29,8 +29,9 @@ impl Cost {
     }
 }
 
-/// Sorts the snapshots that shrink first. Those with the oldest log follow, as long as they free more space than they
-/// take. The rest are sorted by growth, which preserves free space for as long as possible.
+/// Orders snapshots: first those that are smaller than their predecessors, then those of the replicas with the oldest
+/// log, as long as they free more space than they take. The rest are sorted by growth, which preserves free space for
+/// as long as possible.
 pub(super) fn sort<T>(snapshots: &mut [(T, Cost)], mut room_bytes: u64) {
     snapshots.cold_sort_by_key(|(_, cost)| (Reverse(cost.shrinkage()), cost.log_before_bytes, cost.growth()));
     let deletable = |taken: usize| snapshots[taken..].iter().map(|(_, cost)| cost.log_before_bytes).min();

@@ -190,6 +190,7 @@ fn routes(node: &ClusterNode, state: &ClusterState, epoch: u64) -> Option<Router
         order.iter().map(|id| Target::replicated(*id, node.shard(*id), state.holders(*id), node.heard_of(*id)));
     let slots = owners.iter().map(|owner| positions[owner] as u16).collect();
     let router = Router::new(epoch, targets.collect(), slots);
-    // No slot migrates during an import, and the import's source may be unsharded.
+    // Once the ring has several shards, apply the multi-shard rules even if one shard still owns all slots. An import
+    // is exempt: no slot migrates during it, and its source may be unsharded.
     Some(if state.ring.shards().count() > 1 && state.import.is_none() { router.divided() } else { router })
 }

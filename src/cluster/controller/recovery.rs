@@ -175,8 +175,8 @@ impl ClusterNode {
     }
 
     /// Returns the other of two voters, if its replica is intact. Neither can lead alone, and each has every committed
-    /// entry. The other node must list exactly these two voters, because no membership change can have begun without
-    /// it.
+    /// entry. The other node's list of voters is decisive, because no membership change can have begun without that
+    /// node.
     async fn other_of_two(&self, group: ShardId, voters: &BTreeSet<NodeId>) -> Option<NodeId> {
         let other = *voters.iter().find(|node| **node != self.number)?;
         let replicas = self.ask_all(&[other], &ask::Question::Replicas).await.remove(&other)?;

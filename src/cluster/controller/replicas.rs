@@ -24,7 +24,7 @@ use crate::shard::{Remedy, Shard, ShardError};
 use crate::storage::KeyspaceRules;
 use crate::types::{NodeId, ShardId, SlotSet};
 
-/// Staggers the replicas of one shard that close to be rebuilt.
+/// When several replicas of one shard must close for a rebuild, each waits this much longer than the previous one.
 const REBUILD_STAGGER: Duration = Duration::from_secs(1);
 /// A node that has just joined waits this long for the metadata's leader before it reports an error.
 const ELECTION_WAIT: Duration = Duration::from_secs(2);

@@ -18,7 +18,7 @@ type Finished = VecMap<ShardId, (MoveRecord, BTreeSet<NodeId>)>;
 pub(in crate::cluster) struct ControllerState {
     /// The groups whose members a task of this node is changing.
     pub(super) changing: Mutex<BTreeSet<ShardId>>,
-    /// Kept until the metadata records the end of the move.
+    /// The moves that this node completed as leader. Each is kept until the metadata records its end.
     pub(super) finished: Mutex<Finished>,
     /// Whether a task is recording founded shards in the metadata.
     pub(super) is_recording_founded: AtomicBool,
@@ -45,7 +45,6 @@ impl ControllerState {
         self.finished.lock().clone()
     }
 
-    /// Returns the errors of the last round.
     pub(in crate::cluster) fn troubles(&self) -> Vec<String> {
         self.troubles.lock().clone()
     }

@@ -9,7 +9,7 @@ use crate::cluster::metadata::state::ClusterState;
 use crate::ordered::VecMap;
 use crate::types::{NodeId, ShardId};
 
-/// The most elapsed time that one round can count.
+/// A round counts at most this much elapsed time.
 const ROUND_MAX_MS: i64 = 2000;
 /// The length of a probation, in node timeouts.
 const PROBATION_TIMEOUTS: i64 = 6;
@@ -19,7 +19,7 @@ const ABSENCE_DIVISOR: i64 = 5;
 const ABSENCES_MAX: usize = 3;
 /// How long a replica may be busy without visible progress, in node timeouts.
 const BUSY_TIMEOUTS: i64 = 30;
-/// The busy limit grows by one millisecond for this many bytes of shard data.
+/// The time allowed by `BUSY_TIMEOUTS` grows by one millisecond for this many bytes of shard data.
 const BUSY_BYTES_PER_MS: u64 = 4000;
 
 /// The history of earlier rounds. Reset when this node loses the metadata leadership.

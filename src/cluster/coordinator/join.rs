@@ -93,8 +93,8 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
 const STILL_JOINING: &str = "joining; ask again";
 
 impl ClusterNode {
-    /// Returns whether an empty node may replace a wiped one without an operator. An unauthenticated bus must not offer
-    /// a way around the clients' passwords.
+    /// Returns whether an empty node may replace a wiped one without an operator. This is refused if clients need
+    /// passwords and the bus is unauthenticated, because it would be a way around the passwords.
     pub(in crate::cluster) fn replaces_wiped_nodes(&self) -> bool {
         let settings = &self.factory.settings;
         settings.bool(Setting::ReplaceWipedNodes) && (self.bus.is_guarded() || !has_users(self))
@@ -274,7 +274,7 @@ impl ClusterNode {
         let payload = crate::codec::encode(&Invitation { cluster, name: record.name.clone() });
         let payload = payload?;
         let target = Target::Address(record.bus_address());
-        // The caller may have fixed the earlier failure before retrying.
+        // Do not reuse the result of an earlier failed connection: the operator may have fixed its cause.
         self.bus.dial_again(&target);
         loop {
             let asked = self.bus.call(&target, Class::Forward, services::JOIN, 0, payload.clone(), CALL_TIMEOUT).await;

@@ -1,6 +1,6 @@
 //! Operator orders: add, remove, replace or drain a node, change the number of shards, cancel a job, pause or resume.
 //!
-//! An order only writes the desired state to the metadata, and moves no data itself. Any node accepts orders, and
+//! An order only writes the desired state to the metadata, and moves no data itself. Any member accepts orders, and
 //! repeating one is harmless.
 
 use std::time::Duration;
@@ -175,7 +175,7 @@ fn remove(state: &mut ClusterState, reports: &Reports, name: &str, is_dead: bool
         (None, true, true) => Err(OrderError::NotDead(name.to_owned())),
         (None, false, false) => Err(OrderError::MayBeDead(name.to_owned())),
         (None, ..) => {
-            // Cancel a replacement by this node. Otherwise the node being replaced would also leave, with no successor.
+            // If the node is replacing another, cancel that replacement. Otherwise both would leave, with no successor.
             let replacement = state.running_jobs().find(|(_, job)| job.kind == JobKind::Replace(node));
             if let Some(number) = replacement.map(|(number, _)| number) {
                 cancel(state, number)?;
@@ -321,8 +321,8 @@ impl ClusterNode {
         Ok(resharding + &progress::describe_plan(&state, &survey))
     }
 
-    /// Passes the bus the new addresses of unreachable members. Returns whether all `records` are such members. The
-    /// order must then skip the metadata, which may have no leader until more addresses are supplied.
+    /// Gives the bus the new addresses of unreachable members. Returns whether all `records` are such members. If so,
+    /// the order must skip the metadata, which may have no leader until more addresses are supplied.
     fn introduce(&self, records: &[NodeRecord]) -> bool {
         let (state, dialled) = (self.state(), self.bus.dialled());
         let moved = records.iter().filter_map(|record| {

@@ -88,7 +88,8 @@ pub(super) fn adopt(state: &mut ClusterState) {
     }
 }
 
-/// Returns whether an `add-node` job must wait for the chosen number of shards, however long space is lacking.
+/// Returns whether an `add-node` job is waiting for the chosen number of shards. It keeps waiting even if there is no
+/// space for them.
 pub(super) fn is_awaited(state: &ClusterState) -> bool {
     let runs = |is_kind: fn(JobKind) -> bool| state.running_jobs().any(|(_, job)| is_kind(job.kind));
     state.sharding.count.choice().is_some_and(|choice| choice.shards > state.staying_shards())

@@ -55,8 +55,8 @@ pub async fn execute(
 
 /// Executes a batch that a shard rejected with `Moved`, on the current owners of its slots.
 ///
-/// If `takes_back` is set, stops before the first request that may need a second slot, and hands the rest back to the
-/// caller.
+/// If `takes_back` is set, stops before the first request with which the batch may come to use a second slot, and hands
+/// the rest back to the caller.
 pub async fn reroute(
     node: &ClusterNode,
     moved: &Moved,

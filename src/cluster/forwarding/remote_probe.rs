@@ -59,8 +59,8 @@ fn serve_one(node: &Arc<ClusterNode>, service: u8, room: Arc<Semaphore>) {
     );
 }
 
-/// When dropped, starts a task that revokes the probe's claim if its node is slow to use it. This covers both an
-/// answered probe and a closed connection.
+/// When dropped, starts a task that revokes the probe's claim on a key if the probing node is slow to use it. It is
+/// dropped both when the probe is answered and when the connection closes.
 struct Claimant<'a> {
     leader: Arc<ClusterNode>,
     shard: &'a Arc<Shard>,

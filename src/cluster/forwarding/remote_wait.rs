@@ -59,7 +59,7 @@ pub(crate) enum Answer {
 #[derive(Default)]
 struct RemoteWaits(Mutex<BTreeMap<u128, Arc<CallOff>>>);
 
-/// It is unknown whether the client was served.
+/// The answer when it is unknown whether the client was served.
 const LOST: Answer = Answer::Over(Blocked::Lost(LogIndex(0)));
 const CANCELLED: u8 = 5;
 const MOVED: u8 = 6;

@@ -131,8 +131,8 @@ impl Routed {
     }
 }
 
-/// A script that was accepted while one shard owned all slots may use any key, so it would need all slots. If its
-/// request declares at most one slot, this applies the multi-shard rules instead, which confine it to that slot.
+/// Confines the scripts of a request that declares at most one slot to that slot, as the multi-shard rules do.
+/// Otherwise a script that was accepted while one shard owned all slots could use any key, and so would need all slots.
 fn keep_scripts_in_their_slot(request: &mut Request) {
     let slots_of = |step: &Step| {
         let keys = keys_of(step.spec, &step.borrowed()).unwrap_or_default();
@@ -186,8 +186,8 @@ impl Rerouting {
         Self { requests: batch.requests().into_iter().map(Routed::new).collect(), first, is_part: batch.is_part() }
     }
 
-    /// Removes the first request that may need a second slot, and all later ones, because shares run concurrently. Call
-    /// this before the first round.
+    /// Removes the first request with which the batch may come to use a second slot, and all later ones. Their order
+    /// could not be kept, because the batches for different shards run concurrently. Call this before the first round.
     pub(super) fn hand_back(&mut self) {
         let mut needs = Needs::default();
         let first = self.requests.iter().position(|Routed { request, .. }| {

@@ -61,7 +61,7 @@ impl ForwardingState {
         self.tick_due_us.store(due_us, Relaxed);
     }
 
-    /// Called once, by the task that fences abandoned writes.
+    /// Creates the channel of abandoned writes, and returns its receiver. Call this only once.
     pub(super) fn receive_abandoned(&self) -> mpsc::UnboundedReceiver<Abandoned> {
         let (sender, receiver) = mpsc::unbounded_channel();
         self.abandoned.get_or_init(|| sender);

@@ -169,7 +169,7 @@ pub(super) fn answer_outdated(position: Position) -> Body {
     [&[VERSION], &outdated(position)[..]].concat().into()
 }
 
-/// Encodes the code and fields of that response. Also used for blocked clients.
+/// Encodes the code and fields of an `OUTDATED` response. Also used for blocked clients.
 pub(super) fn outdated(Position { term, index }: Position) -> Vec<u8> {
     [&[OUTDATED], &term.to_le_bytes()[..], &index.0.to_le_bytes()].concat()
 }

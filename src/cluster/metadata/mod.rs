@@ -65,7 +65,6 @@ pub enum MetadataError {
     /// Another transaction came first; nothing was changed.
     #[error("the metadata was changed concurrently")]
     Conflict,
-    /// The configured number of shards differs from that of the stored data.
     #[error(
         "setting shards is {configured}, but the keys in this data directory are divided among {existing} \
          shards; restore the setting, or start with an empty data directory and import the data"
@@ -315,7 +314,7 @@ impl Metadata {
         self.get(SHARDS).is_some_and(|count| count == b"1")
     }
 
-    /// Takes a snapshot and purges the log before it.
+    /// Takes a snapshot, and trims the log that it covers.
     pub async fn snapshot(&self) -> Result<(), MetadataError> {
         self.group.snapshot().await.map(|_index| ()).map_err(|error| raft_error(&error))
     }

@@ -109,9 +109,7 @@ pub struct ClusterState {
     pub is_paused: bool,
     /// The node at which most requests enter. It should lead all shards that it holds.
     pub client_node: Option<NodeId>,
-    /// The live import in progress, if any.
     pub import: Option<ImportRecord>,
-    /// The restore from a backup in progress, if any.
     pub restore: Option<RestoreRecord>,
     pub shards: BTreeMap<ShardId, ShardRecord>,
     pub sharding: Sharding,
@@ -273,7 +271,7 @@ impl ClusterState {
         self.running_job(None, |kind| kind == JobKind::Reshard)
     }
 
-    /// Returns whether a resharding job is running. Nothing else changes the ring meanwhile.
+    /// Returns whether a resharding job is running. The balancer leaves the ring alone meanwhile.
     pub fn is_resharding(&self) -> bool {
         self.resharding_job().is_some()
     }
@@ -481,7 +479,6 @@ pub fn node_number(name: &str) -> Option<NodeId> {
     u64::from_str_radix(name.get(..16)?, 16).ok().filter(|&number| number > 0).map(NodeId)
 }
 
-/// Why a cluster cannot be laid out.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum LayoutError {
     #[error("a cluster needs at least one node")]

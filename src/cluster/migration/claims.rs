@@ -1,7 +1,7 @@
 //! Keeps a shard's holdings and its claims in the metadata in sync.
 //!
 //! A shard claims a slot once its `Take` is durable on a majority, and the source keeps the slot's keys until it sees
-//! that claim. So a shard that has lost its log can always recover its ownership from the metadata: it adopts the slots
+//! that claim. So a shard that has lost its log can recover its ownership from the metadata: it adopts the slots
 //! assigned to it, and releases those that another shard has claimed since.
 
 use bytes::Bytes;

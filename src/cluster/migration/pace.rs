@@ -63,8 +63,8 @@ impl Pace {
 
     /// Records a part of `bytes` that is about to be sent, and the lag that remains after it.
     pub(super) fn note_part(&mut self, bytes: usize, lag_bytes: usize, now: Instant) -> Progress {
-        // Accept a small initial lag at once. It is the only chance for a slot that is written as fast as a shard can
-        // execute.
+        // Accept a small initial lag at once. If a slot is written as fast as a shard can execute, the lag will only
+        // grow.
         if lag_bytes == 0 || (self.period.is_none() && lag_bytes <= HANDOVER_LAG_BYTES) {
             return Progress::CaughtUp;
         }

@@ -45,7 +45,8 @@ struct Driver<'a> {
     leader: &'a Leader,
     /// The most slots in the next migration.
     slots_max: usize,
-    /// Multiplies the slots' estimated size. Compressed rows take more space in the target's log.
+    /// The factor by which to multiply the slots' estimated size. The estimate can be too low, because compressed rows
+    /// take more space in the target's log.
     error_factor: u64,
     /// Targets are served round-robin, so that an unreachable one does not block the others.
     last_target: ShardId,

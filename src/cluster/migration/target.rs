@@ -22,8 +22,9 @@ use crate::types::{ShardId, UnixMs};
 
 /// The timeout for finding a shard's leader.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
-/// How far the source's time may be ahead when a hand-over starts. Clients wait until the target's time has caught up.
-/// After a wall clock step, the clocks slew, and can differ by less than this for ten times the length of the step.
+/// How far the source's time may be ahead of the target's when a hand-over starts. Clients wait until the target's time
+/// has caught up. After a wall clock step, the nodes slew their clocks for ten times the length of the step, and may
+/// differ by less than this limit meanwhile.
 const TIME_AHEAD_MAX_MS: i64 = clock::SKEW_MAX_MS;
 
 pub(super) fn serve(node: &Arc<ClusterNode>) {

@@ -201,7 +201,7 @@ async fn answer(node: &ClusterNode, question: Question) -> Result<Reply, NodeErr
                 Err(error) => Err(error.into()),
             };
         }
-        // Keep the level from rising while this node is starting: the start may still fail for lack of memory
+        // Keep the level from rising above 6 while this node is starting: the start may still fail for lack of memory
         // (`server/process/upgrade.rs`).
         Question::RequireLevel(_)
             if node.lifecycle.is_loading() && node.state().is_some_and(|state| state.level == Level::SEARCH) =>

@@ -20,7 +20,8 @@ const RETRY_MAX: Duration = Duration::from_secs(60);
 const STABLE_AFTER: Duration = Duration::from_secs(60);
 /// The delay before rechecking a replica that should close, but that the others still need.
 const RECHECK_DELAY: Duration = Duration::from_secs(3);
-/// A replica that stops this many times soon after opening is rebuilt from its leader.
+/// A replica is rebuilt from its leader after stopping this many times soon after opening, with errors whose remedy is
+/// a rebuild.
 const STOPS_MAX: u32 = 2;
 
 /// The retry state of every replica that may have files on this node.

@@ -80,6 +80,5 @@ pub fn says_executed(error: &str) -> bool {
     [REPLY_TOO_LONG, REPLIES_OVER_LIMIT].iter().any(|text| error.starts_with(text))
 }
 
-/// The error for a write whose outcome is unknown.
 pub const UNKNOWN: &str =
     "ERR outcome unknown: the connection to the shard's leader was lost; the command may or may not be executed";

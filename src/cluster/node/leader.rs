@@ -15,7 +15,8 @@ use crate::types::NodeId;
 
 /// The initial backoff. A leadership transfer takes a few of these.
 const FIRST_RETRY: Duration = Duration::from_millis(1);
-/// The backoff grows up to [`FORWARD_RETRY`], and then is at least the total backoff so far divided by this.
+/// The backoff doubles up to [`FORWARD_RETRY`]. Later it grows to the total backoff so far divided by this, up to
+/// `PAUSE_MAX`.
 const PAUSE_DIVISOR: u32 = 32;
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// An attempt that took longer than this, which exceeds a quorum round, was probably waiting in a queue, for a lock or

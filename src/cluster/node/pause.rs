@@ -8,8 +8,8 @@ use crate::clock;
 use crate::codec::{Decode, Encode};
 use crate::types::NodeId;
 
-/// Cross-shard transactions may still prepare for this long after a pause begins. Blocking them would keep their slots
-/// locked.
+/// Cross-shard transactions may still prepare for this long after a pause begins. If they were blocked, they would keep
+/// the locks that they already hold.
 pub(in crate::cluster) const IN_FLIGHT_MS: i64 = 1000;
 
 #[derive(Clone, Copy, Encode, Decode)]

@@ -1,11 +1,11 @@
 //! Routes commands to shards.
 //!
-//! A key belongs to a slot, and the slot to a shard. With one shard, nothing is computed: that shard executes every
-//! command. With several:
+//! A key belongs to a slot, and the slot to a shard. While the table is *undivided*, with one shard that keeps all
+//! slots, nothing is computed: that shard executes every command. Otherwise:
 //!
 //! - a command whose keys are in one slot goes to the slot's shard;
 //! - MGET, MSET, DEL, UNLINK, EXISTS and TOUCH are split by shard, and their replies are merged;
-//! - commands on the whole keyspace go to all shards;
+//! - commands on all keys go to all shards, except those like SCAN, which visit shards in turn and have no route here;
 //! - any other command with keys in different slots has no route here. The caller runs it as a transaction, or rejects
 //!   it.
 
@@ -42,7 +42,8 @@ pub struct Target {
 pub struct Heard {
     /// The leader's ID, or 0 if it is unknown.
     leader: AtomicU64,
-    /// The newest term known here when a node last reported itself as leader. 0 if no node does.
+    /// The term of the node that reported itself as leader in the last poll, or the local replica's term if that was
+    /// higher. 0 if no node did.
     term: AtomicU64,
     /// The number of failed attempts to find the leader. Rotates the replica that is tried next.
     failed_attempts: AtomicUsize,
@@ -205,7 +206,7 @@ pub enum Route<'a> {
     One(usize),
     /// On several shards, each with its own arguments.
     Split(Box<Split<'a>>),
-    /// No route: the keys are in different slots.
+    /// No route: the keys are in different slots, or the command picks its own shards, like SCAN and RANDOMKEY.
     CrossSlot,
     /// No route: there are no shards yet.
     NoShards,
@@ -288,8 +289,8 @@ impl Router {
         Self { is_undivided: false, ..self }
     }
 
-    /// Returns whether one shard owns all slots and will keep them. Only then may a shard execute a command with keys
-    /// in several slots.
+    /// Returns whether one shard owns all slots and will keep them. Every command is then routed to that shard,
+    /// whatever the slots of its keys.
     #[inline]
     pub fn is_undivided(&self) -> bool {
         self.is_undivided

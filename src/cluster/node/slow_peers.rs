@@ -21,7 +21,6 @@ const SLOW_FOR: Duration = Duration::from_secs(1);
 const WARNING_PAUSE: Duration = Duration::from_secs(600);
 const PING_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The ping state of one node.
 #[derive(Default)]
 struct Pings {
     /// When the ping in flight was sent.

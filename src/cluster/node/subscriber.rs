@@ -26,7 +26,7 @@ pub enum ClientQuestion {
     MonitorLines,
     /// An encoded part of a search, or a request for one of its cursors.
     Search(Vec<u8>),
-    /// The response is empty unless the target client is connected to the receiving node.
+    /// Delivers invalidations to a client. The response is empty unless that client is connected to the receiving node.
     Redirected(Redirected),
     /// An encoded request for a part of an RDB file, or for the changes after it.
     Export(Vec<u8>),
@@ -47,13 +47,11 @@ pub struct Redirected {
     pub is_last: bool,
 }
 
-/// Applies the metadata to the server. The controller calls it from a single task.
+/// The server, as the cluster layer sees it.
 pub trait Subscriber: Send + Sync + 'static {
     /// Returns the problems that the server has detected in itself.
     fn problems(&self) -> Vec<Problem>;
-    /// Returns the current routing table.
     fn router(&self) -> Arc<Router>;
-    /// Installs a new routing table.
     fn set_router(&self, router: Router);
     /// Registers keyspace rules. Called before any key moves from one list's engine to another's.
     fn know_keyspaces(&self, lists: &[Arc<KeyspaceRules>]);

@@ -63,7 +63,7 @@ impl<T: PartialEq> Persistence<T> {
 pub(in crate::cluster) struct DemandPlanner {
     /// The desired client node, and whether the cluster is idle.
     client_node: Persistence<(Option<NodeId>, bool)>,
-    /// The node that leading all shards has saturated, with its request rate at that time.
+    /// The node that became saturated while it led all its shards, with its request rate at that time.
     saturated: Option<(NodeId, f64)>,
 }
 

@@ -12,7 +12,7 @@ use crate::ordered::{ColdSort, IntoTree, VecMap};
 use crate::stats::load::Samples;
 use crate::types::{NodeId, SLOT_COUNT, ShardId, Slot};
 
-/// A node's load since the previous request. It has at most one entry per slot.
+/// A node's load since the coordinator's previous request.
 #[derive(Clone, Debug, Default, Encode, Decode)]
 pub(in crate::cluster) struct LoadReport {
     /// `None` in the node's first report.

@@ -19,7 +19,7 @@ use crate::types::NodeId;
 const UNIT_BYTES: u64 = 16 << 20;
 /// An exchange of replicas must shrink the largest node by at least this many units.
 const RELIEF_MIN: u64 = 16;
-/// It must also shrink that node by at least its size divided by this.
+/// An exchange must also shrink the largest node by at least its size divided by this.
 const RELIEF_DIVISOR: u64 = 10;
 
 /// Returns all desired moves, starting with the shards that have the fewest healthy replicas.

@@ -1,8 +1,9 @@
 //! Chooses the number of shards from current measurements. See `docs/internals/resharding.md`.
 //!
 //! A split spreads data and load, but makes each multi-slot request several times as expensive. So with much multi-slot
-//! traffic, only a lack of space causes a split. A merge requires every figure to be below half of its threshold, and
-//! waits longer each time a change turns out to have followed a cycle in the load.
+//! traffic, only a lack of space causes a split. A merge requires the figures to be below half of their thresholds (for
+//! space, only if the data is spread over the nodes), and waits longer each time a change turns out to have followed a
+//! cycle in the load.
 
 #[cfg(test)]
 mod tests;
@@ -117,7 +118,7 @@ impl Facts {
         self.fullness * held.max(0.5) <= self.held * FULLNESS_MAX / 2.0
     }
 
-    /// Returns the fewest shards that keep every figure below half of its threshold, and the cause that needs the most.
+    /// Returns the fewest shards to which the cluster could merge, and the cause that requires that many.
     fn needed(&self, cause: Option<SplitCause>) -> (usize, Option<SplitCause>) {
         let nodes = self.nodes.max(1);
         let for_all_leaders =
@@ -157,9 +158,9 @@ impl Facts {
         if self.nodes == before.nodes { self.learn(before, choice) } else { Choice { last_change: None, ..choice } }
     }
 
-    /// Records an automatic change. If it undoes the previous one, it lengthens the wait before the cycle can repeat,
-    /// to twice the cycle's duration. Of two opposite changes, only the one that can wait is delayed: merging, or
-    /// spreading over idle nodes.
+    /// Records an automatic change in `choice`. If the change undoes the previous one, the wait before the cycle can
+    /// repeat grows to twice the cycle's duration. Of the two opposite changes, only the one that is not urgent is
+    /// delayed: merging, or spreading over idle nodes.
     fn learn(&self, before: Choice, mut choice: Choice) -> Choice {
         if choice.shards == before.shards {
             return choice;

@@ -110,7 +110,8 @@ impl DataSize {
         self.lsm_bytes + self.btree_bytes
     }
 
-    /// Returns whether most of the data is in the LSM engine, which frees disk space slot by slot as they migrate away.
+    /// Returns whether most of the data is in the LSM engine, which frees a slot's disk space once the slot has
+    /// migrated away.
     pub(in crate::cluster) fn is_mostly_lsm(self) -> bool {
         self.lsm_bytes > self.hash_bytes + self.btree_bytes
     }

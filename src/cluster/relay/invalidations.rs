@@ -1,7 +1,7 @@
 //! Delivers invalidations from shard leaders to the nodes whose clients cache keys.
 //!
-//! A node with such clients keeps one long poll open at each other node. That node collects the keys that change in its
-//! shards in a *feed*, and responds with them. Each response also lists the shards that it leads.
+//! A node with such clients keeps one long poll open at each other node. The polled node collects the keys that change
+//! in its shards in a *feed*, and responds with those keys and with the shards that it leads.
 //!
 //! ```text
 //! request  feed number u64, or 0 for a new feed
@@ -9,8 +9,8 @@
 //! ```
 //!
 //! A node has missed no change to a shard as long as that shard keeps being reported in the same term and through the
-//! same feed. A feed that overflows or loses a response gets a new number. In every other case the node flushes its
-//! clients' caches: when the term or the feed changes, and repeatedly while no leader reports the shard.
+//! same feed. A feed that overflows or loses a response gets a new number. The polling node flushes its clients' caches
+//! when the term or the feed changes, and repeatedly while no leader reports the shard.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,5 +1,5 @@
-//! The cluster's part of Redis's replication commands: the hold of a live import, and the replica counts for WAIT and
-//! WAITAOF.
+//! The cluster's part of Redis's replication commands: the *hold* of a live import, which blocks clients' writes and
+//! holds back the shards' time, and the replica counts for WAIT and WAITAOF.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -138,7 +138,7 @@ async fn answer(node: &ClusterNode, request: Request) -> Result<Replicas, NodeEr
 
 /// Holds this node's shards while the metadata shows an import.
 pub(in crate::cluster) fn follow(node: &ClusterNode) {
-    /// Ensures that the last caller to set the hold is also the last to have read the metadata.
+    /// Serializes the callers, so that the hold is never set from older metadata after newer.
     static IN_TURN: Mutex<()> = Mutex::new(());
     let _turn = IN_TURN.lock();
     node.factory.counters.import.set(node.state().and_then(|state| Some(state.import.as_ref()?.since_ms)));

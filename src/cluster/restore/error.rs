@@ -34,7 +34,6 @@ pub(in crate::cluster) enum NoSource {
 /// Why the other replicas still need this one.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 pub(in crate::cluster) enum StillNeeded {
-    /// No other replica is the leader.
     #[error("no other replica is the leader, so none is known to be up to date")]
     Leader,
     /// The entries that this replica acknowledged are on too few other disks.

@@ -45,9 +45,9 @@ enum Request {
 #[derive(Debug, Encode, Decode)]
 enum Reply {
     Compared(Claim),
-    /// Another process of the sender's node responds at this address.
+    /// Another process of the requesting node responds at this address.
     Duplicate(String),
-    /// The sender was removed, and is running at the address of the member that replaced it.
+    /// The requesting node was removed, and is running at the address of the member that replaced it.
     Replaced,
     Process(u64),
     Replica(PeerReplica),

@@ -78,8 +78,8 @@ pub(super) async fn check_at_start(node: &Arc<ClusterNode>) -> anyhow::Result<bo
     if Level::newest() >= Level::INTEGRITY {
         exchange::serve(node);
         let deadline = Instant::now() + wait;
-        // The first caller may be a new node with no record of this one, so only evidence of a restore ends the wait
-        // early.
+        // The first node to connect may be new and have no record of this one, so only evidence of a restore ends the
+        // wait early.
         let is_decided = || !node.bus.known_nodes().is_empty() && node.verifier.has_evidence();
         while is_alone && !groups.is_empty() && !is_decided() && Instant::now() < deadline {
             tokio::time::sleep(ALONE_POLL).await;

@@ -19,8 +19,8 @@ use crate::types::NodeId;
 const ROUND: Duration = Duration::from_secs(1);
 /// The delay before retrying a peer that did not respond.
 const RETRY: Duration = Duration::from_millis(250);
-/// The first comparisons run in quick succession, because meeting a peer creates a new position that the peer has to
-/// learn.
+/// This many first comparisons with a peer are only `RETRY` apart, because meeting a peer creates a new position that
+/// the peer has to learn.
 const QUICK_ROUNDS: u64 = 4;
 
 fn is_enabled(node: &ClusterNode) -> bool {
@@ -52,8 +52,8 @@ async fn compare_with(weak: Weak<ClusterNode>, peer: NodeId) {
     }
 }
 
-/// Advances this directory's position while its log grows, so that a snapshot of the running node falls behind the
-/// position that peers have seen. An idle node writes nothing.
+/// Advances this directory's position while its log grows, so that a volume or machine snapshot of the running node
+/// falls behind the position that peers have seen. An idle node writes nothing.
 pub(super) async fn save_forever(weak: Weak<ClusterNode>) {
     let (mut saved_progress, mut has_failed) = (0, false);
     while let Some(node) = weak.upgrade().filter(|node| !node.is_ending()) {
@@ -89,8 +89,9 @@ pub(super) async fn save(node: &ClusterNode, advances: bool) -> std::io::Result<
     saved.map(drop)
 }
 
-/// After the metadata's voters are restored, another node may have newer metadata than they do. That node must restart
-/// to rebuild its replica, which cannot be closed while the process runs. An intact voter never discards its metadata.
+/// Restarts the process if its metadata has diverged from the leader's. That happens when the voters were restored from
+/// older copies. The metadata replica must then be rebuilt, and cannot be closed while the process runs. An intact
+/// voter never discards its metadata.
 async fn restart_if_metadata_diverged(node: &ClusterNode) {
     let Some(status) = node.metadata().map(|metadata| metadata.group().status()) else { return };
     let was_restored = status.untrusted && !node.verifier.is_trusted();

@@ -75,7 +75,8 @@ struct State {
     has_met_peer: bool,
     /// For each peer, the bus address and time of its last accepted call.
     calls: VecMap<NodeId, (String, Instant)>,
-    /// The position of this node that each peer reported at their first comparison.
+    /// For each peer, the position in this directory's history that it remembered when this process first compared
+    /// histories with it.
     first_heard: VecMap<NodeId, Option<Position>>,
     /// For each peer, the process that was verified to be its only one.
     processes: VecMap<NodeId, u64>,
@@ -132,7 +133,7 @@ impl Verifier {
         state.record.own.position().is_some() || !state.record.peers.is_empty()
     }
 
-    /// Returns this directory's history, and the last position seen of a peer's.
+    /// Returns this directory's history, and the last position that this node has seen of the peer's history.
     pub(super) fn tell(&self, peer: NodeId) -> (History, Option<Position>) {
         let state = self.state.lock();
         (state.record.own.clone(), state.record.peers.get(&peer).copied())

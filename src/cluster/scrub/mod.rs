@@ -69,7 +69,6 @@ impl Scrubber {
         Self { settings, counters, cluster, alone, server, damaged_snapshots: DamagedSnapshots::default() }
     }
 
-    /// Scrubs until the server shuts down.
     pub async fn run(self) {
         tokio::select! {
             biased;

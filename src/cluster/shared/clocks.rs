@@ -11,8 +11,8 @@ use crate::cluster::node::ask::{Question, Reply};
 use crate::runtime::{self, join_all};
 use crate::types::NodeId;
 
-/// The interval between polls. A machine that was paused has the wrong time for up to this long, and should not lead
-/// until then.
+/// The interval between polls. After a machine was paused, its time may be wrong for up to this long, and it should not
+/// lead meanwhile.
 const PERIOD: Duration = Duration::from_secs(1);
 /// The interval while no majority has agreed.
 const PERIOD_UNTIL_AGREED: Duration = Duration::from_millis(200);

@@ -32,7 +32,7 @@ use crate::types::{NodeId, SLOT_COUNT, ShardId, Slot};
 const REPEAT_TIMEOUT: Duration = Duration::from_secs(10);
 const REPEAT_RETRY: Duration = Duration::from_millis(100);
 
-/// In the order of [`EncodingSettings::all`].
+/// The values of the encoding settings, in the order of [`EncodingSettings::all`].
 type Values = [i64; 13];
 
 fn values_of(encoding: &EncodingSettings) -> Values {
@@ -80,7 +80,7 @@ pub(super) async fn set(
             }
         }
     }
-    // Bump the epoch, so that an adoption that read the shards before this change fails.
+    // Bump the epoch, so that a concurrent `adoption` that read the shards' values before this change fails.
     node.commit(Transaction::new(None, Vec::new()), Instant::now() + FORWARD_TIMEOUT).await?;
     Ok(node.current_state().await?.level < Level::SHARED_ENCODINGS)
 }

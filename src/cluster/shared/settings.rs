@@ -1,8 +1,8 @@
 //! Cluster-wide settings: stored in the metadata and applied by every node.
 //!
 //! `CONFIG SET` of such a setting changes the metadata. Reachable nodes apply it before the client gets its reply, and
-//! the others when they return. Until a setting is changed in this way, each node uses its configuration file and
-//! command line.
+//! the others when they return. While the metadata has no value for a setting, each node uses its configuration file
+//! and command line.
 
 use std::sync::Weak;
 use std::sync::atomic::Ordering::Release;
@@ -80,7 +80,8 @@ impl ClusterNode {
         Ok(())
     }
 
-    /// Saves a setting's value before its first change. A later value may be one that the cluster rejects.
+    /// Saves a setting's local value before its first change, so that it can be restored. A later value would not do,
+    /// because the cluster may reject it.
     pub fn note_configured(&self, setting: Setting) {
         self.shared.configured.lock().entry(setting.spec().name).or_insert_with(|| self.factory.settings.get(setting));
     }

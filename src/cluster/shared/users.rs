@@ -1,8 +1,8 @@
 //! The cluster-wide list of ACL users.
 //!
-//! The list is a single metadata value. It is created by the first change to the users; until then, each node uses
-//! those in its configuration. Each change is a transaction conditional on the epoch, so concurrent changes from two
-//! nodes are never lost.
+//! The list is a single metadata value. It is created by the first change to the users, or by the conversion of a
+//! standalone server that has users. Until then, each node uses those in its configuration. Each change is a
+//! transaction conditional on the epoch, so concurrent changes from two nodes are never lost.
 //!
 //! A node that starts or joins has stale metadata at first. Two measures keep it from authenticating clients against a
 //! stale list:
@@ -119,7 +119,6 @@ impl SharedUsers {
         self.is_confirmed.load(Ordering::Acquire)
     }
 
-    /// Waits until `is_confirmed` is true.
     pub async fn confirmed(&self) {
         while !self.is_confirmed() {
             sleep(RETRY).await;

@@ -26,7 +26,7 @@ use crate::ordered::{IntoTree, VecMap};
 use crate::settings::Setting;
 use crate::types::{NodeId, ShardId};
 
-/// The estimated number of requests from MULTI to EXEC.
+/// The estimated number of requests in one MULTI/EXEC block.
 const REQUESTS_PER_BLOCK: u64 = 10;
 
 /// A node's counters since it started; see [`NodeDemand`].

@@ -202,7 +202,6 @@ fn note_withdrawal(node: &ClusterNode, policy: &Policy) {
     }
 }
 
-/// The trigger for a plan.
 #[derive(Clone, Copy, PartialEq)]
 enum Trigger {
     Due,

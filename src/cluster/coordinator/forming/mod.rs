@@ -43,7 +43,7 @@ const ROUND: Duration = Duration::from_millis(250);
 /// With fewer peers than replicas, there may be unlisted members. The creator waits this many rounds for one to
 /// connect.
 const LISTEN_ROUNDS: usize = 12;
-/// How long a connection attempt by such a member blocks the creation of a cluster.
+/// How long a connection attempt by an unlisted member of an existing cluster blocks the creation of a new one.
 const MISSED_FOR: Duration = Duration::from_secs(30);
 /// The reason for waiting is logged at most this often.
 const LOG_PAUSE: Duration = Duration::from_secs(10);
@@ -140,7 +140,7 @@ impl ClusterNode {
     }
 }
 
-/// An unauthenticated bus must not offer a way around the clients' passwords.
+/// Fails if clients need passwords and the bus is unauthenticated, because joining would be a way around the passwords.
 fn check_guarded(node: &ClusterNode) -> Result<(), Waiting> {
     if node.bus.is_guarded() || !has_users(node) { Ok(()) } else { Err(Waiting::Unguarded) }
 }

@@ -135,7 +135,7 @@ pub(super) fn stage(node: &ClusterNode) -> Stage {
     match node.metadata() {
         _ if cluster == 0 => Stage::Empty,
         // Missing state does not rule out membership: a member has no state while it replays its log, and no metadata
-        // while it recovers it. Saved peers identify the first case.
+        // at all during recovery. A member that is replaying is recognized by its saved peers.
         Some(metadata) if node.state().is_none() && node.peers.saved().is_empty() => {
             let has_voters = !metadata.group().status().voters.is_empty();
             if has_voters { Stage::Voting(cluster) } else { Stage::Invited(cluster) }

@@ -50,8 +50,8 @@ fn end_moves(state: &mut ClusterState, survey: &Survey) {
     }
 }
 
-/// Aborts moves whose target has failed, is leaving or is full, repairs of replicas that are healthy again, and moves
-/// that block a repair of their shard.
+/// Aborts three kinds of moves: those whose target has failed, is leaving or is full; repairs of replicas that are
+/// healthy again; and removals that block a repair of their shard.
 fn abort_moves(state: &mut ClusterState, survey: &Survey) {
     let plan = std::cell::LazyCell::new(|| plan_moves(&survey.view(state)));
     let is_in_vain = |current_move: &Move| match current_move.to {
@@ -96,7 +96,7 @@ fn begin_moves(state: &mut ClusterState, survey: &Survey, view: &View, plan: &[M
         }
     }
     let only_on_request = survey.too_many_are_silent(state);
-    // The two moves of an exchange must start together.
+    // The two moves of an exchange must start together, so moves for size wait until every shard has a leader.
     let all_are_led = state.shards.keys().all(|shard| reports.led(*shard).is_some());
     for planned in plan {
         let is_free = state.founded.contains(&planned.shard) && !state.moves.contains_key(&planned.shard);

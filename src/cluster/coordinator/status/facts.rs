@@ -75,7 +75,7 @@ pub(super) struct Facts {
 }
 
 impl Facts {
-    /// Queries all nodes. Returns `None` if this node is not a cluster member.
+    /// Queries all nodes. Returns `None` if this node is not a cluster member or has no metadata.
     pub(super) async fn gather(node: &ClusterNode) -> Option<Self> {
         let _ = tokio::time::timeout(METADATA_TIMEOUT, node.current_state()).await;
         let state = node.state().filter(|_| !node.is_removed())?;
@@ -376,7 +376,6 @@ impl Facts {
     }
 }
 
-/// Returns a group's display name.
 pub(super) fn name(group: ShardId) -> String {
     if group == METADATA_GROUP { "the metadata group".to_owned() } else { format!("shard {}", group.0) }
 }

@@ -132,7 +132,7 @@ fn unowned_slots(facts: &Facts) -> Option<String> {
     Some(format!("{} slots are not served by any shard: {cause}", unowned.slots))
 }
 
-/// Describes the slots that stuck cross-shard transactions keep locked, and what the transactions are waiting for.
+/// Describes the slots in which stuck cross-shard transactions hold locks, and what the transactions are waiting for.
 fn stuck_locks(facts: &Facts, shard: ShardId, stuck: &StuckLocks) -> String {
     let named: Vec<String> = stuck.slots.iter().take(SLOTS_NAMED_MAX).map(|slot| slot.0.to_string()).collect();
     let slots = match stuck.slots.len().saturating_sub(SLOTS_NAMED_MAX) {

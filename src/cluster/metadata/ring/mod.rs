@@ -1,12 +1,12 @@
 //! The ring, which says which shard should own each slot. It moves no data and does not track migrations.
 //!
 //! The 16384 slots form a circle. Every shard has virtual nodes, each at a *token*, which is a slot number. A token
-//! owns its *arc*: the slots from itself up to the next token. There is always a token at slot 0, so no arc wraps
-//! around, and `CLUSTER SLOTS` lists at most one range per token.
+//! owns its *arc*: the slots from itself up to the next token. A ring with shards has a token at slot 0, so no arc
+//! wraps around, and `CLUSTER SLOTS` lists at most one range per token.
 //!
-//! Tokens are chosen once, when their shard is added, based on the ring at that time (module `grow`; below feature
-//! level 5, module `place`). A ring therefore depends on its history of additions, removals and assignments, not only
-//! on its set of shards. Nodes must read it from the metadata (module `format`) and never recompute it.
+//! A new shard's tokens are chosen based on the ring at the time when it is added (module `grow`; below feature level
+//! 5, module `place`). A ring therefore depends on its history of additions, removals and assignments, not only on its
+//! set of shards. Nodes must read it from the metadata (module `format`) and never recompute it.
 //!
 //! Invariants, checked by `tests.rs`:
 //!

@@ -58,8 +58,8 @@ fn draw(shard: ShardId, node: u32, candidate: u32) -> u64 {
 const EXTRA_FACTOR: u32 = 3;
 const EXTRA_LACK_DIVISOR: i64 = 32;
 
-/// Candidates are ranked by their distance from the desired size, in steps of that size divided by this. Ties cut the
-/// longest arc, which keeps the arcs even.
+/// Candidates are ranked by their distance from the desired size, in steps of that size divided by this. On a tie, the
+/// candidate in the longest arc wins, which keeps the arcs even.
 const CLOSENESS: u64 = 8;
 
 /// A ring to which a shard is being added.

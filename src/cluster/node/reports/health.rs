@@ -22,7 +22,7 @@ use crate::stats::machine;
 use crate::stats::problems::Problem;
 use crate::types::{ShardId, Slot};
 
-/// A node's resources and diagnostics. The default means unknown, and is encoded as zero bytes.
+/// A node's resources and diagnostics. The default means unknown, and its encoding is empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::cluster) struct Health {
     pub(in crate::cluster) memory: Option<Memory>,

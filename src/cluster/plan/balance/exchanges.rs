@@ -12,8 +12,8 @@ use crate::types::ShardId;
 const RELIEF_MIN: f64 = 0.04;
 /// How many of the least loaded nodes are tried as partners for a replica exchange.
 const PARTNERS: usize = 8;
-/// Replicas are exchanged unless that copies more than this multiple of what migrating slots would. An exchange leaves
-/// the ring unchanged.
+/// An exchange of replicas may copy up to this many times the bytes of an equivalent slot migration. It is preferred
+/// because it leaves the ring unchanged.
 const REPLICAS_PREFERENCE: u64 = 2;
 /// The sizes of exchanged replicas must differ by less than the node's data divided by this. The size planner would
 /// undo a larger difference.
@@ -121,8 +121,8 @@ impl Layout<'_> {
         alike.map(|(there, back)| Exchange { partner, there, back, load: moved(there, back) }).collect()
     }
 
-    /// Returns whether a replica may move. A leader's replica moves only if it is the only one, because otherwise a
-    /// different replica than the new one would become leader.
+    /// Returns whether a replica may move. A leader's replica may move only if it is the shard's only one. Otherwise
+    /// leadership would pass to one of the other replicas, not to the new one.
     fn may_move(&self, shard: usize, from: usize, to: usize) -> bool {
         let shard = &self.shards[shard];
         let crowd = |node: usize| {

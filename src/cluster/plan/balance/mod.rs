@@ -5,8 +5,8 @@
 //! a decision is reflected in the loads immediately, and the averages stay valid across the changes that they cause.
 //!
 //! # Invariants
-//! - After each decision, the nodes that gain load stay below the former load of the relieved node. So under a steady
-//!   load, no layout repeats.
+//! - After a decision that relieves a node, the nodes that gain load stay below the former load of the relieved node.
+//!   So under a steady load, no layout repeats.
 //! - No decision changes the numbers of leaders and replicas in a way that the other planners would undo.
 //! - A shard's busiest slot is not moved if it is hot, because it would only overload the next node.
 
@@ -148,8 +148,9 @@ impl Balancer {
         self.plan(view, layout, &overloaded, Some(&overloaded))
     }
 
-    /// Returns a plan for load only if it relieves one of the given nodes. Such a plan also relieves all other nodes
-    /// above [`AIM`], so that none is left just below the threshold.
+    /// Makes a plan. Leader changes are kept only if they relieve a node in `for_leaders`, and data moves for load only
+    /// if they relieve one in `for_data`. With `None`, no data moves. A plan also relieves the other nodes above
+    /// [`AIM`] where it can, so that none is left just below the threshold.
     fn plan(
         &self,
         view: &View,
@@ -181,8 +182,8 @@ impl Balancer {
         layout.into_plan()
     }
 
-    /// Pauses slot migrations if the ring has reassigned slots of the last plan to their source. Other slots would fail
-    /// in the same way.
+    /// Pauses all slot migrations if a migration of the last plan was withdrawn, that is, the ring assigns its slots to
+    /// their source again. Other slots would fail in the same way.
     pub fn note_withdrawal(&mut self, owners: &[ShardId], policy: &Policy) {
         if self.migrating.iter().any(|(slot, source)| owners.get(usize::from(*slot)) == Some(source)) {
             self.migrating.clear();
