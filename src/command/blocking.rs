@@ -1,8 +1,8 @@
 //! Blocking pops and moves: BLPOP, BLMOVE, BZPOPMIN and related commands.
 //!
 //! Each handler is a write that makes one non-blocking attempt: `BLPOP key … timeout` is an LPOP of the first key that
-//! holds a list. That attempt is what gets logged and what runs in a transaction. The blocking itself is implemented in
-//! `shard/events/blocked_clients/`, which uses [`Waiting`] to get a request's keys and timeout.
+//! holds a list. That attempt is what gets logged and what runs in a transaction. The waiting is implemented in
+//! `shard/events/blocked_clients/` and `server/dispatch/blocking/`. [`Waiting`] gives a request's keys and timeout.
 
 use super::context::WriteContext;
 use super::error::{CommandError, CommandResult};
@@ -196,7 +196,7 @@ fn timeout(arg: &[u8]) -> Result<Option<u64>, CommandError> {
     Ok((millis > 0.0).then_some(millis as u64))
 }
 
-/// Validates a timeout. From feature level 5 on, the resulting deadline must fit in 64 bits.
+/// Validates a timeout. From feature level 5 on, the resulting deadline in milliseconds must fit in an `i64`.
 fn check_timeout(ctx: &WriteContext<'_>, arg: &[u8]) -> CommandResult {
     let beyond_a_double = || std::str::from_utf8(arg).ok()?.parse().ok().filter(|seconds: &f64| seconds.is_infinite());
     match timeout(arg) {

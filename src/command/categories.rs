@@ -53,8 +53,8 @@ fn is_scripting(spec: &CommandSpec) -> bool {
     spec.group == Group::Scripting
 }
 
-/// As in Redis, `@read` and `@write` exclude scripts and index management. Dropping an index is the exception, because
-/// it can delete keys.
+/// Returns whether the command can be in `@read` or `@write`. As in Redis, scripts and index management cannot, except
+/// for dropping an index, which can delete keys.
 fn is_data_access(spec: &CommandSpec) -> bool {
     !spec.flags.has(Flags::SCRIPT) && !spec.flags.has(Flags::MANAGES_INDEXES)
 }
@@ -70,7 +70,7 @@ impl Category {
         match subcommand {
             _ if matches!(spec.group, Group::Extension(id) if id.identity().category == self.name) => true,
             Some(subcommand) => (self.test)(spec, subcommand.flags),
-            // A container command that cannot be called without a subcommand.
+            // A container command that cannot be called without a subcommand is itself only in `@slow`.
             None if !spec.subcommands.is_empty() && !spec.arity.accepts(1) => self.name == "@slow",
             None => (self.test)(spec, spec.flags),
         }

@@ -16,15 +16,15 @@ use crate::types::rng::Rng;
 use crate::types::slot::slot_of;
 use crate::types::{Db, Slot, SlotSet, UnixMs};
 
-/// Settings that handlers use. Writes see the same values on every replica, except for `events`: `databases` and
-/// `bulk_max_bytes` come from the log, and `one_shard` is immutable.
+/// Settings that handlers use. Except for `events`, a write sees the same values on every replica, because `databases`
+/// and `bulk_max_bytes` come from the log and `one_shard` does not change.
 #[derive(Clone, Copy, Debug)]
 pub struct Shared {
     pub databases: u16,
     /// `proto-max-bulk-len`: the maximum length of a string that a command may build.
     pub bulk_max_bytes: i64,
-    /// This is a standalone server with one shard, or a cluster that was converted from one. If so, a command may
-    /// access undeclared keys as long as its shard owns all slots.
+    /// Whether this is a standalone server with one shard, or a cluster that was converted from such a server. If so, a
+    /// command may access undeclared keys as long as its shard owns all slots.
     pub one_shard: bool,
     /// `notify-keyspace-events`. It may differ between replicas, so it must not affect the store.
     pub events: EventFilter,

@@ -66,8 +66,8 @@ impl Effects {
         std::mem::take(&mut self.skipped)
     }
 
-    /// Records the key and returns true if only kvorum can load its value. Such a key must not exist on a Redis
-    /// replica.
+    /// If only kvorum can load the key's value, records the key as skipped and returns true. Such a key must not exist
+    /// on a Redis replica.
     pub fn skip_unportable(&mut self, store: &Store, at: Address<'_>, now: UnixMs) -> StorageResult<bool> {
         match store.engine(at.db, at.key).meta(at, now)?.map(|meta| meta.kind) {
             Some(Kind::Extension(id)) if !id.identity().is_portable() => {

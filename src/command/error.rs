@@ -28,7 +28,6 @@ pub type CommandResult = Result<(), CommandError>;
 /// The outcome of an executed command. Its reply is in the reply buffer.
 #[derive(Debug, Default)]
 pub enum CommandOutcome {
-    /// The command succeeded.
     #[default]
     Done,
     /// The command found nothing to pop or read, or a watched key had changed. The reply is nil. A blocking client
@@ -56,7 +55,7 @@ impl CommandOutcome {
 }
 
 pub const SYNTAX: CommandError = CommandError::Static("ERR syntax error");
-/// The error for commands that may allocate while memory usage is above `maxmemory`.
+/// The error for a command that may need more memory, while memory usage is above `maxmemory`.
 pub const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 pub const NOT_INTEGER: CommandError = CommandError::Static("ERR value is not an integer or out of range");
 pub const NOT_FLOAT: CommandError = CommandError::Static("ERR value is not a valid float");

@@ -46,7 +46,7 @@ impl Flags {
     pub const STATEFUL: Self = Self(1 << 25);
     /// Not a write, but other nodes may see its effect, so `CLIENT PAUSE WRITE` delays it. Not shown to clients.
     pub const MAY_REPLICATE: Self = Self(1 << 26);
-    /// The command pops elements, and needs no log entry if there are none (`shard/write/polls.rs`).
+    /// The command pops or consumes elements, and needs no log entry if there are none (`shard/write/polls.rs`).
     pub const POLLS: Self = Self(1 << 27);
     /// The command had [`Self::DENYOOM`] up to feature level 4, which still applies in scripts of those levels. Not
     /// shown to clients.

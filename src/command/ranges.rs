@@ -118,7 +118,7 @@ fn keyrange(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> Com
     Ok(())
 }
 
-/// Replies with the whole value: a string, fields and values, elements, members, or members and scores.
+/// Replies with a key's whole value, for WITHVALUES. The value of an extension type is reported as nil.
 fn reply_value(ctx: &ReadContext<'_>, key: &[u8], kind: Kind, reply: &mut Reply<'_>) -> CommandResult {
     let at = ctx.at(key);
     let engine = ctx.engine(at);

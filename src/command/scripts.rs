@@ -5,8 +5,8 @@ use super::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Handler, KeySpe
 use crate::level::Level;
 use crate::types::number::parse_i64;
 
-/// The shard executes commands with [`Flags::SCRIPT`] itself. Their handler variant only determines whether they go
-/// through the log.
+/// The error of the placeholder handlers. The shard executes commands with [`Flags::SCRIPT`] itself, and their
+/// `Handler` variant only determines whether they go through the log.
 const NO_HANDLER: CommandError = CommandError::Static("ERR a script cannot run here");
 
 const CALLS: Flags = Flags::SCRIPT

@@ -41,7 +41,6 @@ pub struct CommandSpec {
     pub args: &'static [Arg],
     /// Redis's hints to proxies and clients, such as `nondeterministic_output`.
     pub tips: &'static [&'static str],
-    /// Set if the command is deprecated.
     pub deprecated: Option<Deprecation>,
     /// Non-empty for a container command such as `CONFIG`.
     pub subcommands: &'static [Subcommand],
@@ -302,9 +301,9 @@ impl Subcommand {
     };
 }
 
-/// A write handler. `args[0]` is the command name as the client sent it.
+/// A write handler. `args[0]` is the command name, in any letter case.
 pub type WriteFn = fn(&mut WriteContext<'_>, &[&[u8]], &mut Reply<'_>) -> CommandResult;
-/// A read handler. `args[0]` is the command name as the client sent it.
+/// A read handler. `args[0]` is the command name, in any letter case.
 pub type ReadFn = fn(&ReadContext<'_>, &[&[u8]], &mut Reply<'_>) -> CommandResult;
 
 /// Where and how a command is executed.
@@ -491,8 +490,8 @@ pub enum Access {
     Note,
     /// `RW ACCESS INSERT`
     ReadInsert,
-    /// `RW ACCESS UPDATE VARIABLE_FLAGS`: the arguments decide between [`Self::ReadWrite`] and
-    /// [`Self::Overwrite`], as in SET with and without GET.
+    /// `RW ACCESS UPDATE VARIABLE_FLAGS`: the arguments decide. SET is [`Self::ReadWrite`] with GET and
+    /// [`Self::Overwrite`] without it. BITFIELD may be a plain read.
     Variable,
     /// `NOT_KEY`: a shard channel. Clients route by it, but [`keys_of`](super::keys_of) omits it.
     Channel,

@@ -86,7 +86,7 @@ impl Library {
         }))
     }
 
-    /// Returns the memory used by the source and the functions. Even a short source can register many functions.
+    /// Estimates the memory used by the source and the functions. Even a short source can register many functions.
     pub fn bytes(&self) -> usize {
         const FUNCTION_BYTES: usize = 256;
         let bytes = |it: &Declaration| FUNCTION_BYTES + 3 * it.name.len() + it.description.as_ref().map_or(0, Vec::len);
@@ -122,7 +122,7 @@ impl Libraries {
         self.functions.len()
     }
 
-    /// Returns the memory used by all libraries.
+    /// Returns the estimated memory used by all libraries.
     pub fn bytes(&self) -> usize {
         self.bytes
     }

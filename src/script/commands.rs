@@ -33,7 +33,7 @@ pub const OTHER_SLOT: CommandError =
 const NO_SLOT: CommandError = CommandError::Static(
     "ERR Script attempted to access a non local key in a cluster node: pass a key of its slot in KEYS",
 );
-/// The error for a search in a script that was not detected in advance as one that may search.
+/// The error for a search by a script that the dispatcher did not expect to search.
 pub const NO_SEARCH: CommandError = CommandError::Static(
     "ERR to search, a script must name the command in its text or its arguments, and cross-shard-transactions must be on",
 );
@@ -67,15 +67,16 @@ pub(super) struct Commands<'c> {
     slot: Option<Slot>,
     /// The slots of the declared keys, for an undoable call.
     declared: DeclaredSlots,
-    /// A call that may cross slots has accessed a slot outside `declared`.
+    /// Set if a call that may cross slots has accessed a slot outside `declared`.
     pub(super) has_left: bool,
     /// The call is undoable and may be in the log, so even a read-only script must behave identically on all replicas.
     must_be_deterministic: bool,
     pub(super) has_written: bool,
-    /// Writes to full keyspaces are rejected. Cleared once the script has removed data, which it may be moving into
-    /// such a keyspace.
+    /// Whether writes to full keyspaces are rejected. Cleared once the script has removed data, because it may be
+    /// moving that data into a full keyspace.
     is_bounded: bool,
-    /// The most recent command error. It is counted in the statistics once it is clear that it did not end the script.
+    /// The most recent command error. It is counted in the statistics only after it has turned out not to end the
+    /// script.
     last_error: Option<String>,
     spare: Vec<u8>,
     /// The invocation's subscriptions, decoded when the script first publishes.
@@ -126,7 +127,8 @@ impl<'c> Commands<'c> {
         })
     }
 
-    /// Like `find`, but also restores a renamed command's declared name, which handlers and the log require.
+    /// Like `find`, but also replaces a renamed command's name in `args` by its declared name, which handlers and the
+    /// log require.
     pub(super) fn resolve(&self, args: &mut [&[u8]]) -> Option<&'static CommandSpec> {
         let spec = self.find(args)?;
         if !self.renames.is_empty() && !args[0].eq_ignore_ascii_case(spec.name.as_bytes()) {
@@ -197,7 +199,7 @@ impl<'c> Commands<'c> {
         self.spare = reply;
     }
 
-    /// Counts the most recent command error, unless it became the script's own error, `of_script`.
+    /// Counts the most recent command error, unless `of_script`, the script's own error, starts with it.
     pub(super) fn count_error(&mut self, of_script: Option<&str>) {
         if let Some(text) = self.last_error.take().filter(|text| !of_script.is_some_and(|own| own.starts_with(text))) {
             self.host.note(Event::Error(&text));

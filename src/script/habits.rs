@@ -26,7 +26,7 @@ static TABLE: [AtomicU64; TABLE_ENTRIES] = [const { AtomicU64::new(0) }; TABLE_E
 pub enum Habit {
     /// There is no history, or the last call stayed in its slots but an earlier one did not.
     New,
-    /// All calls have stayed in their slots.
+    /// All recorded calls have stayed in their slots, or this call is not undoable.
     KeepElement,
     /// The last call left its slots, or this call declares no keys but may access some.
     Leaves,

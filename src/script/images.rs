@@ -37,8 +37,8 @@ impl Images {
         self.by_key.insert(key, image);
     }
 
-    /// Evicts the images of deleted or replaced libraries. They are kept while the cache is small, because a replay may
-    /// still call them.
+    /// Evicts the images of deleted or replaced libraries, unless the cache is small. A replay may still call such a
+    /// library.
     pub(super) fn evict_unloaded(&mut self) {
         if self.bytes > IMAGES_MAX_BYTES {
             self.by_key.retain(|(id, _), _| Source::find(id).is_some_and(|source| source.is_loaded()));

@@ -115,7 +115,8 @@ pub fn run(args: &[&[u8]], environment: Environment<'_>, host: &mut dyn Host, re
             let missing = || StorageError::Corrupt { what: "script", detail: "its text is missing".to_owned() };
             let source = Source::find(&key.0).ok_or_else(missing)?;
             let mut compile = || interpreter.compile(&source, is_library, (reload_budget(edition), edition), &|| false);
-            // Compiling does not poll the host, and loading a library runs its code, so treat slow cases as blocking.
+            // Compiling does not poll the host, and loading a library runs its code. So a compilation that may be slow
+            // must not block the async worker thread.
             let is_slow = is_library || source.text.len() > QUICK_TEXT_MAX_BYTES;
             let (image, _) = if is_slow { crate::runtime::block_in_place(compile) } else { compile() }?;
             if is_library {
@@ -134,8 +135,8 @@ pub fn run(args: &[&[u8]], environment: Environment<'_>, host: &mut dyn Host, re
         });
         let mut commands = context.commands.expect("it was given above").into_inner();
         let has_left = commands.has_left || matches!(result, Err(Abort::Left));
-        // Record failed calls on the driver too. Otherwise a script that stays in its slots but exceeds a transaction
-        // limit would be sent to the driver, and fail there, forever.
+        // On the driver, a call is recorded even if it was aborted. Otherwise a script that stays in its slots but
+        // exceeds a transaction limit would be sent to the driver, and fail there, forever.
         if invocation.is_undoable && !keys.is_empty() && (has_left || is_driven || result.is_ok()) {
             HabitKey::new(&invocation, keys).note(has_left);
         }
@@ -236,8 +237,8 @@ fn call(
 ) -> Result<(), Raise> {
     let is_function = invocation.kind.is_function();
     if is_function && lua.is_redis_8() {
-        // Look up by name: function numbers come from the first edition, and a library may register other functions
-        // depending on the Redis version.
+        // Look the function up by name. Its number was assigned under the first edition, and the library may register
+        // different functions under the second, where it sees another Redis version.
         lua.field(CODE, &String::from_utf8_lossy(name).to_ascii_lowercase());
     } else if is_function {
         lua.element(CODE, invocation.function);

@@ -95,8 +95,8 @@ pub struct Invocation<'a> {
     pub user: &'a [u8],
     /// The user's ACL rules. Empty means unrestricted.
     pub rules: &'a [u8],
-    /// If not empty, the script does not run and this error is the reply. It exists because a transaction needs a reply
-    /// for each command.
+    /// If not empty, the script does not run and this error is the reply. A refused call is still sent because a
+    /// transaction needs a reply for each command.
     pub refusal: &'a [u8],
     /// The INFO sections that the script may request, as generated on the client's node.
     pub info: Option<&'a [u8]>,

@@ -23,7 +23,8 @@ const UNIT_BYTES: usize = 1 << 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 static POOL: Pool = Pool::new();
-/// A separate pool for calls that wait for shards, because a script on a shard must never wait for their memory.
+/// A separate pool for calls that wait for shards. A script on a shard must never wait for memory that such a call
+/// holds.
 static POOL_ACROSS_SHARDS: Pool = Pool::new();
 
 /// Returns an error if the call must be aborted.

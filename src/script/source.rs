@@ -61,7 +61,8 @@ impl Source {
         self.usage.get_or_init(|| Usage::of(&self.text))
     }
 
-    /// Returns whether the first line declares a function library. A shard's replicated state depends on the result.
+    /// Returns whether the first line declares a function library. A shard's replicated state depends on the result, so
+    /// all builds must agree on it.
     pub fn is_library(&self) -> bool {
         name_of_library(&self.text).is_ok()
     }

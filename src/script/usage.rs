@@ -34,7 +34,7 @@ pub struct Usage {
     pub may_publish: bool,
     /// The script names PUBLISH or SPUBLISH and may use the reply.
     counts_receivers: bool,
-    /// The script names a command that operates on all keys.
+    /// The script names a command that operates on all keys, other than SWAPDB, KEYRANGE and KEYCOUNT.
     pub names_all_keys: bool,
 }
 
@@ -62,7 +62,8 @@ impl Usage {
                         !matches!(tokens.peek(), [String(_), Symbol(b"," | b")")] | [Name(b"function"), _]);
                 }
                 Name(_) if before[1] != Symbol(b".") => before_name = before,
-                // `call` is being aliased. The scan can only follow aliases whose names end in `call`, such as `rcall`.
+                // `call` is assigned or passed on. The scan can only follow aliases whose names end in `call`, such as
+                // `rcall`.
                 Name(b"call" | b"pcall") if !matches!(tokens.peek(), [Symbol(b"(") | String(_)]) => {
                     self.has_variable_commands |= !is_call(before_name[0]);
                 }

@@ -23,7 +23,7 @@ pub(crate) enum SearchError {
     Building,
     #[error("OOM the index cannot be built while used memory is above 'maxmemory'")]
     OutOfMemory,
-    /// The snapshot that the query was reading is no longer available.
+    /// The version of the data that the query was reading is no longer available.
     #[error("TRYAGAIN the index kept changing during the search")]
     Outdated,
     /// An error reply from another layer, passed through unchanged.

@@ -20,8 +20,8 @@
 //!   log, a snapshot or a migration.
 //! - The state machine never takes an index's lock, and no search runs in the log, because graphs differ between
 //!   replicas.
-//! - Apart from the approximate results of a graph search, no result depends on the order of writes or the number of
-//!   shards. Replicas number their documents differently, so ties are broken by key.
+//! - Apart from graph searches, random samples and floating-point rounding, no result depends on the order of writes or
+//!   the number of shards. Replicas number their documents differently, so ties are broken by key.
 //! - A query charges its time and memory to a `Budget`, and its recursion is bounded.
 
 mod aggregate;

@@ -58,7 +58,8 @@ impl Value {
         self.double()?.partial_cmp(&other.double()?).map(|_| self.cmp(other))
     }
 
-    /// Returns the exact integer value, or `None` for a fraction or a double that may have been rounded.
+    /// Returns the exact integer value. Returns `None` for a non-number, a fraction, or a double that may have been
+    /// rounded.
     fn integer(&self) -> Option<i128> {
         match self {
             Self::Long(integer) => Some(*integer),
@@ -66,8 +67,9 @@ impl Value {
         }
     }
 
-    /// Applies an arithmetic operation. If an operand is a `Long`, or the result is too large for a double but fits in
-    /// 64 bits, integer operands use `of_integers`. Otherwise, or if that returns `None`, it uses `of_doubles`.
+    /// Applies an arithmetic operation, normally with `of_doubles`. Two integers use `of_integers` instead if one is a
+    /// `Long`, or if the result has a magnitude between 2^53 and 2^64. If that returns `None`, the double result is
+    /// used.
     pub(super) fn compute(
         &self,
         other: &Self,

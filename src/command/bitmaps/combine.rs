@@ -41,7 +41,7 @@ fn fold(ctx: &WriteContext<'_>, how: Combination, sources: &[&[u8]]) -> StorageR
     Ok(result.unwrap_or_default())
 }
 
-/// Applies `operator` to each byte of the first string and the bitwise OR of the others.
+/// Applies `operator` to each byte of the first string and the corresponding byte of the other strings' bitwise OR.
 fn first_against_others(
     ctx: &WriteContext<'_>,
     name: &str,

@@ -128,7 +128,7 @@ impl Windows {
     }
 }
 
-/// The offset of the first byte that a BITFIELD request touches.
+/// Returns the offset of the first byte of a BITFIELD request's first field.
 pub(in crate::command) fn first_field_byte(args: &[&[u8]]) -> Option<usize> {
     Some(Operation::parse_all(args, i64::MAX).ok()?.first()?.bytes().start)
 }

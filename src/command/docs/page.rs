@@ -36,7 +36,8 @@ const ENGINES: [&str; 3] = ["hash", "lsm", "btree"];
 /// Costs that differ from the declared complexity, in the order of [`ENGINES`]. An empty string repeats the previous
 /// engine's cost or, for the first engine, the declared complexity.
 const EXCEPTIONS: &[(&str, [&str; 3])] = &[
-    // The disk engines copy a value in full, but move it by rewriting one row. Deleted rows are swept later.
+    // COPY takes linear time on every engine. The disk engines rename or delete a value by changing one row, and sweep
+    // its other rows later.
     ("COPY", ["O(n)", "", ""]),
     ("RENAME", ["O(1), plus DEL of the overwritten value", "O(1)", ""]),
     ("DEL", ["O(N+n)", "O(N)", ""]),

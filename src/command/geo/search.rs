@@ -33,7 +33,7 @@ impl Form {
 struct Query<'a> {
     center: Point,
     shape: Shape,
-    /// If set, it is used instead of `shape`.
+    /// If set, the search uses this polygon instead of `shape`.
     polygon: Option<Polygon>,
     /// The length of the request's distance unit, in meters.
     unit: f64,

@@ -42,8 +42,8 @@ pub(super) struct ValueArgs<'a> {
     pub(super) key_exists: Option<bool>,
 }
 
-/// Parses `EX`, `PX`, `EXAT` or `PXAT` into the unit, in ms, and the base time of its argument. Returns `None` for any
-/// other word.
+/// Parses `EX`, `PX`, `EXAT` or `PXAT`. Returns the unit of the option's argument in ms, and the time from which the
+/// argument counts. Returns `None` for any other word.
 pub(super) fn expiry_word(word: &[u8], now: UnixMs) -> Option<(i64, UnixMs)> {
     Some(match word.to_ascii_uppercase().as_slice() {
         b"EX" => (SECOND_MS, now),

@@ -9,7 +9,7 @@ use crate::types::UnixMs;
 use crate::types::number::parse_i64;
 
 pub(super) const SECOND_MS: i64 = 1000;
-/// The latest field expiry that Redis supports, since it stores the time in 46 bits.
+/// The latest field expiry that Redis supports.
 const EXPIRY_MAX_MS: i64 = (1 << 46) - 1;
 
 const NO_FIELD: i64 = -2;

@@ -129,7 +129,7 @@ pub(super) fn reply_count(reply: &mut Reply<'_>, count: usize) {
     reply.integer(count as i64);
 }
 
-/// A read of every match of a path. Each field is the error for one case, or `None` to reply with nil.
+/// A read of the matches of a path. Each field is the error for one case, or `None` to reply with nil.
 pub(super) struct Query {
     pub(super) no_key: Option<CommandError>,
     pub(super) legacy_no_key: Option<CommandError>,

@@ -1,10 +1,10 @@
 //! The `JSON.*` commands.
 //!
-//! With a JSONPath, a command replies with one result per match. With a legacy path, it replies with a single result:
+//! With a JSONPath, most commands reply with one result per match. With a legacy path, they reply with a single result:
 //! that of the first match for a read, and that of the last edited match for a write.
 //!
-//! Replies and error messages follow Redis 8.8, where they vary from command to command. As in Redis, a path is parsed
-//! only if the key exists.
+//! Replies and error messages vary from command to command, as in Redis 8.8. A syntax error in a path is reported only
+//! if the key exists.
 
 mod access;
 mod arrays;

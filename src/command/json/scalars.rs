@@ -9,7 +9,7 @@ use crate::level::Level;
 use crate::resp::{Protocol, Reply};
 use crate::types::json::{Style, Value, parse};
 
-/// An arithmetic command. The result is an integer if both operands are.
+/// An arithmetic command. If both operands are `i64`, the result is an `i64` or an overflow error.
 struct Arithmetic {
     event: &'static str,
     integers: fn(i128, i128) -> Option<i128>,
@@ -56,8 +56,8 @@ impl Arithmetic {
         } else {
             Value::Array(results.map(Option::unwrap_or_default).collect())
         };
-        // The document has already changed, so print without a size limit to avoid failing. The limit on matches bounds
-        // the text.
+        // The document has already changed, so the command must not fail now: print without a size limit. The limit on
+        // the number of matches bounds the text.
         reply.bulk(&Style::default().print(&value, usize::MAX)?);
         Ok(())
     }

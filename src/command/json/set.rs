@@ -42,8 +42,8 @@ impl Setter {
         Self { mode, budget: Budget::at(level), work: Work::default() }
     }
 
-    /// Updates the matches of a path or, if there are none, adds the member that the path names. Returns whether it did
-    /// either.
+    /// Updates the matches of a path or, if there are none, adds the member that the path names, as far as the mode
+    /// allows. Returns whether it did either.
     fn store(&mut self, document: &mut Document, path: &[u8], value: &Value) -> Result<bool, CommandError> {
         let path = Path::parse(path)?;
         let locations = path.locate(document.root(), &mut self.budget)?;

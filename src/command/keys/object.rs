@@ -74,8 +74,8 @@ pub(super) fn object(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_
     Ok(())
 }
 
-/// Returns `listpack` if the list fits in one node with `list-max-listpack-size` set to `size`, and otherwise
-/// `quicklist`. Reads at most one node's worth of elements.
+/// Returns `listpack` if the list fits in one quicklist node, and otherwise `quicklist`. `size` is the setting
+/// `list-max-listpack-size`. Reads at most one node's worth of elements.
 fn list_encoding(list: &ListRead<'_>, size: i64) -> StorageResult<&'static str> {
     /// The size of a listpack's header and terminator.
     const EMPTY_BYTES: u64 = 7;

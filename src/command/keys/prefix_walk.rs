@@ -1,10 +1,11 @@
-//! SCAN in key order, used if only the B+ tree can hold keys with the pattern's prefix. It visits only those keys. The
-//! order is descending, because new keys are often named by time or sequence number, so an ascending scan might never
-//! catch up.
+//! SCAN in key order, which visits only the keys with the pattern's prefix. It is used if no engine but the B+ tree can
+//! hold such keys. The order is descending, because new keys are often named by time or sequence number, so an
+//! ascending scan might never catch up.
 //!
-//! A cursor is too short to hold a key, so it holds the next key's position, which the slot index maps back to the key.
-//! No server state is needed, so the cursor is valid on every replica and after a restart or a migration. If that key
-//! has been deleted in the meantime, the scan restarts in position order, which always terminates.
+//! A cursor is too short to hold a key, so it holds the next key's position (see `merged`), which the slot index maps
+//! back to the key. No server state is needed, so the cursor is valid on every replica and after a restart or a
+//! migration. If that key has been deleted in the meantime, the scan restarts in position order, which always
+//! terminates.
 //!
 //! Across shards, the client's node first asks the owner of the cursor's slot for the key, and then asks all shards for
 //! a step from that key. These internal requests and replies carry a *bound*, which is [`BOUND`] followed by the key,
@@ -55,8 +56,8 @@ impl<'a> PrefixWalk<'a> {
         Some(Self { ctx, engine: ctx.store.engine_of_kind(EngineKind::BTree)?, options })
     }
 
-    /// Returns the key, expired or not, that has the prefix and this cursor. Returns `None` unless there is exactly
-    /// one.
+    /// Returns the key that has the prefix and whose cursor is `cursor`, even if it has expired. Returns `None` unless
+    /// there is exactly one such key.
     pub(super) fn key_at(&self, cursor: u64) -> StorageResult<Option<Vec<u8>>> {
         let Some(start) = position_at(cursor) else { return Ok(None) };
         let (from, mut keys) = (EngineKind::BTree.cursor_at_position(start), Vec::new());

@@ -8,8 +8,8 @@
 //! A shard that cannot use a cursor's kind of offset restarts at the beginning of the slot.
 //!
 //! Lua's `tostring` preserves only 14 digits, so from feature level 6 on, clients get *short* cursors, which are below
-//! 2^46. They use numbers that the hash engine would reach only with 2^30 keys in one slot. Nodes exchange the long
-//! form.
+//! 2^46. They start at 2^44, which the hash engine's own cursors would reach only with 2^30 keys in one slot. Nodes
+//! exchange the long form.
 
 use super::merged;
 use super::walk::{ENGINE_CURSOR_BITS, POSITIONS};
@@ -135,8 +135,8 @@ pub struct Step {
     pub from: Option<Place>,
     /// The COUNT hint.
     pub count: usize,
-    /// This is the first step and the pattern has a literal prefix, so an ordered engine may complete the scan in one
-    /// step.
+    /// Whether this is the first step and the pattern has a literal prefix. If so, an ordered engine may complete the
+    /// scan in one step.
     pub may_use_prefix: bool,
 }
 

@@ -19,7 +19,7 @@ use crate::resp::{Reply, ReplyBuffer};
 use crate::storage::{Engine, EngineKind, ScanCursor, StorageResult};
 use crate::types::glob;
 
-/// The width of a cursor's payload.
+/// The width of a cursor's payload, in bits.
 pub(super) const ENGINE_CURSOR_BITS: u32 = 46;
 /// The tag of a cursor whose payload is a position. It follows the engines' tags.
 pub(super) const POSITIONS: u64 = EngineKind::ALL.len() as u64;
@@ -74,7 +74,8 @@ impl Found {
 
 /// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`
 pub(super) fn scan(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    // Only the per-shard parts of a SCAN have a scope, so clients never send or receive a bound.
+    // A bound (see `prefix_walk`) is accepted only in the per-shard parts of a SCAN, which have a scope. Clients never
+    // send or receive one.
     let is_part = ctx.scope.is_some();
     let bound = args[1].strip_prefix(BOUND).filter(|_| is_part);
     let cursor = if bound.is_some() { 0 } else { parse_cursor(args[1], ctx.level)?.0 };

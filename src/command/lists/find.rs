@@ -37,7 +37,7 @@ struct Options {
     /// The 1-based number of the first match to return.
     rank: u64,
     reverse: bool,
-    /// The maximum number of matches. `None` returns a single match instead of an array.
+    /// The maximum number of matches. With `None`, the reply is a single match instead of an array.
     count: Option<u64>,
     /// The maximum number of elements to compare.
     max: u64,

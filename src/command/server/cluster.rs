@@ -6,7 +6,7 @@ use crate::command::spec::{Arg, Arity, CommandSpec, Flags, Group, Handler, Serve
 const LOOK: Flags = Flags::LOADING.or(Flags::STALE);
 /// Flags of the subcommands that change the cluster.
 const CHANGE: Flags = Flags::NO_ASYNC_LOADING.or(Flags::ADMIN).or(Flags::STALE);
-/// The handler checks the number of arguments.
+/// The arity of subcommands whose handler checks the number of arguments.
 const ANY_ARGS: Arity = Arity::at_least(2);
 
 const fn look(name: &'static str, since: &'static str, summary: &'static str, args: &'static [Arg]) -> Subcommand {
@@ -52,7 +52,7 @@ const fn report(name: &'static str, summary: &'static str) -> Subcommand {
 }
 
 const DRY_RUN: Arg = Arg::word("dry-run", "DRY-RUN").optional();
-/// A dry run accepts the zone of each new node.
+/// `DRY-RUN`, optionally followed by the zone of each new node.
 const DRY_RUN_WITH_ZONES: Arg = Arg::block("dry-run", &[ZONES]).after("DRY-RUN").optional();
 const ZONES: Arg = Arg::string("zone").after("ZONE").optional().multiple().repeated_token();
 const SHARD_COUNT: Arg = Arg::one_of("shards", &[Arg::integer("count").shown_as("shards"), Arg::word("auto", "AUTO")]);

@@ -187,8 +187,8 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     },
 ];
 
-/// Variants of the index reads for MULTI blocks and scripts. Vector graphs differ between replicas, so only the
-/// transaction driver executes these, never a shard.
+/// The specs that replace the `FT.*` reads in MULTI blocks and scripts. Vector graphs differ between replicas, so only
+/// the transaction driver executes these, never a shard.
 static IN_TRANSACTION: LazyLock<Vec<CommandSpec>> = LazyLock::new(|| {
     let handler = Handler::Read(|_, _, _| Err(CommandError::Static("ERR a shard cannot execute a search")));
     let reads = COMMANDS.iter().filter(|spec| spec.reads_indexes());
@@ -196,8 +196,8 @@ static IN_TRANSACTION: LazyLock<Vec<CommandSpec>> = LazyLock::new(|| {
 });
 
 impl CommandSpec {
-    /// Returns the variant of an index read for MULTI blocks and scripts, which is declared as a read of all keys.
-    /// Returns any other command unchanged.
+    /// For an `FT.*` read, returns the spec to use in MULTI blocks and scripts, which is declared as a read of all
+    /// keys. Returns any other command unchanged.
     #[inline]
     pub fn in_transaction(&'static self) -> &'static Self {
         if self.group != Group::Search {
@@ -206,7 +206,7 @@ impl CommandSpec {
         IN_TRANSACTION.iter().find(|variant| variant.name == self.name).unwrap_or(self)
     }
 
-    /// Returns whether this is one of the variants that `in_transaction` substitutes.
+    /// Returns whether this is one of the specs that `in_transaction` substitutes.
     #[inline]
     pub fn is_driven_search(&self) -> bool {
         self.group == Group::Search && matches!(self.handler, Handler::Read(_))

@@ -65,7 +65,8 @@ pub(super) fn by_numbers(numbers: Vec<f64>, elements: Vec<Vec<u8>>, options: &Op
     numbered.into_iter().map(|(_, element)| element).collect()
 }
 
-/// Parses a number like `strtod`, as up to feature level 4: leading whitespace is skipped, and an empty string is 0.
+/// Parses a number as feature levels up to 4 do, like `strtod`: leading whitespace is skipped, and an empty string is
+/// 0.
 fn number(text: &[u8]) -> Option<f64> {
     let text = c_string(text);
     if text.is_empty() {

@@ -102,8 +102,8 @@ pub(super) struct AddOptions<'a> {
     pub(super) references: Option<References>,
     /// The idempotent producer.
     pub(super) origin: Option<Origin<'a>>,
-    /// `REPLICATED`, which imports add. The source has already checked for a duplicate, and supplies an explicit ID
-    /// unless it found one.
+    /// `REPLICATED`, an option that an import adds to the source's XADD. The source has already checked for a
+    /// duplicate, and supplies an explicit ID unless it found one.
     pub(super) is_replicated: bool,
     /// The ID argument of XADD. `None` for XTRIM.
     pub(super) id: Option<NewId>,

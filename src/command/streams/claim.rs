@@ -17,7 +17,7 @@ const BATCH_ENTRIES: usize = 256;
 /// XAUTOCLAIM examines at most this many times COUNT entries.
 const ATTEMPTS_FACTOR: u64 = 10;
 
-/// The delivery count saturates at this value. `XNACK … FATAL` sets it.
+/// The delivery count saturates at this value, from feature level 5 on. `XNACK … FATAL` sets the count to it.
 pub(super) const DELIVERIES_MAX: u64 = i64::MAX.unsigned_abs();
 
 /// Increments a delivery count.
@@ -190,7 +190,7 @@ pub(super) fn xclaim(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Rep
 
 /// `XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]`
 pub(super) fn xautoclaim(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    /// Redis's upper bound, which keeps its array of deleted IDs, at 16 bytes each, from overflowing.
+    /// Redis's upper bound for COUNT, which keeps the size of its array of 16-byte IDs from overflowing.
     const COUNT_MAX: i64 = i64::MAX / 16;
     const COUNT_RANGE: CommandError = CommandError::Static("ERR COUNT must be > 0");
     let (key, group, consumer) = (args[1], args[2], args[3]);

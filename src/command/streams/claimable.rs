@@ -1,8 +1,9 @@
-//! Finds the pending entries that `XREADGROUP … CLAIM` claims.
+//! Finds the pending entries that `XREADGROUP … CLAIM` claims, using the group's *claim index*, which lists pending
+//! entries in claim order.
 //!
-//! An entry that was deleted from the stream stays pending, but the first write that encounters it removes it from the
-//! group's claim index, so it is skipped only once. Replicas may differ in which deleted entries their indexes omit.
-//! This does not affect which entries are claimed.
+//! An entry that was deleted from the stream stays pending, but the first write that skips it removes it from the claim
+//! index. Replicas may differ in which deleted entries their indexes omit. This does not affect which entries are
+//! claimed.
 
 use crate::storage::StorageResult;
 use crate::storage::streams::{GroupId, IdRange, Owner, Pending, StreamEdit, StreamView};
@@ -64,8 +65,8 @@ pub(super) fn unindex_deleted(stream: &mut dyn StreamEdit, group: GroupId, gone:
     gone.iter().try_for_each(|&id| stream.unindex_pending(group, id))
 }
 
-/// Restores the pending entries after `last` to the claim indexes. Needed when the stream's last ID is lowered to
-/// `last`, because their IDs can then be added again.
+/// Puts the pending entries with IDs above `last` back into the claim indexes. Needed when the stream's last ID is
+/// lowered to `last`, because entries with those IDs can then be added again.
 pub(super) fn reindex_pending_after(stream: &mut dyn StreamEdit, last: StreamId) -> StorageResult<()> {
     let Some(start) = last.next().filter(|_| last < stream.head().last) else { return Ok(()) };
     let mut groups = Vec::new();

@@ -153,8 +153,8 @@ pub fn consumer_group(args: &[&[u8]]) -> Option<Vec<u8>> {
     Some(ReadArgs::parse(args, UnixMs(0), Level::REDIS_8).ok()?.group?.0.to_vec())
 }
 
-/// Returns the arguments of a blocking read up to `STREAMS`, reduced to the options that all clients competing for the
-/// same entries have in common.
+/// Returns the arguments of a blocking read up to `STREAMS`, normalized so that they are equal for clients that compete
+/// for the same entries. Only the command name, the group and `CLAIM` are kept.
 pub fn shared_options(args: &[&[u8]]) -> Vec<Vec<u8>> {
     let parsed = ReadArgs::parse(args, UnixMs(0), Level::REDIS_8).unwrap_or_default();
     let mut options = vec![args[0].to_ascii_uppercase(), b"BLOCK".to_vec(), b"0".to_vec()];

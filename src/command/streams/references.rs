@@ -78,7 +78,7 @@ pub(super) struct Trimmed {
     pub(super) removed: u64,
     /// The number of entries remaining.
     left: u64,
-    /// The last removed ID. Set only if entries before it may remain.
+    /// The last removed ID. `None` if nothing was removed, and with KEEPREF, which leaves no earlier entries.
     last: Option<StreamId>,
 }
 

@@ -56,15 +56,15 @@ pub fn has_news(ctx: &ReadContext<'_>, args: &[&[u8]]) -> Result<bool, CommandEr
     }
 }
 
-/// Like [`has_news`], but also true for an idle pending entry that was deleted, since executing the read saves later
-/// checks from skipping it again. Replicas may differ in this, so use it only to decide what to propose. An error
-/// yields true, so that executing the read reports it.
+/// Like [`has_news`], but also true for an idle pending entry that was deleted from the stream. Executing the read
+/// removes that entry from the claim index, so that later checks need not skip it. Replicas may differ in the result,
+/// so use it only to decide what to propose. An error yields true, so that executing the read reports it.
 pub fn has_work(ctx: &ReadContext<'_>, args: &[&[u8]]) -> bool {
     has_available_entries(ctx, args, Look::ForProposal).unwrap_or(true)
 }
 
-/// Returns whether a non-blocking XREADGROUP would reply with nil, and would only reset a consumer idle time that is
-/// still negligible.
+/// Returns whether a non-blocking XREADGROUP would reply with nil and change nothing but the consumer's seen time, and
+/// that by less than `NEGLIGIBLE_MS`.
 pub fn is_empty_poll(ctx: &ReadContext<'_>, args: &[&[u8]]) -> bool {
     const NEGLIGIBLE_MS: u64 = 50;
     let Ok(ReadArgs { block_ms: None, claim_ms: None, group: Some((group, consumer)), keys, .. }) =

@@ -323,7 +323,7 @@ pub(super) fn msetex(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Rep
     }
     for pair in pairs.chunks_exact(2) {
         ctx.set_string(pair[0], pair[1], expiry)?;
-        // Redis emits these two events in the opposite order for SET.
+        // As in Redis, MSETEX emits `expire` before `set`, and SET emits them in the opposite order.
         if let Expiry::At(_) = expiry {
             ctx.notify(EventClass::Generic, "expire", pair[0]);
         }

@@ -105,7 +105,6 @@ pub(in crate::command) fn add_all(
     Ok(outcome)
 }
 
-/// Writes the reply of ZADD.
 pub(in crate::command) fn reply_added(outcome: ZaddOutcome, options: AddOptions, level: Level, reply: &mut Reply<'_>) {
     if options.rule.increment {
         match outcome.score {

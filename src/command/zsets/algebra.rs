@@ -19,7 +19,8 @@ use crate::storage::{Address, SetRead, StorageError, StorageResult, ZsetRead};
 use crate::types::number::{parse_f64, parse_i64};
 use crate::types::{Db, UnixMs};
 
-/// The iteration order differs between replicas, but is never visible because results are sorted.
+/// The score of each member. The iteration order differs between replicas, but is not visible because results are
+/// sorted.
 type Scores = HashMap<Vec<u8>, f64>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

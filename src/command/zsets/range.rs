@@ -87,7 +87,6 @@ struct Form {
 
 const ZRANGE: Form = Form { by: None, reverse: None, stores: false };
 
-/// A parsed range request.
 struct Query<'a> {
     limits: Limits<'a>,
     reverse: bool,

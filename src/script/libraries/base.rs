@@ -172,7 +172,7 @@ fn tostring(lua: Lua<'_>) -> Returned {
     lua.return_bytes(format!("{}: 0x{:08x}", lua.type_name(1), lua.offset(1)).as_bytes())
 }
 
-/// A command error is a table. As in Redis, `pcall` returns its message instead.
+/// `pcall`. As in Redis, it returns the message of a command error instead of the error table.
 fn pcall(lua: Lua<'_>) -> Returned {
     if lua.top() == 0 {
         return Err(lua.bad_argument(1, "value expected"));

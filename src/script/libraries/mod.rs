@@ -1,7 +1,8 @@
 //! The global environment of scripts.
 //!
 //! Scripts have no access to files, the real clock, the debug library, bytecode or finalizers. A function whose work
-//! depends on its arguments charges that work to the step budget.
+//! depends on its arguments charges that work to the step budget. For Lua's own functions this is done by a *guard*, a
+//! wrapper that runs first (`Lua::guard`).
 
 mod base;
 mod bit;

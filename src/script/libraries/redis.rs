@@ -12,10 +12,11 @@ use crate::script::source::sha1_hex;
 use crate::script::vm::{Lua, Raise, Returned, Type, abort};
 use crate::types::number::{format_f64, format_f64_17_digits};
 
-/// A script may store the version, so it can only change with a new feature level.
+/// The Redis version that scripts see. A script may store it, so it can only change with a new feature level.
 const VERSION: (&str, u32) = ("7.4.0", 0x07_04_00);
 const VERSION_BELOW_LEVEL_5: (&str, u32) = ("7.2.0", 0x07_02_00);
-/// Redis formats larger numbers as floats, with the shortest representation that round-trips.
+/// Redis passes integers up to this size to a command as integers. It formats larger numbers as floats, with the
+/// shortest representation that round-trips.
 const INTEGER_ARGUMENT_MAX: f64 = (1u64 << 62) as f64;
 const LOG_STEPS: usize = 10_000;
 
@@ -159,7 +160,8 @@ fn status_reply(lua: Lua<'_>) -> Returned {
     Ok(1)
 }
 
-/// Returns the first argument as a number. Redis truncates the fraction, and treats a non-number as 0.
+/// Returns the first argument as a number. From the second edition on, as in Redis, the fraction is truncated and a
+/// non-number counts as 0.
 fn option_number(lua: Lua<'_>) -> Option<f64> {
     let number = lua.number(1);
     if lua.is_redis_8() { Some(number.map_or(0.0, f64::trunc)) } else { number }

@@ -22,7 +22,8 @@ const SMALL_MAX_BYTES: usize = 256;
 const STEP_BYTES: usize = 8;
 const SMALL_CLASSES: usize = SMALL_MAX_BYTES / STEP_BYTES;
 const CLASSES: usize = 128;
-/// Free blocks are merged once a quarter of the heap, and at least this much, was freed since the last merge.
+/// Free blocks are merged once a quarter of the heap, and at least this much, was freed since the last merge, or
+/// earlier if the heap cannot grow.
 const MERGE_MIN_BYTES: usize = 256 << 10;
 /// The maximum memory that stays resident between calls.
 const RESIDENT_MAX_BYTES: usize = 16 * UNIT_BYTES;
@@ -41,8 +42,8 @@ pub(super) struct Heap {
     limit: Cell<usize>,
     /// Bytes that are mapped, and admitted for the current call.
     usable_bytes: Cell<usize>,
-    /// Bytes that stay resident between calls: the size of the largest image so far. This avoids page faults, which
-    /// cost far more than the copy.
+    /// Bytes that stay resident between calls: the size of the largest image so far, up to `RESIDENT_MAX_BYTES`. This
+    /// avoids page faults, which cost far more than copying the image.
     resident_bytes: Cell<usize>,
     /// The offset of the first free block of each class, or 0.
     free: Cell<[u32; CLASSES]>,

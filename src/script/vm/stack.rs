@@ -239,7 +239,8 @@ impl<'l> Lua<'l> {
 
     /// Returns a string as a single line of UTF-8, for a status or error reply.
     pub(crate) fn line(self, at: i32) -> Option<String> {
-        /// An invalid byte expands to three, and an error is copied several times before it reaches the client.
+        /// The memory to claim per byte. An invalid byte expands to three, and an error is copied several times before
+        /// it reaches the client.
         const BYTES_PER_BYTE: usize = 12;
         let bytes = self.bytes(at)?;
         self.check_size(bytes.len() * BYTES_PER_BYTE);

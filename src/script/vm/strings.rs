@@ -17,8 +17,8 @@ use mlua_sys as ffi;
 use super::layout::{Interned, global_of};
 use super::{Core, Edition};
 
-/// Strings up to this length are hashed as in Redis, so `pairs` has the same order. That hash is too slow for longer
-/// strings.
+/// Up to this length, the second edition hashes strings as Redis does, so `pairs` has the same order. That hash is too
+/// slow for longer strings.
 const BYTEWISE_MAX_BYTES: usize = 1024;
 /// The two white bits of a GC mark, which alternate between collections.
 const WHITES: u8 = 0b11;

@@ -20,7 +20,7 @@ pub(super) struct Deferred {
     pub(super) foreign: RoaringBitmap,
     /// The documents that must be indexed or re-indexed.
     pub(super) unread: RoaringBitmap,
-    /// Unread documents in owned slots lack the fields from this index on.
+    /// The position in the schema of the first field that the unread documents in owned slots lack.
     first_new_field: usize,
 }
 

@@ -40,7 +40,7 @@ const EXPIRY_BYTES: usize = 24;
 struct Document {
     /// `None` if this document number is unused.
     slot: Option<Slot>,
-    /// A separate flag, because an `Option` would take eight more bytes.
+    /// Whether `expiry` is valid. An `Option` would take eight more bytes.
     has_expiry: bool,
     expiry: UnixMs,
 }
@@ -238,8 +238,8 @@ impl Index {
     ) -> Result<()> {
         let keys = Vec::from_iter(documents.iter().map(|&document| self.key(document)));
         source.read(&keys, fields, &mut |at, record| {
-            // The source does not preserve data that the expiry sweep removes, so a changed expiry means that the query
-            // is outdated.
+            // Unlike other overwritten data, what the expiry sweep removes is not kept for running queries. So a
+            // changed expiry means that the query is outdated.
             let record = record.filter(|record| record.expires_at == self.documents[documents[at]].expires_at());
             visit(at, record.ok_or(SearchError::Outdated)?.content)
         })

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-/// With 64 items, the two reference counts of the `Arc` would push a page into the allocator's next size class.
+/// Not 64, because the `Arc`'s two reference counts would then push a page into the allocator's next size class.
 const PAGE_ITEMS: usize = 62;
 const RUN_ITEMS_MAX: usize = 512;
 

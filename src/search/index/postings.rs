@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use roaring::RoaringBitmap;
 
-/// A list becomes a bitmap at this size. Appending to a list touches less memory, but a list takes twice the space.
+/// A list becomes a bitmap at this length. A list is faster to append to, but takes twice the space.
 const FEW_MAX: usize = 512;
 
 #[derive(Clone)]

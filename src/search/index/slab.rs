@@ -78,7 +78,7 @@ impl<T> std::ops::Deref for List<T> {
     }
 }
 
-/// A list for each document. Most lists have one element.
+/// A list for each document, optimized for lists of one element.
 #[derive(Clone, Default)]
 pub(in crate::search) struct Lists<T> {
     lists: Pages<List<T>>,

@@ -91,7 +91,8 @@ impl Scanner<'_> {
         if tag.is_empty() { self.error("expected a tag") } else { Ok(vec![tag]) }
     }
 
-    /// Parses a range bound. Returns its ordinal, and 1 if `(` makes it exclusive or else 0.
+    /// Parses a range bound. Returns its `ordinal`, and the amount by which to narrow the range: 1 if `(` makes the
+    /// bound exclusive, otherwise 0.
     pub(super) fn bound(&mut self) -> Result<(u64, u64)> {
         let (is_open, is_negated, before) = (self.accept("("), self.accept("-"), self.rest);
         self.accept("+");

@@ -9,7 +9,7 @@ use crate::search::index::terms::{GAP, Terms};
 use crate::search::text::{Language, first_char, stem};
 use crate::types::glob;
 
-/// With up to this many candidate documents, scanning their terms may be faster than scanning the field's.
+/// With up to this many candidate documents, scanning their terms may be faster than scanning all terms of the field.
 const CANDIDATES_MAX: u64 = 256;
 /// The maximum length of a pattern or fuzzy word. One comparison can cost this length times the term's length.
 const PATTERN_MAX_BYTES: usize = 1024;

@@ -40,7 +40,7 @@ pub(in crate::search) enum Node {
     /// A word in any of these TEXT fields.
     Word(Arc<[usize]>, Term),
     Tags(usize, Vec<Term>),
-    /// A field and an inclusive range of ordinals.
+    /// A field and an inclusive range of numbers, each mapped by `ordinal`.
     Range(usize, u64, u64),
     /// A field, a center, and a radius in meters.
     Circle(usize, Point, f64),

@@ -97,7 +97,8 @@ impl Request {
         Ok((part, next.map(|document| index.key(document).to_vec())))
     }
 
-    /// Returns the candidate documents to which matching can be restricted, if any, and the first document after them.
+    /// Returns the only documents that need to be matched, or `None` for all. For a cursor batch that is restricted in
+    /// this way, also returns the next document in key order.
     fn candidates(
         &self,
         index: &Index,

@@ -101,7 +101,7 @@ pub(super) struct Pipeline {
     pub(super) operands: VecMap<(usize, bool), usize>,
     /// The names listed in all LOAD steps. `*` means all fields.
     pub(super) loaded: BTreeSet<Vec<u8>>,
-    /// See [`Request::parse`](super::Request::parse).
+    /// The feature level of the client's node. See [`Request::parse`](super::Request::parse).
     pub(super) level: Level,
     pub(super) is_hybrid: bool,
 }

@@ -37,7 +37,8 @@ pub(crate) struct Scale {
 
 /// Returns the first `count` matches in key order, starting at the key `least`.
 pub(super) fn in_key_order(index: &Index, matches: &RoaringBitmap, least: &[u8], count: usize) -> Vec<u32> {
-    // Limit the scan in key order: a longer one would cost more than comparing the keys of all matches.
+    // Walk the index in key order, but visit no more documents than there are matches. Beyond that, comparing the keys
+    // of all matches is cheaper.
     let walk = index.starting(least).take(matches.len() as usize);
     let mut found = Vec::from_iter(walk.filter(|&document| matches.contains(document)).take(count));
     if found.len() < count {

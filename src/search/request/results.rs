@@ -77,14 +77,15 @@ impl Request {
         let (total, mut rows) = self.gather(parts, budget)?;
         rows.retain(|row| end.is_none_or(|end| *row.key < *end));
         // The totals of all batches are summed, so only the first batch reports the overall count. With a FILTER and no
-        // `counted`, that is unknown, and each batch reports its own rows.
+        // `counted`, the overall count is unknown, and each batch reports the number of its own rows.
         let all = if self.has_filter() { counted } else { Some(total) };
         let total = all.map_or(rows.len() as u64, |all| all * u64::from(start.is_empty()));
         let later = wanted.start.saturating_sub(rows.len())..wanted.end.saturating_sub(rows.len());
         self.finish((total, rows), &[Step::Arrange(None, std::mem::replace(wanted, later))], budget)
     }
 
-    /// Merges one of the two rankings of FT.HYBRID. As in Redis, a text query that only filters scores 0.
+    /// Merges one of the two rankings of FT.HYBRID. As in Redis, the scores are 0 if the text query consists only of
+    /// filters.
     pub(crate) fn ranking(&self, parts: Vec<Part>, budget: &Budget) -> Result<Ranking> {
         let [Step::Arrange(Some(order), _)] = &self.pipeline.steps[..] else {
             unreachable!("`Hybrid` wrote the command")

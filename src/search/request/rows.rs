@@ -98,7 +98,7 @@ impl Rows<'_> {
             (documents.len().div_ceil(SAMPLE_DOCUMENTS).max(1), self.request.pipeline.columns.bytes());
         let (mut part, mut sizes) = (Part { total: documents.len() as u64, ..Part::default() }, Vec::new());
         for (at, run) in documents.chunks(stride).enumerate() {
-            // Vary the offset, because documents are often written in a repeating pattern.
+            // Vary the sample's offset within each run, because documents are often written in a repeating pattern.
             self.collect(&[run[at % run.len()]], None, false, &mut part)?;
             if let Some(row) = part.rows.pop() {
                 self.matcher.budget.release(row.bytes());

@@ -118,7 +118,7 @@ impl Definition {
         self.fields.iter().map(|field| &field.path).chain(others).map(Vec::as_slice).collect()
     }
 
-    /// Returns the paths that the properties in the FILTER resolve to. FT.ALTER can change them.
+    /// Returns the path of each property in the FILTER, and whether it is a NUMERIC field. FT.ALTER can change them.
     pub(crate) fn filtered_by(&self) -> &[(Vec<u8>, bool)] {
         self.filter.as_ref().map_or(&[], |filter| &filter.properties)
     }
@@ -126,8 +126,8 @@ impl Definition {
     /// Returns the definition with additional fields.
     pub(super) fn extended(&self, fields: &[&[u8]]) -> Result<Self> {
         let mut command = Vec::from_iter(self.command.iter().map(Vec::as_slice));
-        // Parse the first new field on its own, to detect if its arguments get parsed as options of the preceding field
-        // instead.
+        // Parse the first new field on its own to learn its name. If the extended schema lacks that name, the field's
+        // arguments were taken for options of the preceding field.
         let first = Field::parse(&mut Arguments(fields), self.is_json)?;
         command.extend(fields);
         let extended = Self::parse(self.id, &command)?;

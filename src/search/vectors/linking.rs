@@ -1,4 +1,5 @@
-//! Inserts nodes into the graph and removes dead ones. Edits are planned alongside queries, then applied quickly.
+//! Inserts nodes into the graph and removes dead ones. Planning an edit is slow, but only reads the graph, so queries
+//! can continue. Applying it is quick.
 
 use roaring::RoaringBitmap;
 
@@ -113,7 +114,8 @@ impl Vectors {
         chosen
     }
 
-    /// Returns a node's links, with each link to a `doomed` node replaced by one of the doomed nodes' neighbors.
+    /// Returns a node's links, in which those to `doomed` nodes are replaced, where possible, by links to the neighbors
+    /// of these nodes.
     fn repaired(&self, node: u32, layer: usize, doomed: &RoaringBitmap) -> Vec<u32> {
         let links = self.nodes[node].links(layer);
         let (lost, kept): (Vec<u32>, Vec<u32>) = links.iter().partition(|&&link| doomed.contains(link));

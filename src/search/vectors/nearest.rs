@@ -16,7 +16,7 @@ use crate::search::error::Result;
 /// The minimum `EF_RUNTIME`. Redis's default of 10, which some clients send explicitly, misses too many neighbors.
 const CANDIDATES_MIN: usize = 48;
 const CACHE_LINE_BYTES: usize = 64;
-/// The hardware prefetcher loads the rest of a longer vector.
+/// The number of cache lines to prefetch per vector. The hardware prefetcher loads the rest of a longer vector.
 const PREFETCHED_LINES_MAX: usize = 32;
 /// How many vectors to prefetch ahead: a fetch takes about as long as this many comparisons. Vectors are scattered over
 /// the heap so that each can be freed on its own.

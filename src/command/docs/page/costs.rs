@@ -96,7 +96,7 @@ fn requests(list: &str) -> Vec<String> {
     list.split(';').flat_map(repeat).collect()
 }
 
-/// Returns the length of the reply.
+/// Executes a request, and returns the length of its reply.
 fn execute(store: &mut Store, request: &str) -> usize {
     let args: Vec<&[u8]> = request.split(' ').map(str::as_bytes).collect();
     let (db, now, level, shared) = (Db(0), UnixMs(1000), Level::OF_BUILD, &SHARED);

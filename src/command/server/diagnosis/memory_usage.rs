@@ -12,8 +12,8 @@ use crate::types::number::parse_i64;
 
 /// The default number of elements to sample, as in Redis.
 const SAMPLES_DEFAULT: usize = 5;
-/// The estimated overhead per key and per element. Scripts may store estimates, so these values are fixed by feature
-/// level 5.
+/// The estimated overhead per key and per element. A script may store an estimate, so changing these values needs a new
+/// feature level.
 const KEY_OVERHEAD_BYTES: u64 = 48;
 const ELEMENT_OVERHEAD_BYTES: u64 = 8;
 
@@ -23,8 +23,8 @@ static MEASURED: CommandSpec = CommandSpec { handler: Handler::Read(measured), .
 static ESTIMATED: CommandSpec = CommandSpec { handler: Handler::Read(estimated), ..AS_READ };
 
 impl CommandSpec {
-    /// Returns the variant that a shard executes if the request is MEMORY USAGE, and otherwise the command itself.
-    /// Nodes support the variant from feature level 5 on.
+    /// For MEMORY USAGE, returns the spec that a shard executes as a read, which nodes support from feature level 5 on.
+    /// Returns any other command unchanged.
     #[inline]
     pub fn for_shard(&'static self, args: &[&[u8]]) -> &'static Self {
         let is_usage = matches!(self.handler, Handler::Server(ServerCommand::Memory))
@@ -32,7 +32,7 @@ impl CommandSpec {
         if is_usage { &MEASURED } else { self }
     }
 
-    /// Like `for_shard`, but the variant's reply is the same on all replicas.
+    /// Like `for_shard`, but the reply is an estimate that is the same on all replicas.
     pub fn for_all_replicas(&'static self, args: &[&[u8]]) -> &'static Self {
         if std::ptr::eq(self.for_shard(args), &MEASURED) { &ESTIMATED } else { self }
     }
