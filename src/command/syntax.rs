@@ -99,7 +99,6 @@ impl Arg {
         self.multiple_token = true;
         self
     }
-    /// Sets the display name.
     pub const fn shown_as(mut self, display: &'static str) -> Self {
         self.display = display;
         self

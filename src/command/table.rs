@@ -52,7 +52,6 @@ static FAMILIES: &[&[CommandSpec]] = &[
 /// The hash table's capacity: a power of two well above the number of commands, so that most lookups need one probe.
 const TABLE_SLOTS: usize = 1024;
 
-/// A hash table entry.
 #[derive(Clone, Copy)]
 struct Named {
     start: Start,

@@ -55,7 +55,6 @@ impl Program {
     }
 }
 
-/// A function library.
 #[derive(Debug)]
 pub struct Library {
     pub name: String,

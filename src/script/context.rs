@@ -32,7 +32,6 @@ pub(crate) struct Context<'c> {
     buffered_bytes: Cell<usize>,
 }
 
-/// The settings of `cjson`.
 #[derive(Clone, Copy)]
 pub(super) struct JsonOptions {
     pub(super) encode_depth: usize,

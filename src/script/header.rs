@@ -10,7 +10,6 @@ pub struct ScriptFlags(u8);
 const NAMES: [&str; 5] = ["no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
 
 impl ScriptFlags {
-    /// The script is read-only.
     pub const NO_WRITES: Self = Self(1);
     /// The script may write while memory usage is above `maxmemory`.
     pub const ALLOW_OOM: Self = Self(1 << 1);

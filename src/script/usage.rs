@@ -136,7 +136,6 @@ impl Usage {
     }
 }
 
-/// The role of a string literal.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Role {
     /// The first argument of `redis.call`, or of a function with a similar name.

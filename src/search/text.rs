@@ -106,7 +106,6 @@ pub(super) fn pieces(word: &[u8]) -> Vec<&[u8]> {
         .map_or(vec![word], |word| word.split(is_separator).filter(|it| !it.is_empty()).map(str::as_bytes).collect())
 }
 
-/// Splits a text into words.
 pub(super) struct Words<'t> {
     text: &'t [u8],
     at: usize,

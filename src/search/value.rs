@@ -178,7 +178,6 @@ impl PartialEq for Value {
 
 impl Eq for Value {}
 
-/// A result row.
 #[derive(Clone, Debug, Default, Encode, Decode)]
 pub(crate) struct Row {
     pub(super) key: Vec<u8>,

@@ -12,7 +12,6 @@ const CONDITION: Arg = Arg::one_of(
 )
 .optional();
 
-/// Defaults for the commands that read field expiries.
 const READS_EXPIRY: CommandSpec = CommandSpec {
     since: "7.4.0",
     group: Group::Hash,
@@ -24,7 +23,6 @@ const READS_EXPIRY: CommandSpec = CommandSpec {
     ..CommandSpec::BASE
 };
 
-/// Defaults for the commands that set field expiries.
 const SETS: CommandSpec = CommandSpec {
     since: "7.4.0",
     group: Group::Hash,

@@ -108,7 +108,6 @@ fn move_value(ctx: &mut WriteContext<'_>, from: &[u8], to: &[u8], replace: bool)
 pub(super) struct CopyOptions {
     /// The destination database.
     pub(crate) db: Db,
-    /// Whether to overwrite an existing destination.
     pub(crate) replace: bool,
 }
 

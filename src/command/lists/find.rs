@@ -32,7 +32,6 @@ pub(super) fn matches(
     })
 }
 
-/// The options of LPOS.
 struct Options {
     /// The 1-based number of the first match to return.
     rank: u64,

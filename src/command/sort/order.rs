@@ -54,7 +54,6 @@ pub(super) fn weight(text: Option<&[u8]>, level: Level) -> Result<f64, CommandEr
     text.map_or(Some(0.0), if level >= Level::REDIS_8 { parse_f64 } else { number }).ok_or(NOT_NUMBER)
 }
 
-/// Sorts elements by the corresponding `numbers`.
 pub(super) fn by_numbers(numbers: Vec<f64>, elements: Vec<Vec<u8>>, options: &Options<'_>) -> Vec<Vec<u8>> {
     let mut numbered: Vec<_> = numbers.into_iter().zip(elements).collect();
     // `partial_cmp` treats 0.0 and -0.0 as equal, and there are no NaNs. Ties are broken by the elements' bytes.

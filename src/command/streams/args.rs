@@ -47,7 +47,6 @@ pub(super) fn range_end(arg: &[u8]) -> Result<StreamId, CommandError> {
     }
 }
 
-/// Parses an integer, failing with the given error message.
 pub(super) fn integer_or(arg: &[u8], error: &'static str) -> Result<i64, CommandError> {
     parse_i64(arg).ok_or(CommandError::Static(error))
 }

@@ -20,7 +20,6 @@ const ATTEMPTS_FACTOR: u64 = 10;
 /// The delivery count saturates at this value, from feature level 5 on. `XNACK … FATAL` sets the count to it.
 pub(super) const DELIVERIES_MAX: u64 = i64::MAX.unsigned_abs();
 
-/// Increments a delivery count.
 pub(super) fn increment_deliveries(deliveries: u64, level: Level) -> u64 {
     if level >= Level::REDIS_8 && deliveries >= DELIVERIES_MAX { deliveries } else { deliveries.saturating_add(1) }
 }
@@ -35,7 +34,6 @@ pub(super) fn check_group(ctx: &WriteContext<'_>, key: &[u8], group: &[u8]) -> R
     if found { Ok(()) } else { Err(no_group(key, group)) }
 }
 
-/// The options of a claim.
 struct Claim {
     level: Level,
     min_idle_ms: i64,

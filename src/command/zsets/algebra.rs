@@ -69,7 +69,6 @@ struct Source<'k> {
     weight: f64,
 }
 
-/// An open input.
 enum Opened<'a> {
     Zset(ZsetRead<'a>),
     Set(SetRead<'a>),

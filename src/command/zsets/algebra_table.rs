@@ -12,7 +12,6 @@ const AGGREGATE: Arg = Arg::one_of(
 .optional();
 const WITH_SCORES: Arg = Arg::word("withscores", "WITHSCORES").optional();
 
-/// Defaults for the commands that return their result.
 const READS: CommandSpec = CommandSpec {
     since: "6.2.0",
     group: Group::SortedSet,
@@ -22,7 +21,6 @@ const READS: CommandSpec = CommandSpec {
     ..CommandSpec::BASE
 };
 
-/// Defaults for the commands that store their result.
 const STORES: CommandSpec = CommandSpec {
     since: "2.0.0",
     group: Group::SortedSet,

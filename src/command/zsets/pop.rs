@@ -10,7 +10,6 @@ use crate::command::multi_pop::MultiPop;
 use crate::resp::{Protocol, Reply};
 use crate::types::number::parse_i64;
 
-/// Whether to pop the lowest or the highest scores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::command) enum End {
     Min,

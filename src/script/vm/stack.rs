@@ -462,7 +462,6 @@ impl<'l> Lua<'l> {
         self.top()
     }
 
-    /// Adds natives to a table.
     pub(crate) fn define(self, table: i32, natives: &[(&str, Native)]) {
         for &(name, native) in natives {
             self.push_closure(native, 0);

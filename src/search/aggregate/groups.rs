@@ -228,7 +228,6 @@ impl State {
     }
 }
 
-/// A GROUPBY step.
 pub(in crate::search) struct Grouping {
     pub(in crate::search) columns: Vec<usize>,
     pub(in crate::search) reducers: Vec<Reducer>,

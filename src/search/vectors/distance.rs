@@ -74,7 +74,6 @@ pub(in crate::search) struct Vector {
     square: f64,
 }
 
-/// The element type, dimension and metric of a vector field.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::search) struct Space {
     pub(in crate::search) element: Element,

@@ -66,7 +66,6 @@ pub(super) fn kernel<F: Format<BYTES>, const BYTES: usize>(squares: bool) -> Ker
     if squares { fastest::<F, BYTES, true>() } else { fastest::<F, BYTES, false>() }
 }
 
-/// Prefetches a value into the CPU cache.
 #[inline(always)]
 pub(super) fn prefetch<T>(value: &T) {
     #[cfg(target_arch = "x86_64")]
