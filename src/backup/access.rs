@@ -72,7 +72,6 @@ pub enum Credentials {
     /// No credentials were given, so S3 cannot be used.
     #[default]
     None,
-    /// An access key.
     Keys {
         access_key_id: String,
         secret_access_key: String,

@@ -134,7 +134,8 @@ impl Archive {
         }
         self.store.require(Name::Meta(chain, manifest.mark.meta)).await?;
         self.plan_shards(chain, manifest, &manifest.mark).await?;
-        // At this level, a node with an older build may start the next chain without a number, so use no numbers yet.
+        // At feature level 5, a node with an older build may start the next chain without a number, so use no numbers
+        // yet.
         let number =
             if Level::in_force() == Level::BACKUP { 0 } else { self.number_for(chain, manifest.started).await? };
         self.store.put_bytes(Name::Manifest(chain, manifest.started), encode(&(manifest, number))?).await
@@ -148,7 +149,8 @@ impl Archive {
                 match self.store.extended::<Manifest, u64>(object.name).await {
                     Ok(Some((_, Some(own @ 1..)))) if other == chain => return Ok(own),
                     Ok(found) => highest = highest.max(found.and_then(|(_, number)| number).unwrap_or(0)),
-                    // The encrypted manifest's number is a small counter or an earlier timestamp, so `now` is higher.
+                    // This manifest cannot be decrypted. Its number is a small counter or an earlier timestamp, so
+                    // `now` is higher.
                     Err(ArchiveError::NoKey(_)) => highest = highest.max(now.0.unsigned_abs()),
                     // Readers cannot see a damaged manifest's number either.
                     Err(error) if error.is_damage() => {}

@@ -1,4 +1,5 @@
-//! Lists what an archive can restore. Only the batches and segments after each chain's newest full backup are listed.
+//! Builds the catalog of what an archive can restore. To save requests, it looks only at the batches and segments after
+//! each chain's newest full backup.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -32,8 +32,8 @@ pub struct Scope {
     pub is_keys_only: bool,
 }
 
-/// If another chain has a mark within this long after the requested time, it certainly covers that time. Otherwise its
-/// clock may have jumped over it.
+/// If another chain has a mark within this long after the requested time, that chain certainly covers the time. With a
+/// later mark, the chain's clock may have jumped past the requested time instead.
 const OVERLAP_CERTAIN_MS: i64 = 3_600_000;
 
 /// A mark, and everything needed to restore it.
@@ -56,7 +56,6 @@ impl Archive {
         self.choose_in(target, Scope::default()).await
     }
 
-    /// Like `choose`, within a scope.
     pub async fn choose_in(&self, target: &Target, scope: Scope) -> Result<Plan> {
         let Catalog { mut chains, locked, .. } = self.outline().await?;
         chains.retain(|chain| scope.chain.is_none_or(|only| only == chain.id));
@@ -195,8 +194,8 @@ impl Archive {
         Ok(warning)
     }
 
-    /// Returns a warning if the chain has marks after its newest restorable one. It is not an error, because nothing
-    /// records whether the very last objects were uploaded.
+    /// Returns a warning if the chain is not broken and has marks after its newest restorable one. It is not an error,
+    /// because nothing records whether the very last objects were uploaded.
     async fn unreached(&self, chain: &Chain, newest: &Mark) -> Result<Option<String>> {
         let (batch, label) = (self.batches(chain.id, newest.time).await?.pop(), self.labels(chain.id).await?.pop());
         let last = batch.map(|it| it.last).max(label.map(|it| it.time));
@@ -294,7 +293,8 @@ impl Archive {
             if chain.id != newest.id {
                 return Ok(None);
             }
-            // This is only a warning: an idle cluster takes no marks, so it looks the same as a lost one.
+            // This is only a warning: an idle cluster takes no marks, so the archive cannot tell it from a destroyed
+            // cluster.
             warnings.push(format!("the archive ends at {}; any later write is not in it", utc(best.time)));
         }
         Ok(Some((chain, best)))

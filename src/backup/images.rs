@@ -118,7 +118,7 @@ impl Archive {
         let (store, attributes) = (&self.store, header.to_bytes()?);
         let (client, switches) = store.uploader();
         let failed = |error: object_store::Error| {
-            // Only switch clients if needed; the caller retries the upload.
+            // Switch clients if the error calls for it, but leave the retry to the caller.
             switches(&error);
             store.failed("write", name, &error)
         };

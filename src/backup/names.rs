@@ -2,7 +2,7 @@
 //!
 //! Numbers from which a listing can start have a fixed width, so that names sort numerically. The names of segments and
 //! of batches of marks start with their *last* position, so a listing from a position returns exactly the objects that
-//! extend past it.
+//! end at or after it. A position is a log index or a time.
 
 use std::fmt;
 
@@ -10,7 +10,6 @@ use super::objects::{ChainId, MetaId};
 use crate::codec::{Decode, Encode};
 use crate::types::{LogIndex, ShardId, UnixMs};
 
-/// Identifies an image.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ImageRef {
     pub chain: ChainId,
@@ -19,7 +18,6 @@ pub struct ImageRef {
     pub index: LogIndex,
 }
 
-/// Identifies a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SegmentRef {
     pub chain: ChainId,

@@ -127,7 +127,7 @@ pub struct Manifest {
 /// The end of a chain.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Break {
-    /// Later marks of the chain are never restored.
+    /// Marks after this time are not restored, unless the chain has a full backup at or after them.
     pub time: UnixMs,
     /// The cause, for operators.
     pub reason: String,

@@ -44,7 +44,8 @@ pub(super) struct Store {
     pub(super) lease_end: Mutex<Option<Instant>>,
     /// Tells a process without encryption keys whether other nodes encrypt the archive.
     pub(super) is_encrypted: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
-    /// A bucket with Object Lock rejects uploads without a checksum, while some other services reject uploads with one.
+    /// Whether uploads carry a checksum header. A bucket with Object Lock requires one, while some other services
+    /// reject it.
     sends_checksums: AtomicBool,
 }
 

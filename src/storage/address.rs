@@ -18,7 +18,8 @@ impl<'a> Address<'a> {
         Self { touch, ..self }
     }
 
-    /// Like `new`, but reuses the slot in `known` if `key` is that very slice, which is the common case.
+    /// Like `new`, but reuses the slot in `known` if its slice has the same address and length as `key`, which is
+    /// common.
     #[inline]
     pub fn with_known(db: Db, key: &'a [u8], known: Option<(&[u8], Slot)>) -> Self {
         match known {

@@ -23,7 +23,6 @@ pub enum StorageError {
     Io(#[from] io::Error),
     #[error("corrupt {what}: {detail}")]
     Corrupt { what: &'static str, detail: String },
-    /// The data was written by a newer version of kvorum.
     #[error("this version of kvorum cannot read a {what}: {detail}; use the newer version that wrote it")]
     TooNew { what: &'static str, detail: String },
 }
@@ -43,8 +42,8 @@ impl StorageError {
         }
     }
 
-    /// Returns whether the store's files are corrupt or missing, so that a retry cannot help. Running out of memory,
-    /// disk space or file descriptors is not damage, nor are files that are still open.
+    /// Returns whether the store's files are corrupt or missing, so that a retry cannot help. False for a lack of
+    /// memory, disk space or file descriptors, and for files that are already open.
     pub fn is_damage(&self) -> bool {
         use heed::MdbError;
         match self {

@@ -82,7 +82,7 @@ fn corrupt(Malformed(reason): Malformed) -> StorageError {
     StorageError::Corrupt { what: "value of an extension type", detail: reason.to_owned() }
 }
 
-/// Appends `type: u8 | head: run`.
+/// Appends `type: u8 | head: run`. A `run` is a varint length followed by that many bytes.
 pub(super) fn push_head(out: &mut Vec<u8>, head: &dyn AnyHead) {
     out.push(head.identity().id.0);
     push_sized(out, &head.encoded());

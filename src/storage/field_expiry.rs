@@ -39,8 +39,8 @@ pub trait FieldExpiryEngine {
     /// Returns the earliest expiry of all fields.
     fn next_field_expiry(&self) -> Option<UnixMs>;
     /// Removes up to `limit` fields whose expiry is before `now`, and passes each to `removed`. Processes one hash at a
-    /// time, in order of their earliest field expiry. Returns how many fields were removed. The result is
-    /// deterministic.
+    /// time, starting with the hash that has the earliest field expiry. Returns how many fields were removed. The
+    /// result is deterministic.
     fn expire_fields_due(&mut self, now: UnixMs, limit: usize, removed: &mut FieldRemoved<'_>) -> StorageResult<usize>;
 }
 

@@ -17,8 +17,8 @@
 //! copy of a value. `rdb` reads and writes Redis's RDB files and DUMP payloads, and `aof` parses its append-only files.
 //! This module has no knowledge of commands, replies, raft or the network.
 //!
-//! No engine knows about JSON or Bloom filters. They are *extension types* (`types/extension.rs`): a head that
-//! implements one trait, plus numbered pages. Their registry is in `types/mod.rs`.
+//! No engine knows about JSON or Bloom filters. They are *extension types* (`types/extension.rs`): a value consists of
+//! a *head* (its main part, which implements one trait) and numbered pages. Their registry is in `types/mod.rs`.
 //!
 //! # Durability
 //! The state machine brackets each log entry with `Store::begin_entry` and `Store::commit`. Engines persist their data
@@ -28,7 +28,7 @@
 //!
 //! # Invariants
 //! - No result depends on a clock or an ambient source of randomness: times and seeds are arguments, so all replicas
-//!   compute the same state. The same holds for `types`, `resp`, `command`, `acl` and `script`.
+//!   compute the same state. The same holds for `types`, `command`, `acl`, `script` and the codecs of `resp`.
 //! - A read treats a key as absent once `now > expires_at`, even before the *sweep* of expired keys has removed it. The
 //!   code calls such a key *due*. A write that finds such a key treats it as absent too.
 //! - Empty collections do not exist: removing the last element removes the key. Streams are the exception.
@@ -95,7 +95,7 @@ pub type VisitKey<'v> = dyn FnMut(&[u8], Kind) -> bool + 'v;
 
 /// The typed operations that commands run on one storage engine of a shard.
 ///
-/// `now` decides whether a key has expired; a key that has not is *live*. Reads take `&self` and may run concurrently
+/// `now` decides whether a key has expired; an unexpired key is *live*. Reads take `&self` and may run concurrently
 /// with each other, but never with a write.
 pub trait Engine:
     field_expiry::FieldExpiryEngine
@@ -249,8 +249,8 @@ pub trait Engine:
     /// Marks the end of log entry `index`. After a crash, the writes since the previous call are recovered either all
     /// or not at all.
     fn commit(&mut self, index: u64) -> StorageResult<()>;
-    /// Returns the index of the last log entry that the engine's files include, or `None` for an engine without files.
-    /// After a restart, the writes of entries up to this index must be skipped.
+    /// Returns the index of the last log entry that the engine's files included when they were opened, or `None` for an
+    /// engine without files. Replay must skip the writes of entries up to this index.
     fn applied(&self) -> Option<u64>;
     /// Returns a job that makes all committed entries durable against power loss, or `None` for an engine without
     /// files. The job does the slow part and needs no lock. Once it has run, this engine no longer needs the log up to

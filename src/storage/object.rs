@@ -10,13 +10,14 @@ use super::value::Kind;
 #[derive(Clone, Debug, PartialEq)]
 pub enum Object {
     String(Vec<u8>),
-    /// Fields and values in the source engine's iteration order, which the receiving engine preserves.
+    /// Fields and values in the source engine's iteration order. A row engine that receives them reorders them by name
+    /// hash.
     Hash(Vec<(Vec<u8>, Vec<u8>)>),
     /// Like `Hash`, but at least one field has an expiry.
     ExpiringHash(Vec<ExpiringField>),
     /// Elements from head to tail.
     List(Vec<Vec<u8>>),
-    /// Members in the source engine's iteration order, which the receiving engine preserves.
+    /// Members in the source engine's iteration order, which the receiving engine need not preserve.
     Set(Vec<Vec<u8>>),
     /// Members and scores, sorted by score, then by member. No score is NaN.
     Zset(Vec<(Vec<u8>, f64)>),

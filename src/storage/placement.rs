@@ -1,8 +1,9 @@
 //! Maps keys to engines, including while keys are moving to a changed list of keyspaces.
 //!
-//! A change moves keys in the order of their *positions*: slot, then hash. Keys below the position reached follow the
-//! new list, and all others the old one. A key's position depends on neither its database nor its engine. So SWAPDB
-//! does not disturb a change, and a scan by position sees every key once, even while keys move.
+//! A change moves keys in the order of their *positions*: slot, then hash. The change records the position that it has
+//! reached. Keys below that position follow the new list, and all others the old one. A key's position depends on
+//! neither its database nor its engine. So SWAPDB does not disturb a change, and a scan by position sees every key
+//! once, even while keys move.
 //!
 //! The placement is part of a shard's replicated state: log records change it, and snapshots include it.
 //!

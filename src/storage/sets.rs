@@ -25,7 +25,7 @@ impl SetEncoding {
         }
     }
 
-    /// Returns the encoding that Redis 7.2 chooses for a new set of `expected` members, of which `first` is the first.
+    /// Returns the encoding that Redis 7.2 chooses for a new set, given its first member and its expected size.
     pub(super) fn of_new(first: &[u8], expected: usize, settings: &EncodingSettings) -> Self {
         if parse_i64(first).is_some() && expected <= settings.set_max_intset_entries {
             Self::Intset

@@ -1,6 +1,7 @@
 //! Thresholds of the compact encodings, under Redis's names.
 
-/// The limits above which a value leaves its compact encoding. The defaults are Redis 7's.
+/// The limits above which a value leaves its compact encoding. The defaults are Redis's, except for
+/// `hash_max_listpack_entries`, which is 512 in Redis and in `settings/table.rs`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EncodingSettings {
     /// Maximum number of fields in a listpack hash.

@@ -17,8 +17,8 @@ const ELEMENT_COST_BYTES: usize = 32;
 const ELEMENTS_MAX: u64 = 1 << 16;
 const SAMPLED_ELEMENTS: usize = 16;
 
-/// A throttling callback. Receives the cost in bytes of the data just read, and a flag that asks it to return without
-/// pausing. An error cancels the digest.
+/// A throttling callback. Receives the cost in bytes of the data just read, and `true` if it must not pause. An error
+/// cancels the digest.
 pub type Pace<'p> = dyn FnMut(usize, bool) -> StorageResult<()> + 'p;
 
 /// A point-in-time view of the keys of some slots, from which the digest is computed.
@@ -33,8 +33,8 @@ pub struct SlotDigest {
 }
 
 impl SlotDigest {
-    /// Pins the keys that are live at `now` in the owned slots among `slots`, without copying them. Must be called
-    /// between log entries.
+    /// Takes a view of those of `slots` that the shard owns, without copying their keys. The digest covers the keys
+    /// that are live at `now`. Must be called between log entries.
     pub fn begin(store: &mut Store, slots: &SlotSet, now: UnixMs) -> StorageResult<Self> {
         let slots = slots.intersection(store.owned());
         Ok(Self {

@@ -219,8 +219,8 @@ impl Store {
     }
 
     /// Returns the highest log index that an engine's files included when they were opened, or 0 once a later entry has
-    /// been applied. After a machine crash, the files can be ahead of the *end* of the log. The indexes up to this one
-    /// must then be filled with empty entries before any entry that has an effect.
+    /// been applied. After a power loss, this index can lie beyond the *end* of the log. The log must then be filled
+    /// with empty entries up to this index before it takes an entry that has an effect.
     pub fn ahead_until(&self) -> u64 {
         self.ahead_until
     }

@@ -1,4 +1,4 @@
-//! Reads whole values in bounded memory, for saves and digests.
+//! Reads whole values for saves and digests, streaming large collections instead of copying them.
 
 use std::io::{self, Write};
 

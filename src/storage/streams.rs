@@ -81,7 +81,7 @@ pub struct GroupHead {
     pub consumers: u64,
     /// Number of pending entries that XNACK has released.
     pub released: u64,
-    /// Greater than the `turn` of every released entry; turns order the released entries.
+    /// Greater than the `turn` of every released entry. A `turn` is a sequence number that orders the released entries.
     pub next_turn: u64,
 }
 
@@ -147,10 +147,10 @@ pub trait StreamView {
     /// Returns the node that contains an existing entry.
     fn node(&self, id: StreamId) -> StorageResult<Option<NodeMark>>;
     fn group(&self, name: &[u8]) -> StorageResult<Option<(GroupId, GroupHead)>>;
-    /// Visits the groups in name order.
+    /// Visits the groups in name order. The row engines order names by only their first 400 bytes, then by digest.
     fn groups(&self, visit: &mut VisitGroup<'_>) -> StorageResult<()>;
     fn consumer(&self, group: GroupId, name: &[u8]) -> StorageResult<Option<(ConsumerId, ConsumerHead)>>;
-    /// Visits the consumers of a group in name order.
+    /// Visits the consumers of a group, ordered like `groups`.
     fn consumers(&self, group: GroupId, visit: &mut VisitConsumer<'_>) -> StorageResult<()>;
     fn consumer_name(&self, group: GroupId, consumer: ConsumerId) -> StorageResult<Vec<u8>>;
     fn pending_entry(&self, group: GroupId, id: StreamId) -> StorageResult<Option<Pending>>;
@@ -208,8 +208,8 @@ pub trait StreamEdit: StreamView {
     /// Starts maintaining an index for [`StreamView::pending_by_rank`]. Needs feature level 5. The index changes no
     /// result, and a copy of the stream may lack it.
     fn index_pending(&mut self, group: GroupId) -> StorageResult<()>;
-    /// Removes a pending entry from the rank index until its next `put_pending`. The entry stays pending, and a copy of
-    /// the stream may still visit it by rank, so no result may depend on this call.
+    /// Removes a pending entry from the index of `index_pending` until its next `put_pending`. The entry stays pending,
+    /// and `pending_by_rank` may still visit it in a copy of the stream, so no result may depend on this call.
     fn unindex_pending(&mut self, group: GroupId, id: StreamId) -> StorageResult<()>;
     /// Sets a value in the producer table, or removes it if `value` is `None`. Needs feature level 5.
     fn set_producer_row(&mut self, key: Vec<u8>, value: Option<Vec<u8>>);

@@ -25,7 +25,7 @@ pub enum ZsetEdge<'a> {
     /// Before all members with this score, or after them if `after` is set.
     Score { score: f64, after: bool },
     /// Before `member`, or after it if `after` is set. Meant for sets in which all scores are equal. In other sets this
-    /// is the position that `partition_rank` finds, which is correct if the members are in byte order.
+    /// is the rank that the binary search of `partition_rank` finds.
     Lex {
         /// Need not be in the set.
         member: &'a [u8],

@@ -17,7 +17,7 @@ use crate::storage::{ExpiringField, Object};
 use crate::types::UnixMs;
 use crate::types::number::parse_i64;
 
-/// The latest field expiry that Redis can load. Redis's commands are limited to 46 bits, but Valkey's are not.
+/// The latest field expiry that Redis can load. Redis's commands accept only 46-bit times; Valkey's accept larger ones.
 pub const EXPIRY_MAX_MS: i64 = (1 << 48) - 1;
 const EXPIRY_MAX_MS_BEFORE_REDIS_8: i64 = 1 << 46;
 

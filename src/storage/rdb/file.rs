@@ -55,7 +55,6 @@ pub enum FileError {
     Io(#[from] io::Error),
     #[error("it is not an RDB file: it does not begin with REDIS and a version")]
     NotRdb,
-    /// The file was compressed with the named program.
     #[error("it is not an RDB file but compressed with {0}; decompress it first, for example with '{0} -dc FILE'")]
     Compressed(&'static str),
     #[error("it has RDB version {0}, but only versions up to {max} are supported", max = REDIS_VERSION_MAX)]

@@ -23,7 +23,6 @@ const COUNT_UNKNOWN: u16 = u16::MAX;
 const HEADER_BYTES: usize = 6;
 const END: u8 = 255;
 
-/// A listpack entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Item<'a> {
     Bytes(&'a [u8]),
@@ -152,7 +151,7 @@ impl Writer {
         self.bytes.len() + 1
     }
 
-    /// Appends a string, encoded as an integer if it is a decimal number.
+    /// Appends a string, encoded as an integer if it is the canonical decimal form of an `i64`.
     pub(super) fn push(&mut self, bytes: &[u8]) {
         match parse_i64(bytes) {
             Some(number) => self.push_int(number),

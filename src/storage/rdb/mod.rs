@@ -13,8 +13,8 @@
 //! bodies of streams are in `stream`, and those of extension types in `module`.
 //!
 //! # Invariants
-//! - Input may be corrupt or malicious. Every length is checked against the remaining input before memory is allocated,
-//!   and the total allocation is bounded (`input::Memory`).
+//! - Input may be corrupt or malicious. Lengths are checked against the remaining input before memory is allocated, and
+//!   the total allocation is bounded (`input::Memory`; at feature level 1, only decompression is).
 //! - Decoding rejects duplicate names, wrong ordering, NaN scores, empty collections and trailing bytes.
 //! - Only [`file`](mod@file) does I/O, on a stream that the caller provides.
 
@@ -76,7 +76,7 @@ fn is_known_version(version: u16) -> bool {
     version <= REDIS_VERSION_MAX || version == VALKEY_VERSION
 }
 
-/// Encodes a value as a DUMP payload that Redis 7.0 can load, for a Redis replica.
+/// Encodes a value as a DUMP payload for a Redis replica, in `Dialect::Redis70`.
 pub fn dump(object: &Object, options: SaveOptions<'_>) -> Vec<u8> {
     dump_for(Dialect::Redis70, object, options)
 }
@@ -172,8 +172,8 @@ pub fn restore_at(level: Level, payload: &[u8]) -> Result<Object, RestoreError> 
     Ok(decode_all(input)?)
 }
 
-/// Checks the footer, and returns the type byte with the body, and the version. As in Redis 8, a checksum of 0 disables
-/// the check, unless `is_before_redis_8` is set.
+/// Checks the footer, and returns the preceding bytes and the version. As in Redis 8, a checksum of 0 is not verified,
+/// unless `is_before_redis_8` is set.
 fn split(payload: &[u8], is_before_redis_8: bool) -> Result<(&[u8], u16), RestoreError> {
     let (body, footer) = payload.split_last_chunk::<FOOTER_BYTES>().ok_or(RestoreError::Footer)?;
     let (version, checksum) = (u16::from_le_bytes([footer[0], footer[1]]), &footer[2..]);

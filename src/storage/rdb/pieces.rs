@@ -3,7 +3,7 @@
 
 use crate::storage::Object;
 
-/// A command is closed once it reaches this many bytes or `PIECE_ELEMENTS` elements.
+/// A command takes no more elements once it has this many bytes or `PIECE_ELEMENTS` elements.
 const PIECE_BYTES: usize = 1 << 20;
 const PIECE_ELEMENTS: usize = 4096;
 
@@ -24,8 +24,8 @@ impl Pieces {
     /// Splits a collection into commands.
     ///
     /// # Errors
-    /// Hands back any other value: commands cannot rebuild a stream exactly, and a string or a document is a single
-    /// argument anyway.
+    /// Returns the object unless it is a list, set, hash or sorted set: commands cannot rebuild a stream exactly, and a
+    /// string or a document is a single argument anyway.
     pub fn of(key: &[u8], object: Object) -> Result<Self, Object> {
         Ok(match object {
             Object::List(elements) => Self::adding(key, ["RPUSH", "LLEN"], elements.into_iter().map(|it| [it])),

@@ -1,4 +1,4 @@
-//! Encodes values, using the oldest RDB types that can represent them and the encodings that Redis 7.0 would choose.
+//! Encodes values in the RDB types that Redis 7.0 would choose, or in newer ones if the value needs them.
 
 use super::expiring_hash;
 use super::intset;
@@ -148,7 +148,7 @@ fn save_hash(pairs: &[(Vec<u8>, Vec<u8>)], encoding: &EncodingSettings, out: &mu
     HASH
 }
 
-/// Converts a score to an integer, if that is lossless.
+/// Converts a score to an integer, if that is lossless and its magnitude is below 2^62.
 fn whole(score: f64) -> Option<i64> {
     /// Every whole `f64` below this fits in an `i64`.
     const BOUND: f64 = (1u64 << 62) as f64;

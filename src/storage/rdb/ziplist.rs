@@ -1,7 +1,7 @@
 //! Decodes ziplists, Redis's encoding of small collections before 7.0.
 //!
 //! ```text
-//! ziplist  := bytes: u32 | offset of the last entry: u32 | count: u16 | entry* | 255      all little-endian
+//! ziplist  := bytes: u32 | offset of the last entry: u32 | count: u16 | entry* | 255      little-endian
 //! entry    := length of the previous entry | encoding | data
 //! length   := u8 below 254, or 254 and a u32
 //! encoding := 00llllll                        a string of l bytes

@@ -5,10 +5,10 @@
 //! LMDB sees them. Corruption therefore gives an error that names the file, instead of a wrong row, a missing row or a
 //! signal (`map`).
 //!
-//! The environment uses `NO_META_SYNC` without `WRITE_MAP`: a commit syncs its data pages, but not the meta page that
-//! points to them. A machine crash thus loses at most the last commit, which is in the raft log, and never corrupts the
-//! file. Without any sync, a crash could leave the whole file unreadable, and the log before the last snapshot would no
-//! longer be available.
+//! A durable environment uses `NO_META_SYNC` without `WRITE_MAP`: a commit syncs its data pages, but not the meta page
+//! that points to them. A machine crash thus loses at most the last commit, which is in the raft log, and never
+//! corrupts the file. Without any sync, a crash could leave the whole file unreadable, and the log before the last
+//! snapshot would no longer be available.
 //!
 //! The file is memory-mapped, and only scans and long values use read-ahead. The kernel decides which pages stay in
 //! memory, and these may be a small part of the file. Reads run concurrently with a commit. All views of one commit
@@ -91,7 +91,7 @@ pub(super) struct BTreeStore {
     /// Held during a commit, when the file may be ahead of `last`. Also guards the mirror that `shrink` is building.
     committing: Mutex<Option<Mirror>>,
     peak_row_bytes: AtomicU64,
-    /// Whether the feature level allows the journal.
+    /// Whether the feature level allows deferring slot index rows to the `journal`.
     may_defer: AtomicBool,
     map_bytes: u64,
     damage: DamageReport,
@@ -190,7 +190,8 @@ impl BTreeStore {
         self.commit(&plan.changes(), &plan.removed, &last.tree.coverage, plan.journal.clone())
     }
 
-    /// Commits sorted changes without consulting the journal. Rows within `coverage` get a checksum.
+    /// Commits sorted changes as they are, deferring none, and installs `journal`. Rows within `coverage` get a
+    /// checksum.
     fn commit(
         &self,
         rows: &[Change<'_>],
@@ -199,7 +200,7 @@ impl BTreeStore {
         journal: Journal,
     ) -> StorageResult<()> {
         let mut committing = self.committing.lock();
-        // Taking the mirror drops it on an error, after which the state that it should follow is unknown.
+        // Take the mirror, so that an error drops it: the file's state would then be unknown.
         let mirror = committing.take();
         let last = self.last();
         let tree = &last.tree;

@@ -24,9 +24,9 @@ const LOOK_AHEAD_MS: i64 = 100;
 
 /// The earliest expiry among a database's visible keys, or a lower bound for it.
 ///
-/// Removing the earliest key leaves a lower bound, from which the next reader resumes the search. Without it, each
-/// sweep would scan the tombstones of all earlier sweeps in an LSM tree. Concurrent readers may update it, because they
-/// all find the same result.
+/// Removing the earliest key leaves a lower bound, from which the next reader resumes the search. Otherwise each sweep
+/// would scan the tombstones of all earlier sweeps in an LSM tree. Concurrent readers may update the bound, because
+/// they all find the same result.
 #[derive(Debug)]
 struct Earliest {
     at_or_after: AtomicI64,
@@ -71,10 +71,11 @@ pub(super) struct Database {
     /// Shared with any slot image that is being read.
     pub(super) counts: Arc<Mutex<SlotCounts>>,
     pub(super) hidden: Hidden,
-    /// Where `clear_slots` resumes: this position's slot has no key before the position.
+    /// The position at which `clear_slots` resumes. The slot of this position has no keys at lower positions.
     pub(super) cleared_until: Option<Position>,
     earliest: Earliest,
-    /// The start of the expiry index. A time alone is not enough, because a million rows may share one millisecond.
+    /// The first row of the expiry index. `earliest` alone cannot skip all tombstones, because many rows may share one
+    /// millisecond.
     expiries: Front,
     /// Like `earliest`, for hash fields. Exact and `i64::MAX` if no field has an expiry.
     earliest_field: Earliest,
@@ -272,7 +273,6 @@ pub(super) struct Databases {
 }
 
 impl Databases {
-    /// Loads the databases from their rows.
     pub(super) fn load(reads: &Merged<'_>, next_physical: u32) -> StorageResult<Self> {
         let mut by_number = BTreeMap::new();
         reads.walk(&database_rows(), &mut |row, value| {
@@ -345,7 +345,7 @@ impl Databases {
         if a == b {
             return;
         }
-        // Create a missing database, or the other one's old row would stay in the files.
+        // Create a database that is missing. Otherwise the other database's old row would not be overwritten.
         for db in [a, b] {
             self.get_mut(db).dirty = true;
         }

@@ -34,8 +34,8 @@ impl DeadRanges {
         sizes.iter().filter(|bytes| **bytes < RANGE_MIN_BYTES).sum()
     }
 
-    /// `pending` are ranges that are about to be deleted. `row_bytes` is the size of further dead rows, which flushing
-    /// the memtable would release.
+    /// Returns whether compacting would free enough space. `pending` are ranges that are about to be deleted.
+    /// `row_bytes` is the size of further dead rows, which flushing the memtable would release.
     pub(super) fn is_worth_compacting(
         &self,
         db: &DB,

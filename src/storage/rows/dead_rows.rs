@@ -1,7 +1,8 @@
 //! Estimates how many bytes in an LSM tree's files are made obsolete by the deletions in its memtable.
 //!
-//! A tombstone frees nothing until its memtable is flushed, which never happens on an idle server. Counting tombstones
-//! is not enough, because row sizes vary too much. So a sample of the deleted rows is looked up in the files.
+//! A tombstone frees nothing until its memtable is flushed, which RocksDB does not do by itself while it is idle.
+//! Counting tombstones is not enough, because row sizes vary too much. So a sample of the deleted rows is looked up in
+//! the files.
 //!
 //! Overwrites are instead sampled by scanning the memtable of an idle engine, which adds no cost to writes.
 
@@ -19,15 +20,15 @@ const RESCAN_FRACTION: u64 = 64;
 
 #[derive(Default)]
 struct State {
-    /// The sequence number of the current memtable.
+    /// Incremented for each new memtable, so that a measurement of the previous one is discarded.
     memtable: u64,
     /// The deleted rows whose hash has at least `zero_bits` trailing zeros, each with its size in the files once that
     /// is known.
     sample: BTreeMap<Vec<u8>, Option<u64>>,
     zero_bits: u32,
     range_bytes: u64,
-    /// The memtable's entry count at the last scan. `overwritten_bytes` is how much shorter its values were than the
-    /// ones in the files.
+    /// The memtable's entry count at the last scan. That scan estimated `overwritten_bytes`: how much shorter the
+    /// memtable's values are than the ones that they replace.
     scanned_entries: u64,
     overwritten_bytes: u64,
 }

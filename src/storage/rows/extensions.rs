@@ -170,7 +170,7 @@ impl ExtensionEngine for RowEngine {
         let Some(RowValue { known, layout, mut head, .. }) = self.extension_value(at, id, now)? else { return Ok(()) };
         let mut rows = RowEdit { engine: self, layout };
         let to_write = if rows.engine.heads.has(layout.version) {
-            // While this clone exists, an edit would have to copy the shared containers on its path.
+            // `head` shares containers with the cached head, and an edit would have to copy them.
             drop(head);
             let mut heads = std::mem::take(&mut rows.engine.heads);
             rows.engine.entry_open = true;

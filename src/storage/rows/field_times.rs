@@ -105,9 +105,9 @@ impl FieldTimes {
 /// Maximum number of hashes in `FirstTimes`.
 const FIRST_TIMES_MAX: usize = 1 << 12;
 
-/// A lower bound for each hash's first time-ordered row, keyed by [`FieldTimes::times`]. If fields get new expiries one
-/// by one, each search for the earliest would otherwise scan the tombstones of all earlier changes. Kept in memory
-/// only; no result depends on it.
+/// Maps a hash's [`FieldTimes::times`] to a lower bound for its first time-ordered row. Without the bound, if fields
+/// get new expiries one by one, each search for the earliest would scan the tombstones of all earlier changes. Kept in
+/// memory only; no result depends on it.
 #[derive(Default)]
 pub(super) struct FirstTimes(BTreeMap<u64, Vec<u8>>);
 

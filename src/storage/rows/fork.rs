@@ -1,8 +1,8 @@
 //! Forks and views: private row engines that never flush their overlay.
 //!
 //! A fork rewrites the row of each key that it includes, so it has its own databases, indexes and counters. The rows of
-//! a collection keep their version. Those in the real overlay are copied, and the others are read from the real files
-//! (`loans`).
+//! a collection keep their version. Rows in the overlay of the forked (*real*) engine are copied, and the others are
+//! read from its files (`loans`).
 
 use std::path::Path;
 
@@ -48,8 +48,8 @@ impl RowEngine {
         self.flush.rows == NO_FLUSH.rows
     }
 
-    /// Copies the key `from` of the real engine to `at`, even if it has expired. Reads no elements from the files.
-    /// Returns the size of the elements that had to be copied because they are not in the files yet.
+    /// Copies the key `from` of `real` to `at` in this fork, even if it has expired. Reads no elements from the files.
+    /// Returns the bytes of elements copied from the overlay of `real`.
     pub(in crate::storage) fn include(
         &mut self,
         real: &Self,

@@ -12,7 +12,6 @@ use crate::storage::{StorageError, StorageResult};
 /// A chunk is closed once it reaches this size.
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// Decodes a chunk.
 pub(super) fn rows_of(chunk: &[u8]) -> StorageResult<Rows> {
     let corrupt = |error: crate::codec::DecodeError| StorageError::Corrupt { what: "rows", detail: error.to_string() };
     let mut reader = Reader::new(chunk, "chunk of rows");

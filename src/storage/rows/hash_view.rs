@@ -13,8 +13,8 @@ use crate::types::rng::Rng;
 /// Up to this many fields, a random field is chosen by index, which is exactly uniform.
 const COUNTED_MAX: u64 = 128;
 
-/// In a larger hash, it is chosen among this many fields after a random name hash. That evens out the bias from unequal
-/// gaps between hashes.
+/// In a larger hash, a random field is one of this many that follow a random name hash. That reduces the bias from
+/// unequal gaps between name hashes.
 const RANDOM_WINDOW: u64 = 16;
 
 pub struct RowHash<'a> {
@@ -183,7 +183,6 @@ impl<'a> RowHash<'a> {
     }
 }
 
-/// Looks up a field's expiry.
 pub(super) fn field_time(reads: &Merged<'_>, times: FieldTimes, field: &[u8]) -> StorageResult<Option<UnixMs>> {
     reads.get_with(&element_row(times.expiries, field), |bytes| {
         let body = element_body(field, bytes)?;

@@ -20,7 +20,7 @@ const ALL_MAX_BYTES: usize = 256 << 20;
 const MAXMEMORY_DIVISOR: u64 = 16;
 const IDLE_PERIODS_MAX: u32 = 30;
 
-/// The total over all engines of the process.
+/// The size of the cached heads of all engines in the process.
 static USED_BYTES: AtomicUsize = AtomicUsize::new(0);
 static LIMIT_BYTES: AtomicUsize = AtomicUsize::new(ALL_MAX_BYTES);
 
@@ -61,7 +61,8 @@ fn is_worth_caching(head: &Head) -> bool {
 /// The information that a rollback needs to restore a head.
 #[derive(Default)]
 struct HeadUndo {
-    /// If false, the head's row has the old state, so nothing needs journaling.
+    /// Whether the head was unwritten before its first edit. If not, its row has the old state, so nothing is
+    /// journaled.
     was_unwritten: bool,
     edits: Vec<Undo>,
     /// A copy of the head after `edits`, made when journaling stops or the head leaves the cache.

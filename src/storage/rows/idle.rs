@@ -1,10 +1,10 @@
-//! Detects an idle engine, which reclaims space that would not be worth the work under load.
+//! Detects when an engine is idle. It then reclaims amounts of space that would not be worth the work under load.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use super::RowEngine;
 
-/// Minimum size for which an idle engine reclaims dead space. It is small because a node may have many shards.
+/// The least dead space that an idle engine reclaims. Small, because a node may have many shards.
 pub(super) const IDLE_MIN_BYTES: u64 = 1 << 20;
 
 /// The committed index at the start of the current and the previous period.

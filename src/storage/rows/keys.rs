@@ -41,8 +41,8 @@ impl RowEngine {
         self.reads().known(&key_row(self.order, database.physical, at.slot, at.key))
     }
 
-    /// Like `read_live`, for a key that should hold a collection. Remembers long strings, so that repeated `WrongType`
-    /// errors do not reread them.
+    /// Like `read_live`, for a key that should hold a collection. Caches the attributes of long strings, so that
+    /// repeated `WrongType` errors do not reread their rows.
     pub(super) fn read_collection<T>(
         &self,
         reads: &Merged<'_>,
@@ -66,7 +66,7 @@ impl RowEngine {
     }
 
     /// Replaces a key's row, whose current state is `old`, or removes it if `new` is `None`. Updates the indexes,
-    /// counters and garbage rows accordingly. Every change to a key goes through here.
+    /// counters and garbage rows accordingly.
     pub(super) fn replace(&mut self, at: Address<'_>, old: Option<Known>, new: Option<&Meta<'_>>) -> StorageResult<()> {
         let new_known = new.map(Known::of).transpose()?;
         if let Some(savepoint) = &mut self.savepoint {

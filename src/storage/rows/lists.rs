@@ -1,4 +1,4 @@
-//! Lists, stored as a counted B+ tree ordered by position.
+//! Lists, stored as a counted B+ tree in list order.
 
 use std::ops::Range;
 
@@ -72,7 +72,7 @@ impl RowEngine {
         if removed == tree.len() && removed > REMOVED_AT_ONCE_MAX {
             return self.replace(at, Some(old), None);
         }
-        // Short elements share a node, and so a tombstone.
+        // Several short elements share one node, so deleting them leaves only one tombstone.
         let tombstone_bytes =
             |bytes: u64| (TOMBSTONE_BYTES * bytes).div_ceil(NODE_MAX_BYTES as u64).min(TOMBSTONE_BYTES);
         if self.is_worth_rewriting(&tree, removed, tombstone_bytes)?

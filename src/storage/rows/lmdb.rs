@@ -27,8 +27,8 @@ pub(super) fn open_environment(path: &Path, options: &RowOptions) -> StorageResu
         // corrupt the file. `NO_SYNC` is used only for a cache, whose files are deleted instead of being reopened.
         // `NO_READ_AHEAD` is only advice to the kernel. `WRITE_MAP` and `NO_LOCK` are not set.
         unsafe { builder.flags(flags) };
-        // SAFETY: nothing else modifies the mapped file. The node holds a lock on the shard's directory, and heed
-        // refuses to open an environment twice in one process.
+        // SAFETY: nothing else modifies the mapped file. The node holds a lock on its data directory, and heed refuses
+        // to open an environment twice in one process.
         match unsafe { builder.open(path) } {
             Ok(env) => return Ok(env),
             Err(heed::Error::Io(error))

@@ -57,9 +57,10 @@ use crate::storage::{StorageError, StorageResult, SyncJob};
 
 /// A memtable is flushed at this many range deletions, because the first read after each new one sorts all of them.
 const MEMTABLE_RANGES_MAX: u64 = 1024;
-/// A file with this fraction of tombstones is compacted immediately.
+/// A file with this fraction of tombstones is marked for compaction.
 const TOMBSTONES_MAX_SHARE: f64 = 0.5;
-/// Maximum time for which `compact_level_0` lowers the trigger. A compaction that has started continues afterwards.
+/// Maximum time for which `compact_level_0` keeps the compaction trigger lowered. A running compaction continues after
+/// it.
 const LOW_TRIGGER_MAX: Duration = Duration::from_secs(5);
 /// The row cache takes half of the cache budget, up to this limit.
 const ROW_CACHE_MAX_BYTES: usize = 16 << 30;
@@ -73,7 +74,7 @@ const LARGE_ROWS_APART: &str = "block_based_table_factory={block_size_deviation=
 const BLOOM_BITS_PER_KEY: f64 = 10.0;
 /// Size of a memtable's Bloom filter as a fraction of the memtable. The filter speeds up lookups of new keys.
 const MEMTABLE_BLOOM_SHARE: f64 = 0.01;
-/// A lookup that misses the caches reads one block, rounded out to whole pages at both ends.
+/// Small, because a lookup that misses the caches reads a whole block, rounded out to pages at both ends.
 const BLOCK_BYTES: usize = 4 << 10;
 const LOG_FILE_BYTES: usize = 1 << 20;
 /// The polling interval while waiting for memtables to be flushed.
@@ -119,7 +120,7 @@ fn database_options(shared: &Shared, files_max: i32, geometry: Geometry) -> Stor
     table.set_block_size(BLOCK_BYTES);
     table.set_bloom_filter(BLOOM_BITS_PER_KEY, false);
     table.set_optimize_filters_for_memory(true);
-    // Keep these in the block cache, so that its size bounds them too.
+    // Keep index and filter blocks in the block cache, so that its size bounds them too.
     table.set_cache_index_and_filter_blocks(true);
     // Partition index and filter. A whole filter for millions of rows would not fit in a cache shard, so each lookup
     // would reread it.
@@ -270,7 +271,8 @@ fn compact_level_0(db: &DB) -> StorageResult<()> {
         std::thread::sleep(FLUSH_POLL_INTERVAL);
         waited += FLUSH_POLL_INTERVAL;
     }
-    // An option takes effect even if RocksDB then fails to write its options file.
+    // Restore the trigger even if lowering it failed: an option takes effect even if RocksDB cannot write its options
+    // file.
     Ok(set_trigger(LEVEL_0_TRIGGER).and(lowered)?)
 }
 

@@ -1,4 +1,4 @@
-//! The marker file `loading`, which exists in an engine's directory while a snapshot is being loaded into it.
+//! The marker file `loading`, which exists in an engine's directory while a snapshot is loaded or copied into it.
 
 use std::fs::{self, File};
 use std::io;

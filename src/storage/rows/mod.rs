@@ -19,9 +19,10 @@
 //!
 //! # Writing
 //! Writes go to an in-memory `overlay` first. [`Engine::commit`] marks the end of a log entry. If the overlay is large
-//! by then, it is written as one atomic batch, together with the counters and the applied index. The files therefore
-//! always hold the state at the end of an entry, and that entry's index. A failed write leaves the overlay unchanged,
-//! and the next commit retries it. The B+ tree's batches are written in the background (`writer`).
+//! by then, it is written as one atomic batch, together with the counters and the applied index. Except during a load
+//! or copy, the files therefore hold the state at the end of an entry, and that entry's index. A failed write leaves
+//! the overlay unchanged, and the next commit retries it. The B+ tree's batches are written in the background
+//! (`writer`).
 //!
 //! # Garbage
 //! The rows of deleted collections and databases are removed in bounded steps: a few with each commit, and more by
@@ -153,7 +154,7 @@ struct FlushLimits {
 struct Backlog {
     /// The committed index when a write first failed for lack of space.
     since: u64,
-    /// The overlay's size after the last entry that may have been in flight at that time.
+    /// The overlay's size after the entries that may have been in flight at `since`. Only later growth is limited.
     bytes: usize,
 }
 
@@ -169,7 +170,7 @@ const LSM_FLUSH: FlushLimits = FlushLimits { rows: 256, bytes: 1 << 20, backlog_
 const BTREE_FLUSH: FlushLimits = FlushLimits { rows: 4096, bytes: 4 << 20, backlog_bytes: UNWRITTEN_ROWS_MAX_BYTES };
 /// Polling interval of a writer that waits for background flushes, compactions or commits.
 pub(crate) const BEHIND_POLL: Duration = Duration::from_millis(2);
-/// Number of garbage rows that each commit removes.
+/// Maximum number of garbage rows that a commit removes.
 const SWEEP_ROWS_PER_COMMIT: usize = 128;
 
 /// A storage engine over an ordered key-value store.
@@ -345,7 +346,7 @@ impl RowEngine {
     /// [`end_copy`](Self::end_copy) succeeds.
     pub fn begin_copy(&mut self) -> StorageResult<()> {
         markers::begin_loading(&self.directory)?;
-        // The batch's rows are about to be replaced, so its result does not matter.
+        // The rows of the batch in flight are about to be replaced, so its result does not matter.
         drop(self.finish_batch());
         self.lender = Lender::default();
         self.overlay = Overlay::default();
@@ -423,7 +424,7 @@ impl RowEngine {
         self.files.is_behind()
     }
 
-    /// Only for loads and copies, during which there are no readers to block.
+    /// Blocks until `is_behind` is false. Only for loads and copies, during which there are no readers to block.
     fn wait_while_behind(&self) {
         while self.is_behind() {
             std::thread::sleep(BEHIND_POLL);
@@ -454,9 +455,9 @@ impl RowEngine {
         if had_room && self.can_start_batch() { self.start_batch() } else { self.flush_overlay() }
     }
 
-    /// Handles a full-disk error. Returns it unchanged, as a transient error, unless the overlay has outgrown
-    /// `backlog_bytes`; then returns a permanent one. The leader rejects writes after the first error, so entries that
-    /// were already in flight do not count, however large they are.
+    /// Handles a full-disk error. Returns it unchanged, as a transient error, until the overlay has grown by more than
+    /// `backlog_bytes`; then returns a permanent error. The leader rejects writes only after the first error, so growth
+    /// from entries that were already in flight does not count.
     fn bound_backlog(&mut self, error: StorageError) -> StorageError {
         let bytes = self.overlay.bytes();
         let backlog = self.backlog.get_or_insert(Backlog { since: self.committed, bytes });
@@ -485,7 +486,7 @@ impl RowEngine {
         StateRow { applied: self.committed, next_version: self.next_version, next_physical, term: self.term }
     }
 
-    /// Writes all rows, the counters and the applied index to the files, and waits for the write.
+    /// Writes the overlay, the counters and the applied index to the files, and waits for the write.
     fn flush_overlay(&mut self) -> StorageResult<()> {
         self.finish_batch()?;
         self.complete_batch();

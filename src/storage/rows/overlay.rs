@@ -238,8 +238,8 @@ impl<'a> Merged<'a> {
         }
         self.get_with(row, |value| {
             let known = Known::of(&Meta::decode(value)?)?;
-            // A collection with a long name also has a long row, but is not cached, because reads need the rest of that
-            // row.
+            // A collection can have a long row too, for example if its name is long. It is not cached, because reads
+            // need the row's body.
             if known.collection.is_none() {
                 self.note_long(row, value, known);
             }

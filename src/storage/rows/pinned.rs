@@ -84,7 +84,6 @@ struct PinnedLsm {
     damage: DamageReport,
 }
 
-/// Takes a snapshot of the database.
 pub(super) fn pin_lsm(db: Arc<DB>, damage: DamageReport) -> Box<dyn OrderedStore> {
     let snapshot = db.snapshot();
     // SAFETY: only the lifetime changes. The snapshot refers to the heap-allocated DB, which does not move and is kept

@@ -46,8 +46,8 @@ pub enum ValuePart<'a> {
 
 type SharedFiles = Arc<RwLock<Option<Arc<dyn OrderedStore>>>>;
 
-/// Gives [`RowRead`]s access to an engine's files. Dropping it waits for the running reads and cancels the others, so
-/// that none keeps the files open and the directory can be reopened immediately.
+/// Gives [`RowRead`]s access to an engine's files. Dropping it waits for the running reads and turns later ones into
+/// no-ops, so that the files close and the directory can be reopened immediately.
 pub(super) struct Readable(SharedFiles);
 
 impl Readable {

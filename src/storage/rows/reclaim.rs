@@ -1,8 +1,8 @@
 //! Returns the disk space of dead rows to the file system.
 //!
-//! LMDB never shrinks its file. RocksDB frees space by compactions (`lsm/compactions.rs`), but those of a tree that was
-//! sized for a larger disk may not fit. So on a full disk, and when a file is mostly unused (`shrink`), the live rows
-//! are copied into a new directory that replaces the old one:
+//! LMDB never shrinks its file. RocksDB frees space by compactions (`lsm/compactions.rs`), but if a tree was sized for
+//! a larger disk, they may need more free space than there is. So on a full disk, and when a file is mostly unused
+//! (`shrink`), the live rows are copied into a new directory that replaces the old one:
 //!
 //! 1. `ENGINE.new` is written and synced. If that fails, the old files stay in use.
 //! 2. The engine is closed, and `ENGINE` is renamed to `ENGINE.old`. This is the commit point.
@@ -23,7 +23,7 @@ use crate::disk;
 use crate::ordered::ColdSort;
 use crate::storage::{Engine, StorageResult, SyncJob};
 
-/// Maximum size of a copy, because the shard serves no requests while it is made.
+/// Maximum size of an offline copy of a B+ tree, and of an LSM tree. The shard serves no requests while it is made.
 const COPY_MAX_BYTES: u64 = 256 << 20;
 const LSM_COPY_MAX_BYTES: u64 = 32 << 20;
 const COPY_BATCH_BYTES: usize = 4 << 20;
@@ -35,7 +35,7 @@ const GAIN_MIN_BYTES: u64 = 256 << 10;
 pub(super) const REPLACE_MIN_BYTES: u64 = 16 << 20;
 /// An overlay with deletions and at least this many rows is written soon, however small the files are.
 const WAITING_ROWS_MIN: usize = 128;
-/// Number of garbage rows to sweep before measuring the live rows.
+/// Maximum number of garbage rows to sweep before measuring the live rows.
 const SWEEP_MAX_ROWS: usize = 100_000;
 
 /// A reference count of the background jobs and snapshots that use an engine's files. The files cannot be replaced
@@ -104,8 +104,8 @@ impl RowEngine {
             && if self.writer.is_some() { self.can_start_batch() } else { may_write() }
     }
 
-    /// Completes a finished batch and writes any waiting rows, since an idle engine gets no log entries to trigger
-    /// this.
+    /// Completes a finished batch and writes any waiting rows. An idle engine needs this call, because it gets no
+    /// commits.
     pub(in crate::storage) fn advance_batches(&mut self) -> StorageResult<()> {
         self.retry()?;
         match self.writer {

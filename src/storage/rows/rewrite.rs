@@ -3,7 +3,7 @@
 //! A log entry's tombstones must stay in memory until the entry ends. Rows under a new version need not, because they
 //! are unreachable until the key's row names that version. So the copy goes straight to the files, with a garbage row
 //! that lets the sweep remove it after a crash. The entry itself only deletes that garbage row and replaces the key's
-//! row. Clients cannot observe the difference, so each replica decides independently.
+//! row. Clients cannot tell a copy from a deletion in place, so each replica chooses independently.
 
 use std::io;
 use std::ops::Range;
@@ -50,7 +50,8 @@ impl RowEngine {
         Ok(self.has_room_to_copy(kept_bytes) && memory_bytes > kept_bytes.min(process_memory_bytes() / MEMORY_DIVISOR))
     }
 
-    /// Requires four times `item_bytes`, because a sorted set stores each member twice and the files add overhead.
+    /// Returns whether the disk has room to copy `item_bytes` of items. Allows four times that size, because a sorted
+    /// set stores each member twice and the files add overhead.
     fn has_room_to_copy(&self, item_bytes: u64) -> bool {
         disk::free_bytes(&self.directory).is_none_or(|free| free >= 4 * item_bytes + ROOM_MIN_BYTES)
     }
@@ -62,8 +63,8 @@ impl RowEngine {
         len <= REMOVED_MIN || self.has_room_to_copy(bytes())
     }
 
-    /// Copies a tree without the `removed` ranges, and the element rows that `stays` accepts, to a new version. The
-    /// caller must then replace the key's row. Returns `None` if the disk is too full.
+    /// Copies a collection to a new version: the tree's items outside `removed`, and the element rows that `stays`
+    /// accepts. The caller must then replace the key's row. Returns `None` if the disk is too full.
     pub(super) fn rewrite(
         &mut self,
         tree: &CountedBTree,
@@ -73,7 +74,7 @@ impl RowEngine {
         if self.is_fork_or_view() {
             return self.rewrite_in_view(tree, removed, stays).map(Some);
         }
-        // The batch in flight would overwrite the state row with an older `next_version`.
+        // Wait for the batch in flight, which would overwrite the state row with an older `next_version`.
         while self.has_running_batch() {
             std::thread::sleep(BEHIND_POLL);
         }
@@ -82,7 +83,7 @@ impl RowEngine {
         let state = StateRow { next_version: self.next_version, ..read_state(&*self.files)?.0 };
         rows.put(STATE_ROW.to_vec(), state.encode());
         rows.put(garbage.row(), u64::MAX.to_be_bytes().to_vec());
-        // Reset the bound, so that the sweep finds the garbage row if the copy is abandoned or rolled back.
+        // Reset the sweep's starting point, so that it finds the garbage row if the copy is abandoned or rolled back.
         self.garbage = Front::default();
         self.file_bytes.take();
         match self.write_directly(&mut rows).and_then(|()| self.copy_rest((tree, removed, stays), &mut copy, &mut rows))
@@ -96,8 +97,9 @@ impl RowEngine {
         }
     }
 
-    /// The variant of `rewrite` for a view. A view serves to measure the memory that writes need, and a real rewrite
-    /// needs almost none. So only a short remainder is copied; with a long one, later commands see the tree unchanged.
+    /// The variant of `rewrite` for a view. Writes run on a view only to measure the memory that they need, and a real
+    /// rewrite needs almost none. So only a short remainder is copied; with a long one, later commands see the tree
+    /// unchanged.
     fn rewrite_in_view(
         &mut self,
         tree: &CountedBTree,

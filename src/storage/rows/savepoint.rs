@@ -62,7 +62,7 @@ impl RowEngine {
         }
         self.overlay.roll_back();
         self.heads.roll_back();
-        // The rollback may have restored rows before these bounds.
+        // The rollback may have restored rows that precede the lower bounds in `first_times`.
         self.first_times = FirstTimes::default();
     }
 }

@@ -37,7 +37,6 @@ impl<'a> RowSet<'a> {
         self.0.scan(cursor, count, &mut |member, _| visit(member))
     }
 
-    /// Visits one random member.
     pub fn random(&self, rng: &mut Rng, visit: &mut dyn FnMut(&[u8])) -> StorageResult<()> {
         self.0.random(rng, &mut |member, _| {
             visit(member);

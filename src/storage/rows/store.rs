@@ -48,8 +48,8 @@ pub(super) trait OrderedStore: Send + Sync {
     /// Opens a read view. No batch starts while a view is alive, and a batch in flight changes only rows that the
     /// overlay covers. The exception is a prefetch's view, which may see any state and must keep the caches correct.
     fn view(&self) -> StorageResult<Box<dyn StoreView + '_>>;
-    /// Atomically deletes the ranges and then applies `rows`. Views opened afterwards see the batch. It survives a
-    /// process crash, although in an LSM tree that is guaranteed only after a sync job.
+    /// Atomically deletes the ranges and then applies `rows`. Views opened afterwards see the batch. In a B+ tree it
+    /// survives a process crash at once; in an LSM tree only after a sync job.
     fn write(&self, rows: &Rows, removed: &[RowRange]) -> StorageResult<()>;
     /// Sets the feature level, which limits the formats that later writes may use.
     fn set_level(&self, _level: Level) {}

@@ -1,4 +1,5 @@
-//! Removes the garbage rows of deleted collections and databases, in bounded steps.
+//! Removes the rows of deleted data in bounded steps. A `Garbage` row names each such collection, database, consumer
+//! group or trimmed part of a stream until its rows are gone.
 
 use super::RowEngine;
 use super::field_times::{field_due_prefix, field_due_row};
@@ -120,7 +121,7 @@ impl RowEngine {
     }
 
     /// Scans the keys of a flushed database and marks their collections as garbage. A B+ tree deletes each key as it is
-    /// scanned; an LSM tree deletes them all as a range at the end, and resumes the scan at `resume`.
+    /// scanned. An LSM tree deletes them all as a range at the end, so each step continues at the row key `resume`.
     fn sweep_database(&mut self, physical: Physical, resume: Vec<u8>, limit: usize) -> StorageResult<usize> {
         let mut range = RowRange::with_prefix(key_prefix(physical));
         let whole = range.clone();

@@ -105,7 +105,6 @@ impl StoreView for WatchedView<'_> {
     }
 }
 
-/// Opens an engine over a [`Watched`] store.
 pub(super) fn open_watched(name: &str, path: &Path) -> (RowEngine, Arc<Watch>) {
     let options = RowOptions::default();
     let (inner, order, flush): (Box<dyn OrderedStore>, _, _) = match name {
@@ -594,7 +593,7 @@ fn what_expires_at_one_moment_is_swept_without_meeting_what_is_gone() {
                 + engine.expire_fields_due(now, 100, &mut |_, _, _| fields += 1).unwrap();
             index += 1;
             engine.commit(index).unwrap();
-            // A shard queries both after each entry.
+            // Search for the earliest expiries too, as a shard does through `has_due`.
             let _ = (engine.next_expiry(), engine.next_field_expiry());
             if swept == 0 {
                 break;

@@ -22,13 +22,13 @@ pub(super) type VisitPosition<'v> = dyn FnMut(Position, &[u8], &Meta<'_>) -> Sto
 
 /// Up to this many keys, a random key is chosen uniformly from all of them.
 const COUNTED_MAX: u64 = 64;
-/// In a larger database, it is chosen among this many keys after a random position. That evens out the bias from
+/// In a larger database, a random key is one of this many that follow a random position. That reduces the bias from
 /// unequal gaps between positions.
 const RANDOM_WINDOW: usize = 16;
 /// Maximum rows scanned to fill that window, since expired keys do not count towards it.
 const RANDOM_ROWS_MAX: usize = 256;
-/// Maximum number of random positions to try. A position in an empty slot is retried; otherwise the first keys after
-/// the slots of other shards would be chosen far too often.
+/// Maximum number of random positions to try. A position is rejected if no key follows it in its slot. Otherwise the
+/// first keys after a gap, such as the slots of other shards, would be chosen far too often.
 const RANDOM_POSITIONS_MAX: usize = 8;
 /// Maximum rows scanned for any live key after random sampling has found none.
 const RANDOM_FALLBACK_ROWS_MAX: usize = 100_000;
@@ -278,7 +278,6 @@ impl RowEngine {
         Ok((keys, first))
     }
 
-    /// Returns a random live key.
     pub(super) fn pick_random_key(&self, db: Db, now: UnixMs, rng: &mut Rng) -> StorageResult<Option<Vec<u8>>> {
         let Some(database) = self.databases.get(db).filter(|database| database.len > 0) else { return Ok(None) };
         let (reads, physical) = (self.reads(), database.physical);

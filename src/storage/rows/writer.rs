@@ -22,8 +22,8 @@ use crate::storage::{StorageError, StorageResult, SyncJob};
 const ROWS_GROWTH_SHARED: usize = 8;
 /// The minimum row factor for one engine, and the factor for the byte limit.
 const GROWTH_MIN: usize = 2;
-/// The overlay's capacity is divided into this many parts. Each part used beyond the first half causes one pause, so
-/// that writes slow down gradually instead of stalling for a whole commit.
+/// The overlay's capacity is divided into this many parts. Once it is half full, writes pause once for each further
+/// part that fills, so that they slow down gradually instead of stalling for a whole commit.
 const ROOM_PARTS: usize = 256;
 /// With less free space on the disk or in the map, batches are written synchronously, so that writes are rejected as
 /// soon as one does not fit.
@@ -42,7 +42,7 @@ struct Batch {
     thread: JoinHandle<StorageResult<()>>,
     /// The index of the batch's last log entry.
     index: u64,
-    /// The number of parts that need no further pause. Starts at half of `ROOM_PARTS`.
+    /// The fill level, in `ROOM_PARTS`, up to which writes have already paused. Starts at half full.
     paused_parts: AtomicUsize,
     used_parts: usize,
 }
@@ -151,8 +151,8 @@ impl RowEngine {
         matches!(&self.writer, Some(Writer(Some(batch))) if batch.thread.is_finished())
     }
 
-    /// Waits for the batch in flight, if any. Returns false if it failed on a full disk; that may be over by now, so
-    /// the next write reports any error. Must not be called under a savepoint.
+    /// Waits for the batch in flight, if any. Returns false if it failed on a full disk. That is not an error, because
+    /// the disk may have room by now; the next write will tell. Must not be called under a savepoint.
     pub(super) fn finish_batch(&mut self) -> StorageResult<bool> {
         let Some(batch) = self.writer.as_mut().and_then(|writer| writer.0.take()) else { return Ok(true) };
         let panicked = |_| Err(io::Error::other("the thread that writes the B+ tree panicked").into());

@@ -136,8 +136,6 @@ impl RowEngine {
         Ok(self.rewrite(&head.tree, std::slice::from_ref(ranks), Some(&stays))?.map(|tree| Head { tree, ..head }))
     }
 
-    /// Removes the key if `old` is `Some`. The caller has already decided that it must go, for example because it has
-    /// expired.
     fn remove_if_present(&mut self, at: Address<'_>, old: Option<Known>) -> StorageResult<()> {
         match old {
             Some(_) => self.replace(at, old, None),

@@ -18,7 +18,8 @@ use crate::types::{Db, SlotSet, UnixMs};
 pub struct Fork {
     store: Store,
     included: BTreeMap<Db, HashSet<Vec<u8>>>,
-    /// For each database flushed or swapped in the fork, the real database that holds its remaining keys, if any.
+    /// For each database flushed or swapped in the fork, the real database from which its keys are included. `None`
+    /// after a flush.
     origins: BTreeMap<Db, Option<Db>>,
     /// Total length of the included keys' names.
     name_bytes: usize,
@@ -67,7 +68,6 @@ impl Fork {
         Ok(())
     }
 
-    /// Returns whether a key has been included.
     pub fn has(&self, db: Db, key: &[u8]) -> bool {
         self.included.get(&db).is_some_and(|keys| keys.contains(key))
     }

@@ -11,8 +11,8 @@ pub trait Observer: Send + Sync {
     fn before_write(&self, store: &Store, key: &[u8]);
     /// Called when any keys in these slots may have been added, removed or changed.
     fn slots_change(&self, slots: &SlotSet);
-    /// Called when a migration of these empty slots to this shard starts. Each loaded key is later reported through
-    /// `before_write`.
+    /// Called when these slots, which are still empty, start migrating to this shard. Each loaded key is later reported
+    /// through `before_write`.
     fn slots_arrive(&self, _slots: &SlotSet) {}
     /// Called when the shard gains or loses slots. `lost` also covers slots whose incoming migration was abandoned.
     fn ownership_changes(&self, gained: &SlotSet, lost: &SlotSet) {

@@ -1,4 +1,5 @@
-//! Tracks which slots the shard owns, which are locked by transactions, and which are hidden.
+//! Tracks which slots the shard owns, which are locked, and which are hidden. Here a slot counts as *locked* if a
+//! transaction has locked it or any of its keys; `shard/locks` knows which keys.
 
 use super::Store;
 use crate::storage::hidden::Hidden;
@@ -56,8 +57,8 @@ impl Default for Visibility {
 }
 
 impl Store {
-    /// Sets the slots that the shard owns, and the other slots that may have keys. `has_given` says that some of the
-    /// latter may be owned again. Changes no key, and also applies to engines that are ahead of the log.
+    /// Sets the slots that the shard owns, and the other slots that may have keys. `has_given` says that the shard may
+    /// own some of the hidden slots again. Changes no key, and also applies to engines that are ahead of the log.
     pub fn set_slots(&mut self, owned: SlotSet, hidden: SlotSet, has_given: bool) {
         self.note_ownership(&owned.difference(self.owned()), &self.owned().difference(&owned));
         if hidden != self.slots.hidden {
@@ -72,7 +73,8 @@ impl Store {
         (slots.owned, slots.hidden, slots.has_given) = (owned, hidden, has_given);
     }
 
-    /// Unlocks the `freed` slots, then locks the `taken` ones. `oldest` is the time of the oldest remaining lock.
+    /// Unlocks the `freed` slots, which have lost their last lock, then locks the `taken` ones, which have got their
+    /// first. `oldest` is the time of the oldest remaining lock.
     pub fn set_locked(&mut self, taken: &[Slot], freed: &[Slot], oldest: Option<UnixMs>) {
         let slots = &mut self.slots;
         for &slot in freed {
@@ -90,7 +92,7 @@ impl Store {
         slots.locked_since = oldest;
     }
 
-    /// Returns whether the shard executes commands on a slot: it owns the slot, and no transaction has locked it.
+    /// Returns whether the shard owns a slot, and neither the slot nor any of its keys is locked.
     #[inline]
     pub fn serves(&self, slot: Slot) -> bool {
         self.slots.served.contains(slot)
@@ -150,7 +152,6 @@ impl Store {
         self.slots.has_arrivals
     }
 
-    /// Marks the shard as part of a cluster.
     pub fn join_cluster(&mut self) {
         self.slots.is_in_cluster = true;
     }

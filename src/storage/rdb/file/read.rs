@@ -88,7 +88,7 @@ enum Length {
 
 /// The unread remainder of a value that is returned in parts.
 enum Rest {
-    /// `head_bytes` is the length of the prefix that precedes the count in each part.
+    /// `count` items are left. Each part starts with the same `head_bytes` bytes, followed by its own item count.
     Items {
         head_bytes: usize,
         count: u64,
@@ -115,15 +115,15 @@ pub struct FileReader<R> {
     is_preamble: bool,
     ended: bool,
     part_bytes: usize,
-    /// Whether strings and hashes with expiring fields are also returned in parts.
+    /// Whether `part_bytes` also applies to strings, and to hashes with expiring fields.
     splits_all: bool,
     skips_entries: bool,
     rest: Option<Rest>,
     skipped: Option<streams::Skipped>,
 }
 
-/// Converts a DUMP payload from another server into one that RESTORE accepts at every feature level, if the value
-/// allows. Does not verify the checksum.
+/// Converts a DUMP payload from another server into one that RESTORE accepts at every feature level, or at the lowest
+/// level that can represent the value. Does not verify the checksum.
 ///
 /// # Errors
 /// If kvorum cannot store the value.
@@ -353,7 +353,7 @@ impl<R: Read> FileReader<R> {
                     if let Some(what) = self.unsupported.take() {
                         return Ok(Some(Record::Unsupported(self.db, key, what)));
                     }
-                    // Old versions of Redis could save an empty collection. All versions skip it.
+                    // Old versions of Redis could save an empty collection. Skip it, as current versions do.
                     if matches!(self.taken[..], [form, 0] if kinds::COUNTED.contains(&form)) {
                         (expires_at, idle_seconds, frequency) = (None, None, None);
                         continue;

@@ -111,7 +111,6 @@ impl<W: Write> FileWriter<W> {
         Output::new(&mut self.gathered, false)
     }
 
-    /// Writes an auxiliary field.
     pub fn aux(&mut self, name: &[u8], value: &[u8]) -> io::Result<()> {
         self.gathered.push(OP_AUX);
         let mut out = self.output();
@@ -120,7 +119,6 @@ impl<W: Write> FileWriter<W> {
         self.flush_if_large()
     }
 
-    /// Writes a function library.
     pub fn library(&mut self, text: &[u8]) -> io::Result<()> {
         self.gathered.push(OP_FUNCTION);
         self.output().string(text);
@@ -153,7 +151,6 @@ impl<W: Write> FileWriter<W> {
         }
     }
 
-    /// Writes a key and its value.
     pub fn object(
         &mut self,
         key: &[u8],

@@ -1,4 +1,4 @@
-//! Decodes streams.
+//! Decodes and validates the RDB stream types.
 
 use super::super::input::{Input, Memory};
 use super::super::kinds::{STREAM, STREAM_3, STREAM_4, STREAM_5};
@@ -78,7 +78,7 @@ pub(in super::super) fn load_node(input: &mut Input<'_>) -> Result<StreamNode, D
     let master = <[u8; ID_BYTES]>::try_from(&*name).map_err(|_| input.error("a node key that is not a stream ID"))?;
     let packed = input.string()?;
     let items = listpack::decode(&packed, &mut input.memory)?;
-    // The items that are kept are charged again below, entry by entry.
+    // Refund the listpack items: `entry` charges again for each entry that is kept.
     input.memory.refund_items(items.len());
     let node = node(StreamId::from_bytes(master), &items, &mut input.memory).map_err(|reason| input.error(reason))?;
     let counts = [items[0], items[1]].map(|item| item.int().map_or(0, listpack::int_bytes));

@@ -155,8 +155,8 @@ fn save_group(group: &StreamGroup, form: u8, out: &mut Output<'_>) {
     let (released, nameless): (Vec<_>, _) =
         (group.released.iter().map(|it| it.id).collect(), StreamConsumer::default());
     if form != STREAM_5 && !released.is_empty() {
-        // Older formats need a consumer for every pending entry. The delivery time of 0 lets any other consumer claim
-        // it.
+        // Older formats need a consumer for every pending entry, so released entries go to one with an empty name.
+        // Their delivery time of 0 lets any other consumer claim them.
         if consumers.first().is_none_or(|(first, _)| !first.name.is_empty()) {
             consumers.insert(0, (&nameless, Vec::new()));
         }

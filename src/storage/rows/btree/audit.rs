@@ -2,7 +2,7 @@
 //!
 //! A corrupt page number can point to a stale copy of a page, whose rows have valid checksums. Such a copy is also on
 //! the free list, so only this check detects it. It reads the branch pages and the free list, about one percent of the
-//! file.
+//! file. It does not read the leaves, so the overflow pages of rows are not checked.
 
 use super::header::{Header, Root};
 use super::page::{Fault, META_PAGES, Page, Pages, u64_at};
@@ -20,7 +20,8 @@ struct Audit<'p> {
     last_transaction: u64,
 }
 
-/// Checks the allocation of all pages. Returns early once `is_cancelled` is true, which must then stay true.
+/// Checks the pages of the free list, and the branch and leaf pages of the rows. Returns early once `is_cancelled` is
+/// true, which must then stay true.
 pub(super) fn audit(pages: &Pages, header: &Header, is_cancelled: &dyn Fn() -> bool) -> Result<(), Fault> {
     let truncated = |page| Fault { page, what: "is missing: the file is truncated" };
     // LMDB does not write trailing pages that are already free. The free list must name them, so the file's size bounds

@@ -1,4 +1,4 @@
-//! A cursor over the tree's pages, with checks that detect corruption that would hide a row.
+//! A cursor over the tree's pages. Its checks detect corruption that would hide a row.
 
 use smallvec::SmallVec;
 

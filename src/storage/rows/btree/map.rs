@@ -1,8 +1,9 @@
-//! A read-only memory map of a file that survives truncation and unreadable sectors.
+//! A read-only memory map whose readers survive a truncated file and unreadable sectors.
 //!
-//! The kernel raises SIGBUS when it cannot provide a mapped page (mmap(2)). If the address belongs to a [`FileMap`], the
-//! handler marks that map as faulted and replaces the page with zeros, so the read returns and its caller reports damage.
-//! A map is used instead of `pread` because a lookup would otherwise cost one system call for each level of the tree.
+//! The kernel raises SIGBUS when it cannot provide a mapped page (mmap(2)). If the address belongs to a [`FileMap`],
+//! the handler marks that map as faulted and replaces the page with zeros, so the read returns and its caller reports
+//! damage. A map is used instead of `pread` because a lookup would otherwise cost one system call for each level of the
+//! tree.
 #![allow(unsafe_code)]
 
 use std::ffi::{c_int, c_void};
@@ -15,7 +16,8 @@ use std::sync::OnceLock;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 
-/// Linux truncates one request to the device's read-ahead or maximum transfer size, which is usually at least this.
+/// Size of one `MADV_WILLNEED` request. Linux truncates a request to the device's read-ahead or maximum transfer size,
+/// which is usually at least this.
 const ADVICE_MAX_BYTES: usize = 128 << 10;
 
 /// The address range of one map. Regions form a list that only grows, so the signal handler can read it without a lock.

@@ -59,8 +59,8 @@ fn ended() -> std::io::Error {
 }
 
 impl BTreeStore {
-    /// Bypasses the mirror's own journal. The source's journal is copied like any other rows, and loaded when the copy
-    /// is reopened.
+    /// Commits rows to a mirror without deferring any. The source's journal is copied like any other rows, and loaded
+    /// when the copy is reopened.
     fn write_copied(&self, rows: &[Change<'_>], removed: &[RowRange]) -> StorageResult<()> {
         self.commit(rows, removed, &self.last().tree.coverage, Journal::default())
     }

@@ -42,7 +42,6 @@ impl Origin {
     }
 }
 
-/// The rows as of one commit.
 pub(super) struct Tree {
     origin: Origin,
     header: Header,
@@ -128,7 +127,6 @@ impl Tree {
         result.map_err(|fault| self.origin.damaged(fault))
     }
 
-    /// See [`audit`].
     pub(super) fn audit(&self) -> StorageResult<()> {
         self.audit_until(&|| false)
     }
@@ -152,7 +150,7 @@ impl Tree {
 
     #[inline]
     fn stored<'t>(&'t self, node: &Node<'t>) -> Result<&'t [u8], Fault> {
-        // Verify the page count in this header, because LMDB uses it to free the pages.
+        // Verify the page count in the overflow page's header, because LMDB uses it to free the pages.
         if let Some(page) = node.overflow()
             && self.pages.overflow_pages(page)? != self.pages.pages_for(node)
         {
@@ -174,7 +172,7 @@ impl Tree {
     }
 
     fn request_value(&self, pages: Range<u64>) {
-        // Probe the second-to-last page, because verifying a key reads the first and the last.
+        // Probe the second-to-last page: verifying the row's key may have loaded the first and the last.
         if pages.end - pages.start >= LONG_VALUE_PAGES && !self.pages.is_in_memory(pages.end - 2) {
             self.pages.will_need(pages);
         }

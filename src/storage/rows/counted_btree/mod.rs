@@ -22,7 +22,8 @@
 //!
 //! # Limits
 //! A leaf with more than one item has at most [`NODE_MAX_BYTES`]; a larger item gets its own leaf. A node that becomes
-//! small is merged with a neighbour, except after a removal at either end, where further removals will empty it anyway.
+//! small is merged with a neighbour if the two fit together, except after a removal at either end, where further
+//! removals will empty it anyway.
 
 mod node;
 mod read;

@@ -94,7 +94,6 @@ pub(super) fn search(leaf: &[u8], bound: &[u8]) -> StorageResult<(usize, u64, bo
     Ok((offset, before, false))
 }
 
-/// Encodes items in the format of a leaf.
 pub(super) fn encode_items(items: &[&[u8]]) -> Vec<u8> {
     let room = items.iter().map(|item| varint_bytes(item.len() as u64) + item.len()).sum();
     let mut bytes = Vec::with_capacity(room);
@@ -155,7 +154,6 @@ fn take_entry<'n>(rest: &mut &'n [u8]) -> Option<(u64, u64, &'n [u8])> {
     Some((take_varint(rest)?, take_varint(rest)?, take_run(rest)?))
 }
 
-/// Decodes all entries of an inner node.
 pub(super) fn entries(mut inner: &[u8]) -> StorageResult<Vec<Entry<'_>>> {
     let mut all = Vec::new();
     while !inner.is_empty() {
@@ -208,8 +206,8 @@ impl<'n> Child<'n> {
         }
     }
 
-    /// Requires empty separators. An entry is then three varints, which can be parsed backwards because only a varint's
-    /// last byte has its high bit clear.
+    /// Like `search_forwards`, but from the end. Requires empty separators: an entry is then three varints, which can
+    /// be parsed backwards because only a varint's last byte has its high bit clear.
     fn search_backwards(inner: &'n [u8], count: u64, index: u64) -> Option<Self> {
         let varint_before = |end: usize| {
             let (_, earlier) = inner[..end].split_last()?;
@@ -261,9 +259,9 @@ pub(super) fn encode_entries(entries: &[Entry<'_>]) -> Vec<u8> {
 /// Where items are being inserted, which determines how to split a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Growth {
-    /// At the front of the tree: fill the last part.
+    /// At the front of the tree: leave room only in the first part.
     Front,
-    /// At the end of the tree: fill the first part.
+    /// At the end of the tree: leave room only in the last part.
     Back,
     /// Elsewhere: leave room in both halves.
     Middle,

@@ -133,7 +133,7 @@ impl Compactions {
         let job = move || {
             let new = match fill {
                 Fill::Full => has_deletions(&db)?.then_some(1),
-                // Raise `ttl` in step with time, which excludes the files of later writes.
+                // Raise `ttl` as time passes, so that files written since the disk was full stay younger than it.
                 Fill::Tight => old.filter(|_| is_compacting(&db)).map(|ttl_s| ttl_s + RECLAIM_PERIOD_S),
                 Fill::Roomy => None,
             };
@@ -150,7 +150,7 @@ impl Compactions {
     }
 }
 
-/// Returns the free space that compactions may plan to use: half of the disk's. The rest is for the log and for
+/// Returns the space that compactions may plan to use: half of the disk's free space. The rest is for the log and for
 /// flushes, which continue meanwhile.
 fn room_bytes(db: &DB) -> u64 {
     crate::disk::free_bytes(db.path()).unwrap_or(u64::MAX) / 2

@@ -2,8 +2,8 @@
 //!
 //! A compaction writes its output before it deletes its input, so on a full disk it must fit into the part of the
 //! node's [reserve](crate::disk::Reserve) that is lent to it. That is about 1/32 of the disk, and all sizes derive from
-//! it. Memtables, files and levels reach their maximum sizes on a disk of 32 GiB. A tiny disk, whose reserve could not
-//! hold any compaction, also gets the maximum sizes.
+//! it. On a disk of 32 GiB or more, memtables, files and levels all have their maximum sizes. A tiny disk, whose
+//! reserve could not hold any compaction, also gets the maximum sizes.
 
 use rocksdb::Options;
 
@@ -26,8 +26,8 @@ impl Geometry {
         Self { room_bytes: (shaped_for_bytes / DISK_FRACTION).max(16 * MIB), fits_reserve }
     }
 
-    /// Returns whether a compaction fits into space lent from the reserve. If not, flushes would only consume that
-    /// space permanently.
+    /// Returns whether a compaction fits into the space that the reserve can lend. If not, the engine asks for none,
+    /// because flushes would use it up and no compaction could return it.
     pub(super) fn fits_reserve(self) -> bool {
         self.fits_reserve
     }
@@ -62,8 +62,8 @@ impl Geometry {
     }
 
     pub(super) fn apply(self, options: &mut Options) {
-        // Set RocksDB's own flush threshold just high enough that no write starts with a memtable of that size. After a
-        // full disk, RocksDB resumes only once this much space is free.
+        // Set RocksDB's own flush threshold above ours, so that it is never reached at the start of a write. Keep it
+        // low, because after a full disk RocksDB resumes only once this much space is free.
         options.set_write_buffer_size((self.memtable_bytes() + self.memtable_bytes().min(4 * MIB)) as usize);
         options.set_target_file_size_base((self.room_bytes / 16).min(64 * MIB));
         options.set_max_bytes_for_level_base(self.base_level_bytes());

@@ -35,8 +35,8 @@ const STRIPES: usize = 64;
 const STRIPE_MIN_BYTES: usize = 16 << 10;
 /// Maximum length of a cached value. Large enough for the nodes of counted trees.
 const VALUE_MAX_BYTES: usize = 2048;
-/// The capacity for a longer value is rounded up to a multiple of twice this, so that a growing tree node can be
-/// updated in place.
+/// A value up to this size gets no spare capacity. A longer one's capacity is rounded up to a multiple of twice this,
+/// so that a growing tree node can be updated in place.
 const EXACT_MAX_BYTES: usize = 512;
 /// The value length that marks an absent row.
 const ABSENT: usize = u16::MAX as usize;

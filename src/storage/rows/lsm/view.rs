@@ -23,8 +23,8 @@ pub(super) struct ReadCaches {
     gaps: Mutex<Gaps>,
     /// Held exclusively during a write, and shared by readers while they cache a result.
     writing: RwLock<()>,
-    /// Number of completed writes. A read caches its result only if this has not changed since it began, so writes
-    /// never wait for a read.
+    /// Number of completed writes. A read caches its result only if this has not changed since it began, so a write
+    /// need not wait for reads of the database.
     writes: AtomicU64,
     options: ReadOptions,
     memory_options: ReadOptions,
@@ -67,7 +67,7 @@ impl ReadCaches {
         self.writes.fetch_add(1, Ordering::Release);
         let mut gaps = self.gaps.lock();
         // The rows of a deleted collection or database are never looked up again, so they may stay cached. But a range
-        // that spans several row tags precedes a copy from another replica, whose rows may have the same keys.
+        // across several row tags clears the engine for a copy from another replica, which may reuse the same row keys.
         if written.is_err() || removed.iter().any(|range| range.start.first() != range.end.first()) {
             self.owner.store(Owner::unused().0, Ordering::Release);
             *gaps = Gaps::default();

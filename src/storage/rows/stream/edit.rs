@@ -151,8 +151,8 @@ impl TrimSteps for RowStreamEdit<'_> {
 
     fn trim_first_node(&mut self, node: &NodeMark, threshold: Threshold) -> StorageResult<u64> {
         let mut len = self.state.head.len;
-        // Leave later nodes alone. This node normally keeps at least one entry, unless only its deleted entries are
-        // past the threshold.
+        // Remove only entries of this node. It may lose all its live entries, if the threshold would keep only deleted
+        // ones.
         let mut left = node.live;
         let removed = self.remove_front(|id| {
             let goes = left > 0

@@ -204,7 +204,6 @@ pub(super) fn decode_node(master: StreamId, value: &[u8]) -> StorageResult<NodeM
 
 // ---- groups ----
 
-/// The decoded row of a group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct GroupRow {
     pub(super) head: GroupHead,
@@ -355,7 +354,6 @@ pub(super) fn rank_of(row: &[u8]) -> StorageResult<Rank> {
 
 // ---- consumers ----
 
-/// The decoded row of a consumer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ConsumerRow {
     pub(super) head: ConsumerHead,

@@ -52,7 +52,6 @@ impl RowStreamEdit<'_> {
         Ok(())
     }
 
-    /// Returns the smallest pending ID of a group or consumer.
     fn first_pending(&self, owner: Owner) -> StorageResult<StreamId> {
         let mut first = StreamId::MIN;
         self.view().pending_ids(owner, IdRange::ALL, |id, _| {

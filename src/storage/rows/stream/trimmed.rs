@@ -33,7 +33,7 @@ impl RowStream<'_> {
         Ok([entries, nodes])
     }
 
-    /// Returns the node that follows the one with this master ID, which must not be the current tail.
+    /// Returns the node after the one whose master ID is `master`. `master` must not be that of the current tail.
     fn node_after(&self, master: StreamId) -> StorageResult<Option<NodeMark>> {
         let mut next = Some(self.state.tail).filter(|tail| tail.live > 0);
         let mut rows = node_rows(self.version, IdRange::ALL);

@@ -40,7 +40,6 @@ fn missing(what: &'static str) -> StorageError {
     StorageError::Corrupt { what, detail: "a row is missing".to_owned() }
 }
 
-/// Decodes the fields and values in an entry's row.
 fn decode_fields<'r>(value: &'r [u8], fields: &mut Vec<(&'r [u8], &'r [u8])>) -> StorageResult<()> {
     let mut reader = Reader::new(value, "entry of a stream");
     let count = reader.varint()?;

@@ -47,8 +47,8 @@ impl Read for ReadAt<'_> {
 }
 
 impl<R: Read> FileReader<R> {
-    /// Skips the entries of large streams, which [`next_stream_commands`](FileReader::next_stream_commands) then
-    /// returns.
+    /// Makes the reader skip the entries of large streams. [`next_stream_commands`](FileReader::next_stream_commands)
+    /// returns them later.
     pub(crate) fn with_stream_entries_apart(self) -> Self {
         Self { skips_entries: true, ..self }
     }

@@ -1,6 +1,7 @@
 //! Reads the raw bytes of one value from a file, parsing only enough to find its end.
 //!
-//! A value is converted to an older RDB type if that can represent it, so that a partly upgraded cluster can load it.
+//! Streams of Redis 8.6 and later, and expiring hashes of Valkey or of Redis's release candidates, are converted to the
+//! types of Redis 7.2 or 7.4 where possible, so that a partly upgraded cluster can load it.
 
 use std::io::Read;
 use std::ops::Range;
@@ -112,8 +113,9 @@ impl<R: Read> FileReader<R> {
         self.take(length).map(drop)
     }
 
-    /// Splits large collections and strings into parts of at least `part_bytes`, except for the last part. A key's
-    /// record holds the first part, and [`Self::next_part`] returns the others.
+    /// Makes the reader split large collections and strings into parts of at least `part_bytes`, except for the last
+    /// part. Streams and values stored as one packed or compressed string are not split. A key's record holds the first
+    /// part, and [`Self::next_part`] returns the others.
     pub fn in_parts(self, part_bytes: usize) -> Self {
         Self { part_bytes, splits_all: true, ..self }
     }
