@@ -67,7 +67,7 @@ pub enum FailPoint {
     ConversionDecided,
     /// The first group of the converting server has elected its raft core.
     ConversionElected,
-    /// A leader has locked slots, but has not responded.
+    /// A leader has locked keys or slots, but has not responded.
     TransactionLocked,
     /// A replica has run its part of a trial, but has not responded.
     TransactionTried,
@@ -77,7 +77,7 @@ pub enum FailPoint {
     TransactionDecided,
     /// A leader has committed a transaction, but has not responded.
     TransactionCommitted,
-    /// A leader has applied a `Settle`, but has not responded.
+    /// A leader has applied a `Settle` or a `Withdraw`, but has not responded.
     TransactionSettling,
     /// A leader has dropped its record of a committed transaction.
     TransactionForgotten,
@@ -186,7 +186,7 @@ pub fn holds_read() -> bool {
     matches!(*HELD_READ.lock(), HeldRead::Held)
 }
 
-/// Blocks if `hold_read` has selected this row. Called wherever a row is read from an engine's files.
+/// Blocks if `hold_read` has selected this row. Called when an engine looks up a row in its files.
 #[inline]
 pub fn reach_read(row: &[u8]) {
     if WANTS_READ.load(Relaxed) {

@@ -216,7 +216,7 @@ impl Level {
     pub(crate) const PREFIX_WALKS: Self = Self(8);
     /// The B+ tree's file has a journal of its slot index.
     pub(crate) const SLOT_JOURNAL: Self = Self(8);
-    /// Transactions across shards lock keys instead of their slots.
+    /// Transactions across shards can lock keys instead of their slots.
     pub(crate) const KEY_LOCKS: Self = Self(8);
     /// Slot leases cover all channels and patterns, so PUBLISH skips the nodes without a subscriber.
     pub(crate) const ROUTED_MESSAGES: Self = Self(8);

@@ -51,7 +51,7 @@ pub const OUTCOME_TABLES_MAX_BYTES: usize = 64 * 1024 * 1024;
 pub const OUTCOME_RETENTION: Duration = Duration::from_secs(30);
 /// How long a request waits at a migration's target for an announced hand-over, before it retries at the source.
 pub const TAKE_WAIT_MAX: Duration = Duration::from_millis(50);
-/// How long a command waits for slots that a transaction has locked, before it fails with a retryable error.
+/// How long a command waits for keys or slots that a transaction has locked, before it fails with a retryable error.
 pub const LOCK_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Default of `cross-shard-max-ms`.
 pub const CROSS_SHARD_MAX_MS_DEFAULT: u64 = 3_600_000;
@@ -77,7 +77,8 @@ pub const ENTRY_TARGET_BYTES: usize = 1024 * 1024;
 pub const DRY_RUN_MAX_COMMANDS: usize = 256;
 /// Keys per engine and database that a keyspace change examines for one log entry. Writes wait during that step.
 pub const KEYSPACE_STEP_MAX_KEYS: usize = 4096;
-/// Maximum keys that one expiry sweep removes. Replicas must agree on this, so changing it needs a feature level.
+/// Maximum keys that one expiry sweep removes from each engine. Replicas must agree on this, so changing it needs a
+/// feature level.
 pub const EXPIRE_SWEEP_MAX_KEYS: u32 = 1000;
 /// If an expiry sweep holds the store for longer than this, later sweeps get fewer keys.
 pub const EXPIRE_SWEEP_MAX: std::time::Duration = std::time::Duration::from_millis(5);
@@ -175,8 +176,8 @@ pub const PEER_QUEUE_MAX_BYTES: usize = 32 * 1024 * 1024;
 pub const PEER_CHUNK_BYTES: usize = 256 * 1024;
 /// How long published messages are retried to an unresponsive node. After that, all messages queued for it are dropped.
 pub const PUBLISH_RETRY_MAX: Duration = Duration::from_secs(10);
-/// How long a node may cache the set of slots in which another node has subscribers. SSUBSCRIBE waits up to this long
-/// for an unresponsive node.
+/// How long a node may cache the set of slots in which another node has subscribers. A subscription waits up to this
+/// long for an unresponsive node.
 pub const SLOT_LEASE: Duration = Duration::from_secs(2);
 /// Maximum nodes that one PUBSUB command queries concurrently.
 pub const PUBSUB_QUESTIONS_IN_FLIGHT_MAX: usize = 64;
@@ -334,7 +335,7 @@ pub const SAMPLED_KEYS_TRACKED_MAX: usize = 256;
 pub const SAMPLED_KEYS_REPORTED_MAX: usize = 16;
 /// Keys that KEYSPACE HOT lists.
 pub const HOT_KEYS_SHOWN_MAX: usize = 16;
-/// Maximum length of a key that HOTKEYS and the balancer keep.
+/// HOTKEYS and the balancer truncate the keys that they track to this length.
 pub const HOT_KEY_MAX_BYTES: usize = 1024;
 /// Appends per group whose completion times the log keeps. More than can be in flight.
 pub const FLUSH_TIMES_KEPT: usize = 2 * PROPOSALS_IN_FLIGHT_MAX;

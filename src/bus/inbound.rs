@@ -43,7 +43,6 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(250);
 /// How long unsolicited pongs are sent while the limit on requests in flight is reached.
 const FULL_MAX: Duration = Duration::from_secs(10);
 
-/// An incoming connection.
 pub(super) struct Inbound {
     pub(super) node: NodeId,
     pub(super) address: SocketAddr,
@@ -52,8 +51,7 @@ pub(super) struct Inbound {
     pub(super) counters: Counters,
     /// When data last arrived, in ms after `since`.
     heard_ms: AtomicU64,
-    /// When the reader last started to have input without a pause, in ms after `since`. `u64::MAX` while it is waiting
-    /// for input.
+    /// When the current backlog of input began, in ms after `since`. `u64::MAX` while the reader is waiting for input.
     behind_since_ms: AtomicU64,
     /// The number of silence checks since data last arrived. Unlike elapsed time, this does not advance while this
     /// process is paused.
@@ -111,7 +109,7 @@ impl Inbound {
 }
 
 impl Bus {
-    /// Returns the longest time for which any incoming forwarding connection has had a continuous backlog of input.
+    /// Returns the age of the oldest current backlog of input on an incoming forwarding connection, if any has one.
     pub(crate) fn forward_backlog_age(&self) -> Option<Duration> {
         let age =
             |it: &Arc<Inbound>| it.since.elapsed().checked_sub(Duration::from_millis(it.behind_since_ms.load(Relaxed)));
@@ -130,7 +128,6 @@ impl Bus {
     }
 }
 
-/// The limits on incoming connections, for each kind of peer.
 struct ConnectionLimits {
     /// Connections that have not completed the handshake.
     greetings: Arc<Lobby>,
@@ -268,7 +265,8 @@ async fn greet(shared: &Shared, socket: Socket) -> Result<Greeted, GreetingError
 async fn read(shared: Arc<Shared>, inbound: Arc<Inbound>, mut reader: FrameReader<ReadHalf<BusStream>>) {
     let places_max = if inbound.is_member { BUS_REQUESTS_IN_FLIGHT_MAX } else { BUS_GUEST_REQUESTS_IN_FLIGHT_MAX };
     let places = Arc::new(Semaphore::new(places_max));
-    // When data started to arrive without any frame being sent, and the count of sent frames at that time.
+    // For unsolicited pongs: the time since which data has been arriving while this side sent nothing, and the number
+    // of frames sent until then.
     let (mut arriving_since, mut frames_sent) = (Duration::ZERO, u64::MAX);
     loop {
         let count_bytes = |count: usize| {
@@ -358,7 +356,6 @@ async fn read(shared: Arc<Shared>, inbound: Arc<Inbound>, mut reader: FrameReade
     }
 }
 
-/// A task that is aborted when its handle is dropped.
 struct AbortOnDrop<T>(tokio::task::JoinHandle<T>);
 
 impl<T> Future for AbortOnDrop<T> {
@@ -375,7 +372,7 @@ impl<T> Drop for AbortOnDrop<T> {
     }
 }
 
-/// A request that is being handled. A panic in the handler fails only this request, not the whole connection.
+/// A request that is being handled. A panic in the handler's future fails only this request, not the whole connection.
 struct Handling(BoxFuture<Answer>);
 
 impl Future for Handling {

@@ -55,7 +55,6 @@ pub(super) struct Link {
     pub(super) counters: Counters,
 }
 
-/// Traffic counters of a connection.
 #[derive(Default)]
 pub(super) struct Counters {
     pub(super) bytes_in: AtomicU64,

@@ -1,4 +1,4 @@
-//! A bounded pool of slots for unauthenticated connections, each with a time limit.
+//! A bounded pool of places for unauthenticated connections, each with a time limit.
 //!
 //! Every new connection is admitted, so a flood of unauthenticated peers cannot lock a node out. A full lobby evicts
 //! the oldest connection from the address that has the most connections.
@@ -24,7 +24,7 @@ struct PendingConnection {
     leave: Arc<Notify>,
 }
 
-/// An occupied slot, which is freed on drop.
+/// A connection's place in the lobby, which is freed on drop.
 pub(crate) struct Place {
     lobby: Arc<Lobby>,
     leave: Arc<Notify>,
@@ -36,7 +36,7 @@ impl Lobby {
         Arc::new(Self { places_max, stay_max, visitors: Mutex::default() })
     }
 
-    /// Takes a slot, evicting another connection if the lobby is full.
+    /// Takes a place, evicting another connection if the lobby is full.
     pub(crate) fn enter(self: &Arc<Self>, from: IpAddr) -> Place {
         let leave = Arc::new(Notify::new());
         let mut visitors = self.visitors.lock();

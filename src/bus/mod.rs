@@ -1,9 +1,9 @@
 //! The cluster bus: request/response messaging between nodes. It knows nothing about raft or the cluster's state.
 //!
 //! # Connections
-//! A node has one TCP connection per peer and [`Class`] of messages, so that a heartbeat never waits behind bulk data.
-//! The caller dials on first use (`link`), and the peer responds on the same connection (`inbound`). All groups and
-//! services share it. Each request has an ID, many can be in flight, and responses arrive in any order. `frame`
+//! A node dials one TCP connection per peer and [`Class`] of messages, so that a heartbeat never waits behind bulk
+//! data. The caller dials on first use (`link`), and the peer responds on the same connection (`inbound`). All groups
+//! and services share it. Each request has an ID, many can be in flight, and responses arrive in any order. `frame`
 //! describes the wire format. Outgoing frames wait in a bounded queue, and are written in batches (`outbox`). The
 //! dialling side detects a dead peer with its own pings, because TCP would take minutes.
 //!
@@ -25,8 +25,8 @@
 //! node joins a cluster ([`Bus::set_identity`]), all its connections are re-established.
 //!
 //! # Limits for untrusted peers
-//! An unauthenticated connection holds one of a few hundred slots for a few seconds, and newer connections evict it
-//! (`lobby`), so a flood cannot lock members out. Guests have fewer slots. Both can make the node buffer only a few
+//! An unauthenticated connection holds one of a few hundred places for a few seconds, and newer connections evict it
+//! (`lobby`), so a flood cannot lock members out. Guests have fewer places. Both can make the node buffer only a few
 //! kilobytes. A member's frame may be up to [`BUS_FRAME_MAX_BYTES`](crate::limits::BUS_FRAME_MAX_BYTES) long, but
 //! memory is allocated only as the bytes arrive, and only for a registered service.
 //!
@@ -277,8 +277,8 @@ impl Shared {
         }
     }
 
-    /// Updates the address of `found`, which responded at the address of `wanted`, unless it is reachable at its known
-    /// address.
+    /// Handles a dial that reached the node `found` at the address of `wanted`. Makes that the address of `found`,
+    /// unless there is already a connection to `found` or the address is an override.
     fn note_found_instead(&self, found: NodeId, wanted: NodeId, address: &str) {
         let target = Target::Node(found);
         let is_reachable = self.links.read().iter().any(|((to, _), link)| *to == target && link.connected().is_some());
@@ -319,7 +319,6 @@ pub struct Bus {
     local_address: SocketAddr,
     /// The rate limit for sending snapshots, in bytes per second.
     snapshot_rate: AtomicU64,
-    /// The total bytes of snapshots sent.
     snapshot_bytes: AtomicU64,
     /// When the rate limit allows the next snapshot chunk.
     snapshot_free_at: Mutex<Instant>,
@@ -366,7 +365,7 @@ impl Bus {
         self.local_address
     }
 
-    /// Returns the runtime on which the bus was started. Raft's tasks run there too.
+    /// Returns the runtime on which the bus was started. Some or all raft groups run there too.
     pub fn runtime(&self) -> &Handle {
         &self.shared.runtime
     }

@@ -118,7 +118,6 @@ impl Outbox {
         }
     }
 
-    /// Discards the queued frames.
     pub(super) fn clear(&self) {
         drop(self.inner.lock().take_all());
     }

@@ -21,8 +21,8 @@ impl Default for RejectionLog {
 }
 
 impl Shared {
-    /// Logs a rejected connection, once per address and reason. The record is reset only when it is full and at least
-    /// an hour old.
+    /// Logs a rejected connection, once per address and reason. While the record of those is full, nothing is logged.
+    /// It is reset when it is full and at least an hour old.
     pub(super) fn log_rejection(&self, address: &str, why: &str) {
         const HOUR: Duration = Duration::from_secs(3600);
         const WHY_MAX_CHARS: usize = 400;

@@ -188,7 +188,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                 }
                 wanted = HEADER_BYTES + payload;
                 if self.buffer.len() >= HEADER_BYTES {
-                    // Checked before the payload is read, so that an unauthenticated peer's frame is not buffered.
+                    // Check the header before the payload is read, so that an invalid frame is not buffered.
                     let header = Header::decode(&self.buffer[LENGTH_BYTES..HEADER_BYTES]);
                     let header = header.map_err(|error| bad(error.to_string()))?;
                     if self.buffer.len() >= wanted {

@@ -39,7 +39,6 @@ pub enum Failure {
 }
 
 impl Failure {
-    /// Classifies the error of a failed handshake.
     pub fn of(error: &io::Error) -> Self {
         match error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
             None if error.kind() == ErrorKind::TimedOut => Self::TimedOut,

@@ -4,8 +4,8 @@
 //! files (`pem`), and errors name the setting, the file and the cause. `Failure` classifies failed handshakes in terms
 //! that an operator can act on.
 //!
-//! Verification is that of rustls, with one exception: as with OpenSSL, a self-signed certificate is trusted if the CA
-//! file contains it byte for byte (`verify`).
+//! Verification is that of rustls, with one main exception: as with OpenSSL, a self-signed certificate is trusted if
+//! the CA file contains it byte for byte (`verify`).
 
 mod client;
 mod failure;

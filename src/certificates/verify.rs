@@ -1,9 +1,9 @@
 //! Verifies peers' certificates against a CA file.
 //!
 //! `openssl req -x509` marks its certificate as a CA, and rustls rejects a CA certificate from a peer. This module
-//! accepts such a certificate if it is self-signed and the CA file contains it byte for byte. Its dates, purposes and
-//! names are still checked, and the handshake proves that the peer has its key. That key is already trusted to sign any
-//! certificate, so this grants no additional access.
+//! accepts such a certificate if it is self-signed and the CA file contains it byte for byte. Its dates, its purposes
+//! and any alternative names are still checked, and the handshake proves that the peer has its key. That key is already
+//! trusted to sign any certificate, so this grants no additional access.
 //!
 //! A listed certificate with `CA:FALSE` is accepted in the same way, but certificates signed by its key are not.
 

@@ -19,8 +19,8 @@
 //! # In a cluster
 //! Nodes poll each other's wall clocks (`cluster::shared::clocks`), and follow the time on which a majority agrees
 //! within [`SKEW_MAX_MS`]. Until the first poll completes, a shard's time continues from its last entry at the rate of
-//! the monotonic clock, and new leaders wait briefly before they write. If no peer replies, a node falls back to its
-//! own clock.
+//! the monotonic clock, and new leaders wait briefly before they write. If no majority replies, a node falls back to
+//! its own clock.
 //!
 //! If no majority of wall clocks agrees, the nodes keep the time that a majority has followed so far. So in a cluster
 //! of two, a jump on one node is ignored. If the two have differed since boot, shards continue from their last entries,
@@ -83,7 +83,7 @@ static FLOOR_US: AtomicI64 = AtomicI64::new(i64::MIN);
 static AGREED_US: AtomicI64 = AtomicI64::new(UNSET);
 /// The offset was inherited from the previous process.
 static IS_RESUMED: AtomicBool = AtomicBool::new(false);
-/// No peer has responded recently.
+/// No majority of the nodes has responded recently.
 static IS_ALONE: AtomicBool = AtomicBool::new(false);
 /// When the last poll that reached agreement was sent, on the monotonic clock.
 static CONFIRMED_US: AtomicI64 = AtomicI64::new(i64::MIN);
@@ -268,13 +268,14 @@ pub fn is_known() -> bool {
     AGREED_US.load(Ordering::Relaxed) != DISPUTED
 }
 
-/// Sets whether no peer has responded recently. The local clock is then used. If a shard's time continued from its last
-/// entry instead, it would omit the downtime, and keys written in the meantime would expire too early by that amount.
+/// Sets whether no majority has responded recently. The local clock is then used, unless a time was already agreed. If
+/// a shard's time continued from its last entry instead, it would omit the downtime, and keys written in the meantime
+/// would expire too early by that amount.
 pub fn set_alone(is_alone: bool) {
     IS_ALONE.store(is_alone, Ordering::Relaxed);
 }
 
-/// Returns whether new entries can be timestamped: the time is known, or no peer is expected to respond soon.
+/// Returns whether new entries can be timestamped: the time is known, or no majority is expected to respond soon.
 pub fn is_settled_on() -> bool {
     is_known() || IS_ALONE.load(Ordering::Relaxed)
 }

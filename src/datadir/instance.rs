@@ -27,7 +27,7 @@ use crate::disk::{self, own_files};
 const RECORD: &str = "kvorum-instance";
 /// The number of `dbfilename` values that are remembered. Bounded, because a backup script may set a new one every day.
 const RDB_NAMES_MAX: usize = 16;
-/// How long a start waits for other starts in the same `dir`. The wait is bounded because any program may lock a directory.
+/// How many pauses a start waits for other starts in the same `dir`. Bounded, because any program may lock a directory.
 const TURN_ATTEMPTS: u32 = 500;
 const TURN_PAUSE: Duration = Duration::from_millis(10);
 
@@ -251,7 +251,7 @@ fn is_in_use(path: &Path) -> bool {
 }
 
 /// Locks `dir` until the result is dropped, so that servers that start concurrently do not choose the same data
-/// directory.
+/// directory. Proceeds without the lock after `TURN_ATTEMPTS`.
 fn lock_shared_dir(dir: &Path) -> Option<File> {
     let file = File::open(dir).ok()?;
     (0..TURN_ATTEMPTS).take_while(|_| is_locked(&file)).for_each(|_| std::thread::sleep(TURN_PAUSE));

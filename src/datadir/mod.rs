@@ -7,8 +7,8 @@
 //! presence of a `LOCK` file means nothing. `node-id` and `cluster-id` are the node's identity: with only these, it can
 //! find its cluster and recover everything else.
 //!
-//! `CLEAN` and `BOOT` tell a starting process whether unsynced writes may have been lost. They were not if the last
-//! process shut down cleanly, or if the machine has not rebooted since.
+//! `CLEAN` and `BOOT` tell a starting process whether unsynced writes may have been lost. No writes were lost if the
+//! last process shut down cleanly, or if the machine has not rebooted since.
 //!
 //! | file | content |
 //! |---|---|
@@ -75,7 +75,6 @@ const CLUSTER_USERS: &str = "cluster-users";
 /// The length of a node ID, the same as that of Redis's run IDs and replication IDs.
 const NODE_ID_DIGITS: usize = 40;
 
-/// How the data is persisted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Persistence {
     /// Not at all: the server is a cache.
@@ -485,7 +484,6 @@ fn node_id(directory: &Path) -> Result<String, DataDirError> {
     }
 }
 
-/// Returns whether `text` is a valid node ID.
 pub fn is_node_id(text: &str) -> bool {
     is_hex(text, NODE_ID_DIGITS)
 }

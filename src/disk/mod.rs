@@ -11,7 +11,7 @@
 //! missed the page cache.
 //!
 //! A data directory may contain other people's files. `own_files` recognises the names that kvorum creates, and only
-//! those are deleted or moved.
+//! those are deleted.
 
 mod locked_file;
 pub mod own_files;
@@ -30,7 +30,6 @@ pub use reserve::{Purpose, Reserve};
 pub use usage::thread_has_read;
 pub(crate) use usage::thread_reads;
 
-/// The free and total space of a file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Space {
     /// Bytes that an unprivileged process can still allocate. Excludes the node's reserve, which is already allocated.

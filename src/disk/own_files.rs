@@ -1,7 +1,7 @@
 //! Recognises the files that kvorum creates in the folders `log`, `metadata` and `shard-N`.
 //!
-//! These folder names are common, and the folders may contain other people's files. So they are never deleted or moved
-//! as a whole.
+//! These folder names are common, and the folders may contain other people's files. So kvorum deletes only the files
+//! that it recognises, and a folder only once it is empty.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};

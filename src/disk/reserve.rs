@@ -65,7 +65,7 @@ impl Purpose {
 /// A node's disk reserve. Methods that are not marked as blocking are cheap.
 pub struct Reserve {
     path: PathBuf,
-    /// 0 after `close`.
+    /// The limit on the size without growth. 0 after `close`.
     max_bytes: AtomicU64,
     /// Kept open, because a full disk may have no space for a new directory entry.
     file: Mutex<Option<File>>,
@@ -74,8 +74,8 @@ pub struct Reserve {
     /// The target size without growth.
     base_bytes: AtomicU64,
     held_bytes: AtomicU64,
-    /// The most that the reserve has held, up to its target size. The fractions refer to this, because a process that
-    /// starts on a full disk gets less than the target.
+    /// The most that the reserve has held, up to its target size. The fractions in the module's table refer to this,
+    /// because a process that starts on a full disk gets less than the target.
     peak_bytes: AtomicU64,
     /// Free space at the last refresh.
     free_bytes: AtomicU64,
@@ -92,7 +92,7 @@ pub struct Reserve {
 }
 
 impl Reserve {
-    /// Allocates a reserve of at most `max_bytes` at `path`, as far as space allows. Blocking.
+    /// Allocates a reserve at `path`, as far as space allows. `max_bytes` limits its size without growth. Blocking.
     pub fn open(path: &Path, max_bytes: u64) -> Self {
         let reserve = Self {
             path: path.to_owned(),

@@ -7,7 +7,7 @@
 //! # Invariants
 //! - The port has its own thread, so it responds even while long commands occupy all workers. A long command therefore
 //!   fails no health check.
-//! - No request changes anything. Metrics and health checks contain no key, value or secret.
+//! - No request changes data or settings. Metrics and health checks contain no key, value or secret.
 //! - The number of connections, their duration and the size of a request are bounded.
 
 mod commands;

@@ -5,8 +5,8 @@ use std::{fmt, iter, mem, ops, slice, vec};
 
 use crate::codec::{BorrowDecode, BorrowDecoder, Decode, DecodeValueError, Decoder, Encode, EncodeError, Encoder};
 
-/// A replacement for `BTreeMap` with few keys, such as nodes or shards. It has the same methods, order and encoding.
-/// Insertion and removal take linear time, so clients must not control the number of keys.
+/// A replacement for `BTreeMap` with few keys, such as nodes or shards. It has the same order and encoding. Insertion
+/// and removal take linear time, so clients must not control the number of keys.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct VecMap<K, V>(Vec<(K, V)>);
 

@@ -38,7 +38,8 @@ impl Group {
         Ok(held.unwrap_or(kept))
     }
 
-    /// Returns the first index that each other voter may lack. Omits voters whose missing entries are already purged.
+    /// Returns the first index that each other voter may lack. Omits voters whose missing entries are already purged. A
+    /// follower does not know the others' progress, so it assumes that an unreachable voter lacks the whole log.
     fn first_lacked(&self) -> Vec<u64> {
         let Some(member) = self.member() else { return Vec::new() };
         let status = self.status();

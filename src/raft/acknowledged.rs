@@ -16,7 +16,8 @@ use tokio::sync::Notify;
 
 use super::clock::boottime_ns;
 
-/// A follower's shortest round trip counts for this long. The shortest one leaves out queues and syncs.
+/// How long a follower's shortest round trip is remembered. The shortest is used because it has the least queueing and
+/// sync time.
 const ROUND_TRIP_LASTS_NS: u64 = 2_000_000_000;
 
 #[derive(Default)]
@@ -45,7 +46,8 @@ struct RoundTrip {
 }
 
 impl AckTimes {
-    /// Records a round trip. If that changes it, returns the round trip to the nearer half of the followers.
+    /// Records a round trip, and returns the median of the followers' shortest round trips. Returns `None` if the new
+    /// one is not shorter than its follower's recent one.
     fn note_round_trip(&mut self, new: RoundTrip) -> Option<u64> {
         let is_recent = |it: &RoundTrip| new.ended_ns.saturating_sub(it.ended_ns) < ROUND_TRIP_LASTS_NS;
         if self.round_trips.iter().any(|it| it.node == new.node && it.took_ns <= new.took_ns && is_recent(it)) {
@@ -93,8 +95,8 @@ impl Acknowledged {
         self.account.lock().sent.iter().find(|(known, _)| *known == node).map(|(_, sent)| *sent)
     }
 
-    /// Returns the latest time at or after which requests were sent that a quorum has acknowledged, or `None` if no
-    /// quorum has responded in `term`.
+    /// Returns the latest time T such that each voter of some quorum has acknowledged a request sent at or after T.
+    /// Returns `None` if no quorum has responded in `term`.
     ///
     /// A joint configuration needs a quorum of both the old and the new voters. If `own` is a voter, it counts as
     /// having acknowledged just now.

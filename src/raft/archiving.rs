@@ -23,7 +23,7 @@ impl Gate {
 
 impl Group {
     /// Stops passing entries to the state machine until [`resume`](Self::resume) is called or `limit` expires. An entry
-    /// that is being passed at this moment may still be applied.
+    /// that is being passed at this moment may still be applied, and so may a backlog of `APPLY_TURN_ENTRIES` or more.
     pub fn hold(&self, limit: Duration) {
         self.gate().hold.begin(limit);
     }

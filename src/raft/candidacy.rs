@@ -8,8 +8,8 @@
 //! later membership that requires other votes, or when it has caught up with a leader. An operator's acceptance of data
 //! loss does not enable them, because the current voters may be running and have every entry.
 //!
-//! The replica cannot simply wait until it has caught up. In a group of two voters it may have the longer log, and then
-//! it would never vote for the other.
+//! The replica cannot simply wait until it has caught up. In a group of two voters it may have the longer log, so it
+//! would never vote for the other, and no leader would be elected.
 //!
 //! A replica that lost only the unsynced tail of its log still has every membership that it acknowledged, because
 //! memberships are always synced. If its last membership makes it the only voter, that is still true.

@@ -64,8 +64,9 @@ impl Copies {
     /// Returns the first index that any of the replicas still needs.
     ///
     /// `matched` returns the last index that a node has acknowledged, or `None` if the node has not responded recently.
-    /// Once its snapshot is installed, a node is no longer tracked if it stops responding or reaches `level` or `last`.
-    /// `level` can exceed `last` in a group without recent writes.
+    /// Once its snapshot is installed, a node is no longer tracked if it stops responding or has caught up. It has
+    /// caught up at `level`, where the log's normal tail begins, or at the last index `last`, which can be lower in a
+    /// group without recent writes.
     pub(super) fn first_needed(&self, level: u64, last: u64, matched: impl Fn(u64) -> Option<u64>) -> Option<u64> {
         let mut copies = self.by_node.lock();
         copies.retain(|node, copy| {

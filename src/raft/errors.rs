@@ -18,7 +18,6 @@ pub enum GroupError {
     /// The group's snapshot cannot be loaded.
     #[error(transparent)]
     Snapshot(#[from] SnapshotFileError),
-    /// The log was purged beyond the last entry of the newest snapshot.
     #[error("{dir} has no snapshot up to entry {purged}, and the log before that entry is gone")]
     MissingSnapshot { dir: PathBuf, purged: u64 },
     /// A reset of the replica was interrupted (see `rebuild`).
@@ -44,7 +43,7 @@ impl GroupError {
             GroupError::Log(error) => error.is_damage(),
             GroupError::Snapshot(error) => error.is_damage(),
             GroupError::Machine { source, .. } => is_damage(source),
-            // openraft stops immediately if the log and the snapshot are inconsistent.
+            // `Stopped` counts, because openraft stops at startup if the log and the snapshot are inconsistent.
             GroupError::MissingSnapshot { .. } | GroupError::HalfEmpty { .. } | GroupError::Stopped { .. } => true,
         }
     }

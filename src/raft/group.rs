@@ -355,7 +355,8 @@ impl Group {
     /// term and thus all earlier commits, and no other node can be the leader.
     ///
     /// For a sole voter the check is a few atomic loads. With more voters it also compares the lease with the clock
-    /// (see `lease`). After an outage, it returns false until the entries that were in flight have completed.
+    /// (see `lease`). After an *outage*, which is more than a second without a lease, it returns false until the
+    /// entries that were in flight have completed.
     pub fn read_gate(&self) -> bool {
         self.gate.admits_reads()
     }
@@ -365,7 +366,8 @@ impl Group {
         self.gate.is_open()
     }
 
-    /// Returns a counter that changes between two calls if this leader was in an outage at any time between them.
+    /// Returns a counter that changes between two calls if this leader was in an outage (see `read_gate`) at any time
+    /// between them.
     pub(crate) fn outage_mark(&self) -> u64 {
         self.gate.hold_reads_after_outage();
         self.gate.proposals.generation()

@@ -42,7 +42,7 @@ use super::quiescence::Quiescence;
 use super::types::{LogId, TypeConfig, Vote};
 use crate::types::{LogIndex, NodeId};
 
-/// The lease is shorter than the maximum election timeout by this fraction, to allow for clock drift.
+/// The margin for clock drift is the maximum election timeout divided by this.
 const DRIFT_MARGIN_DIVISOR: u32 = 10;
 /// The maximum number of times per lease period that a valid lease is recomputed from acknowledgements.
 const CHECKS_PER_LEASE: u32 = 12;
@@ -107,7 +107,6 @@ pub(super) struct Gate {
     heard_leader: watch::Sender<Option<Vote>>,
     /// A purge of the entries before this index has been requested.
     pub(super) purge_before: AtomicU64,
-    /// The group has stopped.
     pub(super) stopped: AtomicBool,
     /// This replica's state has diverged from the log.
     pub(super) unfit: AtomicBool,
@@ -385,7 +384,8 @@ pub(super) async fn watch_leadership(
         if let Some(lease) = lease {
             let is_voter = voters.iter().any(|side| side.contains(&own));
             let acknowledged = gate.acknowledged.by_quorum(now.term, own, &voters).filter(|_| is_voter);
-            // A sole voter's own acknowledgement is always current, but voters may have been added since `looked_ns`.
+            // Count from `looked_ns` at the latest. A sole voter's own acknowledgement is always current, but voters
+            // may have been added since then.
             let end = acknowledged.map_or(0, |sent| sent.min(looked_ns) + lease.as_nanos() as u64);
             gate.hold_reads_after_outage();
             gate.lease_end_ns.store(end, Release);

@@ -70,13 +70,11 @@ pub enum MembershipError {
         /// The target is reachable, and has not reported its replica as damaged.
         is_there: bool,
     },
-    /// The change has not finished in time, but continues.
     #[error("the change timed out, but is still in progress")]
     Timeout,
     /// This node lost leadership or stopped after the change had started.
     #[error("the outcome of the change is unknown")]
     Unknown,
-    /// The requested change is invalid.
     #[error("{0}")]
     Invalid(String),
     #[error("the shard has stopped")]
@@ -257,7 +255,7 @@ impl Group {
     /// Checks that a voter can become the leader. The voter refuses if its group is not open, it is in its quiet
     /// period, it may lack entries, it is unfit, or it cannot reach a majority.
     async fn ask_to_lead(&self, member: &Member, to: NodeId) -> Result<(), MembershipError> {
-        // A pre-vote for term 0 changes nothing. Only a refusal to respond matters, not whether the vote is granted.
+        // A pre-vote for term 0 changes nothing. Only an error response matters, not whether the vote is granted.
         let leader_id = LeaderId { term: 0, node_id: member.node.0 };
         let question = wire::vote(&wire::VoteCall::new(Vote { leader_id, committed: false }, None));
         let timeout = Duration::from_millis(self.timing().election_max_ms);

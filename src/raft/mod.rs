@@ -8,7 +8,7 @@
 //! In a cluster, `Group::propose` queues the payload for the group's *core*, which is openraft's main task. The core
 //! appends it to the [`SharedLog`], which all groups of a node share so that one write and one sync serve them all
 //! (`log`). It also sends the entry to the followers over the bus (`network`), where `peers` receives it. Once a
-//! majority has the entry, `state_machine` applies it and runs the proposer's callback. All tasks of a group run on one
+//! majority has the entry, `state_machine` applies it and runs the proposer's callback. A group's raft tasks share one
 //! thread (`threads`).
 //!
 //! A standalone server has one voter and needs no core: the proposer appends and applies the entry itself (`direct`). A
@@ -16,8 +16,8 @@
 //!
 //! # Reads
 //! A leader serves reads locally while it holds a lease (`lease`). Otherwise, and on followers, a read first waits for
-//! a read index (`reads`). The leader announces only commits that it has applied (`notices`), so no follower is ahead
-//! of it.
+//! a read index (`reads`). A leader that serves reads announces only commits that it has applied (`notices`), so no
+//! follower is ahead of it.
 //!
 //! An idle group *quiesces* (`quiescence`): its timers stop, and one coalesced heartbeat per pair of nodes carries the
 //! followers' promise not to vote, so the lease stays valid.
@@ -34,7 +34,7 @@
 //! and `restored` reset or keep such a replica.
 //!
 //! # Invariants
-//! - The log is purged only up to a snapshot that is on disk.
+//! - The log is purged only up to a snapshot that is on disk, unless the log is kept in memory.
 //! - A full disk never reaches openraft, which would stop the group. The log waits for space, and a failed snapshot is
 //!   reported to its caller.
 //! - Only the bus decides that a peer is gone. Appends and snapshot transfers wait for a slow peer, unless it blocks a
@@ -135,8 +135,8 @@ pub trait StateMachine: Send + 'static {
     fn apply(&mut self, index: LogIndex, term: u64, payload: &Bytes) -> io::Result<()>;
     /// Called instead of `apply` for an entry without a payload (a blank or membership entry).
     fn skip(&mut self, index: LogIndex, term: u64) -> io::Result<()>;
-    /// Returns a predicate for payloads that must be synced before they count as written, whatever the log's fsync
-    /// policy. The predicate runs for every appended entry, on leaders and followers.
+    /// Returns a predicate for payloads that must be synced before they count as written, under every fsync policy
+    /// except `Memory`. The predicate runs for every appended payload, on leaders and followers.
     fn must_sync(&self) -> fn(&[u8]) -> bool {
         |_| false
     }

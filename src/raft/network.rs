@@ -3,8 +3,9 @@
 //! A group without a bus has only this node as a member, so openraft never opens a connection. It may get a bus later
 //! (see `joining`).
 //!
-//! Appends and snapshots have no timeout. openraft can use late responses, the lease counts from the send time, and the
-//! bus fails the calls to a dead peer. A timeout would only discard slow work and repeat it.
+//! Snapshots have no timeout, and appends have one only while they block a purge (`appends`). openraft can use late
+//! responses, the lease counts from the send time, and the bus fails the calls to a dead peer. A timeout would only
+//! discard slow work and repeat it.
 
 mod appends;
 mod voting;

@@ -16,10 +16,8 @@ use crate::types::{NodeId, ShardId};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
     pub heartbeat_ms: u64,
-    /// The minimum election timeout.
     pub election_min_ms: u64,
-    /// The maximum election timeout. Also the time for which a voter rejects other candidates after hearing from a
-    /// leader.
+    /// Also the time for which a voter rejects other candidates after hearing from a leader.
     pub election_max_ms: u64,
 }
 

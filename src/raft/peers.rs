@@ -215,7 +215,8 @@ impl Member {
         Ok(wire::vote_answer(&answer).into())
     }
 
-    /// Fails unless this node can connect to a majority. Such a node can follow, but cannot request votes.
+    /// Fails unless this node can connect to a majority. A node that cannot may still follow a leader, but cannot be
+    /// elected.
     async fn check_majority_reachable(&self) -> Result<(), String> {
         let voters = self.raft.with_raft_state(|state| state.membership_state.effective().get_joint_config().clone());
         let is_reached = |voter: &&u64| **voter == self.node.0 || !self.bus.is_out_of_reach(NodeId(**voter));

@@ -242,8 +242,9 @@ impl Group {
         }
     }
 
-    /// Waits until an entry is applied on this node, for at most `ROUND_TIMEOUT`. A partitioned replica may never learn
-    /// of the commit, and a leader cannot commit while its followers wait for a snapshot.
+    /// Waits until an entry is applied on this node, for at most `ROUND_TIMEOUT`. The limit is needed because a
+    /// partitioned replica may never learn of the commit, and a leader cannot commit while its followers wait for a
+    /// snapshot.
     ///
     /// # Errors
     /// [`ReadError::Stopped`] if the group stops first, and [`ReadError::Leader`] on a timeout.

@@ -43,7 +43,8 @@ const REMOVED: &str = "removed";
 /// replica is emptied.
 pub const LASTING: &str = "lasting-";
 
-/// A jump in the term that exceeds any term which unreachable voters can have started since they were last heard from.
+/// How many terms to skip in order to overtake unreachable voters. They cannot have held this many elections since they
+/// were last heard from.
 pub const UNHEARD_TERMS: u64 = 1 << 20;
 
 /// The candidate that a voter has voted for, or the leader that it follows. The voter rejects requests with a lower

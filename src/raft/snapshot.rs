@@ -343,7 +343,7 @@ pub(super) fn incoming_path(dir: &Path, index: u64) -> PathBuf {
 }
 
 /// Returns the last log ID of the newest snapshot in `dir`, or `None` if there is none or it fails verification.
-/// Blocking.
+/// Deletes temporary files, so the group must not be open. Blocking.
 pub fn contained(dir: &Path) -> Option<LogId> {
     verify(&newest(dir).ok()??).ok()?.meta.last_log_id
 }

@@ -22,8 +22,8 @@ use crate::types::NodeId;
 
 /// The time limit for a leadership transfer, in maximum election timeouts.
 pub(super) const TRANSFER_TIMEOUTS: u32 = 4;
-/// How many minimum election timeouts a successor waits for its log to be synced. This is half of the transfer's time
-/// limit; the other half is for syncing its vote.
+/// How many minimum election timeouts a successor waits for its log to be synced. With the default timing, this is half
+/// of the transfer's time limit; the other half is for syncing its vote.
 const LOG_WAITS: usize = 4;
 
 /// A guard that keeps a replica from standing for election.

@@ -4,8 +4,8 @@
 //! voter rejects any candidate that lacks the entry. That argument fails for a voter that has lost entries (`votes`).
 //! So a candidate needs a majority and also one of these conditions:
 //! - **At least half of all voters have granted their vote and lost nothing.** Every majority that has acknowledged an
-//!   entry includes one of them. In a group of even size this is one less than a majority: each of two voters has every
-//!   committed entry.
+//!   entry includes one of them. In a group of even size this is one less than a majority: with two voters, for
+//!   example, each has every committed entry.
 //! - **All voters have granted their vote**, and each has lost at most the tail of its log. Then no voter has an entry
 //!   that the new leader lacks. This is the best possible result after a site-wide power loss.
 //! - **An operator has accepted data loss** ([`super::Group::trust_log`]), and every reachable voter has granted its
@@ -105,8 +105,8 @@ impl Tally {
         same.map(|(node, word)| (*node, *word)).chain([(election.vote.leader_id.node_id, election.own)]).into_map()
     }
 
-    /// Returns whether this election may lose entries, because fewer than half of the voters with a complete log
-    /// support it. Returns true at most once per election.
+    /// Returns whether this election may lose entries, because fewer than half of all voters have granted their vote
+    /// and lost nothing. Returns true at most once per election.
     pub(super) fn may_lose(&self, election: &Election) -> bool {
         let may_lose = !has_half(&election.voters, &self.words(election));
         let mut round = self.round.lock();

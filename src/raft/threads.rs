@@ -1,7 +1,7 @@
 //! Assigns each group of a cluster to a thread.
 //!
 //! An entry passes through about ten tasks. On a multi-threaded runtime, many of those hand-offs would wake an idle
-//! thread. So all tasks of a group share a runtime with one worker. The first runtime is the bus's; the others start
+//! thread. So these tasks of a group share a runtime with one worker. The first runtime is the bus's; the others start
 //! when their first group opens.
 
 use std::sync::OnceLock;
@@ -21,8 +21,8 @@ pub fn start_runtime(threads: usize) -> std::io::Result<Runtime> {
     start_threads(RAFT_THREADS, 1)
 }
 
-/// Returns the runtime for a group. The metadata group and the first shard use the bus's runtime, as does any group
-/// whose thread cannot be started.
+/// Returns the runtime for a group. Shards are assigned round-robin, starting with the bus's runtime. The metadata
+/// group also uses that runtime, as does any group whose thread cannot be started.
 pub(super) fn runtime_of(group: ShardId, bus: &Bus) -> Handle {
     let own = OTHERS.get().and_then(|others| {
         let position = (group.0.saturating_sub(1) as usize % (others.len() + 1)).checked_sub(1)?;

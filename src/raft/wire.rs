@@ -285,7 +285,6 @@ pub(super) enum SnapshotCall {
     },
 }
 
-/// The response to a `SnapshotCall`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SnapshotAnswer {
     /// The receiver has all bytes before `offset`.

@@ -65,8 +65,8 @@ fn flush_cache_if_asked() {
 
 /// Returns the free pages of all arenas to the operating system.
 ///
-/// jemalloc documents `purge` and `decay` for all arenas at once. A decay time can be set only for a single arena, and
-/// jemalloc does not validate that index.
+/// The index for all arenas is valid for `purge` and `decay`. It must not be used to set a decay time, where jemalloc
+/// does not validate it.
 pub(crate) fn purge_allocator() {
     // 4096 is MALLCTL_ARENAS_ALL.
     const PURGE: &std::ffi::CStr = c"arena.4096.purge";

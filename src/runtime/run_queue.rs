@@ -170,7 +170,7 @@ impl RunQueue {
     }
 }
 
-/// The tasks that were woken outside a runner, or by a late one.
+/// The tasks that were woken outside a runner, or by a runner that has exceeded `RUN_MAX`.
 #[derive(Default)]
 struct Inbox {
     tasks: VecDeque<Ready>,
@@ -196,7 +196,7 @@ impl Task {
     }
 }
 
-/// Drops a task's future synchronously when it is dropped. A shard that aborts its proposer relies on this.
+/// Dropping this guard drops the task's future synchronously. A shard that aborts its proposer relies on this.
 struct Owner(Arc<Task>);
 
 impl Drop for Owner {
@@ -262,8 +262,8 @@ pub fn queued(work: impl Future<Output = ()> + Send + 'static) -> Work {
     }
 }
 
-/// Returns whether other tasks ran before this one in the queue, so that a yield would let few more go first. Returns
-/// true at most once per poll, because this task may then wake others that are behind it.
+/// Returns whether the current runner has polled other tasks before this one. The caller has then waited its turn, and
+/// gains little by yielding. Returns true at most once per poll, because the caller may go on to wake other tasks.
 pub fn has_waited_in_queue() -> bool {
     CURRENT.with_borrow_mut(|current| current.as_mut().is_some_and(|runner| std::mem::take(&mut runner.polls) > 0))
 }

@@ -6,7 +6,8 @@
 use std::fs;
 use std::path::PathBuf;
 
-/// The whole reserve is limited to this, and to the file system's size divided by `DISK_FRACTION`.
+/// Growth stops when the whole reserve reaches this, or the file system's size divided by `DISK_FRACTION`. The base
+/// alone may be larger.
 const MAX_BYTES: u64 = 8 << 30;
 const DISK_FRACTION: u64 = 20;
 /// The reserve grows to this multiple of the LSM files' size, so that the five eighths that it lends suffice for a full
@@ -41,7 +42,7 @@ impl Growth {
         let bytes = if affordable >= self.bytes { wanted.min(affordable) } else { self.bytes };
         let bytes = bytes.min(max_bytes) / STEP_BYTES * STEP_BYTES;
         if std::mem::replace(&mut self.bytes, bytes) != bytes {
-            // If this fails, the next start merely begins with a smaller reserve.
+            // If this fails, the next start merely begins with a different size.
             drop(fs::write(&self.record, format!("{bytes}\n")));
         }
         bytes

@@ -20,7 +20,6 @@ pub trait LogFile: Send + Sync {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
     /// Truncates the file. Must succeed on a full disk.
     fn truncate(&self, length: u64) -> io::Result<()>;
-    /// Makes the content durable.
     fn sync(&self) -> io::Result<()>;
 }
 

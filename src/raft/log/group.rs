@@ -104,7 +104,8 @@ pub(super) struct GroupInner {
     pub(super) doubt: PossibleLoss,
     /// The highest index that was found to be unreadable in its segment.
     unreadable: Option<u64>,
-    /// The total size of all entries ever appended. `purged_bytes` is the part up to the last purged entry.
+    /// The total size of the entries appended since the log was opened or the group was reset, including truncated
+    /// ones. `purged_bytes` is the part up to the last purged entry.
     total_bytes: u64,
     purged_bytes: u64,
 }
@@ -222,8 +223,8 @@ impl GroupInner {
         self.next
     }
 
-    /// Returns the size of the unpurged entries. Exact if the last purged entry was cached; otherwise up to one index
-    /// stride too high.
+    /// Returns the size of the unpurged entries, including truncated ones. Up to one index stride too high if the last
+    /// purged entry was not cached.
     pub(super) fn live_bytes(&self) -> u64 {
         self.total_bytes - self.purged_bytes
     }

@@ -11,7 +11,7 @@
 //! `damage` determines what each group may have lost. See `docs/internals/log.md` for the design.
 //!
 //! # Invariants
-//! - The log contains a prefix of the queued records: if a record is lost, so are all later ones.
+//! - The log contains a prefix of the queued records: if a crash loses a record, it also loses all later ones.
 //! - A vote is durable before [`GroupLog`] reports it as saved, whatever the fsync policy.
 //! - Segment syncs never overlap, and after one has failed, no later sync counts as successful.
 //! - Only the last segment can have a torn tail. An unreadable record in any other segment, or before the last known
@@ -79,8 +79,8 @@ use record::{BootId, NODE_GROUP};
 use segment::Header;
 use writer::{Caller, Progress, Writer};
 
-/// How often a task rechecks the queue after emptying it, before it leaves the rest to the writer thread. This keeps
-/// one task from writing for all others indefinitely.
+/// How many times a task rechecks the queue after emptying it, before it leaves the rest to the writer thread. This
+/// keeps one task from writing for all others indefinitely.
 const COMBINE_ROUNDS_MAX: usize = 8;
 /// The maximum number of batches that a task writes before it releases the writer.
 const COMBINE_TAKES_MAX: usize = 64;
@@ -136,7 +136,7 @@ pub struct LogOptions {
     pub has_copies: bool,
     /// Looks up each group's snapshot. Called only if part of the log is unreadable or its start is missing.
     pub snapshots: Snapshots,
-    /// The maximum size of the node's [`Reserve`], or 0 for none.
+    /// The maximum size of the node's [`Reserve`] before it grows with the LSM files, or 0 for no reserve.
     pub reserve_bytes: u64,
 }
 
@@ -179,7 +179,6 @@ pub enum LogError {
     TooNew { segment: PathBuf },
     #[error("log segment {segment} is missing")]
     MissingSegment { segment: PathBuf },
-    /// Entries at the start of a group's log are missing.
     #[error("the log in {dir} lacks entries of group {group} before entry {first}")]
     MissingEntries {
         dir: PathBuf,
@@ -193,7 +192,6 @@ pub enum LogError {
          shard, 'CLUSTER FAILOVER TAKEOVER' accepts the loss)"
     )]
     Damaged { dir: PathBuf, group: u32 },
-    /// The group's log already has an owner.
     #[error("the log of group {group} is in use")]
     GroupInUse { group: u32 },
     #[error("the log in {dir} is in use by another process")]
@@ -268,7 +266,6 @@ struct Counters {
     delayed_fsyncs: AtomicU64,
 }
 
-/// An open segment.
 #[derive(Clone)]
 struct Segment {
     file: Arc<dyn LogFile>,
@@ -479,8 +476,8 @@ impl SharedLog {
         }
     }
 
-    /// Writes and syncs everything, whatever the policy, and stops the log's threads. Later appends fail, and the
-    /// directory may be opened again. Blocking.
+    /// Writes and syncs everything but the entries of an in-memory log, and stops the log's threads. Later appends
+    /// fail, and the directory may be opened again. Blocking.
     ///
     /// If the disk is full, pending appends fail. In that case, close the log before shutting down its groups, because
     /// a group that is waiting for the log cannot stop.

@@ -142,7 +142,8 @@ impl GroupView {
     }
 
     /// Returns whether the group may retain more entries than usual. An on-disk log must be smaller than the free
-    /// space, and the disk must not be full. An in-memory log must be below `MEMORY_LOG_HELD_MAX_BYTES`. Blocking.
+    /// space, and the disk must not be full. In an in-memory log, the group's entries must be below
+    /// `MEMORY_LOG_HELD_MAX_BYTES`. Blocking.
     pub fn may_be_held(&self) -> bool {
         let shared = &self.log.shared;
         if self.is_in_memory() {

@@ -31,9 +31,9 @@
 //! Kinds 10 to 12 occur only in segments of version 3 and later. A log id is `term u64 | node u64 | index u64`.
 //!
 //! Both checksums are seeded with the log's random ID and the segment number. So client data, another node's file, or
-//! stale data in a reused file never passes as a record. (Two segment numbers that differ only in their low 32 bits
-//! never give the same seed.) A record's segment is known only when it is written, so [`Framer::seal`] fills in the
-//! checksums then.
+//! stale data in a reused file passes as a record only by chance. (Two segment numbers that differ only in their low 32
+//! bits never give the same seed.) A record's segment is known only when it is written, so [`Framer::seal`] fills in
+//! the checksums then.
 //!
 //! The head has its own checksum so that a corrupt length is detected. Searching for valid records after corruption
 //! then costs only an 8-byte checksum per offset.

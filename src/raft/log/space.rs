@@ -7,7 +7,8 @@ use super::writer::{Caller, Progress};
 use super::{FsyncPolicy, SharedLog};
 use crate::disk::Reserve;
 
-/// Deleted at every start, like all of the log's temporary files. This frees the space needed to start on a full disk.
+/// The reserve's file. Like the log's other temporary files, it is deleted at every start, which frees the space needed
+/// to start on a full disk.
 pub(super) const RESERVE_FILE: &str = "reserve.tmp";
 /// A segment smaller than this is not worth sealing.
 const SEAL_MIN_BYTES: u64 = 64 << 10;
@@ -18,7 +19,8 @@ impl SharedLog {
         &self.shared.reserve
     }
 
-    /// Returns whether ordinary writes must be rejected for lack of disk space. An in-memory log ignores a low reserve.
+    /// Returns whether ordinary writes must be rejected, because the log is stalled or the reserve is low. An in-memory
+    /// log ignores a low reserve.
     #[inline]
     pub fn is_disk_full(&self) -> bool {
         self.is_stalled().is_some() || (self.reserve().is_low() && self.policy() != FsyncPolicy::Memory)

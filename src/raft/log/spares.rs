@@ -37,7 +37,8 @@ pub(super) struct Spares {
     is_ordered: bool,
     /// The segment during which creating a spare failed. There is no retry until the next segment.
     given_up: u64,
-    /// The renames are not durable yet. A crash could restore a file's old name, so no spare may be overwritten.
+    /// Segments were renamed to spares, and that is not durable yet. A crash could restore a file's old name, so no
+    /// spare may be overwritten.
     pub(super) are_unsynced: bool,
 }
 

@@ -1,7 +1,7 @@
 //! The log's two threads.
 //!
-//! The writer thread does the writes that would block a runtime task. The sync thread syncs once a second, releases old
-//! segments and creates spare files. Both sleep without a timer while they are idle.
+//! The writer thread does the writes that would block a runtime task. The sync thread does the periodic sync of
+//! `everysec`, releases old segments and creates spare files. Both sleep without a timer while they are idle.
 
 use std::io;
 use std::sync::Arc;

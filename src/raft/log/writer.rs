@@ -12,9 +12,9 @@
 //! page then covers all of it, so the kernel need not read it first.
 //!
 //! A full disk is not reported as an error, because openraft would stop the group. The partial write is truncated and
-//! the batch is retried, first with space from the reserve and then until space is freed. Any other error is fatal. So
-//! is every sync error, even on a full disk: the kernel may have dropped the dirty pages, and the next sync would not
-//! report that.
+//! the batch is retried, first with space from the reserve and then until space is freed. A lack of file descriptors is
+//! retried too. Any other error is fatal. So is every sync error, even on a full disk: the kernel may have dropped the
+//! dirty pages, and the next sync would not report that.
 //!
 //! Under `everysec` and `no`, entries are acknowledged before they are on disk. The log records this in advance with an
 //! `early` record, and the first batch after such a policy change is always synced. So after a power loss, recovery can
@@ -38,7 +38,7 @@ use crate::limits::LOG_GROW_MAX_BYTES;
 
 /// A sync that takes longer than this counts as delayed.
 const DELAYED_SYNC: Duration = Duration::from_secs(1);
-/// Each sync has a weight of one over this value in the moving average of sync durations.
+/// The newest sync has a weight of 1/`FSYNC_SMOOTHING` in the moving average of sync durations.
 const FSYNC_SMOOTHING: u64 = 8;
 /// Sync durations are capped at this value in the average, so that a few dozen fast syncs outweigh one slow sync.
 pub(super) const FSYNC_SLOW_US: u64 = 10_000;
@@ -105,7 +105,8 @@ pub(super) struct Writer {
     /// Each group's last entry in the current segment.
     pub(super) tops: LastEntries,
     pub(super) closed: VecDeque<Closed>,
-    /// Nothing more may be written to the current segment, because the next one may already have its final name.
+    /// The next write must start a new segment: this one was sealed or has an old format, or a failed rotation may
+    /// already have given the next one its final name.
     pub(super) is_over: bool,
     /// The value of the last `early` record: entries are acknowledged before they are synced.
     pub(super) is_early: bool,
@@ -472,7 +473,7 @@ pub(super) fn create(
     let write = || {
         let file = file.map_or_else(|| shared.files.create(&temporary), Ok)?;
         write_all(&*file, &bytes, 0)?;
-        // Nothing depends on this file yet, so running out of space here is not fatal. A new file is created later.
+        // Nothing depends on this file yet, so running out of space here is not fatal. The retry uses a new file.
         let sync_new = || timed_sync(shared, &*file);
         std::thread::scope(|scope| {
             let beside =

@@ -38,8 +38,9 @@ fn not_granted(why: impl ToString) -> RpcError {
     Unreachable::from_string(why).into()
 }
 
-/// Returns for how many maximum election timeouts after its last vote the replica on node `own` starts no election.
-/// `log_term` is the term of its last entry.
+/// Returns how long the replica on `own` waits after its last vote before it starts an election, in maximum election
+/// timeouts. The wait doubles with each election that brings no leader. `log_term` is the term of the replica's last
+/// entry.
 ///
 /// A candidate learns the outcome before its voters do, so it waits half as long, and not at all after its first
 /// attempt.
@@ -80,7 +81,7 @@ impl Peer {
         let election = Election { vote: request.vote, voters, own };
         let tally = (asking.tally)(&member);
         tally.ask(&election, self.node);
-        // By then this election has been won, or superseded by the next.
+        // After this long, the election has been won or superseded by the next.
         let useless_after = 2 * BACKOFF_MAX_TIMEOUTS * member.election_max();
         let answered = tokio::time::timeout(useless_after, self.ask_for_vote(asking, request)).await;
         let answered = answered.unwrap_or(Err(BusError::Timeout));

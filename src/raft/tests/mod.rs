@@ -243,7 +243,6 @@ struct Node {
     disk: Disk,
 }
 
-/// Options for opening a node.
 #[derive(Clone, Copy)]
 struct NodeOptions {
     pre_vote: bool,

@@ -115,7 +115,7 @@ async fn one_copy_is_enough_however_much_is_written_meanwhile() {
     let purged = || cluster.group(leader).status().purged_index;
     let copied = write(0..10).await;
     eventually("the log is cut", || purged() == Some(copied.0)).await;
-    // At this rate, the second of the snapshot's two chunks waits for a second.
+    // At this rate, the transfer takes more than a second.
     cluster.nodes[&leader].bus.set_snapshot_rate(1_000_000);
     cluster.around(follower, Wire::Open);
     // An attempt that started during the partition may still fail and release the retained log.
