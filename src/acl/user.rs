@@ -106,7 +106,7 @@ impl User {
         self.nopass || self.hashes.iter().any(|known| std::hint::black_box(difference(known)) == 0)
     }
 
-    /// Returns whether every password that `before` accepted is still accepted.
+    /// Returns whether this user is enabled, and accepts every password that `before` accepted.
     pub fn admits_all_of(&self, before: &Self) -> bool {
         let keeps_passwords = !before.nopass && before.hashes.iter().all(|hash| self.hashes.contains(hash));
         self.is_enabled && (self.nopass || keeps_passwords)

@@ -1,5 +1,5 @@
-//! Avoids sending a node the messages of channels in whose slots it has no subscriber. A pattern counts for all slots.
-//! Below level 8 this applies only to shard channels.
+//! Sends a channel's messages only to the nodes that may have a subscriber in the channel's slot. A pattern counts for
+//! all slots. Below feature level 8 this applies only to shard channels.
 //!
 //! A publishing node sends a peer all messages, unless it holds the peer's *slot lease*. The lease lists the slots in
 //! which the peer has subscribers. Before the peer confirms a subscription in another slot, it revokes its leases. If a
@@ -43,7 +43,7 @@ struct Granted {
     channel_counts: BTreeMap<Slot, usize>,
     slots: SlotBits,
     patterns: usize,
-    /// The leases that the previous process may have granted are in `outdated`.
+    /// Whether the peers are known, so that `outdated` lists those that may hold a lease from the previous process.
     knows_holders: bool,
     /// By holder, the expiry of each lease that includes all of `slots`.
     current: BTreeMap<NodeId, Instant>,
@@ -87,7 +87,7 @@ impl GrantedLeases {
         }
     }
 
-    /// Returns until when nodes that are not [known](Self::outdated) yet may hold leases.
+    /// While the peers are not known yet, returns the time until which they may hold leases from the previous process.
     pub(crate) fn unknown_holders_until(&self) -> Option<Instant> {
         (!self.state.lock().knows_holders).then_some(self.unknown_until)
     }

@@ -92,7 +92,7 @@ impl TrackedKeys {
         if self.table.is_empty() {
             return None;
         }
-        // A sparse table would take many draws.
+        // Shrink first, because a sparse table would take many draws.
         self.table.shrink_to(4 * self.table.len(), |other| self.hasher.hash_one(&*other.key));
         loop {
             self.draws += 1;

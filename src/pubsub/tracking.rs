@@ -234,8 +234,9 @@ impl State {
         matching.map(|(prefix, ())| prefix)
     }
 
-    /// `is_local` means that this node executed the write. Only then is it certain that the writer's later reads see
-    /// it, because a forwarded write with an unknown outcome may be executed late.
+    /// Sends the invalidations for changed keys. `is_local` means that this node executed the write. Only then is it
+    /// certain that the writer's later reads see it, because a forwarded write with an unknown outcome may be executed
+    /// late.
     fn invalidate(&mut self, writer: TrackerId, keys: &[&[u8]], is_local: bool) {
         let is_deaf = |tracker: &Tracker| tracker.id == writer && tracker.options.lock().no_loop;
         for &key in keys {

@@ -9,11 +9,11 @@ use crate::limits::OUTPUT_CHUNK_BYTES;
 /// A queue of reply bytes, appended at one end and sent from the other.
 ///
 /// Bytes are appended to the *open* chunk, an ordinary vector. When that is full, it is closed and another is opened,
-/// so a buffer of any size grows without copying its contents and without much spare capacity. For a client that reads
-/// its replies promptly, there is only the open chunk. A large string gets its own chunk of exactly its size.
+/// so a large buffer grows without copying its contents and without much spare capacity. Short replies that the client
+/// reads promptly need only the open chunk. A large string ends its chunk, which is sized to fit.
 ///
-/// A buffer can have a [limit](Self::limit). Data that would exceed it is dropped, and so is everything after that: the
-/// buffer is *cut*, and its replies must not be sent.
+/// A buffer can have a [limit](Self::limit). A string that would exceed it is dropped: the buffer is then *cut*, and
+/// its replies must not be sent.
 #[derive(Debug, Default)]
 pub struct ReplyBuffer {
     closed: Closed,

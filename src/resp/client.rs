@@ -299,7 +299,7 @@ mod tests {
         }
     }
 
-    /// Restarting after each piece would decode 10^11 elements.
+    /// A decoder that restarted after each piece would decode about 10^11 elements.
     #[test]
     fn a_large_reply_in_small_pieces_takes_linear_time() {
         let input = "*500000\r\n".to_owned() + &"$1\r\na\r\n".repeat(500_000);

@@ -15,9 +15,8 @@
 //! valid when the caller discards earlier input. Only inline arguments, which unquoting may change, are copied into the
 //! parser.
 //!
-//! A request that arrives in pieces is resumed where it stopped. No header byte is examined twice and bulks are not
-//! scanned, so parsing takes linear time. Memory grows with the bytes received, never with announced lengths. Nothing
-//! recurses.
+//! A request that arrives in pieces is resumed where it stopped, even within a line, and bulks are not scanned. So
+//! parsing takes linear time. Memory grows with the bytes received, never with announced lengths. Nothing recurses.
 
 use std::ops::Range;
 

@@ -19,7 +19,7 @@ pub enum Protocol {
 /// Appends replies to a buffer, in the client's protocol version.
 ///
 /// A reply is one value, or the header of an aggregate followed by the announced number of elements. Types that RESP2
-/// lacks are converted as Redis converts them. Nothing is allocated except to grow the buffer.
+/// lacks are converted as Redis converts them. Encoding a value allocates only to grow the buffer.
 pub struct Reply<'a> {
     out: &'a mut Vec<u8>,
     /// The closed chunks, if `out` is the open chunk of a [`ReplyBuffer`].
@@ -102,7 +102,7 @@ impl<'a> Reply<'a> {
         self.closed.as_ref().is_some_and(|closed| closed.is_cut())
     }
 
-    /// Like `is_cut`, but checks the limit first. Otherwise only strings are checked, and numbers and nulls are not.
+    /// Like `is_cut`, but checks the limit first. Writing numbers and nulls does not check it.
     pub fn check_limit(&mut self) -> bool {
         self.closed.as_mut().is_some_and(|closed| closed.check_limit(self.out))
     }
@@ -266,7 +266,7 @@ impl<'a> Reply<'a> {
         self.out.extend_from_slice(bytes);
     }
 
-    /// Moves the contents of `replies` to the end of this buffer.
+    /// Appends the contents of `replies`, which must not be used afterwards.
     pub fn append(&mut self, replies: &mut ReplyBuffer) {
         match &mut self.closed {
             Some(closed) => replies.append_to(closed, self.out),

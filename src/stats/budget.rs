@@ -24,7 +24,8 @@ use crate::types::{Db, NodeId};
 
 /// Non-data memory counts once it has been in use for one to two windows of this length.
 const OVERHEAD_WINDOW: Duration = Duration::from_secs(5);
-/// The window without eviction. Shorter, because nothing makes up for memory that counts late, such as a growing index.
+/// Replaces `OVERHEAD_WINDOW` if no policy evicts. It is shorter, because no eviction makes up for memory that is
+/// counted late, such as a growing index.
 const REFUSAL_WINDOW: Duration = Duration::from_secs(1);
 /// Eviction starts 1/`SLACK_DIVISOR` below a limit, so that writers rarely wait.
 const SLACK_DIVISOR: u64 = 256;
@@ -330,7 +331,8 @@ impl Budget {
         }
     }
 
-    /// Records that eviction has freed bytes in a scope. While the data shrinks to a lowered limit, writers get half.
+    /// Records that eviction has freed bytes in a scope. While the data shrinks to a lowered limit, writers may use
+    /// half of the freed bytes.
     pub fn note_freed(&self, number: usize, freed_bytes: u64) {
         let state = &mut *self.state.lock();
         let scope = &mut state.scopes[number];

@@ -104,7 +104,7 @@ pub fn bucket_bound(bucket: usize) -> u64 {
     1 << (bucket as u32 + FIRST_BOUND_LOG2)
 }
 
-/// The counters that all shards of a process share, since the start or `CONFIG RESETSTAT`.
+/// The counters and other state that all shards of a process share.
 pub struct Counters {
     /// Indexed by the command's position in the table.
     pub commands: Box<[CommandStats]>,

@@ -16,7 +16,7 @@ pub struct CrossShard {
     pub validated: AtomicU64,
     /// Requests that were prepared without a separate lock round.
     pub direct: AtomicU64,
-    /// Requests that locked their slots first.
+    /// Requests that took their locks before `Prepare`.
     pub locked: AtomicU64,
     /// Transactions that this node's driver has committed.
     pub commits: AtomicU64,
@@ -26,9 +26,9 @@ pub struct CrossShard {
     pub aborts: AtomicU64,
     /// Attempts that hit another transaction's lock or failed validation.
     pub conflicts: AtomicU64,
-    /// Commands and transactions that waited for locked slots at this node's leaders.
+    /// Commands and transactions that waited for locks at this node's leaders.
     pub lock_waits: AtomicU64,
-    /// Runs of scripts that were repeated with more slots.
+    /// Runs of scripts that were repeated, with more slots or after a wrong prediction.
     pub reruns: AtomicU64,
     /// Round trips to other nodes, to read keys or to try commands.
     pub remote_calls: AtomicU64,

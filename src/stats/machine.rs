@@ -11,7 +11,7 @@ pub fn machine_total() -> u64 {
     kibibytes * 1024
 }
 
-/// Returns `MemAvailable` from proc(5) in bytes, capped by a container's limit because it describes the host.
+/// Returns `MemAvailable` from proc(5) in bytes. That value describes the host, so it is capped by a container's limit.
 pub fn available() -> Option<u64> {
     let meminfo = std::fs::read_to_string("/proc/meminfo").ok()?;
     let line = meminfo.lines().find_map(|line| line.strip_prefix("MemAvailable:"))?;

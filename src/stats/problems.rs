@@ -8,8 +8,8 @@ use crate::codec::{Decode, Encode};
 use crate::level::Level;
 use crate::ordered::ColdSort;
 
-/// With this text, `index-building` is only a warning, because the build blocks no search that worked before. The text
-/// makes the distinction because scripts wait for that code, and nodes of every level must be able to decode it.
+/// With this text, `index-building` is only a warning, because the build blocks no search that worked before. There is
+/// no separate code, because scripts wait for `index-building`, and nodes of every level must be able to decode it.
 pub(crate) const FIRST_INDEX_BUILD: &str =
     "a new search index or field is being built, and its searches wait; FT.INFO shows the progress";
 
@@ -180,7 +180,7 @@ impl Problems {
         self.0.iter().map(|it| format!("{} [{}: {}]", it.text, it.severity().name(), it.code.name()))
     }
 
-    /// Adds the verdict and the list to a JSON object. `problems` is empty exactly if the verdict is healthy.
+    /// Adds the verdict and the list to a JSON object. Its field `problems` is empty exactly if the verdict is healthy.
     pub fn added_to(&self, mut status: Value) -> Value {
         status["healthy"] = self.is_healthy().into();
         status["problems"] = self.0.iter().filter(|it| it.is_critical()).map(|it| it.text.as_str()).collect();

@@ -21,7 +21,7 @@ pub trait ScriptObserver: Send + Sync {
 
 /// A script that has been running for several milliseconds.
 pub struct LongScript {
-    /// `None` for a cross-shard script, which blocks only the slots that it has locked.
+    /// `None` for a cross-shard script, which blocks only the keys that it has locked.
     pub shard: Option<ShardId>,
     /// The approximate start time.
     pub begun: Instant,

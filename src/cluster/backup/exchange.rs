@@ -22,7 +22,7 @@ const BUSY_ROUND: Duration = Duration::from_millis(100);
 /// An unresponsive node delays a round by at most this long.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The coordinator's request to all nodes.
+/// The state of backups that the coordinator sends to every node when it asks for their reports.
 #[derive(Clone, Debug, Default, Encode, Decode)]
 pub(super) struct Overview {
     progress: Progress,

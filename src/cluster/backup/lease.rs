@@ -40,7 +40,8 @@ impl Tokens {
         }
     }
 
-    /// Drops the tokens older than one that is in the archive, because a copy or the original may still use them.
+    /// Drops the tokens that are older than `token`, which is in the archive. Another copy of this cluster may still
+    /// write with them, and must not be mistaken for this one.
     pub(super) fn forget_before(&mut self, token: u64) {
         self.known.drain(..self.known.iter().position(|it| *it == token).unwrap_or(0));
     }

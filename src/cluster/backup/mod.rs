@@ -11,9 +11,9 @@
 //! (`lease`, `writer`).
 //!
 //! # Invariants
-//! - Neither a client's write nor the start of a server waits for the storage.
-//! - A node writes to an archive only for one lease period after it has read the record's ID and its cluster's token
-//!   there.
+//! - A server's start never waits for the storage, and neither does a client's write.
+//! - From feature level 6, a node writes to an archive only for one lease period after it has read the record's ID and
+//!   its cluster's token there.
 //! - Times never go back within a chain: a new chain begins instead.
 //! - The manifest of a full backup is written after everything that it needs.
 //! - Each step of a job is idempotent, so the next coordinator continues from the record.

@@ -67,7 +67,7 @@ impl Progress {
         self.archived.entry(shard).and_modify(|known| *known = index.max(*known)).or_insert(index);
     }
 
-    /// Of two images by successive leaders the later one wins, since the segments may begin only there.
+    /// Of two images by successive leaders, keeps the later one, since the segments may begin only after that image.
     pub(super) fn note_image(&mut self, shard: ShardId, image: ImageDone) {
         self.images.entry(shard).and_modify(|known| *known = image.max(*known)).or_insert(image);
     }

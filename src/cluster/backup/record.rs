@@ -116,7 +116,7 @@ impl Record {
         }
     }
 
-    /// Starts a full backup unless one is running. If there is no current chain, `fresh` becomes its ID.
+    /// Starts a full backup unless one is running. If there is no current chain, begins one with the ID `fresh`.
     pub(super) fn begin(&mut self, fresh: ChainId, now: UnixMs) {
         if self.running.is_none() {
             let started = self.requested.take().unwrap_or(self.next_id(now));
@@ -135,7 +135,7 @@ impl Record {
         }
     }
 
-    /// Ends the chain without a gap, unless a full backup needs it.
+    /// Ends the current chain without recording a gap, unless a full backup is running.
     pub(super) fn end_idle_chain(&mut self) {
         self.chain.take_if(|_| self.running.is_none());
     }

@@ -30,7 +30,7 @@ pub struct BackupStatus {
     pub running_id: i64,
     /// Why some node cannot use the archive.
     pub storage_error: Option<String>,
-    /// Why the last chain broke, until there is a new one.
+    /// Why the last chain broke, until a later chain has a full backup.
     pub gap: Option<String>,
     /// The newest restorable point or the last full backup is much older than the settings intend.
     pub is_stale: bool,

@@ -40,7 +40,7 @@ impl Backups {
                 record.url
             ));
         }
-        // Failed calls are retried, so an old error must belong to work that another node has taken over.
+        // Hide an old error: failed calls are retried, so it must belong to work that another node has taken over.
         let lasts = ERROR_DISPLAY_TIME + 2 * self.options.upload_interval;
         let call_error = self.storage.call_error.lock().clone().filter(|(_, at)| at.elapsed() < lasts);
         let check_error = self.storage.check_error.lock().clone();

@@ -139,8 +139,8 @@ impl Claim {
     ) -> Result<(), BackupError> {
         let own = &mut self.renewals.1;
         let token = match found {
-            // A renewal that this coordinator did not send is from a clone, except at first: it may be the previous
-            // coordinator's.
+            // A renewal that this coordinator did not send is from a clone. During its first renewals, though, it may
+            // still find one of the previous coordinator's.
             Some((writer, _)) if own.len() > 2 && writer.renewal != FIRST_RENEWAL && !own.contains(&writer.renewal) => {
                 backups
                     .begin_chain(record.chain_id(), "a clone of this machine has written to the archive", clock::wall())

@@ -1,4 +1,5 @@
-//! The audit trail: one log line for each failed login, and for each change of users, settings, membership or all keys.
+//! The audit trail: logs failed logins, flushes, restores, and changes of users, settings or membership. Beyond
+//! `LINES_MAX` events of a kind in one window, only their number is logged.
 
 use std::fmt::Display;
 use std::sync::Arc;

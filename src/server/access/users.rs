@@ -117,8 +117,8 @@ impl Server {
         }
     }
 
-    /// Rechecks a client that has just started to block or listen. A change of users after `generation`, which
-    /// authorized it, could not see that state.
+    /// Rechecks a client that has just started to block or listen. It was authorized at `generation`, and a change of
+    /// users since then may have missed its new state.
     pub(in crate::server) fn recheck_permissions(&self, client: &Client, generation: u64) {
         let users = self.acl.users.read();
         let is_closed = || client.waits.load(Relaxed) && self.restore_record().is_some();

@@ -67,7 +67,7 @@ async fn until_killed(client: &Client) {
     .await;
 }
 
-/// Peeks at the first request without consuming it.
+/// Returns whether the first request is administrative, without consuming it.
 async fn begins_as_administrator(stream: &mut Stream) -> bool {
     let mut first = [0; FIRST_BYTES];
     loop {

@@ -289,7 +289,6 @@ pub struct Clients {
 }
 
 impl Clients {
-    /// Allocates a client ID.
     pub fn next_id(&self) -> u64 {
         self.next_id.fetch_add(1, Ordering::Relaxed) + 1
     }
@@ -318,7 +317,7 @@ impl Clients {
         true
     }
 
-    /// Adds a connection that may be an administrator's. `is_known` identifies those that have proved to be.
+    /// Adds a connection that may be an administrator's. `is_known` tells which connections have proved to be one.
     ///
     /// Unproven connections only displace each other. Proven ones are limited too, and the longest idle are closed, so
     /// that clients that start like an administrator and then idle cannot hold the reserved connections.

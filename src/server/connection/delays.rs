@@ -31,7 +31,7 @@ impl<'a> DelayWatch<'a> {
     /// Returns false if the client has abandoned the last turn's requests, so its remaining input must be dropped.
     #[inline]
     pub(super) fn begin_turn(&mut self, session: &Session, router: &Router) -> bool {
-        // A single local shard retries nothing.
+        // A standalone server with one shard retries nothing, so it needs no tracking.
         if self.server.cluster.is_none() && router.is_undivided() {
             return true;
         }

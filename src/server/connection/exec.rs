@@ -60,8 +60,8 @@ impl BlockReplies {
 }
 
 /// Returns whether the block can run before the commands queued ahead of it without any visible difference. A rejected
-/// block then leaves the whole transaction unexecuted. Messages always follow the block, so that their receivers see
-/// its writes.
+/// block then leaves the whole transaction unexecuted. Messages are not sent before the block, so that their receivers
+/// see its writes.
 fn may_begin_with_block(commands: &[Queued]) -> bool {
     use ServerCommand::{Echo, Ping, Publish, Select, Spublish};
     let first = commands

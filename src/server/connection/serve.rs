@@ -188,7 +188,8 @@ impl Connection {
         }
     }
 
-    /// Returns whether a step may complete without yielding while more requests follow. A write always yields.
+    /// Returns whether a step may complete without yielding while more requests follow. A batch with writes is assumed
+    /// to yield.
     fn may_keep_turn(&self, step: &Step) -> bool {
         !self.input.is_empty()
             && match step {
@@ -256,7 +257,7 @@ impl Connection {
     }
 
     /// Returns whether nothing is left to do except sending replies, as after most writes. False until `look_ahead` has
-    /// run again, because that frees the memory of the last requests.
+    /// cleared `read_ahead`, which frees the memory of the last requests.
     #[inline]
     fn has_nothing_to_do(&self) -> bool {
         let client = &self.session.client;

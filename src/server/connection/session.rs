@@ -44,7 +44,7 @@ pub struct Session {
     pub reply_mode: ReplyMode,
     /// The client has authenticated, or does not need to.
     pub authenticated: bool,
-    /// The dispatcher refreshes this before each command.
+    /// The dispatcher reloads this before a command if the users have changed.
     pub user: Arc<User>,
     /// The generation of the user list from which `user` was taken.
     pub(in crate::server) user_generation: u64,

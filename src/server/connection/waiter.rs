@@ -16,7 +16,6 @@ pub struct Waiter {
 }
 
 impl Waiter {
-    /// Cancels the wait.
     pub fn end(&self, with_error: bool) {
         self.with_error.store(with_error, Ordering::Relaxed);
         self.call_off.call_off();

@@ -46,7 +46,7 @@ pub(super) struct Attempt {
     pub(super) lag_max: Option<Duration>,
     /// A shard has rejected its `Prepare` because a later transaction arrived there first.
     pub(super) is_outranked: bool,
-    /// The keys that it locks on each shard. If there are none, it locks whole slots.
+    /// The locked keys on each shard. If the map is empty, the attempt locks whole slots.
     keys: VecMap<ShardId, Vec<LockName>>,
     renewing: Renewing,
     is_in_trial: bool,
@@ -98,7 +98,8 @@ impl Attempt {
         !self.keys.is_empty()
     }
 
-    /// Completes steps that name all the attempt's slots on a shard.
+    /// Appends the step that narrows `steps` to the attempt's keys on a shard, if the attempt locks keys. `steps` must
+    /// name all the attempt's slots there.
     fn with_keys(&self, shard: ShardId, mut steps: Vec<Step>) -> Vec<Step> {
         steps.extend(self.keys.get(&shard).map(|names| Step::Keys { id: self.id, names: names.clone() }));
         steps
@@ -119,8 +120,8 @@ impl Attempt {
         self.renewing.set_scope(None);
     }
 
-    /// Extends the deadline by the time that completed calls have spent on the network and in logs. The deadline is
-    /// meant to limit only the wait for locks.
+    /// Extends the deadline by the time that completed calls have taken beyond `wait_ms`, on the network and in logs.
+    /// The deadline is meant to limit only the wait for locks.
     fn excuse(&mut self, begun: Instant, wait_ms: u64, responses: &[(ShardId, Response)]) {
         if !responses.iter().any(|(_, it)| matches!(it, Response::Unknown | Response::NotLeader(_))) {
             self.deadline += begun.elapsed().saturating_sub(Duration::from_millis(wait_ms));

@@ -1,8 +1,8 @@
 //! Early replies: if a transaction's replies are known, they are sent once all shards have prepared it, before they
 //! execute it.
 //!
-//! The slots stay locked until the execution, so among commands on its keys only a `stale` read can see the gap. This
-//! file handles the server commands that ignore locks.
+//! The locks are held until the execution, so among commands on the transaction's keys only a `stale` read can see the
+//! gap. This file handles the server commands that ignore locks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,8 +23,8 @@ pub(super) type Permit = OwnedRwLockReadGuard<()>;
 pub(in crate::server) struct EarlyReplies(Arc<RwLock<()>>);
 
 impl EarlyReplies {
-    /// Returns `None` if the reply must wait for the execution, which produces notifications and invalidations that
-    /// must precede it.
+    /// Returns `None` if the reply must wait for the execution: on a standalone server, during `outwait`, or if the
+    /// execution may produce notifications or invalidations, which must precede the reply.
     pub(super) fn permit(&self, server: &Server) -> Option<Permit> {
         let is_observed = server.shared().events.is_on() || server.pubsub.tracking.is_wanted();
         if is_observed || server.cluster.is_none() { None } else { Arc::clone(&self.0).try_read_owned().ok() }

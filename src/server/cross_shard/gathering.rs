@@ -1,7 +1,7 @@
 //! Lets concurrent requests share the messages and log entries of one transaction or validated read.
 //!
-//! A request has few keys on each of many shards, so these would be most of its cost. The requests that arrive while
-//! one *gathering* is in flight therefore form the next one, whatever their keys.
+//! For a request with few keys on each of many shards, messages and log entries are most of the cost. So the requests
+//! that arrive while one *gathering* is in flight form the next one, whatever their keys.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -35,14 +35,14 @@ impl<T> Gathering<T> {
         in_flight.max(self.last_size.load(Relaxed)) >= CONCURRENT_MIN
     }
 
-    /// Adds a request. Returns true for the first one, whose caller must then [`collect`](Self::collect) them all.
+    /// Adds a request. Returns true for the first one, whose caller must then [`collect`](Self::collect) the gathering.
     pub(super) fn join(&self, request: T) -> bool {
         let mut waiting = self.waiting.lock();
         waiting.push(request);
         waiting.len() == 1
     }
 
-    /// Returns the requests, and a guard that delays the next gathering.
+    /// Waits for the gathering in flight. Returns the requests, and a guard that delays the next gathering.
     pub(super) async fn collect(&self) -> (Vec<T>, Option<OwnedMutexGuard<()>>) {
         let own = Arc::<tokio::sync::Mutex<()>>::default();
         let guard = Arc::clone(&own).try_lock_owned().ok();

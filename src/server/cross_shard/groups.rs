@@ -118,7 +118,8 @@ impl<T> Groups<T> {
         Some(self.begin(vec![item], names, 1))
     }
 
-    /// Queues several items, and returns the groups that can start now. Those that need not wait share groups.
+    /// Queues several items, and returns the groups that can start now. Items that need not wait are combined into
+    /// groups.
     pub(super) fn enter_all(&mut self, items: impl IntoIterator<Item = (Vec<LockName>, Size, T)>) -> Vec<Group<T>> {
         let since = clock::instant();
         items.into_iter().for_each(|(names, size, item)| self.wait(Waiter { item, names, size, since }));
@@ -213,7 +214,8 @@ impl<T> Groups<T> {
         begun
     }
 
-    /// Removes and returns the waiters that fit into a group in flight and need only its `names`, which must be sorted.
+    /// Removes and returns the waiters that fit into a group in flight and need only that group's `names`, which must
+    /// be sorted.
     pub(super) fn take_within(&mut self, names: &[LockName], mut size: Size, may_join: impl Fn(&T) -> bool) -> Vec<T> {
         if !self.is_any_wanted(names) {
             return Vec::new();

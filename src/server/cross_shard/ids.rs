@@ -1,4 +1,5 @@
-//! Numbers a driver's attempts by their start, so that a transaction usually outranks those that it finds in line.
+//! Numbers a driver's attempts by their start time. A direct `Prepare` may wait only for transactions with lower
+//! numbers, and those that it finds in a lock queue usually have one.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;

@@ -57,9 +57,9 @@ pub(super) struct Member {
     pub(super) watches: Vec<Watched>,
     /// The slots of the declared and watched keys, in ascending order.
     pub(super) slots: Vec<Slot>,
-    /// The names of the locks that the request needs, in ascending order: those of its keys if `locks_keys`, else of `slots`.
+    /// The locks that the request needs, in ascending order: on its keys if `locks_keys`, else on `slots`.
     pub(super) names: Vec<LockName>,
-    /// The request uses only the keys that it declares, and the shards can lock these.
+    /// The request uses only the keys that it declares, has no watches, and the feature level allows locks on keys.
     pub(super) locks_keys: bool,
     pub(super) bytes: usize,
     /// The request needs no trial.
@@ -84,7 +84,7 @@ pub(super) struct Member {
     pub(super) yields: bool,
     /// How often the request may still be [deferred](super::overtaking) to a later transaction.
     pub(super) deferrals_left: u8,
-    /// While held, delays the next [gathering](super::gathering) of pipelines.
+    /// While held, delays the next [gathering](super::gathering).
     pub(super) gathering: Option<OwnedMutexGuard<()>>,
     mailbox: Arc<Mailbox>,
     is_counted: bool,

@@ -11,8 +11,8 @@
 //!
 //! A client submits a *job*, and each of its requests becomes a *member*. A node has at most one transaction in flight
 //! for each key, so members that wait for the same keys form a *group* and share the next transaction (`groups.rs`).
-//! `places.rs` bounds the number of groups in flight, and `gathering.rs` merges the concurrent jobs of several clients. One
-//! task runs each group (`running.rs`), in *attempts* that each have their own transaction ID.
+//! `places.rs` bounds the number of groups in flight, and `gathering.rs` merges the concurrent jobs of several clients.
+//! One task runs each group (`running.rs`), in *attempts* that each have their own transaction ID.
 //!
 //! Commands whose writes depend on other shards, and scripts, first run in a trial that writes nothing (`trial.rs`,
 //! `execute/`). A trial may take several *runs*: a run is *void*, and is repeated, if it used an unlocked slot or
@@ -24,8 +24,9 @@
 //! # Invariants
 //! - A request is retried only if it is certain that nothing of it was written.
 //! - `Abort` is sent only before any `Prepare`, or after the votes have ruled out a commit.
-//! - A `Lock` waits at a shard only while all its transaction's locks are on shards with lower numbers. A `Prepare` that
-//!   waits at several shards only waits for older ones of its kind. So there is no deadlock.
+//! - A `Lock` waits at a shard only while all its transaction's locks are on shards with lower numbers. A direct
+//!   `Prepare` that waits at several shards waits only for older prepared or preparing transactions. So there is no
+//!   deadlock.
 
 mod access;
 mod attempt;

@@ -42,7 +42,8 @@ pub(super) fn submit(server: &Arc<Server>, members: Vec<Member>) {
             runtime::spawn(enter_pipelines(Arc::clone(server)));
         }
     } else if !members.iter().all(|member| member.locks_keys) || !is_crowded() || members.is_empty() {
-        // Jobs that lock whole slots would conflict with other nodes' far more often in a large group.
+        // Jobs that lock whole slots are not gathered: in a large group they would conflict with other nodes far more
+        // often.
         enter(server, members);
     } else if driver.short_jobs.join(members) {
         runtime::spawn(enter_short_jobs(Arc::clone(server)));
@@ -54,7 +55,7 @@ async fn enter_pipelines(server: Arc<Server>) {
     enter(&server, members);
 }
 
-/// Each job takes its own place, and waits only for its own keys.
+/// Each job enters the groups separately, so that it waits only for its own keys.
 async fn enter_short_jobs(server: Arc<Server>) {
     let jobs = Vec::from_iter(collect(&server.driver.short_jobs).await.into_iter().map(describe));
     let count = jobs.len();
@@ -65,7 +66,7 @@ async fn enter_short_jobs(server: Arc<Server>) {
     groups.into_iter().for_each(|group| start(&server, group, &[]));
 }
 
-/// For members that have to wait for a group, which may be on any shard.
+/// Hastens the delayed commits of all local shards, because a member waits for a group, which may be on any of them.
 fn hasten_commits(server: &Server) {
     server.router().shards().for_each(|shard| shard.locks.hasten_commits());
 }
@@ -95,7 +96,7 @@ fn enter(server: &Arc<Server>, members: Vec<Member>) {
     }
 }
 
-/// Waits for an election outside the groups, so that other requests for the same slots on healthy shards can proceed.
+/// Waits for an election outside the groups, so that other requests for the same locks on healthy shards can proceed.
 async fn enter_with_leaders(server: Arc<Server>, members: Vec<Member>) {
     let (slots, deadline) = (slots_of(&members), deadline_of(&members));
     let (routes, leaderless) = loop {
@@ -147,7 +148,7 @@ async fn enter_after_migration(server: Arc<Server>, mut members: VecDeque<Member
     submit(&server, members.into());
 }
 
-/// Waits outside the groups for blocked clients, whose pops may need the same slots. Each member does so only once.
+/// Waits outside the groups for blocked clients, whose pops may need the same locks. Each member does so only once.
 async fn enter_after_pops(server: Arc<Server>, mut members: VecDeque<Member>, probes: Vec<Probe>) {
     let turn = Some(shard::QueuePosition::behind_all());
     members.iter_mut().for_each(|member| (member.yields, member.gathering) = (false, None));
@@ -222,7 +223,8 @@ pub(super) fn is_overloaded(server: &Server) -> bool {
     replicas.iter().any(|it| it.locks.has_recent_commit()) && !replicas.iter().any(|it| it.locks.has_stuck_lock())
 }
 
-/// Unblocks waiters held up only by the places of stuck groups, or by other clients' slots in their gathering.
+/// Unblocks waiters that are held up only by the places of stuck groups, or by the locks that other clients in their
+/// gathering need.
 pub(super) fn unblock_waiters(server: &Arc<Server>) {
     let is_overloaded = is_overloaded(server);
     server.driver.groups.lock().reclaim_places(is_overloaded);
@@ -289,8 +291,8 @@ async fn run(guard: &mut GroupGuard, mut pending: VecDeque<Member>, width: Optio
         *is_stuck = !has_advanced;
         match driven {
             Ok((answers, attempt)) => {
-                // Delay the next gathering until the attempt has finished. It would mostly wait for these slots anyway,
-                // and meanwhile these clients can join it.
+                // Delay the next gathering until the attempt has finished. That gathering would mostly wait for these
+                // locks anyway, and meanwhile these clients can join it.
                 let answered = &mut batch[..if is_shared { answers.len() } else { 0 }];
                 let gatherings = Vec::from_iter(answered.iter_mut().filter_map(|member| member.gathering.take()));
                 for (member, answered) in batch.drain(..answers.len()).zip(answers) {
@@ -343,7 +345,7 @@ async fn run(guard: &mut GroupGuard, mut pending: VecDeque<Member>, width: Optio
                 counts_max.reverse();
                 is_late = true;
             }
-            // A pipeline is halved repeatedly, keeping its order, until only the commands on stuck slots fail.
+            // A pipeline is halved repeatedly, keeping its order, until only the commands that need stuck locks fail.
             Err(Failure::Conflict | Failure::Void) if batch.len() > 1 && stalls_of(&batch).is_some() => {
                 counts_max.extend([batch.len().div_ceil(2), batch.len() / 2]);
                 is_late = true;

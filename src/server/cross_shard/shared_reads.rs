@@ -93,7 +93,7 @@ async fn read_together(server: &Arc<Server>, waiters: Vec<Waiter>) {
                 server.counters.cross_shard.validated.fetch_add(answers.len() as u64, Relaxed);
                 return members.into_iter().zip(answers).for_each(|(member, answered)| member.answer(server, answered));
             }
-            // If keys change all the time, this wastes at most a fifth of the time on shared reads.
+            // So if keys change all the time, at most a fifth of the time is wasted on shared reads.
             Ok(Err(_)) => 4 * begun.elapsed(),
             Err(_) => PAUSE_AFTER_TIMEOUT,
         };

@@ -30,7 +30,7 @@ const RUNS_MAX: u32 = 4;
 const OPTIMISTIC_ATTEMPTS_MAX: u32 = 2;
 /// After this many failed attempts, the duration of runs counts towards the deadline.
 const EXCUSED_ATTEMPTS_MAX: u32 = 16;
-/// An attempt that was outranked is repeated with a higher rank this many times, before it counts as a conflict.
+/// An outranked attempt is repeated with a new ID this many times, before the batch falls back to locking first.
 const OUTRANKED_MAX: u32 = 8;
 /// The minimum time left after the first lost response. Covers a reconnect and an election.
 const RETRY_TIME_MIN: Duration = Duration::from_secs(3);
@@ -65,7 +65,8 @@ impl Need {
         Self::of(batch.iter().map(|member| (member.is_divisible, !member.watches.is_empty(), member.client)))
     }
 
-    /// Returns whether an attempt locks its slots before `Prepare`. On one shard, `Prepare` can wait for locks.
+    /// Returns whether an attempt takes its locks before `Prepare`. On one shard a conflict is no reason to, because
+    /// there `Prepare` can wait for the locks.
     fn locks_first(self, shards: usize, has_conflicted: bool, failed_attempts: u32) -> bool {
         self != Self::Nothing || failed_attempts >= OPTIMISTIC_ATTEMPTS_MAX || (has_conflicted && shards > 1)
     }
@@ -75,7 +76,7 @@ impl Need {
 struct Transaction<'a> {
     server: &'a Arc<Server>,
     batch: &'a mut Vec<Member>,
-    /// Whether waiters for the same slots may still join.
+    /// Whether waiters for the same locks may still join.
     may_grow: bool,
     /// The declared slots and those that runs have discovered, in ascending order.
     slots: Vec<Slot>,
@@ -131,7 +132,7 @@ pub(super) async fn drive(
                 deadline = attempt.deadline;
                 outranked += u32::from(attempt.is_outranked);
                 may_queue = attempt.is_outranked && failure == Failure::Conflict && outranked <= OUTRANKED_MAX;
-                // Under overload, splitting the group would cost far more than it does whole, and slow down others.
+                // Under overload, the group's parts would cost far more than the whole group, and slow down others.
                 let stays_whole = || begun.elapsed() < OVERLOAD_PATIENCE && is_overloaded(server);
                 is_held_up = failure == Failure::Conflict && !stays_whole();
                 // Waiting for the lost response may have used up most of the time, so leave enough for another attempt.
@@ -224,7 +225,7 @@ impl Transaction<'_> {
         Failure::Stalled
     }
 
-    /// Adds the requests that arrived for the same slots while the batch was waiting for its locks.
+    /// Adds the requests that arrived for the same locks while the batch was waiting for them.
     fn grow(&mut self) {
         let size = size_of_all(self.batch);
         if std::mem::take(&mut self.may_grow) {

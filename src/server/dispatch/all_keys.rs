@@ -280,7 +280,8 @@ impl AllKeys {
         Ok(if fits { replies } else { self.error(REPLIES_OVER_LIMIT) })
     }
 
-    /// Returns whether parts carry their scopes. Without migrations only SCAN needs them; older nodes lack them.
+    /// Returns whether parts carry their scopes. Without migrations only SCAN needs them, and gets them only on a
+    /// standalone server, because older nodes do not know scopes.
     pub(super) fn sends_scopes(&self, spec: &CommandSpec) -> bool {
         self.server.may_migrate_slots() || (self.server.cluster.is_none() && matches!(spec.shards, Shards::InTurn))
     }

@@ -35,7 +35,6 @@ pub struct KeyCount {
 pub struct CannotRead;
 
 impl Server {
-    /// Returns the current routing table.
     pub fn router(&self) -> Arc<Router> {
         self.routing.current()
     }

@@ -49,7 +49,7 @@ impl Dispatcher<'_> {
     fn authorize_by_rules(&mut self, request: &mut Request<'_>) -> Option<Outcome> {
         let Request { spec, args, .. } = *request;
         let is_unknown = |server: &Server| server.acl.shared.get().is_some_and(|shared| shared.is_unknown());
-        // Checked before the user lookup, because the cluster's user list may arrive at any moment.
+        // Checked before the user lookup, because the cluster's user list may arrive between the two.
         let lacks_users = is_unknown(self.server) && !self.router.is_empty() && reaches_data(spec, args);
         let mut closed = None;
         if request.session.user_generation != self.server.acl.generation.load(Relaxed) {

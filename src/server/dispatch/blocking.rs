@@ -56,8 +56,8 @@ impl WaitRegistration {
         Self(Arc::clone(client))
     }
 
-    /// Runs `wait`. The client is reported as blocked only after the wait has begun, so a command that is sent in
-    /// response to that report runs after it.
+    /// Runs `wait`, and reports the client as blocked only after the first poll. So a command that another client sends
+    /// on seeing that report runs after the wait has begun.
     pub(in crate::server) async fn during<T>(self, mut wait: Pin<&mut impl Future<Output = T>>) -> T {
         std::future::poll_fn(|cx| {
             let polled = wait.as_mut().poll(cx);

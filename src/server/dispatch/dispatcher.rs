@@ -286,7 +286,8 @@ impl<'s> Dispatcher<'s> {
         match command {
             Multi | Exec | Discard | Watch | Unwatch => self.transact(request, command),
             Echo | Ping | Select if !request.batches.is_empty() => self.serve_and_hold(request, command),
-            // A later write's notification would overtake a message that waits for the batches.
+            // Defer the message only if keyspace notifications are off, because those of a later write would overtake
+            // it.
             Publish | Spublish if !request.batches.is_empty() && self.server.shared().events == EventFilter::OFF => {
                 self.defer_message(request)
             }
@@ -307,7 +308,8 @@ impl<'s> Dispatcher<'s> {
         }
     }
 
-    /// Executes a command that neither waits nor depends on the pending batches, and holds its reply until theirs.
+    /// Executes a command that neither waits nor depends on the pending batches. Its reply is held until theirs are
+    /// ready.
     fn serve_and_hold(&mut self, request: &mut Request<'_>, command: ServerCommand) -> Outcome {
         let (Request { session, batches, spec, args, .. }, mut out) = (request, ReplyBuffer::default());
         self.serve(&mut Request { session, batches, spec, args, out: &mut out }, command);

@@ -1,4 +1,4 @@
-//! Executes a single request, a command or a MULTI block, at its shard or at the transaction driver.
+//! Executes a single request (a command or a MULTI block) at its shard or at the transaction driver.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -25,7 +25,8 @@ impl From<Replies> for LateReply {
     }
 }
 
-/// Returns whether `ends` accounts for all replies. Only then does a missing end mean that a request was not executed.
+/// Returns whether the end offsets in `ends` cover all of `replies`. Only then does a missing offset mean that a
+/// request was not executed.
 #[inline]
 pub(in crate::server) fn is_whole(replies: &ReplyBuffer, ends: &[usize]) -> bool {
     !replies.is_cut() && replies.len() == ends.last().copied().unwrap_or(0)
@@ -65,7 +66,7 @@ impl Single {
 
     /// Executes the request as a transaction across shards.
     pub(in crate::server) async fn at_driver(self, server: &Arc<Server>) -> Replies {
-        // The batch keeps the sources of its scripts until the end.
+        // Keep `batch` until the end: it holds the sources of its scripts.
         let Self { batch, watches, mailbox, options, is_redirected, caller } = self;
         mailbox.limit_replies(server.limits.replies_max_bytes.load(Relaxed));
         let options = ExecuteOptions { policy: options.policy.stricter(ReadPolicy::Lease), ..options };

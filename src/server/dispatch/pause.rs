@@ -33,7 +33,7 @@ pub(in crate::server) struct Pause {
     /// Writes are blocked for the process's final RDB file, regardless of CLIENT PAUSE and CLIENT UNPAUSE.
     for_last_file: AtomicBool,
     over: Notify,
-    /// Held while the shards are updated, so that the last update reflects all changes.
+    /// Held while the shards' expiry is paused or resumed, so that the last update reflects all changes.
     expiry_update_lock: Mutex<()>,
 }
 

@@ -1,11 +1,10 @@
 //! A connection's pending command batches, and the order of their replies.
 //!
 //! Each shard that a turn's requests write to gets one `CommandBatch`. When all batches have completed, their replies
-//! are put into request order. With a single batch, as is always the case with one shard, no order is recorded and the
-//! shard's replies are sent as they are.
+//! are put into request order. If all replies come from one batch, no order is recorded and they are sent as they are.
 //!
 //! The [`Schedule`] makes the commands take effect in the order sent. If the client has waived that order, a read on a
-//! shard without a batch is executed at once, and its reply is held until its turn.
+//! shard without a batch is executed at once, and its reply is held until the earlier replies are ready.
 //!
 //! Consecutive requests for the transaction driver form a batch too, which is never pending together with a shard's
 //! batch. The driver also gets the requests that shards hand back, once all shards have replied.
@@ -58,7 +57,7 @@ pub struct How<'a> {
 enum Item {
     /// The part with this index.
     ShardBatch(usize),
-    /// The next so many bytes of `held`.
+    /// This many bytes from `held`.
     Held(usize),
     /// The next of `messages`.
     Message,
@@ -242,7 +241,7 @@ impl PendingBatches {
         self.order.push(Item::Merged { how: split.how, keys: split.routes.len() });
     }
 
-    /// Executes a read now, and holds its reply until the earlier replies are ready. `read` appends the reply.
+    /// Holds the reply of a command that runs now until the earlier replies are ready. `read` executes it.
     pub fn hold<T>(&mut self, read: impl FnOnce(&mut ReplyBuffer) -> T) -> T {
         self.begin_order();
         self.held.limit(self.replies_max_bytes);

@@ -18,7 +18,7 @@ impl Dispatcher<'_> {
             return ReadPolicy::Lease;
         }
         let policy = self.chosen_policy(session, command);
-        // Only the leader can report the keys that a script reads in order with their invalidations.
+        // Only the leader can report the keys that a script reads before it sends their invalidations.
         let needs_leader = session.tracker.is_some() && is_tracked_script(spec, args);
         if needs_leader { policy.stricter(ReadPolicy::Lease) } else { policy }
     }

@@ -2,16 +2,16 @@
 //!
 //! The reads and writes of a transaction form one *block*. On one shard, a block is one batch in one log entry,
 //! executed without releasing the shard's lock. A read-only block takes the read lock once and is not logged. If the
-//! transaction has no other commands and nothing is watched, the block joins the connection's batch, so transactions
-//! are pipelined like any write.
+//! block writes, is the whole transaction, and nothing is watched, it normally joins the connection's batch, and is
+//! pipelined like any write.
 //!
 //! The connection itself executes commands about the session or the process (PING, SELECT, CONFIG, INFO …), in order.
 //! Those that precede the first read or write run before the block, all others after it. If keys are watched, the block
 //! runs first, because it decides whether anything is executed. It also runs first if only SELECT, PING and ECHO
 //! precede it.
 //!
-//! - PUBLISH and SPUBLISH are included in a block that writes, and are sent where it commits. Otherwise they follow the
-//!   block.
+//! - PUBLISH and SPUBLISH are normally included in a block that writes, and are sent where it commits. Otherwise they
+//!   follow the block.
 //! - MEMORY USAGE and searches count as reads.
 //! - Scripts and functions are looked up as if the transaction's SCRIPT and FUNCTION commands had run in order.
 //! - SELECT sets the database of the commands after it, as if all had run in order.

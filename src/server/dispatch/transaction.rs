@@ -78,7 +78,9 @@ impl Transaction {
         self.commands.iter().filter(|queued| queued.spec.flags.has(Flags::SCRIPT))
     }
 
-    /// Returns the variant to queue for an `FT.*` command or a command on all keys, and updates the search flags.
+    /// Decides whether an `FT.*` read runs inside the block or after it, and returns the spec to queue. `may_join` is
+    /// whether the driver can run searches. Also updates `changes_indexes` and `has_searched`, and so is called for
+    /// commands on all keys too: a flush changes indexes.
     #[cold]
     pub(super) fn place_search(
         &mut self,
@@ -129,8 +131,8 @@ impl Transaction {
         }
     }
 
-    /// Makes MEMORY USAGE one of the block's reads if the block may access its key. If not, the block cannot change
-    /// that key either, so the order does not matter.
+    /// Makes MEMORY USAGE one of the block's reads if the block may access its key. Otherwise the block cannot change
+    /// that key, so their order does not matter.
     pub(super) fn include_memory_usage(&mut self, may_have_any_key: bool) {
         let is_memory = |queued: &Queued| matches!(queued.spec.handler, Handler::Server(ServerCommand::Memory));
         if !self.commands.iter().any(is_memory) || !Level::REDIS_8.is_in_force() {
@@ -253,7 +255,7 @@ impl Session {
         }
     }
 
-    /// Publishes the number and size of the queued commands, for CLIENT LIST.
+    /// Records the number and size of the queued commands, for CLIENT LIST.
     pub(super) fn note_transaction(&self) {
         let queued = self.transaction.as_ref().map_or(-1, |transaction| transaction.commands.len() as i64);
         self.client.queued.store(queued, Relaxed);

@@ -20,8 +20,8 @@ pub(in crate::server) struct Listeners(Vec<TcpListener>);
 /// Returns the settings of the ports to open.
 fn ports(settings: &Settings) -> Vec<Setting> {
     let has_tls = settings.port(Setting::TlsPort).is_some();
-    // In Redis's format, `bind ""` means no address and `port 0` no port. Otherwise they mean all addresses and any
-    // free port.
+    // In Redis's format, `bind ""` means no address and `port 0` no port. Otherwise they mean all addresses and, unless
+    // there is a TLS port or a Unix socket, any free port.
     if settings.is_redis_format() && settings.bind_addresses().is_empty() {
         return Vec::new();
     }

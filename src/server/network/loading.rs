@@ -1,8 +1,8 @@
 //! Handles clients that connect while the data is loading, and hands them to the server once it is ready.
 //!
 //! Clients and health checks recognize Redis's LOADING error and retry, whereas a connection that waits in the listen
-//! backlog gives them no information. They do not retry AUTH, SELECT and similar commands, so these wait for the
-//! server.
+//! backlog gives them no information. Clients do not retry AUTH, SELECT and similar commands, so these commands wait
+//! for the server.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -37,7 +37,7 @@ pub(in crate::server) struct LoadingGate {
 }
 
 impl LoadingGate {
-    /// Creates an entrance for up to `clients_max` clients. Sending the server through the sender opens it.
+    /// Creates a gate for up to `clients_max` clients. Sending the server through the sender opens the gate.
     pub(in crate::server) fn new(clients_max: usize) -> (watch::Sender<Option<Arc<Server>>>, Self) {
         let (sender, server) = watch::channel(None);
         (sender, Self { server, waiting: Arc::default(), clients_max })

@@ -87,7 +87,7 @@ pub(in crate::server) struct Topology {
 }
 
 impl Topology {
-    /// Returns `None` outside a cluster.
+    /// Returns `None` outside a cluster, and until the node has the cluster's metadata.
     pub(in crate::server) fn of(server: &Server, is_tls: bool) -> Option<Self> {
         let node = Arc::clone(server.cluster.as_ref()?);
         let (state, redirects) = (node.state()?, server.limits.redirects.load(Relaxed));

@@ -44,7 +44,7 @@ impl Archiver {
         let last = entry_id(frozen.last);
         self.sync().await?;
         let bytes = self.transfer(frozen).await?;
-        // Without this check, a successor may have missed this image and begun the segments after a later one.
+        // Confirm leadership, because a successor may have missed this image and begun the segments after a later one.
         self.confirm_leadership().await?;
         if matches!(self.end(), End::Nothing) {
             self.move_end(last);

@@ -49,7 +49,7 @@ impl Archiver {
             Err(error) if error.is_damage() => return Err(Setback::Broken(error.to_string())),
             listed => listed?,
         };
-        // A successor's uploads would look like a diverged history.
+        // Confirm leadership, because a successor's uploads would look like a diverged history.
         self.confirm_leadership().await?;
         let Some(end) = found else {
             *self.end.lock() = End::Nothing;

@@ -21,7 +21,7 @@ use crate::types::{LogIndex, NodeId, ShardId};
 
 /// How long a round waits for responses while no shard is held for it.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(1);
-/// After a hold, writes run for this multiple of its length, however many clients request marks.
+/// After a hold, writes run for this multiple of its length before the next hold with the same `Cause`.
 const RUN_PER_HOLD: u32 = 4;
 
 /// The coordinator's request to a node. The response has the positions of the shards that the node leads.

@@ -34,14 +34,15 @@ pub(in crate::cluster::backup) struct Marks {
     pub(super) uploader: tokio::sync::Mutex<Uploader>,
 }
 
-/// The state that carries over from one cut to the next.
+/// The state that carries over between *cuts*, the attempts to find all shards' positions at one instant.
 #[derive(Default)]
 pub(super) struct Cutter {
     pub(super) backoff: Backoff,
     /// The positions from the last round.
     pub(super) seen: Positions,
     pub(super) next_requested_hold: Option<Instant>,
-    /// The caller waits for this time, so that the cutter is not locked meanwhile.
+    /// The earliest time at which a periodic mark may pause writes again. `take_forever` sleeps until then without
+    /// holding this struct's lock.
     pub(super) next_periodic_hold: Option<Instant>,
     /// How long the last hold took, as measured by the coordinator.
     pub(super) pause: Duration,

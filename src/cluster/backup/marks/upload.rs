@@ -21,7 +21,8 @@ fn place_of(backups: &Backups, chain: ChainId) -> (ChainId, u64) {
 }
 
 impl Uploader {
-    /// Ends the chain if a new coordinator's clock is behind the last one's, or times would be out of order.
+    /// Ends the chain if a new coordinator's clock is behind the last one's. Otherwise the marks' times would be out of
+    /// order.
     async fn check_order(&self, backups: &Backups, chain: ChainId, batch: &[Taken]) -> Result<(), ArchiveError> {
         if self.0.as_ref().is_some_and(|stored| stored.place == place_of(backups, chain)) {
             return Ok(());

@@ -25,7 +25,8 @@ use crate::{runtime, shard};
 /// The minimum time to search for a leader to settle a lost vote, and again to commit, even past the deadline. Covers
 /// an election.
 const FINISH_MIN: Duration = Duration::from_secs(5);
-/// How long a `Prepare` waits for locked slots.
+/// How long a `Prepare` waits for locks if the attempt holds its locks on all lower shards. Otherwise `ranked_wait_ms`
+/// applies.
 const PREPARE_WAIT_MAX: Duration = Duration::from_millis(20);
 /// How long a `Commit` that no request waits for may be delayed to share its shard's next entry.
 const COMMIT_DELAY_MS: u64 = 5;
@@ -159,7 +160,7 @@ impl Attempt {
         }
     }
 
-    /// Publishes the messages while the slots are locked, so that they precede those of the next transaction.
+    /// Publishes the messages while the locks are held, so that they precede those of the next transaction.
     async fn publish(&self, messages: &[shard::Step]) {
         let server = &self.routes.server;
         for shard::Step { spec, args, .. } in messages {
@@ -172,8 +173,8 @@ impl Attempt {
 
     async fn send_commits(&self, calls: Vec<(ShardId, Steps)>) -> ShardReplies {
         let calls = calls.into_iter().map(|(shard, call)| (shard, Call::Steps(call))).collect();
-        // A shard that does not respond keeps its slots locked until it has committed, so it is safe to report the
-        // commit anyway.
+        // A shard that does not respond keeps its locks until it has committed, so it is safe to report the commit
+        // anyway.
         let patience = patient(self.finish_by());
         let responses = self.routes.call_all(calls, patience, Some(FailPoint::DriverFirstCommitted)).await;
         if may_forget(responses.iter().map(|(_, response)| first_answer(response))) {
@@ -201,8 +202,9 @@ impl Attempt {
         Basis { epoch: told.max(applied).unwrap_or(0), is_locked: false }
     }
 
-    /// Returns how long a `Prepare` may wait in the lines of several shards at once. It keeps the locks that it gets
-    /// meanwhile, so the wait ends before these are overdue, and before a plain pipeline would withdraw.
+    /// Returns how long a `Prepare` may wait in the lock queues of several shards at once; 0 if it locks whole slots.
+    /// It keeps the locks that it gets meanwhile, so the wait ends before these are overdue, and before a plain
+    /// pipeline would withdraw.
     fn ranked_wait_ms(&self) -> u64 {
         let holding_max = self.lag_max.unwrap_or(Duration::MAX).min(self.routes.server.counters.cross_shard.overdue_after()) / 2;
         if self.locks_keys() { self.wait_ms(holding_max).min(holding_max.as_millis() as u64) } else { 0 }
@@ -309,7 +311,7 @@ impl Attempt {
                 }
                 Decision::AskAgain => {}
             }
-            // A shard may be lost. Stop renewing, or requests for these slots would mistake the wait for progress.
+            // A shard may be lost. Stop renewing, or requests for these locks would mistake the wait for progress.
             self.renewing.stop();
             if std::mem::replace(&mut has_asked, true) {
                 tokio::time::sleep(FORWARD_RETRY).await;

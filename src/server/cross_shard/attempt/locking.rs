@@ -17,7 +17,7 @@ use crate::types::{ShardId, Slot, UnixMs};
 struct Round {
     lock: Vec<ShardId>,
     release: Vec<ShardId>,
-    /// The round has a single `Lock`, which waits if its slots are busy.
+    /// The round has a single `Lock`, which waits if another transaction holds its locks.
     waits: bool,
 }
 
@@ -34,8 +34,8 @@ impl Round {
 }
 
 impl Attempt {
-    /// Locks the wanted slots on the shards where the attempt holds no locks yet. Call this before any read, because it
-    /// may release locks and take them again.
+    /// Locks the wanted slots, or the attempt's keys in them, on the shards where the attempt holds no locks yet. Call
+    /// this before any read, because it may release locks and take them again.
     pub(in crate::server::cross_shard) async fn lock(
         &mut self,
         wanted: &VecMap<ShardId, Vec<Slot>>,

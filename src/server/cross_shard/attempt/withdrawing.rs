@@ -1,4 +1,4 @@
-//! Frees the slots of plain pipelines when one of their shards does not vote.
+//! Frees the locks of plain pipelines when one of their shards does not vote.
 //!
 //! One withdrawn vote rules out a commit. A partitioned shard may still execute its part alone, so that part is retried
 //! only after the shard has confirmed its abort.

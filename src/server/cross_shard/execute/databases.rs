@@ -1,7 +1,7 @@
 //! Commands on whole databases, in a run that has locked all slots. They see the run's uncommitted writes.
 //!
-//! A cursor is a position, which depends only on a key's name. So every shard, and a SCAN outside a transaction, can
-//! resume from it.
+//! A cursor is a `Position` in the SCAN order, which depends only on a key's name. So every shard, and a SCAN outside a
+//! transaction, can resume from it.
 
 use super::parts::{Part, checked, kind_of};
 use super::read_ahead::{ReadAhead, Walked};

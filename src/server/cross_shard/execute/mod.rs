@@ -8,7 +8,7 @@
 //! | unions and differences that replace their large source | `in_place.rs` | the same, then parts that write the changes |
 //! | all others with keys | `whole.rs` | the handler runs here, on copies of the values |
 //! | about all keys | `databases.rs` | the shards' stores, corrected by `overlay.rs` |
-//! | searches | `search.rs` | the shards' indexes, and one of the written keys |
+//! | searches | `search.rs` | the shards' indexes, and a local index of the written keys |
 //! | scripts and functions | `script.rs` | each of their commands as above |
 
 mod calls;

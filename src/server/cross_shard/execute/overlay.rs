@@ -66,7 +66,7 @@ impl Overlay {
         };
     }
 
-    /// Applies a flush or a swap, which the shards apply to their stored keys. No key may be stale.
+    /// Applies a flush or a swap to the overlay, as the shards apply it to their stored keys. `stale` must be empty.
     pub(super) fn replace(&mut self, replacement: &Replacement) {
         for ((db, key), kinds) in std::mem::take(self).written {
             let db = match *replacement {

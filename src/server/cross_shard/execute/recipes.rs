@@ -49,7 +49,7 @@ impl TrialExecutor {
         Ok(is_member)
     }
 
-    /// Runs a move on a scratch store, with `stand_in` for each of its two keys that has the same type. Also returns
+    /// Runs a move on a scratch store. Of its two keys, those with the type of `stand_in` get that value. Also returns
     /// the reply to `look`.
     async fn try_move(&mut self, command: Command<'_>, look: Part, stand_in: Object) -> Result<(Ran, Vec<u8>), Stop> {
         let (_, db, args) = command;

@@ -19,7 +19,8 @@ use crate::types::slot::slot_of;
 
 /// A collection with at most this many elements is copied whole.
 const SMALL_MAX: usize = 128;
-/// A larger base is filtered. Smaller sets may have an ordered encoding, whose order is visible in their intersection.
+/// A base up to this size is never filtered: it may have an ordered encoding, whose order is visible in an
+/// intersection.
 const COPIED_BASE_MAX: usize = 512;
 /// The target size of the pages in which a base is read.
 const PAGE_BYTES: usize = 256 << 10;

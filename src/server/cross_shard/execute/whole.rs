@@ -20,7 +20,8 @@ use crate::types::slot::slot_of;
 
 /// Above this size of keys and values, a command runs in `block_in_place`.
 const QUICK_BYTES_MAX: usize = 16 << 10;
-/// Copying a larger key would block its shards for longer than a hand-over blocks one slot.
+/// RENAME migrates a slot instead of copying a larger key. The copy would block both shards for longer than a hand-over
+/// blocks one slot.
 const RENAMED_COPY_MAX_BYTES: u64 = 8 << 20;
 
 /// The known values of a command's keys; `None` for a missing key.

@@ -43,7 +43,7 @@ impl BlockingCommand {
         self.kind == Kind::Stream && self.step.spec.is_write()
     }
 
-    /// Returns the command with only the given keys. A move keeps its destination.
+    /// Returns the command with only the given keys. A command such as BLMOVE keeps its destination.
     pub(super) fn with_keys(&self, positions: &[usize]) -> Step {
         let (before, from_keys) = self.step.args.split_at(self.keys_at);
         let (keys, behind) = from_keys.split_at(self.key_count);

@@ -18,7 +18,7 @@ use crate::types::{Db, UnixMs};
 
 /// If the same waiter is still first after this many interruptions, the pipeline is assumed to have nothing for it.
 const FUTILE_MAX: u8 = 3;
-/// Bounds a connection's memory.
+/// Maximum number of pushed keys that a connection remembers.
 const KEYS_MAX: usize = 1024;
 
 type Key = (Db, Vec<u8>);
@@ -93,8 +93,8 @@ impl Pushes {
     }
 }
 
-/// Returns whether the leader itself delays this command after an executed push. The leader does not delay a move for
-/// its destination key.
+/// Returns whether the leader itself delays this command after an executed push. A command such as LMOVE is not delayed
+/// for its destination key.
 fn waits_at_leader(spec: &CommandSpec) -> bool {
     spec.flags.has(Flags::SCRIPT) || ((sees_elements(spec) || spec.waits.is_some()) && !adds_elements(spec))
 }

@@ -113,8 +113,8 @@ impl WaitQueues {
         first
     }
 
-    /// Wakes the next clients for a key's elements, unless all of them arrived after `before`. Returns the signal that
-    /// is notified when a client has finished.
+    /// Wakes up to `elements` clients of a topic, in order of arrival. Returns a signal that is notified when a client
+    /// has finished, or `None` if no waiter has a queue position up to `before`.
     pub(super) fn wake(&self, topic: &Topic, elements: usize, before: u64) -> Option<Arc<Notify>> {
         let (mut state, now) = (self.0.lock(), clock::instant());
         let State { members, queues, .. } = &mut *state;

@@ -22,7 +22,7 @@ use crate::shard::{CommandBatch, ExecuteOptions, Mailbox, Together, sees_element
 use crate::types::ReadPolicy;
 
 impl Dispatcher<'_> {
-    /// Sends each shard its part. As in Redis Cluster, the command as a whole is not atomic.
+    /// Sends each shard its part. The command as a whole is not atomic.
     pub(super) fn scatter(&mut self, request: &mut Request<'_>, split: &Split<'_>, policy: ReadPolicy) -> Outcome {
         let (spec, db, args) = request.command();
         self.begin_unlocked(request);

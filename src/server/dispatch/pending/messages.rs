@@ -1,7 +1,7 @@
-//! The PUBLISH and SPUBLISH commands among a connection's pending requests, which do not end its batches.
+//! The PUBLISH and SPUBLISH commands among a connection's pending requests. They need no flush of the batches.
 //!
-//! A message on its own is sent once the batches are executed, so its receivers find the earlier writes. A message in a
-//! block is sent where the block commits, and only its number of receivers is filled in here.
+//! A message outside a block is sent after the batches have been executed, so that its receivers see the earlier
+//! writes. A message in a block is sent where the block commits, and only its number of receivers is filled in here.
 
 use super::{How, Item, LastPublisher, PendingBatches};
 use crate::command::CommandSpec;
@@ -11,7 +11,7 @@ pub(super) struct Message {
     is_sharded: bool,
     channel: Vec<u8>,
     source: Source,
-    /// The index of its reply, or of its block's, in the order of the replies.
+    /// The index in `order` of the message's reply, or of its block's reply.
     pub(super) item: usize,
     pub(super) receivers: usize,
 }

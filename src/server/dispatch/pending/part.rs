@@ -132,7 +132,7 @@ impl ShardBatch {
                 return;
             }
             (State::Submitted | State::Elsewhere, None) => match how.router.target(position).local() {
-                // The batch may have hit a locked slot, for which `Shard::execute` waits.
+                // The batch may have hit a transaction's lock, for which `Shard::execute` waits.
                 Some(shard) => {
                     let options = ExecuteOptions { policy: ReadPolicy::Lease, ..how.options };
                     match Box::pin(shard.execute(&mut self.batch, mailbox, options)).await {

@@ -1,10 +1,10 @@
-//! Keeps the messages that a connection and its scripts publish in order.
+//! Keeps the messages that a connection, its scripts and its blocks publish in order.
 
 use crate::cluster::node::ClusterNode;
 use crate::shard::CommandBatch;
 
-/// The source of a connection's latest messages. PUBLISH sends from the client's node, but a script from its shard's
-/// leader. So when a client switches between the two, its earlier messages must be delivered first.
+/// The source of a connection's latest messages. PUBLISH sends from the client's node, but a script or a block from its
+/// shard's leader. So when a client switches between the two, its earlier messages must be delivered first.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub enum LastPublisher {
     /// No message is in flight.
@@ -12,12 +12,12 @@ pub enum LastPublisher {
     Nobody,
     /// PUBLISH or SPUBLISH.
     Client,
-    /// A script that may have published.
+    /// A script or a block that may have published.
     Script,
 }
 
 impl LastPublisher {
-    /// Waits until the scripts of a batch may publish.
+    /// Waits until the scripts and blocks of a batch may publish.
     pub async fn before_batch(&mut self, node: &ClusterNode, batch: &CommandBatch) {
         if batch.may_publish() && std::mem::replace(self, Self::Script) == Self::Client {
             Box::pin(node.flush_messages()).await;

@@ -65,7 +65,7 @@ pub struct Barrier {
 }
 
 impl Barrier {
-    /// Rejects further requests for any other place.
+    /// Admits no further requests for any other place.
     pub fn stop_requests_except(&mut self, place: Place) {
         self.commands.narrow(place);
         self.scripts.narrow(place);
@@ -78,7 +78,7 @@ impl Barrier {
             self.stops_writes |= script.is_read_only && script.is_replicated;
             return;
         };
-        // The shard would hand such a script back if a write followed it.
+        // The shard would hand back a read-only script, or one on a disk engine, if a write followed it.
         self.stops_writes |= script.is_read_only || script.may_run_on_disk;
         match habit {
             // Further scripts are still admitted, so that a pipeline of scripts takes one round.

@@ -7,7 +7,7 @@ use crate::script::{Habit, Program, ScriptFlags};
 /// The keys that a request may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reach {
-    /// Only keys on the request's own shard. This holds for all commands except scripts.
+    /// Only keys on the shards of its declared keys. Every command other than a script has this reach.
     Declared,
     /// Any keys. If the script leaves its declared slots or its engine, the shard undoes it and the driver runs it again.
     Undoable(Habit),

@@ -33,7 +33,7 @@ impl Observed {
         let sections = usage.info_sections(values);
         let counts = usage.may_count_receivers(values) && Level::ALL_CLIENTS.is_in_force();
         let subscriptions = (counts || usage.may_call_pubsub(values)).then(|| {
-            // If the command's name is only passed as an argument, the channel is assumed to be an argument too.
+            // If the command's name appears only in the call's arguments, the channel is assumed to be among them too.
             let all_max = if usage.may_count_receivers(&[]) || usage.may_call_pubsub(values) {
                 CHANNELS_MAX
             } else {
