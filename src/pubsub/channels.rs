@@ -229,7 +229,6 @@ impl PubSub {
         !Level::ALL_CLIENTS.is_in_force() || self.state.lock().remote.may_have_subscribers(node)
     }
 
-    /// Replaces the set of other nodes.
     pub fn set_peers(&self, peers: BTreeMap<NodeId, Arc<Peer>>) {
         let mut state = self.state.lock();
         state.remote.0.retain(|node, _| peers.contains_key(node));

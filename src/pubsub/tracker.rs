@@ -93,7 +93,6 @@ impl Tracker {
         self.options.lock().redirect.as_ref().map_or(0, |inbox| inbox.id as i64)
     }
 
-    /// Records that the client starts a write.
     pub fn note_write(&self) {
         self.writes.fetch_add(1, Relaxed);
     }

@@ -152,7 +152,6 @@ impl ReplyBuffer {
         self.closed.is_cut
     }
 
-    /// Returns a writer that appends replies.
     #[inline]
     pub fn reply(&mut self, protocol: Protocol) -> Reply<'_> {
         Reply::chunked(&mut self.open, &mut self.closed, protocol)

@@ -13,7 +13,6 @@ use redis_protocol::resp2::types::{BorrowedFrame, RangeFrame};
 
 const LINE_END: &[u8] = b"\r\n";
 
-/// Appends a request.
 pub fn push_request(out: &mut Vec<u8>, args: &[impl AsRef<[u8]>]) {
     let args: Vec<_> = args.iter().map(|arg| BorrowedFrame::BulkString(arg.as_ref())).collect();
     let (request, start) = (BorrowedFrame::Array(&args), out.len());
@@ -81,7 +80,6 @@ pub enum ReplyError {
     /// A line or a bulk string exceeds its limit.
     #[error("the reply is too long")]
     TooLong,
-    /// An array exceeds the depth limit.
     #[error("the reply contains an unexpected or too deeply nested array")]
     TooDeep,
 }
@@ -113,7 +111,6 @@ impl ReplyDecoder {
         Self { limits, input: Vec::new(), checked_bytes: 0, needed, open_arrays: Vec::new() }
     }
 
-    /// Returns what to read next.
     pub fn needed(&self) -> Needed {
         self.needed
     }

@@ -38,7 +38,6 @@ impl ImportHold {
         }
     }
 
-    /// Advances the held time.
     pub fn advance(&self, time_ms: i64) {
         self.0.fetch_max(time_ms, Relaxed);
     }

@@ -89,8 +89,7 @@ impl ScrubStats {
         self.throttle.lock().charged
     }
 
-    /// Counts bytes that were read, and sleeps until the rate limit allows them. Returns false if `is_cancelled` ended
-    /// the wait.
+    /// Counts bytes that were read, and sleeps until the rate limit allows them. Returns false if cancelled meanwhile.
     pub fn pace(&self, bytes: usize, is_cancelled: impl Fn() -> bool) -> bool {
         let ticket = self.throttle.lock().charge(bytes as u64, clock::instant());
         while !is_cancelled() {

@@ -355,7 +355,6 @@ impl Backups {
         progress.full != Some(job.started) || progress.images.contains_key(&shard)
     }
 
-    /// Records an uploaded image.
     pub fn note_image(&self, job: &FullJob, shard: ShardId, image: ImageDone) {
         self.advance(Some(job.chain), |progress, _| {
             if progress.full == Some(job.started) {

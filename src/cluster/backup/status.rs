@@ -226,7 +226,6 @@ impl BackupStatus {
         self.values().into_iter().map(|(name, value)| (name, text(value))).collect()
     }
 
-    /// Returns the fields and the problems as JSON.
     pub fn to_json(&self) -> Value {
         self.values().into_iter().chain([("problems", json!(self.problems))]).collect()
     }

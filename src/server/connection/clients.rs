@@ -38,9 +38,7 @@ pub struct Client {
     /// The client has authenticated, or does not need to.
     pub authenticated: AtomicBool,
     pub login: Mutex<Login>,
-    /// `CLIENT NO-EVICT`.
     pub no_evict: AtomicBool,
-    /// `CLIENT NO-TOUCH`.
     pub no_touch: AtomicBool,
     /// `CLIENT CAPA redirect`.
     pub follows_redirects: AtomicBool,

@@ -27,7 +27,6 @@ impl Peer {
         matches!(self, Self::Unix(_))
     }
 
-    /// Formats the address for MONITOR.
     pub(super) fn in_monitor(&self) -> String {
         match self {
             Self::Tcp(address) => address.to_string(),

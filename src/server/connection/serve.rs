@@ -188,8 +188,7 @@ impl Connection {
         }
     }
 
-    /// Returns whether a step may complete without yielding while more requests follow. A batch with writes is assumed
-    /// to yield.
+    /// Returns whether a step may complete without yielding while more requests follow. Writes are assumed to yield.
     fn may_keep_turn(&self, step: &Step) -> bool {
         !self.input.is_empty()
             && match step {

@@ -90,7 +90,6 @@ impl Stream {
         self.tcp.poll_write_ready(cx)
     }
 
-    /// Writes without waiting.
     #[inline]
     pub fn try_write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match &mut self.tls {
@@ -99,7 +98,6 @@ impl Stream {
         }
     }
 
-    /// Writes several slices without waiting.
     pub fn try_write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         match &mut self.tls {
             None => self.tcp.try_write_vectored(slices),

@@ -155,8 +155,7 @@ impl Connection {
         }
     }
 
-    /// Reads the available input. After a short read the runtime assumes that the socket is empty, which saves a system
-    /// call.
+    /// Reads the available input. After a short read the runtime assumes an empty socket, which saves a system call.
     fn poll_fill(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), End>> {
         if self.input.capacity() == 0 {
             self.input = fresh_buffer();

@@ -214,8 +214,7 @@ impl<T> Groups<T> {
         begun
     }
 
-    /// Removes and returns the waiters that fit into a group in flight and need only that group's `names`, which must
-    /// be sorted.
+    /// Takes the waiters that fit into a group in flight and need only that group's `names`, which must be sorted.
     pub(super) fn take_within(&mut self, names: &[LockName], mut size: Size, may_join: impl Fn(&T) -> bool) -> Vec<T> {
         if !self.is_any_wanted(names) {
             return Vec::new();

@@ -32,7 +32,6 @@ const GROUP_REPLIES_MAX_BYTES: usize = 1024 * 1024 * 1024;
 /// One in this many requests is sampled to suggest `hash-tag-prefixes`.
 const SAMPLED_ONE_IN: u64 = 8;
 
-/// Encodes an error reply.
 pub(super) fn error_reply(text: &str) -> Vec<u8> {
     let mut bytes = Vec::new();
     Reply::new(&mut bytes, Protocol::Resp2).error(text);

@@ -42,8 +42,7 @@ pub(super) fn submit(server: &Arc<Server>, members: Vec<Member>) {
             runtime::spawn(enter_pipelines(Arc::clone(server)));
         }
     } else if !members.iter().all(|member| member.locks_keys) || !is_crowded() || members.is_empty() {
-        // Jobs that lock whole slots are not gathered: in a large group they would conflict with other nodes far more
-        // often.
+        // Jobs that lock whole slots are not gathered: a large group of them would often conflict with other nodes.
         enter(server, members);
     } else if driver.short_jobs.join(members) {
         runtime::spawn(enter_short_jobs(Arc::clone(server)));

@@ -65,8 +65,7 @@ impl Need {
         Self::of(batch.iter().map(|member| (member.is_divisible, !member.watches.is_empty(), member.client)))
     }
 
-    /// Returns whether an attempt takes its locks before `Prepare`. On one shard a conflict is no reason to, because
-    /// there `Prepare` can wait for the locks.
+    /// Returns whether an attempt takes its locks before `Prepare`. On one shard, `Prepare` itself can wait for them.
     fn locks_first(self, shards: usize, has_conflicted: bool, failed_attempts: u32) -> bool {
         self != Self::Nothing || failed_attempts >= OPTIMISTIC_ATTEMPTS_MAX || (has_conflicted && shards > 1)
     }

@@ -333,8 +333,7 @@ impl Server {
         }
         let script = self.counters.scripts.long().into_iter().find(|script| match spec.handler {
             _ if self.cluster.is_none() => true,
-            // A cross-shard script is ignored: it blocks only the keys that it has locked, and may just be waiting for
-            // another node.
+            // Ignore a cross-shard script: it blocks only its locked keys, and may be waiting for another node.
             Handler::Server(command) => script.shard.is_some() && !script.is_logged && command == ServerCommand::Ping,
             _ => {
                 let is_there = |at: usize| {

@@ -52,7 +52,6 @@ pub(in crate::server) fn check(settings: &Settings) -> anyhow::Result<()> {
 }
 
 impl Listeners {
-    /// Opens the TCP ports.
     pub(in crate::server) fn open(settings: &Settings) -> anyhow::Result<Self> {
         check(settings)?;
         let mut listeners = Vec::new();

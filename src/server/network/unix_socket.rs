@@ -31,7 +31,6 @@ pub(in crate::server) enum SocketError {
     Io(#[from] io::Error),
 }
 
-/// Returns the path of the socket, if one is configured.
 pub(in crate::server) fn path(settings: &Settings) -> Option<PathBuf> {
     let name = settings.string(Setting::Unixsocket);
     (!name.is_empty()).then(|| settings.dir().join(&*name))

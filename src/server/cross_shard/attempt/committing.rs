@@ -25,8 +25,7 @@ use crate::{runtime, shard};
 /// The minimum time to search for a leader to settle a lost vote, and again to commit, even past the deadline. Covers
 /// an election.
 const FINISH_MIN: Duration = Duration::from_secs(5);
-/// How long a `Prepare` waits for locks if the attempt holds its locks on all lower shards. Otherwise `ranked_wait_ms`
-/// applies.
+/// How long a `Prepare` waits for locks if all lower shards are locked. Otherwise `ranked_wait_ms` applies.
 const PREPARE_WAIT_MAX: Duration = Duration::from_millis(20);
 /// How long a `Commit` that no request waits for may be delayed to share its shard's next entry.
 const COMMIT_DELAY_MS: u64 = 5;

@@ -12,7 +12,6 @@ use crate::resp::{Protocol, Reply, ReplyReader};
 use crate::server::cross_shard::access::Stop;
 use crate::types::slot::slot_of;
 
-/// How a command is executed.
 pub(super) enum Plan {
     Direct(Direct),
     /// LMOVE, RPOPLPUSH and their blocking forms.

@@ -42,8 +42,7 @@ const FIRST_MICROSECOND: u64 = 900;
 /// A placeholder that no client sees, because the [`Stop`] replaces it.
 const STOPPED: &str = "ERR the run of the transaction was stopped";
 
-/// Permits for scripts that run without locks, and for those with locks. They are separate because the former may wait
-/// for the latter.
+/// Permits for scripts that run without and with locks. They are separate because the former may wait for the latter.
 static THREADS: [Semaphore; 2] = [const { Semaphore::const_new(THREADS_MAX) }; 2];
 
 /// One call of a script.

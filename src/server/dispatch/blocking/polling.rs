@@ -24,7 +24,7 @@ use crate::types::{ReadPolicy, Slot};
 pub(super) const LEADER_SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
 /// The minimum interval between probes of an empty key, in case the leader has no room for another waiting probe.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The poll interval is at least this times the number of queues on the node, which bounds the total rate of probes.
+/// The poll interval is at least this times the node's number of queues, which bounds the total rate of probes.
 const POLL_INTERVAL_PER_QUEUE: Duration = Duration::from_micros(200);
 
 /// Returns the queue position of a client that arrived at `order`, if the feature level supports positions.

@@ -129,7 +129,6 @@ pub fn may_join(
 pub enum Schedule {
     Concurrent,
     Serial,
-    /// As one transaction.
     Transaction,
 }
 
