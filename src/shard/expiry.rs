@@ -15,7 +15,7 @@ pub struct ActiveExpiry {
     sweeping: AtomicBool,
     /// `DEBUG SET-ACTIVE-EXPIRE` can turn sweeping off.
     is_on: AtomicBool,
-    /// No expired key is removed before this Unix time in ms (`CLIENT PAUSE`).
+    /// No sweep is proposed before this Unix time in ms (`CLIENT PAUSE`).
     paused_until: AtomicI64,
 }
 
@@ -53,7 +53,7 @@ impl Shard {
         store.has_due(now)
     }
 
-    /// Removes expired keys and waits for the result, unless a sweep is already in flight or expiry is paused.
+    /// Proposes a sweep and waits for it, unless one is in flight, expiry is paused, or deletions cannot be logged.
     pub async fn sweep_due(self: &Arc<Self>) {
         let is_off = !self.space.takes_deletions() || self.expiry_is_paused();
         if is_off || self.expiry.sweeping.swap(true, Ordering::AcqRel) {

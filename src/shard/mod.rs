@@ -30,7 +30,8 @@
 //!
 //! # Invariants
 //! - Only the state machine changes values, and only when it applies an entry or restores a snapshot.
-//! - Applying an entry is deterministic. It reads the entry and the store, never the node's configuration or build.
+//! - Applying an entry is deterministic. Its changes depend on the entry, the shard's state and its `offline::Origin`,
+//!   not on the node's other settings or its build. `recovery/departure.rs` lists the exceptions.
 //! - Each entry carries its time, which goes back only through an explicit entry (`write/deciding.rs`).
 //! - A decision that depends on the leader's state reflects all earlier entries. For example, the proposer decides EXEC
 //!   after WATCH only while no entry is in flight (`write/deciding.rs`).
@@ -39,8 +40,8 @@
 //! - One check decides whether a write fits, for commands, blocks, scripts, transactions and imports
 //!   (`space/admission.rs`).
 //! - Only steps in the log change the holdings (`slots/`), and nothing in them depends on an engine's contents.
-//! - Only steps in the log lock and unlock slots (`locks/`). The leader's waiting line provides fairness, and guards
-//!   provide safety.
+//! - Only steps in the log lock and unlock keys and slots (`locks/`). The leader's waiting line provides fairness, and
+//!   guards provide safety.
 //! - Every reply without a log entry passes `Shard::barrier` with its request's read policy, or holds the lease if that
 //!   is the policy.
 //! - No attempt of a write begins for a client that has abandoned it (`queue/requester.rs`).
@@ -49,7 +50,7 @@
 //!   their batch runs (`read/prefetch.rs`).
 //! - One place determines which keys changed, and in which order (`events/key_events.rs`).
 //! - A damaged replica serves nothing and sends no copy while another replica exists (`recovery/integrity.rs`).
-//! - No lock is held across an await.
+//! - No blocking lock, such as the store's, is held across an await.
 //!
 //! # Caveats
 //! - After a restart, a row engine's files may be *ahead of the log*: they already contain entries that are being

@@ -6,7 +6,7 @@
 //! reads no value from an engine, so engines that recover to different log indexes can each replay their own part.
 //! After each step, the leader pauses for at least as long as the step took, to leave time for clients.
 //!
-//! No step runs while a slot is locked, because keys must not change engines during a trial.
+//! No step runs while the shard has any locks, because keys must not change engines during a trial.
 //!
 //! While keys move, a command whose keys may be in two engines takes the cross-engine path. The client's connection
 //! makes that choice, possibly from an outdated list. So every replica rejects a logged command that would read one

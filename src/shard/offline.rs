@@ -109,8 +109,8 @@ impl OfflineShard {
             self.machine.skip(index, term)?;
         }
         self.term = term;
-        // On a full disk the commit still succeeds, because a server keeps the rows in memory and rejects writes. A
-        // restore must fail instead.
+        // On a full disk an engine's commit reports no error, because a server would keep the rows in memory and reject
+        // further writes. A restore must fail instead.
         if self.shard.space.is_engine_full() { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
     }
 
@@ -133,7 +133,7 @@ impl OfflineShard {
         digest_store(&self.shard.store.read(), self.shard.time.applied()).map_err(io::Error::other)
     }
 
-    /// Commits the transactions of `share`. Returns an image of its slots and its key count, including expired keys.
+    /// Commits the transactions of `share`. Returns an image of its slots, and their key count, including expired keys.
     pub fn into_image(mut self, share: &Share) -> io::Result<(ShardImage, u64)> {
         let last = self.shard.applied_index().0;
         if self.shard.store.read().engines().any(|(_, engine)| engine.applied() > Some(last)) {

@@ -1,6 +1,6 @@
 //! Applies the steps of transactions across shards, and executes the work of a commit.
 //!
-//! The work goes through the ordinary write path, at the transaction's time. Its results never affect the lock state.
+//! The work goes through the ordinary write path, at the transaction's time. Its replies never affect the lock state.
 
 use std::sync::atomic::Ordering;
 
@@ -56,7 +56,7 @@ impl Execution<'_, '_> {
             let id = step.id();
             let is_forget = matches!(step, Step::Forget { .. });
             let takes_effect = matches!(step, Step::Commit { .. } | Step::Release { .. });
-            // A plain pipeline is in a different phase, and does not guarantee atomicity.
+            // The phase check excludes plain pipelines, which need not be atomic.
             let is_atomic = matches!(step, Step::Commit { .. })
                 && self.shard.locks.with_locks(|locks| locks.get(id).is_some_and(|it| it.phase == Phase::Prepared));
             let (answer, committed) = self.shard.apply_lock_step(self.store, step, &keys, self.header.now);

@@ -1,13 +1,13 @@
-//! Guards: a shard executes a batch only if it *serves* all the batch's slots, that is, it owns them and none is
-//! locked.
+//! Guards: a shard executes a batch only if it owns all the batch's slots and no lock conflicts with the batch. A shard
+//! *serves* a slot that it owns and in which nothing is locked.
 //!
 //! In a cluster, a guard record precedes the writes of each batch in the log. It lists the slots of all the batch's
 //! keys, including those that are only read. If the shard does not own one of them when the guard is applied, every
 //! replica skips the whole batch, and the client's node routes it again. Reads that bypass the log check their slots
 //! under the store's read lock.
 //!
-//! While transactions lock single keys, a guard lists the names of the batch's keys instead, so that it passes the
-//! locks on other keys of its slots.
+//! While transactions lock single keys, a guard lists the lock names of the batch's keys instead, so that locks on
+//! other keys in the same slots do not stop the batch.
 //!
 //! A batch that is skipped because of a lock waits at the leader and is resubmitted. A standalone server's shards own
 //! all slots, so they write guards only after their first lock.
@@ -53,10 +53,11 @@ pub struct Needs {
     /// The slots to which commands on all keys are restricted. If set, the other slot fields are unused.
     scope: Option<SlotSet>,
     only_whole: bool,
-    /// If not empty, other locks in the slots do not matter. Only computed while the shard has locks on keys.
+    /// The lock names of the commands' keys; computed only while the shard has locks on keys. If not empty, locks on
+    /// other keys in the same slots do not stop the commands.
     pub(in crate::shard) names: Vec<LockName>,
-    /// Set on a standalone server. Its shards own all slots only until it becomes a cluster, and the log may be
-    /// replayed after that.
+    /// Set on a standalone server, where a guard for all slots is logged as one for all *owned* slots. The log may be
+    /// replayed after the server has become a cluster, whose shards own fewer slots.
     pub(in crate::shard) is_standalone: bool,
 }
 
@@ -72,7 +73,7 @@ impl Needs {
                 keys_of(spec, args).unwrap_or_default().iter().for_each(|&(at, _)| self.add_slot(slot_of(args[at])))
             }
         }
-        // Otherwise such a script could fail halfway on an undeclared key.
+        // A script that may cross slots needs all of them, or it could fail halfway on an undeclared key.
         let may_cross_slots = || Invocation::split(args).is_some_and(|(invocation, _)| invocation.may_cross_slots);
         self.is_all |= (spec.is_about_all_keys() && (is_inner || spec.is_write()))
             || (spec.flags.has(Flags::SCRIPT) && may_cross_slots());

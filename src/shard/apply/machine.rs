@@ -44,7 +44,7 @@ impl StateMachine for Machine {
         if self.shard.keyspaces.has_row_engines() {
             wait_for_compactions(&self.shard);
         }
-        // A replay skips entries that the engines' files already contain.
+        // Entries that the engines' files already contain read no rows, so they need no prefetch.
         if self.shard.reads.prefetches_rows() && index.0 > self.shard.replica().ahead_until() {
             self.guarded("prefetching rows", |shard| {
                 shard.prefetch_entry(payload);

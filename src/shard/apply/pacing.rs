@@ -19,7 +19,8 @@ const TURN_NS: u64 = 10_000_000;
 /// The size of values that a command can process in a few milliseconds.
 const SMALL_VALUES_MAX_BYTES: usize = 1 << 20;
 const FEW_ARGUMENTS_MAX: usize = 1024;
-/// With a disk engine, each command needs a probe. Above this entry size, one thread switch is cheaper than the probes.
+/// With a disk engine, each command needs a probe: a check that its rows are in memory. Above this entry size, one
+/// thread switch is cheaper than the probes.
 const PROBED_ENTRY_MAX_BYTES: usize = 2048;
 
 /// Returns whether the whole entry must run in `block_in_place`.
@@ -97,7 +98,8 @@ impl Execution<'_, '_> {
         let Some(pacing) = self.pacing.take() else { return work(self) };
         let result = block_in_place(|| {
             if pacing.asides.is_power_of_two() {
-                // Otherwise each of a series of quick commands would start a thread.
+                // Let the takeover happen. Otherwise each of a series of quick commands would start a thread and end
+                // before that thread has taken over.
                 wait_for_relief();
             }
             work(self)

@@ -174,7 +174,7 @@ impl<'p> Execution<'_, 'p> {
             batch.left = commands + 1;
         } else if let Some(Record::Command { db }) = batch.reads.next(&mut args)?
             && let Some(spec) = args.first().and_then(|name| find(name)).map(|it| it.for_shard(&args).in_block())
-            // SCRIPT KILL could stop a script only on the leader.
+            // Read-only scripts are not repeated here, because SCRIPT KILL could stop them only on the leader.
             && matches!(spec.handler, Handler::Read(_)) && !spec.flags.has(Flags::SCRIPT)
         {
             self.read_uncounted(spec, db, &args, reply)?;

@@ -15,11 +15,11 @@
 //!
 //! # Migrating slots
 //! When the shard gives a slot away, the clients that wait for its keys are redirected with their queue positions. At
-//! the target they wait for the hand-over to finish, and are registered before the writes that also waited for it.
+//! the target they wait for the hand-over to finish. They are registered before waiting writes are executed.
 //!
-//! # Locked slots
-//! A client whose command hits a locked slot keeps its position and its right to an element. It takes a ticket in the
-//! waiting line of [`locks`](crate::shard::locks), and its command is resubmitted when the slots are unlocked.
+//! # Locks
+//! A client whose command hits a lock keeps its position and its right to an element. It takes a ticket in the waiting
+//! line of [`locks`](crate::shard::locks), and its command is resubmitted when the lock is released.
 //!
 //! # No lost wake-ups
 //! A client is registered under the store's read lock, after a check that the store has no data for it. The state
@@ -89,7 +89,7 @@ struct BlockedClient {
     is_speculative: bool,
     /// Whether the client stopped waiting while it was being served, or is making a final attempt.
     is_leaving: bool,
-    /// The consumer group. Clients of the same group cannot be served concurrently.
+    /// The consumer group, for XREADGROUP. Clients of the same group compete for the same entries.
     group: Option<Vec<u8>>,
 }
 
@@ -129,7 +129,6 @@ impl State {
     }
 }
 
-/// The blocked clients of a shard.
 #[derive(Default)]
 pub struct BlockedClients {
     count: AtomicUsize,
@@ -230,7 +229,6 @@ impl BlockedClients {
         std::mem::take(&mut client.again)
     }
 
-    /// Returns and clears the client's `is_speculative` flag.
     fn was_speculative(&self, order: u64) -> bool {
         self.state.lock().clients.get_mut(&order).is_some_and(|client| std::mem::take(&mut client.is_speculative))
     }
@@ -251,7 +249,7 @@ impl BlockedClients {
         self.state.lock().keys.len()
     }
 
-    /// Returns the clients that an applied entry did not serve to waiting.
+    /// Takes back the offers of an applied entry: the clients that it did not serve resume waiting.
     pub(in crate::shard) fn take_back_offers(&self, offers: Vec<Offer>) {
         for Offer { order, submitted } in offers.into_iter().filter(|offer| !offer.submitted.is_answered()) {
             let mut state = self.state.lock();

@@ -26,8 +26,8 @@ use joining::{Joining, Requests, bytes_of};
 const SKIPPED_MAX_KEYS: usize = 1000;
 /// Maximum lag behind another node's writes at which a feed still counts as current.
 const CURRENT_WITHIN: Duration = Duration::from_secs(2);
-/// Searching the held changes blocks the shards. After a search that takes longer than this, the next one starts no
-/// sooner than `RELEASE_PAUSE_FACTOR` times its duration.
+/// Searching the held changes for complete transactions blocks the shards. After a search that takes longer than this,
+/// the next one starts no sooner than `RELEASE_PAUSE_FACTOR` times its duration.
 const SLOW_RELEASE: Duration = Duration::from_micros(200);
 const RELEASE_PAUSE_FACTOR: u32 = 10;
 
@@ -162,7 +162,7 @@ impl Feed {
         state.end.is_none() && state.all_nodes_are_current()
     }
 
-    /// Returns the total number of bytes ever appended.
+    /// Returns the replication offset: the total number of bytes added, including those that are still held back.
     pub fn offset(&self) -> u64 {
         let mut state = self.state.lock();
         state.release();
@@ -179,7 +179,6 @@ impl Feed {
         self.change(|state| state.end = Some(why.to_owned()));
     }
 
-    /// Returns the number of keys reported as skipped.
     pub fn skipped_keys(&self) -> usize {
         self.state.lock().skipped.len()
     }
@@ -192,7 +191,7 @@ impl Feed {
     /// Waits for buffered bytes and returns them. Fails with the reason once the feed has ended.
     pub async fn take(&self) -> Result<Vec<u8>, String> {
         self.wait_for(|state| {
-            // Other shards' writes may depend on the delayed ones, so send nothing.
+            // Another node's writes are delayed, and the buffered writes may depend on them, so send nothing.
             if !state.all_nodes_are_current() {
                 return Vec::new();
             }

@@ -134,7 +134,7 @@ impl Events {
         }
     }
 
-    /// Captures the state of the subscribed keys that a write may change. Calls `changed` only if any is subscribed.
+    /// Captures the state of the subscribed keys that a write may change. Calls `changed` only if subscriptions exist.
     #[inline]
     pub(in crate::shard) fn before_write<'k>(
         &self,

@@ -87,7 +87,7 @@ fn time_out_stalled_log(shard: &Shard, stalled_since: &mut Option<Instant>) {
 /// outcome, and queued batches are retried at the current leader. Idle time as a follower does not count. A former
 /// leader with a stalled disk would never learn the outcomes, so it does not wait for the timeout.
 fn time_out_lost_quorum(shard: &Shard, cut_off_since: &mut Option<Instant>) {
-    // A leader that is out of service because it has diverged has its own entries in flight.
+    // Check the lease and not `leads`: a leader that has diverged is out of service, but has its own entries in flight.
     if !shard.is_replicated() || shard.group().has_lease() || (!shard.is_leader() && shard.queue.is_idle()) {
         *cut_off_since = None;
     } else if cut_off_since.get_or_insert_with(clock::instant).elapsed() >= QUORUM_TIMEOUT || is_stuck_follower(shard) {

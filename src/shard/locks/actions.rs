@@ -251,8 +251,8 @@ impl Trial {
         if command.spans_engines(shard, &keys) {
             return Err(Response::refused(KEYS_ARE_MOVING));
         }
-        // The handler itself rejects an offset beyond `proto-max-bulk-len`. BITFIELD is exempt because its estimate
-        // mistakes values for offsets.
+        // Reject an offset that would grow the fork past its limit. One beyond `proto-max-bulk-len` is left to the
+        // handler, which rejects it. BITFIELD is exempt because its estimate mistakes values for offsets.
         let offset_bytes = if matches!(spec.growth, Growth::Offset(_)) { spec.growth.bytes(args) } else { 0 };
         let bulk_max_bytes = shared.bulk_max_bytes.unsigned_abs();
         if offset_bytes > max_bytes && offset_bytes < bulk_max_bytes && spec.name != "BITFIELD" {

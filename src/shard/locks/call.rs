@@ -10,7 +10,7 @@ use crate::resp::Protocol;
 use crate::shard::{Probe, WatchId};
 use crate::types::{Db, LogIndex, NodeId, ShardId, Slot, UnixMs};
 
-/// Error for a command that timed out waiting for locked slots.
+/// Error for a command that timed out waiting for a lock.
 pub const SLOTS_LOCKED: &str =
     "TRYAGAIN a transaction across shards has locked the slots of these keys; the command was not executed";
 
@@ -25,7 +25,7 @@ pub type WatchedKeys = Vec<(Db, Vec<u8>)>;
 pub enum Call {
     /// Proposes steps at the leader. Returns [`Response::Stepped`].
     Steps(Steps),
-    /// Asks the leader whether watches are still valid. The result is final once their slots are locked. Returns
+    /// Asks the leader whether watches are still valid. The result is final once their keys are locked. Returns
     /// [`Response::Held`].
     Holds {
         /// The watches to check. They are not removed.
@@ -35,8 +35,8 @@ pub enum Call {
     },
     /// Runs part of a trial on any replica. Returns [`Response::Tried`].
     Try(Try),
-    /// Waits at the leader until the keys' slots are unlocked, then atomically reads and watches the keys. Below level
-    /// 6, the reads' notifications are published immediately. Returns [`Response::Observed`].
+    /// Waits at the leader until the keys are unlocked, then atomically reads and watches them. Below level 6, the
+    /// reads' notifications are published immediately. Returns [`Response::Observed`].
     Observe {
         /// The watch of an earlier call to extend, or `None` to create one. It expires after a few seconds.
         watch: Option<WatchId>,
@@ -46,8 +46,8 @@ pub enum Call {
         /// Only fetches, and reads with explicit keys.
         actions: Vec<Action>,
     },
-    /// Asks the leader whether the keys of an [observation](Self::Observe) are unchanged and their slots unlocked, and
-    /// removes the watch. Returns [`Response::Validated`].
+    /// Asks the leader whether the keys of an [observation](Self::Observe) are unchanged and unlocked, and removes the
+    /// watch. Returns [`Response::Validated`].
     Validate {
         watch: WatchId,
         /// The latest time at which any shard read. A key that existed must not have expired by then.
@@ -80,14 +80,14 @@ impl From<Step> for Call {
 /// Steps for one log entry. Either all are proposed or none, and each is applied regardless of the previous step's
 /// answer.
 ///
-/// All keys of a prepared write must be in the slots of its `Prepare`. Unless the command can be split by key, its keys
-/// must be in one engine, and below level 6 it may have only one key. A transaction that has locked all slots of all
-/// shards can prepare a flush or SWAPDB.
+/// All keys of a prepared write must be covered by the locks of its `Prepare`. Unless the command can be split by key,
+/// its keys must be in one engine, and below level 6 it may have only one key. A transaction that has locked all slots
+/// of all shards can prepare a flush or SWAPDB.
 #[derive(Clone, Debug, Default, PartialEq, Encode, Decode)]
 pub struct Steps {
     pub steps: Vec<Step>,
-    /// How long a `Lock`, or a `Prepare` without locks, waits for its slots. On timeout all steps answer `Busy`, and
-    /// nothing is logged. A lone `Commit` waits this long to share another entry, unless a request needs its slots.
+    /// How long a `Lock`, or a `Prepare` without locks, waits in line. On timeout all steps answer `Busy`, and nothing
+    /// is logged. A lone `Commit` waits this long to share another entry, unless a request is waiting or blocked.
     pub wait_ms: u64,
     /// The client that receives a `Commit`'s replies and counts as the writer for client-side caching.
     pub client: Client,
@@ -99,9 +99,9 @@ pub struct Steps {
 
 /// One call of a trial: actions on a private fork of the written keys. No other client sees the changes.
 ///
-/// A trial ignores locks, so its results are valid only if the transaction holds the slots until its `Prepare` or
+/// A trial ignores locks, so its results are valid only if the transaction holds its locks until its `Prepare` or
 /// `Release`. The calls of a run go to one replica, one at a time. A trial ends when any step of its transaction other
-/// than `Lock` is applied, when a call fails, or when it has been idle for as long as makes a transaction overdue.
+/// than `Lock` is applied, when a call fails, or when it has been idle long enough to be overdue.
 #[derive(Clone, Debug, PartialEq, Encode, Decode)]
 pub struct Try {
     pub id: TransactionId,
@@ -216,7 +216,7 @@ impl Client {
 pub enum Response {
     /// The steps were applied on the leader, or all timed out with `Busy`.
     Stepped {
-        /// One answer for each step.
+        /// One answer for each step. An applied `Keys` step has none.
         answers: Vec<Answer>,
         /// The index of the steps' entry.
         index: LogIndex,

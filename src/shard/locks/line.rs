@@ -1,8 +1,8 @@
 //! The waiting line for locks at a leader.
 //!
-//! Tickets are numbered in arrival order. A ticket is granted when none of its names is locked and no earlier ticket
-//! conflicts with it. So a stream of transactions cannot starve other requests. The line only provides fairness; guards
-//! provide safety.
+//! Tickets are numbered in arrival order. A ticket is granted when none of its lock names is locked and no earlier
+//! ticket conflicts with it. So a stream of transactions cannot starve other requests. The line only provides fairness;
+//! guards provide safety.
 //!
 //! A ticket that waits for an overdue lock is *parked*. It keeps its number but reserves nothing, so a stuck
 //! transaction does not block the ticket's other names.
@@ -21,14 +21,14 @@ use parking_lot::Mutex;
 use super::names::{LockName, LockNames};
 use super::step::Rank;
 
-/// Shared tickets for a name may be granted together; any other ticket conflicts with all.
+/// The kind of a ticket. Shared tickets for one name may be granted together; the other kinds are exclusive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::shard) enum Mode {
     /// For commands, which take no locks.
     Shared,
     /// For steps that take locks.
     Exclusive,
-    /// For a `Prepare` that takes locks on keys. It is granted as soon as the holders' last steps are queued.
+    /// For a `Prepare` that locks keys. It does not wait for a key whose holder's `Commit` or `Abort` is queued.
     Ranked(Rank),
 }
 
@@ -52,7 +52,7 @@ struct Waiter {
 }
 
 impl Waiter {
-    /// Returns the highest rank that a ticket behind this one waits for.
+    /// Returns the highest rank that a later ticket waits for by waiting for this one.
     fn rank(&self) -> Rank {
         match self.mode {
             Mode::Shared if self.stage == Stage::Granted => Rank::LOWEST,
@@ -86,7 +86,7 @@ impl Reservations {
         }
     }
 
-    /// Returns the reserved names that conflict with `name`.
+    /// Returns the names whose reservations conflict with `name`: the reserved ones that it covers, and a key's slot.
     fn rivals(&self, name: LockName) -> impl Iterator<Item = LockName> {
         let last = *name.covered().end();
         let from = move |first| Some(self.all.range(first..).next()?.0).filter(|&found| found <= last);
@@ -115,7 +115,7 @@ struct State {
     /// A granted ticket that is alone in the line. Its names, possibly thousands, are reserved only if another arrives.
     lone: Option<u64>,
     locked: LockNames,
-    /// The locks whose `Commit` or `Abort` is queued. A step that is queued after it will find them free.
+    /// The locks whose `Commit` or `Abort` is queued. A step that is queued later will find them free.
     releasing: LockNames,
     /// The locks whose transactions are overdue.
     overdue: LockNames,
@@ -144,7 +144,7 @@ impl State {
         }
     }
 
-    /// Tries to grant up to `count_max` tickets at the front of each line that `names` may have blocked.
+    /// Tries to grant the first `count_max` tickets of each name that conflicts with one of `names`.
     fn advance(&mut self, names: &[LockName], count_max: usize) {
         let rivals = names.iter().flat_map(|&name| self.reserved.rivals(name));
         let free = rivals.filter(|&name| !self.locked.conflicts_with(name) || self.releasing.contains(name));

@@ -1,20 +1,20 @@
 //! A shard's side of transactions across shards. The driver calls it through [`Shard::participate`].
 //!
-//! Steps in the log lock slots or keys (`names.rs`), and guards enforce the locks. A transaction is committed exactly when all its shards
-//! have prepared it. See `docs/internals/cross-shard.md` for the protocol.
+//! Steps in the log lock whole slots or single keys (`names.rs`), and guards enforce the locks. A transaction is
+//! committed exactly when all its shards have prepared it. See `docs/internals/cross-shard.md` for the protocol.
 //!
 //! `state.rs` is a pure state machine over the steps in `step.rs`, and `decision.rs` derives a transaction's outcome
-//! from the shards' answers. The leader validates and proposes steps in `proposing.rs`. Requests wait for locks
-//! in `line.rs`. Trials (`trials.rs`) and validated reads (`observing.rs`) run commands outside the log, without
-//! changing the store.
+//! from the shards' answers. The leader validates and proposes steps in `proposing.rs`. Requests wait for locks in
+//! `line.rs`. Trials (`trials.rs`) and validated reads (`observing.rs`) run commands outside the log, without changing
+//! the store.
 //!
 //! # Invariants
 //! - The locks depend only on the log. The waiting line and the trials are in memory and only advisory.
-//! - Only the holder's `Commit` changes the keys under a lock that are unexpired at the transaction's time.
+//! - A locked key is changed only by the holder's commit, unless the key had expired by the transaction's time.
 //! - The store treats a slot with any lock as locked, so a check that ignores the names of keys errs on the safe side.
 //! - Only `stale` reads, reads of all keys and trials ignore locks. Reads of all keys first wait for prepared
 //!   transactions.
-//! - While a slot is locked, the shard's time does not go back, and no key moves to another engine.
+//! - While anything is locked, the shard's time does not go back, and no key moves to another engine.
 
 mod actions;
 mod call;
@@ -105,14 +105,14 @@ pub struct OpenTransaction {
     pub shards: Vec<(ShardId, Basis)>,
     /// The earliest possible commit time, or the actual one once committed.
     pub time: UnixMs,
-    /// The slots that it has locked.
+    /// The slots in which it holds locks.
     pub slots: Vec<Slot>,
     /// Time since this process last saw the transaction take a lock, change phase or get renewed.
     pub age: Duration,
 }
 
 impl Locking {
-    /// Returns the two sections of a snapshot: the locks unless they are those of a new shard, and any locks on keys.
+    /// Encodes two snapshot sections: the lock state, and the locks on keys. Each is `None` if it has its default.
     pub(super) fn encode(&self) -> std::io::Result<[Option<Vec<u8>>; 2]> {
         let locks = &self.known.read().locks;
         let stored = (*locks != Locks::default()).then(|| crate::codec::encode(locks));
@@ -152,7 +152,7 @@ impl Locking {
         self.open_transactions(LOCK_WAIT_MAX).iter().any(|it| !it.slots.is_empty())
     }
 
-    /// Releases the `Commit` steps that are waiting to share a later entry.
+    /// Ends the wait of the `Commit` steps that are waiting to share a later entry.
     pub fn hasten_commits(&self) {
         self.awaited.notify_waiters();
     }
@@ -164,7 +164,7 @@ impl Locking {
 
     /// Returns whether the shard owns the slots of `names`, and no lock conflicts with them.
     pub(super) fn are_free(&self, store: &Store, names: impl IntoIterator<Item = LockName>) -> bool {
-        // A plain read would queue behind a renewal, and could deadlock with the other locks that callers hold.
+        // A non-recursive read would queue behind `renew`, and could deadlock with other mutexes that callers hold.
         let known = self.known.read_recursive();
         let is_owned = |slot: Slot| slot.0 < SLOT_COUNT && store.owns(slot);
         names.into_iter().all(|name| is_owned(name.slot()) && known.locks.holders_of(name).next().is_none())
@@ -181,7 +181,7 @@ impl Locking {
             || (spec.keeps_to_declared_keys() && self.are_free(store, LockName::of_command(spec, args)))
     }
 
-    /// Returns the number of locked slots in this replica's applied state.
+    /// Returns the number of slots with any lock in this replica's applied state.
     pub fn locked_slots(&self) -> usize {
         self.known.read().locks.locked_slots().len()
     }
@@ -215,7 +215,7 @@ impl Locking {
         self.trials.clear();
     }
 
-    /// Returns whether any slot is locked in this replica's applied state.
+    /// Returns whether any lock is held in this replica's applied state.
     #[inline]
     pub(super) fn has_locks(&self) -> bool {
         self.line.has_locks()
@@ -282,7 +282,8 @@ impl Shard {
         is_leader
     }
 
-    /// Applies a step from an entry with time `now`. For a `Commit`, also returns the work and the transaction's time.
+    /// Applies a step from an entry with time `now`. `keys` are the names from the record's `Keys` step, if any. For a
+    /// commit, also returns the work and the transaction's time.
     pub(super) fn apply_lock_step(
         &self,
         store: &mut Store,

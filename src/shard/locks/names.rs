@@ -1,9 +1,10 @@
 //! What a lock covers: a whole slot, or one key in all databases.
 //!
 //! ```text
-//! name = slot: 16 bits | hash: 48 bits     the hash is 0 for the whole slot, else the key's XXH3-64 with its lowest bit set
+//! name = slot: 16 bits | hash: 48 bits
 //! ```
-//! Two keys with the same name only wait for each other needlessly.
+//! The hash is 0 for a whole slot. For a key, it is the low bits of the key's XXH3-64, with the lowest bit set. A
+//! collision only causes needless waiting.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -35,14 +36,14 @@ impl LockName {
         slots.into_iter().map(Self::of_slot).collect()
     }
 
-    /// Returns the names of a command's declared keys, or of their slots if it may use other keys of these.
+    /// Returns the names of a command's declared keys, or those of their slots if the command may use undeclared keys.
     pub(crate) fn of_command(spec: &CommandSpec, args: &[&[u8]]) -> impl Iterator<Item = Self> {
         let name = |key| if spec.keeps_to_declared_keys() { Self::of_key(key) } else { Self::of_slot(slot_of(key)) };
         let keys = keys_of(spec, args).ok().filter(|_| !spec.lacks_a_value(args.len()));
         keys.unwrap_or_default().into_iter().map(move |(at, _)| name(args[at]))
     }
 
-    /// Returns the name of a key in the same slot.
+    /// Returns the name of the key with this hash in the same slot.
     pub(crate) fn with_hash(self, hash: u64) -> Self {
         Self(self.whole_slot().0 | (hash & HASH_MASK) | 1)
     }

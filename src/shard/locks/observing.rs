@@ -149,8 +149,8 @@ impl Setting<'_> {
         actions: &[Action],
     ) -> Response {
         let names: Vec<&[u8]> = keys.iter().map(|&(_, key)| key).collect();
-        // A watch does not detect the expiry of hash fields. After either rejection the driver takes locks, which give
-        // it one fixed time.
+        // Reject keys that do not fit into the watch, and hashes with expiring fields, because a watch does not detect
+        // the expiry of fields. The driver then takes locks, which give it one fixed time.
         let reads_fields = |action: &Action| match action {
             Action::Command { db, args } => Command::parse(*db, args).is_some_and(|it| it.spec.group == Group::Hash),
             Action::Fetch { .. } | Action::Put { .. } => false,

@@ -15,7 +15,7 @@ pub(in crate::shard) struct PendingSteps {
     pub(in crate::shard) answers: Vec<Answer>,
     pub(in crate::shard) replies: Vec<Vec<u8>>,
     pub(in crate::shard) supplies: Supplies,
-    /// Reserves the slots until they are locked, even if the caller is gone.
+    /// Keeps the call's place in the waiting line until its steps are applied, even if the caller is gone.
     _ticket: Option<Ticket>,
     caller: oneshot::Sender<Response>,
 }

@@ -1,4 +1,4 @@
-//! The leader validates a call's steps, waits for their slots, and proposes them.
+//! The leader validates a call's steps, waits in line for their locks, and proposes them.
 //!
 //! Only `Lock` and `Prepare` can be rejected for lack of memory or disk space. Steps that finish a transaction never
 //! are.
@@ -56,7 +56,7 @@ impl Demand {
     }
 }
 
-/// Steps that wait for capacity and for their slots before they are proposed.
+/// Steps that wait for capacity and for their locks before they are proposed.
 struct StepAdmission<'a> {
     shard: &'a Arc<Shard>,
     /// Includes a final [`Step::Keys`], if there is one.
@@ -143,8 +143,8 @@ async fn propose_after<T>(shard: &Shard, delay: impl Future, mut response: impl 
     response.await
 }
 
-/// Lets the next `Prepare` on a transaction's keys share an entry with the queued step that frees them. Not if the work
-/// may push to blocked clients, because that `Prepare` could not yield to them yet.
+/// Lets the next `Prepare` on a transaction's keys share an entry with the queued step that frees them. Does nothing if
+/// there are claims or the work may push to blocked clients, because that `Prepare` could overtake those clients.
 fn release_early(shard: &Shard, id: TransactionId) -> Option<EarlyRelease> {
     let (line, blocked) = (&shard.locks.line, shard.events.blocked());
     if line.is_empty() || blocked.has_claims() {
@@ -249,7 +249,7 @@ impl StepAdmission<'_> {
             return Err(Response::refused(refusal));
         }
         if budget.holds_writers() && !shard.space.is_full() {
-            // Keys in locked slots cannot be evicted, so a transaction waits for eviction before it takes its locks.
+            // Locked keys cannot be evicted, so a transaction waits for eviction before it takes its locks.
             let is_direct = steps.iter().any(|step| matches!(step, Step::Prepare { basis, .. } if !basis.is_locked));
             if steps.iter().any(|step| matches!(step, Step::Lock { .. })) {
                 let _ = tokio::time::timeout(LOCK_EVICTION_WAIT_MAX, budget.room()).await;
@@ -336,7 +336,7 @@ impl StepAdmission<'_> {
         contested
     }
 
-    /// Waits in line for the slots that the steps would newly lock. Returns no ticket if there are none.
+    /// Waits in line for the locks that the steps would newly take. Returns no ticket if there are none.
     async fn wait_for_slots(&self, until: Instant) -> Result<Option<Ticket>, Response> {
         let (shard, wanted) = (self.shard, self.wanted_names());
         if wanted.is_empty() {
@@ -388,7 +388,7 @@ impl StepAdmission<'_> {
         wanted
     }
 
-    /// Builds the response for steps that timed out waiting for their slots.
+    /// Builds the response for steps that cannot get their locks now.
     fn busy(&self) -> Response {
         if !self.shard.is_leader() {
             return self.shard.not_leading();

@@ -1,4 +1,4 @@
-//! A shard's transactions and the slots that they lock.
+//! A shard's transactions and the slots and keys that they lock.
 //!
 //! ```text
 //!          Lock            Prepare             Commit              Forget
@@ -62,7 +62,7 @@ impl Phase {
 pub struct Transaction {
     pub id: TransactionId,
     pub phase: Phase,
-    /// The distinct slots that it has locked.
+    /// The distinct slots in which it holds locks.
     pub slots: Vec<Slot>,
     /// All the transaction's shards, including this one. Empty until it is prepared.
     pub shards: Vec<(ShardId, Basis)>,
@@ -78,9 +78,9 @@ pub struct Transaction {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Applied {
     pub answer: Answer,
-    /// The slots that the step locked.
+    /// The slots that had no lock before the step and have one now.
     pub taken: Vec<Slot>,
-    /// The slots that the step unlocked.
+    /// The slots whose last lock the step freed.
     pub freed: Vec<Slot>,
     /// The work that a `Commit` must execute, at the updated [`Transaction::time`].
     pub work: Option<Work>,
@@ -94,7 +94,7 @@ impl From<Answer> for Applied {
 
 /// The encoded fields of [`Locks`]: the epoch, `forgot_in` and the transactions.
 pub(in crate::shard) type StoredLocks = (u64, Option<u64>, Vec<Transaction>);
-/// The locks of the transactions that have not locked their whole slots.
+/// The lock names of each transaction that has locked single keys.
 pub(in crate::shard) type KeyLocks = Vec<(TransactionId, Vec<LockName>)>;
 
 /// The transactions of one shard. Locks are exclusive.
@@ -385,7 +385,7 @@ impl Locks {
     }
 }
 
-/// Returns the names that a step applies to.
+/// Returns the lock names that a step applies to: `keys`, or the whole `slots` if there are no keys.
 pub(super) fn keys_or_slots(keys: &[LockName], slots: &[Slot]) -> Vec<LockName> {
     if keys.is_empty() { LockName::of_slots(slots.iter().copied()) } else { keys.to_vec() }
 }

@@ -57,7 +57,7 @@ impl Rank {
 pub struct Basis {
     /// An epoch that the shard had reached before the transaction's first `Prepare` was sent.
     pub epoch: u64,
-    /// Whether the transaction must already hold the slots. If not, they must be free and the shard still in `epoch`.
+    /// Whether the transaction must already hold the locks. If not, they must be free and the shard still in `epoch`.
     pub is_locked: bool,
 }
 
@@ -143,7 +143,7 @@ pub enum Step {
         /// The earliest allowed commit time.
         not_before: UnixMs,
     },
-    /// Executes a prepared transaction's work and unlocks its slots. Answers `Done`, `Committed` if it was already
+    /// Executes a prepared transaction's work and frees its locks. Answers `Done`, `Committed` if it was already
     /// committed, or `Refused`.
     Commit {
         id: TransactionId,
@@ -180,8 +180,8 @@ pub enum Step {
         /// The time of this shard's vote.
         time: UnixMs,
     },
-    /// Since level 8: ends the steps of a call or record. Their `Lock`, `Prepare` or `Release` applies to these keys
-    /// instead of its whole slots. It has no answer.
+    /// Since level 8: an optional last step of a call or record. The `Lock`, `Prepare` or `Release` before it applies
+    /// to these lock names instead of to whole slots. It has no answer.
     Keys { id: TransactionId, names: Vec<LockName> },
 }
 
@@ -216,7 +216,7 @@ impl Step {
 pub enum Answer {
     /// The step has taken effect.
     Done,
-    /// The transaction holds the slots.
+    /// The transaction holds the locks.
     Locked {
         /// The time of the transaction's latest lock on this shard.
         time: UnixMs,
@@ -232,7 +232,7 @@ pub enum Answer {
         /// The transaction's time.
         time: UnixMs,
     },
-    /// Another transaction holds one of the slots.
+    /// Another transaction holds a conflicting lock.
     Busy { epoch: u64 },
     /// The shard does not own one of the slots.
     NotOwned,

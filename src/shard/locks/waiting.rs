@@ -1,4 +1,4 @@
-//! Lets commands and steps wait for locked slots.
+//! Lets commands and steps wait for locks.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};

@@ -19,7 +19,7 @@ pub enum Record<'a> {
     Expire {
         /// Only keys that expire before this time are removed.
         until: UnixMs,
-        /// The maximum number of keys to remove.
+        /// The maximum number of keys to remove from each engine. The hash engine may use a higher limit.
         limit: u32,
     },
     /// Creates or replaces a key with a whole value.
@@ -81,7 +81,7 @@ pub enum Record<'a> {
         /// The encoded steps.
         steps: &'a [u8],
     },
-    /// The following commands are executed only if the shard serves the guard's slots.
+    /// The following commands are executed only if the shard owns the guard's slots and no lock conflicts with them.
     Guard(Guard<'a>),
 }
 
@@ -90,13 +90,13 @@ pub enum Record<'a> {
 pub struct Guard<'a> {
     /// The number of following command records that belong to the batch.
     pub writes: u64,
-    /// The encoded slots; `None` means all slots.
+    /// The encoded slots, scope or lock names; `None` means all slots, or with `is_of_owned` all that the shard owns.
     slots: Option<&'a [u8]>,
     /// Whether `slots` is an encoded scope.
     is_scope: bool,
     /// Whether `slots` holds names of locks.
     has_names: bool,
-    /// Whether the scope must equal all slots that the shard owns, with no hand-over pending.
+    /// Whether the scope must equal all slots that the shard owns, with no hand-over pending and nothing locked.
     pub only_whole: bool,
     /// Whether the batch needs whichever slots the shard owns.
     pub is_of_owned: bool,
@@ -115,7 +115,7 @@ impl Guard<'_> {
     /// Returns the slots that the shard must own, or `None` for all slots. Meaningful only if there is no scope.
     #[inline]
     pub fn slots(&self) -> Option<impl Iterator<Item = Slot>> {
-        // A name ends with its slot.
+        // The slot is the last two bytes of a little-endian lock name.
         let items = self.slots?.chunks_exact(if self.has_names { 8 } else { 2 });
         Some(items.filter_map(|item| Some(Slot(u16::from_le_bytes(*item.last_chunk()?) % SLOT_COUNT))))
     }

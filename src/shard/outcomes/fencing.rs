@@ -1,4 +1,4 @@
-//! The leader admits attempts, and fences those whose outcome is queried.
+//! The leader admits attempts, and *fences* those whose outcome is queried, so that they cannot be logged later.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -48,7 +48,7 @@ struct Lane {
     running: Option<(u64, Option<Arc<CallOff>>)>,
     /// Whether the sender has queried the running attempt, and so is no longer waiting for it.
     is_cancelled: bool,
-    /// The log index of the last outcome or fence.
+    /// The log index of the last outcome, or the applied index at the last call to `fence` if that is higher.
     index: LogIndex,
     idle_sweeps: u8,
 }
@@ -66,7 +66,6 @@ struct Table {
     swept_at: Instant,
 }
 
-/// The outcome table of a replica.
 pub(super) struct Outcomes {
     table: Mutex<Table>,
     counters: Arc<Counters>,
@@ -139,7 +138,7 @@ impl Outcomes {
         table.complete_after = table.complete_after.max(index);
     }
 
-    /// Starts an attempt. Returns false if it is fenced, or so old that its fence may have been dropped.
+    /// Starts an attempt. Returns false if `fence` has ruled it out, or may have done so in a lane that was dropped.
     fn begin(&self, id: RequestId, sent_after: LogIndex, call_off: Option<Arc<CallOff>>) -> bool {
         let mut table = self.table.lock();
         let is_recent = sent_after >= table.complete_after;

@@ -134,7 +134,6 @@ impl Queue {
         Ok(())
     }
 
-    /// Returns whether any work is waiting to be decided.
     pub(crate) fn has_deciding(&self) -> bool {
         let deciding = self.deciding.lock();
         !deciding.conditional.is_empty() || !deciding.cross_engine.is_empty() || !deciding.tasks.is_empty()

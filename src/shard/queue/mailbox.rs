@@ -22,7 +22,7 @@ use crate::types::LogIndex;
 pub struct Mailbox {
     state: Mutex<MailboxState>,
     origin: Arc<Mutex<Origin>>,
-    /// `Some` if command log entries are relayed to the client's node. Allocated lazily: most batches have none.
+    /// `Some` if entries for the slow log and other command logs are relayed to the client's node. Allocated lazily.
     relay: Option<OnceLock<Relay>>,
     /// Size limit for a batch's replies; 0 means no limit.
     replies_max_bytes: AtomicUsize,
@@ -30,7 +30,7 @@ pub struct Mailbox {
     worked_ns: AtomicU64,
     /// The client's [`TrackerId`].
     tracker: AtomicU64,
-    /// Set if the last batch was not executed, possibly because of a locked slot.
+    /// Set if the last batch was not executed, possibly because of a lock.
     met_lock: AtomicBool,
     /// The number of requests at the end of the last batch that have no reply.
     handed_back: AtomicUsize,
@@ -56,7 +56,7 @@ struct MailboxState {
     /// The end offset of each reply, if requested.
     ends: Vec<usize>,
     done: bool,
-    /// The outcome of the finished batch's last command. `None` if the batch was bounced or lost.
+    /// The outcome of the finished batch's last command. `None` if the batch was not executed or is lost.
     outcome: Option<CommandOutcome>,
     /// Set when the connection must recheck its state, for example because it was killed or unpaused.
     poked: bool,
@@ -120,7 +120,7 @@ impl Mailbox {
         }
     }
 
-    /// Returns whether the outcome of the last bounced batch is unknown to this replica.
+    /// Returns whether the last batch is lost: it finished without replies, and this replica does not know its outcome.
     pub fn is_lost(&self) -> bool {
         self.lost.load(Ordering::Relaxed) != 0
     }

@@ -121,9 +121,10 @@ pub(crate) struct Queue {
     knows_slots: AtomicBool,
     /// Set once a step of a transaction across shards has been submitted or applied.
     knows_locks: AtomicBool,
-    /// Whether every batch gets a guard, because the shard is replicated or slots may be locked.
+    /// Whether every batch gets a guard, because the shard is replicated or may have locks.
     guards: AtomicBool,
-    /// Whether guards name keys, because some are or were recently locked. It costs a hash and six bytes for each key.
+    /// Whether guards list lock names instead of slots, because single keys are or were recently locked. This costs a
+    /// hash and six more bytes for each key.
     guards_name_keys: AtomicBool,
     /// `Forget` steps to append to the next entry.
     forgets: Mutex<Forgets>,
@@ -191,7 +192,6 @@ impl Queue {
         self.texts.lock()
     }
 
-    /// Completes when work is queued or an entry finishes.
     pub(crate) fn changed(&self) -> Notified<'_> {
         self.changed.notified()
     }
@@ -200,7 +200,6 @@ impl Queue {
         self.changed.notify_one();
     }
 
-    /// Completes when the queue has free capacity again.
     pub(crate) fn room(&self) -> Notified<'_> {
         self.room.notified()
     }
@@ -274,8 +273,8 @@ impl Queue {
         sources.filter(|source| !self.texts.lock().will_have(&source.id)).map(|source| source.text.len()).sum()
     }
 
-    /// Returns the slots for a batch's guard. This ignores the feature level, because an entry's level is known only
-    /// when it is closed.
+    /// Returns the contents of a batch's guard, or `None` if guards are off. This ignores the feature level, because an
+    /// entry's level is known only when it is closed.
     #[inline]
     fn needs(&self, batch: &CommandBatch) -> Option<Needs> {
         self.guards.load(Ordering::Relaxed).then(|| self.guard_of(batch))
@@ -332,7 +331,7 @@ impl Queue {
         Ok(())
     }
 
-    /// Calls `add` unless the queue is closed. `done` is called when the last entry after `add` is applied or fails.
+    /// Calls `add` unless the queue is closed. `done` is called when the then last queued entry is applied or fails.
     fn submit_own(&self, done: Done, add: impl FnOnce(&mut VecDeque<Waiting>)) {
         let mut waiting = self.waiting.lock();
         if self.closed.load(Ordering::Relaxed) {

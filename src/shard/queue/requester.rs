@@ -73,7 +73,7 @@ impl Requester {
         }
     }
 
-    /// Marks the request as disrupted if a shard that it needs last failed, at `at_us`, after the request was read.
+    /// `at_us` is when a shard that the request needs last failed. A request that was read before is disrupted.
     #[inline]
     pub(crate) fn note_failure(&self, at_us: i64) {
         if at_us >= self.began_us.load(Relaxed) {

@@ -54,7 +54,6 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// Decodes an entry's settings.
     pub(crate) fn of(entry: &[u8]) -> StorageResult<Self> {
         let (mut settings, mut full_keyspaces) = (Self::default(), Ok(FullKeyspaces::default()));
         settings_of(entry, |name, value| {

@@ -87,7 +87,6 @@ impl Shard {
         self.group().read_gate() && !self.lifecycle.is_out_of_service()
     }
 
-    /// Returns the leader, if known.
     pub fn leader(&self) -> Option<NodeId> {
         self.group().leadership().borrow().leader
     }
@@ -211,7 +210,7 @@ impl Shard {
 
     /// Waits until this replica, leader or not, has applied all acknowledged writes. Returns false if that fails.
     pub async fn catch_up(&self) -> bool {
-        /// A stuck transaction must not prevent the other keys from being saved.
+        /// Limits the wait for prepared transactions: a stuck one must not prevent the other keys from being saved.
         const PREPARED_WAIT_MAX: std::time::Duration = std::time::Duration::from_secs(1);
         if self.barrier(ReadPolicy::Follower).await.is_err() {
             return false;
@@ -244,8 +243,8 @@ impl Shard {
         steps.iter().any(|step| self.spans_engines(step.spec, step.db, &step.borrowed()))
     }
 
-    /// Executes a batch on this replica, and waits for its replies. On the leader, a batch that hits a locked slot
-    /// waits in line; on a follower it is not executed.
+    /// Executes a batch on this replica, and waits for its replies. On the leader, a batch that hits a lock waits in
+    /// line; on a follower it is not executed.
     pub async fn execute(
         self: &Arc<Self>,
         batch: &mut CommandBatch,
@@ -495,7 +494,8 @@ impl Shard {
                     return Executed::Refused("ERR a forwarded command was damaged");
                 }
                 let scope = batch.scope.as_ref();
-                // A view does not hold the store's lock, so a key that is free now may have been committed since.
+                // A view does not hold the store's lock, so a commit may have unlocked the key since the view was
+                // taken.
                 let is_free = || self.locks.serves(&store, spec, &args, true) && commits == Some(self.locks.commits());
                 let is_served = || serves_keys(&store, spec, &args, inner > 0) || is_free();
                 if !scope.map_or_else(is_served, |it| it.is_subset(store.owned())) {

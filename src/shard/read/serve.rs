@@ -137,7 +137,7 @@ impl Shard {
         let result = catch_unwind(AssertUnwindSafe(|| {
             assert!(!self.counters.planted.has(Bug::PanicInReads), "DEBUG PLANT: this read was to panic");
             if spec.flags.has(Flags::DANGEROUS) {
-                // Such a read scans all keys.
+                // KEYS and SORT_RO may take long.
                 block_in_place(|| handler(context, args, reply))
             } else if spec.flags.has(Flags::SCRIPT) {
                 self.read_script(context, (spec, args), reply, tally)

@@ -42,8 +42,8 @@ fn try_read(shard: &Shard) -> Option<RwLockReadGuard<'_, Store>> {
 }
 
 impl<'a> Together<'a> {
-    /// Locks the shards, which must be in ascending order. Returns `None` if a part would have to wait long, or its
-    /// shard is not led by this process.
+    /// Read-locks the shards, which must be in ascending order. Returns `None` if a part cannot be read here at once,
+    /// for example because its slot has a lock or this process does not lead its shard.
     pub fn lock(
         (spec, db): (&'static CommandSpec, Db),
         now: UnixMs,

@@ -191,7 +191,6 @@ impl Panics {
 }
 
 impl Recovery {
-    /// Logs a command that panicked.
     #[cold]
     pub(in crate::shard) fn log_panic(&self, index: LogIndex, ordinal: u64, spec: &CommandSpec, args: &[&[u8]]) {
         let key = args.get(1).map_or(&[][..], |key| &key[..key.len().min(SHOWN_BYTES)]).escape_ascii();

@@ -32,7 +32,7 @@ const TURN: Duration = Duration::from_millis(10);
 /// A script has escaped its budget once its CPU time exceeds both this much per budgeted step and [`ESCAPE_MIN`].
 const ESCAPE_NS_PER_STEP: u64 = 60;
 pub(super) const ESCAPE_MIN: Duration = Duration::from_secs(10);
-/// A follower allows this many times the leader's CPU time, to finish any script that the leader has acknowledged.
+/// A follower's CPU time limit is this many times the leader's, so that it finishes every acknowledged script.
 const FOLLOWER_CPU_FACTOR: u32 = 2;
 /// Maximum number of arguments, and bytes of each, that FUNCTION STATS shows.
 const SHOWN_MAX: usize = 128;

@@ -1,9 +1,9 @@
 //! The script sources that have appeared in a shard's log. They are part of its replicated state and its snapshots.
 //!
-//! An entry includes a source only if the leader does not find it in the young generation. When that generation is
-//! full, it becomes the old one, and the previous old one is dropped. The leader does not see the effect of entries in
-//! flight, but there are too few of them to end two generations. So a source that the leader found still exists when
-//! its entry is applied.
+//! Sources are kept in a young and an old generation. An entry includes a source only if the leader does not find it in
+//! the young generation. When that generation is full, it becomes the old one, and the previous old one is dropped. The
+//! leader does not see the effect of entries in flight, but there are too few of them to end two generations. So a
+//! source that the leader found still exists when its entry is applied.
 //!
 //! Since level 5, function libraries are counted separately, and a generation can hold all libraries that may be loaded
 //! at once. All shards share the memory of libraries, whereas generated scripts may differ between shards.
@@ -70,7 +70,7 @@ impl ScriptTexts {
         }
     }
 
-    /// Encodes the sources for a snapshot. Returns `None` if the shard has never run a script.
+    /// Encodes the sources for a snapshot. Returns `None` if no source was ever logged.
     pub(in crate::shard) fn encode(&self) -> Option<Vec<u8>> {
         let mut out = Vec::new();
         push_varint(&mut out, self.additions);

@@ -73,7 +73,6 @@ impl Notes {
     }
 }
 
-/// The slow script records of one replica.
 pub(in crate::shard) struct SlowScripts {
     path: PathBuf,
     /// The records when the replica was opened.

@@ -34,8 +34,8 @@ pub(super) struct Backlog {
     pub(super) stale: Option<SlotSet>,
     /// The number of the last walk that the index needs.
     pub(super) walk: u64,
-    /// Starts at a random value. Changes with each transaction across shards that touches the index, and with the
-    /// shard's slots.
+    /// A change counter that starts at a random value. It is incremented when a transaction across shards writes to the
+    /// index's keys, and when the shard's slots change.
     pub(super) stamp: u64,
     pub(super) snapshots: Vec<Weak<Snapshot>>,
     /// The arriving slots whose keys have all been recorded.

@@ -58,7 +58,7 @@ pub(crate) enum Output {
     Part(Part),
     Words(Vec<Vec<u8>>),
     Summary(Summary),
-    /// The stamp differs from the expected one, so the task was not run.
+    /// The index's stamp differs from `Question::expected_stamp`, so the task was not run.
     Skipped,
     /// Since level 7: a partial result that ends before this key.
     Stretch(Part, Vec<u8>),

@@ -135,7 +135,7 @@ impl Capture {
     }
 
     /// Sets the time and settings of the following writes. A commit may have an earlier time than its entry. That is
-    /// safe, because its slots have been locked since that time.
+    /// safe, because its keys have been locked since that time.
     pub(in crate::shard) fn set_context(&mut self, header: &Header, settings: &Settings) {
         (self.now, self.level, self.databases) = (header.now, header.level, settings.databases);
         self.context.clear();

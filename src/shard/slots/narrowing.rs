@@ -1,7 +1,7 @@
 //! Rewrites a write with keys both inside and outside the migrating slots as a write to the keys inside.
 //!
-//! Such writes are otherwise captured as whole values. Queues consist of them, and a long queue copied for each job
-//! would never catch up.
+//! Such writes are otherwise captured as whole values. Job queues use them all the time, as in LMOVE, and a migration
+//! that copied a long queue for each job would never catch up.
 
 use super::capture::Write;
 use crate::command::{MultiKey, keys_of, move_ends};
@@ -9,12 +9,12 @@ use crate::storage::store::Store;
 use crate::storage::{Address, ListEnd, StorageResult};
 use crate::types::UnixMs;
 
-/// The part of a write that concerns some of its keys.
+/// The effect of a write on its keys inside the migrating slots.
 pub(super) enum Narrowed {
     /// These keys have not changed.
     Nothing,
     Command(Vec<Vec<u8>>),
-    /// No command describes the change.
+    /// No command describes the change, so the whole values must be captured.
     Values,
 }
 
@@ -53,7 +53,7 @@ pub(super) fn narrow(write: &Write<'_>, inside: &[usize], store: &Store, now: Un
     })
 }
 
-/// Returns the push that has added the element at one end of a list.
+/// Returns an LPUSH or RPUSH of the element that is now at this end of a list.
 fn last_push(store: &Store, at: Address<'_>, end: ListEnd, now: UnixMs) -> StorageResult<Narrowed> {
     let Some(list) = store.engine(at.db, at.key).list(at, now)? else { return Ok(Narrowed::Values) };
     let (push, index) = if end == ListEnd::Head { (b"LPUSH", 0) } else { (b"RPUSH", list.len() - 1) };

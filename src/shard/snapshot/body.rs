@@ -44,7 +44,7 @@ use crate::types::LogIndex;
 const BODY_VERSION: u8 = 3;
 /// Includes the rows of the row engines.
 const WHOLE_BODY_VERSION: u8 = 4;
-/// Versions that add script sources. A shard that has never run a script writes an older version.
+/// Versions that add script sources. A shard that has never logged a script writes an older version.
 const SCRIPTED_BODY_VERSION: u8 = 5;
 const SCRIPTED_WHOLE_BODY_VERSION: u8 = 6;
 /// Versions that add holdings. A shard whose slots have never changed writes an older version.
@@ -255,7 +255,6 @@ fn write_length(out: &mut dyn Write, length: u64) -> io::Result<u64> {
     }
 }
 
-/// Reads a length prefix written by [`write_length`].
 fn read_length(input: &mut impl Read) -> io::Result<u64> {
     let mut short = [0u8; 4];
     input.read_exact(&mut short)?;

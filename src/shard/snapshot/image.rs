@@ -126,7 +126,7 @@ impl ShardImage {
     }
 }
 
-/// Visits every key of an engine that is not being modified.
+/// Visits every key of an engine. The engine must not be modified meanwhile.
 fn for_each_of(engine: &dyn Engine, databases: u16, now: UnixMs, visit: &mut VisitKey<'_>) -> io::Result<()> {
     for db in (0..databases).map(Db).filter(|&db| engine.len(db) > 0) {
         // Prefer key order, because a B+ tree reads ahead only in that order.

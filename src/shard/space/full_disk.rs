@@ -31,7 +31,7 @@ pub(crate) fn reclaim_deleted(shard: &Shard) {
     }
 }
 
-/// Starts that reclaiming before the disk is full. Blocks on I/O.
+/// Starts the work of `reclaim_deleted` before the disk is full. Blocks on I/O.
 pub(crate) fn begin_reclaiming(shard: &Shard) {
     reclaim(shard, Fill::Full);
 }

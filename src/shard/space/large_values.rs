@@ -1,8 +1,8 @@
 //! Rejects a write that would exhaust the process's memory by copying or removing much of a large value on disk.
 //!
 //! Once logged, such a write would crash every replica, and again at each start. Its memory use depends on its
-//! arguments and on the data. So the leader first executes it on a [view](Store::view), and rejects it if that uses
-//! more than a fraction of the free memory.
+//! arguments and on the data. So the leader first runs a trial of it on a [view](Store::view), and rejects it if that
+//! uses more than a fraction of the free memory.
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -14,7 +14,6 @@ const LONG_WAIT: Duration = Duration::from_secs(2);
 /// How long a long wait is still reported after it ends.
 const REPORT_LASTS: Duration = Duration::from_secs(30);
 
-/// The write stalls of one replica.
 #[derive(Default)]
 pub(crate) struct Stalls(Mutex<Waits>);
 

@@ -30,8 +30,8 @@ impl Proposer {
     }
 
     /// Returns an entry that sets the shard's time back to that of `header`. It first removes the keys that had expired
-    /// by the last entry's time, because reads have already seen them as gone. Returns `None` while a slot is locked or
-    /// expiry is paused. No entry may be in flight.
+    /// by the last entry's time, because reads have already seen them as gone. Returns `None` while anything is locked
+    /// or expiry is paused. No entry may be in flight.
     pub(super) fn decide_time_reset(&self, header: Header) -> Option<Vec<u8>> {
         let shard = &*self.shard;
         let leadership = *shard.leadership().borrow();

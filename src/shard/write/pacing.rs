@@ -1,15 +1,15 @@
 //! Decides when the proposer may close an entry while others are in flight.
 //!
-//! An entry costs far more than a command in it, so on a quick link commands wait for the entry in flight and fill the
-//! next one. On a long link that wait would cost them another round trip, so entries are spread over the round trip.
+//! An entry costs far more than a command in it, so with a short round trip, commands wait for the entry in flight and
+//! fill the next one. With a long round trip, that wait could double their latency, so entries are spread over it.
 
 use std::time::Duration;
 
 use crate::limits::PROPOSALS_IN_FLIGHT_MAX;
 
-/// Entries that are closer together save their commands less than they cost.
+/// Minimum interval between paced entries. A shorter one would save too little latency to pay for the extra entries.
 const INTERVAL_MIN: Duration = Duration::from_millis(2);
-/// A full entry gains nothing by waiting, and two in flight keep the disk and the state machine busy.
+/// A full entry is not delayed while fewer than this many are in flight. Two keep the disk and the state machine busy.
 const FULL_IN_FLIGHT_MAX: usize = 2;
 
 /// When the next entry may be closed.
@@ -18,11 +18,11 @@ pub(super) enum Pace {
     Now,
     /// This long after the previous entry.
     After(Duration),
-    /// Not before an entry in flight ends.
+    /// Not before an entry in flight is applied or abandoned.
     Later,
 }
 
-/// `round_trip` is the time to reach a quorum and back, and `sync` that of the sync that an entry waits for, if any.
+/// `round_trip` is the round-trip time to a quorum. `sync` is the fsync time, or zero if entries wait for no fsync.
 pub(super) fn pace(in_flight: usize, is_full: bool, round_trip: Duration, sync: Duration) -> Pace {
     let interval = sync.max(INTERVAL_MIN).max(round_trip / PROPOSALS_IN_FLIGHT_MAX as u32);
     if in_flight == 0 || (is_full && in_flight < FULL_IN_FLIGHT_MAX) {

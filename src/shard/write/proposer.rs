@@ -21,7 +21,7 @@ use crate::types::{LogIndex, UnixMs};
 const SLOW_SYNC: Duration = Duration::from_millis(1);
 /// Maximum number of yields to other tasks before an entry is closed.
 const JOIN_ROUNDS_MAX: usize = 8;
-/// After an entry with more batches than this, more clients have probably sent theirs since the last poll.
+/// After an entry with more batches than this, the proposer yields first: more requests have probably arrived.
 const FEW_BATCHES_MAX: usize = 4;
 /// Maximum time that an entry waits for more commands.
 const GATHER_MAX: Duration = Duration::from_millis(1);
@@ -169,7 +169,7 @@ impl Proposer {
         }
     }
 
-    /// Waits until the next entry may be closed. Returns false if that takes the end of an entry in flight.
+    /// Waits until the next entry may be closed. Returns false if the proposer must wait for a queue event instead.
     async fn wait_for_pace(&self) -> bool {
         let shard = &self.shard;
         let in_flight = shard.queue.in_flight();

@@ -16,7 +16,7 @@ use crate::storage::store::Store;
 use crate::types::slot::slot_of;
 use crate::types::{Db, NodeId, UnixMs};
 
-/// How long a WATCH waits for a locked slot. After that the watch starts anyway, and its EXEC may get nil.
+/// How long a WATCH waits for a locked key. After that the watch starts anyway, and its EXEC may get nil.
 const WATCH_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The result of a WATCH.
@@ -49,8 +49,8 @@ impl Shard {
 
     /// Watches `keys`, or adds them to the watch `to`. `lasts` limits the watch's lifetime.
     pub async fn watch(&self, db: Db, keys: &[&[u8]], to: Option<WatchId>, lasts: Option<Duration>) -> Watched {
-        // Wait for locks first: their commit would count as a change, although the client may already have seen it on
-        // another shard.
+        // Wait for locks first: the holder's commit would count as a change, although the client may already have seen
+        // that transaction on another shard.
         let is_locked =
             self.locks.has_locks() && self.wait_for_read().await.is_some_and(|it| has_locked_key(self, &it, keys));
         let _ticket = if is_locked {

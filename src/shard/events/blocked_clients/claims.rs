@@ -1,8 +1,8 @@
 //! Claims: the queue positions of clients that wait for keys in several slots.
 //!
 //! Such a client waits on its own node. For each key, that node holds a *claim* with the arrival time of its first
-//! client. Clients that arrived later get no element until the node moves or withdraws its claim. Claims only determine
-//! the order, so a stale or lost claim can cause a short delay or a skipped turn, but never a lost element.
+//! client. Clients that arrived later get no element until the claim is moved, is withdrawn or expires. Claims only
+//! determine the order, so a stale or lost claim can cause a short delay or a skipped turn, but never a lost element.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -138,8 +138,8 @@ pub(super) fn claim(shard: &Arc<Shard>, (db, key, kind, group): Wanted<'_>, turn
     }
 }
 
-/// A claim whose probe has ended. Until its node renews it, the claim blocks later clients although no probe is waiting
-/// for its turn.
+/// A claim whose probe has returned. It still blocks later clients, although no probe is waiting until its node renews
+/// it.
 pub struct IdleClaim {
     shard: Arc<Shard>,
     at: (Db, Vec<u8>),

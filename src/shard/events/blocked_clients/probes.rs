@@ -58,7 +58,8 @@ pub enum Finding {
     Elements(usize),
     /// The command would fail.
     Error,
-    /// The response to a claim: the number of elements, for the node's clients that are before the given position.
+    /// The response to a probe with a claim: the number of elements, and the queue position of the first competing
+    /// client. The node may serve its clients that are before that position.
     Granted(usize, u64),
     /// The response to [`Probe::of_claims`]: the earliest position that is still waiting.
     FirstWaiter(u64),
@@ -66,13 +67,13 @@ pub enum Finding {
 
 #[derive(Clone, Debug, Encode, Decode)]
 pub enum Probed {
-    /// The key was checked while its slot was unlocked.
+    /// The key was checked while it was unlocked.
     Found(Finding),
     /// This replica is not the leader. Contains the leader, if known.
     NotLeader(Option<NodeId>),
     /// The shard does not own the key's slot.
     Moved(SentTo),
-    /// Timed out waiting for the slot's lock.
+    /// Timed out waiting for the key to be unlocked.
     Locked,
 }
 
@@ -154,7 +155,7 @@ fn parse(probe: &Probe) -> Option<(Step, Vec<u8>, Kind)> {
 }
 
 impl Probe {
-    /// Creates a probe that waits until the claimants of a key have popped its elements. Requires level 6.
+    /// Creates a probe that waits until the clients with a claim on `key` have had their turn. Requires level 6.
     pub fn of_claims(db: Db, key: &[u8]) -> Self {
         Self { db, args: vec![key.to_vec()], is_first: false, wait_ms: 0 }
     }

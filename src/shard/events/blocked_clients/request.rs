@@ -331,7 +331,7 @@ impl<'a> BlockingRequest<'a> {
         let mut end: Option<Unserved> = None;
         // While the client holds a ticket, it counts as being served, but its command is not in flight.
         let mut ticket: Option<Ticket> = None;
-        // A client that hit a lock may have an element waiting, so it does not time out before this.
+        // A client that hit a lock may have an element waiting, so it does not time out before this instant.
         let mut held_until: Option<Instant> = None;
         loop {
             if let Some(end) = end.filter(|_| ticket.is_some() || shard.events.blocked.leave_unless_served(place.order)) {

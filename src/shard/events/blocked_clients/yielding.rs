@@ -112,7 +112,8 @@ impl Contested {
         join_all(waits).await;
     }
 
-    /// Returns a probe for each key that may have an element. It completes once earlier clients have had their turn.
+    /// Returns a probe for each claimed key that has an element. A probe completes once earlier clients have had their
+    /// turn. With `may_be_prepared`, any key counts while the shard has locks, because a commit may fill it.
     pub(in crate::shard) async fn probes(self, shard: &Shard, may_be_prepared: bool) -> Vec<Probe> {
         if self.0.is_empty() {
             return Vec::new();

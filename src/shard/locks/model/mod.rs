@@ -2,10 +2,10 @@
 //! decision rules.
 //!
 //! There are up to three shards, each initially owning one slot with one key. A scenario can put the third key into the
-//! first slot instead; the code calls it a slot all the same. A key's data is the list of its writers. In the
-//! serial order, a transaction takes effect when its first shard commits, and a reader at its last read. A client may
-//! get its reply earlier, but its slots stay locked until then. So if all data and reads agree with that order, the
-//! history is strictly serializable.
+//! first slot instead. The model's code then still says *slot* for each of the three keys. A key's data is the list of
+//! its writers. In the serial order, a transaction takes effect when its first shard commits, and a reader at its last
+//! read. A client may get its reply earlier, but its locks are held until its transaction takes effect. So if all data
+//! and reads agree with that order, the history is strictly serializable.
 //!
 //! - A request is executed and answered in one event. A late response is equivalent to a driver that acts late.
 //! - After a timeout the request stays in the network, and is executed at any later time or never. This also covers

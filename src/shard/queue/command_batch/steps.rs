@@ -31,8 +31,8 @@ pub(in crate::shard) struct Push {
     pub(in crate::shard) key: Vec<u8>,
     /// The type that the key's value will have.
     pub(in crate::shard) kind: Kind,
-    /// The number of blocked clients to serve directly after the command. If it adds more elements, further clients are
-    /// served when it is applied.
+    /// The number of blocked clients to serve directly after the command. If the command adds more elements than this,
+    /// further clients are served after its entry is applied.
     pub(in crate::shard) elements_max: usize,
 }
 
