@@ -321,7 +321,7 @@ pub enum Handler {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServerCommand {
     Acl,
-    VoteKind,
+    Asking,
     Auth,
     Backup,
     Bgsave,

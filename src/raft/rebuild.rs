@@ -100,12 +100,12 @@ pub async fn finish_emptying(log: &Arc<SharedLog>, id: ShardId, dir: &Path) -> i
 pub async fn remove_replica(log: &Arc<SharedLog>, id: ShardId, dir: &Path) -> io::Result<()> {
     finish_removal(log, id, dir).await?;
     let path = dir.to_owned();
-    let quarantine_segment = move || {
+    let put_aside = move || {
         fs::create_dir_all(&path)?;
         fs::rename(&path, path.with_extension(REMOVED))?;
         path.parent().map_or(Ok(()), sync_dir)
     };
-    blocking(quarantine_segment).await??;
+    blocking(put_aside).await??;
     FailPoint::ReplicaHalfDeleted.reach();
     finish_removal(log, id, dir).await
 }

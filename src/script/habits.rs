@@ -27,7 +27,7 @@ pub enum Habit {
     /// There is no history, or the last call stayed in its slots but an earlier one did not.
     New,
     /// All recorded calls have stayed in their slots, or this call is not undoable.
-    KeepElement,
+    Stays,
     /// The last call left its slots, or this call declares no keys but may access some.
     Leaves,
 }
@@ -37,7 +37,7 @@ impl Habit {
     #[doc(hidden)]
     pub fn of(args: &[&[u8]]) -> Self {
         let Some((invocation, request)) = Invocation::split(args).filter(|(it, _)| it.is_undoable) else {
-            return Self::KeepElement;
+            return Self::Stays;
         };
         match split_keys(request) {
             Ok(([], _)) | Err(_) => Self::Leaves,
@@ -71,7 +71,7 @@ impl HabitKey {
 
     fn habit(self) -> Habit {
         match self.place().load(Relaxed) ^ self.0 {
-            STAYS => Habit::KeepElement,
+            STAYS => Habit::Stays,
             LEAVES => Habit::Leaves,
             _ => Habit::New,
         }
@@ -102,7 +102,7 @@ mod tests {
         let habit = |key: &[u8]| Habit::of_call(&invocation, &[key]);
         assert_eq!(habit(b"a"), Habit::New);
         HabitKey::new(&invocation, &[b"b"]).note(false);
-        assert_eq!(habit(b"a"), Habit::KeepElement);
+        assert_eq!(habit(b"a"), Habit::Stays);
         HabitKey::new(&invocation, &[b"b"]).note(true);
         assert_eq!((habit(b"a"), habit(b"{a}b")), (Habit::Leaves, Habit::New));
         HabitKey::new(&invocation, &[b"b"]).note(false);

@@ -86,7 +86,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         flags: Flags::FAST.or(Flags::CONNECTION).or(Flags::STATEFUL),
         summary: "Signals that the next command follows an ASK redirect.",
         complexity: "O(1)",
-        handler: Handler::Server(ServerCommand::VoteKind),
+        handler: Handler::Server(ServerCommand::Asking),
         ..CommandSpec::BASE
     },
     CommandSpec {

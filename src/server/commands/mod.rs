@@ -100,7 +100,7 @@ pub fn execute(
 fn run(call: &mut Call<'_>, command: ServerCommand) -> Executed {
     match command {
         ServerCommand::Acl => acl::acl(call),
-        ServerCommand::VoteKind => cluster::asking(call),
+        ServerCommand::Asking => cluster::asking(call),
         ServerCommand::Auth => connection::auth(call),
         ServerCommand::Backup => backup::backup(call),
         ServerCommand::Bgrewriteaof => persistence::bgrewriteaof(call),

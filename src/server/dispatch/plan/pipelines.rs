@@ -82,7 +82,7 @@ impl Barrier {
         self.stops_writes |= script.is_read_only || script.may_run_on_disk;
         match habit {
             // Further scripts are still admitted, so that a pipeline of scripts takes one round.
-            Habit::KeepElement => self.commands.narrow(place),
+            Habit::Stays => self.commands.narrow(place),
             Habit::New | Habit::Leaves => self.stop_requests_except(place),
         }
     }

@@ -30,7 +30,7 @@ impl Shared {
         let why: String =
             why.chars().take(WHY_MAX_CHARS).map(|char| if char.is_control() { ' ' } else { char }).collect();
         let reason = why.replace(|char: char| char.is_ascii_digit(), "");
-        let mut strangers = self.strangers.lock();
+        let mut strangers = self.rejections.lock();
         if strangers.named.len() >= BUS_STRANGERS_LOGGED_MAX && strangers.since.elapsed() >= HOUR {
             *strangers = RejectionLog::default();
         }
