@@ -287,7 +287,11 @@ where
     answered
 }
 
-async fn run_listener_handshake<R, W>(reader: &mut FrameReader<R>, writer: &mut W, own: &Own<'_>) -> Result<Peer, GreetingError>
+async fn run_listener_handshake<R, W>(
+    reader: &mut FrameReader<R>,
+    writer: &mut W,
+    own: &Own<'_>,
+) -> Result<Peer, GreetingError>
 where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,

@@ -43,10 +43,10 @@ mod inbound;
 mod link;
 mod lobby;
 mod outbox;
+mod rejections;
 mod secret;
 mod socket;
 mod status;
-mod rejections;
 mod stream;
 mod tls;
 
@@ -469,23 +469,35 @@ impl Bus {
 
     /// Registers a service for members of the cluster, replacing any service with the same number.
     pub fn serve(&self, service: u8, handler: Handler) {
-        self.register(service, Service { handler, urgency: Urgency::Now, is_for_guests: false, counts_as_in_flight: true });
+        self.register(
+            service,
+            Service { handler, urgency: Urgency::Now, is_for_guests: false, counts_as_in_flight: true },
+        );
     }
 
     /// Registers a service for members whose requests may wait for a long time. They are exempt from the connection's
     /// limit on requests in flight, so the service must bound them itself.
     pub(crate) fn serve_waiting(&self, service: u8, handler: Handler) {
-        self.register(service, Service { handler, urgency: Urgency::Now, is_for_guests: false, counts_as_in_flight: false });
+        self.register(
+            service,
+            Service { handler, urgency: Urgency::Now, is_for_guests: false, counts_as_in_flight: false },
+        );
     }
 
     /// Registers a service that is also available on guest connections, where either node is not in a cluster yet.
     pub fn serve_guests(&self, service: u8, handler: Handler) {
-        self.register(service, Service { handler, urgency: Urgency::Now, is_for_guests: true, counts_as_in_flight: true });
+        self.register(
+            service,
+            Service { handler, urgency: Urgency::Now, is_for_guests: true, counts_as_in_flight: true },
+        );
     }
 
     /// Registers a service whose responses may be delayed briefly, to be batched with others.
     pub(crate) fn serve_batched(&self, service: u8, handler: Handler) {
-        self.register(service, Service { handler, urgency: Urgency::Gather, is_for_guests: false, counts_as_in_flight: true });
+        self.register(
+            service,
+            Service { handler, urgency: Urgency::Gather, is_for_guests: false, counts_as_in_flight: true },
+        );
     }
 
     fn register(&self, number: u8, service: Service) {

@@ -219,7 +219,9 @@ impl ClusterOptions {
                 print_error(&text);
                 (shown, next_at) = (text, clock::instant() + REDRAW);
             }
-            std::thread::sleep(POLL_INTERVAL + POLL_INTERVAL_PER_NODE * answer["nodes"].as_array().map_or(0, |all| all.len() as u32));
+            std::thread::sleep(
+                POLL_INTERVAL + POLL_INTERVAL_PER_NODE * answer["nodes"].as_array().map_or(0, |all| all.len() as u32),
+            );
         }
     }
 }

@@ -108,20 +108,20 @@ pub(super) fn cluster_command() -> Command {
             node_subcommand("cancel", "Cancels a job; completed replica and slot moves are not undone").arg(
                 operand("JOB", "Job number, as listed by 'kvorum cluster jobs'").value_parser(clap::value_parser!(u64)),
             ),
-            node_subcommand("recover", "Restarts a cluster that has permanently lost a majority; the last writes may be lost")
-                .arg(
-                    operand("ADDRESS", "Client addresses of running, empty nodes: one for each lost node")
-                        .num_args(1..)
-                        .value_delimiter(','),
-                )
-                .arg(flag(
-                    "accept-data-loss",
-                    "Confirm that the nodes that are down will never return; without this, only the plan is shown",
-                ))
-                .arg(flag(
-                    "force",
-                    "Confirm that a server at a lost node's address that refuses the login is unrelated",
-                )),
+            node_subcommand(
+                "recover",
+                "Restarts a cluster that has permanently lost a majority; the last writes may be lost",
+            )
+            .arg(
+                operand("ADDRESS", "Client addresses of running, empty nodes: one for each lost node")
+                    .num_args(1..)
+                    .value_delimiter(','),
+            )
+            .arg(flag(
+                "accept-data-loss",
+                "Confirm that the nodes that are down will never return; without this, only the plan is shown",
+            ))
+            .arg(flag("force", "Confirm that a server at a lost node's address that refuses the login is unrelated")),
             node_subcommand(
                 "unset",
                 "Removes the cluster-wide value of a setting, so that each node uses its own configuration",

@@ -50,9 +50,9 @@ pub(super) fn replace(node: &mut Pipeline, commands: &[Command]) -> Result<(), A
     for name in listed(node, &[b"FT._LIST"])? {
         node.call_with_retry(&[b"FT.DROPINDEX", &name], false)?;
     }
-    commands
-        .iter()
-        .try_for_each(|command| node.call_with_retry(&Vec::from_iter(command.iter().map(Vec::as_slice)), false).map(drop))
+    commands.iter().try_for_each(|command| {
+        node.call_with_retry(&Vec::from_iter(command.iter().map(Vec::as_slice)), false).map(drop)
+    })
 }
 
 /// Returns a note that lists the commands to recreate the indexes, quoted for redis-cli.

@@ -76,7 +76,9 @@ impl Acknowledged {
             *account = AckTimes { term, ..AckTimes::default() };
         }
         let ended_ns = boottime_ns();
-        if let Some(took_ns) = account.note_round_trip(RoundTrip { took_ns: ended_ns.saturating_sub(sent_ns), ended_ns, node }) {
+        if let Some(took_ns) =
+            account.note_round_trip(RoundTrip { took_ns: ended_ns.saturating_sub(sent_ns), ended_ns, node })
+        {
             self.round_trip_ns.store(took_ns, Relaxed);
         }
         match account.sent.iter_mut().find(|(known, _)| *known == node) {
@@ -150,7 +152,10 @@ mod tests {
     fn the_round_trip_is_the_shortest_recent_one_to_the_nearer_followers() {
         let mut account = AckTimes::default();
         let mut note = |node, took_ns, ended_ns| account.note_round_trip(RoundTrip { took_ns, ended_ns, node });
-        assert_eq!([note(2, 50, 0), note(2, 90, 1), note(3, 10, 2), note(4, 70, 3)], [Some(50), None, Some(10), Some(50)]);
+        assert_eq!(
+            [note(2, 50, 0), note(2, 90, 1), note(3, 10, 2), note(4, 70, 3)],
+            [Some(50), None, Some(10), Some(50)]
+        );
         assert_eq!(note(4, 80, 3 + ROUND_TRIP_LASTS_NS), Some(80), "the others have stopped responding");
     }
 

@@ -46,7 +46,9 @@ impl Sender<'_> {
         let begin = self.step(&SnapshotCall::Begin { vote, length, check, header: header.into() }).await?;
         let (transfer, mut offset) = match begin {
             SnapshotAnswer::Continue { transfer, offset } if offset <= length => (transfer, offset),
-            SnapshotAnswer::Continue { .. } => return Err(SendError::Answer("its offset is past the end of the snapshot")),
+            SnapshotAnswer::Continue { .. } => {
+                return Err(SendError::Answer("its offset is past the end of the snapshot"));
+            }
             SnapshotAnswer::Vote(vote) => return Ok(vote),
         };
         tracing::info!(group = self.group, target = %self.target, bytes = length, from = offset, "sending a snapshot");
@@ -70,7 +72,9 @@ impl Sender<'_> {
                         FailPoint::SnapshotHalf.reach();
                     }
                 }
-                SnapshotAnswer::Continue { .. } => return Err(SendError::Answer("it acknowledged an unexpected offset")),
+                SnapshotAnswer::Continue { .. } => {
+                    return Err(SendError::Answer("it acknowledged an unexpected offset"));
+                }
                 SnapshotAnswer::Vote(vote) => return Ok(vote),
             }
         }

@@ -195,7 +195,11 @@ pub(super) fn write(dir: &Path, meta: &SnapshotMeta, job: Box<dyn SnapshotJob>) 
 }
 
 /// Like `write`, but without the final sync. For a snapshot that need not outlive the process.
-pub(super) fn write_unsynced(dir: &Path, meta: &SnapshotMeta, job: Box<dyn SnapshotJob>) -> io::Result<TemporarySnapshot> {
+pub(super) fn write_unsynced(
+    dir: &Path,
+    meta: &SnapshotMeta,
+    job: Box<dyn SnapshotJob>,
+) -> io::Result<TemporarySnapshot> {
     let index = meta.last_log_id.map_or(0, |id| id.index);
     let temporary = temporary_path(dir, index);
     match write_file(&temporary, meta, job) {

@@ -59,7 +59,8 @@ impl Descriptors {
         };
         let lsm = if has_lsm { (limit / SHARE_DIVISOR).min(LSM_FILES_MAX * shards) } else { 0 };
         let administrators = (ADMINISTRATORS_MAX + ADMINISTRATORS_UNKNOWN_MAX) as u64;
-        let handshakes = settings.port(Setting::TlsPort).map_or(0, |_| (limit / SHARE_DIVISOR / 2).clamp(1, TLS_HANDSHAKES_MAX));
+        let handshakes =
+            settings.port(Setting::TlsPort).map_or(0, |_| (limit / SHARE_DIVISOR / 2).clamp(1, TLS_HANDSHAKES_MAX));
         let http = settings.port(Setting::HttpPort).map_or(0, |_| HTTP_CONNECTIONS_MAX as u64);
         let others = PROCESS + administrators + SHARD * shards + lsm + bus + handshakes + http;
         let clients = limit.saturating_sub(others).max(1);

@@ -68,7 +68,8 @@ impl Scan {
     pub(in crate::cli) fn step(&mut self, peer: &mut Peer) -> Result<Option<Vec<Vec<u8>>>, AdminError> {
         let Some(cursor) = self.cursor.take() else { return Ok(None) };
         let count = self.step_keys.to_string();
-        if let Value::Array(parts) = peer.connection.call_with_retry(&[b"SCAN", &cursor, b"COUNT", count.as_bytes()], true)?
+        if let Value::Array(parts) =
+            peer.connection.call_with_retry(&[b"SCAN", &cursor, b"COUNT", count.as_bytes()], true)?
             && let Ok([Value::Bytes(next), Value::Array(keys)]) = <[Value; 2]>::try_from(parts)
         {
             self.cursor = Some(next).filter(|next| next != b"0");

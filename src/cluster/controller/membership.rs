@@ -155,8 +155,9 @@ fn has_lost_newcomer(record: &MoveRecord, members: &Members, healthy: &BTreeSet<
 async fn healthy(node: &ClusterNode, group: &Group, nodes: BTreeSet<NodeId>) -> BTreeSet<NodeId> {
     let status = group.status();
     let applied = status.applied.unwrap_or(0);
-    let has_log =
-        |other: &NodeId| status.matched.get(other).copied().flatten().is_some_and(|it| it + NEW_VOTER_LAG_MAX_ENTRIES >= applied);
+    let has_log = |other: &NodeId| {
+        status.matched.get(other).copied().flatten().is_some_and(|it| it + NEW_VOTER_LAG_MAX_ENTRIES >= applied)
+    };
     let unheard = group.unheard();
     let is_there = |other: &NodeId| !unheard.contains(other);
     let asking = nodes.into_iter().filter(has_log).filter(is_there).map(|other| async move {

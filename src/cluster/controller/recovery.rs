@@ -19,7 +19,7 @@ use crate::cluster::metadata::state::ClusterState;
 use crate::cluster::metadata::{METADATA_GROUP, MetadataError};
 use crate::cluster::node::reports::Report;
 use crate::cluster::node::{ClusterNode, ask, services};
-use crate::cluster::restore::{self, StillNeeded, NoSource};
+use crate::cluster::restore::{self, NoSource, StillNeeded};
 use crate::level::Level;
 use crate::ordered::{IntoTree, VecMap};
 use crate::raft::log::OnlyVoter;

@@ -32,8 +32,7 @@ const ELECTION_POLL: Duration = Duration::from_millis(50);
 
 /// Closes failed replicas, and opens missing ones whose retry is due. The work runs in background tasks.
 pub(super) fn follow(node: &Arc<ClusterNode>, state: &ClusterState) {
-    let is_over =
-        |shard: &Arc<Shard>| shard.has_failed() || (has_diverged(shard) && node.keeps(state, shard.id()));
+    let is_over = |shard: &Arc<Shard>| shard.has_failed() || (has_diverged(shard) && node.keeps(state, shard.id()));
     let over: Vec<Arc<Shard>> = node.shards.all().into_iter().filter(|shard| is_over(shard)).collect();
     for shard in over {
         let id = shard.id();

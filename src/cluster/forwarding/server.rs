@@ -72,7 +72,11 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
                 let logged = mailbox.take_relayed();
                 Ok(answer_with_work(executed, if wants_work { mailbox.take_work_ns() } else { 0 }, &logged))
             };
-            if is_short { executing.await } else { node.on_workers(executing).await.or_else(|_| Ok(answer(interrupted_response))) }
+            if is_short {
+                executing.await
+            } else {
+                node.on_workers(executing).await.or_else(|_| Ok(answer(interrupted_response)))
+            }
         }),
     );
 }

@@ -98,7 +98,11 @@ pub fn pause_cluster(
         runtime::spawn(async move {
             let mut answer = node.call::<_, bool>(other, services::PAUSE, &order).await.ok();
             let _ = first.send(answer);
-            while answer.is_none() && clock::now().0 < until_ms && !node.pauses.is_overridden(order) && !node.is_ending() {
+            while answer.is_none()
+                && clock::now().0 < until_ms
+                && !node.pauses.is_overridden(order)
+                && !node.is_ending()
+            {
                 tokio::time::sleep(RETRY).await;
                 answer = node.call(other, services::PAUSE, &order).await.ok();
             }

@@ -35,7 +35,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use tokio::time::Instant;
 
-pub(super) use error::{StillNeeded, NoSource};
+pub(super) use error::{NoSource, StillNeeded};
 pub(super) use recover::{RecoverError, recover_if_restored};
 pub use verifier::Stop;
 

@@ -137,7 +137,12 @@ pub(super) fn pexpiretime(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Rep
 }
 
 /// Replies with -2 if the key does not exist, -1 if it has no expiry, and otherwise `form(expiry, now)`.
-fn reply_expiry(ctx: &ReadContext<'_>, key: &[u8], reply: &mut Reply<'_>, form: fn(UnixMs, UnixMs) -> i64) -> CommandResult {
+fn reply_expiry(
+    ctx: &ReadContext<'_>,
+    key: &[u8],
+    reply: &mut Reply<'_>,
+    form: fn(UnixMs, UnixMs) -> i64,
+) -> CommandResult {
     reply.integer(match ctx.probe(key)? {
         None => -2,
         Some(meta) => meta.expires_at.map_or(-1, |time| form(time, ctx.now)),

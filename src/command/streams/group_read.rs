@@ -119,7 +119,12 @@ impl Delivery {
     }
 
     /// Delivers idle pending entries if `CLAIM` is given, followed by entries that the group has not delivered yet.
-    fn deliver_new_entries(&mut self, stream: &mut dyn StreamEdit, read: &ReadArgs<'_>, like: &Reply<'_>) -> CommandResult {
+    fn deliver_new_entries(
+        &mut self,
+        stream: &mut dyn StreamEdit,
+        read: &ReadArgs<'_>,
+        like: &Reply<'_>,
+    ) -> CommandResult {
         if let Some(min_idle_ms) = read.claim_ms {
             stream.index_pending(self.group)?;
             let idle = claimable(&*stream, self.group, min_idle_ms, self.now, read.limit())?;
@@ -176,7 +181,8 @@ impl Delivery {
         })?;
         for (id, deliveries) in pending {
             let mut reply = self.entries.next(like);
-            let is_there = if self.is_reply_discarded { stream.contains(id)? } else { reply_one(&*stream, id, &mut reply)? };
+            let is_there =
+                if self.is_reply_discarded { stream.contains(id)? } else { reply_one(&*stream, id, &mut reply)? };
             if is_there {
                 self.hand_over(stream, id, increment_deliveries(deliveries, self.level))?;
             } else {

@@ -250,9 +250,7 @@ impl Scan {
         for group in groups.values() {
             let mut inner = group.inner.lock();
             // The oldest segments are missing, and the snapshot does not cover their entries.
-            if inner
-                .first_after_gap()
-                .is_some_and(|first| snapshots.of(group.id).is_none_or(|id| id.index + 1 < first))
+            if inner.first_after_gap().is_some_and(|first| snapshots.of(group.id).is_none_or(|id| id.index + 1 < first))
             {
                 let purged = inner.purged;
                 inner.truncate_after(purged);

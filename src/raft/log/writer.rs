@@ -208,7 +208,8 @@ impl Writer {
 
     /// Releases space from the reserve for the batch. Returns false if none is available.
     fn draw_on_reserve(&self, shared: &Shared) -> bool {
-        let frees_segments = self.closed.front().is_some_and(|closed| closed.is_unneeded(shared, shared.has_unrecovered_groups()));
+        let frees_segments =
+            self.closed.front().is_some_and(|closed| closed.is_unneeded(shared, shared.has_unrecovered_groups()));
         let purpose = if frees_segments || self.is_closing { Purpose::Recovery } else { Purpose::Log };
         shared.reserve.draw(self.batch.len() as u64, purpose)
     }
@@ -387,7 +388,8 @@ impl Writer {
             self.lost.drain(..).try_for_each(|number| damage::quarantine_segment(shared, number))?;
         }
         let count = self.closed.iter().take_while(|closed| closed.is_unneeded(shared, has_unrecovered_groups)).count();
-        let is_held = has_unrecovered_groups && self.closed.get(count).is_some_and(|closed| closed.is_unneeded(shared, false));
+        let is_held =
+            has_unrecovered_groups && self.closed.get(count).is_some_and(|closed| closed.is_unneeded(shared, false));
         if is_held && !std::mem::replace(&mut self.has_warned, true) {
             damage::report_kept(shared);
         }
@@ -398,7 +400,8 @@ impl Writer {
     /// directory.
     pub(super) fn give_up(&mut self, shared: &Shared, count: usize) -> io::Result<()> {
         self.spares.are_unsynced = true;
-        let given_up = (0..count.min(self.count_unneeded(shared)?)).try_for_each(|_| self.release_oldest_segment(shared));
+        let given_up =
+            (0..count.min(self.count_unneeded(shared)?)).try_for_each(|_| self.release_oldest_segment(shared));
         shared.stats.segments.store(self.closed.len() as u64 + 1, Relaxed);
         given_up
     }

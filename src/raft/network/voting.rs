@@ -113,7 +113,11 @@ impl Peer {
         Ok(answer)
     }
 
-    async fn ask_for_vote(&self, asking: &VoteKind, request: &VoteRequest<TypeConfig>) -> Result<wire::Ballot, BusError> {
+    async fn ask_for_vote(
+        &self,
+        asking: &VoteKind,
+        request: &VoteRequest<TypeConfig>,
+    ) -> Result<wire::Ballot, BusError> {
         let damaged = |error: crate::codec::DecodeError| BusError::Unreachable(error.to_string());
         match self.call(asking.service, wire::vote(request)).await {
             Err(BusError::Unserved(_)) => {

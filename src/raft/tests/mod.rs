@@ -251,8 +251,12 @@ struct NodeOptions {
     log_tail_entries: u64,
 }
 
-const USUAL: NodeOptions =
-    NodeOptions { pre_vote: true, quiet_after_start: true, may_have_lost: false, log_tail_entries: LOG_TAIL_KEPT_ENTRIES };
+const USUAL: NodeOptions = NodeOptions {
+    pre_vote: true,
+    quiet_after_start: true,
+    may_have_lost: false,
+    log_tail_entries: LOG_TAIL_KEPT_ENTRIES,
+};
 
 /// A cluster with nodes numbered from 1.
 struct Cluster {

@@ -88,7 +88,8 @@ fn size_of_class(class: usize) -> usize {
 
 impl Heap {
     pub(super) fn new() -> io::Result<Self> {
-        let (top, limit, usable_bytes, nonempty_classes, free_bytes, reuses, unmerged_bytes, steps) = Default::default();
+        let (top, limit, usable_bytes, nonempty_classes, free_bytes, reuses, unmerged_bytes, steps) =
+            Default::default();
         let (region, free) = (Region::new()?, [0; CLASSES].into());
         let resident_bytes = UNIT_BYTES.into();
         Ok(Self {
@@ -146,7 +147,13 @@ impl Heap {
         let base = self.region.base();
         // SAFETY: mapped memory is initialised, and `top` is inside it.
         let bytes = unsafe { std::slice::from_raw_parts(base, self.top.get()) }.into();
-        Saved { base, bytes, free: self.free.get(), nonempty_classes: self.nonempty_classes.get(), free_bytes: self.free_bytes.get() }
+        Saved {
+            base,
+            bytes,
+            free: self.free.get(),
+            nonempty_classes: self.nonempty_classes.get(),
+            free_bytes: self.free_bytes.get(),
+        }
     }
 
     /// Ends a call, and returns the pages of a large state to the operating system.

@@ -31,8 +31,7 @@ impl Rows<'_> {
 
     /// If a single column determines the order, drops the documents that come after the end of the page.
     pub(super) fn preselect(&self, documents: &mut Vec<u32>) -> Result<()> {
-        let (distance, ([], [Step::Arrange(order, range), ..])) = (self.distance(), self.request.split_steps())
-        else {
+        let (distance, ([], [Step::Arrange(order, range), ..])) = (self.distance(), self.request.split_steps()) else {
             return Ok(());
         };
         let sorted_by = match order.as_ref().map(|order| &order.0[..]) {

@@ -123,7 +123,8 @@ impl Server {
         let users = self.acl.users.read();
         let is_closed = || client.waits.load(Relaxed) && self.restore_record().is_some();
         if self.acl.generation.load(Relaxed) != generation
-            && (is_closed() || !users.get(&client.login.lock().user).is_some_and(|user| may_stay_connected(client, user)))
+            && (is_closed()
+                || !users.get(&client.login.lock().user).is_some_and(|user| may_stay_connected(client, user)))
         {
             client.kill();
         }

@@ -91,7 +91,9 @@ pub(super) fn cluster(call: &mut Call<'_>) -> Executed {
         "DESCRIBE" => return describe(call),
         "STATUS" => return cluster_orders::show(call),
         // Clients use these subcommands to detect cluster mode.
-        "INFO" | "KEYSLOT" | "MYID" | "NODES" | "SHARDS" | "SLOTS" if !call.server.presents_as_cluster(call.session) => {
+        "INFO" | "KEYSLOT" | "MYID" | "NODES" | "SHARDS" | "SLOTS"
+            if !call.server.presents_as_cluster(call.session) =>
+        {
             return Err(DISABLED);
         }
         _ => {}

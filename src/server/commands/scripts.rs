@@ -90,7 +90,9 @@ fn change(call: &mut Call<'_>, like: &[u8]) -> Executed {
         while server.pause_concerns(like) {
             server.wait_unpaused().await;
         }
-        let edit = |all: &mut Libraries| if is_repeated && change.is_already_applied(all) { Ok(()) } else { change.apply(all) };
+        let edit = |all: &mut Libraries| {
+            if is_repeated && change.is_already_applied(all) { Ok(()) } else { change.apply(all) }
+        };
         match (server.change_libraries(|all| change.select(all), edit).await, &change) {
             (Ok(()), LibraryChange::Load { library, .. }) => late_bulk(&library.name),
             (Ok(()), _) => late_ok(),

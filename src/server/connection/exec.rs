@@ -134,7 +134,8 @@ impl Connection {
             // A block that ran outside the log has not sent its messages.
             let is_sent = has_messages && queued.spec.is_message() && !has_failed && block_replies.next() != b":-1\r\n";
             if is_sent {
-                let (is_redirected, is_sharded) = (self.server.redirects(&self.session), queued.spec.is_sharded_message());
+                let (is_redirected, is_sharded) =
+                    (self.server.redirects(&self.session), queued.spec.is_sharded_message());
                 let receivers = self.server.receivers(is_redirected, is_sharded, queued.borrowed()[1]);
                 let count = self.await_to_completion(Box::pin(receivers), audience).await;
                 self.answer(audience, |out| out.reply(protocol).integer(count as i64));

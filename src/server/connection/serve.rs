@@ -298,7 +298,8 @@ impl Connection {
                 dispatcher.requests += 1;
                 if !matches!(outcome, Outcome::Done) || self.session.closing || self.session.skips_next() {
                     let keep = matches!(outcome, Outcome::FlushFirst | Outcome::After(_) | Outcome::Paused);
-                    let kept: OwnedRequest = if keep { args.iter().map(|arg| arg.to_vec()).collect() } else { Vec::new() };
+                    let kept: OwnedRequest =
+                        if keep { args.iter().map(|arg| arg.to_vec()).collect() } else { Vec::new() };
                     drop(args);
                     if let Some(step) = self.after(outcome, || kept) {
                         return step;

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use super::attempt::Attempt;
-use super::failure::{NeedsMigration, Failure, too_slow};
+use super::failure::{Failure, NeedsMigration, too_slow};
 use super::mirrors::Mirrors;
 use super::predictions::Predictions;
 use super::routes::{Routes, brief};

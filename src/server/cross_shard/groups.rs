@@ -190,7 +190,9 @@ impl<T> Groups<T> {
         }
         let mut waiters = std::mem::take(&mut self.waiters).into_iter();
         for waiter in waiters.by_ref() {
-            let is_free = |busy: &LockNames| !busy.conflicts_with_any(&waiter.names) && !reserved.conflicts_with_any(&waiter.names);
+            let is_free = |busy: &LockNames| {
+                !busy.conflicts_with_any(&waiter.names) && !reserved.conflicts_with_any(&waiter.names)
+            };
             if is_free(&self.busy)
                 && let Some(full) = open.take_if(|group| !group.has_room_for(&waiter))
             {
@@ -297,7 +299,9 @@ mod tests {
         let mut groups = Groups::new();
         let first = enter(&mut groups, 0, &[1, 2]).unwrap();
         assert!((1..=REQUESTS_MAX + 1).all(|item| enter(&mut groups, item, &[1]).is_none()));
-        assert!(groups.enter(9999, LockName::of_slots([Slot(2)]), Size { requests: 1, bytes: 2 * BYTES_MAX }).is_none());
+        assert!(
+            groups.enter(9999, LockName::of_slots([Slot(2)]), Size { requests: 1, bytes: 2 * BYTES_MAX }).is_none()
+        );
         let next = finish(&mut groups, &first);
         assert_eq!(items(&next), [(1..=REQUESTS_MAX).collect(), vec![9999]]);
         assert_eq!(items(&finish(&mut groups, &next[0])), [[REQUESTS_MAX + 1]]);

@@ -9,10 +9,12 @@ use futures_util::future::OptionFuture;
 use tokio::runtime::Handle;
 
 use super::colocation::colocate;
-use super::failure::{NeedsMigration, ENDING, Failure, is_shared_limit};
+use super::failure::{ENDING, Failure, NeedsMigration, is_shared_limit};
 use super::gathering::Gathering;
 use super::groups::{Group, Size};
-use super::member::{Member, by_client, counts_by_client, deadline_of, names_of, size_of_all, slots_of, stalls_of, unrelated};
+use super::member::{
+    Member, by_client, counts_by_client, deadline_of, names_of, size_of_all, slots_of, stalls_of, unrelated,
+};
 use super::places::Claim;
 use super::routes::Routes;
 use super::ways::drive;
@@ -169,9 +171,10 @@ struct GroupGuard {
 }
 
 impl GroupGuard {
-    /// Moves some of the names, which must be sorted, to a separate group.
+    /// Moves the names that overlap `names` to a separate group.
     fn split_off(&mut self, names: Vec<LockName>) -> Self {
-        self.names.retain(|name| names.binary_search(name).is_err());
+        let wanted = LockNames::of(&names);
+        let names = self.names.extract_if(.., |name| wanted.conflicts_with(*name)).collect();
         let claim = self.server.driver.groups.lock().note_split();
         Self { server: Arc::clone(&self.server), names, claim, is_stuck: false }
     }

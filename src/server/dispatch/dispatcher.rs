@@ -17,8 +17,8 @@ use super::transact::is_executed_at_once;
 use super::transaction::Exec;
 use crate::clock::{self, Tick};
 use crate::cluster::node::router::Router;
-use crate::command::events::EventFilter;
 use crate::command::error::{arity_error, unavailable_command, unknown_command, unknown_subcommand};
+use crate::command::events::EventFilter;
 use crate::command::{
     CommandError, CommandSpec, Flags, Handler, ReadContext, ServerCommand, Shared, find, find_subcommand,
 };
@@ -321,7 +321,11 @@ impl<'s> Dispatcher<'s> {
         self.begin_unlocked(request);
         let started = clock::instant();
         request.batches.push_message(request.spec, request.args);
-        Timed { spec: request.spec, started, server: self.server, client: &request.session.client }.answered(request.args, false, 0);
+        Timed { spec: request.spec, started, server: self.server, client: &request.session.client }.answered(
+            request.args,
+            false,
+            0,
+        );
         full(request.batches)
     }
 

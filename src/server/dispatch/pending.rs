@@ -406,7 +406,8 @@ impl PendingBatches {
         let (mut held, mut routes, mut later_messages) = (&held[..], &self.routes[..], &self.messages[..]);
         for (number, item) in self.order.iter().enumerate() {
             let messages;
-            (messages, later_messages) = later_messages.split_at(later_messages.partition_point(|it| it.item == number));
+            (messages, later_messages) =
+                later_messages.split_at(later_messages.partition_point(|it| it.item == number));
             match *item {
                 Item::ShardBatch(index) => match &replies[index][self.parts[index].next()] {
                     reply if messages.is_empty() => push(out, reply),

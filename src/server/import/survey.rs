@@ -71,7 +71,9 @@ pub(super) async fn until_switch(
         status.lag_bytes = newest.lag_bytes(&applied).unwrap_or(status.lag_bytes);
         for goal in [pending.take(), Some(newest)].into_iter().flatten() {
             match goal.lag_bytes(&applied) {
-                Some(0) if status.switchover_requested_at.take_if(|asked| *asked <= goal.asked).is_some() => return Ok(()),
+                Some(0) if status.switchover_requested_at.take_if(|asked| *asked <= goal.asked).is_some() => {
+                    return Ok(());
+                }
                 Some(0) => {
                     status.caught_up_ms = Some(goal.asked_ms);
                     status.problem.clear();

@@ -81,7 +81,8 @@ impl StateMachine for Machine {
                 return Err(io::Error::other("this replica has diverged from the log and cannot send a snapshot"));
             }
             // The newest snapshot may date from when the shard still used row engines.
-            let depends_on_engine_files = newest.map_or(Ok(false), |(body, offset)| snapshot::depends_on_engine_files(body, offset))?;
+            let depends_on_engine_files =
+                newest.map_or(Ok(false), |(body, offset)| snapshot::depends_on_engine_files(body, offset))?;
             if !depends_on_engine_files && shard.store.read().row_engine_bits() == 0 {
                 return Ok(None);
             }

@@ -51,12 +51,12 @@ pub(super) use line::{Mode, Ticket};
 pub use names::LockName;
 pub(crate) use names::LockNames;
 pub(super) use pending::PendingSteps;
-pub(super) use state::{KeyLocks, StoredLocks};
 pub use state::{Applied, Locks, Phase, Transaction};
+pub(super) use state::{KeyLocks, StoredLocks};
 pub use step::{Answer, Basis, Operation, Step, TransactionId, Work};
 
-use super::{Shard, serves_keys};
 use super::events::key_events::KeySubscriber;
+use super::{Shard, serves_keys};
 use crate::clock;
 use crate::command::CommandSpec;
 use crate::level::Level;

@@ -383,7 +383,9 @@ fn prepare_on_key(shard: &Arc<Shard>, number: u64, key: &str) -> JoinHandle<Resp
     let prepare = Step::Prepare { id, slots: slots(), basis, shards, work, not_before: UnixMs(0) };
     let steps = vec![prepare, Step::Keys { id, names: vec![LockName::of_key(key.as_bytes())] }];
     let shard = Arc::clone(shard);
-    tokio::spawn(async move { shard.participate(Call::Steps(Steps { steps, wait_ms: 20_000, ..Steps::default() })).await })
+    tokio::spawn(
+        async move { shard.participate(Call::Steps(Steps { steps, wait_ms: 20_000, ..Steps::default() })).await },
+    )
 }
 
 async fn vote(preparing: JoinHandle<Response>) -> UnixMs {

@@ -48,36 +48,41 @@ impl Shard {
     }
 
     /// Joins the line and waits for the ticket to be granted. Returns `None` on timeout or loss of leadership.
-    pub(in crate::shard) async fn wait_in_line(&self, names: Vec<LockName>, mode: Mode, until: Instant) -> Option<Ticket> {
+    pub(in crate::shard) async fn wait_in_line(
+        &self,
+        names: Vec<LockName>,
+        mode: Mode,
+        until: Instant,
+    ) -> Option<Ticket> {
         wait_for_turn(self, self.locks.take_ticket(names, mode), mode, until).await
     }
 }
 
 pub(super) async fn wait_for_turn(shard: &Shard, ticket: Ticket, mode: Mode, until: Instant) -> Option<Ticket> {
-        if ticket.is_granted() {
-            return Some(ticket);
+    if ticket.is_granted() {
+        return Some(ticket);
+    }
+    // Only shared waiters extend their wait. An exclusive waiter may hold other locks, so it times out and retries.
+    let is_patient = || mode == Mode::Shared && shard.locks.is_making_progress();
+    if clock::instant() >= until && !is_patient() {
+        return None;
+    }
+    let time_is_over = async {
+        tokio::time::sleep_until(until.into()).await;
+        while is_patient() {
+            tokio::time::sleep(LOCK_WAIT_MAX).await;
         }
-        // Only shared waiters extend their wait. An exclusive waiter may hold other locks, so it times out and retries.
-        let is_patient = || mode == Mode::Shared && shard.locks.is_making_progress();
-        if clock::instant() >= until && !is_patient() {
-            return None;
-        }
-        let time_is_over = async {
-            tokio::time::sleep_until(until.into()).await;
-            while is_patient() {
-                tokio::time::sleep(LOCK_WAIT_MAX).await;
-            }
-        };
-        shard.counters.cross_shard.lock_waits.fetch_add(1, Relaxed);
-        let mut leadership = shard.leadership();
-        let other_leads = async {
-            let _ = leadership.wait_for(|now| now.role != Role::Leader).await;
-        };
-        let is_granted = tokio::select! {
-            biased;
-            () = ticket.granted() => true,
-            () = other_leads => false,
-            () = time_is_over => false,
-        };
-        is_granted.then_some(ticket)
+    };
+    shard.counters.cross_shard.lock_waits.fetch_add(1, Relaxed);
+    let mut leadership = shard.leadership();
+    let other_leads = async {
+        let _ = leadership.wait_for(|now| now.role != Role::Leader).await;
+    };
+    let is_granted = tokio::select! {
+        biased;
+        () = ticket.granted() => true,
+        () = other_leads => false,
+        () = time_is_over => false,
+    };
+    is_granted.then_some(ticket)
 }

@@ -1,7 +1,9 @@
 //! Encodes the records of a log entry.
 
 use super::records::COMMAND;
-use super::{ALL_OWNED, EVICT, FENCE, GUARD, KEYSPACES, LOCK_NAMES, LOCK_STEPS, REACHED, SCOPE, SETTING, STEP, TRANSFER};
+use super::{
+    ALL_OWNED, EVICT, FENCE, GUARD, KEYSPACES, LOCK_NAMES, LOCK_STEPS, REACHED, SCOPE, SETTING, STEP, TRANSFER,
+};
 use crate::codec::{push_sized, push_varint};
 use crate::types::{Db, Slot, SlotSet, UnixMs};
 

@@ -1,7 +1,8 @@
 //! Decodes the records of a log entry.
 
 use super::{
-    ALL_OWNED, ENTRY, EVICT, FENCE, GUARD, KEYSPACES, LOCK_NAMES, LOCK_STEPS, REACHED, SCOPE, SETTING, STEP, TRANSFER, too_new,
+    ALL_OWNED, ENTRY, EVICT, FENCE, GUARD, KEYSPACES, LOCK_NAMES, LOCK_STEPS, REACHED, SCOPE, SETTING, STEP, TRANSFER,
+    too_new,
 };
 use crate::codec::{DecodeError, Reader};
 use crate::storage::{StorageError, StorageResult};

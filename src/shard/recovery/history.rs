@@ -107,7 +107,7 @@ impl History {
 
 /// Returns whether a replica that rejected a leadership transfer is reachable, and so may accept one later.
 fn is_reachable(error: &MembershipError) -> bool {
-    !matches!(error, MembershipError::Unwilling { is_reachable: false, .. })
+    !matches!(error, MembershipError::Unwilling { is_there: false, .. })
 }
 
 /// Marks a leader as diverged if its engines are ahead of its log. A leader's log has every committed entry, so such

@@ -168,7 +168,13 @@ impl Panics {
                 Part::Sweep(_) => "a sweep of expired keys",
                 _ => spec.map_or("an entry", |spec| spec.name),
             };
-            noted.push(PanicRecord { index: index.0, part, is_old: index <= self.log_end, times: 0, name: name.to_owned() });
+            noted.push(PanicRecord {
+                index: index.0,
+                part,
+                is_old: index <= self.log_end,
+                times: 0,
+                name: name.to_owned(),
+            });
             noted.len() - 1
         });
         noted[position].times += 1;

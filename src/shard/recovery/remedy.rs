@@ -42,11 +42,7 @@ impl Remedy {
     pub fn of(shard: &Shard) -> Self {
         let is_damage = shard.group().machine_failure(is_damage_of_machine);
         // A panic inside raft leaves no error, and a rebuild may remove its cause.
-        if is_damage.unwrap_or_else(|| !shard.lifecycle.is_stop_transient()) {
-            Self::Rebuild
-        } else {
-            Self::TryAgain
-        }
+        if is_damage.unwrap_or_else(|| !shard.lifecycle.is_stop_transient()) { Self::Rebuild } else { Self::TryAgain }
     }
 }
 

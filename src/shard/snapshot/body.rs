@@ -169,7 +169,8 @@ pub(in crate::shard) fn begin_whole(shard: &Arc<Shard>) -> StorageResult<Job> {
 
 impl SnapshotJob for Job {
     fn write(self: Box<Self>, out: &mut dyn Write) -> io::Result<()> {
-        let Self { shard, snapshot, now_ms, engines, placement, texts, holdings, locks: [locks, keys], sync, rows } = *self;
+        let Self { shard, snapshot, now_ms, engines, placement, texts, holdings, locks: [locks, keys], sync, rows } =
+            *self;
         for job in sync {
             job().map_err(io::Error::other)?;
         }
@@ -272,10 +273,7 @@ fn read_length(input: &mut impl Read) -> io::Result<u64> {
 pub(in crate::shard) fn depends_on_engine_files(body: &Path, body_offset: u64) -> io::Result<bool> {
     let mut header = [0u8; HEADER_BYTES];
     File::open(body)?.read_exact_at(&mut header, body_offset)?;
-    Ok(matches!(
-        header[0],
-        BODY_VERSION | SCRIPTED_BODY_VERSION | MIGRATED_BODY_VERSION | LOCKED_BODY_VERSION | UNPLACED_BODY_VERSION
-    ) && header[9] != 0)
+    Ok(!header[0].is_multiple_of(2) && header[9] != 0)
 }
 
 /// Restores a snapshot. The row engines are replaced if the body includes their rows, and otherwise checked to have

@@ -14,7 +14,7 @@ use crate::raft::SnapshotError;
 use crate::runtime;
 use crate::types::LogIndex;
 
-pub(super) use body::{begin, begin_whole, restore, depends_on_engine_files};
+pub(super) use body::{begin, begin_whole, depends_on_engine_files, restore};
 
 /// The voters' snapshot thresholds are spread over this last fraction of the limits.
 const STAGGER: f64 = 1.0 / 3.0;

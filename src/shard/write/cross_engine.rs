@@ -274,7 +274,7 @@ impl DryRun<'_> {
             if more.iter().any(|(_, key)| !store.owns(slot_of(key))) {
                 return Err(stops(Stop::Refused(NOT_OWNED)));
             }
-            if more.iter().any(|(_, key)| !store.serves(slot_of(key))) {
+            if more.iter().any(|(_, key)| !shard.locks.serves_key(store, key)) {
                 return Err(stops(Stop::Refused(SLOTS_LOCKED)));
             }
             if !more.is_empty() {

@@ -202,7 +202,8 @@ impl Database {
 
     /// Returns the earliest field expiry of any visible hash; see [`Self::find_earliest`].
     pub(super) fn next_field_expiry(&self, reads: &Merged<'_>, last: UnixMs) -> Option<UnixMs> {
-        let at = self.find_earliest(&self.earliest_field, last, |last, visit| self.field_dues_until(reads, last, visit));
+        let at =
+            self.find_earliest(&self.earliest_field, last, |last, visit| self.field_dues_until(reads, last, visit));
         Some(at).filter(|&at| at < UnixMs(i64::MAX))
     }
 

@@ -21,7 +21,11 @@ impl RowEngine {
     }
 
     /// Removes the rows of a field's expiry, and returns that expiry. The caller must then call `recompute_earliest`.
-    pub(super) fn remove_field_expiry(&mut self, times: &mut FieldTimes, field: &[u8]) -> StorageResult<Option<UnixMs>> {
+    pub(super) fn remove_field_expiry(
+        &mut self,
+        times: &mut FieldTimes,
+        field: &[u8],
+    ) -> StorageResult<Option<UnixMs>> {
         let Some(at) = field_time(&self.reads(), *times, field)? else { return Ok(None) };
         self.overlay.remove(element_row(times.expiries, field));
         self.overlay.remove(field_time_row(times.times(), at, field));

@@ -9,7 +9,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::agreement::{Positions, CutError, agree};
+use super::agreement::{CutError, Positions, agree};
 use super::state::Cutter;
 use crate::backup::EntryId;
 use crate::cluster::backup::state::Backups;

@@ -205,7 +205,8 @@ impl Attempt {
     /// It keeps the locks that it gets meanwhile, so the wait ends before these are overdue, and before a plain
     /// pipeline would withdraw.
     fn ranked_wait_ms(&self) -> u64 {
-        let holding_max = self.lag_max.unwrap_or(Duration::MAX).min(self.routes.server.counters.cross_shard.overdue_after()) / 2;
+        let holding_max =
+            self.lag_max.unwrap_or(Duration::MAX).min(self.routes.server.counters.cross_shard.overdue_after()) / 2;
         if self.locks_keys() { self.wait_ms(holding_max).min(holding_max.as_millis() as u64) } else { 0 }
     }
 

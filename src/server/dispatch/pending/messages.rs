@@ -34,7 +34,12 @@ impl PendingBatches {
     }
 
     /// Records that the block just added has a message at `position`.
-    pub(in crate::server::dispatch) fn note_message_in_block(&mut self, spec: &CommandSpec, channel: &[u8], position: usize) {
+    pub(in crate::server::dispatch) fn note_message_in_block(
+        &mut self,
+        spec: &CommandSpec,
+        channel: &[u8],
+        position: usize,
+    ) {
         self.begin_order();
         self.note_message(spec, channel, Source::Block(position));
     }

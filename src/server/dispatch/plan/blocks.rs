@@ -112,7 +112,8 @@ pub fn block(
     let place = position.filter(|_| !searches).map_or(Place::Driver, Place::Shard);
     let is_evaluated = place != Place::Driver && (spans_engines || has_scripts_across_engines);
     // The connection executes server commands, supplies the user for searches, and drops the indexes after a flush.
-    let (server_commands, has_other_work) = (queued.len() - commands.clone().count(), searches || any(|it| it.drops_indexes));
+    let (server_commands, has_other_work) =
+        (queued.len() - commands.clone().count(), searches || any(|it| it.drops_indexes));
     // A message must not be reordered with a command that changes its receivers.
     let keeps_receivers = || queued.iter().all(|it| it.spec.is_message() || it.spec.group != Group::Pubsub);
     let is_mixed = server_commands > 0 || has_other_work;

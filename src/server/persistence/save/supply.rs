@@ -90,7 +90,11 @@ impl LastResponse {
             *last = (number, Vec::new());
             last.1 = codec::encode(&next.await.map_err(io::Error::other)?)?;
         }
-        if number == last.0 && !last.1.is_empty() { Ok(last.1.clone()) } else { Err(io::Error::other(EXPORT_ABANDONED)) }
+        if number == last.0 && !last.1.is_empty() {
+            Ok(last.1.clone())
+        } else {
+            Err(io::Error::other(EXPORT_ABANDONED))
+        }
     }
 }
 

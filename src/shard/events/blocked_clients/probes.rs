@@ -217,7 +217,8 @@ impl Probe {
                 let Some(store) = shard.wait_for_read().await.filter(|_| !shard.lifecycle.is_out_of_service()) else {
                     return Probed::NotLeader(None);
                 };
-                let finding = shard.locks.serves_key(&store, &key).then(|| self.examine(shard, &store, &step, (&key, kind)));
+                let finding =
+                    shard.locks.serves_key(&store, &key).then(|| self.examine(shard, &store, &step, (&key, kind)));
                 (store.owns(slot), finding)
             };
             drop(ticket.take());
@@ -226,7 +227,9 @@ impl Probe {
             }
             let Some(finding) = finding else {
                 // The key may look empty although the transaction that fills it is already visible on other shards.
-                ticket = shard.wait_in_line(vec![LockName::of_key(&key)], Mode::Shared, clock::instant() + LOCK_WAIT_MAX).await;
+                ticket = shard
+                    .wait_in_line(vec![LockName::of_key(&key)], Mode::Shared, clock::instant() + LOCK_WAIT_MAX)
+                    .await;
                 if ticket.is_none() && shard.is_leader() {
                     return Probed::Locked;
                 }

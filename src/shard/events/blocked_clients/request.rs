@@ -334,7 +334,8 @@ impl<'a> BlockingRequest<'a> {
         // A client that hit a lock may have an element waiting, so it does not time out before this instant.
         let mut held_until: Option<Instant> = None;
         loop {
-            if let Some(end) = end.filter(|_| ticket.is_some() || shard.events.blocked.leave_unless_served(place.order)) {
+            if let Some(end) = end.filter(|_| ticket.is_some() || shard.events.blocked.leave_unless_served(place.order))
+            {
                 return Some(Blocked::Unserved(end));
             }
             let its_turn = async {

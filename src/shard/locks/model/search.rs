@@ -48,7 +48,8 @@ impl Search {
                 events.push(Event::Write(shard));
             }
         }
-        let may_give = self.scenario.migrates && (!facts[0].is_first_slot_locked || self.has(Mistake::GiveIgnoresLocks));
+        let may_give =
+            self.scenario.migrates && (!facts[0].is_first_slot_locked || self.has(Mistake::GiveIgnoresLocks));
         match world.migration {
             Migration::Planned if may_give => events.push(Event::Give),
             Migration::Given => events.extend([false, true].map(|is_taken| Event::Close { is_taken })),

@@ -84,7 +84,9 @@ impl Database {
     /// Takes the large value out of a key that is about to be replaced, leaving an empty string.
     fn detach(&mut self, slot: Slot, position: usize) -> Option<Large> {
         let index = self.large_index(slot, position)?;
-        Some(self.change_large_unjournaled(slot, position, index, |large, _| std::mem::replace(large, Large::string(Vec::new()))))
+        Some(self.change_large_unjournaled(slot, position, index, |large, _| {
+            std::mem::replace(large, Large::string(Vec::new()))
+        }))
     }
 
     #[inline(never)]
