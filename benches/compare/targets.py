@@ -101,7 +101,7 @@ COST = (
     ("% of a core for 256 idle shards, busiest of three nodes", "idle-cluster", MANY_SHARDS, IDLE_CPU, None, True, 3),
 )
 ELSEWHERE = (
-    "`make bench` does not measure three further targets. With four times as much data as memory (`make bench-large`), "
+    "`make bench` does not measure three further targets. With more data than memory (`make bench-large`), "
     "GET should reach half the disk's random-read rate, and a slow disk read should not delay other clients. "
     "Resharding work should be linear in the slots moved."
 )
