@@ -316,7 +316,7 @@ async fn read(shared: Arc<Shared>, inbound: Arc<Inbound>, mut reader: FrameReade
         let has_ended = Arc::clone(&inbound.has_ended);
         let incoming =
             Incoming { node: inbound.node, address: inbound.address, group: header.group, payload, has_ended };
-        let mut handling = Handling((service.handler)(incoming));
+        let mut handling = Handling::start(|| (service.handler)(incoming));
         // Poll once on the reader, so that requests start in the order in which they were sent.
         let first_step: Pin<&mut Handling> = Pin::new(&mut handling);
         if let Poll::Ready(answer) = poll_once(first_step) {
@@ -372,8 +372,15 @@ impl<T> Drop for AbortOnDrop<T> {
     }
 }
 
-/// A request that is being handled. A panic in the handler's future fails only this request, not the whole connection.
+/// A request that is being handled. A panic in the handler or its future fails only this request, not the whole connection.
 struct Handling(BoxFuture<Answer>);
+
+impl Handling {
+    fn start(handler: impl FnOnce() -> BoxFuture<Answer>) -> Self {
+        let failure = |_| -> BoxFuture<Answer> { Box::pin(std::future::ready(Err(PANICKED.to_owned()))) };
+        Self(catch_unwind(AssertUnwindSafe(handler)).unwrap_or_else(failure))
+    }
+}
 
 impl Future for Handling {
     type Output = Answer;

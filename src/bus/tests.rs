@@ -60,6 +60,7 @@ async fn a_service_that_panics_costs_its_request_only() {
     b.serve(
         SLOW,
         Arc::new(|incoming| {
+            assert!(incoming.payload != "before", "a defect");
             Box::pin(async move {
                 if incoming.payload == "later" {
                     tokio::task::yield_now().await;
@@ -69,6 +70,7 @@ async fn a_service_that_panics_costs_its_request_only() {
         }),
     );
     let waiting = a.start_call(&NodeId(2).into(), Class::Raft, ECHO, 0, Body::default(), Urgency::Now).expect("queued");
+    assert_eq!(ask(&a, SLOW, b"before").await, Err(BusError::Panicked));
     assert_eq!(ask(&a, SLOW, b"now").await, Err(BusError::Panicked));
     assert_eq!(ask(&a, SLOW, b"later").await, Err(BusError::Panicked));
     assert!(waiting.await.is_ok() && ask(&a, ECHO, b"on").await.is_ok());
