@@ -210,7 +210,8 @@ impl RaftStateMachine<TypeConfig> for Adapter {
     {
         let mut turns = entries.ready_chunks(APPLY_TURN_ENTRIES);
         while let Some(turn) = turns.next().await {
-            if turn.len() == APPLY_TURN_ENTRIES && !turn.iter().flatten().any(|(entry, _)| lacks_payload(entry)) {
+            let is_backlog = turn.len() == APPLY_TURN_ENTRIES && !self.gate.hold.is_set();
+            if is_backlog && !turn.iter().flatten().any(|(entry, _)| lacks_payload(entry)) {
                 // Replay a long log in `block_in_place`, so that it does not delay other tasks such as heartbeats. Do
                 // so per chunk: leaving the runtime for each entry would start threads faster than a busy CPU can run
                 // them.
