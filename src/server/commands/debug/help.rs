@@ -4,7 +4,7 @@ use crate::server::commands::call::{Call, DONE, Executed};
 
 const HELP: &[(&str, &str)] = &[
     ("CHANGE-REPL-ID", "No-op: kvorum has no replication IDs."),
-    ("CLOCK (OFFSET|SLEPT) <milliseconds>", "Offset the wall clock, or simulate a machine suspend."),
+    ("CLOCK (OFFSET|SLEPT|HELD) <milliseconds>", "Offset the wall clock, or simulate a machine suspend or pause."),
     ("CONFIG-REWRITE-FORCE-ALL", "Same as CONFIG REWRITE."),
     ("DIGEST [REPLICAS]", "Return a digest of all data, or one digest per replica on this node."),
     ("DIGEST-VALUE <key> [<key> ...]", "Return a digest of each key's value."),
