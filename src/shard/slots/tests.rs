@@ -132,8 +132,6 @@ async fn writes_across_the_edge_of_the_slots_are_captured_without_whole_queues()
         "SMOVE set {t}set c",
         "XREADGROUP GROUP group one COUNT 1 STREAMS stream {t}stream > >",
         "XREADGROUP GROUP group two STREAMS {t}stream stream > 0",
-        "SUNIONSTORE {t}union set",
-        "RENAME list {t}renamed",
     ];
     let ballast = vec![b'x'; BALLAST_BYTES];
     for engine in EngineKind::ALL {

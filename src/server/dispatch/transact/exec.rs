@@ -66,9 +66,10 @@ impl Dispatcher<'_> {
         }
         let may_publish = |it: &Queued| self.server.may_publish(it.spec, &it.borrowed());
         let may_join = |plan: BlockPlan| {
+            let may_overtake = request.batches.has_unsent_messages() && transaction.commands.iter().any(may_publish);
             plan.may_join(&*request.batches, session.batch_heavy_max)
                 && !session.watches.lock().lost
-                && !(request.batches.has_unsent_messages() && transaction.commands.iter().any(may_publish))
+                && !may_overtake
                 && !transaction.scripts().any(|it| self.server.may_search(it.spec, &it.borrowed()))
         };
         match self.plan_block(session, transaction) {
