@@ -177,7 +177,12 @@ impl PubSub {
                 COUNT => {
                     let kind = Subscription::ALL.get(usize::from(reader.u8()?));
                     let kind = *kind.ok_or_else(|| reader.error("an unknown kind of subscription"))?;
-                    state.remote.hear(sender).set(kind, reader.sized()?, reader.varint()? as usize);
+                    let (name, count) = (reader.sized()?, reader.varint()? as usize);
+                    state.remote.hear(sender).set(kind, name, count);
+                    // The count may overtake the revocation, and PUBLISH must reach every subscriber that it counts.
+                    if let Some(peer) = state.peers.get(&sender.0).filter(|_| count > 0) {
+                        peer.slot_lease.revoke_unless_it_has((kind != Subscription::Pattern).then(|| slot_of(name)));
+                    }
                 }
                 RESET => state.remote.hear(sender).reset(),
                 GAP => state.close_subscribers(Gap::decode(&mut reader)?, "messages from another node were lost"),

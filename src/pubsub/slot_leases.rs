@@ -24,6 +24,10 @@ impl SlotBits {
         self.0.get(usize::from(slot.0 / 8)).is_some_and(|byte| byte & (1 << (slot.0 % 8)) != 0)
     }
 
+    fn all() -> Self {
+        Self(vec![u8::MAX; usize::from(SLOT_COUNT / 8)])
+    }
+
     fn toggle(&mut self, slot: Slot) {
         let at = usize::from(slot.0 / 8);
         self.0.resize(self.0.len().max(at + 1), 0);
@@ -106,7 +110,7 @@ impl GrantedLeases {
     pub fn grant(&self, holder: NodeId) -> SlotBits {
         let mut state = self.state.lock();
         state.current.insert(holder, Instant::now() + SLOT_LEASE);
-        if state.patterns > 0 { SlotBits(vec![u8::MAX; usize::from(SLOT_COUNT / 8)]) } else { state.slots.clone() }
+        if state.patterns > 0 { SlotBits::all() } else { state.slots.clone() }
     }
 
     /// Returns the holder and expiry of each lease that must be revoked.
@@ -162,6 +166,13 @@ impl HeldLease {
     pub fn revoke(&self) {
         self.0.lock().is_revoked = true;
     }
+
+    /// Releases the lease unless it includes `slot`, or all slots if that is `None`.
+    pub(super) fn revoke_unless_it_has(&self, slot: Option<Slot>) {
+        let mut held = self.0.lock();
+        let has = |slots: &SlotBits| slot.map_or_else(|| slots.0 == SlotBits::all().0, |slot| slots.contains(slot));
+        held.is_revoked |= !held.slots.as_ref().is_some_and(has);
+    }
 }
 
 #[cfg(test)]
@@ -179,6 +190,18 @@ mod tests {
         assert_eq!(Vec::from_iter(granted.outdated().into_keys()), [NodeId(1)]);
         let slots = granted.grant(NodeId(2));
         assert!(slots.contains(Slot(7)) && !slots.contains(Slot(8)));
+    }
+
+    #[tokio::test]
+    async fn a_subscriber_outside_a_lease_ends_it() {
+        for (subscribed, ends) in [(Some(Slot(7)), false), (Some(Slot(9)), true), (None, true)] {
+            let (granted, held) = (GrantedLeases::default(), HeldLease::default());
+            granted.add_channel(Slot(7));
+            assert!(held.may_want(Slot(8), Instant::now()));
+            held.renew(async { Some(granted.grant(NodeId(1))) }).await;
+            held.revoke_unless_it_has(subscribed);
+            assert_eq!(held.may_want(Slot(8), Instant::now()), ends);
+        }
     }
 
     #[tokio::test]

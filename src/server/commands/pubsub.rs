@@ -80,8 +80,9 @@ fn confirm(call: &mut Call<'_>, kind: Subscription, name: Option<&[u8]>) {
 
 /// `PUBLISH channel message`
 pub(super) fn publish(call: &mut Call<'_>) -> Executed {
-    let here = call.server.pubsub.publish_to(false, call.args[1], call.args[2]);
-    call.integer((here + call.server.remote_receivers(call.server.redirects(call.session), call.args[1])) as i64)
+    // Count first: a subscriber that appears in between may miss the message.
+    let elsewhere = call.server.remote_receivers(call.server.redirects(call.session), call.args[1]);
+    call.integer((elsewhere + call.server.pubsub.publish_to(false, call.args[1], call.args[2])) as i64)
 }
 
 impl Server {
