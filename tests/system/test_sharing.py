@@ -5,7 +5,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from clusters import leader_first
-from harness import ReplyError, raft_shards, wait_until
+from harness import ReplyError, info, raft_shards, wait_until
+from test_isolation import shards_of
 
 pytestmark = pytest.mark.heavy
 
@@ -90,6 +91,33 @@ def test_concurrent_requests_share_commits_and_messages(cluster):
     assert bus(made, "cluster_stats_messages_sent") - before < 6 * waves * len(clients)
 
 
+def test_a_lost_shard_fails_no_request_on_other_shards(cluster):
+    (node, first), (other, second), (lost, third) = shards_of(cluster(shards=3, replicas=1, settings=SETTINGS), 17)
+    clients, pairs = [node.client(timeout_s=30) for _ in first], list(zip(first, second, strict=True))
+    pairs[8] = (first[8], third[0])
+    for value in range(5):
+        assert wave(clients, lambda n, value=value: ("MSET", pairs[n][0], value, pairs[n][1], value)) == ["OK"] * 17
+    lost.freeze()
+    for client, (one, two) in zip(clients, pairs, strict=True):
+        client.send(client.encode(("MSET", one, 9, two, 9)))
+    assert [client.read() for client in clients[:8] + clients[9:]] == ["OK"] * 16
+    assert other.call("MGET", *second[:8], *second[9:]) == [b"9"] * 16
+
+
+def test_a_blocked_reader_misses_no_entry_beside_a_lock_in_its_slot(cluster):
+    (node, first), _, (lost, third) = shards_of(cluster(shards=3, replicas=1, settings=SETTINGS))
+    stream = f"{{{first[0]}}}stream"
+    with node.client() as holder, node.client() as reader, node.client() as writer:
+        holder.call("MSET", first[0], 1, third[0], 1)
+        reader.send(reader.encode(("XREAD", "BLOCK", 5000, "STREAMS", stream, 0)))
+        wait_until("the reader waits", lambda: info(writer)["blocked_clients"] == "1")
+        lost.freeze()
+        holder.send(holder.encode(("MSET", first[0], 2, third[0], 2)))
+        wait_until("the key is locked", lambda: info(writer)["cross_shard_locked_slots"] != "0")
+        writer.pipeline([("XADD", stream, 1, "field", "value"), ("DEL", stream)])
+        assert reader.read() == [[stream.encode(), [[b"1-0", [b"field", b"value"]]]]]
+
+
 @pytest.mark.parametrize("between", ["publish", "block", "ping"])
 def test_commands_without_an_entry_do_not_end_a_batch(cluster, between):
     made, count = cluster(settings=SETTINGS), 100
@@ -126,6 +154,14 @@ def test_messages_of_a_pipeline_keep_their_order_whoever_sends_them(sharded):
         subscriber.call("SUBSCRIBE", "news")
         assert not any(isinstance(reply, ReplyError) for reply in client.pipeline(commands))
         assert [int(subscriber.read()[2]) for _ in range(60)] == list(range(60))
+
+
+def test_blocks_publish_in_order_for_a_client_that_has_opted_out_of_order(sharded):
+    with sharded[0].client() as client, sharded[1].client() as subscriber:
+        subscriber.call("SUBSCRIBE", "news")
+        client.call("CLIENT", "ORDERED", "OFF")
+        client.pipeline([it for n in range(30) for it in (("MULTI",), ("INCR", TAGS[n % 8]), ("PUBLISH", "news", n), ("EXEC",))])
+        assert [int(subscriber.read()[2]) for _ in range(30)] == list(range(30))
 
 
 def test_a_message_goes_only_to_nodes_with_a_subscriber(cluster):

@@ -1,6 +1,6 @@
 //! The task that runs a group, and retries, splits or fails its members when their transaction fails.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -23,6 +23,7 @@ use crate::cluster::node::errors::NO_LEADER;
 use crate::cluster::participants::PAUSED;
 use crate::cluster::relay::pauses::is_cluster_paused;
 use crate::limits::LOCK_WAIT_MAX;
+use crate::ordered::IntoTree;
 use crate::runtime::{self, join_all, spawn_on};
 use crate::server::Server;
 use crate::server::dispatch::blocking::polling::probe_owner;
@@ -56,11 +57,16 @@ async fn enter_pipelines(server: Arc<Server>) {
     enter(&server, members);
 }
 
-/// Each job enters the groups separately, so that it waits only for its own keys.
+/// Each job enters the groups separately, so that it waits only for its own keys. Only jobs on the same shards enter
+/// together, because a lost shard keeps all locks of a prepared transaction.
 async fn enter_short_jobs(server: Arc<Server>) {
-    let jobs = Vec::from_iter(collect(&server.driver.short_jobs).await.into_iter().map(describe));
-    let count = jobs.len();
-    let groups = server.driver.groups.lock().enter_all(jobs);
+    let jobs = collect(&server.driver.short_jobs).await;
+    let (count, routes, mut by_shards) = (jobs.len(), Routes::new(&server), BTreeMap::<_, Vec<_>>::new());
+    for members in jobs {
+        let shards = members.iter().flat_map(|member| &member.slots).map(|&slot| routes.shard_of(slot)).into_set();
+        by_shards.entry(shards).or_default().push(describe(members));
+    }
+    let groups = Vec::from_iter(by_shards.into_values().flat_map(|jobs| server.driver.groups.lock().enter_all(jobs)));
     if groups.iter().map(|group| group.items.len()).sum::<usize>() < count {
         hasten_commits(&server);
     }

@@ -240,7 +240,8 @@ impl<'p> Execution<'_, 'p> {
     }
 
     fn serve_readers(&mut self) -> StorageResult<()> {
-        let readers = self.shard.events.blocked().take_ready_readers(|db| self.context(db));
+        let serves = |spec: &CommandSpec, args: &[&[u8]]| self.shard.locks.serves(self.store, spec, args, false);
+        let readers = self.shard.events.blocked().take_ready_readers(serves, |db| self.context(db));
         for (step, client) in readers {
             let (args, mut replies) = (step.borrowed(), client.mailbox.take_buffer());
             let outcome = self.read(step.spec, step.db, &args, client.touch, &mut replies.reply(client.protocol))?;

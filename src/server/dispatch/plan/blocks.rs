@@ -119,7 +119,10 @@ pub fn block(
     let is_mixed = server_commands > 0 || has_other_work;
     let has_messages = is_mixed && writes && !is_evaluated && mode.level >= Level::ORDER && keeps_receivers();
     // With several engines a leader may still evaluate the block outside the log, and leave its messages unsent.
-    let messages = queued.iter().filter(|it| has_messages && !mode.has_several_engines && it.spec.is_message()).count();
+    // Batches that run on several shards at once would send their messages in any order.
+    let batches_messages =
+        has_messages && !mode.has_several_engines && (mode.keeps_order() || mode.router.is_undivided());
+    let messages = queued.iter().filter(|it| batches_messages && it.spec.is_message()).count();
     let needs_connection = server_commands > messages || has_other_work || !watched.is_empty();
     Ok(BlockPlan {
         place,

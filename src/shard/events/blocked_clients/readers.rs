@@ -1,12 +1,11 @@
 //! Blocked stream readers. XREAD is not logged, so only the leader executes it, between the requests of an entry.
 
 use super::{BlockedClients, Stage, State};
-use crate::command::ReadContext;
 use crate::command::streams::has_news;
+use crate::command::{CommandSpec, ReadContext};
 use crate::ordered::IntoTree;
 use crate::shard::queue::command_batch::Step;
 use crate::shard::queue::submitted::Submitted;
-use crate::shard::serves_keys;
 use crate::storage::Kind;
 use crate::types::Db;
 
@@ -14,6 +13,7 @@ impl BlockedClients {
     /// Returns the readers that the changes since the last call have made ready, and marks them as being served.
     pub(in crate::shard) fn take_ready_readers<'c>(
         &self,
+        serves: impl Fn(&CommandSpec, &[&[u8]]) -> bool,
         context_of: impl Fn(Db) -> ReadContext<'c>,
     ) -> Vec<(Step, Submitted)> {
         let mut state = self.state.lock();
@@ -33,7 +33,7 @@ impl BlockedClients {
                 };
                 let is_ready = |step: &Step| {
                     let args = step.borrowed();
-                    serves_keys(context.store, step.spec, &args, false) && matches!(has_news(&context, &args), Ok(true))
+                    serves(step.spec, &args) && matches!(has_news(&context, &args), Ok(true))
                 };
                 let Some(step) = client.batch.single().filter(is_ready) else {
                     is_drained = false;
