@@ -360,7 +360,8 @@ class Writer(threading.Thread):
         try:
             while not self.done.is_set():
                 try:
-                    with Client(self.random.choice(self.ports), timeout_s=30) as client:
+                    # Without a majority, each of a batch's commands may wait six seconds for a leader.
+                    with Client(self.random.choice(self.ports), timeout_s=50) as client:
                         while not self.done.is_set():
                             self.write(client)
                 except (Disconnected, ConnectionError):
