@@ -114,7 +114,8 @@ def test_writes_that_waited_for_the_locks_of_a_stopped_driver_are_dropped(cluste
     made.wait_leaders_at_home()
     driver, one, other = follower_and_keys(made.nodes)
     driver.call("DEBUG", "FAIL", "driver-locked", "STOP")
-    request.addfinalizer(send(driver, [("RENAME", one, other)]).close)
+    written = [word for commands in writes(one, other) for it in commands for word in it if str(word).startswith("{")]
+    request.addfinalizer(send(driver, [("MULTI",), ("RENAME", one, other), ("DEL", *written), ("EXEC",)]).close)
     os.waitid(os.P_PID, driver.process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
     survivors = [node for node in made.nodes if node is not driver]
     departed = [send(node, commands) for node in survivors for commands in writes(one, other)]

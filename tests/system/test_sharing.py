@@ -156,8 +156,9 @@ def test_messages_of_a_pipeline_keep_their_order_whoever_sends_them(sharded):
         assert [int(subscriber.read()[2]) for _ in range(60)] == list(range(60))
 
 
-def test_blocks_publish_in_order_for_a_client_that_has_opted_out_of_order(sharded):
-    with sharded[0].client() as client, sharded[1].client() as subscriber:
+def test_blocks_publish_in_order_for_a_client_that_has_opted_out_of_order(server):
+    node = server({"shards": 4})
+    with node.client() as client, node.client() as subscriber:
         subscriber.call("SUBSCRIBE", "news")
         client.call("CLIENT", "ORDERED", "OFF")
         client.pipeline([it for n in range(30) for it in (("MULTI",), ("INCR", TAGS[n % 8]), ("PUBLISH", "news", n), ("EXEC",))])
