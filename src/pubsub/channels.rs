@@ -51,7 +51,7 @@ pub struct PubSub {
     state: Mutex<State>,
     /// Client-side caching.
     pub tracking: Tracking,
-    /// The slots of this node's channels, and the leases on them that other nodes hold.
+    /// The slots of this node's shard channels, and the leases on them that other nodes hold.
     pub slot_leases: GrantedLeases,
     /// Below feature level 6: a cache of other nodes' subscriber counts for shard channels.
     pub remote_counts: RemoteCounts,
@@ -62,7 +62,7 @@ pub struct PubSub {
 pub struct Peer {
     /// The records that wait to be sent to the node.
     pub queue: PeerQueue,
-    /// The slots in which the node has subscribers.
+    /// The slots in which the node has shard channel subscribers.
     pub slot_lease: HeldLease,
 }
 
@@ -177,12 +177,7 @@ impl PubSub {
                 COUNT => {
                     let kind = Subscription::ALL.get(usize::from(reader.u8()?));
                     let kind = *kind.ok_or_else(|| reader.error("an unknown kind of subscription"))?;
-                    let (name, count) = (reader.sized()?, reader.varint()? as usize);
-                    state.remote.hear(sender).set(kind, name, count);
-                    // The count may overtake the revocation, and PUBLISH must reach every subscriber that it counts.
-                    if let Some(peer) = state.peers.get(&sender.0).filter(|_| count > 0) {
-                        peer.slot_lease.revoke_unless_it_has((kind != Subscription::Pattern).then(|| slot_of(name)));
-                    }
+                    state.remote.hear(sender).set(kind, reader.sized()?, reader.varint()? as usize);
                 }
                 RESET => state.remote.hear(sender).reset(),
                 GAP => state.close_subscribers(Gap::decode(&mut reader)?, "messages from another node were lost"),
@@ -237,7 +232,6 @@ impl PubSub {
     pub fn set_peers(&self, peers: BTreeMap<NodeId, Arc<Peer>>) {
         let mut state = self.state.lock();
         state.remote.0.retain(|node, _| peers.contains_key(node));
-        self.slot_leases.add_peers(peers.keys().copied().filter(|peer| !state.peers.contains_key(peer)));
         state.peers = peers;
     }
 
@@ -265,10 +259,8 @@ impl PubSub {
         let new = Topic { pattern, subscribers: BTreeMap::new() };
         let mut state = self.state.lock();
         let topics = &mut state.topics[kind as usize];
-        match kind {
-            _ if topics.contains_key(name) => {}
-            Subscription::Pattern => self.slot_leases.set_patterns(topics.len() + 1),
-            Subscription::Channel | Subscription::ShardChannel => self.slot_leases.add_channel(slot_of(name)),
+        if kind == Subscription::ShardChannel && !topics.contains_key(name) {
+            self.slot_leases.add_channel(slot_of(name));
         }
         topics.entry(name.to_vec()).or_insert(new).subscribers.insert(inbox.id, Arc::clone(inbox));
         state.send_count(kind, name);
@@ -283,9 +275,8 @@ impl PubSub {
         topic.subscribers.remove(&inbox.id);
         if topic.subscribers.is_empty() {
             topics.remove(name);
-            match kind {
-                Subscription::Pattern => self.slot_leases.set_patterns(topics.len()),
-                Subscription::Channel | Subscription::ShardChannel => self.slot_leases.remove_channel(slot_of(name)),
+            if kind == Subscription::ShardChannel {
+                self.slot_leases.remove_channel(slot_of(name));
             }
             // Each message iterates over the table of patterns, including its empty buckets.
             topics.shrink_to(4 * topics.len());
@@ -375,10 +366,9 @@ impl State {
 
     fn publish(&mut self, code: u8, channel: &[u8], message: &[u8]) -> usize {
         let is_sharded = code == SHARD_MESSAGE;
-        let is_routed = !self.peers.is_empty() && (is_sharded || Level::ROUTED_MESSAGES.is_in_force());
-        let routed = is_routed.then(|| (slot_of(channel), Instant::now()));
+        let sharded = (is_sharded && !self.peers.is_empty()).then(|| (slot_of(channel), Instant::now()));
         let peers = self.peers.values();
-        let peers = peers.filter(|peer| routed.is_none_or(|(slot, now)| peer.slot_lease.may_want(slot, now)));
+        let peers = peers.filter(|peer| sharded.is_none_or(|(slot, now)| peer.slot_lease.may_want(slot, now)));
         PeerQueue::publish_to_all(peers.map(|peer| &peer.queue), || {
             let mut record = Vec::with_capacity(1 + 2 * VARINT_MAX_BYTES + channel.len() + message.len());
             record.push(code);
