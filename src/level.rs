@@ -97,7 +97,7 @@
 //! - The garbage row for the trimmed entries of a stream. Long strings are stored in pages.
 //! - SCAN iterates over a prefix of the B+ tree in key order, with its own cursors. The journal of the B+ tree's slot
 //!   index.
-//! - Locks on keys, in steps, guards and snapshots. The response `Outranked`.
+//! - Locks on keys, in steps, guards and snapshots. The response `Outranked`. Slot leases cover all channels.
 //!
 //! `CONTRIBUTING.md` explains how to add a level.
 
@@ -218,6 +218,8 @@ impl Level {
     pub(crate) const SLOT_JOURNAL: Self = Self(8);
     /// Transactions across shards can lock keys instead of their slots.
     pub(crate) const KEY_LOCKS: Self = Self(8);
+    /// Slot leases cover all channels and patterns, so PUBLISH skips the nodes without a subscriber.
+    pub(crate) const ROUTED_MESSAGES: Self = Self(8);
 
     /// The newest level that this build implements. It may still change; all earlier levels are released.
     pub const OF_BUILD: Self = Self(8);

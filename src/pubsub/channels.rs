@@ -1,16 +1,4 @@
 //! Channels and patterns with their subscribers.
-//!
-//! Nodes send each other the following records. Types 2 to 4 need feature level 6, and types 5 to 7 need level 7.
-//!
-//! ```text
-//! message           0 u8, or 1 for a shard channel | length varint, channel | length varint, message
-//! keyspace event    2 u8 | length varint, channel | length varint, message
-//! subscribers       3 u8 | 0 for a channel, 1 for a pattern, 2 for a shard channel: u8 | length varint, name | count varint
-//! all counts follow 4 u8
-//! gap               5 u8 | `Missed` u8 | age in ms varint
-//! gap to pass on    6 u8 | node u64 | `Missed` u8 | age in ms varint
-//! unsent messages   7 u8 | length varint, `Channels`
-//! ```
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,9 +11,10 @@ use tokio::time::Instant;
 use super::gaps::{Channels, Gap};
 use super::inbox::{Inbox, Subscription};
 use super::peer_queue::PeerQueue;
+use super::records::{self, COUNT, EVENT, GAP, GAP_OF_NODE, MESSAGE, RESET, Record, SHARD_MESSAGE, UNSENT};
 use super::remote_counts::RemoteCounts;
 use super::remote_topics::RemoteTopics;
-use super::slot_leases::{GrantedLeases, HeldLease};
+use super::slot_leases::{GrantedLeases, HeldLease, SlotBits};
 use super::tracking::Tracking;
 use crate::codec::{Decode, DecodeError, Encode, Reader, VARINT_MAX_BYTES, push_sized, push_varint};
 use crate::level::Level;
@@ -36,22 +25,13 @@ use crate::types::NodeId;
 use crate::types::glob::Pattern;
 use crate::types::slot::slot_of;
 
-const MESSAGE: u8 = 0;
-const SHARD_MESSAGE: u8 = 1;
-const EVENT: u8 = 2;
-const COUNT: u8 = 3;
-const RESET: u8 = 4;
-const GAP: u8 = 5;
-const GAP_OF_NODE: u8 = 6;
-const UNSENT: u8 = 7;
-
 /// The subscriptions of all clients of the process.
 #[derive(Default)]
 pub struct PubSub {
     state: Mutex<State>,
     /// Client-side caching.
     pub tracking: Tracking,
-    /// The slots of this node's shard channels, and the leases on them that other nodes hold.
+    /// The slots of this node's channels, and the leases on them that other nodes hold.
     pub slot_leases: GrantedLeases,
     /// Below feature level 6: a cache of other nodes' subscriber counts for shard channels.
     pub remote_counts: RemoteCounts,
@@ -62,7 +42,7 @@ pub struct PubSub {
 pub struct Peer {
     /// The records that wait to be sent to the node.
     pub queue: PeerQueue,
-    /// The slots in which the node has shard channel subscribers.
+    /// The slots in which the node has subscribers.
     pub slot_lease: HeldLease,
 }
 
@@ -169,24 +149,24 @@ impl PubSub {
         let mut reader = Reader::new(records, "published messages");
         while reader.remaining() > 0 {
             let mut state = self.state.lock();
-            match reader.u8()? {
-                code @ (MESSAGE | SHARD_MESSAGE | EVENT) => {
+            match Record::decode(&mut reader)? {
+                Record::Message { code, channel, message } => {
                     let is_for = |inbox: &Inbox, _| code != EVENT || !inbox.is_local.load(Relaxed);
-                    state.deliver_to(code == SHARD_MESSAGE, reader.sized()?, reader.sized()?, is_for);
+                    state.deliver_to(code == SHARD_MESSAGE, channel, message, is_for);
                 }
-                COUNT => {
-                    let kind = Subscription::ALL.get(usize::from(reader.u8()?));
-                    let kind = *kind.ok_or_else(|| reader.error("an unknown kind of subscription"))?;
-                    state.remote.hear(sender).set(kind, reader.sized()?, reader.varint()? as usize);
+                Record::Count { kind, name, count } => {
+                    state.remote.hear(sender).set(kind, name, count);
+                    // The count may overtake the revocation, and PUBLISH must reach every subscriber that it counts.
+                    if let Some(peer) = state.peers.get(&sender.0).filter(|_| count > 0) {
+                        peer.slot_lease.revoke_unless_it_has((kind != Subscription::Pattern).then(|| slot_of(name)));
+                    }
                 }
-                RESET => state.remote.hear(sender).reset(),
-                GAP => state.close_subscribers(Gap::decode(&mut reader)?, "messages from another node were lost"),
-                UNSENT => state.close_subscribers_of(&Channels(reader.sized()?.to_vec())),
-                GAP_OF_NODE => {
-                    let (node, gap) = (NodeId(reader.u64()?), Gap::decode(&mut reader)?);
+                Record::Reset => state.remote.hear(sender).reset(),
+                Record::Gap(gap) => state.close_subscribers(gap, "messages from another node were lost"),
+                Record::Unsent(channels) => state.close_subscribers_of(&Channels(channels.to_vec())),
+                Record::GapOfNode(node, gap) => {
                     state.peers.get(&node).inspect(|peer| peer.queue.note_gap(gap));
                 }
-                _ => return Err(reader.error("an unknown kind of record")),
             }
         }
         Ok(self.state.lock().remote.hear(sender).is_complete)
@@ -232,11 +212,24 @@ impl PubSub {
     pub fn set_peers(&self, peers: BTreeMap<NodeId, Arc<Peer>>) {
         let mut state = self.state.lock();
         state.remote.0.retain(|node, _| peers.contains_key(node));
+        self.slot_leases.add_peers(peers.keys().copied().filter(|peer| !state.peers.contains_key(peer)));
         state.peers = peers;
     }
 
     pub fn peers(&self) -> BTreeMap<NodeId, Arc<Peer>> {
         self.state.lock().peers.clone()
+    }
+
+    /// Gets a new lease on a peer's slots if a message has needed one. No chunk for the peer may be in flight.
+    ///
+    /// The lease also applies to the queued messages. A subscriber that arrives after the grant would otherwise get
+    /// those, and miss the ones that are skipped until its revocation.
+    pub(crate) async fn renew_slot_lease(&self, peer: &Peer, request: impl Future<Output = Option<SlotBits>>) {
+        peer.slot_lease.renew(request).await;
+        let _no_publishing = self.state.lock();
+        if let Some(slots) = peer.slot_lease.take_effect() {
+            peer.queue.shorten(|chunk| records::without_unwanted(chunk, |channel| slots.contains(slot_of(channel))));
+        }
     }
 
     /// Drops this node's lease on a peer's slots, so that the peer gets the messages of all slots again.
@@ -259,8 +252,10 @@ impl PubSub {
         let new = Topic { pattern, subscribers: BTreeMap::new() };
         let mut state = self.state.lock();
         let topics = &mut state.topics[kind as usize];
-        if kind == Subscription::ShardChannel && !topics.contains_key(name) {
-            self.slot_leases.add_channel(slot_of(name));
+        match kind {
+            _ if topics.contains_key(name) => {}
+            Subscription::Pattern => self.slot_leases.set_patterns(topics.len() + 1),
+            Subscription::Channel | Subscription::ShardChannel => self.slot_leases.add_channel(slot_of(name)),
         }
         topics.entry(name.to_vec()).or_insert(new).subscribers.insert(inbox.id, Arc::clone(inbox));
         state.send_count(kind, name);
@@ -275,8 +270,9 @@ impl PubSub {
         topic.subscribers.remove(&inbox.id);
         if topic.subscribers.is_empty() {
             topics.remove(name);
-            if kind == Subscription::ShardChannel {
-                self.slot_leases.remove_channel(slot_of(name));
+            match kind {
+                Subscription::Pattern => self.slot_leases.set_patterns(topics.len()),
+                Subscription::Channel | Subscription::ShardChannel => self.slot_leases.remove_channel(slot_of(name)),
             }
             // Each message iterates over the table of patterns, including its empty buckets.
             topics.shrink_to(4 * topics.len());
@@ -366,9 +362,10 @@ impl State {
 
     fn publish(&mut self, code: u8, channel: &[u8], message: &[u8]) -> usize {
         let is_sharded = code == SHARD_MESSAGE;
-        let sharded = (is_sharded && !self.peers.is_empty()).then(|| (slot_of(channel), Instant::now()));
+        let is_routed = !self.peers.is_empty() && records::is_routed(code);
+        let routed = is_routed.then(|| (slot_of(channel), Instant::now()));
         let peers = self.peers.values();
-        let peers = peers.filter(|peer| sharded.is_none_or(|(slot, now)| peer.slot_lease.may_want(slot, now)));
+        let peers = peers.filter(|peer| routed.is_none_or(|(slot, now)| peer.slot_lease.may_want(slot, now)));
         PeerQueue::publish_to_all(peers.map(|peer| &peer.queue), || {
             let mut record = Vec::with_capacity(1 + 2 * VARINT_MAX_BYTES + channel.len() + message.len());
             record.push(code);
@@ -408,5 +405,45 @@ impl State {
             }
         }
         receivers
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the payloads of the messages in a peer's next chunk.
+    async fn next_messages(peer: &Peer) -> Vec<Vec<u8>> {
+        let (chunk, mut messages) = (peer.queue.next().await, Vec::new());
+        let mut reader = Reader::new(&chunk, "records");
+        while reader.remaining() > 0 {
+            if let Record::Message { message, .. } = Record::decode(&mut reader).unwrap() {
+                messages.push(message.to_vec());
+            }
+        }
+        messages
+    }
+
+    #[tokio::test]
+    async fn no_message_is_skipped_between_two_that_are_sent() {
+        for is_overtaken in [false, true] {
+            let (pubsub, peer, granted) = (PubSub::default(), Arc::<Peer>::default(), GrantedLeases::default());
+            pubsub.set_peers([(NodeId(2), Arc::clone(&peer))].into());
+            granted.add_channel(slot_of(b"old"));
+            pubsub.publish_to(true, b"new", b"1");
+            pubsub.publish_to(true, b"old", b"a");
+            let request = async {
+                pubsub.publish_to(true, b"new", b"2");
+                if is_overtaken {
+                    pubsub.give_up_lease_of(NodeId(2));
+                }
+                Some(granted.grant(NodeId(1)))
+            };
+            pubsub.renew_slot_lease(&peer, request).await;
+            pubsub.publish_to(true, b"new", b"3");
+            pubsub.give_up_lease_of(NodeId(2));
+            pubsub.publish_to(true, b"new", b"4");
+            assert_eq!(next_messages(&peer).await.concat(), if is_overtaken { &b"1a234"[..] } else { b"a4" });
+        }
     }
 }

@@ -4,8 +4,8 @@
 //! Every client has an [`Inbox`] of pushes. A publisher encodes a message once and appends it to the inbox of each
 //! subscriber, whose connection sends everything queued there with one write. The publisher also appends the message to
 //! a [`PeerQueue`] for each other node, which the cluster layer sends over the bus. Nodes report their subscriber
-//! counts through the same queues (`remote_topics`). For shard channels, `slot_leases` skips the nodes that have no
-//! subscriber in the channel's slot.
+//! counts through the same queues (`remote_topics`). `slot_leases` skips the nodes that have no subscriber in
+//! the channel's slot.
 //!
 //! Client-side caching uses the same inboxes. Each node records the keys that its own clients have read, and a shard's
 //! leader sends the changed keys to all nodes that have tracking clients.
@@ -21,6 +21,7 @@ mod channels;
 mod gaps;
 mod inbox;
 mod peer_queue;
+mod records;
 mod remote_counts;
 mod remote_topics;
 mod slot_leases;

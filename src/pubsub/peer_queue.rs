@@ -21,7 +21,8 @@ pub struct PeerQueue {
 
 #[derive(Default)]
 struct State {
-    closed: VecDeque<Bytes>,
+    /// Each chunk, with its length before it was shortened. The byte counts use that length.
+    closed: VecDeque<(Bytes, usize)>,
     /// The newest chunk.
     open: Vec<u8>,
     bytes: usize,
@@ -50,7 +51,8 @@ impl State {
 
     fn close_chunk(&mut self) {
         if !self.open.is_empty() {
-            self.closed.push_back(std::mem::take(&mut self.open).into());
+            let length = self.open.len();
+            self.closed.push_back((std::mem::take(&mut self.open).into(), length));
         }
     }
 }
@@ -91,7 +93,7 @@ impl PeerQueue {
             state.close_chunk();
         }
         if record.len() > PEER_CHUNK_BYTES {
-            state.closed.push_back(record.clone());
+            state.closed.push_back((record.clone(), record.len()));
         } else {
             state.open.extend_from_slice(record);
         }
@@ -151,9 +153,22 @@ impl PeerQueue {
         if state.closed.is_empty() {
             state.close_chunk();
         }
-        let chunk = state.closed.pop_front()?;
-        state.bytes -= chunk.len();
+        let (chunk, length) = state.closed.pop_front()?;
+        state.bytes -= length;
         Some(chunk)
+    }
+
+    /// Replaces each chunk with the records that `keep` returns for it.
+    pub(super) fn shorten(&self, keep: impl Fn(&[u8]) -> Vec<u8>) {
+        let mut state = self.state.lock();
+        state.close_chunk();
+        for (chunk, _) in &mut state.closed {
+            let kept = keep(chunk);
+            // An unchanged chunk may share its memory with other queues.
+            if kept.len() < chunk.len() {
+                *chunk = kept.into();
+            }
+        }
     }
 
     /// Returns the gap that the node would have if nothing more reached it.

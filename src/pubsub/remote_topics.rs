@@ -21,7 +21,7 @@ const LIFETIME: Duration = Duration::from_secs(4);
 pub enum Unannounced {
     /// Subscriber counts have changed.
     Counts,
-    /// There are new shard channels, whose messages other nodes may not be sending yet.
+    /// There are new channels or patterns, of any kind, whose messages other nodes may not be sending yet.
     ShardChannels,
 }
 

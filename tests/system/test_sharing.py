@@ -165,6 +165,25 @@ def test_blocks_publish_in_order_for_a_client_that_has_opted_out_of_order(server
         assert [int(subscriber.read()[2]) for _ in range(30)] == list(range(30))
 
 
+def test_a_message_goes_only_to_nodes_with_a_subscriber(cluster):
+    made, text = cluster(nodes=4, settings=SETTINGS), "m" * 20_000
+    with made.nodes[0].client() as publisher, made.nodes[1].client() as subscriber:
+        subscriber.call("SUBSCRIBE", "news")
+
+        def crosses_the_bus_once():
+            before = bus(made, "cluster_bus_bytes_sent")
+            for _ in range(50):
+                assert publisher.call("PUBLISH", "news", text) == 1 and len(subscriber.read()[2]) == len(text)
+            return bus(made, "cluster_bus_bytes_sent") - before < 1.5 * 50 * len(text)
+
+        for node, command, name in [(2, "SUBSCRIBE", "late"), (3, "PSUBSCRIBE", "lat?")]:
+            wait_until("the other nodes get no copy", crosses_the_bus_once, 20)
+            with made.nodes[node].client(timeout_s=10) as late:
+                late.call(command, name)
+                publisher.call("PUBLISH", "late", "first")
+                assert late.read()[-1] == b"first"
+
+
 WORKERS = {
     "move": lambda source, target: ("RPOPLPUSH", source, target),
     "blocking": lambda source, target: ("BLMOVE", source, target, "LEFT", "RIGHT", 1),

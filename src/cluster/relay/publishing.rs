@@ -5,7 +5,7 @@
 //! messages were dropped, the next chunk begins with a gap record, so no subscriber receives a later message first.
 //!
 //! ```text
-//! request  the sender's process u64 | chunk number u64 | records, see `pubsub::channels`
+//! request  the sender's process u64 | chunk number u64 | records, see `pubsub::records`
 //! response empty; since level 6, one byte if the peer needs all of the sender's subscriber counts
 //! ```
 
@@ -184,7 +184,7 @@ async fn send_forever(node: Arc<ClusterNode>, id: NodeId, peer: Arc<Peer>) {
                     pubsub.send_all_counts(&peer);
                     counts_due = begun + HEARTBEAT;
                 }
-                peer.slot_lease.renew(node.request_slot_lease(id)).await;
+                pubsub.renew_slot_lease(&peer, node.request_slot_lease(id)).await;
                 break;
             }
             if begun.elapsed() >= PUBLISH_RETRY_MAX {

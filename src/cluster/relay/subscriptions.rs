@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use futures_util::future::OptionFuture;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use crate::bus::Class;
@@ -92,14 +93,11 @@ impl ClusterNode {
         self.call_on(Class::Publish, peer, services::GRANT_SLOT_LEASE, &()).await.ok()
     }
 
-    /// Waits until the other nodes count this node's subscribers, and send it the messages of its new shard channels.
+    /// Waits until the other nodes count this node's subscribers, and send it the messages of its new subscriptions.
     pub async fn announce_subscriptions(&self, change: Unannounced) {
-        if change == Unannounced::ShardChannels {
-            self.revoke_outdated_slot_leases().await;
-        }
-        if Level::ALL_CLIENTS.is_in_force() {
-            self.flush_queues().await;
-        }
+        let revoking = (change == Unannounced::ShardChannels).then(|| self.revoke_outdated_slot_leases());
+        let counting = Level::ALL_CLIENTS.is_in_force().then(|| self.flush_queues());
+        tokio::join!(OptionFuture::from(revoking), OptionFuture::from(counting));
     }
 
     async fn revoke_outdated_slot_leases(&self) {
@@ -110,9 +108,9 @@ impl ClusterNode {
                 Ok(Err(_)) | Err(_) => sleep_until(end).await,
             }
         };
-        join_all(leases.outdated().into_iter().map(revoke)).await;
-        if Instant::now() < leases.unknown_until {
-            sleep_until(leases.unknown_until).await;
+        if let Some(end) = leases.unknown_holders_until() {
+            sleep_until(end).await;
         }
+        join_all(leases.outdated().into_iter().map(revoke)).await;
     }
 }

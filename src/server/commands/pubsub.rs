@@ -20,7 +20,7 @@ pub(super) fn subscribe(call: &mut Call<'_>, kind: Subscription) -> Executed {
     }
     call.session.is_subscribed = true;
     call.server.recheck_permissions(&call.session.client, call.session.user_generation);
-    announce(call, kind, if kind == ShardChannel { Unannounced::ShardChannels } else { Unannounced::Counts })
+    announce(call, kind, Unannounced::ShardChannels)
 }
 
 /// `UNSUBSCRIBE`, `PUNSUBSCRIBE` and `SUNSUBSCRIBE`
@@ -44,8 +44,8 @@ pub(super) fn unsubscribe(call: &mut Call<'_>, kind: Subscription) -> Executed {
 /// Delays the confirmations until the other nodes have been notified of the change. Outside a transaction, the
 /// connection waits only once for a whole pipeline.
 fn announce(call: &mut Call<'_>, kind: Subscription, change: Unannounced) -> Executed {
-    let is_counted_elsewhere = kind == ShardChannel || !call.server.redirects(call.session);
-    let Some(node) = call.server.cluster.as_ref().filter(|_| is_counted_elsewhere) else { return DONE };
+    let concerns_others = change != Unannounced::Counts || kind == ShardChannel || !call.server.redirects(call.session);
+    let Some(node) = call.server.cluster.as_ref().filter(|_| concerns_others) else { return DONE };
     if !call.session.is_in_exec {
         call.session.unannounced = call.session.unannounced.max(Some(change));
         return DONE;
@@ -80,8 +80,9 @@ fn confirm(call: &mut Call<'_>, kind: Subscription, name: Option<&[u8]>) {
 
 /// `PUBLISH channel message`
 pub(super) fn publish(call: &mut Call<'_>) -> Executed {
-    let here = call.server.pubsub.publish_to(false, call.args[1], call.args[2]);
-    call.integer((here + call.server.remote_receivers(call.server.redirects(call.session), call.args[1])) as i64)
+    // Count first: a subscriber that appears in between may miss the message.
+    let elsewhere = call.server.remote_receivers(call.server.redirects(call.session), call.args[1]);
+    call.integer((elsewhere + call.server.pubsub.publish_to(false, call.args[1], call.args[2])) as i64)
 }
 
 impl Server {

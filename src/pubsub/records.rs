@@ -1,0 +1,73 @@
+//! The records that nodes send each other. Types 2 to 4 need feature level 6, and types 5 to 7 need level 7.
+//!
+//! ```text
+//! message           0 u8, or 1 for a shard channel | length varint, channel | length varint, message
+//! keyspace event    2 u8 | length varint, channel | length varint, message
+//! subscribers       3 u8 | 0 for a channel, 1 for a pattern, 2 for a shard channel: u8 | length varint, name | count varint
+//! all counts follow 4 u8
+//! gap               5 u8 | `Missed` u8 | age in ms varint
+//! gap to pass on    6 u8 | node u64 | `Missed` u8 | age in ms varint
+//! unsent messages   7 u8 | length varint, `Channels`
+//! ```
+
+use super::gaps::Gap;
+use super::inbox::Subscription;
+use crate::codec::{DecodeError, Reader};
+use crate::level::Level;
+use crate::types::NodeId;
+
+pub(super) const MESSAGE: u8 = 0;
+pub(super) const SHARD_MESSAGE: u8 = 1;
+pub(super) const EVENT: u8 = 2;
+pub(super) const COUNT: u8 = 3;
+pub(super) const RESET: u8 = 4;
+pub(super) const GAP: u8 = 5;
+pub(super) const GAP_OF_NODE: u8 = 6;
+pub(super) const UNSENT: u8 = 7;
+
+pub(super) enum Record<'a> {
+    Message { code: u8, channel: &'a [u8], message: &'a [u8] },
+    Count { kind: Subscription, name: &'a [u8], count: usize },
+    Reset,
+    Gap(Gap),
+    GapOfNode(NodeId, Gap),
+    Unsent(&'a [u8]),
+}
+
+impl<'a> Record<'a> {
+    pub(super) fn decode(reader: &mut Reader<'a>) -> Result<Self, DecodeError> {
+        Ok(match reader.u8()? {
+            code @ (MESSAGE | SHARD_MESSAGE | EVENT) => {
+                Self::Message { code, channel: reader.sized()?, message: reader.sized()? }
+            }
+            COUNT => {
+                let kind = Subscription::ALL.get(usize::from(reader.u8()?));
+                let kind = *kind.ok_or_else(|| reader.error("an unknown kind of subscription"))?;
+                Self::Count { kind, name: reader.sized()?, count: reader.varint()? as usize }
+            }
+            RESET => Self::Reset,
+            GAP => Self::Gap(Gap::decode(reader)?),
+            GAP_OF_NODE => Self::GapOfNode(NodeId(reader.u64()?), Gap::decode(reader)?),
+            UNSENT => Self::Unsent(reader.sized()?),
+            _ => return Err(reader.error("an unknown kind of record")),
+        })
+    }
+}
+
+/// Returns whether slot leases apply to the messages with this code.
+pub(super) fn is_routed(code: u8) -> bool {
+    code == SHARD_MESSAGE || Level::ROUTED_MESSAGES.is_in_force()
+}
+
+/// Copies records, except the routed messages of channels that `is_wanted` rejects.
+pub(super) fn without_unwanted(records: &[u8], is_wanted: impl Fn(&[u8]) -> bool) -> Vec<u8> {
+    let (mut reader, mut kept) = (Reader::new(records, "queued records"), Vec::new());
+    while reader.remaining() > 0 {
+        let rest = &records[records.len() - reader.remaining()..];
+        match Record::decode(&mut reader).expect("this process has encoded the records") {
+            Record::Message { code, channel, .. } if is_routed(code) && !is_wanted(channel) => {}
+            _ => kept.extend_from_slice(&rest[..rest.len() - reader.remaining()]),
+        }
+    }
+    kept
+}
