@@ -7,14 +7,14 @@ use std::io;
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::{Pin, pin};
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU32, AtomicU64};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use tokio::io::{ReadHalf, WriteHalf};
-use tokio::sync::{Semaphore, watch};
+use tokio::io::ReadHalf;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::coop::{consume_budget, has_budget_remaining};
 use tokio::time::Instant;
 
@@ -24,6 +24,7 @@ use super::link::Counters;
 use super::lobby::Lobby;
 use super::outbox::{Outbox, Urgency, write_frames};
 use super::socket::{Listener, Socket};
+use super::stand_in::Sender;
 use super::stream::{BusStream, FrameReader};
 use super::{Answer, BoxFuture, Bus, Class, Incoming, PANICKED, Shared};
 use crate::limits::{
@@ -32,6 +33,7 @@ use crate::limits::{
     BUS_QUEUE_MAX_BYTES, BUS_REQUESTS_IN_FLIGHT_MAX,
 };
 use crate::ordered::IntoTree;
+use crate::runtime::{spawn_on, spawn_queued};
 use crate::types::NodeId;
 
 /// The pause after a failed `accept`, for example for lack of file descriptors.
@@ -39,7 +41,7 @@ const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 /// The interval of unsolicited pongs. They are sent while the peer's pings cannot be read: behind a backlog of data, or
 /// while the limit on requests in flight is reached.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(250);
+pub(super) const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(250);
 /// How long unsolicited pongs are sent while the limit on requests in flight is reached.
 const FULL_MAX: Duration = Duration::from_secs(10);
 
@@ -57,6 +59,8 @@ pub(super) struct Inbound {
     /// process is paused.
     silent_checks: AtomicU32,
     outbox: Outbox,
+    /// Weak, so that requests in flight do not keep the socket open.
+    pub(super) sender: Weak<Sender>,
     /// The peer is in the same cluster. Otherwise it is a guest.
     is_member: bool,
     has_ended: Arc<watch::Sender<bool>>,
@@ -95,6 +99,26 @@ impl Inbound {
             Ok(body) => self.reply(request, Kind::Answer, body, urgency),
             Err(why) => self.reply(request, Kind::Refusal, why.into_bytes().into(), urgency),
         }
+    }
+
+    /// Waits until the connection has room for another request in flight.
+    async fn take_place(&self, places: &Arc<Semaphore>) -> OwnedSemaphorePermit {
+        if let Ok(place) = Arc::clone(places).try_acquire_owned() {
+            return place;
+        }
+        let note_full = |is_full| self.sender.upgrade().inspect(|sender| sender.is_reader_full.store(is_full, Relaxed));
+        let full_since = Instant::now();
+        note_full(true);
+        let place = loop {
+            tokio::select! {
+                place = Arc::clone(places).acquire_owned() => break place,
+                // Pings are not read during this wait, so send pongs to keep the peer from timing out. Stop after
+                // `FULL_MAX`: if no request has completed by then, it is better for the peer to reconnect.
+                () = tokio::time::sleep(KEEPALIVE_INTERVAL), if full_since.elapsed() < FULL_MAX => self.pong(),
+            }
+        };
+        note_full(false);
+        place.expect("the semaphore is never closed")
     }
 
     fn pong(&self) {
@@ -174,7 +198,7 @@ async fn receive(shared: Arc<Shared>, doors: Arc<ConnectionLimits>, socket: Sock
             return shared.log_rejection(&from.to_string(), "the peer did not complete the handshake");
         }
     };
-    let (reader, writer, peer) = match greeted {
+    let (reader, sender, peer) = match greeted {
         Ok(greeted) => greeted,
         Err(error) => return shared.log_rejection(&from.to_string(), &error.to_string()),
     };
@@ -190,18 +214,19 @@ async fn receive(shared: Arc<Shared>, doors: Arc<ConnectionLimits>, socket: Sock
         behind_since_ms: AtomicU64::new(u64::MAX),
         silent_checks: AtomicU32::new(0),
         outbox: Outbox::new(queue_max_bytes),
+        sender: Arc::downgrade(&sender),
         is_member: peer.is_member,
         has_ended: Arc::new(watch::Sender::new(false)),
     });
     if !peer.is_member {
         let place = doors.guests.enter(from);
         tokio::select! {
-            () = serve(shared, inbound, reader, writer, changes) => {}
+            () = serve(shared, inbound, reader, sender, changes) => {}
             () = place.is_lost() => {}
         }
     } else if let Ok(_place) = doors.members.try_acquire() {
         shared.note_peer_connected(inbound.node);
-        serve(shared, inbound, reader, writer, changes).await;
+        serve(shared, inbound, reader, sender, changes).await;
     } else {
         shared.log_rejection(&from.to_string(), "too many connections from other nodes");
     }
@@ -222,47 +247,57 @@ async fn serve(
     shared: Arc<Shared>,
     inbound: Arc<Inbound>,
     reader: FrameReader<ReadHalf<BusStream>>,
-    mut writer: WriteHalf<BusStream>,
+    sender: Arc<Sender>,
     mut changes: watch::Receiver<u64>,
 ) {
+    let mut has_ended = inbound.has_ended.subscribe();
     shared.add_inbound(&inbound);
     let _listed = Listed(&shared, &inbound);
-    // Read on a separate task, so that neither direction blocks the other.
-    let reading = AbortOnDrop(crate::runtime::spawn(read(Arc::clone(&shared), Arc::clone(&inbound), reader)));
-    let writing = async {
-        while let Some(frames) = inbound.outbox.take().await {
-            inbound.counters.frames_out.fetch_add(frames.len() as u64, Relaxed);
-            match write_frames(&mut writer, &frames, || {}).await {
-                Ok(count) => inbound.counters.bytes_out.fetch_add(count, Relaxed),
-                Err(_) => return,
-            };
-        }
-    };
-    let mut has_ended = inbound.has_ended.subscribe();
+    let runtime = if inbound.is_member { shared.runtime_for(inbound.class) } else { &shared.runtime };
+    // Use separate tasks, so that neither direction blocks the other.
+    let (own, connection) = (Arc::clone(&shared), Arc::clone(&inbound));
+    let reading = AbortOnDrop(spawn_on(runtime, async move {
+        read(own, &connection, reader).await;
+        // Cancel the requests here: they could otherwise start before the bus's thread has noticed the end.
+        connection.has_ended.send_replace(true);
+    }));
+    let writing = AbortOnDrop(spawn_on(runtime, write(Arc::clone(&inbound), sender)));
     tokio::select! {
         _ = has_ended.changed() => {}
         _ = reading => {}
-        () = writing => {}
+        _ = writing => {}
         _ = changes.changed() => {}
     }
 }
 
-type Greeted = (FrameReader<ReadHalf<BusStream>>, WriteHalf<BusStream>, Peer);
+async fn write(inbound: Arc<Inbound>, sender: Arc<Sender>) {
+    while let Some(frames) = inbound.outbox.take().await {
+        inbound.counters.frames_out.fetch_add(frames.len() as u64, Relaxed);
+        let Ok(count) = write_frames(&mut *sender.writer.lock().await, &frames, || {}).await else { return };
+        inbound.counters.bytes_out.fetch_add(count, Relaxed);
+    }
+}
+
+type Greeted = (FrameReader<ReadHalf<BusStream>>, Arc<Sender>, Peer);
 
 async fn greet(shared: &Shared, socket: Socket) -> Result<Greeted, GreetingError> {
-    let stream = BusStream::accepted(socket, shared.tls.as_ref()).await?;
+    let mut stream = BusStream::accepted(socket, shared.tls.as_ref()).await?;
     let own = shared.own(stream.binding()?);
-    let (reader, mut writer) = tokio::io::split(stream);
+    let (reader, mut writer) = tokio::io::split(&mut stream);
     let mut reader = FrameReader::new(reader, GREETING_MAX_BYTES);
     let peer = greeting::answer(&mut reader, &mut writer, &own).await?;
     if own.cluster == 0 && peer.class == super::Class::Raft {
         *shared.missed_at.lock() = Some(tokio::time::Instant::now());
     }
-    reader.set_limit(peer.frame_max_bytes());
-    Ok((reader, writer, peer))
+    let buffer = reader.into_buffer();
+    drop(writer);
+    let workers = shared.forward_runtime.get().filter(|_| peer.is_member && peer.class == Class::Forward);
+    let socket = workers.map(|workers| stream.move_to(workers)).transpose()?;
+    let (reader, writer) = tokio::io::split(stream);
+    Ok((FrameReader::after(buffer, reader, peer.frame_max_bytes()), Sender::new(writer, socket), peer))
 }
 
-async fn read(shared: Arc<Shared>, inbound: Arc<Inbound>, mut reader: FrameReader<ReadHalf<BusStream>>) {
+async fn read(shared: Arc<Shared>, inbound: &Arc<Inbound>, mut reader: FrameReader<ReadHalf<BusStream>>) {
     let places_max = if inbound.is_member { BUS_REQUESTS_IN_FLIGHT_MAX } else { BUS_GUEST_REQUESTS_IN_FLIGHT_MAX };
     let places = Arc::new(Semaphore::new(places_max));
     // For unsolicited pongs: the time since which data has been arriving while this side sent nothing, and the number
@@ -325,23 +360,8 @@ async fn read(shared: Arc<Shared>, inbound: Arc<Inbound>, mut reader: FrameReade
             }
             continue;
         }
-        let full_since = Instant::now();
-        let place = loop {
-            if !service.counts_as_in_flight {
-                break None;
-            }
-            if let Ok(place) = Arc::clone(&places).try_acquire_owned() {
-                break Some(place);
-            }
-            tokio::select! {
-                place = Arc::clone(&places).acquire_owned() => break Some(place.expect("the semaphore is never closed")),
-                // Pings are not read during this wait, so send pongs to keep the peer from timing out. Stop after
-                // `FULL_MAX`: if no request has completed by then, it is better for the peer to reconnect.
-                () = tokio::time::sleep(KEEPALIVE_INTERVAL), if full_since.elapsed() < FULL_MAX => inbound.pong(),
-            }
-        };
-        let queue = shared.forward_queue.get().filter(|_| inbound.class == Class::Forward);
-        let inbound = Arc::clone(&inbound);
+        let place = if service.counts_as_in_flight { Some(inbound.take_place(&places).await) } else { None };
+        let inbound = Arc::clone(inbound);
         let answering = async move {
             let answer = handling.await;
             if is_request {
@@ -349,10 +369,7 @@ async fn read(shared: Arc<Shared>, inbound: Arc<Inbound>, mut reader: FrameReade
             }
             drop(place);
         };
-        match queue {
-            Some(queue) => queue.spawn_detached(Box::pin(answering)),
-            None => drop(tokio::spawn(answering)),
-        }
+        spawn_queued(Box::pin(answering));
     }
 }
 

@@ -40,7 +40,7 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 /// A ping is sent after half of this time.
 const SILENCE_MAX: Duration = Duration::from_millis(1000);
 /// How long a write may make no progress before the connection is closed.
-const STALLED_WRITE_MAX: Duration = Duration::from_secs(10);
+pub(super) const STALLED_WRITE_MAX: Duration = Duration::from_secs(10);
 
 type Reply = Result<Bytes, BusError>;
 

@@ -7,8 +7,8 @@
 //! describes the wire format. Outgoing frames wait in a bounded queue, and are written in batches (`outbox`). The
 //! dialling side detects a dead peer with its own pings, because TCP would take minutes.
 //!
-//! The bus runs on raft's threads. The exception is the forwarding connections that a node dials, which run on the
-//! threads that serve its clients.
+//! The bus runs on raft's threads. The exception is the forwarding connections, which run on the threads that serve
+//! clients. While a slow command holds those up, `stand_in` tells the peers that the node is alive.
 //!
 //! # Delivery
 //! Nothing is sent twice. When a connection breaks, a request may or may not have been handled:
@@ -46,6 +46,7 @@ mod outbox;
 mod rejections;
 mod secret;
 mod socket;
+mod stand_in;
 mod status;
 mod stream;
 mod tls;
@@ -79,7 +80,6 @@ pub use tls::{Tls, TlsError};
 
 use crate::limits::SNAPSHOT_DEFAULT_BYTES_PER_SECOND;
 use crate::ordered::{ColdSort, VecMap};
-use crate::runtime::RunQueue;
 use crate::types::NodeId;
 use error::PANICKED;
 use greeting::{Binding, Own};
@@ -227,10 +227,8 @@ struct Identity {
 struct Shared {
     /// The runtime that serves incoming and outgoing connections.
     runtime: Handle,
-    /// If set, serves the outgoing connections of [`Class::Forward`] instead of `runtime`.
+    /// If set, serves the connections of [`Class::Forward`] instead of `runtime`.
     forward_runtime: OnceLock<Handle>,
-    /// Runs the requests that arrive on connections of [`Class::Forward`].
-    forward_queue: OnceLock<Arc<RunQueue>>,
     identity: RwLock<Identity>,
     /// Incremented when the identity changes or the bus shuts down. Every change closes all connections.
     changes: watch::Sender<u64>,
@@ -252,7 +250,7 @@ impl Shared {
         self.closed.load(Relaxed)
     }
 
-    /// Returns the runtime for an outgoing connection of `class`.
+    /// Returns the runtime for a connection of `class`.
     fn runtime_for(&self, class: Class) -> &Handle {
         self.forward_runtime.get().filter(|_| class == Class::Forward).unwrap_or(&self.runtime)
     }
@@ -334,7 +332,6 @@ impl Bus {
         let shared = Arc::new(Shared {
             runtime: Handle::current(),
             forward_runtime: OnceLock::new(),
-            forward_queue: OnceLock::new(),
             identity: RwLock::new(Identity { cluster, node }),
             changes: watch::Sender::new(0),
             closed: Default::default(),
@@ -370,20 +367,12 @@ impl Bus {
         &self.shared.runtime
     }
 
-    /// Serves the outgoing connections of [`Class::Forward`] on their callers' runtime, so that neither a request nor
-    /// its response wakes another thread. Only the first call has an effect.
+    /// Serves the connections of [`Class::Forward`] on the workers' runtime, so that their requests spread over its
+    /// threads, and neither a request nor its response wakes raft's. Only the first call has an effect.
     pub fn forward_on(&self, runtime: Handle) {
-        self.shared.forward_runtime.get_or_init(|| runtime);
-    }
-
-    /// Runs incoming requests of [`Class::Forward`] on a separate queue, which alternates with the runtime's other
-    /// tasks. One log entry can make thousands of them ready, and a heartbeat would otherwise wait behind them all.
-    pub(crate) fn queue_forwarded_requests(&self) -> std::io::Result<()> {
-        RunQueue::start(self.runtime()).map(|queue| drop(self.shared.forward_queue.set(queue)))
-    }
-
-    pub(crate) fn forward_queue(&self) -> Option<&Arc<RunQueue>> {
-        self.shared.forward_queue.get()
+        if runtime.id() != self.runtime().id() && self.shared.forward_runtime.set(runtime).is_ok() {
+            crate::runtime::spawn_on(self.runtime(), stand_in::watch(Arc::clone(&self.shared)));
+        }
     }
 
     pub fn node(&self) -> NodeId {

@@ -2,12 +2,14 @@
 
 use std::future::poll_fn;
 use std::io;
+use std::os::fd::{AsFd, OwnedFd};
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
 
 use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
+use tokio::runtime::Handle;
 use tokio_rustls::TlsStream;
 use tokio_rustls::rustls::pki_types::ServerName;
 
@@ -60,6 +62,19 @@ impl BusStream {
             #[cfg(test)]
             Socket::Simulated(stream) => Ok(BusStream::Simulated(stream)),
         }
+    }
+
+    /// Registers the socket with another runtime, whose threads then poll it. Returns a second descriptor of it.
+    pub(super) fn move_to(&mut self, runtime: &Handle) -> io::Result<OwnedFd> {
+        let socket = match self {
+            BusStream::Plain(stream) => stream,
+            BusStream::Tls(stream) => stream.get_mut().0,
+            #[cfg(test)]
+            BusStream::Simulated(_) => return Err(io::ErrorKind::Unsupported.into()),
+        };
+        let _entered = runtime.enter();
+        let moved = TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
+        Ok(std::mem::replace(socket, moved).into_std()?.into())
     }
 
     /// Returns the TLS channel binding, or zeros without TLS.
@@ -157,6 +172,16 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     /// Creates a reader that rejects payloads longer than `limit`.
     pub(super) fn new(stream: R, limit: usize) -> Self {
         Self { stream, buffer: BytesMut::new(), limit }
+    }
+
+    /// Creates a reader that first returns the frames in `buffer`.
+    pub(super) fn after(buffer: BytesMut, stream: R, limit: usize) -> Self {
+        Self { stream, buffer, limit }
+    }
+
+    /// Returns the bytes that were read and not yet returned.
+    pub(super) fn into_buffer(self) -> BytesMut {
+        self.buffer
     }
 
     /// Changes the payload size limit, once the peer is authenticated.

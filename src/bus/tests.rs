@@ -470,3 +470,24 @@ async fn a_peer_is_not_blamed_for_a_long_command_on_the_forwarding_thread() {
     workers.shutdown_background();
     assert_eq!(answer, Ok(Bytes::new()));
 }
+
+#[tokio::test]
+async fn a_node_whose_workers_are_held_up_is_not_taken_for_dead() {
+    let (a, b) = pair().await;
+    let workers = crate::runtime::start_threads("worker", 1).expect("starts");
+    b.forward_on(workers.handle().clone());
+    let name_thread = || Ok(Body::from(std::thread::current().name().unwrap_or_default().as_bytes().to_vec()));
+    b.serve(SLOW, Arc::new(move |_| Box::pin(std::future::ready(name_thread()))));
+    let forward =
+        || a.start_call(&NodeId(2).into(), Class::Forward, SLOW, 0, Body::default(), Urgency::Now).expect("queued");
+    assert_eq!(forward().await, Ok(Bytes::from("worker")));
+    let (begun, has_begun) = tokio::sync::oneshot::channel::<()>();
+    workers.spawn(async move {
+        drop(begun);
+        std::thread::sleep(Duration::from_millis(1600));
+    });
+    drop(has_begun.await);
+    let answer = forward().await;
+    workers.shutdown_background();
+    assert_eq!(answer, Ok(Bytes::from("worker")));
+}

@@ -31,7 +31,7 @@ use crate::types::{NodeId, ReadPolicy, ShardId};
 /// How long to keep waiting for a former leader's response after another leader is elected. Also the interval at which
 /// the peer is checked for being down.
 const GRACE: Duration = Duration::from_millis(500);
-/// The largest call that may run on raft's threads, which also run the bus. Larger calls go to the worker threads.
+/// The largest call that may run on the connection's reader. Larger calls get a task of their own.
 const QUICK_CALL_MAX_BYTES: usize = 16 * 1024;
 
 /// The error with which a leader rejects writes during CLIENT PAUSE. The driver waits and retries.
@@ -281,7 +281,7 @@ fn decode(payload: &[u8]) -> Result<Call, String> {
     codec::decode_large(payload).map_err(|error| error.to_string())
 }
 
-/// Returns whether a call may run on raft's threads. It must not wait for a disk, or take time proportional to the size
+/// Returns whether a call may run on the connection's reader. It must not wait for a disk, or take time proportional to the size
 /// of a value.
 fn is_quick(shard: &Shard, call: &Call) -> bool {
     let (Call::Try(Try { actions, .. }) | Call::Observe { actions, .. }) = call else { return true };

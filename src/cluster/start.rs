@@ -81,7 +81,6 @@ impl ClusterNode {
             let listener = TcpListener::from_std(listener)?.into();
             Bus::start(BusOptions { node: number, listener, cluster: cluster.unwrap_or(0), tls, secrets })?
         };
-        bus.queue_forwarded_requests()?;
         Ok(Arc::new(Self::new(name, number, port, bus, factory)))
     }
 

@@ -30,7 +30,7 @@ impl AsyncRuntime for RaftRuntime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        crate::runtime::spawn(future)
+        super::threads::spawn_beside(future)
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {

@@ -27,12 +27,12 @@ use super::rebuild;
 use super::role::Role;
 use super::snapshot;
 use super::state_machine::{Adapter, Failure};
-use super::threads::runtime_of;
+use super::threads::spawn_for;
 use super::types::{Payload, ProposalResponder, TypeConfig};
 use super::votes::{self, Votes};
 use crate::limits::{LOG_PAYLOAD_MAX_BYTES, LOG_TAIL_KEPT_ENTRIES, PROPOSAL_QUEUE_MAX};
 use crate::ordered::IntoTree;
-use crate::runtime::{self, spawn_on};
+use crate::runtime::{self};
 use crate::types::{LogIndex, NodeId, ShardId};
 
 // Keeps the public paths of version 0.5.0 valid.
@@ -106,9 +106,9 @@ impl Group {
     /// Corrupt files are reported and left unchanged.
     pub async fn open(options: GroupOptions, machine: impl StateMachine) -> Result<Self, GroupError> {
         let Some(cluster) = &options.cluster else { return Self::open_here(options, machine).await };
-        // The group's tasks inherit this runtime, so that a slow command cannot delay their messages to peers.
-        let (path, runtime) = (options.dir.clone(), runtime_of(options.id, &cluster.bus));
-        let opened = spawn_on(&runtime, Self::open_here(options, machine)).await;
+        // The group's tasks inherit this thread, so that a slow command cannot delay their messages to peers.
+        let (path, bus) = (options.dir.clone(), Arc::clone(&cluster.bus));
+        let opened = spawn_for(options.id, &bus, Self::open_here(options, machine)).await;
         // A panic is reported as an I/O error, because it is no evidence of corrupt files.
         opened.map_err(|error| GroupError::Io { path, source: io::Error::other(error) })?
     }

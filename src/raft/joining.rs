@@ -19,12 +19,11 @@ use super::reads::ReadIndex;
 use super::snapshot;
 use super::state_machine::Adapter;
 use super::tally::Tally;
-use super::threads::runtime_of;
+use super::threads::spawn_for;
 use super::ticks::tick_when_needed;
 use super::votes::Votes;
 use crate::bus::Bus;
 use crate::fail_point::FailPoint;
-use crate::runtime::spawn_on;
 
 impl Group {
     /// Creates the state that the bus's handlers and the group's tasks share, and starts those tasks.
@@ -35,13 +34,13 @@ impl Group {
         bus: Arc<Bus>,
         votes: Votes,
     ) -> &Arc<Member> {
-        let (core, runtime) = (self.core.get_or_init(|| core), runtime_of(self.id(), &bus));
+        let (core, id) = (self.core.get_or_init(|| core), self.id());
         let lease = lease_of(self.timing().election_max());
-        spawn_on(&runtime, watch_leadership(core.server_metrics(), Arc::clone(&self.peers.gate), lease, leadership));
+        spawn_for(id, &bus, watch_leadership(core.server_metrics(), Arc::clone(&self.peers.gate), lease, leadership));
         self.member.get_or_init(|| {
             let is_allowed = core.config().enable_elect;
             let member = Arc::new(Member {
-                id: self.id(),
+                id,
                 node: self.node,
                 dir: self.dir.clone(),
                 bus,
@@ -55,7 +54,7 @@ impl Group {
                 receiver: Arc::default(),
                 copies: Arc::default(),
             });
-            spawn_on(&runtime, tick_when_needed(Arc::downgrade(&member)));
+            spawn_for(id, &member.bus, tick_when_needed(Arc::downgrade(&member)));
             member
         })
     }
@@ -89,7 +88,7 @@ impl Group {
         // The core may find a snapshot whose rename is not durable yet.
         blocking(move || snapshot::sync_dir(&dir)).await.flatten().map_err(|source| self.io_error(source))?;
         let starting = self.start_core(machine.log.clone().resuming_term(), machine, true, false);
-        let core = spawn_on(&runtime_of(id, bus), starting).await.map_err(|error| stopped(id, &error))??;
+        let core = spawn_for(id, bus, starting).await.map_err(|error| stopped(id, &error))??;
         let last = self.gate().applied_id();
         core.trigger().elect(false).await.map_err(|error| stopped(id, &error))?;
         let wait = core.wait(None);

@@ -22,6 +22,7 @@ use std::task::Poll;
 use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
 
 use crate::limits::THREAD_STACK_BYTES;
+pub(crate) use run_queue::spawn_queued;
 pub use run_queue::{RunQueue, has_waited_in_queue, queued};
 pub(crate) use tasks::{join_all, run_blocking, spawn_on};
 pub use tasks::{spawn, spawn_blocking};

@@ -2,8 +2,7 @@
 //!
 //! tokio wakes an idle thread whenever two tasks are ready, which costs more than a request. So these tasks have their
 //! own queue, and tokio sees one *runner* task for all that are ready. A busy runner gives half of its tasks to a new
-//! runner, so that tokio can use an idle thread. The bus has a second queue for forwarded requests, so that raft's
-//! tasks do not wait behind them all.
+//! runner, so that tokio can use an idle thread.
 //!
 //! # Invariants
 //! - A runner polls its tasks in wake-up order. For connections, that is the order in which their input arrived.
@@ -60,7 +59,7 @@ impl RunQueue {
         Self::start(runtime).map(|queue| drop(INSTALLED.set(queue)))
     }
 
-    pub(crate) fn start(runtime: &Handle) -> io::Result<Arc<Self>> {
+    fn start(runtime: &Handle) -> io::Result<Arc<Self>> {
         let _entered = runtime.enter();
         let event = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
         #[expect(unsafe_code, reason = "tokio has no safe way to register a descriptor")]
@@ -87,18 +86,13 @@ impl RunQueue {
         Handle::try_current().is_ok_and(|current| current.id() == self.runtime.id())
     }
 
-    pub(crate) fn spawn(self: &Arc<Self>, work: Work) -> Work {
+    fn spawn(self: &Arc<Self>, work: Work) -> Work {
         let ended = self.start_task(work);
         let owner = Owner(Arc::clone(ended.metadata()));
         Box::pin(async move {
             let _owner = owner;
             ended.await;
         })
-    }
-
-    /// Runs `work` to completion in the background.
-    pub(crate) fn spawn_detached(self: &Arc<Self>, work: Work) {
-        self.start_task(work).detach();
     }
 
     fn start_task(self: &Arc<Self>, work: Work) -> async_task::Task<(), Arc<Task>> {
@@ -259,6 +253,14 @@ pub fn queued(work: impl Future<Output = ()> + Send + 'static) -> Work {
     match INSTALLED.get().filter(|queue| queue.is_on_own_runtime()) {
         Some(queue) => queue.spawn(Box::pin(work)),
         None => Box::pin(work),
+    }
+}
+
+/// Like [`queued`], but runs `work` to completion in the background.
+pub(crate) fn spawn_queued(work: Work) {
+    match INSTALLED.get().filter(|queue| queue.is_on_own_runtime()) {
+        Some(queue) => queue.start_task(work).detach(),
+        None => drop(super::spawn(work)),
     }
 }
 

@@ -9,7 +9,7 @@ use crate::shard::{Admission, CommandBatch, Executed, Mailbox, Shard};
 use crate::stats::import_hold::IMPORTING;
 use crate::types::ShardId;
 
-/// The largest batch of reads that may run on the bus's threads.
+/// The largest batch of reads that may run on the connection's reader.
 const QUICK_READS_MAX_BYTES: usize = 64 * 1024;
 
 pub(super) fn serve(node: &Arc<ClusterNode>) {
@@ -49,7 +49,7 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
             if writes && node.import_excludes(incoming.node) {
                 return Ok(answer(Executed::Refused(IMPORTING)));
             }
-            // Reads that may wait for a disk, and large batches, must not run on raft's threads.
+            // Reads that may wait for a disk, and large batches, must not delay the connection's other requests.
             let is_quick =
                 || batch.is_short() && batch.bytes() <= QUICK_READS_MAX_BYTES && !shard.keyspaces.has_row_engines();
             let is_short = if writes { !shard.executes_alone(&batch) } else { is_quick() };

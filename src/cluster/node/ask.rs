@@ -126,7 +126,7 @@ impl ClusterNode {
         })
     }
 
-    /// Wraps a function as a bus service that runs on the bus's threads and receives the raw frame. The service does
+    /// Wraps a function as a bus service that starts on the connection's reader and receives the raw frame. The service does
     /// not keep the node alive.
     pub(in crate::cluster) fn frame_handler<F>(
         self: &Arc<Self>,

@@ -43,19 +43,13 @@ type Delivered = Mutex<BTreeMap<NodeId, (u64, u64)>>;
 
 /// Registers the handlers for other nodes' messages, and starts the tasks that send this node's.
 pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
-    let delivered = Arc::<Delivered>::default();
+    let delivered = Delivered::default();
     let handler = node.frame_handler(move |node, incoming| {
-        let (pubsub, delivered) = (Arc::clone(&node.factory.pubsub), Arc::clone(&delivered));
-        let delivering = async move {
-            deliver(&pubsub, &delivered, &incoming)
-                .map(
-                    |has_counts| {
-                        if has_counts || !Level::ALL_CLIENTS.is_in_force() { Body::default() } else { vec![1].into() }
-                    },
-                )
-                .map_err(|error| error.to_string())
+        let has_counts = deliver(&node.factory.pubsub, &delivered, &incoming).map_err(|error| error.to_string());
+        let respond = |has_counts| {
+            if has_counts || !Level::ALL_CLIENTS.is_in_force() { Body::default() } else { vec![1].into() }
         };
-        async move { node.on_workers(delivering).await }
+        std::future::ready(has_counts.map(respond))
     });
     node.bus.serve(services::PUBLISH, handler);
     let flush = node.handler(|node, _, ()| async move {

@@ -4,11 +4,10 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures_util::future::OptionFuture;
 use parking_lot::Mutex;
 
 use crate::clock;
-use crate::runtime::{self, RunQueue};
+use crate::runtime;
 use crate::stats::problems::{Code, Problem};
 
 /// A wait in the run queue counts as long from this duration on.
@@ -52,21 +51,15 @@ impl Overload {
         }
     }
 
-    /// Measures how long an empty task waits in the run queues of connections and of `forwarded` requests.
-    /// `backlog_age` is the age of the oldest backlog in any other queue.
-    pub(in crate::server) fn sample(
-        self: &Arc<Self>,
-        forwarded: Option<&Arc<RunQueue>>,
-        backlog_age: Option<Duration>,
-    ) {
+    /// Measures how long an empty task waits in the run queue. `backlog_age` is the age of the oldest backlog in any
+    /// other queue.
+    pub(in crate::server) fn sample(self: &Arc<Self>, backlog_age: Option<Duration>) {
         if let Some(age) = backlog_age.filter(|age| *age >= BACKLOG_AGE_MAX) {
             self.note(age);
         }
         let Ok(sampling) = Arc::clone(&self.sampling).try_lock_owned() else { return };
         let (overload, begun) = (Arc::clone(self), clock::instant());
-        let forwarded = OptionFuture::from(forwarded.map(|queue| queue.spawn(Box::pin(async {}))));
         runtime::spawn(runtime::queued(async move {
-            forwarded.await;
             overload.note_turn(begun.elapsed(), clock::instant());
             drop(sampling);
         }));

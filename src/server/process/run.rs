@@ -326,7 +326,7 @@ async fn run_housekeeping(server: Arc<Server>) {
         server.sample_memory();
         let bus = server.cluster.as_ref().map(|node| &node.bus);
         let backlog_age = bus.and_then(|it| it.forward_backlog_age()).max(server.driver.admission_wait());
-        server.overload.sample(bus.and_then(|it| it.forward_queue()), backlog_age);
+        server.overload.sample(backlog_age);
         server.compact_if_due();
         server.limit_memory_logs();
         server.evict_clients();
