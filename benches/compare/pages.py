@@ -115,14 +115,18 @@ def section_parts(results: Results, name: str) -> list[str]:
 
 
 def target_parts(results: Results) -> list[str]:
-    rows = []
+    rows, others = [], []
     for target in targets(results):
         figure = "" if target.value is None else number(target.value) + (f" ({target.where})" if target.where else "")
         spread = interval(target.figure) if isinstance(target.figure, Estimate) else ""
-        limit = f"{'at most' if target.is_upper else 'at least'} {target.limit:g}"
-        rows.append([target.what, limit, figure, spread, target.state])
+        if target.limit is not None:
+            limit = f"{'at most' if target.is_upper else 'at least'} {target.limit:g}"
+            rows.append([target.what, limit, figure, spread, target.state])
+        elif figure:
+            others.append([target.what, figure, spread])
     heads = ["measurement", "target", "result", "interval", "state"]
-    return [table(heads, rows), paragraph(SIGNIFICANCE), paragraph(ELSEWHERE)]
+    parts = [table(heads, rows), paragraph(SIGNIFICANCE), paragraph(ELSEWHERE)]
+    return parts + (["### Without a target", table(["measurement", "result", "interval"], others)] if others else [])
 
 
 def summary_parts(results: Results) -> list[str]:

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import NamedTuple
 
-from compare import delays, few_clients, footprint, queues, throughput
+from compare import delays, few_clients, footprint, queues, throughput, waitaof
 from compare.contenders import Bench
 from compare.results import Case, Table
 
@@ -45,6 +45,16 @@ SECTIONS = {
         throughput.cluster_aware_client,
         "Three nodes, cluster-aware client",
         f"{THREE_NODES} A third of the clients connect to each of three leaders, and use one hash tag of its shard.",
+    ),
+    "cluster-waitaof": Kind(
+        waitaof.measure,
+        "Three nodes, Valkey with WAITAOF",
+        "CPU time of all three servers per SET; lower is better. kvorum has one shard, and Valkey a primary and two replicas "
+        "with `appendfsync always`. After each SET, Valkey's client waits for `WAITAOF 1 1 0`, so that two of three servers "
+        "have synced the write, as in kvorum. WAITAOF is sent in a pipeline with the SET or after its reply, whichever costs "
+        "Valkey less in that row. Unlike kvorum, Valkey can still lose such a write in a failover. The asynchronous client "
+        "sends only the SET.",
+        has_rounds=True,
     ),
     "cluster-growth": Kind(
         throughput.more_nodes,

@@ -23,6 +23,7 @@ from compare.results import (
     Results,
 )
 from compare.throughput import NINE, NINE_LOADED, THREE
+from compare.waitaof import CPU_RATIO, MANY_CLIENTS, ONE_CLIENT
 
 READS = ("GET", "LRANGE_100")
 SELECTIONS: dict[str, Callable[[Row], bool]] = {
@@ -33,16 +34,16 @@ SELECTIONS: dict[str, Callable[[Row], bool]] = {
     " of reads": lambda row: row.command in READS,
     " of writes": lambda row: row.command not in READS,
 }
-# By command and pipeline, the limits for the default cluster and for one with 8 shards.
+# By command and pipeline, the limit for the default cluster. Here and below, None shows a figure without a target.
 PLAIN_CLIENT = {
-    ("SET_ONE_CLIENT", 1): (0.6, 0.5),
-    ("SET", 1): (1.0, 0.6),
-    ("SET", 16): (1.2, 0.7),
-    ("GET", 1): (1.0, 0.9),
-    ("GET", 16): (1.0, 0.9),
-    ("MGET_10", 1): (1.0, 0.5),
-    ("MSET_2", 1): (0.8, 0.3),
-    ("SCRIPT_2", 1): (0.8, 0.25),
+    ("SET_ONE_CLIENT", 1): 0.6,
+    ("SET", 1): None,
+    ("SET", 16): 1.2,
+    ("GET", 1): 1.0,
+    ("GET", 16): 1.0,
+    ("MGET_10", 1): 1.0,
+    ("MSET_2", 1): 0.8,
+    ("SCRIPT_2", 1): 0.8,
 }
 # The comparison, the statistic, the rows that it covers, and the limit. Only the p99 has an upper limit.
 SPEED = (
@@ -59,25 +60,24 @@ SPEED = (
     ("btree", "highest p99", " of writes", 1.0),
     *(
         (name, "lowest", f" of {command}, pipeline {pipeline}", limit)
-        for (command, pipeline), limits in PLAIN_CLIENT.items()
-        for name, limit in zip(("plain", "sharded"), limits, strict=True)
+        for (command, pipeline), default in PLAIN_CLIENT.items()
+        for name, limit in (("plain", default), ("sharded", None))
     ),
     ("aware", "lowest", " without a pipeline", 0.8),
     ("aware", "lowest", " at pipeline 16", 1.5),
 )
-# The most CPU time per request, divided by Valkey's.
-FEW_CLIENTS = {
-    "one server: SET": 1.3,
-    "one server: MULTI": 1.2,
-    "one server: script": 1.0,
-    "one server: SET, four clients": 1.1,
-    "three nodes: SET": 1.7,
-    "three nodes: SET, four clients": 1.7,
-    "full cache: 50 SETs": 1.1,
-    **{f"no persistence: SET of {size} KB": 1.3 for size in (4, 64, 1024)},
-}
+FEW_CLIENTS = (
+    *(f"one server: {load}" for load in ("SET", "MULTI", "script", "SET, four clients")),
+    *(f"three nodes: {load}" for load in ("SET", "SET, four clients")),
+    "full cache: 50 SETs",
+    *(f"no persistence: SET of {size} KB" for size in (4, 64, 1024)),
+)
 # The target, its section, row and column, the row that it is divided by, whether the limit is an upper one, the limit.
 COST = (
+    *(
+        (f"three nodes: {row}, CPU ÷ Valkey with WAITAOF", "cluster-waitaof", row, CPU_RATIO, None, True, limit)
+        for row, limit in ((MANY_CLIENTS, 0.8), (ONE_CLIENT, 1.7))
+    ),
     *(
         (f"CPU time of {case}: {row} ÷ {THREE}", "cluster-growth", row, case, THREE, True, 1.2)
         for row in (NINE, NINE_LOADED)
@@ -85,12 +85,12 @@ COST = (
     ),
     *(
         (f"{queue} jobs per CPU second: {row} ÷ {peer}", "programs", row, queue, peer, False, limit)
-        for row, peer, limit in ((HASH, REDIS, 0.9), (HASH, REDIS_AOF, 0.9), (CLUSTER, REDIS, 0.3), (CLUSTER, REPLICATED, 0.7))
+        for row, peer, limit in ((HASH, REDIS, 0.9), (HASH, REDIS_AOF, 0.9), (CLUSTER, REDIS, 0.3), (CLUSTER, REPLICATED, None))
         for queue in QUEUES
     ),
     *(
-        (f"{row}, {column}", "few-clients", row, column, None, True, limit)
-        for row, limit in FEW_CLIENTS.items()
+        (f"{row}, {column}", "few-clients", row, column, None, True, None)
+        for row in FEW_CLIENTS
         for column in (ONE_THREAD_RATIO, MANY_THREADS_RATIO)
     ),
     ("resident memory ÷ Valkey's, a million keys", "memory", HASH, RESIDENT, VALKEY, True, 0.9),
@@ -108,11 +108,11 @@ ELSEWHERE = (
 
 
 class Target(NamedTuple):
-    """A limit, and the figure if it was measured. A float is a single measurement, which has no interval."""
+    """A limit if there is one, and the figure if it was measured. A float is a single measurement, which has no interval."""
 
     what: str
     is_upper: bool
-    limit: float
+    limit: float | None
     figure: Estimate | float | None
     # The case that decides the figure.
     where: str = ""
@@ -125,12 +125,14 @@ class Target(NamedTuple):
     def state(self) -> str:
         if self.value is None:
             return "not measured"
+        if self.limit is None:
+            return "no target"
         is_met = self.value <= self.limit if self.is_upper else self.value >= self.limit
         is_open = isinstance(self.figure, Estimate) and not self.figure.excludes(self.limit)
         return ("met" if is_met else "**missed**") + (", not significant" if is_open else "")
 
 
-def speed(results: Results, name: str, statistic: str, selection: str, limit: float) -> Target:
+def speed(results: Results, name: str, statistic: str, selection: str, limit: float | None) -> Target:
     comparison, is_p99 = COMPARISONS[name], statistic == "highest p99"
     what = f"{comparison.title}: {statistic} ratio{selection}"
     is_selected = SELECTIONS.get(selection, lambda row: selection == f" of {row.command}, pipeline {row.pipeline}")

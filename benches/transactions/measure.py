@@ -54,8 +54,8 @@ class Report:
     def at_most(self, what: str, figure: float, limit: float, form: str) -> None:
         self.targets.append(row(what, form.format(figure), f"at most {form.format(limit)}", verdict(figure <= limit)))
 
-    def at_least(self, what: str, figure: float, limit: float, form: str) -> None:
-        self.targets.append(row(what, form.format(figure), f"at least {form.format(limit)}", verdict(figure >= limit)))
+    def without_target(self, what: str, figure: float, form: str) -> None:
+        self.targets.append(row(what, form.format(figure), "", ""))
 
     def compare(self, loads: dict[str, Callable[[], Figures]]) -> list[Figures]:
         """Runs the loads in turn in each round, because a machine's speed drifts. Returns the medians of each."""

@@ -54,7 +54,8 @@ def print_report(report: Report) -> None:
     print(f"Medians of {report.rounds} alternating rounds of {report.seconds:g} s.")
     print_table(
         "Targets",
-        "With many clients on few cores, latency is mostly time in queues. One client shows the protocol's own cost.",
+        "With many clients on few cores, latency is mostly time in queues. One client shows the protocol's own cost.\n"
+        "Figures that depend on the number of cores for the eight shards have no target.",
         ["measurement", "figure", "target", "state"],
         report.targets,
     )

@@ -10,9 +10,9 @@ import pytest
 from harness import ROOT
 
 sys.path.append(str(ROOT / "benches"))
-from compare import pages, paired, results, workload
+from compare import pages, paired, results, waitaof, workload
 from compare.comparisons import HEADLINES
-from compare.contenders import Contender, field_of
+from compare.contenders import Bench, Contender, field_of
 from compare.results import HASH, REDIS, REDIS_AOF, VALKEY, VALKEY_AOF, Case, Origin, Run, Section
 from compare.targets import targets
 
@@ -86,6 +86,13 @@ def test_targets_are_met_missed_or_not_measured(measured):
     assert {target.state for target in targets({})} == {"not measured"}
     del measured["hash"].cases[3]
     assert targets(measured)[0].state == "met, not significant"
+
+
+def test_a_figure_without_a_target_has_no_verdict():
+    measured = {"cluster-plain": Section(origin(), [case("SET", 1, [40] * 6)])}
+    with_target, without = pages.results_page(measured).split("### Without a target")
+    assert "of SET, pipeline 1 |" not in with_target
+    assert "of SET, pipeline 1 | 0.50 | 0.50 to 0.50 |\n" in without
 
 
 def test_a_section_replaces_only_itself(measured, tmp_path):
@@ -164,3 +171,24 @@ def test_gets_and_pops_find_their_data(server, monkeypatch):
     monkeypatch.setattr(workload, "additions", lambda *_: [])
     with pytest.raises(workload.Failed, match="left 0 elements"):
         workload.run(contender, "LPOP", 16, 3200, 1000)
+
+
+@pytest.mark.peer
+@pytest.mark.parametrize("write", [waitaof.set_then_wait, waitaof.set_and_wait_pipelined])
+def test_every_set_waits_for_a_replica(write, tmp_path, monkeypatch):
+    bench = Bench(1000, 1, 0.1, [1], directory=str(tmp_path))
+    with bench.stack:
+        valkey = bench.replicated_valkey()
+        primary, *replicas = valkey.servers
+        waitaof.run(valkey, write, 4, bench.seconds)
+        sets, waits = (field_of(primary, "commandstats", f"cmdstat_{name}").split(",")[0] for name in ("set", "waitaof"))
+        assert sets == waits != ""
+
+        for replica in replicas:
+            replica.freeze()
+        monkeypatch.setattr(waitaof, "REPLY_WITHIN_S", 1)
+        with pytest.raises(workload.Failed, match="does not answer"):
+            waitaof.run(valkey, write, 1, bench.seconds)
+        primary.call("CONFIG", "SET", "appendonly", "no")
+        with pytest.raises(workload.Failed, match="unexpected reply"):
+            waitaof.run(valkey, write, 1, bench.seconds)
