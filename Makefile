@@ -245,7 +245,7 @@ simulate: setup-build ## simulate raft groups under seeded faults (SIMULATIONS=5
 .PHONY: bench
 # The published figures are those of a single codegen unit, whatever the number of cores.
 # All published results come from the same program.
-bench bench-search bench-transactions bench-shards bench-large: export CODEGEN_UNITS := 1
+bench bench-scaling bench-search bench-transactions bench-shards bench-large: export CODEGEN_UNITS := 1
 bench: setup build ## throughput, CPU and memory beside Valkey, Redis and Kvrocks; writes the performance pages
 	benches/compare/run.py $(ARGS)
 
@@ -262,8 +262,12 @@ bench-ageing: setup build ## resident memory under churn and after deletions, be
 	benches/ageing/run.py $(ARGS)
 
 .PHONY: bench-scaling
-bench-scaling: setup build ## cost per job and capacity on three, four and six nodes
+bench-scaling: setup $(if $(KVORUM_BIN),,build) ## growth of throughput from 3 to 12 nodes, beside Valkey Cluster; writes benches/scaling/RESULTS.md
 	benches/scaling/run.py $(ARGS)
+
+.PHONY: bench-resizing
+bench-resizing: setup build ## cost per job and capacity on three, four and six nodes
+	benches/resizing/run.py $(ARGS)
 
 .PHONY: bench-cluster
 bench-cluster: setup build ## what a cluster costs, beside standalone and etcd

@@ -56,6 +56,12 @@ def cpu_seconds(server: Server) -> float:
     return own + (int(fields[13]) + int(fields[14])) / os.sysconf("SC_CLK_TCK")
 
 
+def cpu_seconds_of_others() -> float:
+    """The machine's CPU time, less that of this process and of its children that have ended."""
+    user, nice, system = map(int, Path("/proc/stat").read_text().split()[1:4])
+    return (user + nice + system) / os.sysconf("SC_CLK_TCK") - sum(os.times()[:4])
+
+
 def field_of(server: Server, section: str, name: str) -> str:
     with server.client() as client:
         return info(client, section).get(name, "")

@@ -21,6 +21,18 @@ def line(x1: float, y1: float, x2: float, y2: float, colour: str, width: int = 1
     return f'<line {ends} stroke="{colour}" stroke-width="{width}"/>'
 
 
+def document(title: str, legend: str, width: int, height: int, parts: list[str]) -> str:
+    head = [
+        f'<svg xmlns="http://www.w3.org/2000/svg" width="{width}" height="{height}" viewBox="0 0 {width} {height}" '
+        'font-family="Helvetica, Arial, sans-serif">',
+        f"<title>{escape(title)}</title>",
+        f'<rect width="{width}" height="{height}" fill="#ffffff"/>',
+        text(12, 26, f"kvorum: {title}", size=16),
+        text(12, 46, legend, colour=MUTED),
+    ]
+    return "\n".join([*head, *parts, "</svg>", ""])
+
+
 def panel(left: int, rows: list[Row], commands: list[str], lowest: int, highest: int) -> list[str]:
     """`lowest` and `highest` are the ends of the axis, as powers of two."""
 
@@ -58,16 +70,8 @@ def plot(title: str, rows: list[Row]) -> str:
         "Ratio of requests per second: above 1, kvorum is faster. "
         f"Dots are medians, and lines {rows[0].rate.confidence:.0%} confidence intervals."
     )
-    parts = [
-        f'<svg xmlns="http://www.w3.org/2000/svg" width="{width}" height="{height}" viewBox="0 0 {width} {height}" '
-        'font-family="Helvetica, Arial, sans-serif">',
-        f"<title>{escape(title)}</title>",
-        f'<rect width="{width}" height="{height}" fill="#ffffff"/>',
-        text(12, 26, f"kvorum: {title}", size=16),
-        text(12, 46, legend, colour=MUTED),
-        *(text(LABELS - 14, TOP + LINE * (at + 0.5) + 4, command, "end") for at, command in enumerate(commands)),
-    ]
+    parts = [text(LABELS - 14, TOP + LINE * (at + 0.5) + 4, command, "end") for at, command in enumerate(commands)]
     for at, pipeline in enumerate(pipelines):
         of_panel = [row for row in rows if row.pipeline == pipeline]
         parts += panel(LABELS + at * (PANEL + GAP), of_panel, commands, lowest, highest)
-    return "\n".join([*parts, "</svg>", ""])
+    return document(title, legend, width, height, parts)

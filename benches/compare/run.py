@@ -6,7 +6,6 @@ otherwise 77 if one was skipped because its peer is unavailable. A missed target
 """
 
 import argparse
-import os
 import subprocess
 import sys
 import tempfile
@@ -21,7 +20,7 @@ from harness import CANNOT_RUN, ROOT, Disconnected, ReplyError, cache_dir, machi
 from peers import Unavailable
 
 from compare import pages, results
-from compare.contenders import Bench
+from compare.contenders import Bench, cpu_seconds_of_others
 from compare.results import Origin, Section
 from compare.sections import SECTIONS
 from compare.workload import COMMANDS, KEYS
@@ -66,12 +65,6 @@ def parse_options() -> argparse.Namespace:
     if options.trial and options.pages_only:
         parser.error("--pages-only cannot be a trial")
     return options
-
-
-def cpu_seconds_of_others() -> float:
-    """The machine's CPU time, less that of this process and of its children that have ended."""
-    user, nice, system = map(int, Path("/proc/stat").read_text().split()[1:4])
-    return (user + nice + system) / os.sysconf("SC_CLK_TCK") - sum(os.times()[:4])
 
 
 def measure(name: str, options: argparse.Namespace, build: str) -> Section:

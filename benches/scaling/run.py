@@ -1,138 +1,115 @@
 #!/usr/bin/env python3
-"""Grows a cluster with default settings from three nodes to four and six, and shrinks it again. Prints what that does to the cost of
-programs, to the spread of keys, and to the number of keys that fit."""
+"""Measures how throughput grows with the nodes, beside Valkey Cluster, and writes RESULTS.md with its plot.
+
+README.md describes the method. An error reply ends the run with exit status 1, and nothing is written. A missed target is no
+failure.
+"""
 
 import argparse
-import itertools
+import os
+import random
+import resource
+import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator
-from functools import partial
 from pathlib import Path
-from statistics import median
 
 HERE = Path(__file__).resolve().parent
 sys.path[:1] = [str(HERE.parent), str(HERE.parents[1] / "scripts")]
-from compare.contenders import Contender
-from compare.queues import QUEUES, jobs_per_cpu_second
-from harness import Cluster, ReplyError, info, leader_ports, machine, wait_until
+from builds import build_name
+from compare.contenders import Bench, cpu_seconds_of_others
+from harness import Disconnected, ReplyError, machine, raft_shards
 
-SIZES = (3, 4, 6, 3)
-ROUNDS, ROUND_S = 3, 0.5
-COST_MAX = 1.5
-# The least number of keys that fit, as a multiple of those on three nodes.
-CAPACITY_MIN = {3: 1.0, 4: 1.2, 6: 1.8}
-SPREAD_MAX = 1.1
-MAXMEMORY = "200mb"
+from scaling import clusters
+from scaling.growth import Results
+from scaling.loads import CLIENTS_PER_NODE, LOADS, TARGET_SIZES
+from scaling.measure import Rounds, measure
+from scaling.page import PLOT, page
+from scaling.plot import plot
 
-
-def resized(sizes: tuple[int, ...], settings: dict[str, str] | None = None) -> Iterator[Cluster]:
-    """The same cluster at each size, when it has settled."""
-    with tempfile.TemporaryDirectory(prefix="kvorum-bench-") as place:
-        cluster = Cluster(place, max(sizes), "auto", settings=settings)
-        nodes, first = cluster.nodes, cluster.nodes[0].address
-        cluster.nodes = nodes[: sizes[0]]
-        try:
-            cluster.start()
-            for size in sizes:
-                for node in nodes[len(cluster.nodes) : size]:
-                    cluster.cli("add-node", node.start().address, "--node", first, within_s=600)
-                for node in cluster.nodes[size:]:
-                    cluster.cli("remove-node", node.address, "--node", first, within_s=600)
-                    node.kill()
-                cluster.nodes = nodes[:size]
-                wait_until("the cluster has settled", lambda: cluster.status()["settled"], 600)
-                yield cluster
-        finally:
-            for node in nodes:
-                node.kill()
+LARGER_SIZES = [6, TARGET_SIZES[-1]]
+ROUNDS_MIN = 3
 
 
-def pipelines_per_cpu_second(contender: Contender) -> float:
-    count, before = 3000, contender.cpu_seconds()
-    with contender.servers[0].client() as client:
-        for first in range(0, 20 * count, 20):
-            replies = client.pipeline([("SETEX", f"page:{(first + at) % 5000}", 600, "x" * 100) for at in range(20)])
-            assert replies == ["OK"] * 20, replies
-    return count / (contender.cpu_seconds() - before)
+def parse_options() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--rounds", type=int, default=9, help="of each load (default: %(default)s)")
+    parser.add_argument("--seconds", type=float, default=0.4, help="of a round (default: %(default)s)")
+    parser.add_argument("--before", metavar="PATH", help="an earlier build of kvorum, to compare with on three nodes")
+    parser.add_argument("--build", help="what the page calls the build (default: the commit, or KVORUM_BIN's hash)")
+    parser.add_argument("--before-build", help="what the page calls the earlier build (default: its hash)")
+    parser.add_argument("--dir", default="/dev/shm", help="a file system in memory (default: %(default)s)")
+    trial = parser.add_argument_group("trials", f"These options, or fewer than {ROUNDS_MIN} rounds, write to a new directory.")
+    trial.add_argument("--trial", action="store_true", help="with the standard sizes")
+    trial.add_argument("--nodes", type=int, nargs="+", default=LARGER_SIZES, help="sizes beside three (default: 6 12)")
+    options = parser.parse_args()
+    if options.rounds < 1 or not 0 < options.seconds <= 60:
+        parser.error("--rounds must be at least 1, and --seconds above 0 and at most 60")
+    if any(size <= TARGET_SIZES[0] or size % clusters.REPLICAS for size in options.nodes):
+        parser.error("--nodes must be multiples of three, from six")
+    if options.before and not Path(options.before).is_file():
+        parser.error(f"no program at {options.before}")
+    if not Path(options.dir).is_dir():
+        parser.error(f"no directory at {options.dir}")
+    # Servers start in their own directories.
+    options.before = options.before and os.path.abspath(options.before)
+    options.trial |= options.nodes != LARGER_SIZES or options.rounds < ROUNDS_MIN
+    return options
 
 
-def row(*cells: object) -> None:
-    print(f"| {' | '.join(map(str, cells))} |", flush=True)
+def confine_to_one_core() -> None:
+    """The servers inherit this. Under SCHED_BATCH, a node that wakes up does not preempt the clients."""
+    os.sched_setaffinity(0, [max(os.sched_getaffinity(0))])
+    os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))
 
 
-def table(text: str, *titles: str) -> None:
-    print(f"\n{text}\n\n| {' | '.join(titles)} |\n|---|{'--:|' * (len(titles) - 1)}")
+def measure_size(bench: Bench, size: int, before: str | None) -> tuple[Rounds, int]:
+    """Also returns the number of shards that kvorum chose."""
+    with bench.stack:
+        ours = clusters.kvorum(bench, size)
+        contenders = [clusters.valkey(bench, size), ours]
+        if before:
+            with clusters.using(before):
+                contenders.append(clusters.kvorum(bench, size, clusters.EARLIER))
+        return measure(contenders, LOADS, bench.rounds, bench.seconds), len(raft_shards(ours.servers[0]))
 
 
-def costs() -> bool:
-    programs: dict[str, Callable[[Contender], float]] = {
-        f"{name} job": partial(jobs_per_cpu_second, program, round(rate * ROUND_S))
-        for name, (program, rate) in QUEUES.items()
-    }
-    programs["20 pipelined SETEX"] = pipelines_per_cpu_second
-    text = f"Milliseconds of CPU time on all nodes, median of {ROUNDS} rounds. The program connects to the leader of slot 0."
-    table(text, "program", *(f"{size} nodes" for size in SIZES), "most shards")
-    holds = True
-    for name, rate in programs.items():
-        figures, shards = [], 0
-        for cluster in resized(SIZES):
-            port = leader_ports(cluster.nodes[0])[0][2]
-            contender = Contender(name, sorted(cluster.nodes, key=lambda node: node.port != port))
-            figures.append(1000 / median(rate(contender) for _ in range(ROUNDS)))
-            shards = max(shards, len(cluster.status()["shards"]))
-        row(name, *(f"{it:.2f}" for it in figures), shards)
-        holds &= max(figures) <= COST_MAX * figures[0]
-    return holds
+def describe_builds(options: argparse.Namespace) -> str:
+    text = f"build {options.build or build_name()}"
+    if options.before:
+        with clusters.using(options.before):
+            text += f" and the earlier build {options.before_build or build_name()}"
+    return text
 
 
-def spread() -> bool:
-    table("Single keys are written one at a time.", "nodes", "shards", "keys on the fullest node, against the mean")
-    holds = True
-    for cluster in resized(SIZES):
-        with cluster.nodes[0].client() as client:
-            for number in range(10_000):
-                client.call("SET", f"key:{number}", number)
-        held = []
-        for node in cluster.nodes:
-            with node.client() as client:
-                held.append(int(info(client)["engine_hash"].split(",")[0].removeprefix("keys=")))
-        excess = max(held) * len(held) / sum(held)
-        row(len(held), len(cluster.status()["shards"]), f"{excess:.2f}")
-        holds &= excess <= SPREAD_MAX
-    return holds
-
-
-def capacity() -> bool:
-    table(f"Values of 1,000 bytes are written until `maxmemory {MAXMEMORY}` refuses one.", "nodes", "shards", "keys", "ratio")
-    numbers, counts, holds = itertools.count(), [], True
-    for cluster in resized(SIZES[:-1], {"maxmemory": MAXMEMORY}):
-        # The first refusal may be due to the log, which a pause shortens.
-        for _ in range(2):
-            with cluster.nodes[0].client() as client:
-                while True:
-                    replies = client.pipeline([("SET", f"key:{next(numbers)}", "x" * 1000) for _ in range(100)])
-                    if errors := [it for it in replies if isinstance(it, ReplyError)]:
-                        assert all("OOM" in str(it) for it in errors), errors
-                        break
-            time.sleep(3)
-        counts.append(cluster.nodes[0].call("DBSIZE"))
-        row(len(cluster.nodes), len(cluster.status()["shards"]), f"{counts[-1]:,}", f"{counts[-1] / counts[0]:.2f}")
-        holds &= counts[-1] >= CAPACITY_MIN[len(cluster.nodes)] * counts[0]
-    return holds
-
-
-def main() -> int:
-    sections = {section.__name__: section for section in (costs, spread, capacity)}
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--only", choices=sections, nargs="+", default=list(sections))
-    names = parser.parse_args().only
-    print("# From three nodes to four, six and three\n")
-    print("Made by `make bench-scaling`. {cpu}, {cores} cores for all nodes. Default settings.".format(**machine()))
-    results = [sections[name]() for name in names]
-    return int(not all(results))
+def main() -> None:
+    options = parse_options()
+    builds, bench = describe_builds(options), Bench(len(clusters.KEYS), options.rounds, options.seconds, [], directory=options.dir)
+    confine_to_one_core()
+    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+    random.seed(0)
+    results, shards, begun, others = Results({}), [], time.monotonic(), cpu_seconds_of_others()
+    for size in sorted({TARGET_SIZES[0], *options.nodes}):
+        results.by_size[size], count = measure_size(bench, size, options.before if size == TARGET_SIZES[0] else None)
+        shards.append(f"{count} on {size} nodes")
+        print(f"{size} nodes: done after {time.monotonic() - begun:.0f} s", flush=True)
+    other_load, host = max(0, cpu_seconds_of_others() - others) / (time.monotonic() - begun), machine()
+    origin = (
+        f"Written by `make bench-scaling`; do not edit. Measured {builds}, beside {', '.join(bench.peers)}, on {host['date']}. "
+        f"Medians of {bench.rounds} rounds of {bench.seconds:g} s, with {CLIENTS_PER_NODE} clients for each node. "
+        f"kvorum's shards: {', '.join(shards)}. Machine: {host['cpu']}, Linux {host['kernel']}; other processes used "
+        f"{other_load:.0%} of a core."
+    )
+    folder = Path(tempfile.mkdtemp(prefix="kvorum-trial-")) if options.trial else HERE
+    for name, text in {"RESULTS.md": page(results, origin), PLOT: plot(results)}.items():
+        (folder / name).write_text(text)
+    print(f"the results are in {folder / 'RESULTS.md'}")
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    try:
+        main()
+    # The harness reports a failed start as RuntimeError, and a wait in vain as AssertionError.
+    except (RuntimeError, AssertionError, ReplyError, Disconnected, OSError, subprocess.SubprocessError) as error:
+        sys.exit(f"FAILED: {error}")

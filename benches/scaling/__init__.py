@@ -1,0 +1,1 @@
+"""The benchmark of `make bench-scaling`: how throughput grows with the nodes."""
