@@ -51,6 +51,7 @@ mod running;
 mod settling;
 mod shared_reads;
 mod stalls;
+mod tolerance;
 mod trial;
 mod validated;
 mod ways;
@@ -115,6 +116,7 @@ pub(in crate::server) struct Driver {
     /// Gathers the other jobs that lock keys.
     short_jobs: gathering::Gathering<Vec<Member>>,
     shared_reads: shared_reads::SharedReads,
+    tolerance: tolerance::Tolerance,
     renewals: Renewals,
     is_ending: AtomicBool,
     pub(in crate::server) early_replies: EarlyReplies,
@@ -130,6 +132,7 @@ impl Default for Driver {
             gathering: gathering::Gathering::default(),
             short_jobs: gathering::Gathering::default(),
             shared_reads: shared_reads::SharedReads::default(),
+            tolerance: tolerance::Tolerance::default(),
             renewals: Renewals::default(),
             is_ending: AtomicBool::default(),
             early_replies: EarlyReplies::default(),

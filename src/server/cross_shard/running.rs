@@ -42,13 +42,13 @@ pub(super) fn submit(server: &Arc<Server>, members: Vec<Member>) {
         runtime::spawn(enter_with_leaders(Arc::clone(server), members));
     } else if members.len() > 1 && members.iter().all(|member| member.is_divisible) {
         if driver.gathering.join(members) {
-            runtime::spawn(enter_pipelines(Arc::clone(server)));
+            runtime::spawn_queued(Box::pin(enter_pipelines(Arc::clone(server))));
         }
     } else if !members.iter().all(|member| member.locks_keys) || !is_crowded() || members.is_empty() {
         // Jobs that lock whole slots are not gathered: a large group of them would often conflict with other nodes.
         enter(server, members);
     } else if driver.short_jobs.join(members) {
-        runtime::spawn(enter_short_jobs(Arc::clone(server)));
+        runtime::spawn_queued(Box::pin(enter_short_jobs(Arc::clone(server))));
     }
 }
 

@@ -58,7 +58,7 @@ pub(super) async fn read(server: &Arc<Server>, mut members: Vec<Member>, policy:
     if is_wanted && matches!(&members[..], [only] if may_share(only)) && !is_paused() {
         let (sender, returned) = oneshot::channel();
         if shared.gathering.join((members.remove(0), sender)) {
-            runtime::spawn(read_gathered(Arc::clone(server)));
+            runtime::spawn_queued(Box::pin(read_gathered(Arc::clone(server))));
         }
         members.extend(returned.await);
     }

@@ -114,8 +114,9 @@ pub(super) async fn drive(
         hints: RetryHints::default(),
     };
     let (mut rounds, begun, mut was_lost) = (Rounds::default(), clock::instant(), false);
-    let (wait_max, mut outranked) = (width.map_or(Duration::MAX, patience), 0);
+    let mut outranked = 0;
     loop {
+        let wait_max = width.map_or(Duration::MAX, |width| patience(width) + server.driver.tolerance.extra());
         let routes = rounds.next(server, &transaction.slots, deadline).await;
         // A single lost response is no reason to split the group: the next round searches for that leader.
         let (mut is_held_up, mut may_queue) = (routes.is_err(), false);
@@ -133,7 +134,7 @@ pub(super) async fn drive(
                 may_queue = attempt.is_outranked && failure == Failure::Conflict && outranked <= OUTRANKED_MAX;
                 // Under overload, the group's parts would cost far more than the whole group, and slow down others.
                 let stays_whole = || begun.elapsed() < OVERLOAD_PATIENCE && is_overloaded(server);
-                is_held_up = failure == Failure::Conflict && !stays_whole();
+                is_held_up = failure == Failure::Conflict && !may_queue && !stays_whole();
                 // Waiting for the lost response may have used up most of the time, so leave enough for another attempt.
                 if matches!(failure, Failure::NoLeader(_) | Failure::Void) && !std::mem::replace(&mut was_lost, true) {
                     deadline = deadline.max(clock::instant() + RETRY_TIME_MIN);
@@ -164,8 +165,9 @@ impl Transaction<'_> {
     async fn attempt(&mut self, attempt: &mut Attempt) -> Result<Vec<Answered>, Failure> {
         let (server, wanted) = (self.server, attempt.routes.divide(self.slots.iter().copied()));
         self.check_clients(&attempt.routes, &wanted)?;
-        let mut need = Need::of_batch(self.batch);
-        attempt.lag_max = stalls_of(self.batch).map(stalls::lag_max);
+        let (mut need, begun, tolerance) = (Need::of_batch(self.batch), clock::instant(), &server.driver.tolerance);
+        let lag_max = |stalls| stalls::lag_max(stalls) + tolerance.extra();
+        attempt.lag_max = stalls_of(self.batch).map(lag_max);
         if self.locks_keys {
             attempt.restrict_to(&names_of(self.batch));
         }
@@ -178,7 +180,7 @@ impl Transaction<'_> {
                 attempt.lock(&wanted).await?;
             }
             self.grow();
-            attempt.lag_max = stalls_of(self.batch).map(stalls::lag_max);
+            attempt.lag_max = stalls_of(self.batch).map(lag_max);
             need = Need::of_batch(self.batch);
             attempt.lock(&wanted).await?;
             FailPoint::DriverLocked.reach();
@@ -187,7 +189,9 @@ impl Transaction<'_> {
         }
         let answers = match need {
             Need::Trial => self.commit_tried(attempt).await?,
-            Need::Nothing | Need::Locks => self.commit_untried(attempt, wanted).await?,
+            Need::Nothing | Need::Locks => {
+                self.commit_untried(attempt, wanted).await.inspect(|_| tolerance.note_success(begun.elapsed()))?
+            }
         };
         let counters = &server.counters.cross_shard;
         let way = if locks_first { &counters.locked } else { &counters.direct };

@@ -17,6 +17,7 @@
 //! - While anything is locked, the shard's time does not go back, and no key moves to another engine.
 
 mod actions;
+mod arrivals;
 mod call;
 mod command;
 mod decision;
@@ -75,6 +76,7 @@ use trials::Trials;
 pub struct Locking {
     /// Changed by the state machine under the store's write lock. `renew` changes only the timestamps.
     known: RwLock<Known>,
+    arrivals: arrivals::Arrivals,
     line: Arc<Line>,
     trials: Trials,
     /// Notified when a request starts to wait for a lock.
@@ -228,6 +230,9 @@ impl Locking {
             self.line.enter(names, mode, holders)
         });
         if !ticket.is_granted() {
+            if matches!(mode, Mode::Ranked(_)) {
+                self.arrivals.note_contention();
+            }
             self.hasten_commits();
         }
         ticket

@@ -342,6 +342,7 @@ impl StepAdmission<'_> {
         if wanted.is_empty() {
             return Ok(None);
         }
+        let mode = self.mode();
         let lacking = || Vec::<Slot>::from_iter(wanted.iter().map(|it| it.slot()).filter(|&it| !shard.slots.owns(it)));
         let arriving = lacking();
         if !arriving.is_empty() && !shard.slots.wait_for_take(&arriving).await {
@@ -354,8 +355,9 @@ impl StepAdmission<'_> {
             }
             tokio::time::sleep(TICK).await;
         }
-        let mode = self.mode();
+        let turn = if let Mode::Ranked(rank) = mode { shard.locks.arrivals.turn(rank).await } else { None };
         let ticket = shard.locks.take_ticket(wanted.clone(), mode);
+        drop(turn);
         if matches!(mode, Mode::Ranked(own) if ticket.awaited > own && !ticket.is_granted()) {
             let awaited = ticket.awaited;
             return Err(if awaited == Rank::UNRANKED { self.busy() } else { Response::Outranked(awaited.number) });
