@@ -27,6 +27,8 @@ const PURGE_INTERVAL: Duration = Duration::from_millis(20);
 /// A pass starts when it could free more than the used memory divided by this, and more than [`GAIN_MIN_BYTES`].
 const GAIN_DIVISOR: u64 = 16;
 const GAIN_MIN_BYTES: u64 = 1 << 20;
+/// Data is being removed while the used memory falls by more than itself divided by this between two samples.
+const FALL_DIVISOR: u64 = 256;
 /// Bounds of the time for which the fragmentation left by a pass counts as unavoidable. The time doubles with each
 /// unproductive pass. It is finite because the cause may have been a snapshot that shared the data.
 const RETRY_MIN: Duration = Duration::from_secs(10);
@@ -39,13 +41,20 @@ struct Schedule {
     unavoidable_bytes: u64,
     /// When `unavoidable_bytes` expires, and the current backoff.
     retry: Option<(Instant, Duration)>,
+    /// The used and the fragmented bytes at the last call of `is_due`.
+    last_sample: (u64, u64),
 }
 
 impl Schedule {
     fn is_due(&mut self, now: Instant, used_bytes: u64, fragmented_bytes: u64) -> bool {
         let is_outdated = self.retry.is_some_and(|(at, _)| at <= now);
         self.unavoidable_bytes = if is_outdated { 0 } else { self.unavoidable_bytes.min(fragmented_bytes) };
-        fragmented_bytes - self.unavoidable_bytes > (used_bytes / GAIN_DIVISOR).max(GAIN_MIN_BYTES)
+        let (was_used, was_fragmented) = std::mem::replace(&mut self.last_sample, (used_bytes, fragmented_bytes));
+        // A pass would move data that is about to be removed. Waiting is harmless while the resident memory stays level.
+        let margin = used_bytes / FALL_DIVISOR;
+        let is_draining =
+            used_bytes + margin < was_used && used_bytes + fragmented_bytes <= was_used + was_fragmented + margin;
+        !is_draining && fragmented_bytes - self.unavoidable_bytes > (used_bytes / GAIN_DIVISOR).max(GAIN_MIN_BYTES)
     }
 
     /// Records a finished pass. The bytes that it moved are not counted as unavoidable: after a productive pass, the
@@ -53,8 +62,8 @@ impl Schedule {
     fn note_pass(&mut self, now: Instant, moved_bytes: u64, fragmented_bytes: u64) {
         let failed_attempts = self.retry.filter(|_| moved_bytes < GAIN_MIN_BYTES);
         let pause = failed_attempts.map_or(RETRY_MIN, |(_, pause)| RETRY_MAX.min(2 * pause));
-        *self =
-            Self { unavoidable_bytes: fragmented_bytes.saturating_sub(moved_bytes), retry: Some((now + pause, pause)) };
+        self.unavoidable_bytes = fragmented_bytes.saturating_sub(moved_bytes);
+        self.retry = Some((now + pause, pause));
     }
 }
 
@@ -177,6 +186,14 @@ mod tests {
     use super::*;
 
     const MIB: u64 = 1 << 20;
+
+    #[test]
+    fn a_pass_waits_while_data_is_removed_unless_the_resident_memory_grows() {
+        let (mut schedule, now) = (Schedule::default(), clock::instant());
+        let samples = [(200, 0), (180, 20), (160, 40), (150, 70), (140, 80), (140, 80)];
+        let due = samples.map(|(used, fragmented)| schedule.is_due(now, used * MIB, fragmented * MIB));
+        assert_eq!(due, [false, false, false, true, false, true]);
+    }
 
     #[test]
     fn passes_repeat_while_they_move_much_and_back_off_when_they_cannot() {
