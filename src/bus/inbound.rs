@@ -13,7 +13,7 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use tokio::io::ReadHalf;
+use tokio::io::{ReadHalf, WriteHalf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::coop::{consume_budget, has_budget_remaining};
 use tokio::time::Instant;
@@ -24,7 +24,7 @@ use super::link::Counters;
 use super::lobby::Lobby;
 use super::outbox::{Outbox, Urgency, write_frames};
 use super::socket::{Listener, Socket};
-use super::stand_in::Sender;
+use super::stand_in::Watched;
 use super::stream::{BusStream, FrameReader};
 use super::{Answer, BoxFuture, Bus, Class, Incoming, PANICKED, Shared};
 use crate::limits::{
@@ -59,8 +59,8 @@ pub(super) struct Inbound {
     /// process is paused.
     silent_checks: AtomicU32,
     outbox: Outbox,
-    /// Weak, so that requests in flight do not keep the socket open.
-    pub(super) sender: Weak<Sender>,
+    /// Set if the connection runs on the workers. Weak, so that requests in flight do not keep the socket open.
+    pub(super) watched: Weak<Watched>,
     /// The peer is in the same cluster. Otherwise it is a guest.
     is_member: bool,
     has_ended: Arc<watch::Sender<bool>>,
@@ -106,9 +106,8 @@ impl Inbound {
         if let Ok(place) = Arc::clone(places).try_acquire_owned() {
             return place;
         }
-        let note_full = |is_full| self.sender.upgrade().inspect(|sender| sender.is_reader_full.store(is_full, Relaxed));
         let full_since = Instant::now();
-        note_full(true);
+        self.note_reader_full(true);
         let place = loop {
             tokio::select! {
                 place = Arc::clone(places).acquire_owned() => break place,
@@ -117,12 +116,30 @@ impl Inbound {
                 () = tokio::time::sleep(KEEPALIVE_INTERVAL), if full_since.elapsed() < FULL_MAX => self.pong(),
             }
         };
-        note_full(false);
+        self.note_reader_full(false);
         place.expect("the semaphore is never closed")
     }
 
+    /// Waits while the peer does not read its responses.
+    async fn wait_for_room(&self) {
+        let mut room = std::future::poll_fn(|context| self.outbox.poll_room(context));
+        if poll_once(Pin::new(&mut room)).is_pending() {
+            self.note_reader_full(true);
+            room.await;
+            self.note_reader_full(false);
+        }
+    }
+
+    fn note_reader_full(&self, is_full: bool) {
+        self.watched.upgrade().inspect(|watched| watched.is_reader_full.store(is_full, Relaxed));
+    }
+
     fn pong(&self) {
-        self.reply(&Header::plain(Kind::Pong), Kind::Pong, Body::default(), Urgency::Now);
+        self.send(&Header::plain(Kind::Pong));
+    }
+
+    pub(super) fn send(&self, header: &Header) {
+        self.reply(header, header.kind, Body::default(), Urgency::Now);
     }
 
     fn reply(&self, request: &Header, kind: Kind, body: Body, urgency: Urgency) {
@@ -198,7 +215,7 @@ async fn receive(shared: Arc<Shared>, doors: Arc<ConnectionLimits>, socket: Sock
             return shared.log_rejection(&from.to_string(), "the peer did not complete the handshake");
         }
     };
-    let (reader, sender, peer) = match greeted {
+    let (reader, writer, peer, watched) = match greeted {
         Ok(greeted) => greeted,
         Err(error) => return shared.log_rejection(&from.to_string(), &error.to_string()),
     };
@@ -214,19 +231,19 @@ async fn receive(shared: Arc<Shared>, doors: Arc<ConnectionLimits>, socket: Sock
         behind_since_ms: AtomicU64::new(u64::MAX),
         silent_checks: AtomicU32::new(0),
         outbox: Outbox::new(queue_max_bytes),
-        sender: Arc::downgrade(&sender),
+        watched: watched.as_ref().map(Arc::downgrade).unwrap_or_default(),
         is_member: peer.is_member,
         has_ended: Arc::new(watch::Sender::new(false)),
     });
     if !peer.is_member {
         let place = doors.guests.enter(from);
         tokio::select! {
-            () = serve(shared, inbound, reader, sender, changes) => {}
+            () = serve(shared, inbound, reader, writer, changes) => {}
             () = place.is_lost() => {}
         }
     } else if let Ok(_place) = doors.members.try_acquire() {
         shared.note_peer_connected(inbound.node);
-        serve(shared, inbound, reader, sender, changes).await;
+        serve(shared, inbound, reader, writer, changes).await;
     } else {
         shared.log_rejection(&from.to_string(), "too many connections from other nodes");
     }
@@ -247,7 +264,7 @@ async fn serve(
     shared: Arc<Shared>,
     inbound: Arc<Inbound>,
     reader: FrameReader<ReadHalf<BusStream>>,
-    sender: Arc<Sender>,
+    writer: WriteHalf<BusStream>,
     mut changes: watch::Receiver<u64>,
 ) {
     let mut has_ended = inbound.has_ended.subscribe();
@@ -261,7 +278,7 @@ async fn serve(
         // Cancel the requests here: they could otherwise start before the bus's thread has noticed the end.
         connection.has_ended.send_replace(true);
     }));
-    let writing = AbortOnDrop(spawn_on(runtime, write(Arc::clone(&inbound), sender)));
+    let writing = AbortOnDrop(spawn_on(runtime, write(Arc::clone(&inbound), writer)));
     tokio::select! {
         _ = has_ended.changed() => {}
         _ = reading => {}
@@ -270,15 +287,19 @@ async fn serve(
     }
 }
 
-async fn write(inbound: Arc<Inbound>, sender: Arc<Sender>) {
+async fn write(inbound: Arc<Inbound>, mut writer: WriteHalf<BusStream>) {
+    let watched = inbound.watched.upgrade();
+    let note_writing = |is_writing| watched.iter().for_each(|it| it.is_writing.store(is_writing, Relaxed));
     while let Some(frames) = inbound.outbox.take().await {
         inbound.counters.frames_out.fetch_add(frames.len() as u64, Relaxed);
-        let Ok(count) = write_frames(&mut *sender.writer.lock().await, &frames, || {}).await else { return };
+        note_writing(true);
+        let Ok(count) = write_frames(&mut writer, &frames, || {}).await else { return };
+        note_writing(false);
         inbound.counters.bytes_out.fetch_add(count, Relaxed);
     }
 }
 
-type Greeted = (FrameReader<ReadHalf<BusStream>>, Arc<Sender>, Peer);
+type Greeted = (FrameReader<ReadHalf<BusStream>>, WriteHalf<BusStream>, Peer, Option<Arc<Watched>>);
 
 async fn greet(shared: &Shared, socket: Socket) -> Result<Greeted, GreetingError> {
     let mut stream = BusStream::accepted(socket, shared.tls.as_ref()).await?;
@@ -292,9 +313,9 @@ async fn greet(shared: &Shared, socket: Socket) -> Result<Greeted, GreetingError
     let buffer = reader.into_buffer();
     drop(writer);
     let workers = shared.forward_runtime.get().filter(|_| peer.is_member && peer.class == Class::Forward);
-    let socket = workers.map(|workers| stream.move_to(workers)).transpose()?;
+    let watched = workers.map(|workers| stream.move_to(workers).map(Watched::new)).transpose()?;
     let (reader, writer) = tokio::io::split(stream);
-    Ok((FrameReader::after(buffer, reader, peer.frame_max_bytes()), Sender::new(writer, socket), peer))
+    Ok((FrameReader::after(buffer, reader, peer.frame_max_bytes()), writer, peer, watched))
 }
 
 async fn read(shared: Arc<Shared>, inbound: &Arc<Inbound>, mut reader: FrameReader<ReadHalf<BusStream>>) {
@@ -329,8 +350,7 @@ async fn read(shared: Arc<Shared>, inbound: &Arc<Inbound>, mut reader: FrameRead
         };
         // Yield regularly, because one read can deliver thousands of frames.
         consume_budget().await;
-        // Backpressure: stop reading while the peer does not read its responses.
-        std::future::poll_fn(|context| inbound.outbox.poll_room(context)).await;
+        inbound.wait_for_room().await;
         let is_request = match header.kind {
             Kind::Request => true,
             Kind::OneWay => false,
@@ -408,7 +428,7 @@ impl Future for Handling {
     }
 }
 
-fn poll_once<T>(future: Pin<&mut (dyn Future<Output = T> + Send)>) -> Poll<T> {
+fn poll_once<T>(future: Pin<&mut impl Future<Output = T>>) -> Poll<T> {
     // A no-op waker is enough, because a pending future is moved to a task that polls it again.
     future.poll(&mut Context::from_waker(Waker::noop()))
 }

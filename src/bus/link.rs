@@ -25,6 +25,7 @@ use super::frame::{Body, Header, Kind, OutFrame};
 use super::greeting::{self, GREETING_MAX_BYTES, GreetingError, Peer, within_step};
 use super::outbox::{Outbox, Urgency, write_frames};
 use super::socket::Socket;
+use super::stand_in;
 use super::stream::{BusStream, FrameReader};
 use super::{BusError, Class, PANICKED, Shared, Target};
 use crate::limits::BUS_FRAME_MAX_BYTES;
@@ -40,7 +41,7 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 /// A ping is sent after half of this time.
 const SILENCE_MAX: Duration = Duration::from_millis(1000);
 /// How long a write may make no progress before the connection is closed.
-pub(super) const STALLED_WRITE_MAX: Duration = Duration::from_secs(10);
+const STALLED_WRITE_MAX: Duration = Duration::from_secs(10);
 
 type Reply = Result<Bytes, BusError>;
 
@@ -232,6 +233,13 @@ impl Link {
         }
     }
 
+    /// Restarts the timers for silence and for a stalled write, because the peer has said why it does not read.
+    pub(super) fn excuse_silence(&self) {
+        let mut state = self.state.lock();
+        state.note_sign_of_life();
+        state.writing = state.writing.map(|_| Instant::now());
+    }
+
     pub(super) fn queued_bytes(&self) -> usize {
         self.outbox.queued_bytes()
     }
@@ -302,7 +310,7 @@ impl Link {
         // Run these on one task, so that anything that delays the reader also delays the watchdog, which then does not
         // blame the peer.
         let error = tokio::select! {
-            error = self.read(reader) => error,
+            error = self.read(shared, reader) => error,
             error = writing => error,
             () = self.watch() => io::ErrorKind::TimedOut.into(),
         };
@@ -352,7 +360,7 @@ impl Link {
     }
 
     /// Passes responses to their callers. Returns the error that ended the connection.
-    async fn read(&self, mut reader: FrameReader<tokio::io::ReadHalf<BusStream>>) -> io::Error {
+    async fn read(&self, shared: &Shared, mut reader: FrameReader<tokio::io::ReadHalf<BusStream>>) -> io::Error {
         loop {
             let heard = |count: usize| {
                 self.counters.bytes_in.fetch_add(count as u64, Relaxed);
@@ -374,6 +382,10 @@ impl Link {
                     why => BusError::Refused(why),
                 }),
                 Kind::Unserved => Err(BusError::Unserved(text(payload))),
+                Kind::Pong if header == stand_in::PONG => {
+                    shared.note_workers_held_up(&self.target);
+                    continue;
+                }
                 Kind::Pong => continue,
                 Kind::Hello | Kind::Request | Kind::OneWay | Kind::Ping => {
                     return io::Error::new(io::ErrorKind::InvalidData, "unexpected request on an outgoing connection");

@@ -110,15 +110,18 @@ pub const SERVICE_FIRST_FREE: u8 = 32;
 pub enum Class {
     /// Heartbeats, votes, probes and other small, urgent messages.
     Raft = 0,
-    /// Forwarded client commands and cache invalidations.
+    /// Forwarded client commands, and most other requests.
     Forward = 1,
     /// Snapshots and other large transfers.
     Bulk = 2,
-    /// Published messages, which must not wait for a busy worker. The peer sees a second connection of
+    /// Published messages, which must not wait for a busy worker of the sender. The peer sees a second connection of
     /// [`Class::Forward`].
     Publish,
     /// Log entries, which must not delay heartbeats. The peer sees a second connection of [`Class::Raft`].
     Append,
+    /// Polls for cache invalidations, which must not wait for a busy worker of either node. The peer sees a second
+    /// connection of [`Class::Bulk`].
+    Invalidations,
     /// An unknown class, dialled by a newer node.
     Other = 255,
 }
@@ -128,6 +131,7 @@ impl Class {
         match self {
             Class::Publish => Class::Forward as u8,
             Class::Append => Class::Raft as u8,
+            Class::Invalidations => Class::Bulk as u8,
             other => other as u8,
         }
     }
@@ -146,7 +150,7 @@ impl Class {
         match self {
             Class::Raft | Class::Append => "raft",
             Class::Forward | Class::Publish => "forward",
-            Class::Bulk => "bulk",
+            Class::Bulk | Class::Invalidations => "bulk",
             Class::Other => "other",
         }
     }
@@ -253,6 +257,13 @@ impl Shared {
     /// Returns the runtime for a connection of `class`.
     fn runtime_for(&self, class: Class) -> &Handle {
         self.forward_runtime.get().filter(|_| class == Class::Forward).unwrap_or(&self.runtime)
+    }
+
+    fn note_workers_held_up(&self, peer: &Target) {
+        let links = self.links.read();
+        let waiting =
+            links.iter().filter(|((target, class), _)| target == peer && class.code() == Class::Forward as u8);
+        waiting.for_each(|(_, link)| link.excuse_silence());
     }
 
     fn changes(&self) -> watch::Receiver<u64> {
@@ -370,8 +381,8 @@ impl Bus {
     /// Serves the connections of [`Class::Forward`] on the workers' runtime, so that their requests spread over its
     /// threads, and neither a request nor its response wakes raft's. Only the first call has an effect.
     pub fn forward_on(&self, runtime: Handle) {
-        if runtime.id() != self.runtime().id() && self.shared.forward_runtime.set(runtime).is_ok() {
-            crate::runtime::spawn_on(self.runtime(), stand_in::watch(Arc::clone(&self.shared)));
+        if runtime.id() != self.runtime().id() && self.shared.forward_runtime.set(runtime.clone()).is_ok() {
+            crate::runtime::spawn_on(self.runtime(), stand_in::watch(Arc::clone(&self.shared), runtime));
         }
     }
 

@@ -1,63 +1,59 @@
-//! Sends pongs for the incoming connections that run on the workers, while a slow command holds those up. The peer would
+//! Speaks for the incoming connections that run on the workers, while a slow command holds those up. The peer would
 //! otherwise take the node for dead, and lose the requests in flight.
+//!
+//! Such a connection may be in the middle of a frame, so its pongs take the peer's raft connection instead.
 
-use std::collections::VecDeque;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
-use tokio::io::WriteHalf;
-use tokio::sync::Mutex;
+use tokio::runtime::Handle;
 
-use super::Shared;
-use super::frame::{Body, Header, Kind, OutFrame};
+use super::frame::{Header, Kind};
 use super::inbound::{Inbound, KEEPALIVE_INTERVAL};
-use super::outbox::write_frames;
-use super::stream::BusStream;
+use super::{Class, Shared};
+use crate::runtime::spawn_on;
 
-/// The sending half of an incoming connection.
-pub(super) struct Sender {
-    pub(super) writer: Mutex<WriteHalf<BusStream>>,
-    /// A second descriptor of the socket, if the connection runs on the workers.
-    socket: Option<OwnedFd>,
-    /// The reader waits for requests in flight to complete, and decides itself whether to send pongs.
+/// A pong on behalf of the forwarding connections. Nodes below level 8 take it for an ordinary one.
+pub(super) const PONG: Header = Header { kind: Kind::Pong, service: 1, group: 0, request: 0 };
+
+/// What the bus's thread can see of a connection on the workers.
+pub(super) struct Watched {
+    /// A second descriptor of the socket.
+    socket: OwnedFd,
+    /// The reader waits for the peer, or for requests in flight, and not for a thread.
     pub(super) is_reader_full: AtomicBool,
+    pub(super) is_writing: AtomicBool,
     /// The number of frames that had been sent at the last check.
     frames_seen: AtomicU64,
 }
 
-impl Sender {
-    pub(super) fn new(writer: WriteHalf<BusStream>, socket: Option<OwnedFd>) -> Arc<Self> {
-        Arc::new(Self { writer: writer.into(), socket, is_reader_full: false.into(), frames_seen: 0.into() })
+impl Watched {
+    pub(super) fn new(socket: OwnedFd) -> Arc<Self> {
+        Arc::new(Self { socket, is_reader_full: false.into(), is_writing: false.into(), frames_seen: 0.into() })
     }
 
-    /// Returns whether a connection on the workers has work to do, and has sent nothing since the last call.
+    /// Returns whether the connection has work that only needs a thread, and has sent nothing since the last call.
     fn is_held_up(&self, inbound: &Inbound) -> bool {
-        let Some(socket) = self.socket.as_ref().filter(|_| !self.is_reader_full.load(Relaxed)) else { return false };
         let sent = inbound.counters.frames_out.load(Relaxed);
-        self.frames_seen.swap(sent, Relaxed) == sent
-            && (inbound.queued_bytes() > 0 || rustix::io::ioctl_fionread(socket).is_ok_and(|unread| unread > 0))
-    }
-
-    async fn pong(self: Arc<Self>) {
-        // A writer in the middle of a frame cannot be interrupted.
-        if let Ok(mut writer) = self.writer.try_lock() {
-            let pong = VecDeque::from([OutFrame::new(&Header::plain(Kind::Pong), Body::default())]);
-            // The connection's own task notices a broken socket.
-            drop(write_frames(&mut *writer, &pong, || {}).await);
-        }
+        let could_read =
+            || !self.is_reader_full.load(Relaxed) && rustix::io::ioctl_fionread(&self.socket).is_ok_and(|it| it > 0);
+        let could_write = || !self.is_writing.load(Relaxed) && inbound.queued_bytes() > 0;
+        self.frames_seen.swap(sent, Relaxed) == sent && (could_read() || could_write())
     }
 }
 
 /// Runs on the bus's thread until the bus is closed.
-pub(super) async fn watch(shared: Arc<Shared>) {
+pub(super) async fn watch(shared: Arc<Shared>, workers: Handle) {
     while !shared.is_closed() {
         tokio::time::sleep(KEEPALIVE_INTERVAL).await;
-        for inbound in shared.inbound.lock().iter() {
-            if let Some(sender) = inbound.sender.upgrade().filter(|sender| sender.is_held_up(inbound)) {
-                crate::runtime::spawn(tokio::time::timeout(super::link::STALLED_WRITE_MAX, sender.pong()));
-            }
+        let all = shared.inbound.lock();
+        for held_up in all.iter().filter(|it| it.watched.upgrade().is_some_and(|watched| watched.is_held_up(it))) {
+            let beside = all.iter().filter(|it| it.node == held_up.node && it.class == Class::Raft);
+            beside.for_each(|it| it.send(&PONG));
+            // While the worker that polled the sockets is busy, the others sleep until a task wakes one.
+            spawn_on(&workers, async {});
         }
     }
 }

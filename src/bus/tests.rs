@@ -480,7 +480,7 @@ async fn a_node_whose_workers_are_held_up_is_not_taken_for_dead() {
     b.serve(SLOW, Arc::new(move |_| Box::pin(std::future::ready(name_thread()))));
     let forward =
         || a.start_call(&NodeId(2).into(), Class::Forward, SLOW, 0, Body::default(), Urgency::Now).expect("queued");
-    assert_eq!(forward().await, Ok(Bytes::from("worker")));
+    a.call(&NodeId(2).into(), Class::Raft, SLOW, 0, Body::default(), Duration::from_secs(10)).await.expect("answered");
     let (begun, has_begun) = tokio::sync::oneshot::channel::<()>();
     workers.spawn(async move {
         drop(begun);

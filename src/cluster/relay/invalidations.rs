@@ -187,7 +187,7 @@ impl Listener {
         let (target, mut feed) = (peer.into(), 0u64);
         loop {
             let (bus, request) = (&self.node.bus, feed.to_le_bytes().to_vec());
-            let answer = bus.call(&target, Class::Forward, services::INVALIDATIONS, 0, request, LINGER).await;
+            let answer = bus.call(&target, Class::Invalidations, services::INVALIDATIONS, 0, request, LINGER).await;
             feed = answer.ok().and_then(|answer| self.receive(&answer).ok()).unwrap_or(0);
             if feed == 0 {
                 sleep(RETRY).await;

@@ -11,7 +11,7 @@ use crate::clock;
 
 /// The last transaction in a line waits about twice as long as the mean, and may use half of a limit for that.
 const FACTOR: u32 = 4;
-/// Keeps the limits below the two seconds after which leaders settle a transaction.
+/// A wait in a line ends after a second anyway, so more would only delay the requests beside a lost shard.
 const EXTRA_MAX: Duration = Duration::from_millis(1500);
 /// An older mean says nothing about the present.
 const MEAN_LASTS: Duration = Duration::from_secs(2);

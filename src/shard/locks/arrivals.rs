@@ -15,6 +15,8 @@ use crate::clock;
 
 /// Sorting costs two polls of the sockets, so it is done only for this long after a contended step.
 const CONTENTION_LASTS: Duration = Duration::from_secs(1);
+/// An older step that takes longer is held up by a slow command on its thread.
+const WAIT_MAX: Duration = Duration::from_millis(10);
 
 #[derive(Default)]
 pub(super) struct Arrivals(Mutex<State>);
@@ -51,16 +53,16 @@ impl Arrivals {
         // The first yield polls the sockets, and the second lets their readers run.
         tokio::task::yield_now().await;
         tokio::task::yield_now().await;
+        let until = tokio::time::Instant::now() + WAIT_MAX;
         loop {
             let woken = wake.notified();
             let is_behind = {
                 let waiting = &self.0.lock().waiting;
                 waiting.contains_key(&rank) && waiting.range(..rank).next().is_some()
             };
-            if !is_behind {
+            if !is_behind || tokio::time::timeout_at(until, woken).await.is_err() {
                 return Some(turn);
             }
-            woken.await;
         }
     }
 }
@@ -72,7 +74,7 @@ mod tests {
     use crate::runtime::join_all;
     use crate::types::NodeId;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn steps_that_arrive_together_are_sorted_once_there_is_contention() {
         let (arrivals, order) = (Arrivals::default(), Mutex::new(Vec::new()));
         let arrive = async |number| {
