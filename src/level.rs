@@ -97,7 +97,8 @@
 //! - The garbage row for the trimmed entries of a stream. Long strings are stored in pages.
 //! - SCAN iterates over a prefix of the B+ tree in key order, with its own cursors. The journal of the B+ tree's slot
 //!   index.
-//! - Locks on keys, in steps, guards and snapshots. The response `Outranked`. Slot leases cover all channels.
+//! - Locks on keys, in steps, guards and snapshots. The response `Outranked`. Slot leases cover all channels, and a
+//!   stopping node returns them.
 //!
 //! `CONTRIBUTING.md` explains how to add a level.
 

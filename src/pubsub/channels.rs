@@ -11,7 +11,9 @@ use tokio::time::Instant;
 use super::gaps::{Channels, Gap};
 use super::inbox::{Inbox, Subscription};
 use super::peer_queue::PeerQueue;
-use super::records::{self, COUNT, EVENT, GAP, GAP_OF_NODE, MESSAGE, RESET, Record, SHARD_MESSAGE, UNSENT};
+use super::records::{
+    self, COUNT, EVENT, GAP, GAP_OF_NODE, LEASE_RETURNED, MESSAGE, RESET, Record, SHARD_MESSAGE, UNSENT,
+};
 use super::remote_counts::RemoteCounts;
 use super::remote_topics::RemoteTopics;
 use super::slot_leases::{GrantedLeases, HeldLease, SlotBits};
@@ -164,6 +166,7 @@ impl PubSub {
                 Record::Reset => state.remote.hear(sender).reset(),
                 Record::Gap(gap) => state.close_subscribers(gap, "messages from another node were lost"),
                 Record::Unsent(channels) => state.close_subscribers_of(&Channels(channels.to_vec())),
+                Record::LeaseReturned => self.slot_leases.note_returned(sender.0),
                 Record::GapOfNode(node, gap) => {
                     state.peers.get(&node).inspect(|peer| peer.queue.note_gap(gap));
                 }
@@ -229,6 +232,15 @@ impl PubSub {
         let _no_publishing = self.state.lock();
         if let Some(slots) = peer.slot_lease.take_effect() {
             peer.queue.shorten(|chunk| records::without_unwanted(chunk, |channel| slots.contains(slot_of(channel))));
+        }
+    }
+
+    /// Gives up all leases for good, so that no subscription waits for this node once it has stopped.
+    pub(crate) fn return_slot_leases(&self) {
+        let state = self.state.lock();
+        state.peers.values().for_each(|peer| peer.slot_lease.retire());
+        if Level::ROUTED_MESSAGES.is_in_force() {
+            PeerQueue::push_to_all(state.peers.values().map(|peer| &peer.queue), || vec![LEASE_RETURNED]);
         }
     }
 

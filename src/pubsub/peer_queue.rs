@@ -158,14 +158,12 @@ impl PeerQueue {
         Some(chunk)
     }
 
-    /// Replaces each chunk with the records that `keep` returns for it.
-    pub(super) fn shorten(&self, keep: impl Fn(&[u8]) -> Vec<u8>) {
+    /// Replaces each chunk with the records that `keep` returns for it, if it returns any.
+    pub(super) fn shorten(&self, keep: impl Fn(&[u8]) -> Option<Vec<u8>>) {
         let mut state = self.state.lock();
         state.close_chunk();
         for (chunk, _) in &mut state.closed {
-            let kept = keep(chunk);
-            // An unchanged chunk may share its memory with other queues.
-            if kept.len() < chunk.len() {
+            if let Some(kept) = keep(chunk) {
                 *chunk = kept.into();
             }
         }

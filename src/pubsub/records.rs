@@ -1,4 +1,5 @@
-//! The records that nodes send each other. Types 2 to 4 need feature level 6, and types 5 to 7 need level 7.
+//! The records that nodes send each other. Types 2 to 4 need feature level 6, types 5 to 7 level 7, and
+//! type 8 level 8.
 //!
 //! ```text
 //! message           0 u8, or 1 for a shard channel | length varint, channel | length varint, message
@@ -8,6 +9,7 @@
 //! gap               5 u8 | `Missed` u8 | age in ms varint
 //! gap to pass on    6 u8 | node u64 | `Missed` u8 | age in ms varint
 //! unsent messages   7 u8 | length varint, `Channels`
+//! lease returned    8 u8
 //! ```
 
 use super::gaps::Gap;
@@ -24,6 +26,7 @@ pub(super) const RESET: u8 = 4;
 pub(super) const GAP: u8 = 5;
 pub(super) const GAP_OF_NODE: u8 = 6;
 pub(super) const UNSENT: u8 = 7;
+pub(super) const LEASE_RETURNED: u8 = 8;
 
 pub(super) enum Record<'a> {
     Message { code: u8, channel: &'a [u8], message: &'a [u8] },
@@ -32,6 +35,7 @@ pub(super) enum Record<'a> {
     Gap(Gap),
     GapOfNode(NodeId, Gap),
     Unsent(&'a [u8]),
+    LeaseReturned,
 }
 
 impl<'a> Record<'a> {
@@ -49,6 +53,7 @@ impl<'a> Record<'a> {
             GAP => Self::Gap(Gap::decode(reader)?),
             GAP_OF_NODE => Self::GapOfNode(NodeId(reader.u64()?), Gap::decode(reader)?),
             UNSENT => Self::Unsent(reader.sized()?),
+            LEASE_RETURNED => Self::LeaseReturned,
             _ => return Err(reader.error("an unknown kind of record")),
         })
     }
@@ -59,14 +64,16 @@ pub(super) fn is_routed(code: u8) -> bool {
     code == SHARD_MESSAGE || Level::ROUTED_MESSAGES.is_in_force()
 }
 
-/// Copies records, except the routed messages of channels that `is_wanted` rejects.
-pub(super) fn without_unwanted(records: &[u8], is_wanted: impl Fn(&[u8]) -> bool) -> Vec<u8> {
-    let (mut reader, mut kept) = (Reader::new(records, "queued records"), Vec::new());
+/// Copies records, except the routed messages of channels that `is_wanted` rejects. Returns `None` if there are no such.
+pub(super) fn without_unwanted(records: &[u8], is_wanted: impl Fn(&[u8]) -> bool) -> Option<Vec<u8>> {
+    let (mut reader, mut kept) = (Reader::new(records, "queued records"), None);
     while reader.remaining() > 0 {
-        let rest = &records[records.len() - reader.remaining()..];
+        let (before, rest) = records.split_at(records.len() - reader.remaining());
         match Record::decode(&mut reader).expect("this process has encoded the records") {
-            Record::Message { code, channel, .. } if is_routed(code) && !is_wanted(channel) => {}
-            _ => kept.extend_from_slice(&rest[..rest.len() - reader.remaining()]),
+            Record::Message { code, channel, .. } if is_routed(code) && !is_wanted(channel) => {
+                kept.get_or_insert_with(|| before.to_vec());
+            }
+            _ => kept.iter_mut().for_each(|kept| kept.extend_from_slice(&rest[..rest.len() - reader.remaining()])),
         }
     }
     kept

@@ -113,6 +113,12 @@ impl GrantedLeases {
         if state.patterns > 0 { SlotBits::all() } else { state.slots.clone() }
     }
 
+    pub(super) fn note_returned(&self, holder: NodeId) {
+        let mut state = self.state.lock();
+        state.current.remove(&holder);
+        state.outdated.remove(&holder);
+    }
+
     /// Returns the holder and expiry of each lease that must be revoked.
     pub fn outdated(&self) -> BTreeMap<NodeId, Instant> {
         let (mut state, now) = (self.state.lock(), Instant::now());
@@ -144,6 +150,8 @@ struct Held {
     is_revoked: bool,
     /// A message was published while there was no unexpired lease.
     is_needed: bool,
+    /// The node is stopping, and requests no further lease.
+    is_retired: bool,
 }
 
 impl HeldLease {
@@ -156,12 +164,16 @@ impl HeldLease {
 
     /// Gets a new lease from `request` if a message has needed one. Only one task may call this.
     pub async fn renew(&self, request: impl Future<Output = Option<SlotBits>>) {
-        if self.0.lock().is_needed {
+        {
+            let mut held = self.0.lock();
+            if !held.is_needed || held.is_retired {
+                return;
+            }
             // End the lease early, because the peer's clock may run faster.
-            *self.0.lock() = Held { end: Some(Instant::now() + SLOT_LEASE * 9 / 10), ..Held::default() };
-            let slots = request.await;
-            self.0.lock().granted = slots;
+            *held = Held { end: Some(Instant::now() + SLOT_LEASE * 9 / 10), ..Held::default() };
         }
+        let slots = request.await;
+        self.0.lock().granted = slots;
     }
 
     /// Puts a lease that has just arrived into effect, unless it has ended already. Returns its slots.
@@ -174,6 +186,11 @@ impl HeldLease {
     /// Releases the lease, including one that is still in flight.
     pub fn revoke(&self) {
         self.0.lock().is_revoked = true;
+    }
+
+    pub(super) fn retire(&self) {
+        let mut held = self.0.lock();
+        (held.is_revoked, held.is_retired) = (true, true);
     }
 
     /// Releases the lease unless it includes `slot`, or all slots if that is `None`.

@@ -1,6 +1,7 @@
 """Requests through different nodes do not conflict without need, and concurrent ones share entries and messages."""
 
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -89,6 +90,19 @@ def test_concurrent_requests_share_commits_and_messages(cluster):
         assert replies == [[None, *(f"{tag}{n}".encode() for tag in TAGS)] for n in range(len(clients))]
     # Alone, each takes two calls to three other leaders.
     assert bus(made, "cluster_stats_messages_sent") - before < 6 * waves * len(clients)
+
+
+def test_gathered_pipelines_of_all_nodes_take_turns_on_common_keys(cluster):
+    made, waves = cluster(nodes=4, shards=4, settings=SETTINGS), 8
+    made.wait_leaders_at_home()
+    clients = [node.client(timeout_s=60) for node in made.nodes for _ in range(16)]
+    for count in range(1, waves + 1):
+        # The clients with the same position on different nodes share their keys.
+        for number, client in enumerate(clients):
+            client.send(b"".join(client.encode(("INCR", f"{{{tag}}}{number % 16}")) for tag in TAGS))
+        replies = [[client.read() for _ in TAGS] for client in clients]
+        for first in range(16):
+            assert sorted(replies[first::16]) == [[4 * count - behind] * len(TAGS) for behind in (3, 2, 1, 0)]
 
 
 def test_a_lost_shard_fails_no_request_on_other_shards(cluster):
@@ -182,6 +196,19 @@ def test_a_message_goes_only_to_nodes_with_a_subscriber(cluster):
                 late.call(command, name)
                 publisher.call("PUBLISH", "late", "first")
                 assert late.read()[-1] == b"first"
+
+
+@pytest.mark.quiet
+def test_a_subscription_does_not_wait_for_a_publisher_that_has_stopped(cluster):
+    _, staying, leaving = leader_first(cluster(settings=SETTINGS))
+    with staying.client() as subscriber, leaving.client() as publisher:
+        subscriber.call("SUBSCRIBE", "news")
+        for _ in range(10):
+            assert publisher.call("PUBLISH", "news", "x") == 1 and subscriber.read()[2] == b"x"
+        assert leaving.stop() == 0
+        begun = time.monotonic()
+        subscriber.call("SUBSCRIBE", "other")
+        assert time.monotonic() - begun < 0.7
 
 
 WORKERS = {

@@ -86,6 +86,7 @@ impl ClusterNode {
     /// time learns of the gap from the others.
     pub async fn drain_messages(&self) {
         let (peers, deadline) = (self.factory.pubsub.peers(), tokio::time::Instant::now() + DRAIN_TIMEOUT);
+        self.factory.pubsub.return_slot_leases();
         let connected = peers.iter().filter(|(id, _)| self.is_connected(**id));
         join_all(Vec::from_iter(connected.map(|(_, peer)| peer.queue.drain(deadline)))).await;
         peers.keys().for_each(|&id| self.factory.pubsub.delegate_gap(id));
