@@ -14,7 +14,7 @@ from atomicity.appends import Appends, Skews
 from atomicity.bank import Bank
 from atomicity.load import Load
 from atomicity.queues import Sleepers
-from atomicity.registers import PlainRegisters, Registers
+from atomicity.registers import PlainRegisters, Registers, SlowRenewals
 from atomicity.rounds import FAULTS, Plan, Round, all_workloads, finish, plan
 from atomicity.stage import SETTINGS, SHARDS, Stage, check_no_panic, wait_unlocked
 from cases import FIXED_SEED, SEED, WIDE_DELAY_MS, WIDE_NODES, seed_of
@@ -27,15 +27,15 @@ ROUNDS_OF_A_CLUSTER = 20
 FREE_WITHIN_S = 3.5
 # For each defect, the faults and the workloads that may reveal it.
 PLANTED = {
-    "sweep-past-lock": (("pause", "transfer"), (Registers, Registers)),
+    "sweep-past-lock": (("transfer",), (SlowRenewals,)),
     "validate-ignores-locks": (("transfer", "pause"), (Registers, Bank, Appends)),
     "no-wake-after-unlock": (("transfer",), (Sleepers,)),
     "first-run-counts": (("transfer",), (Bank, Appends)),
     "guard-without-watches": (("transfer",), (Skews,)),
 }
 ROUNDS_TO_FIND = 100
-# Random rounds need minutes to hit this bug. `sweeps_stop_at_a_lock` in src/shard/locks/tests.rs plants it in `make test`.
-RARELY_HIT = {"sweep-past-lock": [pytest.mark.slow, pytest.mark.timeout(1800)]}
+# This bug needs slow scripts. `sweeps_stop_at_a_lock` in src/shard/locks/tests.rs plants it in `make test`.
+RARELY_HIT = {"sweep-past-lock": [pytest.mark.slow]}
 
 
 def long_groups():
@@ -135,3 +135,12 @@ def test_planted_defect_is_found(stage, defect):
             played.load = Load(cluster.nodes, workloads, FIXED_SEED + number)
             print(played.play())
     print(found.value)
+
+
+@pytest.mark.slow
+def test_keys_outlive_the_script_that_renews_them(stage):
+    cluster = stage("hash")
+    for number in range(3):
+        played = Round(cluster, Plan(FIXED_SEED + number, "transfer", "hash", "lease"))
+        played.load = Load(cluster.nodes, [SlowRenewals(f"round-{number}")], FIXED_SEED + number)
+        print(played.play())

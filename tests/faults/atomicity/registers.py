@@ -11,6 +11,7 @@ from .session import Failed, Session
 
 KEYS = 5
 LIFETIMES_MS = (1, 30)
+SLOW_LIFETIME_MS, SLOW_STEPS = 100, 30_000_000
 RENEW = """
 local renewed = {}
 for at, key in ipairs(KEYS) do renewed[at] = redis.call('PEXPIRE', key, ARGV[1]) end
@@ -86,3 +87,31 @@ class Registers(PlainRegisters):
         keys = session.chance.choice(self.groups)
         if (count := session.call("DEL", *keys)) not in (0, KEYS):
             raise Violation(f"mixture: DEL {' '.join(keys)} answered {count}")
+
+
+class SlowRenewals(Workload):
+    """Keys whose lifetime ends while the script that renews them is running."""
+
+    clients = 1
+
+    def __init__(self, prefix: str) -> None:
+        super().__init__(prefix)
+        self.numbers = itertools.count()
+        self.renewals = 0
+
+    def operations(self) -> Sequence[Operation]:
+        return [self.renew]
+
+    def renew(self, session: Session) -> None:
+        keys = self.names(next(self.numbers), KEYS)
+        session.call("MSETEX", KEYS, *(word for key in keys for word in (key, 1)), "PX", SLOW_LIFETIME_MS)
+        renewed = sum(session.call("EVAL", f"for _ = 1, {SLOW_STEPS} do end {RENEW}", KEYS, *keys, 3_600_000))
+        if (found := session.call("EXISTS", *keys)) != renewed:
+            raise Violation(f"lost write: a script renewed {renewed} of {keys}, and {found} exist")
+        self.renewals += bool(renewed)
+
+    def has_evidence(self) -> bool:
+        return self.renewals > 0
+
+    def check(self, session: Session) -> None:
+        self.renew(session)
