@@ -118,7 +118,7 @@ fn a_task_that_another_queue_wakes_stays_on_its_own_runtime() {
     let other_queue = RunQueue::start(other.handle()).unwrap();
     on_queue(1, async move |_| {
         let (sender, receiver) = tokio::sync::oneshot::channel();
-        other_queue.spawn_detached(Box::pin(async { drop(sender.send(std::thread::current())) }));
+        other_queue.start_task(Box::pin(async { drop(sender.send(std::thread::current())) })).detach();
         assert_eq!(receiver.await.unwrap().name(), Some("other"));
     });
 }
