@@ -1,6 +1,6 @@
 //! A blocking connection to a node.
 
-use std::io::{BufReader, Write};
+use std::io::{BufReader, ErrorKind, Write};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -44,6 +44,9 @@ pub struct Connection {
 
 /// Splits an address into host and port.
 pub(super) fn split(address: &str) -> Result<(&str, u16), AdminError> {
+    if address.contains(['@', '=']) {
+        return Err(AdminError::BadAddress("(not shown, because it may have a password)".to_owned()));
+    }
     let bad = || AdminError::BadAddress(address.to_owned());
     let (host, port) = address.rsplit_once(':').ok_or_else(bad)?;
     let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
@@ -132,12 +135,17 @@ impl Connection {
 
     /// Reads the next reply, which may be an error reply.
     pub(super) fn read(&mut self, limits: ReplyLimits) -> Result<Value, AdminError> {
-        let reply = ReplyDecoder::new(limits).read_from(&mut self.stream).map_err(|error| self.io_error(error))?;
+        let reply = ReplyDecoder::new(limits).read_from(&mut self.stream);
         let hint = if std::mem::take(&mut self.may_need_tls) {
             "; if this is a TLS port, pass --tls or --cacert (in a URL, use rediss://)"
         } else {
             ""
         };
+        // Redis resets a connection that sends plain text to its TLS port.
+        let reply = reply.map_err(|error| match error.kind() {
+            ErrorKind::ConnectionReset => self.io_error(std::io::Error::new(error.kind(), format!("{error}{hint}"))),
+            _ => self.io_error(error),
+        })?;
         reply.map_err(|error| self.strange(&format!("{error}{hint}")))
     }
 }
@@ -155,6 +163,7 @@ mod tests {
         for bad in ["", "host", "host:", ":7000", "host:70000", "host:x"] {
             assert!(split(bad).is_err(), "{bad}");
         }
+        assert!(!split("redis://:secret@host:7000").unwrap_err().to_string().contains("secret"));
     }
 
     #[test]

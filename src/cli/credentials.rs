@@ -12,6 +12,8 @@ use tokio_rustls::rustls::{ClientConnection, StreamOwned};
 
 use crate::certificates::{Failure, Names, Source, client_config, system_authorities};
 
+const WRONG_NAME_HINT: &str = "pass its name with --sni, or --source-any-name for the source of an import";
+
 /// A connection, with or without TLS.
 pub(super) trait Transport: Read + Write + Send {}
 
@@ -26,6 +28,8 @@ pub struct Credentials {
     /// The paths of the client certificate and its key.
     pub(super) identity: Option<(PathBuf, PathBuf)>,
     pub(super) server_name: Option<String>,
+    /// Any certificate from `authority` is accepted, whatever its names.
+    pub(super) ignores_name: bool,
 }
 
 impl Credentials {
@@ -56,7 +60,15 @@ impl Credentials {
         let file = |name| matches.get_one::<PathBuf>(name).cloned();
         let (authority, identity, server_name) = (file("cacert"), file("cert").zip(file("key")), text("sni"));
         let uses_tls = matches.get_flag("tls") || authority.is_some() || identity.is_some() || server_name.is_some();
-        Self { user: text("user"), password: text("password"), uses_tls, authority, identity, server_name }
+        Self {
+            user: text("user"),
+            password: text("password"),
+            uses_tls,
+            authority,
+            identity,
+            server_name,
+            ignores_name: false,
+        }
     }
 
     /// Wraps a connection to `host` in TLS, if that is enabled.
@@ -67,11 +79,15 @@ impl Credentials {
         let authorities = self.authority.clone().unwrap_or_else(system_authorities);
         let identity =
             self.identity.as_ref().map(|(certificate, key)| [Source("--cert", certificate), Source("--key", key)]);
-        let config = client_config(Source("--cacert", &authorities), Names::Checked, identity)?;
+        let names = if self.ignores_name { Names::Ignored } else { Names::Checked };
+        let config = client_config(Source("--cacert", &authorities), names, identity)?;
         let name = ServerName::try_from(self.server_name.as_deref().unwrap_or(host)).map_err(io::Error::other)?;
         let mut session = ClientConnection::new(config, name.to_owned()).map_err(io::Error::other)?;
         tcp.set_nodelay(true)?;
-        session.complete_io(&mut tcp).map_err(Failure::explain)?;
+        session.complete_io(&mut tcp).map_err(|error| match (Failure::of(&error), Failure::explain(error)) {
+            (Failure::WrongName, error) => io::Error::other(format!("{error}; {WRONG_NAME_HINT}")),
+            (_, error) => error,
+        })?;
         Ok(Box::new(StreamOwned::new(session, tcp)))
     }
 }

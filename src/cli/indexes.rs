@@ -26,7 +26,15 @@ fn listed(node: &mut Pipeline, args: &[&[u8]]) -> Result<Vec<Vec<u8>>, AdminErro
             super::terminal::print_error(format_args!("warning: search indexes are left out: {error}\n"));
             Ok(Vec::new())
         }
-        Err(AdminError::Refused { message, .. }) if contains_any_phrase(&message, &LACKS) => Ok(Vec::new()),
+        Err(AdminError::Refused { message, .. }) if contains_any_phrase(&message, &LACKS) => {
+            if let [b"FT.ALIASLIST", index] = args {
+                super::terminal::print_error(format_args!(
+                    "warning: the server cannot list the aliases of the search index {}; add any with FT.ALIASADD\n",
+                    crate::types::text::key(index)
+                ));
+            }
+            Ok(Vec::new())
+        }
         Ok(Value::Nil) => Ok(Vec::new()),
         Ok(_) => Err(node.strange(&format!("the reply to {} is not a list", args[0].escape_ascii()))),
         Err(error) => Err(error),

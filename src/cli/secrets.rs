@@ -13,6 +13,10 @@ fn is_secret_flag(name: &[u8]) -> bool {
     name == b"password" || name == b"source-password" || setting.is_some_and(|setting| setting.spec().sensitive)
 }
 
+fn has_credentials(url: &[u8]) -> bool {
+    url.contains(&b'@') || String::from_utf8_lossy(url).to_ascii_lowercase().contains("password=")
+}
+
 /// Finds the arguments that contain a secret. Returns the index of each, and the offset at which the secret starts.
 fn find(args: &[OsString]) -> Vec<(usize, usize)> {
     let mut found = Vec::new();
@@ -26,7 +30,7 @@ fn find(args: &[OsString]) -> Vec<(usize, usize)> {
         // A flag's first value may itself begin with dashes.
         if std::mem::take(&mut needs_value) || (takes_more && flag.is_none()) {
             found.push((index, 0));
-        } else if is_url(arg) && arg.contains(&b'@') {
+        } else if is_url(arg) && has_credentials(arg) {
             found.push((index, "redis".len()));
         }
         let Some(flag) = flag else { continue };
@@ -123,6 +127,7 @@ mod tests {
         assert_eq!(secrets("server --user a >b --RENAME-COMMAND c d --port 1"), ["a", ">b", "c", "d"]);
         assert_eq!(secrets("import --user b --password a dump.rdb"), ["a"]);
         assert_eq!(secrets("import --source-password a redis://b redis://:c@d"), ["a", "://:c@d"]);
+        assert_eq!(secrets("import other,Password=a"), [",Password=a"]);
         assert!(secrets("server --cluster-secret-file a --requirepass").is_empty());
     }
 }

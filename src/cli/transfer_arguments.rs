@@ -100,6 +100,8 @@ pub(super) fn import_command() -> Command {
         source("source-cert", "FILE", "Client certificate for the source").requires("source-key"),
         source("source-key", "FILE", "Private key of that certificate").requires("source-cert"),
         source("source-sni", "NAME", "Name in the source's certificates, if not its host"),
+        flag("source-any-name", "Accept any certificate from --source-cacert, also one without the source's name")
+            .requires("source-cacert"),
     ])
 }
 
@@ -158,6 +160,7 @@ fn source(matches: &ArgMatches) -> Result<(Option<Node>, Option<u16>), &'static 
         authority: path("source-cacert"),
         identity: path("source-cert").zip(path("source-key")),
         server_name: text("source-sni"),
+        ignores_name: matches.get_flag("source-any-name"),
         ..Credentials::default()
     };
     match url::parse(&operand.to_string_lossy(), given)? {

@@ -208,3 +208,9 @@ def test_rewrite_keeps_users_and_redis_reads_the_result(start, tmp_path):
     redis, names = start(text, kind="redis8"), ["save", "masterauth", "client-output-buffer-limit"]
     assert settings(redis, *names) == settings(node, *names)
     assert sorted(redis.call("ACL", "USERS")) == [b"app", b"default", b"new", b"shared"]
+
+
+def test_a_container_command_may_begin_with_redis_server(tmp_path):
+    (tmp_path / "defaults.toml").write_text('dir = "."\n')
+    assert check(tmp_path, "--defaults", "defaults.toml", "redis-server", "--appendonly", "yes").returncode == 0
+    assert check(tmp_path, "--defaults", "defaults.toml", "redis-server", "--appendonly", "maybe").returncode == 2

@@ -257,3 +257,29 @@ def test_a_live_import_keeps_its_keys_until_all_new_files_are_complete(server, p
     wait_until("the loss is noticed", lambda: "cannot be reached" in field(target, "import_problem"))
     target.call("REPLICAOF", "NO", "ONE", "FORCE")
     assert len(before) == 200 and contents(target) == before
+
+
+def test_search_indexes_come_from_valkey(server, proxy):
+    source, target = server(), server()
+    source.call("FT.CREATE", "docs", "SCHEMA", "unused", "TAG")
+    source.call("HSET", "doc:1", "topic", "Billing;Tax", "body", "running", "v", "aaaabbbb")
+    algorithm = ["name", "HNSW", "m", 16, "ef_construction", 200, "ef_runtime", 10]
+    vector = ["capacity", 10240, "dimensions", 2, "distance_metric", "COSINE", "size", "1", "data_type", "FLOAT32", "algorithm", algorithm]
+    fields = {
+        "topic": ["TAG", "SEPARATOR", ";", "CASESENSITIVE", "1", "size", "1", "sortable", "1"],
+        "body": ["TEXT", "WITH_SUFFIX_TRIE", "0", "NO_STEM", "1"],
+        "v": ["VECTOR", "index", vector],
+    }
+    attributes = [["identifier", name, "attribute", name, "user_indexed_memory", 8, "type", *rest] for name, rest in fields.items()]
+    described = ["index_name", "docs", "index_definition", ["key_type", "HASH", "prefixes", ["doc:"]], "attributes", attributes]
+    copy(proxy(source, b"FT.INFO", lambda _: described), target)
+    queries = {"@topic:{Tax}": 1, "@topic:{tax}": 0, "running": 1, "run": 0, "*=>[KNN 1 @v $v]": 1}
+    for query, count in queries.items():
+        assert target.call("FT.SEARCH", "docs", query, "PARAMS", 2, "v", "aaaabbbb", "DIALECT", 2)[0] == count, query
+
+
+def test_aliases_that_cannot_be_listed_are_named(server, proxy):
+    source = server()
+    source.call("FT.CREATE", "docs", "SCHEMA", "topic", "TAG")
+    url = proxy(source, b"FT.ALIASLIST", lambda _: ReplyError("ERR unknown command 'FT.ALIASLIST'"))
+    assert "cannot list the aliases" in copy(url, server())

@@ -59,6 +59,25 @@ def tls(tmp_path):
 
 
 @pytest.mark.peer
+def test_a_source_is_named_as_applications_name_it(server, tls):
+    source, target = server(tls | {"tls-auth-clients": "no"}, kind="redis8"), server()
+    source.call("SET", "key", 1)
+    source.call("ACL", "SETUSER", "app", "on", ">hunter2", "~*", "+@all")
+    authority, secure = tls["tls-cert-file"], f"app:hunter2@{HOST}:{tls['tls-port']}"
+    for operand, *options in [
+        [f'"redis://app:hunter2@{source.address}?db=0&family=0"'],
+        [f"{source.address},user=app,password=hunter2,ssl=False"],
+        [f"rediss://{secure}/0?ssl_cert_reqs=required&ssl_ca_certs={authority}"],
+        [f"rediss://{secure}", "--source-cacert", authority, "--source-sni", "other.example", "--source-any-name"],
+    ]:
+        target.call("FLUSHALL")
+        assert "hunter2" not in copy(operand, target, *options) and target.call("GET", "key") == b"1"
+    assert "TLS handshake failed" in copy(f"rediss://{secure}", target, "--source-cacert", authority, "--source-sni", "other.example", code=1)
+    assert "rediss://" in copy(f"redis://{secure}", target, code=1)
+    assert "hunter2" not in copy(f"REDIS_URL=redis://{secure}", target, code=2)
+
+
+@pytest.mark.peer
 @pytest.mark.parametrize("kind", ["redis8", "valkey", "redis"])
 def test_a_copy_needs_neither_replication_nor_a_plain_port(server, tls, kind):
     source, target = server(tls, kind=kind), server({"shards": 3})

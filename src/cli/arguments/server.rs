@@ -26,6 +26,8 @@ pub(super) fn parse(args: &[OsString]) -> Result<Invocation, clap::Error> {
             b"-h" | b"--help" => return Err(printed(&["server".as_ref(), OsStr::from_bytes(arg)])),
             b"-v" | b"-V" | b"--version" => return Err(printed(&["--version".as_ref()])),
             b"--" => continue,
+            // A container's command, written for Redis's image, follows the arguments of the entry point.
+            _ if sources.flags.is_empty() && sources.file.is_none() && is_server_program(arg) => continue,
             b"-" => Flag { name: "config".to_owned(), values: vec![arg.to_vec()] },
             b"-c" => Flag { name: "config".to_owned(), values: Vec::new() },
             [b'-', b'c', b'=', file @ ..] | [b'-', b'c', file @ ..] => {
@@ -71,6 +73,10 @@ pub(super) fn parse(args: &[OsString]) -> Result<Invocation, clap::Error> {
     gather_cluster_secrets(&mut sources.flags);
     sources.memory_limit_bytes = crate::server::monitoring::memory::container_limit();
     Ok(Invocation::Server { sources, only_checks })
+}
+
+fn is_server_program(arg: &[u8]) -> bool {
+    matches!(arg.rsplit(|&byte| byte == b'/').next(), Some(b"redis-server" | b"valkey-server" | b"redis-stack-server"))
 }
 
 /// Parses `name`, `name=value` or `name value …`.

@@ -1,4 +1,4 @@
-//! The `redis://` or `rediss://` URL of a server to copy from.
+//! The server to copy from, as applications name it: a `redis://` or `rediss://` URL, or a .NET connection string.
 
 use percent_encoding::percent_decode_str;
 use reqwest::Url;
@@ -6,38 +6,115 @@ use reqwest::Url;
 use crate::cli::{Credentials, Node};
 
 const DEFAULT_PORT: u16 = 6379;
+const FORM: &str = "the URL must be redis[s]://[USER:PASSWORD@]HOST[:PORT][/DB], with '/', '?', '#' and '%' in the password percent-encoded";
+/// Options that mark an operand as a connection string of StackExchange.Redis.
+const DOTNET_OPTIONS: [&str; 5] = ["password=", "user=", "ssl=", "abortconnect=", "defaultdatabase="];
 
-/// Returns whether an operand is a URL rather than a path. Any scheme counts, because a URL with a mistyped scheme may
+/// Returns whether an operand names a server rather than a file. Anything like a URL counts, because a mistyped one may
 /// contain a password too.
 pub(in crate::cli) fn is_url(operand: &[u8]) -> bool {
-    let scheme = operand.iter().take_while(|byte| byte.is_ascii_alphanumeric() || b"+-".contains(byte)).count();
-    scheme > 0 && operand[scheme..].starts_with(b"://")
+    let text = String::from_utf8_lossy(operand).to_ascii_lowercase();
+    let is_option = |part: &str| DOTNET_OPTIONS.iter().any(|name| unquoted(part).starts_with(name));
+    text.contains("://") || (text.contains([',', ';']) && text.split([',', ';']).any(is_option))
 }
 
-/// Parses a URL into a server and a database. Credentials in the URL override the `given` ones. Errors never quote the
-/// URL.
-pub(in crate::cli) fn parse(text: &str, given: Credentials) -> Result<(Node, Option<u16>), &'static str> {
-    const FORM: &str = "the URL must be redis[s]://[USER:PASSWORD@]HOST[:PORT][/DB], with '/', '?', '#' and '%' in the password percent-encoded";
-    let url = Url::parse(text).ok().filter(|url| url.query().is_none() && url.fragment().is_none()).ok_or(FORM)?;
-    if !matches!(url.scheme(), "redis" | "rediss" | "valkey" | "valkeys") {
-        return Err(FORM);
+/// Removes the quotes and spaces that come along from a `.env` file.
+fn unquoted(text: &str) -> &str {
+    let text = text.trim();
+    ['"', '\''].iter().find_map(|&quote| text.strip_prefix(quote)?.strip_suffix(quote)).unwrap_or(text)
+}
+
+/// A source whose parts are still being read.
+struct Source {
+    address: String,
+    credentials: Credentials,
+    db: Option<u16>,
+}
+
+impl Source {
+    fn of_url(text: &str, given: Credentials) -> Result<Self, &'static str> {
+        let url = Url::parse(text).ok().filter(|url| url.fragment().is_none()).ok_or(FORM)?;
+        if !matches!(url.scheme(), "redis" | "rediss" | "valkey" | "valkeys") {
+            return Err(FORM);
+        }
+        let address = format!("{}:{}", url.host_str().ok_or(FORM)?, url.port().unwrap_or(DEFAULT_PORT));
+        let db = Some(url.path().trim_matches('/')).filter(|db| !db.is_empty());
+        let decoded =
+            |part: &str| (!part.is_empty()).then(|| percent_decode_str(part).decode_utf8_lossy().into_owned());
+        let has_query_password = url.query_pairs().any(|(name, _)| name == "password");
+        let (user, password) = match (decoded(url.username()), url.password().and_then(decoded).or(given.password)) {
+            // As in redis-cli, a single word before the `@` is the password.
+            (password, None) if !has_query_password => (None, password),
+            both => both,
+        };
+        let uses_tls = matches!(url.scheme(), "rediss" | "valkeys");
+        let credentials = Credentials { user, password, uses_tls, ..given };
+        let mut source = Self { address, credentials, db: db.map(str::parse).transpose().map_err(|_| FORM)? };
+        url.query_pairs().try_for_each(|(name, value)| source.take_option(&name, &value))?;
+        Ok(source)
     }
-    let address = format!("{}:{}", url.host_str().ok_or(FORM)?, url.port().unwrap_or(DEFAULT_PORT));
-    let db =
-        Some(url.path().trim_matches('/')).filter(|db| !db.is_empty()).map(str::parse).transpose().map_err(|_| FORM)?;
-    let decoded = |part: &str| (!part.is_empty()).then(|| percent_decode_str(part).decode_utf8_lossy().into_owned());
-    let (user, password) = match (decoded(url.username()), url.password().and_then(decoded).or(given.password)) {
-        // As in redis-cli, a single word before the `@` is the password.
-        (password, None) => (None, password),
-        both => both,
-    };
-    let uses_tls = matches!(url.scheme(), "rediss" | "valkeys");
-    if !uses_tls && (given.authority.is_some() || given.identity.is_some() || given.server_name.is_some()) {
+
+    fn of_connection_string(text: &str, credentials: Credentials) -> Result<Self, &'static str> {
+        const FORM: &str = "a connection string must be HOST[:PORT],NAME=VALUE,...; use a URL if a value has a comma";
+        let mut parts = text.split(',').map(str::trim).filter(|part| !part.is_empty()).peekable();
+        let host = parts.next().filter(|host| !host.contains(['=', ';', '@'])).ok_or(FORM)?;
+        // Further hosts are other nodes of the same cluster.
+        while parts.next_if(|part| !part.contains('=')).is_some() {}
+        let mut source = Self { address: host.to_owned(), credentials, db: None };
+        for part in parts {
+            let (name, value) = part.split_once('=').ok_or(FORM)?;
+            source.take_option(name.trim(), value.trim())?;
+        }
+        if !host.contains(':') || host.ends_with(']') {
+            source.address += if source.credentials.uses_tls { ":6380" } else { ":6379" };
+        }
+        Ok(source)
+    }
+
+    /// Takes an option that says where or how to connect. The others only tune a client library.
+    fn take_option(&mut self, name: &str, value: &str) -> Result<(), &'static str> {
+        let (own, is) = (&mut self.credentials, |words: &[&str]| words.iter().any(|it| value.eq_ignore_ascii_case(it)));
+        match name.to_ascii_lowercase().as_str() {
+            "db" | "database" | "defaultdatabase" => {
+                let db = value.parse().map_err(|_| "the database must be a number")?;
+                if self.db.replace(db).is_some_and(|other| other != db) {
+                    return Err("the URL names two databases");
+                }
+            }
+            "user" | "username" => own.user = Some(value.to_owned()),
+            "password" => own.password = Some(value.to_owned()).filter(|it| !it.is_empty()),
+            "ssl" | "tls" => own.uses_tls |= is(&["true", "1", "yes"]),
+            "sslhost" => drop(own.server_name.get_or_insert_with(|| value.to_owned())),
+            "ssl_ca_certs" => drop(own.authority.get_or_insert_with(|| value.into())),
+            "ssl_certfile" | "ssl_keyfile" if own.identity.is_none() => {
+                return Err("pass the client certificate with --source-cert and --source-key");
+            }
+            "ssl_cert_reqs" => own.ignores_name |= is(&["none", "cert_none"]),
+            "ssl_check_hostname" => own.ignores_name |= is(&["false", "0", "no"]),
+            "servicename" | "sentinelmasterid" => return Err("name the master itself, not its Sentinels"),
+            // The `?` was part of a password, whose beginning would be taken for the host.
+            _ if name.contains('@') || value.contains('@') => return Err(FORM),
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+/// Parses an operand into a server and a database. Its credentials override the `given` ones. Errors never quote it.
+pub(in crate::cli) fn parse(text: &str, given: Credentials) -> Result<(Node, Option<u16>), &'static str> {
+    let text = unquoted(text);
+    let is_connection_string = !text.split(',').next().is_some_and(|first| first.contains("://"));
+    let Source { address, mut credentials, db } =
+        if is_connection_string { Source::of_connection_string(text, given) } else { Source::of_url(text, given) }?;
+    let Credentials { uses_tls, authority, identity, server_name, .. } = &credentials;
+    if !uses_tls && (authority.is_some() || identity.is_some() || server_name.is_some()) {
         return Err("the TLS options of the source need a rediss:// URL");
     }
+    // The system's CAs sign for anyone, so only the name tells their certificates apart.
+    credentials.ignores_name &= credentials.authority.is_some();
     // Omit the default user's name, because Redis 5 has no users.
-    let user = user.filter(|name| name != "default");
-    Ok((Node { address, credentials: Credentials { user, password, uses_tls, ..given } }, db))
+    credentials.user.take_if(|name| name == "default");
+    Ok((Node { address, credentials }, db))
 }
 
 #[cfg(test)]
@@ -51,7 +128,15 @@ mod tests {
             ("REDISS://me:a%2Fb@c@[::1]:7/3", ("[::1]:7", Some("me"), Some("a/b@c"), true, Some(3))),
             ("redis://:secret@host/", ("host:6379", None, Some("secret"), false, None)),
             ("redis://secret@host", ("host:6379", None, Some("secret"), false, None)),
+            (
+                " 'redis://me@host?db=2&family=0&password=a%26b' ",
+                ("host:6379", Some("me"), Some("a&b"), false, Some(2)),
+            ),
+            ("\"rediss://host/1?ssl_cert_reqs=CERT_REQUIRED&db=1\"", ("host:6379", None, None, true, Some(1))),
+            ("host,other,Password=a://b=,ssl=True,abortConnect=False", ("host:6380", None, Some("a://b="), true, None)),
+            ("[::1]:7, user=me, password=a, defaultDatabase=4", ("[::1]:7", Some("me"), Some("a"), false, Some(4))),
         ] {
+            assert!(is_url(text.as_bytes()), "{text}");
             let (Node { address, credentials: it }, db) = parse(text, Credentials::default()).unwrap();
             assert_eq!((address.as_str(), it.user.as_deref(), it.password.as_deref(), it.uses_tls, db), expected);
         }
@@ -62,8 +147,21 @@ mod tests {
             "redis://host/x",
             "redis://me:1/2@host",
             "redis://me:1#2@host",
+            "redis://me:1?2@host",
+            "redis://host/1?db=2",
+            "REDIS_URL=redis://:a@host",
+            "host,password=a,b",
+            "host;password=a",
         ] {
             assert!(is_url(bad.as_bytes()) && parse(bad, Credentials::default()).is_err(), "{bad}");
         }
+        assert!(!is_url(b"dump,version=2.rdb"));
+    }
+
+    #[test]
+    fn a_name_goes_unchecked_only_with_a_private_authority() {
+        let ignores = |text| parse(text, Credentials::default()).unwrap().0.credentials.ignores_name;
+        assert!(!ignores("rediss://host?ssl_cert_reqs=none") && !ignores("rediss://host?ssl_ca_certs=ca.pem"));
+        assert!(ignores("rediss://host?ssl_check_hostname=False&ssl_ca_certs=ca.pem"));
     }
 }

@@ -210,6 +210,35 @@ fn push_counted(command: &mut Vec<Vec<u8>>, name: impl Into<Vec<u8>>, words: Vec
     command.extend(words);
 }
 
+/// The entries of a field in Valkey's FT.INFO that are no part of its definition.
+const VALKEY_FIGURES: [&str; 4] = ["user_indexed_memory", "size", "capacity", "index"];
+
+/// Converts a field of Valkey's FT.INFO, which has nested lists and gives each flag a value.
+fn in_redis_layout(field: &Value) -> Option<Vec<Vec<u8>>> {
+    let (mut head, mut options, mut flags) = (Vec::new(), Vec::new(), Vec::new());
+    let mut lists = vec![elements(field)];
+    while let Some(list) = lists.pop() {
+        for entry in list.chunks(2) {
+            let (name, Some(value)) = (entry[0].text(), entry.get(1)) else {
+                flags.push(bytes(&entry[0]));
+                continue;
+            };
+            match name.to_ascii_lowercase().as_str() {
+                "index" | "algorithm" => lists.push(elements(value)),
+                "identifier" | "attribute" | "type" | "name" => head.extend([name.into(), bytes(value)]),
+                "sortable" if value.text() == "UNF" => flags.extend(["SORTABLE".into(), "UNF".into()]),
+                "casesensitive" | "no_stem" | "with_suffix_trie" | "sortable" | "unf" => {
+                    flags.extend((value.text() == "1").then(|| name.replace('_', "").to_ascii_uppercase().into()));
+                }
+                "dimensions" => options.extend(["DIM".into(), bytes(value)]),
+                figure if VALKEY_FIGURES.contains(&figure) => {}
+                _ => options.extend([name.into(), bytes(value)]),
+            }
+        }
+    }
+    (head.len() >= 6).then(|| [head, options, flags].concat())
+}
+
 /// Reconstructs the FT.CREATE command from a RESP2 reply to FT.INFO. Unsupported options are kept, so that FT.CREATE
 /// rejects them by name.
 pub(crate) fn command_from_info(info: &Value) -> Option<Vec<Vec<u8>>> {
@@ -227,7 +256,11 @@ pub(crate) fn command_from_info(info: &Value) -> Option<Vec<Vec<u8>>> {
     command.extend(part("index_options").map(words).unwrap_or_default());
     part("stopwords_list").inspect(|list| push_counted(&mut command, "STOPWORDS", words(list)));
     command.push("SCHEMA".into());
-    for attribute in elements(part("attributes")?).iter().map(words) {
+    for attribute in elements(part("attributes")?) {
+        // Only Valkey reports sizes with a field.
+        let is_valkey =
+            elements(attribute).iter().step_by(2).any(|name| VALKEY_FIGURES.contains(&name.text().as_str()));
+        let attribute = if is_valkey { in_redis_layout(attribute)? } else { words(attribute) };
         let [_, path, _, name, _, kind, options @ ..] = &attribute[..] else { return None };
         command.extend([path.clone(), "AS".into(), name.clone(), kind.clone()]);
         match options {

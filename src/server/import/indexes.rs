@@ -20,7 +20,7 @@ async fn ask(remote: &mut Remote, args: &[&[u8]]) -> Result<Value, Fault> {
 async fn listed(remote: &mut Remote, args: &[&[u8]]) -> Result<Vec<Vec<u8>>, Fault> {
     let reply = ask(remote, args).await?;
     if let Value::Error(error) = &reply
-        && !error.contains("unknown command")
+        && (args[0] == b"FT.ALIASLIST" || !error.contains("unknown command"))
     {
         tracing::warn!(command = quoted(args[0]), ?error, "import: search indexes or their aliases may be missing");
     }
