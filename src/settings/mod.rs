@@ -34,6 +34,7 @@ mod page;
 pub mod peers;
 mod redis;
 mod rewrite;
+pub(crate) mod search_options;
 mod spec;
 mod special;
 mod store;

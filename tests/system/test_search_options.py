@@ -5,7 +5,7 @@ import random
 import re
 
 import pytest
-from harness import ReplyError
+from harness import ReplyError, info, wait_until
 from test_search import WORDS, blob, create, found, put, random_query
 
 
@@ -171,6 +171,46 @@ def test_settings_change_the_defaults_and_limits(server):
     node.call("CONFIG", "SET", "search-max-search-results", 5)
     with pytest.raises(ReplyError, match="maximum of 5"):
         found(node)
+
+
+def test_options_written_for_the_module_apply(server, tmp_path):
+    (tmp_path / "redis.conf").write_text("loadmodule /modules/redisearch.so NOGC minprefix 1 TIMEOUT soon\n")
+    node = server({"config": tmp_path / "redis.conf"})
+    node.call("FT.CREATE", "i", "SCHEMA", "name", "TEXT")
+    node.call("HSET", "city", "name", "Oslo")
+    assert found(node, "o*") == ["city"]
+    assert node.call("FT.CONFIG", "SET", "MAXPREFIXEXPANSIONS", 10000) == node.call("FT.CONFIG", "SET", "ON_TIMEOUT", "fail") == "OK"
+    with pytest.raises(ReplyError, match="Invalid option"):
+        node.call("FT.CONFIG", "SET", "ON_TIMEOUT", "RETURN")
+
+
+@pytest.mark.heavy
+def test_the_longest_idle_cursors_make_way(server):
+    node = server()
+    node.call("FT.CREATE", "i", "SCHEMA", "n", "NUMERIC")
+    with node.client() as client:
+        client.pipeline([("HSET", number, "n", number, "text", "x" * 4000) for number in range(200)])
+
+    def open_cursor():
+        return node.call(*"FT.AGGREGATE i * LOAD * SORTBY 1 @n MAX 200 WITHCURSOR COUNT 1".split())[1]
+
+    def is_open(cursor):
+        with node.client() as client:
+            return not isinstance(client.pipeline([("FT.CURSOR", "READ", "i", cursor)])[0], ReplyError)
+
+    def memory(field):
+        with node.client() as client:
+            return int(info(client, "everything")[field])
+
+    cursors = [open_cursor() for _ in range(40)]
+    wait_until("the cursors are counted", lambda: memory("used_memory") > 30 << 20)
+    node.call("CONFIG", "SET", "maxmemory", memory("used_memory") - (10 << 20))
+    wait_until("cursors make way for writes", lambda: memory("search_cursors") < 40 and node.call("SET", "key", 1))
+    assert is_open(cursors[-1]) and not is_open(cursors[0])
+    node.call("CONFIG", "SET", "maxmemory", 0, "search-max-query-memory", "4mb")
+    assert is_open(wait_until("they make way for a new cursor", open_cursor))
+    node.call("FT.DROPINDEX", "i")
+    wait_until("they end with their index", lambda: memory("search_cursors") == 0)
 
 
 def test_changing_a_setting_needs_the_permission_for_config_set(server):

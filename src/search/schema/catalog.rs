@@ -69,6 +69,11 @@ impl Catalog {
         Ok(())
     }
 
+    /// Returns whether this index still exists, even if it was altered.
+    pub(crate) fn has(&self, index: &Definition) -> bool {
+        self.indexes.get(index.name()).is_some_and(|it| it.id == index.id)
+    }
+
     pub(crate) fn indexes(&self) -> impl ExactSizeIterator<Item = &Arc<Definition>> {
         self.indexes.values()
     }

@@ -5,23 +5,15 @@ use super::config;
 use crate::command::CommandError;
 use crate::resp::Protocol;
 use crate::search::quoted;
-use crate::settings::Setting;
+use crate::settings::search_options::{OPTIONS, is_in_effect_anyway, setting_of};
 use crate::types::glob;
-
-const OPTIONS: [(&str, Setting); 6] = [
-    ("DEFAULT_DIALECT", Setting::SearchDefaultDialect),
-    ("MAXAGGREGATERESULTS", Setting::SearchMaxAggregateResults),
-    ("MAXQUERYMEMORY", Setting::SearchMaxQueryMemory),
-    ("MAXSEARCHRESULTS", Setting::SearchMaxSearchResults),
-    ("MINPREFIX", Setting::SearchMinPrefix),
-    ("TIMEOUT", Setting::SearchTimeout),
-];
 
 pub(super) fn execute(call: &mut Call<'_>) -> Executed {
     match (call.subcommand().as_str(), &call.args[2..]) {
         ("GET", &[pattern]) => get(call, pattern),
-        ("SET", &[name, value]) => match OPTIONS.iter().find(|it| name.eq_ignore_ascii_case(it.0.as_bytes())) {
-            Some((_, setting)) => config::set(call, &[setting.spec().name.as_bytes(), value]),
+        ("SET", &[name, value]) => match setting_of(name) {
+            Some(setting) => config::set(call, &[setting.spec().name.as_bytes(), value]),
+            None if is_in_effect_anyway(name, value) => call.ok(),
             None => {
                 let known = OPTIONS.map(|it| it.0).join(", ");
                 Err(CommandError::Text(format!("ERR Invalid option `{}`; use one of {known}", quoted(name))))

@@ -1,6 +1,7 @@
 //! The cursors of FT.AGGREGATE. A cursor stays on the node that ran the command, and its ID identifies that node.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
@@ -17,6 +18,10 @@ use crate::types::{NodeId, ReadPolicy};
 /// A cursor ID is the low 16 bits of the node's ID, followed by this many random bits. It fits in a JavaScript number.
 const RANDOM_BITS: u32 = 36;
 const CURSORS_MAX: usize = 10_000;
+/// A cursor that has been idle for this long may be dropped for the sake of a new one, or of a write.
+const ABANDONED_AFTER: Duration = Duration::from_secs(1);
+/// Cursors may take `maxmemory` divided by this even if it is not free, because a cache is always full.
+const SHARE_DIVISOR: u64 = 16;
 
 fn mark(node: NodeId) -> u64 {
     node.0 & 0xffff
@@ -28,8 +33,26 @@ fn mark(node: NodeId) -> u64 {
 /// The limit leaves room for streaming cursors, and for writes below `maxmemory`. A cache is always full, so a small
 /// share of `maxmemory` is allowed in any case.
 pub(super) fn snapshots_max_bytes(server: &Server) -> usize {
-    let spare_bytes = (server.counters.budget.free_bytes() / 2).max(server.limits.memory_max_bytes.load(Relaxed) / 16);
+    let spare_bytes =
+        (server.counters.budget.free_bytes() / 2).max(server.limits.memory_max_bytes.load(Relaxed) / SHARE_DIVISOR);
     (Limits::current().memory_bytes / 8 * 7).min(spare_bytes as usize)
+}
+
+impl Server {
+    /// Drops the longest idle cursors if the last sample of the memory is near `maxmemory`, or above it.
+    pub(in crate::server) fn drop_cursors_for_memory(&self) {
+        let (budget, max_bytes) = (&self.counters.budget, self.limits.memory_max_bytes.load(Relaxed));
+        let share_bytes = (max_bytes / SHARE_DIVISOR) as usize;
+        let Some(lacking_bytes @ 1..) = share_bytes.checked_sub(budget.free_bytes() as usize) else { return };
+        let mut cursors = self.search.cursors.lock();
+        let (held_bytes, excess_bytes) = (cursors.bytes(), budget.used_bytes().saturating_sub(max_bytes) as usize);
+        if held_bytes > share_bytes {
+            let kept_bytes = held_bytes.saturating_sub(lacking_bytes + excess_bytes).max(share_bytes);
+            cursors.shrink_to(CURSORS_MAX, kept_bytes, Duration::ZERO);
+        } else if let Some(kept_bytes) = held_bytes.checked_sub(excess_bytes).filter(|_| budget.is_full()) {
+            cursors.shrink_to(CURSORS_MAX, kept_bytes, ABANDONED_AFTER);
+        }
+    }
 }
 
 pub(super) struct Cursor {
@@ -147,9 +170,27 @@ impl Cursors {
         [self.len(), CURSORS_MAX, self.0.values().filter(|it| it.0.index.id == index).count()]
     }
 
-    /// Checks the limits, and returns an unused ID for a new cursor.
-    pub(super) fn admit(&self, node: NodeId, cursor: &Cursor) -> Result<u64> {
+    /// Drops the longest idle cursors until the rest are within the limits, but none that was read within `idle_min`.
+    fn shrink_to(&mut self, count_max: usize, max_bytes: usize, idle_min: Duration) {
+        let mut bytes = self.bytes();
+        if self.len() <= count_max && bytes <= max_bytes {
+            return;
+        }
+        let idle = self.0.iter().filter(|(_, (_, used))| used.elapsed() >= idle_min);
+        let mut longest_first = BinaryHeap::from_iter(idle.map(|(&id, &(_, used))| Reverse((used, id))));
+        while (self.len() > count_max || bytes > max_bytes)
+            && let Some(Reverse((_, id))) = longest_first.pop()
+        {
+            bytes -= self.0.remove(&id).map_or(0, |(cursor, _)| cursor.bytes());
+        }
+    }
+
+    /// Makes room for a new cursor, and returns an unused ID for it.
+    pub(super) fn admit(&mut self, node: NodeId, cursor: &Cursor) -> Result<u64> {
         let max_bytes = Limits::current().memory_bytes;
+        if let Some(others_max_bytes) = max_bytes.checked_sub(cursor.bytes()) {
+            self.shrink_to(CURSORS_MAX - 1, others_max_bytes, ABANDONED_AFTER);
+        }
         if self.len() >= CURSORS_MAX || cursor.bytes() + self.bytes() > max_bytes {
             let mib = max_bytes >> 20;
             return invalid(format!(
@@ -165,9 +206,9 @@ impl Cursors {
         self.0.remove(&id);
     }
 
-    /// Deletes the cursors that have been idle for too long. Returns whether any remain.
-    pub(super) fn expire(&mut self) -> bool {
-        self.0.retain(|_, (cursor, used)| used.elapsed() < cursor.idle_max);
+    /// Deletes the cursors that have been idle for too long, or whose index is gone. Returns whether any remain.
+    pub(super) fn expire(&mut self, exists: impl Fn(&Definition) -> bool) -> bool {
+        self.0.retain(|_, (cursor, used)| used.elapsed() < cursor.idle_max && exists(&cursor.index));
         !self.0.is_empty()
     }
 }

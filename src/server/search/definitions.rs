@@ -111,7 +111,8 @@ pub(in crate::server) async fn follow_forever(server: Arc<Server>) {
         for replica in server.replicas() {
             are_defined &= shard::search::define(&replica, &catalog).await;
         }
-        let has_cursors = server.search.cursors.lock().expire();
+        // Look at the catalog again, because an index may have been created meanwhile.
+        let has_cursors = server.search.cursors.lock().expire(|index| server.catalog().has(index));
         match changes.filter(|_| catalog.is_empty() && are_defined && !has_cursors) {
             Some(mut changes) => drop(changes.changed().await),
             None => tokio::time::sleep(FOLLOW_INTERVAL).await,

@@ -12,6 +12,7 @@ use super::include::Includes;
 use super::syntax;
 use crate::settings::error::{LoadError, Place, excerpt};
 use crate::settings::loader::Loader;
+use crate::settings::search_options;
 use crate::settings::table::Setting;
 
 /// Linux's `PATH_MAX`.
@@ -104,7 +105,7 @@ impl Loader {
                 let text = user_line(values).map_err(|why| refused(&place, why))?;
                 self.progress.users.push(UserLine { place, text, is_included: self.progress.includes.is_inside() });
             }
-            ("loadmodule", [file, ..]) => self.module(file, &place)?,
+            ("loadmodule", [file, arguments @ ..]) => self.module(file, arguments, &place)?,
             ("include", _) => return Err(wrong_count(&place, name, "one file name")),
             ("rename-command", _) => return Err(wrong_count(&place, name, "a command and its new name, or \"\"")),
             ("user", _) => return Err(wrong_count(&place, name, "a name and rules")),
@@ -189,7 +190,7 @@ impl Loader {
         Ok(())
     }
 
-    fn module(&mut self, path: &[u8], place: &Place) -> Result<(), LoadError> {
+    fn module(&mut self, path: &[u8], arguments: &[Vec<u8>], place: &Place) -> Result<(), LoadError> {
         let file = path.rsplit(|&byte| byte == b'/').next().unwrap_or(path);
         let Some(module) = bundled_module(&String::from_utf8_lossy(file).to_ascii_lowercase()) else {
             let why = format!(
@@ -200,6 +201,13 @@ impl Loader {
             return Err(refused(place, why));
         };
         self.settings.modules.insert(module);
+        // Some options take no value, so any argument may be a name.
+        for option in arguments.windows(2).filter(|_| module == "redisearch.so") {
+            if let Some(setting) = search_options::setting_of(&option[0]) {
+                // An unusable value stays ignored, because earlier releases started with it.
+                drop(self.setting(setting, setting.spec().name, &option[1..], place.clone()));
+            }
+        }
         Ok(())
     }
 }
