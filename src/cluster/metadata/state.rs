@@ -320,8 +320,20 @@ impl ClusterState {
             && self.running_job(Some(node), |kind| kind.is_departure() || kind.is_drain()).is_none()
     }
 
+    /// Returns whether the zones count as sites: each node has one, and there are enough of them for a replica in each.
+    pub(crate) fn has_sites(&self) -> bool {
+        let zones = self.nodes.keys().map(|node| &self.details(*node).zone[..]).into_set();
+        !zones.contains("") && zones.len() >= self.replication_factor.max(2)
+    }
+
+    /// Returns the site at which most requests enter, if there is one.
+    pub(crate) fn client_site(&self) -> Option<&str> {
+        self.client_node.filter(|_| self.has_sites()).map(|node| &self.details(node).zone[..])
+    }
+
     /// Returns the planner's view, without the figures that come from reports.
     pub fn view(&self) -> View {
+        let client_site = self.client_site();
         let node = |id: &NodeId| {
             let details = self.details(*id);
             let job = self.running_job(Some(*id), JobKind::is_departure).map(|job| self.jobs[&job].kind);
@@ -334,7 +346,7 @@ impl ClusterState {
                 is_lost: details.is_lost,
                 takes_replicas: is_there && is_sound && job.is_none() && !details.is_cordoned,
                 may_lead: self.may_lead(*id),
-                has_clients: self.client_node == Some(*id),
+                has_clients: self.client_node == Some(*id) || client_site == Some(&details.zone),
                 evacuated: leaving.or(details.is_lost.then_some(Reason::Lost)),
                 successor: if let Some(JobKind::Replace(new)) = job { Some(new) } else { None },
                 ..NodeView::default()

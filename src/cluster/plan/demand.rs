@@ -1,4 +1,5 @@
-//! Decides whether one node should lead its shards because most requests enter there.
+//! Decides whether one node should lead its shards because most requests enter there. In a cluster with sites, one node
+//! stands for each site.
 //!
 //! A change takes effect only after every round has called for it for some time, and the thresholds for undoing it are
 //! lower.
@@ -16,6 +17,8 @@ const GAINING_SHARE: f64 = 0.8;
 const KEEPING_SHARE: f64 = 0.6;
 /// A node with fewer remote requests per second than this gains nothing by leading.
 const REMOTE_MIN: f64 = 10.0;
+/// Between sites, a forwarded request costs a long round trip, so both minimum rates are lower by this factor.
+const SITE_DISCOUNT: f64 = 0.05;
 /// A node that uses this share of its cores is saturated.
 pub(in crate::cluster) const SATURATED: f64 = 0.85;
 /// After saturation, the leaders stay spread until the node's requests have fallen to this fraction.
@@ -44,6 +47,8 @@ pub(in crate::cluster) struct Demand {
     pub(in crate::cluster) half_lives: f64,
     pub(in crate::cluster) nodes: VecMap<NodeId, NodeDemand>,
     pub(in crate::cluster) shards: usize,
+    /// Each of `nodes` is the sum of a site.
+    pub(in crate::cluster) is_by_site: bool,
 }
 
 /// A value, and the number of half-lives for which it has not changed.
@@ -71,6 +76,20 @@ impl Demand {
     pub(in crate::cluster) fn total(&self, of: fn(&NodeDemand) -> f64) -> f64 {
         self.nodes.values().map(of).sum()
     }
+
+    /// Adds up the requests of each site, under the node that `representative` returns for its members. A site's CPU usage
+    /// is that of its busiest node.
+    pub(in crate::cluster) fn by_site(&self, representative: impl Fn(NodeId) -> NodeId) -> Self {
+        let mut sites = VecMap::<NodeId, NodeDemand>::new();
+        for (id, node) in &self.nodes {
+            let site = sites.entry(representative(*id)).or_default();
+            site.requests += node.requests;
+            site.plain += node.plain;
+            site.remote += node.remote;
+            site.cpu = site.cpu.max(node.cpu);
+        }
+        Self { nodes: sites, is_by_site: true, ..*self }
+    }
 }
 
 impl DemandPlanner {
@@ -80,13 +99,18 @@ impl DemandPlanner {
         const AGE: f64 = 0.5;
         const IDLE_AGE: f64 = 10.0;
         let all = demand.total(|node| node.requests);
+        let discount = if demand.is_by_site { SITE_DISCOUNT } else { 1.0 };
         let is_saturated = |node: &NodeDemand| demand.shards > 1 && node.cpu >= SATURATED;
         let deserves = |&(&id, node): &(&NodeId, &NodeDemand)| {
             let would_saturate = self.saturated.is_some_and(|(it, plain)| it == id && node.plain > RELIEVED * plain);
-            let gains = node.plain >= GAINING_SHARE * all && node.remote >= REMOTE_MIN && !would_saturate;
+            let gains = node.plain >= GAINING_SHARE * all && node.remote >= discount * REMOTE_MIN && !would_saturate;
             !is_saturated(node) && (gains || (now == Some(id) && node.plain >= KEEPING_SHARE * all))
         };
-        let is_idle = all < REQUESTS_MIN;
+        let is_idle = all < discount * REQUESTS_MIN;
+        if is_idle && demand.is_by_site {
+            // The clients are likely to return to the same site.
+            return now;
+        }
         let wish = demand.nodes.iter().find(deserves).filter(|_| !is_idle).map(|(id, _)| *id);
         let age_min = if is_idle { IDLE_AGE } else { AGE };
         if self.client_node.age((wish, is_idle), demand.half_lives) < age_min || wish == now {

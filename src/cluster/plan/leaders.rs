@@ -1,5 +1,5 @@
-//! Chooses each shard's preferred leader. Every node leads about the same number of shards, unless one node has most of
-//! the clients. `balance` takes load into account.
+//! Chooses each shard's preferred leader. Every node leads about the same number of shards, unless one node or site has
+//! most of the clients. `balance` takes load into account.
 
 use std::collections::BTreeSet;
 
@@ -11,10 +11,10 @@ use crate::types::{NodeId, ShardId};
 pub fn plan_leaders(view: &View) -> Vec<(ShardId, NodeId)> {
     let may_lead: Vec<bool> = view.nodes.values().map(|node| node.may_lead).collect();
     let replicas = view.positions();
-    let client_node = view.nodes.values().position(|node| node.has_clients && node.may_lead);
-    let able = |nodes: &Vec<usize>| match client_node.filter(|node| nodes.contains(node)) {
-        Some(node) => vec![node],
-        None => nodes.iter().copied().filter(|&node| may_lead[node]).collect(),
+    let has_clients: Vec<bool> = view.nodes.values().map(|node| node.has_clients && node.may_lead).collect();
+    let able = |nodes: &Vec<usize>| {
+        let is_able = if nodes.iter().any(|&node| has_clients[node]) { &has_clients } else { &may_lead };
+        nodes.iter().copied().filter(|&node| is_able[node]).collect()
     };
     let mut leaders =
         Leaders { candidates: replicas.iter().map(able).collect(), led: vec![BTreeSet::new(); may_lead.len()] };

@@ -154,6 +154,15 @@ fn zones_count_more_than_equal_shares() {
 }
 
 #[test]
+fn no_zone_gets_half_of_the_voters_if_fewer_voters_avoid_that() {
+    for (zones, count) in [("aabc", 3), ("aaabc", 3), ("aabbc", 5), ("aabb", 4), ("aaaaaa", 5), ("abcd", 4)] {
+        let mut view = cluster(zones.len() as u64, 1, 0);
+        view.nodes.values_mut().zip(zones.chars()).for_each(|(node, zone)| node.zone = zone.into());
+        assert_eq!(plan_voters(&view, &view.nodes.keys().copied().collect()).len(), count, "{zones}");
+    }
+}
+
+#[test]
 fn a_lost_voter_of_three_stays_until_there_is_another() {
     let mut view = cluster(3, 1, 0);
     let now = [0, 1, 2].map(NodeId).into();

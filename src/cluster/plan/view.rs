@@ -25,7 +25,7 @@ pub struct NodeView {
     /// fewer.
     pub is_full: bool,
     pub may_lead: bool,
-    /// Whether most requests enter at this node, so that it should lead all its shards.
+    /// Whether most requests enter at this node or its site, so that it should lead all its shards.
     pub has_clients: bool,
     /// Why all replicas must leave the node, if they must.
     pub evacuated: Option<Reason>,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::view::View;
+use super::view::{NodeView, View};
 use crate::types::NodeId;
 
 /// The most voters in the metadata group. The other nodes are learners.
@@ -19,12 +19,21 @@ pub fn plan_voters(view: &View, now: &BTreeSet<NodeId>) -> Vec<NodeId> {
             let is_able = if now.contains(id) { node.evacuated.is_none() || is_short } else { node.takes_replicas };
             is_able && !voters.contains(id)
         });
-        let best = candidates.min_by_key(|(id, node)| {
-            let in_zone = voters.iter().filter(|voter| !node.zone.is_empty() && view.nodes[voter].zone == node.zone);
-            (node.evacuated, in_zone.count(), !now.contains(id))
-        });
+        let best =
+            candidates.min_by_key(|(id, node)| (node.evacuated, in_zone_of(view, &voters, node), !now.contains(id)));
         let Some((&best, _)) = best else { break };
         voters.push(best);
     }
+    // With zones of unequal size, one more voter can give a zone half of the votes.
+    let safe = (VOTERS_KEPT..=voters.len()).rfind(|&count| survives_any_zone(view, &voters[..count]));
+    voters.truncate(safe.unwrap_or(METADATA_VOTERS_MAX));
     voters
+}
+
+fn in_zone_of(view: &View, voters: &[NodeId], node: &NodeView) -> usize {
+    voters.iter().filter(|voter| !node.zone.is_empty() && view.nodes[voter].zone == node.zone).count()
+}
+
+fn survives_any_zone(view: &View, voters: &[NodeId]) -> bool {
+    voters.iter().all(|voter| 2 * in_zone_of(view, voters, &view.nodes[voter]) < voters.len())
 }

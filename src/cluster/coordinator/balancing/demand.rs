@@ -64,6 +64,12 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
     node.bus.serve(services::REQUESTS, node.handler(|node, _, ()| async move { Ok(requests(&node)) }));
 }
 
+/// Returns the node that stands for a node's site: the current client node if it is there, or else the site's first.
+fn representative(state: &ClusterState, node: NodeId) -> NodeId {
+    let mut candidates = state.client_node.iter().chain(state.nodes.keys()).copied();
+    candidates.find(|other| state.details(*other).zone == state.details(node).zone).unwrap_or(node)
+}
+
 /// The state that the coordinator keeps between rounds.
 #[derive(Default)]
 pub(super) struct DemandRounds {
@@ -81,7 +87,8 @@ impl DemandRounds {
             node.coordinator.evidence.lock().as_ref().map(|it| self.demand(node, &state, it, (&before, interval)));
         let (demand, load) = demand.ok_or(BalanceError::LoadUnknown)?;
         *node.coordinator.load.lock() = Some(load);
-        let client_node = self.planner.client_node(&demand, state.client_node);
+        let by_site = state.has_sites().then(|| demand.by_site(|node| representative(&state, node)));
+        let client_node = self.planner.client_node(by_site.as_ref().unwrap_or(&demand), state.client_node);
         let count = self.shard_count(&state, &Survey::new(Reports::gather(node, &state).await, node), &demand);
         if state.is_paused || (client_node == state.client_node && count == state.sharding.count) {
             return Ok(());
@@ -105,7 +112,10 @@ impl DemandRounds {
         }
         match client_node {
             _ if client_node == state.client_node => {}
-            Some(it) => tracing::info!("balance: leaders move to {}, where most requests enter", state.address(it)),
+            Some(it) => {
+                let place = next.client_site().map_or_else(|| state.address(it), |zone| format!("zone {zone:?}"));
+                tracing::info!("balance: leaders move to {place}, where most requests enter");
+            }
             None => tracing::info!("balance: leaders are spread evenly again"),
         }
         Ok(())
@@ -173,6 +183,7 @@ impl DemandRounds {
             half_lives: interval.as_millis() as f64 / policy(settings).half_life_ms as f64,
             nodes: self.last.iter().filter_map(of_node).collect(),
             shards: state.staying_shards(),
+            is_by_site: false,
         };
         let load = Load {
             machines: capacities.iter().map(|it| it.machine).into_set().len(),

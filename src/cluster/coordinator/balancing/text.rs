@@ -128,7 +128,7 @@ pub(super) fn describe(state: &ClusterState, evidence: &Evidence, plan: &Plan, p
             "The busiest node has {before:.2} times the mean load. No move that is allowed now would relieve it."
         ),
         None if state.client_node.is_some() => {
-            "The leaders are on the node at which most requests enter: there is nothing to do.".to_owned()
+            "The leaders are on the node or site at which most requests enter: there is nothing to do.".to_owned()
         }
         None if before * plan.mean <= policy.load_min => {
             "No node has more load than cluster-balance-min-load: there is nothing to do.".to_owned()

@@ -9,7 +9,7 @@ fn demand(shards: usize, requests: [f64; 3]) -> Demand {
         )
     };
     let nodes = (0..).zip(requests).map(node).collect();
-    Demand { half_lives: 0.25, nodes, shards }
+    Demand { half_lives: 0.25, nodes, shards, is_by_site: false }
 }
 
 fn with_first(mut demand: Demand, change: impl FnOnce(&mut NodeDemand)) -> Demand {
@@ -47,4 +47,11 @@ fn leaders_do_not_return_to_the_load_that_has_saturated_a_node() {
     let busy = || demand(8, [900., 0., 0.]);
     let demands = [busy(), with_first(busy(), |it| it.cpu = 0.9), busy(), demand(8, [500., 0., 0.])];
     assert_eq!(client_nodes(99, demands), [Some(0), None, None, Some(0)]);
+}
+
+#[test]
+fn a_site_attracts_the_leaders_with_few_requests_and_keeps_them_while_idle() {
+    let by_site = |rates| demand(8, rates).by_site(|node| NodeId(node.0.max(1)));
+    let demands = [demand(8, [5., 5., 1.]), by_site([5., 5., 1.]), by_site([0.; 3]), by_site([5., 0., 5.])];
+    assert_eq!(client_nodes(99, demands), [None, Some(1), Some(1), None]);
 }
