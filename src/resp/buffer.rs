@@ -204,6 +204,16 @@ impl ReplyBuffer {
         self.open.get(start.saturating_sub(self.closed.bytes)..).unwrap_or_default()
     }
 
+    /// Returns the contents from offset `start` on.
+    #[inline]
+    pub(crate) fn chunks_since(&self, mut start: usize) -> impl Iterator<Item = &[u8]> {
+        self.closed.chunks.iter().chain([&self.open]).map(move |chunk| {
+            let skipped = start.min(chunk.len());
+            start -= skipped;
+            &chunk[skipped..]
+        })
+    }
+
     /// Moves the contents of `other`, none of which may have been sent, to the end of this buffer.
     #[inline]
     pub fn append(&mut self, other: &mut Self) {

@@ -376,7 +376,7 @@ pub struct Tally {
 }
 
 impl Tally {
-    /// Records an executed command in the command and error statistics, and in the slow log if it was slow.
+    /// Records an executed command in the command statistics, and in the slow log if it was slow.
     #[inline(always)]
     pub fn note(
         &mut self,
@@ -386,11 +386,7 @@ impl Tally {
         outcome: &CommandOutcome,
         origin: impl Fn() -> Origin,
     ) {
-        let error = outcome.error();
-        self.add(stats, spec, nanos, error.is_some());
-        if let Some(error) = error {
-            stats.errors.count(&error.to_string());
-        }
+        self.add(stats, spec, nanos, outcome.error().is_some());
         if let Some(waited) = self.long_wait.take() {
             stats.slowlog.waits.push(waited.total().as_micros() as u64, args, origin(), Some(waited));
         }

@@ -5,9 +5,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
+use crate::types::number::parse_i64;
+
 use crate::limits::{ERROR_CODE_MAX_BYTES, ERROR_CODES_MAX};
 
-/// The error replies of the shards and the server, since the start or `CONFIG RESETSTAT`.
+/// The error replies to this node's clients, since the start or `CONFIG RESETSTAT`, and the errors that scripts catch.
+///
+/// The dispatcher counts the errors that it writes at once. All other replies are scanned when they reach the
+/// connection, so it makes no difference which node has produced an error, or how often a request was retried.
 #[derive(Default)]
 pub struct ErrorStats {
     total: AtomicU64,
@@ -27,6 +32,25 @@ impl ErrorStats {
         } else if by_code.len() < ERROR_CODES_MAX || code == "OOM" {
             // An alert depends on OOM, so the codes that scripts invent must not crowd it out.
             by_code.insert(code.to_owned(), 1);
+        }
+    }
+
+    /// Counts the errors in RESP-encoded replies, including nested ones. A chunk may end anywhere in a bulk string, but
+    /// not within a line.
+    #[inline]
+    pub(crate) fn count_in<'a>(&self, chunks: impl IntoIterator<Item = &'a [u8]>) {
+        let mut at = 0;
+        for chunk in chunks {
+            while let Some(rest @ [kind, ..]) = chunk.get(at..) {
+                let line = &rest[1..rest.iter().position(|&byte| byte == b'\r').unwrap_or(rest.len()).max(1)];
+                at += line.len() + 3;
+                match kind {
+                    b'-' => self.count(&String::from_utf8_lossy(line)),
+                    b'$' | b'=' => at += parse_i64(line).and_then(|it| usize::try_from(it).ok()).map_or(0, |it| it + 2),
+                    _ => {}
+                }
+            }
+            at -= chunk.len();
         }
     }
 
@@ -59,6 +83,14 @@ mod tests {
         assert_eq!(by_code, [("ERR".to_owned(), 2), ("WRONGTYPE".to_owned(), 1)]);
         errors.reset();
         assert!(errors.total() == 0 && errors.by_code().is_empty());
+    }
+
+    #[test]
+    fn nested_errors_are_found_and_values_that_look_like_errors_are_not() {
+        let errors = ErrorStats::default();
+        let chunks: [&[u8]; 4] = [b"$-1\r\n*3\r\n-OOM a\r\n:-1\r\n$10\r\n-A\r\n", b"", b"-B\r\n-C", b"\r\n-ERR\r\n"];
+        errors.count_in(chunks);
+        assert_eq!(Vec::from_iter(errors.by_code()), [("ERR".to_owned(), 1), ("OOM".to_owned(), 1)]);
     }
 
     #[test]

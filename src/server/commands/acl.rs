@@ -77,9 +77,7 @@ where
 {
     let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
     let work = work(Arc::clone(&server), Arc::clone(&call.session.client));
-    Ok(Some(Box::pin(
-        async move { work.await.unwrap_or_else(|why| late_error(&server, protocol, &format!("ERR {why}"))) },
-    )))
+    Ok(Some(Box::pin(async move { work.await.unwrap_or_else(|why| late_error(protocol, &format!("ERR {why}"))) })))
 }
 
 fn owned(args: &[&[u8]]) -> Vec<Vec<u8>> {

@@ -50,7 +50,7 @@ pub(super) fn everywhere(call: &mut Call<'_>, execute: fn(&mut Call<'_>) -> Exec
         Ok(_) | Err(CommandError::Static(NO_SUCH_CLIENT)) => {}
         Err(error) => return Err(error),
     }
-    let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
+    let protocol = call.session.protocol;
     let question = ClientQuestion::Command(call.args.iter().map(|arg| arg.to_vec()).collect());
     Ok(Some(Box::pin(async move {
         let mut replies = vec![own.into_vec()];
@@ -59,7 +59,7 @@ pub(super) fn everywhere(call: &mut Call<'_>, execute: fn(&mut Call<'_>) -> Exec
         let mut bytes = Vec::new();
         let mut merged = Reply::new(&mut bytes, protocol);
         match replies.first().map(|reply| reply[0]) {
-            None => return late_error(&server, protocol, NO_SUCH_CLIENT),
+            None => return late_error(protocol, NO_SUCH_CLIENT),
             Some(b'+') => return late_ok(),
             Some(b':') => merged.integer(replies.iter().map(|reply| ReplyReader::new(reply).integer()).sum()),
             Some(_) => {

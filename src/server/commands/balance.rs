@@ -19,12 +19,12 @@ pub(super) fn balance(call: &mut Call<'_>, node: Arc<ClusterNode>) -> Executed {
         3 if call.is_word(2, "DRY-RUN") => true,
         _ => return Err(SYNTAX),
     };
-    let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
+    let protocol = call.session.protocol;
     Ok(Some(Box::pin(async move {
         let mut out = Vec::new();
         match node.balance(is_dry_run).await {
             Ok(text) => Reply::new(&mut out, protocol).verbatim("txt", text.as_bytes()),
-            Err(why) => return late_error(&server, protocol, &format!("ERR {why}")),
+            Err(why) => return late_error(protocol, &format!("ERR {why}")),
         }
         out.into()
     })))
@@ -33,11 +33,11 @@ pub(super) fn balance(call: &mut Call<'_>, node: Arc<ClusterNode>) -> Executed {
 /// `KEYSPACE HOT`
 pub(super) fn busy_keys(call: &mut Call<'_>) -> Executed {
     let node = Arc::clone(call.server.cluster.as_ref().ok_or(STANDALONE)?);
-    let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
+    let protocol = call.session.protocol;
     Ok(Some(Box::pin(async move {
         let keys = match node.busy_keys().await {
             Ok(keys) => keys,
-            Err(why) => return late_error(&server, protocol, &format!("ERR {why}")),
+            Err(why) => return late_error(protocol, &format!("ERR {why}")),
         };
         let mut out = Vec::new();
         let mut reply = Reply::new(&mut out, protocol);

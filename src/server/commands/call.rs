@@ -75,9 +75,7 @@ impl<'a> Call<'a> {
     }
 }
 
-/// Builds a deferred error reply, and counts it in the error statistics.
-pub(super) fn late_error(server: &Server, protocol: Protocol, text: &str) -> LateReply {
-    server.counters.errors.count(text);
+pub(super) fn late_error(protocol: Protocol, text: &str) -> LateReply {
     LateReply::error(text, protocol)
 }
 

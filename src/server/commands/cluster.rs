@@ -294,13 +294,13 @@ fn failover(call: &mut Call<'_>, node: Arc<ClusterNode>) -> Executed {
         Some(_) if call.is_word(2, "TAKEOVER") => true,
         Some(_) => return Err(SYNTAX),
     };
-    let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
+    let protocol = call.session.protocol;
     let mut shards: Vec<ShardId> = node.shards.all().iter().map(|shard| shard.id()).collect();
     Ok(Some(Box::pin(async move {
         let deadline = clock::instant() + if takeover { TAKEOVER_TIMEOUT } else { FAILOVER_TIMEOUT };
         if takeover {
             if let Err(error) = node.accept_losses(deadline).await {
-                return late_error(&server, protocol, &format!("ERR {error}"));
+                return late_error(protocol, &format!("ERR {error}"));
             }
             // Include the replicas that are not open yet.
             let state = node.state();
@@ -311,7 +311,7 @@ fn failover(call: &mut Call<'_>, node: Arc<ClusterNode>) -> Executed {
             if !lead(&node, shard, deadline).await {
                 let why = "ERR timed out before this node became the leader of all its shards; run 'kvorum cluster status' \
                      against each node for the cause";
-                return late_error(&server, protocol, why);
+                return late_error(protocol, why);
             }
         }
         late_ok()

@@ -66,7 +66,7 @@ pub(super) fn convert(call: &mut Call<'_>) -> Executed {
         let converting = runtime::spawn(async move { converted.convert(record, replicas).await });
         match converting.await.unwrap_or_else(|error| Err(error.into())) {
             Ok(()) => late_ok(),
-            Err(problem) => late_error(&server, protocol, &format!("ERR {problem:#}")),
+            Err(problem) => late_error(protocol, &format!("ERR {problem:#}")),
         }
     })))
 }
@@ -102,7 +102,7 @@ pub(super) fn order(call: &mut Call<'_>, node: Arc<ClusterNode>) -> Executed {
         ("RESUME", []) => Order::Resume,
         _ => return Err(SYNTAX),
     };
-    let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
+    let protocol = call.session.protocol;
     Ok(Some(Box::pin(async move {
         let mut out = Vec::new();
         let answered = if is_dry_run {
@@ -118,7 +118,7 @@ pub(super) fn order(call: &mut Call<'_>, node: Arc<ClusterNode>) -> Executed {
         };
         match answered {
             Ok(()) => out.into(),
-            Err(problem) => late_error(&server, protocol, &format!("ERR {problem}")),
+            Err(problem) => late_error(protocol, &format!("ERR {problem}")),
         }
     })))
 }
@@ -165,8 +165,8 @@ pub(super) fn ok_after<T, E: Display>(
     call: &Call<'_>,
     work: impl Future<Output = Result<T, E>> + Send + 'static,
 ) -> Executed {
-    let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
+    let protocol = call.session.protocol;
     Ok(Some(Box::pin(async move {
-        work.await.map_or_else(|problem| late_error(&server, protocol, &format!("ERR {problem}")), |_| late_ok())
+        work.await.map_or_else(|problem| late_error(protocol, &format!("ERR {problem}")), |_| late_ok())
     })))
 }

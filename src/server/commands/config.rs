@@ -112,11 +112,11 @@ pub(super) fn set(call: &mut Call<'_>, args: &[&[u8]]) -> Executed {
         };
         if let Err(problem) = password {
             let text = format!("ERR this node has stored the settings, but changing the password failed: {problem}");
-            return late_error(&server, protocol, &text);
+            return late_error(protocol, &text);
         }
         if let Err(problem) = shared {
             let text = format!("ERR outcome unknown: the cluster may or may not apply the settings: {problem}");
-            return late_error(&server, protocol, &text);
+            return late_error(protocol, &text);
         }
         join_all(server.replicas().iter().map(|shard| encoding::log_change(shard))).await;
         late_ok()
@@ -131,7 +131,7 @@ fn rewrite(call: &mut Call<'_>) -> Executed {
 /// Rewrites the configuration file on a blocking thread, and returns the reply.
 pub(super) async fn rewrite_config_reply(server: Arc<Server>, protocol: crate::resp::Protocol) -> LateReply {
     if let Err(problem) = server.store_users_in_settings() {
-        return late_error(&server, protocol, &format!("ERR Rewriting config file: {problem}"));
+        return late_error(protocol, &format!("ERR Rewriting config file: {problem}"));
     }
     let settings = Arc::clone(&server.settings);
     match runtime::run_blocking(move || settings.rewrite_config_file()).await {
@@ -141,9 +141,9 @@ pub(super) async fn rewrite_config_reply(server: Arc<Server>, protocol: crate::r
         }
         Ok(Err(error)) => {
             tracing::warn!(%error, "CONFIG REWRITE failed");
-            late_error(&server, protocol, &error.to_string())
+            late_error(protocol, &error.to_string())
         }
-        Err(error) => late_error(&server, protocol, &format!("ERR Rewriting config file: {error}")),
+        Err(error) => late_error(protocol, &format!("ERR Rewriting config file: {error}")),
     }
 }
 

@@ -120,8 +120,8 @@ fn info(call: &mut Call<'_>) -> Executed {
         };
         let figures = match counted {
             Ok(Ok(figures)) => figures,
-            Ok(Err(error)) => return late_error(&server, protocol, &error.to_string()),
-            Err(error) => return late_error(&server, protocol, &format!("ERR counting the keys failed: {error}")),
+            Ok(Err(error)) => return late_error(protocol, &error.to_string()),
+            Err(error) => return late_error(protocol, &format!("ERR counting the keys failed: {error}")),
         };
         let settings = settings_of(keyspace.engine);
         let mut out = Vec::new();

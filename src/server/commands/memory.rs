@@ -77,7 +77,7 @@ fn usage(call: &mut Call<'_>) -> Executed {
                 write(&mut Reply::new(&mut out, protocol), bytes);
                 out.into()
             }
-            _ => late_error(&server, protocol, NO_LEADER),
+            _ => late_error(protocol, NO_LEADER),
         }
     })))
 }

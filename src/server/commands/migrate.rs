@@ -141,7 +141,7 @@ pub(super) fn migrate(call: &mut Call<'_>) -> Executed {
         match done {
             Ok(()) if migration.sent.is_empty() => b"+NOKEY\r\n".to_vec().into(),
             Ok(()) => late_ok(),
-            Err(error) => late_error(&migration.server, protocol, &error.to_string()),
+            Err(error) => late_error(protocol, &error.to_string()),
         }
     })))
 }

@@ -30,15 +30,15 @@ pub(super) fn save(call: &mut Call<'_>) -> Executed {
     Ok(Some(Box::pin(async move {
         match server.save(occasion).await {
             Ok(()) => late_ok(),
-            Err(SaveError::Snapshot(SnapshotError::InProgress)) => late_error(&server, protocol, SAVE_IN_PROGRESS),
+            Err(SaveError::Snapshot(SnapshotError::InProgress)) => late_error(protocol, SAVE_IN_PROGRESS),
             Err(error @ SaveError::Images(ImageError::Incomplete(_) | ImageError::Unavailable(..))) => {
                 let rest = match server.save_incomplete().await {
                     Ok(name) => format!("the data that this node has applied was saved to {name}"),
                     Err(error) => format!("saving this node's partial data also failed: {error}"),
                 };
-                late_error(&server, protocol, &format!("ERR saving failed: {error}; {rest}"))
+                late_error(protocol, &format!("ERR saving failed: {error}; {rest}"))
             }
-            Err(error) => late_error(&server, protocol, &format!("ERR saving failed: {error}")),
+            Err(error) => late_error(protocol, &format!("ERR saving failed: {error}")),
         }
     })))
 }
@@ -79,7 +79,7 @@ fn in_background(call: &mut Call<'_>, with_file: bool, started: &'static str, in
         let first = std::future::poll_fn(|cx| Poll::Ready(snapshot.as_mut().poll(cx))).await;
         match first {
             Poll::Ready(Err(SaveError::Snapshot(SnapshotError::InProgress))) => {
-                return late_error(&server, protocol, in_progress);
+                return late_error(protocol, in_progress);
             }
             Poll::Ready(result) => log_failure(&result),
             Poll::Pending => {
@@ -149,6 +149,6 @@ pub(super) fn shutdown(call: &mut Call<'_>) -> Executed {
                 client.awaits_exit.store(false, Ordering::Relaxed);
             }
         }
-        late_error(&server, protocol, FAILED)
+        late_error(protocol, FAILED)
     })))
 }

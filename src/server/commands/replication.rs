@@ -43,10 +43,7 @@ pub(super) fn replicaof(call: &mut Call<'_>) -> Executed {
             Some(port) => server.begin_import(host, port).await,
             None => server.end_import(is_forced).await,
         };
-        done.map_or_else(
-            |why| late_error(&server, protocol, &format!("ERR {why}").replace(['\r', '\n'], " ")),
-            |()| late_ok(),
-        )
+        done.map_or_else(|why| late_error(protocol, &format!("ERR {why}").replace(['\r', '\n'], " ")), |()| late_ok())
     })))
 }
 
@@ -240,7 +237,7 @@ fn wait_for_copies(call: &Call<'_>, mut known: Copies, wanted: Copies, timeout_m
             () = tokio::time::sleep(Duration::from_millis(timeout_ms.unsigned_abs())), if timeout_ms > 0 => {}
         }
         if waiter.with_error.load(Ordering::Relaxed) {
-            return late_error(&server, protocol, CALLED_OFF);
+            return late_error(protocol, CALLED_OFF);
         }
         let mut bytes = Vec::new();
         let mut reply = Reply::new(&mut bytes, protocol);

@@ -34,7 +34,7 @@ where
     Ok(Some(Box::pin(async move {
         work.await.unwrap_or_else(|error| {
             let code = if matches!(error, RestoringError::Count(_)) { "" } else { "ERR " };
-            late_error(&server, protocol, &format!("{code}{}", text::one_line(error)))
+            late_error(protocol, &format!("{code}{}", text::one_line(error)))
         })
     })))
 }

@@ -27,10 +27,7 @@ pub(super) fn script(call: &mut Call<'_>) -> Executed {
             DONE
         }
         "FLUSH" if is_mode(&args[2..]) => Ok(Some(Box::pin(async move {
-            server
-                .flush_scripts()
-                .await
-                .map_or_else(|error| late_error(&server, protocol, &error.to_string()), |()| late_ok())
+            server.flush_scripts().await.map_or_else(|error| late_error(protocol, &error.to_string()), |()| late_ok())
         }))),
         "FLUSH" => Err(CommandError::Static("ERR SCRIPT FLUSH only support SYNC|ASYNC option")),
         "KILL" => kill(call, false),
@@ -96,7 +93,7 @@ fn change(call: &mut Call<'_>, like: &[u8]) -> Executed {
         match (server.change_libraries(|all| change.select(all), edit).await, &change) {
             (Ok(()), LibraryChange::Load { library, .. }) => late_bulk(&library.name),
             (Ok(()), _) => late_ok(),
-            (Err(error), _) => late_error(&server, protocol, &error.to_string()),
+            (Err(error), _) => late_error(protocol, &error.to_string()),
         }
     })))
 }
@@ -206,10 +203,10 @@ fn kill(call: &mut Call<'_>, is_function: bool) -> Executed {
         conclude(here)?;
         return call.ok();
     };
-    let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
+    let protocol = call.session.protocol;
     Ok(Some(Box::pin(async move {
         let concluded = conclude(here.max(node.kill_script_elsewhere(is_function).await));
-        concluded.map_or_else(|error| late_error(&server, protocol, &error.to_string()), |()| late_ok())
+        concluded.map_or_else(|error| late_error(protocol, &error.to_string()), |()| late_ok())
     })))
 }
 

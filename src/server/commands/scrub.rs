@@ -12,13 +12,13 @@ pub(super) fn scrub(call: &mut Call<'_>) -> Executed {
         call.server.counters.scrub.is_requested.store(true, SeqCst);
         return call.ok();
     };
-    let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
+    let protocol = call.session.protocol;
     Ok(Some(Box::pin(async move {
         let silent = start_everywhere(&node).await;
         if silent.is_empty() {
             return late_ok();
         }
         let text = format!("ERR the scrub has started, except on nodes that do not answer: {}", silent.join(", "));
-        late_error(&server, protocol, &text)
+        late_error(protocol, &text)
     })))
 }

@@ -71,8 +71,8 @@ pub(super) fn slot_stats(call: &mut Call<'_>) -> Executed {
         let walking = Arc::clone(&server);
         let rows = match runtime::run_blocking(move || rows(&walking, db, &choice)).await {
             Ok(Ok(rows)) => rows,
-            Ok(Err(error)) => return late_error(&server, protocol, &format!("ERR {error}")),
-            Err(error) => return late_error(&server, protocol, &format!("ERR {error}")),
+            Ok(Err(error)) => return late_error(protocol, &format!("ERR {error}")),
+            Err(error) => return late_error(protocol, &format!("ERR {error}")),
         };
         let mut out = Vec::new();
         let mut reply = Reply::new(&mut out, protocol);

@@ -180,6 +180,7 @@ impl Connection {
             single.at_shard(&server, &target).await
         });
         let replies = self.await_to_completion(executing, audience).await;
+        self.server.counters.errors.count_in(replies.bytes.chunks_since(0));
         if drops_indexes
             && is_executed(&replies.outcome)
             && let Err(error) = self.server.drop_all_indexes().await
@@ -207,7 +208,9 @@ impl Connection {
             outcome
         };
         if let Outcome::Wait(pending) = outcome {
-            replies.push(self.await_to_completion(pending, audience).await.bytes);
+            let reply = self.await_to_completion(pending, audience).await.bytes;
+            server.counters.errors.count_in([&reply[..]]);
+            replies.push(reply);
         }
         self.answer(audience, |out| out.append(&mut replies));
     }

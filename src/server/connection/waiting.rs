@@ -54,6 +54,7 @@ impl Connection {
                 reply
             }
         };
+        self.server.counters.errors.count_in([&reply.bytes[..]]);
         if !drops_replies(&mut self.session) {
             self.socket.output.push(reply.bytes);
         }

@@ -22,7 +22,6 @@ impl Server {
         for answer in answers {
             let reply = answer.await.unwrap_or_else(|_| {
                 self.counters.cross_shard.unknown_outcomes.fetch_add(1, Relaxed);
-                self.counters.errors.count(INTERRUPTED);
                 error_reply(INTERRUPTED)
             });
             if replies.ends.len() + 1 == count {

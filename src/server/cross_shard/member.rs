@@ -229,15 +229,11 @@ impl Member {
         let _ = self.answer.send(reply);
     }
 
-    /// Counts the commands and their errors, and records slow and large commands.
+    /// Counts the commands, and records slow and large commands.
     fn count(&self, server: &Server, reply: &[u8], took: Duration) {
         let (counters, steps, mut reader) = (&*server.counters, &self.request.steps, ReplyReader::new(reply));
         if self.request.is_transaction {
-            if let Some(error) = reader.error() {
-                counters.errors.count(&String::from_utf8_lossy(error.trim_ascii_end()));
-                return;
-            }
-            if reader.is_nil() {
+            if reader.error().is_some() || reader.is_nil() {
                 return;
             }
             reader.array();

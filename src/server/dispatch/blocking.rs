@@ -158,7 +158,6 @@ impl Blocking {
         let args: Vec<&[u8]> = waiter.request.iter().map(Vec::as_slice).collect();
         Timed { spec: self.spec, started: clock::instant(), server, client }.over(&args, error.is_some());
         if let Some(text) = error {
-            server.counters.errors.count(&text);
             return LateReply::error(&text, options.protocol);
         }
         let mut nil = Vec::new();

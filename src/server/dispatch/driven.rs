@@ -11,7 +11,7 @@ use crate::cluster::node::router::Target;
 use crate::resp::ReplyBuffer;
 use crate::server::Server;
 use crate::server::connection::session::Session;
-use crate::server::cross_shard::{Job, UNBUILT, Watched};
+use crate::server::cross_shard::{Job, Watched};
 use crate::server::replies::{CANNOT_SERVE_TEXT, LateReply};
 use crate::server::search::Caller;
 use crate::shard::{CommandBatch, ExecuteOptions, Executed, Mailbox, Replies};
@@ -61,7 +61,7 @@ impl Single {
         if replies.ends.is_empty() && is_whole(&replies.bytes, &replies.ends) {
             return Box::pin(self.at_driver(server)).await;
         }
-        as_one_reply(server, replies, self.options)
+        as_one_reply(replies, self.options)
     }
 
     /// Executes the request as a transaction across shards.
@@ -76,25 +76,22 @@ impl Single {
             let (watches, mailbox, requests) = (watches.clone(), Arc::clone(&mailbox), batch.requests());
             let job = Job { requests, watches, mailbox, options, is_redirected, caller: caller.clone() };
             let replies = server.transact(job).await;
-            if !caller.as_ref().is_some_and(|caller| caller.hit_index_build.swap(false, Relaxed)) {
-                break replies;
-            }
-            if clock::instant() >= deadline {
-                server.counters.errors.count(UNBUILT);
+            let must_retry = caller.as_ref().is_some_and(|caller| caller.hit_index_build.swap(false, Relaxed));
+            if !must_retry || clock::instant() >= deadline {
                 break replies;
             }
             tokio::time::sleep(pause).await;
             pause = BUILD_POLL_MAX.min(2 * pause);
         };
         if replies.bytes.is_cut() {
-            return as_one_reply(server, replies, options);
+            return as_one_reply(replies, options);
         }
         replies.outcome = Replies::outcome_of(replies.bytes.first());
         replies
     }
 }
 
-/// Executes a batch at its shard, local or remote. An error is returned as the reply and counted.
+/// Executes a batch at its shard, local or remote. An error is returned as the reply.
 ///
 /// Rerouting never hands a request back here. Only an undone script leaves the batch without a reply.
 pub(in crate::server) async fn execute_batch(
@@ -106,18 +103,12 @@ pub(in crate::server) async fn execute_batch(
 ) -> Replies {
     mailbox.limit_replies(server.limits.replies_max_bytes.load(Relaxed));
     let replies = execute_limited(server, target, batch, mailbox, options, false).await;
-    as_one_reply(server, replies, options)
+    as_one_reply(replies, options)
 }
 
-/// Replaces truncated replies with an error, and counts any error reply.
-pub(in crate::server) fn as_one_reply(server: &Server, mut replies: Replies, options: ExecuteOptions) -> Replies {
-    if replies.bytes.is_cut() {
-        replies = Replies::error(errors::REPLIES_OVER_LIMIT, 1, options.protocol);
-    }
-    if let Some(error) = replies.outcome.error() {
-        server.counters.errors.count(&error.to_string());
-    }
-    replies
+/// Replaces truncated replies with an error.
+pub(in crate::server) fn as_one_reply(replies: Replies, options: ExecuteOptions) -> Replies {
+    if replies.bytes.is_cut() { Replies::error(errors::REPLIES_OVER_LIMIT, 1, options.protocol) } else { replies }
 }
 
 /// Executes a batch at its shard, local or remote. Replies are truncated at the mailbox's limit.

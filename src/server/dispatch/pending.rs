@@ -312,7 +312,7 @@ impl PendingBatches {
             }
         }
         if self.order.is_empty() {
-            let part = &mut self.parts[0];
+            let (part, start) = (&mut self.parts[0], out.len());
             how.mailbox.limit_replies(self.replies_max_bytes);
             part.state =
                 submit((&mut part.batch, &mut part.lane), how, (part.place, part.policy), how.mailbox, false).await;
@@ -327,6 +327,7 @@ impl PendingBatches {
             if handed_back > 0 {
                 Box::pin(self.drive_last(how, handed_back, out)).await;
             }
+            how.counters.errors.count_in(out.chunks_since(start));
         } else {
             self.execute_several(how, out).await;
         }
@@ -366,7 +367,7 @@ impl PendingBatches {
         } else if let Some(part) = self.parts[..self.active].iter_mut().find(|part| part.replies.is_cut()) {
             out.append(&mut part.replies);
         } else {
-            self.assemble(how.options.protocol, out);
+            self.assemble(how, out);
         }
     }
 
@@ -399,7 +400,8 @@ impl PendingBatches {
         futures_util::future::join_all(finishing).await;
     }
 
-    fn assemble(&mut self, protocol: Protocol, out: &mut ReplyBuffer) {
+    fn assemble(&mut self, how: &How<'_>, out: &mut ReplyBuffer) {
+        let (protocol, errors) = (how.options.protocol, &how.counters.errors);
         let held = std::mem::take(&mut self.held).into_vec();
         let replies: SmallVec<[Vec<u8>; 4]> =
             self.parts[..self.active].iter_mut().map(|part| std::mem::take(&mut part.replies).into_vec()).collect();
@@ -409,10 +411,11 @@ impl PendingBatches {
             (messages, later_messages) =
                 later_messages.split_at(later_messages.partition_point(|it| it.item == number));
             match *item {
-                Item::ShardBatch(index) => match &replies[index][self.parts[index].next()] {
-                    reply if messages.is_empty() => push(out, reply),
-                    reply => push(out, &with_receivers(reply, messages)),
-                },
+                Item::ShardBatch(index) => {
+                    let reply = &replies[index][self.parts[index].next()];
+                    errors.count_in([reply]);
+                    if messages.is_empty() { push(out, reply) } else { push(out, &with_receivers(reply, messages)) }
+                }
                 Item::Message => out.reply(protocol).integer(messages[0].receivers as i64),
                 Item::Held(bytes) => {
                     let (reply, rest) = held.split_at(bytes);
@@ -430,11 +433,13 @@ impl PendingBatches {
                         }
                     }
                     if let Some(error) = error_of_write(&parts) {
+                        errors.count(&error);
                         out.reply(protocol).error(&error);
                         continue;
                     }
                     let mut merged = Vec::new();
                     merge(how, mine, &parts, protocol, &mut merged);
+                    errors.count_in([&merged[..]]);
                     out.push(merged);
                 }
             }

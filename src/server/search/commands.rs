@@ -69,14 +69,10 @@ pub(in crate::server) fn execute(
     let options = ExecuteOptions { policy: session.read_policy.unwrap_or(server.read_policy()), ..session.options() };
     let command = Command::new(Arc::clone(server), (spec, args), Caller::of(session), options);
     // The command may hold locks, so spawn a task that completes even if the client disconnects.
-    let (server, protocol, running) =
-        (Arc::clone(server), session.protocol, runtime::spawn(session.on_behalf(async move { command.run().await })));
+    let (protocol, running) = (session.protocol, runtime::spawn(session.on_behalf(async move { command.run().await })));
     Ok(Box::pin(async move {
         let result = running.await.unwrap_or_else(|_| invalid("the command was interrupted; see the server's log"));
-        result.map(LateReply::from).unwrap_or_else(|error| {
-            server.counters.errors.count(&error.to_string());
-            LateReply::error(&error.to_string(), protocol)
-        })
+        result.map(LateReply::from).unwrap_or_else(|error| LateReply::error(&error.to_string(), protocol))
     }))
 }
 

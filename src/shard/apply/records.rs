@@ -128,8 +128,11 @@ impl Execution<'_, '_> {
             expired_fields += fields;
             Ok(())
         })?;
-        self.shard.counters.expired.fetch_add(expired as u64, Ordering::Relaxed);
-        self.shard.counters.expired_fields.fetch_add(expired_fields as u64, Ordering::Relaxed);
+        // Only the leader counts, so that the sum over the nodes has each key once.
+        if expired + expired_fields > 0 && self.shard.is_leader() {
+            self.shard.counters.expired.fetch_add(expired as u64, Ordering::Relaxed);
+            self.shard.counters.expired_fields.fetch_add(expired_fields as u64, Ordering::Relaxed);
+        }
         Ok(())
     }
 

@@ -230,7 +230,7 @@ impl Execution<'_, '_> {
             shard.events.tell(KeyEvent::Evicted(at.db, at.key));
             shard.events.notify(events, EventClass::Evicted, "evicted", at.db, at.key);
         } else {
-            shard.counters.expired.fetch_add(1, Relaxed);
+            shard.counters.expired.fetch_add(shard.is_leader().into(), Relaxed);
             shard.events.tell(KeyEvent::Expired(at.db, at.key));
             shard.events.notify(events, EventClass::Expired, "expired", at.db, at.key);
         }

@@ -48,7 +48,7 @@ pub(super) fn look(call: &mut Call<'_>, look: Inspector) -> Executed {
             tokio::time::sleep(FORWARD_RETRY).await;
             (keys.router, out) = (server.router(), Vec::new());
         };
-        looked.map_or_else(|error| late_error(&server, protocol, &error.to_string()), |()| out.into())
+        looked.map_or_else(|error| late_error(protocol, &error.to_string()), |()| out.into())
     })))
 }
 
@@ -100,7 +100,7 @@ pub(super) fn digest(call: &mut Call<'_>) -> Executed {
     Ok(Some(Box::pin(async move {
         match server.digest().await {
             Ok(digest) => format!("+{}\r\n", hex(&digest)).into_bytes().into(),
-            Err(error) => late_error(&server, protocol, &format!("ERR the digest failed: {error}")),
+            Err(error) => late_error(protocol, &format!("ERR the digest failed: {error}")),
         }
     })))
 }
@@ -118,8 +118,7 @@ pub(super) fn replica_digests(call: &mut Call<'_>) -> Executed {
             };
             shards.iter().map(of).collect()
         };
-        let failed =
-            |error: &dyn std::fmt::Display| late_error(&server, protocol, &format!("ERR the digest failed: {error}"));
+        let failed = |error: &dyn std::fmt::Display| late_error(protocol, &format!("ERR the digest failed: {error}"));
         match runtime::run_blocking(work).await {
             Ok(Ok(digests)) => {
                 let mut out = Vec::new();

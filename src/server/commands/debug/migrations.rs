@@ -19,11 +19,11 @@ pub(super) fn ring(call: &mut Call<'_>) -> Executed {
     };
     let slots = SlotSet::range(slot_at(2)?, slot_at(3)?);
     let shard = u32::try_from(call.integer_at(4)?).or(Err(CommandError::Static("ERR no such shard")))?;
-    let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
+    let protocol = call.session.protocol;
     Ok(Some(Box::pin(async move {
         match node.want_slots(&slots, ShardId(shard)).await {
             Ok(()) => late_ok(),
-            Err(problem) => late_error(&server, protocol, &format!("ERR {problem}")),
+            Err(problem) => late_error(protocol, &format!("ERR {problem}")),
         }
     })))
 }

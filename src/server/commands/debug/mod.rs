@@ -125,7 +125,7 @@ fn reload(call: &mut Call<'_>, options: &[&str]) -> Executed {
             match server.snapshot().await {
                 Ok(()) => return late_ok(),
                 Err(SnapshotError::InProgress) => tokio::time::sleep(SNAPSHOT_POLL).await,
-                Err(error) => return late_error(&server, protocol, &format!("ERR saving failed: {error}")),
+                Err(error) => return late_error(protocol, &format!("ERR saving failed: {error}")),
             }
         }
     })))

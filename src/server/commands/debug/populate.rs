@@ -49,12 +49,12 @@ pub(super) fn populate(call: &mut Call<'_>) -> Executed {
                 value.resize(size, 0);
             }
             if let Err(error) = writer.put(&key, &value).await {
-                return late_error(&server, protocol, &error.to_string());
+                return late_error(protocol, &error.to_string());
             }
         }
         match writer.submit().await {
             Ok(()) => late_ok(),
-            Err(error) => late_error(&server, protocol, &error.to_string()),
+            Err(error) => late_error(protocol, &error.to_string()),
         }
     })))
 }

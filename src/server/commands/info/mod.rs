@@ -171,10 +171,10 @@ pub(super) fn info(call: &mut Call<'_>) -> Executed {
     if !wanted.names.iter().any(|name| name.eq_ignore_ascii_case(b"keysizes")) {
         return call.text(&writer.text);
     }
-    let (server, walker, protocol) = (Arc::clone(call.server), Arc::clone(call.server), call.session.protocol);
+    let (walker, protocol) = (Arc::clone(call.server), call.session.protocol);
     let walk = move || key_sizes::key_sizes(&mut writer, &walker).map(|()| writer.text);
     Ok(Some(Box::pin(async move {
-        let failed = |error: &dyn Display| late_error(&server, protocol, &format!("ERR reading keys failed: {error}"));
+        let failed = |error: &dyn Display| late_error(protocol, &format!("ERR reading keys failed: {error}"));
         match runtime::run_blocking(walk).await {
             Ok(Ok(text)) => {
                 let mut out = Vec::new();

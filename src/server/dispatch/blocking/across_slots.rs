@@ -194,11 +194,11 @@ impl Blocking {
             let mut batch = CommandBatch::default();
             batch.push(step.spec, step.db, &step.borrowed());
             let replies = execute_limited(server, router.target(position), &mut batch, &mailbox, options, true).await;
-            let bytes = as_one_reply(server, replies, options).bytes.into_vec();
+            let bytes = as_one_reply(replies, options).bytes.into_vec();
             // An empty reply means that the shard handed the command back, because its slots have migrated.
             if !bytes.is_empty() {
-                // Shards count writes regardless of the options, and `as_one_reply` has counted an error.
-                return Attempt { is_counted: step.spec.is_write() || bytes.starts_with(b"-"), bytes, started };
+                // Shards count writes regardless of the options.
+                return Attempt { is_counted: step.spec.is_write(), bytes, started };
             }
         }
         let requests = vec![shard::Request { steps: vec![step], is_transaction: false }];
@@ -218,9 +218,6 @@ impl Blocking {
             let args: Vec<&[u8]> = self.waiter.request.iter().map(Vec::as_slice).collect();
             let timed = Timed { spec: self.spec, started, server: &self.server, client: &self.client };
             timed.over(&args, outcome.error().is_some());
-            if let Some(error) = outcome.error() {
-                self.server.counters.errors.count(&error.to_string());
-            }
         }
         End::Served(bytes)
     }

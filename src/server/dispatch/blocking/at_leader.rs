@@ -130,7 +130,6 @@ impl Wait<'_> {
             }
             match blocked {
                 Blocked::Served(replies) if replies.is_cut() => {
-                    server.counters.errors.count(errors::REPLIES_OVER_LIMIT);
                     return Ok(End::Served(LateReply::error(errors::REPLIES_OVER_LIMIT, options.protocol).bytes));
                 }
                 Blocked::Served(replies) => return Ok(End::Served(replies.into_vec())),

@@ -148,7 +148,6 @@ impl ShardBatch {
             },
         };
         for _ in 0..self.batch.len() {
-            how.counters.errors.count(refusal);
             self.replies.reply(how.options.protocol).error(refusal);
             self.ends.push(self.replies.len());
         }

@@ -83,7 +83,6 @@ impl Dispatcher<'_> {
         let (watches, client) = (Arc::clone(&session.watches), Arc::clone(&session.client));
         let asked = Box::pin(async move {
             if !server.watch_shares(db, &elsewhere, &watches).await {
-                server.counters.errors.count(CANNOT_SERVE_TEXT);
                 return LateReply::error(CANNOT_SERVE_TEXT, Protocol::Resp2);
             }
             client.watched_keys.store(watches.lock().keys, Ordering::Relaxed);
