@@ -207,7 +207,7 @@ impl Level {
     pub(crate) const EXACT_ROWS: Self = Self(8);
     /// The metadata has the encoding settings, like all other cluster-wide settings.
     pub(crate) const SHARED_ENCODINGS: Self = Self(8);
-    /// Reports have the problems `disk-stalled`, `slow-link`, `overloaded` and `compaction-behind`.
+    /// Reports have the problems `disk-stalled`, `slow-link`, `overloaded`, `compaction-behind` and `files-missing`.
     pub(crate) const SLOWNESS: Self = Self(8);
     /// A large stream trim leaves the deletion of its rows to the background sweep.
     pub(crate) const SWEPT_TRIMS: Self = Self(8);
@@ -221,6 +221,13 @@ impl Level {
     pub(crate) const KEY_LOCKS: Self = Self(8);
     /// Slot leases cover all channels and patterns, so PUBLISH skips the nodes without a subscriber.
     pub(crate) const ROUTED_MESSAGES: Self = Self(8);
+    /// The invocation of a script that may flush names the client's address.
+    pub(crate) const AUDITED_SCRIPTS: Self = Self(8);
+    /// An archive records its take-overs, which can fence the replaced writer, and each renewal of its lease is a new
+    /// object.
+    pub(crate) const TAKE_OVERS: Self = Self(8);
+    /// The status compares the nodes' users and settings.
+    pub(crate) const FINGERPRINTS: Self = Self(8);
 
     /// The newest level that this build implements. It may still change; all earlier levels are released.
     pub const OF_BUILD: Self = Self(8);

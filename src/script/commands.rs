@@ -49,6 +49,7 @@ const NEW_SUBCOMMANDS: &[(&str, &str, Level)] = &[
     ("CLIENT", "ORDERED", Level::ORDER),
     ("BACKUP", "RELEASE", Level::ARCHIVE_WRITER),
     ("BACKUP", "TAKEOVER", Level::ARCHIVE_WRITER),
+    ("BACKUP", "UNFENCE", Level::TAKE_OVERS),
     ("CLUSTER", "ACCEPT-LOSS", Level::RECOVERY_COMMANDS),
     ("CLUSTER", "ADOPT", Level::RECOVERY_COMMANDS),
     ("CLUSTER", "UNSET", Level::RECOVERY_COMMANDS),
@@ -242,10 +243,10 @@ impl<'c> Commands<'c> {
             return Err(NO_SEARCH);
         }
         if let Some(Err(denial)) = self.permissions.as_ref().map(|it| it.check(spec, self.environment.db, args)) {
-            self.host.note(Event::Denied(self.invocation.user, &denial));
+            self.host.note(Event::Denied(self.invocation.caller().0, &denial));
             return Err(CommandError::Text(format!(
                 "ERR ACL failure in script: {}",
-                denial.message(self.invocation.user)
+                denial.message(self.invocation.caller().0)
             )));
         }
         if self.invocation.is_read_only && (spec.is_write() || flags.has(Flags::MAY_REPLICATE)) {

@@ -91,7 +91,8 @@ pub struct Invocation<'a> {
     /// The function's 1-based number in its library.
     pub function: usize,
     pub budget: Budget,
-    /// The name of the calling user, if that user has restrictions.
+    /// The name of the calling user, if that user has restrictions or the script may flush. In the latter case, a space
+    /// and the client's address follow from level 8 on.
     pub user: &'a [u8],
     /// The user's ACL rules. Empty means unrestricted.
     pub rules: &'a [u8],
@@ -110,6 +111,11 @@ pub struct Invocation<'a> {
 }
 
 impl<'a> Invocation<'a> {
+    /// Returns the user's name and the client's address. Either may be empty.
+    pub(crate) fn caller(&self) -> (&'a [u8], &'a [u8]) {
+        memchr::memchr(b' ', self.user).map_or((self.user, b""), |at| (&self.user[..at], &self.user[at + 1..]))
+    }
+
     pub fn encode(&self) -> Vec<u8> {
         let flags = u8::from(self.is_read_only)
             | u8::from(self.is_over_memory) << 1

@@ -25,7 +25,8 @@ use crate::cluster::metadata::{Metadata, MetadataError, Transaction};
 use crate::cluster::node::errors::NodeError;
 use crate::command::{CommandError, CommandSpec};
 use crate::limits::{LIBRARIES_MAX_BYTES, SCRIPT_LOAD_MAX_MS, SHARED_SCRIPTS_MAX, SHARED_SCRIPTS_MAX_BYTES};
-use crate::script::{Budget, Catalog, Libraries, Library, Program, Sha1};
+use crate::script::{Budget, Catalog, Invocation, Libraries, Library, Program, Sha1};
+use crate::server::access::audit;
 use crate::settings::{Setting, Settings};
 use crate::stats::scripts::ScriptObserver;
 use crate::types::Db;
@@ -296,5 +297,14 @@ impl ScriptObserver for Observer {
             // Client libraries parse the `client-info` field, and fail if it is empty.
             server.log_denial_of("id=0", user, denial, Context::Lua);
         }
+    }
+
+    fn flushed(&self, request: &[&[u8]], command: &CommandSpec) {
+        let Some((server, (invocation, request))) = self.0.upgrade().zip(Invocation::split(request)) else { return };
+        let (user, address) = invocation.caller();
+        let address = if address.is_empty() { b"unknown" } else { address };
+        let words = [command.name.as_bytes(), b"in", invocation.kind.spec().name.as_bytes(), request[1]];
+        let entry = audit::Entry::new(audit::Event::Flush, user, address.escape_ascii(), &words);
+        server.audit.log(&entry, audit::Outcome::Ok);
     }
 }

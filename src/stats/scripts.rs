@@ -17,6 +17,10 @@ pub trait ScriptObserver: Send + Sync {
 
     /// Called when a script's user lacks a permission.
     fn denied(&self, user: &[u8], denial: &Denial);
+
+    /// Called when a script has flushed or swapped databases with `command`, and will not be undone. `request` is the
+    /// script's request, with its invocation.
+    fn flushed(&self, _request: &[&[u8]], _command: &CommandSpec) {}
 }
 
 /// A script that has been running for several milliseconds.

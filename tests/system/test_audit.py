@@ -29,7 +29,7 @@ def test_each_change_has_one_line_without_secrets(sharded):
         "MULTI": None,
         "SWAPDB 0 1": ("flush", "submitted", "default", "SWAPDB 0 1"),
         "EXEC": None,
-        "EVAL redis.call('flushdb') 0": ("flush", "submitted", "default", "EVAL (a script that names FLUSHALL or FLUSHDB)"),
+        "FLUSHDB NOW": ("flush", "failed", "default", "FLUSHDB NOW"),
         "RESTORING BEGIN today": ("restore", "ok", "default", "RESTORING BEGIN today"),
     }
     with node.client() as client:
@@ -48,6 +48,32 @@ def test_text_stays_text_and_a_flood_hides_no_other_event(server):
     assert len(logins) == 100 and logins[0][2].startswith(r"x\" address=1\nyy") and len(logins[0][2]) < 600
     assert (users[3], flush[2]) == ("ACL SETUSER ann on (redacted) +@all", "ann")
     wait_until("the rest is counted", lambda: "audit event=login suppressed=200" in node.log_path.read_text())
+
+
+def test_a_script_is_logged_once_if_it_flushes_and_not_if_it_only_could(sharded):
+    library = "#!lua name=app\nredis.register_function('hit', function(keys) return redis.call('INCR', keys[1]) end)\n"
+    library += "redis.register_function('reset', function() return redis.call('FLUSHDB') end)"
+    with sharded[-1].client() as client:
+        client.call("FUNCTION", "LOAD", library)
+        assert client.pipeline([("FCALL", "hit", 1, "count")] * 3 + [("FCALL", "reset", 0)]) == [1, 2, 3, "OK"]
+    assert [line for node in set(sharded) for line in trail(node) if line[0] == "flush"] == [("flush", "ok", "default", "FLUSHDB in FCALL reset")]
+
+
+def test_a_forwarded_script_names_its_client_and_keeps_its_denials(cluster):
+    made = cluster()
+    made.nodes[0].call("ACL", "SETUSER", "ann", "on", "nopass", "+@all", "-flushall")
+    for node in made.nodes:
+        with node.client() as client:
+            client.call("AUTH", "ann", "any")
+            assert "User ann has no" in str(client.pipeline([("EVAL", "redis.call('flushdb') redis.call('flushall')", 0)]))
+    assert [line[:3] for node in made.nodes for line in trail(node) if line[0] == "flush"] == [("flush", "ok", "ann")] * 3
+
+
+def test_no_change_is_suppressed(server):
+    node = server()
+    with node.client() as client:
+        client.pipeline([("ACL", "SETUSER", "ann", "nonsense")] * 120 + [("ACL", "SETUSER", f"user{n}") for n in range(130)])
+    assert [line[1] for line in trail(node)] == ["failed"] * 100 + ["ok"] * 130
 
 
 def test_a_client_that_leaves_at_once_is_logged(cluster):

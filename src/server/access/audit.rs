@@ -1,5 +1,5 @@
-//! The audit trail: logs failed logins, flushes, restores, and changes of users, settings or membership. Beyond
-//! `LINES_MAX` events of a kind in one window, only their number is logged.
+//! The audit trail: logs failed logins, flushes, restores, and changes of users, settings or membership. Every
+//! change is logged. Beyond `FAILURE_LINES_MAX` failures of a kind in one window, only their number is.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -15,9 +15,8 @@ use crate::server::replies::Pending;
 
 /// The `tracing` target of audit events.
 pub(in crate::server) const TARGET: &str = "audit";
-/// Limit on the lines for each kind of event in one window. The limit is per kind so that failed logins cannot crowd
-/// out a change of users.
-const LINES_MAX: u64 = 100;
+/// Limit on the failures logged for each kind of event in one window.
+const FAILURE_LINES_MAX: u64 = 100;
 const WINDOW: Duration = Duration::from_secs(10);
 /// Limit on the length of a user name or a command in a line, before escaping.
 const TEXT_MAX_BYTES: usize = 512;
@@ -43,7 +42,7 @@ impl Event {
         match command {
             ServerCommand::Acl if is(&["setuser", "deluser", "load", "save"]) => Some(Self::Users),
             ServerCommand::Config if is(&["set", "rewrite"]) => Some(Self::Settings),
-            ServerCommand::Backup if is(&["takeover", "release"]) => Some(Self::Settings),
+            ServerCommand::Backup if is(&["takeover", "unfence", "release"]) => Some(Self::Settings),
             ServerCommand::Cluster if is(&["unset"]) => Some(Self::Settings),
             ServerCommand::Cluster => {
                 let flags = find_subcommand(find(b"CLUSTER")?, args.get(1)?)?.flags;
@@ -119,28 +118,29 @@ pub(in crate::server) enum Outcome {
     Submitted,
 }
 
-/// Writes the audit lines. Holds the current window's start and event count for each kind of event.
+/// Writes the audit lines. Holds the current window's start and failure count for each kind of event.
 #[derive(Default)]
 pub(in crate::server) struct Audit(Mutex<[Option<(Instant, u64)>; EVENT_NAMES.len()]>);
 
 impl Audit {
     pub(in crate::server) fn log(&self, Entry { event, who, command, name }: &Entry, outcome: Outcome) {
-        let count = {
-            let mut windows = self.0.lock();
-            let (_, count) = windows[*event as usize].get_or_insert_with(|| (clock::instant(), 0));
-            *count += 1;
-            *count
-        };
         let (outcome, command) = match outcome {
             Outcome::Ok => ("ok", command),
+            Outcome::Failed if self.count_failure(*event) > FAILURE_LINES_MAX => return,
             Outcome::Failed => ("failed", name),
             Outcome::Submitted if *event == Event::Flush => ("submitted", command),
             Outcome::Submitted => ("submitted", name),
         };
-        if count <= LINES_MAX {
-            let event = EVENT_NAMES[*event as usize];
-            tracing::info!(target: TARGET, "audit event={event} outcome={outcome} {who} command={command}");
-        }
+        let event = EVENT_NAMES[*event as usize];
+        tracing::info!(target: TARGET, "audit event={event} outcome={outcome} {who} command={command}");
+    }
+
+    /// Returns the number of failures in the current window, including this one.
+    fn count_failure(&self, event: Event) -> u64 {
+        let mut windows = self.0.lock();
+        let (_, count) = windows[event as usize].get_or_insert_with(|| (clock::instant(), 0));
+        *count += 1;
+        *count
     }
 
     /// Logs a command when its reply is ready, or when its client disconnects before that.
@@ -164,7 +164,7 @@ impl Audit {
     pub(in crate::server) fn end_windows(&self) {
         let ended = self.0.lock().each_mut().map(|window| window.take_if(|(start, _)| start.elapsed() >= WINDOW));
         for (event, window) in EVENT_NAMES.iter().zip(ended) {
-            if let Some(suppressed @ 1..) = window.map(|(_, count)| count.saturating_sub(LINES_MAX)) {
+            if let Some(suppressed @ 1..) = window.map(|(_, count)| count.saturating_sub(FAILURE_LINES_MAX)) {
                 tracing::info!(target: TARGET, "audit event={event} suppressed={suppressed}");
             }
         }

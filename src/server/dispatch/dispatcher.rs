@@ -423,7 +423,7 @@ impl<'s> Dispatcher<'s> {
     pub(super) fn begin_command(&self, session: &Session, spec: &'static CommandSpec, args: &[&[u8]]) {
         session.client.note_command(spec);
         if spec.keys.is_empty() && (spec.is_flush() || spec.is_swap()) {
-            self.server.audit_flush(session, args);
+            self.server.audit_flush(session, spec, args);
         }
         if session.tracker.is_some() {
             session.track(self.server, spec, args);
@@ -499,8 +499,11 @@ impl<'s> Dispatcher<'s> {
         };
         let read = Read { spec, args, begun, is_counted: true };
         let reply = &mut out.reply(session.protocol);
-        let (_, ended, nanos) =
+        let (outcome, ended, nanos) =
             serve_unless_cold(shard, (&read, &context), reply, (&mut self.tally, &session.client.mailbox))?;
+        if let Some(error) = outcome.error() {
+            self.server.counters.errors.count(&error.to_string());
+        }
         self.last_read_ended = Some(ended);
         self.busy_ns += nanos;
         self.tally.lease_reads += 1;

@@ -46,9 +46,10 @@ impl Dispatcher<'_> {
 impl Server {
     /// Adds a request that replaces whole databases to the audit trail.
     #[cold]
-    pub(super) fn audit_flush(&self, session: &Session, args: &[&[u8]]) {
+    pub(super) fn audit_flush(&self, session: &Session, spec: &CommandSpec, args: &[&[u8]]) {
+        let is_valid = Replacement::of((spec, session.db, args), self.shared().databases).is_some();
         let entry = audit::Entry::new(audit::Event::Flush, session.user.name(), &session.client.peer, args);
-        self.audit.log(&entry, audit::Outcome::Submitted);
+        self.audit.log(&entry, if is_valid { audit::Outcome::Submitted } else { audit::Outcome::Failed });
     }
 
     /// Takes the mark for which a session's next request waits.

@@ -219,6 +219,7 @@ impl Server {
         }
         let observed = Observed::of(self, session, &program, args);
         let user = Some(&session.user).filter(|user| !user.permissions().is_unrestricted());
+        let audited = (may_flush && !is_read_only).then(|| audited_caller(session));
         let invocation = Invocation {
             kind,
             is_read_only,
@@ -231,7 +232,7 @@ impl Server {
             source: program.source.id,
             function: program.function,
             budget: self.scripts.budget(),
-            user: user.map_or(b"", |user| user.name()),
+            user: audited.as_deref().or(user.map(|user| user.name())).unwrap_or_default(),
             rules: user.map_or(b"", |user| user.permissions().rules_at(Level::in_force())),
             refusal: b"",
             info: observed.info.as_deref(),
@@ -239,9 +240,6 @@ impl Server {
             renames: renames.as_deref(),
             tracker: session.script_tracker().filter(|_| !(program.keeps_to_declared_keys && names_are_plain)),
         };
-        if !is_read_only && may_flush {
-            self.audit_flush(session, &[spec.name.as_bytes(), b"(a script that names FLUSHALL or FLUSHDB)"]);
-        }
         let spec = if is_read_only { kind.read_only().spec() } else { spec };
         let reach = plan::reach(&mode, &call, || Habit::of_call(&invocation, keys));
         Ok(Prepared { spec, invocation: invocation.encode(), program, reach })
@@ -364,4 +362,12 @@ impl Server {
                 && (self.cluster.is_none() || script.shard.is_some_and(|id| !script.is_logged || leads(id)))
         })
     }
+}
+
+/// Returns [`Invocation::user`] for a script that may flush, so that the node that runs it can tell the audit trail who
+/// has sent it.
+#[cold]
+fn audited_caller(session: &Session) -> Vec<u8> {
+    let address = Level::AUDITED_SCRIPTS.is_in_force().then(|| format!(" {}", session.client.peer));
+    [session.user.name(), address.unwrap_or_default().as_bytes()].concat()
 }

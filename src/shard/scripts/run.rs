@@ -101,6 +101,8 @@ struct Run<'r> {
     /// Rejected commands and caught errors, deferred like `executed`.
     rejected: Vec<&'static CommandSpec>,
     errors: Vec<String>,
+    /// The last command that has flushed or swapped databases.
+    flush: Option<&'static CommandSpec>,
 }
 
 impl Shard {
@@ -123,10 +125,14 @@ impl Shard {
             executed: SmallVec::new(),
             rejected: Vec::new(),
             errors: Vec::new(),
+            flush: None,
         };
         let result = script::run(args, environment, &mut run, reply);
         if !matches!(result, Err(CommandError::Left)) {
             run.count();
+            if let Some((command, observer)) = run.flush.zip(self.counters.scripts.observer.get()) {
+                observer.flushed(args, command);
+            }
         }
         let took = run.began.map_or(Duration::ZERO, |(first, _)| first.elapsed());
         Ran { result, interruption: run.interruption, took }
@@ -277,6 +283,9 @@ impl Host for Run<'_> {
                 let nanos = std::mem::take(&mut self.command_ns);
                 self.executed.push((counters.of_request(spec, args), nanos, has_failed));
                 observer.executed(spec, db, args);
+                if !has_failed && spec.keys.is_empty() && (spec.is_flush() || spec.is_swap()) {
+                    self.flush = Some(spec);
+                }
             }
             Event::Rejected(spec) => self.rejected.push(spec),
             Event::Denied(user, denial) => observer.denied(user, denial),

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::command::CommandSpec;
-use crate::script::Event;
+use crate::script::{Event, Invocation};
 use crate::server::Server;
 use crate::types::Db;
 
@@ -19,6 +19,8 @@ enum Call {
     },
     Rejected(&'static CommandSpec),
     Error(String),
+    /// A script's request, and the command with which the script has flushed or swapped databases.
+    Flush(Vec<Vec<u8>>, &'static CommandSpec),
 }
 
 /// The calls of a run's scripts, for the statistics and MONITOR.
@@ -47,7 +49,12 @@ impl Calls {
         }
     }
 
-    /// Reports the recorded commands to the statistics and MONITOR.
+    pub(super) fn note_flush(&mut self, request: &[&[u8]], invocation: &Invocation<'_>, command: &'static CommandSpec) {
+        let request = request[..3].iter().map(|arg| arg.to_vec()).chain([invocation.encode()]);
+        self.0.push(Call::Flush(request.collect(), command));
+    }
+
+    /// Reports the recorded commands to the statistics, MONITOR and the audit trail.
     pub(in crate::server::cross_shard) fn report(&self, server: &Server) {
         let counters = &server.counters;
         for call in &self.0 {
@@ -61,6 +68,10 @@ impl Calls {
                 }
                 Call::Rejected(spec) => _ = counters.of(spec).rejected.fetch_add(1, Relaxed),
                 Call::Error(text) => counters.errors.count(text),
+                Call::Flush(request, command) => {
+                    let request = Vec::from_iter(request.iter().map(Vec::as_slice));
+                    counters.scripts.observer.get().inspect(|observer| observer.flushed(&request, command));
+                }
             }
         }
     }

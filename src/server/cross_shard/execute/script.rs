@@ -234,6 +234,11 @@ impl Host for Run<'_> {
             let ahead = Duration::from_millis((FIRST_MICROSECOND + self.executor.scripts_begun) / 1000 + 1);
             self.executor.results.not_before = Some(self.executor.begun + ahead);
         }
+        if let Event::Executed(spec, _, _, false) = event
+            && (spec.is_flush() || spec.is_swap())
+        {
+            self.executor.results.calls.note_flush(self.request, &self.invocation, spec);
+        }
         let nanos = std::mem::take(&mut self.command_ns);
         self.executor.results.calls.note(&self.executor.server, event, nanos);
     }
