@@ -1,6 +1,6 @@
 //! A selector's `+` and `-` rules. The last rule that matches a command decides.
 
-use super::newer::{OF_LEVEL_6, is_always_accepted, is_newer};
+use super::newer::{OF_LEVEL_6, OF_LEVEL_8, is_always_accepted, is_newer};
 use super::rule::{Applied, SYNTAX, join};
 use crate::command::categories::Category;
 use crate::command::{CommandSpec, Subcommand, find, find_subcommand};
@@ -52,6 +52,7 @@ impl Target {
             matches!(self, Self::Command(spec) | Self::FirstArgument(spec, _) if spec.level >= Level::REDIS_8);
         (level < Level::REDIS_8 && (is_newer(&text) || (is_new_command && !is_always_accepted(&text))))
             || (level < Level::ORDER && OF_LEVEL_6.contains(&&text[..]))
+            || (level < Level::TAKE_OVERS && OF_LEVEL_8.contains(&&text[..]))
     }
 
     /// Returns whether this rule makes an earlier one redundant.

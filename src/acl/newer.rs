@@ -8,6 +8,8 @@ const ALWAYS_ACCEPTED: [&str; 2] = ["failover", "restore-asking"];
 
 /// Subcommands that builds before feature level 6 reject.
 pub(super) const OF_LEVEL_6: [&[u8]; 3] = [b"backup|release", b"backup|takeover", b"client|ordered"];
+/// Subcommands that builds before feature level 8 reject.
+pub(super) const OF_LEVEL_8: [&[u8]; 1] = [b"backup|unfence"];
 
 /// From Redis 8 with its bundled modules, and from Valkey 9.
 const CATEGORIES: &str = "@array @bloom @cms @cuckoo @json @search @tdigest @timeseries @topk @vectorset";

@@ -12,7 +12,8 @@ use super::envelope::short_digest;
 use super::error::{ArchiveError, Result};
 use super::locked::Locked;
 use super::names::{BatchRef, ImageRef, LabelRef, Name};
-use super::objects::{ArchiveId, Break, ChainId, Manifest, MetaId, Writer};
+use super::objects::{ArchiveId, Break, ChainId, Manifest, MetaId};
+use super::owner::Newest;
 use super::store::{Store, encode};
 use crate::codec::{Decode, Encode};
 use crate::level::Level;
@@ -31,6 +32,7 @@ pub(super) struct Trail {
 pub struct Archive {
     pub(super) store: Arc<Store>,
     pub(super) trail: Arc<Mutex<Option<(ChainId, Trail)>>>,
+    pub(super) newest_renewal: Arc<Mutex<Newest>>,
 }
 
 impl fmt::Debug for Archive {
@@ -42,7 +44,11 @@ impl fmt::Debug for Archive {
 impl Archive {
     /// Validates a `file://` or `s3://` URL and the form of the credentials, without sending any request.
     pub fn open(url: &str, access: &Access) -> Result<Self> {
-        Ok(Self { store: Arc::new(Store::open(url, access, Retries::Few)?), trail: Arc::default() })
+        Store::open(url, access, Retries::Few).map(Self::of)
+    }
+
+    fn of(store: Store) -> Self {
+        Self { store: Arc::new(store), trail: Arc::default(), newest_renewal: Arc::default() }
     }
 
     /// Opens an archive for a reader that would have to start over after an error. A wrong address or credential fails
@@ -51,7 +57,7 @@ impl Archive {
         if let Err(error @ ArchiveError::Storage { .. }) = Self::open(url, access)?.id().await {
             return Err(error);
         }
-        Ok(Self { store: Arc::new(Store::open(url, access, Retries::Many)?), trail: Arc::default() })
+        Store::open(url, access, Retries::Many).map(Self::of)
     }
 
     /// Returns the URL, which contains no credentials.
@@ -78,17 +84,7 @@ impl Archive {
         }
     }
 
-    /// Returns the archive's ID, and its writer if one is registered.
-    pub async fn owner(&self) -> Result<Option<(ArchiveId, Option<Writer>)>> {
-        self.store.extended(Name::Id).await
-    }
-
-    /// Replaces the archive's ID and writer.
-    pub async fn put_owner(&self, id: ArchiveId, writer: Writer) -> Result<()> {
-        self.store.put_bytes(Name::Id, encode(&(id, writer))?).await
-    }
-
-    /// Makes all writes and deletions fail after `lease_end`, except for writes of the `id` object.
+    /// Makes all writes and deletions fail after `lease_end`, except for those of the lease itself.
     pub fn write_until(&self, lease_end: Instant) {
         *self.store.lease_end.lock() = Some(lease_end);
     }

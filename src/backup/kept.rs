@@ -22,7 +22,9 @@ impl Manifest {
             }
             Name::Meta(_, meta) => meta == self.mark.meta,
             Name::Kept(..) => true,
-            Name::Id | Name::Manifest(..) | Name::Batch(..) | Name::Label(..) | Name::Break(_) => false,
+            Name::Id | Name::Renewal(_) | Name::Manifest(..) | Name::Batch(..) | Name::Label(..) | Name::Break(_) => {
+                false
+            }
         }
     }
 

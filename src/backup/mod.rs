@@ -14,7 +14,7 @@
 //! `Archive` is the entry point. `access` builds the storage client, and `store` reads and writes objects by their
 //! `names`. Each object is wrapped in an `envelope`, which compresses it, checksums it and optionally encrypts it
 //! (`keys`). On top of that, `catalog` lists what can be restored, `choice` selects the mark and objects for a restore,
-//! `retention` deletes objects that are no longer needed, and `verify` checks the rest.
+//! `retention` deletes objects that are no longer needed, and `verify` checks the rest. `owner` stores who may write.
 //!
 //! This module has no knowledge of running shards or clusters. `cluster/backup/` decides what to upload, and
 //! `server/restore/` replays it. See `docs/internals/backup.md` for the layout and the protocols.
@@ -43,6 +43,7 @@ mod marks;
 mod meta;
 mod names;
 mod objects;
+mod owner;
 mod retention;
 mod segments;
 mod store;
@@ -62,6 +63,7 @@ pub use names::{ImageRef, SegmentRef};
 pub use objects::{
     ArchiveId, Break, ChainId, Entry, EntryId, ImageHeader, Label, Manifest, Mark, MetaId, Origin, Segment, Writer,
 };
+pub(crate) use owner::{Owner, TakeOvers};
 pub use retention::{Removed, Window};
 pub use segments::{LogReader, ShardPlan};
 pub use time::utc;

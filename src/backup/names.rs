@@ -43,12 +43,22 @@ pub(super) struct LabelRef {
     pub(super) digest: u64,
 }
 
+/// Identifies a renewal of the writer's lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct RenewalRef {
+    pub(super) number: u64,
+    /// See [`Writer::renewal`](super::Writer::renewal).
+    pub(super) value: u64,
+}
+
 pub(super) const FLUSH_KEY: u64 = 0;
+pub(super) const LEASE_FOLDER: &str = "lease";
 
 /// The name of an object, relative to the archive's URL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Name {
     Id,
+    Renewal(RenewalRef),
     Manifest(ChainId, UnixMs),
     Image(ImageRef),
     Segment(SegmentRef),
@@ -64,6 +74,7 @@ impl fmt::Display for Name {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Id => f.write_str("id"),
+            Self::Renewal(it) => write!(f, "{LEASE_FOLDER}/{:020}-{:016x}", it.number, it.value),
             Self::Manifest(chain, started) => write!(f, "{chain}/full/{:020}", started.0),
             Self::Image(it) => write!(f, "{}/image/{}/{:020}", it.chain, it.shard.0, it.index.0),
             Self::Segment(it) => write!(f, "{}/log/{}/{:020}-{:020}", it.chain, it.shard.0, it.last.0, it.first.0),
@@ -96,6 +107,10 @@ impl Name {
         let index = |text: &str| text.parse().ok().map(LogIndex);
         let shard = |text: &str| text.parse().ok().map(ShardId);
         let words: Vec<&str> = text.split(['/', '-']).collect();
+        if let [LEASE_FOLDER, number, value] = words[..] {
+            let name = Self::Renewal(RenewalRef { number: number.parse().ok()?, value: hex(value)? });
+            return (name.to_string() == text).then_some(name);
+        }
         let chain = ChainId(hex(words.first()?)?);
         let name = match words[1..] {
             ["full", started] => Self::Manifest(chain, time(started)?),

@@ -12,8 +12,7 @@ use crate::types::{LogIndex, ShardId, SlotSet, UnixMs};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct ArchiveId(pub u64);
 
-/// The writer's lease on an archive. It is stored after the ID in the `id` object, which the writer rewrites
-/// periodically.
+/// The writer's lease on an archive. It is stored after the ID in the `id` object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Writer {
     /// A random number that identifies the writer, from its cluster's metadata.

@@ -102,14 +102,15 @@ impl Store {
         })
     }
 
-    /// Fails if this process must not modify an object now. `id` is exempt from the lease check, because it holds the
-    /// lease.
+    /// Fails if this process must not modify an object now. The objects that hold the lease are exempt from the lease
+    /// check.
     pub(super) fn check_writable(&self, name: Name) -> Result<()> {
+        let holds_lease = matches!(name, Name::Id | Name::Renewal(_));
         let cause = if !self.keys.is_empty() && !Level::ARCHIVE_WRITER.is_in_force() {
             format!("encryption requires feature level {}", Level::ARCHIVE_WRITER)
         } else if self.keys.is_empty() && self.is_encrypted.get().is_some_and(|is_encrypted| is_encrypted()) {
             "the archive is encrypted, and this server has no backup-encryption-key-file".to_owned()
-        } else if name != Name::Id && self.lease_end.lock().is_some_and(|end| !end.elapsed().is_zero()) {
+        } else if !holds_lease && self.lease_end.lock().is_some_and(|end| !end.elapsed().is_zero()) {
             "this server has not been able to confirm that it is still the archive's writer".to_owned()
         } else {
             return Ok(());

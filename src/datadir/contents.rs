@@ -23,8 +23,9 @@ const TAG_PREFIXES: &str = "kvorum-tag-prefixes";
 
 /// kvorum's top-level files. Each may also exist with the suffix `.tmp` while it is being replaced.
 const FILES: &str = "BOOT CACHE CLEAN IMPORT LOCK RDB-IDS RDB-LOADING REPLACED RESTORED SAVE-POINTS VERSION clock \
-                     cluster-id cluster-users history kvorum-backup-place kvorum-identity kvorum-instance \
-                     kvorum-memory-checked kvorum-redis-files kvorum-tag-prefixes node-id ADOPTED SETTING-ASIDE";
+                     cluster-id cluster-users history kvorum-backup-fence kvorum-backup-place kvorum-identity \
+                     kvorum-instance kvorum-memory-checked kvorum-redis-files kvorum-tag-prefixes node-id ADOPTED \
+                     SETTING-ASIDE";
 
 /// Returns whether a server may create, replace or delete an entry with this name in its data directory.
 pub fn is_reserved(name: &str) -> bool {

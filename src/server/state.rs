@@ -85,6 +85,8 @@ pub struct OutputLimit {
     pub soft_ms: AtomicI64,
 }
 
+const FENCED: &str = "READONLY this cluster was replaced by another one and is fenced; see 'kvorum cluster status'";
+
 /// How often a delayed client checks whether the cluster's users have arrived, or a long-running script has ended.
 const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -143,6 +145,8 @@ pub struct Server {
     pub(super) client_memory: ClientMemory,
     pub(super) compactor: super::monitoring::compaction::Compactor,
     pub(super) audit: Arc<super::access::audit::Audit>,
+    /// Since when this node has reached the leader of no shard.
+    pub(super) leaderless_since: parking_lot::Mutex<Option<std::time::Instant>>,
     pub(super) snapshot_flags: SnapshotFlags,
     /// The state of RDB saves.
     pub saves: Saves,
@@ -210,6 +214,7 @@ impl Server {
             overload: Arc::default(),
             compactor: Default::default(),
             audit: Arc::default(),
+            leaderless_since: None.into(),
             wait_queues: Default::default(),
         };
         if let Some(node) = cluster {
@@ -226,12 +231,21 @@ impl Server {
         if self.counters.import.is_held() && spec.is_write() {
             return Some(CommandError::Static(crate::stats::import_hold::IMPORTING));
         }
+        if self.backups.get().is_some_and(|backups| backups.is_fenced()) && self.fences_out(spec) {
+            return Some(CommandError::Static(FENCED));
+        }
         // Reject it here: the remote leader would reject the whole batch, including its deletions.
         if target.is_some_and(Target::is_over_memory_elsewhere) && spec.judged_as(args).flags.has(Flags::DENYOOM) {
             return Some(CommandError::Static(OUT_OF_MEMORY));
         }
         let shard = target.and_then(Target::local).map(Arc::as_ref);
         Admission { budget: Some(&self.counters.budget), shard }.refusal(write).map(CommandError::Static)
+    }
+
+    /// A restore may write to a fenced cluster, to bring it up to date. No other client has access meanwhile.
+    #[cold]
+    fn fences_out(&self, spec: &CommandSpec) -> bool {
+        spec.is_write() && self.restore_record().is_none()
     }
 
     /// Like `write_refusal`, for a write whose keys are not known.
@@ -322,6 +336,10 @@ impl Server {
 impl Subscriber for Server {
     fn problems(&self) -> Vec<Problem> {
         self.process_problems()
+    }
+
+    fn users_text(&self) -> Vec<u8> {
+        self.acl.users().text()
     }
 
     fn router(&self) -> Arc<Router> {

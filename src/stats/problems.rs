@@ -88,6 +88,10 @@ codes! {
     SlowLink: "slow-link", Warning;
     Overloaded: "overloaded", Warning;
     CompactionBehind: "compaction-behind", Warning;
+    FilesMissing: "files-missing", Critical;
+    NodesDiffer: "nodes-differ", Critical;
+    CertificateName: "certificate-name", Warning;
+    ClusterReplaced: "cluster-replaced", Critical;
 }
 
 impl Code {
@@ -98,16 +102,12 @@ impl Code {
 
     /// Returns the feature level from which other nodes can decode this code.
     pub(crate) fn level(self) -> Level {
-        if matches!(self, Self::DiskStalled | Self::SlowLink | Self::Overloaded | Self::CompactionBehind) {
-            Level::SLOWNESS
-        } else {
-            Level::PROBLEMS
-        }
+        if self as u8 >= Self::DiskStalled as u8 { Level::SLOWNESS } else { Level::PROBLEMS }
     }
 
     /// Returns whether restarting a node with such a problem would do harm.
     pub fn forbids_restart(self) -> bool {
-        matches!(self, Self::CertificateUnusable | Self::ImportRunning)
+        matches!(self, Self::CertificateUnusable | Self::ImportRunning | Self::FilesMissing)
     }
 }
 

@@ -45,8 +45,8 @@ class Archive:
         return json.loads(kvorum("backup", "list", self.url, "--json"))
 
     def objects(self):
-        """Without the temporary files of uploads in progress."""
-        return sorted(path for path in self.path.rglob("*") if path.is_file() and "#" not in path.name)
+        """Without the temporary files of uploads in progress, and the renewals of the lease."""
+        return sorted(it for it in self.path.rglob("*") if it.is_file() and "#" not in it.name and it.parent.name != "lease")
 
 
 def fields(flat):

@@ -171,7 +171,7 @@ def test_a_foreign_or_emptied_archive_is_not_written(server, archive):
     chain = wait_ok(owner)["chain"]
     other = server(settings(archive))
     wait_for(other, "the archive is refused", lambda now: "another" in now["storage_error"])
-    assert {path.name.split("#")[0] for path in archive.iterdir()} == {"id", chain}
+    assert {path.name.split("#")[0] for path in archive.iterdir()} - {"lease"} == {"id", chain}
     other.kill()
 
     owner.stop()

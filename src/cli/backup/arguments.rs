@@ -77,7 +77,9 @@ pub(in crate::cli) fn backup_command() -> Command {
             asking("mark", "Names the present instant, and waits until it is restorable")
                 .args([name.clone(), flag("keep", "Keep the mark beyond backup-retention")]),
             asking("release", "Lets retention delete a kept mark").arg(name),
-            asking("take-over", "Continues an archive that another server or cluster has written"),
+            asking("take-over", "Continues an archive that another server or cluster has written")
+                .arg(flag("fence", "Make the old writer refuse writes as soon as it can read the archive")),
+            asking("unfence", "Lets a server or cluster accept writes again after a take-over with --fence"),
             asking("status", "Shows whether backups work, and the age of the newest restorable point"),
             reading("list", "Lists the restorable times, full backups and marks").arg(flag("json", "Print JSON")),
             reading("verify", "Checks that no object of the archive is damaged or missing")
@@ -141,7 +143,8 @@ pub(in crate::cli) fn backup_options(matches: &ArgMatches) -> BackupOptions {
         "now" => BackupCommand::Now { node, waits: !matches.get_flag("no-wait") },
         "mark" => BackupCommand::Mark { node, name: mark(), is_kept: matches.get_flag("keep") },
         "release" => BackupCommand::Release { node, name: mark() },
-        "take-over" => BackupCommand::TakeOver { node },
+        "take-over" => BackupCommand::TakeOver { node, fences: matches.get_flag("fence") },
+        "unfence" => BackupCommand::Unfence { node },
         "status" => BackupCommand::Status { node },
         "list" => BackupCommand::List { storage: Storage::of(matches, Some(node)), json: matches.get_flag("json") },
         "verify" => BackupCommand::Verify {

@@ -129,9 +129,14 @@ pub(super) fn release(node: &Node, name: &str) -> anyhow::Result<String> {
 }
 
 /// Makes a server or cluster the archive's writer, and waits for its full backup.
-pub(super) fn take_over(node: &Node) -> anyhow::Result<String> {
-    open(node)?.call(&["BACKUP", "TAKEOVER"])?;
+pub(super) fn take_over(node: &Node, fences: bool) -> anyhow::Result<String> {
+    open(node)?.call(&["BACKUP", "TAKEOVER", "FENCE"][..2 + usize::from(fences)])?;
     now(node, true)
+}
+
+pub(super) fn unfence(node: &Node) -> anyhow::Result<String> {
+    open(node)?.call(&["BACKUP", "UNFENCE"])?;
+    Ok("writes are accepted again; they are not backed up until you change backup-url or run 'take-over'\n".to_owned())
 }
 
 /// Returns the storage error that keeps a node from taking backups, if there is one.

@@ -8,7 +8,7 @@
 //! restored (`marks`), and runs full backups and retention (`jobs`). The durable state is a `Record` in the metadata.
 //! Upload progress is only in memory, and is shared in periodic rounds (`exchange`). Every node keeps checking that it
 //! sees the right archive (`storage`), and a lease ensures that only one copy of a server or cluster writes to it
-//! (`lease`, `writer`).
+//! (`lease`, `writer`). A writer that an operator has replaced can be made to refuse writes (`fence`).
 //!
 //! # Invariants
 //! - A server's start never waits for the storage, and neither does a client's write.
@@ -21,6 +21,7 @@
 mod archiver;
 mod error;
 mod exchange;
+mod fence;
 mod jobs;
 mod keys;
 mod knowledge;

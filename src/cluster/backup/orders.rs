@@ -80,7 +80,7 @@ impl Backups {
     /// See [`BackupError`]. The name of a kept mark cannot be used again.
     pub async fn name_mark(self: &Arc<Self>, name: &str, is_kept: bool) -> Result<UnixMs, BackupError> {
         if is_kept {
-            writer::require_level()?;
+            writer::require(Level::ARCHIVE_WRITER)?;
         }
         if Level::ARCHIVE_WRITER.is_in_force() && self.options.is_continuous {
             self.wait_for_lease().await;

@@ -11,6 +11,7 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
 use super::error::BackupError;
+use super::fence::Fence;
 use super::knowledge::{ExchangeState, StorageState};
 use super::marks::state::Marks;
 use super::options::Options;
@@ -79,6 +80,7 @@ pub struct Backups {
     is_ending: AtomicBool,
     pub(super) started: Instant,
     pub(super) storage: StorageState,
+    pub(super) fence: Fence,
     pub(super) exchange: ExchangeState,
     pub(super) archiver: UploadLimits,
     pub(super) marks: Marks,
@@ -92,6 +94,7 @@ impl Backups {
         let Parts { dir, settings, counters, log, cluster, standalone } = parts;
         Self {
             archive: Arc::new(archive),
+            fence: Fence::of(&dir),
             dir,
             options,
             settings,

@@ -38,6 +38,9 @@ pub struct BackupStatus {
     pub held_log_bytes: u64,
     /// Descriptions of everything that needs attention.
     pub problems: Vec<String>,
+    /// Another server or cluster has become the archive's writer.
+    is_replaced: bool,
+    is_fenced: bool,
     /// Why the last retention run failed. New backups are not affected.
     retention_error: String,
     /// The IDs of this node's keys. The first one encrypts.
@@ -87,6 +90,8 @@ impl Backups {
         let (now, summary) = (clock::wall(), self.exchange.summary());
         let mut status = BackupStatus {
             is_enabled: true,
+            is_replaced: self.is_replaced(),
+            is_fenced: self.is_fenced(),
             key_ids: self.archive.key_ids(),
             retention_error: self.retention_error().unwrap_or_default(),
             mark_pause_us: self.mark_pause_us(),
@@ -185,7 +190,7 @@ impl BackupStatus {
         }
     }
 
-    fn values(&self) -> [(&'static str, Value); 26] {
+    fn values(&self) -> [(&'static str, Value); 28] {
         [
             ("enabled", json!(self.is_enabled)),
             ("state", json!(self.state())),
@@ -213,6 +218,8 @@ impl BackupStatus {
             ("key_ids", json!(self.key_ids.join(" "))),
             ("needed_key_ids", json!(self.needed_key_ids.join(" "))),
             ("retention_error", json!(self.retention_error)),
+            ("replaced", json!(self.is_replaced)),
+            ("fenced", json!(self.is_fenced)),
         ]
     }
 
@@ -237,10 +244,21 @@ impl BackupStatus {
                 "backup: retention fails, so the archive grows: {error}; fix that, or set backup-retention to 0"
             ))
         });
+        let next_step = if self.is_fenced {
+            "writes get READONLY; send the clients there, or run 'kvorum backup unfence' to accept writes here too"
+        } else {
+            "both may accept writes; stop the one that clients should not use, or give a copy a backup-url of its own"
+        };
+        let replaced = (self.is_replaced || self.is_fenced).then(|| {
+            Code::ClusterReplaced.with(format_args!(
+                "another server or cluster has taken over this one's backup archive, and {next_step}"
+            ))
+        });
         self.problems
             .iter()
             .map(|text| Code::BackupFailing.with(format_args!("backup: {text}")))
             .chain(retention)
+            .chain(replaced)
             .collect()
     }
 

@@ -13,7 +13,7 @@ use super::knowledge::Found;
 use super::options::is_s3;
 use super::record::Record;
 use super::state::Backups;
-use super::writer::{CHECK_MIN, Claim};
+use super::writer::{CHECK_MIN, Claim, Read};
 use crate::backup::{ArchiveError, ArchiveId};
 use crate::level::Level;
 use crate::{clock, datadir};
@@ -22,13 +22,18 @@ use crate::{clock, datadir};
 const ERROR_DISPLAY_TIME: Duration = Duration::from_secs(60);
 /// A check that takes longer counts as failed, even if retries are left.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
-const POLL: Duration = Duration::from_millis(200);
+pub(super) const POLL: Duration = Duration::from_millis(200);
 
 impl Backups {
     /// Returns whether this node has found the cluster's archive, and can reach it.
     pub(super) fn may_write(&self) -> bool {
         self.record().is_some_and(|record| self.storage.is_verified(&record))
             && self.storage.check_error.lock().is_none()
+    }
+
+    /// Returns whether another server or cluster has become the writer of this one's archive.
+    pub(super) fn is_replaced(&self) -> bool {
+        self.record().is_some_and(|record| self.tokens().is_ok_and(|tokens| tokens.superseded == Some(record.since)))
     }
 
     /// Returns why this node cannot use the archive.
@@ -75,6 +80,7 @@ pub(super) async fn check_forever(backups: Arc<Backups>) {
     let (mut due, mut checked, mut logged) = (Instant::now(), None, None);
     let mut claim = Claim::of(&backups.dir);
     while !backups.is_ending() {
+        backups.update_fence().await;
         let record = backups.record().filter(|record| record.url == backups.options.url);
         // Includes the level, which may be known later than the record: a check at a lower level announces no key.
         let version = record.as_ref().map(|record| {
@@ -141,7 +147,8 @@ async fn check(backups: &Backups, record: &Record, claim: &mut Claim) -> Result<
         *backups.storage.found.lock() = Some((record.since, Found::Encrypted));
         return Ok(());
     }
-    match (record.is_claimed, backups.is_coordinator()) {
+    let is_coordinator = backups.is_coordinator();
+    match (record.is_claimed, is_coordinator) {
         (true, _) => {}
         (false, true) => drop(backups.archive.claim(record.archive).await?),
         (false, false) => return Ok(()),
@@ -152,10 +159,12 @@ async fn check(backups: &Backups, record: &Record, claim: &mut Claim) -> Result<
             backups.archive.write_until(asked.into_std());
         }
     };
-    let found = match backups.archive.owner().await.inspect_err(end_lease_without_key)? {
+    let found = match backups.archive.read_owner(is_coordinator).await.inspect_err(end_lease_without_key)? {
         None => Found::Missing,
-        Some((id, writer)) if id == record.archive => claim.check(backups, record, writer, asked).await?,
-        Some((id, _)) => Found::Diverged(id),
+        Some(owner) if owner.id == record.archive => {
+            claim.check(backups, record, &Read { owner, asked, is_coordinator }).await?
+        }
+        Some(owner) => Found::Diverged(owner.id),
     };
     if found == Found::Own {
         backups.announce_key(record).await?;

@@ -14,7 +14,7 @@ use super::knowledge::Found;
 use super::lease::{self, Tokens, Verdict, Watch};
 use super::record::Record;
 use super::state::Backups;
-use crate::backup::{ArchiveId, Break, Writer};
+use crate::backup::{Break, Owner, TakeOvers, Writer};
 use crate::level::Level;
 use crate::{clock, datadir};
 
@@ -29,6 +29,15 @@ pub(super) const CHECK_MIN: Duration = Duration::from_secs(1);
 const CHECK_MAX: Duration = Duration::from_secs(10);
 /// A lease lasts two check intervals plus this long.
 const LEASE_SLACK: Duration = Duration::from_secs(10);
+
+/// A read of the archive's owner.
+pub(super) struct Read {
+    pub(super) owner: Owner,
+    /// When the read started.
+    pub(super) asked: Instant,
+    /// Only the coordinator lists the renewals.
+    pub(super) is_coordinator: bool,
+}
 
 /// A node's state for deciding whether it may write.
 pub(super) struct Claim {
@@ -45,6 +54,8 @@ pub(super) struct Claim {
     has_written: bool,
     /// The term of the metadata, and the last renewals that this coordinator has sent in it.
     renewals: (u64, Vec<u64>),
+    /// The last term in which this process has rewritten `id`. Doing so once in each term encrypts it with the current key.
+    rewritten_in: Option<u64>,
 }
 
 impl Claim {
@@ -64,23 +75,30 @@ impl Claim {
             has_place: saved.is_some(),
             has_written: false,
             renewals: (0, Vec::new()),
+            rewritten_in: None,
             watch: Watch::default(),
         }
     }
 
-    /// Decides whether this node may write. `writer` is the result of a read of the archive that started at `asked`.
+    /// Decides whether this node may write.
     pub(super) async fn check(
         &mut self,
         backups: &Backups,
         record: &Record,
-        writer: Option<Writer>,
-        asked: Instant,
+        read: &Read,
     ) -> Result<Found, BackupError> {
+        let Read { owner: Owner { writer, .. }, asked, is_coordinator } = *read;
         if !Level::ARCHIVE_WRITER.is_in_force() {
             self.has_written = true;
             return Ok(Found::Own);
         }
-        let is_coordinator = backups.is_coordinator();
+        // An operator's take-over stands even if the new writer is down.
+        if read.owner.take_overs().last > backups.succession().own {
+            backups.archive.write_until(asked.into_std());
+            backups.note_fence(read.owner.take_overs()).await?;
+            backups.edit_tokens(|tokens| tokens.superseded = tokens.superseded.max(Some(record.since))).await?;
+            return Ok(Found::Superseded);
+        }
         // A missing file suggests a copy only on a standalone server: a node that has just joined has none either.
         self.may_be_copy |= !self.has_place && !self.has_written && writer.is_some() && backups.node().is_none();
         if self.may_be_copy && self.awaited.is_none() {
@@ -97,7 +115,7 @@ impl Claim {
                 let from = record.last_full.map(|full| full.mark).unwrap_or_default();
                 let renewal =
                     backups.archive.last_mark_from(chain, from).await?.map_or(0, |it| it.time.0.unsigned_abs());
-                Some(Writer { token: NO_TOKEN, renewal, lease_ms: backups.lease().as_millis() as u64 })
+                Some(backups.as_writer(NO_TOKEN, renewal))
             }
             _ => writer.filter(|it| !tokens.admit(it.token, self.awaited)),
         };
@@ -108,7 +126,7 @@ impl Claim {
         if let Some(writer) = other {
             backups.archive.write_until(asked.into_std());
             if is_coordinator {
-                self.contend(backups, record, writer, asked).await?;
+                self.contend(backups, record, writer, read).await?;
             } else {
                 self.watch = Watch::default();
             }
@@ -123,7 +141,7 @@ impl Claim {
         }
         (self.may_be_copy, self.is_moved, self.awaited, self.has_written) = (false, false, None, true);
         if is_coordinator {
-            self.renew(backups, record, writer.zip(tokens.known.last().copied()), asked).await?;
+            self.renew(backups, record, writer.zip(tokens.known.last().copied()), read).await?;
         }
         backups.archive.write_until((asked + backups.lease()).into_std());
         Ok(Found::Own)
@@ -135,7 +153,7 @@ impl Claim {
         backups: &Backups,
         record: &Record,
         found: Option<(Writer, u64)>,
-        asked: Instant,
+        Read { owner, asked, .. }: &Read,
     ) -> Result<(), BackupError> {
         let own = &mut self.renewals.1;
         let token = match found {
@@ -162,7 +180,13 @@ impl Claim {
         let renewal = clock::entropy();
         own.drain(..own.len().saturating_sub(RENEWALS_MAX));
         own.push(renewal);
-        backups.sign(record.archive, token, renewal).await
+        let writer = backups.as_writer(token, renewal);
+        if self.rewritten_in == Some(self.renewals.0) {
+            return Ok(backups.archive.renew(owner, writer).await?);
+        }
+        backups.archive.replace_writer(owner, writer, owner.take_overs()).await?;
+        self.rewritten_in = Some(self.renewals.0);
+        Ok(())
     }
 
     async fn contend(
@@ -170,9 +194,9 @@ impl Claim {
         backups: &Backups,
         record: &Record,
         writer: Writer,
-        asked: Instant,
+        Read { owner, asked, .. }: &Read,
     ) -> Result<(), BackupError> {
-        match self.watch.observe(writer, asked, Instant::now()) {
+        match self.watch.observe(writer, *asked, Instant::now()) {
             Verdict::Undecided => Ok(()),
             Verdict::Live => backups.edit_tokens(|tokens| tokens.superseded = Some(record.since)).await,
             Verdict::Expired => {
@@ -180,7 +204,8 @@ impl Claim {
                     backups.begin_chain(record.chain_id(), Break::OTHER_WRITER, clock::wall()).await?;
                 }
                 self.watch = Watch::default();
-                backups.sign(record.archive, backups.add_token().await?, FIRST_RENEWAL).await
+                let own = backups.as_writer(backups.add_token().await?, FIRST_RENEWAL);
+                Ok(backups.archive.replace_writer(owner, own, owner.take_overs()).await?)
             }
         }
     }
@@ -209,15 +234,14 @@ impl Backups {
         self.edit_tokens(|tokens| tokens.add(token)).await.map(|()| token)
     }
 
-    async fn sign(&self, archive: ArchiveId, token: u64, renewal: u64) -> Result<(), BackupError> {
-        let writer = Writer { token, renewal, lease_ms: self.lease().as_millis() as u64 };
-        Ok(self.archive.put_owner(archive, writer).await?)
+    fn as_writer(&self, token: u64, renewal: u64) -> Writer {
+        Writer { token, renewal, lease_ms: self.lease().as_millis() as u64 }
     }
 
     /// Reads the archive's writer now, and fails if it is another server or cluster.
     pub(super) async fn confirm_writer(&self) -> Result<(), BackupError> {
-        match self.archive.owner().await? {
-            Some((_, Some(writer))) if !self.tokens()?.admit(writer.token, None) => Err(BackupError::NotReady(
+        match self.archive.read_owner(false).await?.and_then(|owner| owner.writer) {
+            Some(writer) if !self.tokens()?.admit(writer.token, None) => Err(BackupError::NotReady(
                 "another server writes to the archive; stop it, and take the archive over".to_owned(),
             )),
             _ => Ok(()),
@@ -230,25 +254,41 @@ impl Backups {
     /// # Errors
     /// If the storage or the metadata cannot be changed, or the other writer's renewal has overwritten this one.
     pub async fn take_over(&self) -> Result<(), BackupError> {
-        require_level()?;
-        let record = self.record().ok_or(BackupError::NoCoordinator)?;
-        let (id, url) = (self.archive.id().await?.unwrap_or(record.archive), &self.options.url);
+        self.take_over_with(false).await
+    }
+
+    /// Like `take_over`. With `fences`, the earlier writers refuse writes from their next read of the archive on, and this
+    /// waits for as long as that takes.
+    pub(crate) async fn take_over_with(&self, fences: bool) -> Result<(), BackupError> {
+        require(if fences { Level::TAKE_OVERS } else { Level::ARCHIVE_WRITER })?;
+        let (record, url) = (self.record().ok_or(BackupError::NoCoordinator)?, &self.options.url);
+        let found = self.archive.read_owner(true).await?.unwrap_or_else(|| Owner::unclaimed(record.archive));
+        let earlier = found.take_overs();
+        let last = (earlier.last.max(self.succession().own) + 1).max(clock::wall().0.unsigned_abs());
+        self.edit_succession(|it| it.own = last).await?;
         let token = self.add_token().await?;
         self.edit_tokens(|tokens| tokens.forget_before(token)).await?;
         let adopt = |now: &mut Record| {
             if now.since == record.since {
                 now.start_over(url.clone(), clock::wall());
-                now.archive = id;
+                now.archive = found.id;
             }
         };
         self.change(adopt).await?;
-        self.sign(id, token, FIRST_RENEWAL).await?;
-        tokio::time::sleep(CHECK_MIN).await;
-        self.confirm_writer().await.inspect(|()| tracing::warn!("took over the backup archive at {url}"))
+        let take_overs = TakeOvers { last, last_fence: if fences { last } else { earlier.last_fence } };
+        self.archive.replace_writer(&found, self.as_writer(token, FIRST_RENEWAL), take_overs).await?;
+        let old_check_interval = found.writer.filter(|_| fences).map_or(Duration::ZERO, |old| {
+            (Duration::from_millis(old.lease_ms).saturating_sub(LEASE_SLACK) / 2).min(CHECK_MAX)
+        });
+        tokio::time::sleep(CHECK_MIN + old_check_interval).await;
+        self.confirm_writer().await?;
+        self.edit_succession(|it| it.lifted = it.lifted.max(last)).await?;
+        tracing::warn!(fences, "took over the backup archive at {url}");
+        Ok(())
     }
 }
 
-pub(super) fn require_level() -> Result<(), BackupError> {
-    let refusal = || BackupError::NotReady(format!("this requires feature level {}", Level::ARCHIVE_WRITER));
-    Level::ARCHIVE_WRITER.is_in_force().then_some(()).ok_or_else(refusal)
+pub(super) fn require(level: Level) -> Result<(), BackupError> {
+    let refusal = || BackupError::NotReady(format!("this requires feature level {level}"));
+    level.is_in_force().then_some(()).ok_or_else(refusal)
 }

@@ -249,8 +249,8 @@ impl SharedUsers {
                 Err(error) => return Ok(Err(error)),
             };
             if !self.node.state().is_some_and(|state| users.are_readable_at(state.level)) {
-                let needed = if users.are_readable_at(Level::REDIS_8) { Level::REDIS_8 } else { Level::ORDER };
-                return Err(SharedError::UsersNeedLevel(needed));
+                let needed = [Level::REDIS_8, Level::ORDER].into_iter().find(|&level| users.are_readable_at(level));
+                return Err(SharedError::UsersNeedLevel(needed.unwrap_or(Level::TAKE_OVERS)));
             }
             list.text = users.text();
             if list.text.len() > ACL_USERS_MAX_BYTES {

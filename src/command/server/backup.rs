@@ -68,9 +68,19 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[CommandSpec {
         Subcommand {
             name: "TAKEOVER",
             since: "0.6.0",
+            arity: Arity::at_least(2),
+            flags: CHANGE,
+            summary: "Makes this server or cluster the writer of the archive. With FENCE, the old writer refuses writes.",
+            complexity: "O(1)",
+            args: &[Arg::word("fence", "FENCE").optional()],
+            ..Subcommand::BASE
+        },
+        Subcommand {
+            name: "UNFENCE",
+            since: "0.8.0",
             arity: Arity::exactly(2),
             flags: CHANGE,
-            summary: "Makes this server or cluster the writer of the archive.",
+            summary: "Lets a fenced server or cluster accept writes again.",
             complexity: "O(1)",
             ..Subcommand::BASE
         },

@@ -1,0 +1,139 @@
+//! The archive's owner: the `id` object, and the renewals of its writer's lease.
+//!
+//! A bucket with Object Lock keeps every version of an object, and services limit their number. So from feature level 8
+//! on, `id` is rewritten only when its content changes, and about once a day. Each renewal in between is a new object in
+//! `lease/`, whose name has all its information. The renewal with the highest number is the current one.
+
+use super::archive::Archive;
+use super::error::{ArchiveError, Result};
+use super::names::{LEASE_FOLDER, Name, RenewalRef};
+use super::objects::{ArchiveId, Writer};
+use super::store::{decode_extended, encode};
+use crate::codec::{self, Decode, Encode};
+use crate::level::Level;
+
+/// `id` is rewritten after this many renewals, which take 23 hours by default. That keeps a bucket's expiry rule from
+/// deleting it, and bounds a listing of renewals that could not be deleted.
+const RENEWALS_PER_ID_MAX: u64 = 8192;
+/// The most old renewals that one renewal deletes, so that a backlog cannot delay the next.
+const DELETIONS_MAX: usize = 100;
+
+/// The take-overs by operators. Each has a number: its time in ms, or more if that is needed to exceed the previous one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct TakeOvers {
+    pub(crate) last: u64,
+    /// The last one that has fenced the earlier writers.
+    pub(crate) last_fence: u64,
+}
+
+/// Follows the writer in `id`, from feature level 8 on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub(super) struct Extension {
+    take_overs: TakeOvers,
+    /// The number of the renewal in `id`.
+    renewal_number: u64,
+}
+
+/// The content of `id`, and the newest renewal that has been seen with it.
+pub(super) type Newest = Option<((Writer, Extension), RenewalRef)>;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Owner {
+    pub(crate) id: ArchiveId,
+    pub(crate) writer: Option<Writer>,
+    extension: Option<Extension>,
+    /// The number of the newest renewal.
+    newest: u64,
+    listed: Vec<RenewalRef>,
+}
+
+impl Owner {
+    /// Describes an archive that has no writer.
+    pub(crate) fn unclaimed(id: ArchiveId) -> Self {
+        Self { id, writer: None, extension: None, newest: 0, listed: Vec::new() }
+    }
+
+    pub(crate) fn take_overs(&self) -> TakeOvers {
+        self.extension.map(|it| it.take_overs).unwrap_or_default()
+    }
+}
+
+impl Archive {
+    /// Returns the archive's ID, and its writer if one is registered.
+    pub async fn owner(&self) -> Result<Option<(ArchiveId, Option<Writer>)>> {
+        Ok(self.read_owner(true).await?.map(|owner| (owner.id, owner.writer)))
+    }
+
+    /// Replaces the archive's ID and writer, and forgets its take-overs.
+    pub async fn put_owner(&self, id: ArchiveId, writer: Writer) -> Result<()> {
+        self.store.put_bytes(Name::Id, encode(&(id, writer))?).await
+    }
+
+    /// Reads `id`. The writer's renewal is current only with `lists_renewals`, which costs a second request.
+    pub(crate) async fn read_owner(&self, lists_renewals: bool) -> Result<Option<Owner>> {
+        let body = match self.store.get(Name::Id).await {
+            Err(ArchiveError::Missing(_)) => return Ok(None),
+            read => read?.0,
+        };
+        let (id, writer) = decode_extended(&body).map_err(|error| self.store.damaged(Name::Id, error))?;
+        let extension = codec::decode::<(ArchiveId, Writer, Extension)>(&body).ok().map(|(_, _, it)| it);
+        let mut owner = Owner { writer, extension, ..Owner::unclaimed(id) };
+        if lists_renewals && (extension.is_some() || Level::TAKE_OVERS.is_in_force()) {
+            self.list_renewals(&mut owner).await?;
+        }
+        Ok(Some(owner))
+    }
+
+    async fn list_renewals(&self, owner: &mut Owner) -> Result<()> {
+        let content = owner.writer.zip(owner.extension);
+        // Start at the last known renewal, because a versioned bucket has a delete marker for each earlier one.
+        let known = self.newest_renewal.lock().filter(|(of, _)| Some(*of) == content).map(|(_, renewal)| renewal);
+        let in_id = owner.extension.map_or(0, |it| it.renewal_number);
+        for object in self.store.list(LEASE_FOLDER.to_owned(), known.map_or(in_id, |it| it.number)).await? {
+            if let Name::Renewal(renewal) = object.name {
+                owner.listed.push(renewal);
+            }
+        }
+        let newest = owner.listed.last().copied().max(known).filter(|it| it.number > in_id);
+        owner.newest = newest.map_or(in_id, |it| it.number);
+        if let Some((content, newest)) = content.zip(newest) {
+            *self.newest_renewal.lock() = Some((content, newest));
+            owner.writer = Some(Writer { renewal: newest.value, ..content.0 });
+        }
+        Ok(())
+    }
+
+    /// Renews the lease, with a write of `id` only if that is due. `found` must have its renewals listed.
+    pub(crate) async fn renew(&self, found: &Owner, writer: Writer) -> Result<()> {
+        let is_same_writer = found.writer.is_some_and(|it| Writer { renewal: writer.renewal, ..it } == writer);
+        let is_fresh = found.extension.is_some_and(|it| found.newest - it.renewal_number < RENEWALS_PER_ID_MAX);
+        if !(is_same_writer && is_fresh && Level::TAKE_OVERS.is_in_force()) {
+            return self.replace_writer(found, writer, found.take_overs()).await;
+        }
+        let renewal = RenewalRef { number: found.newest + 1, value: writer.renewal };
+        self.store.put_bytes(Name::Renewal(renewal), Vec::new()).await?;
+        // The previous renewal stays, so that a concurrent listing cannot miss both.
+        self.delete_renewals(found, found.newest).await;
+        Ok(())
+    }
+
+    /// Rewrites `id`. `found` must have its renewals listed.
+    pub(crate) async fn replace_writer(&self, found: &Owner, writer: Writer, take_overs: TakeOvers) -> Result<()> {
+        if !Level::TAKE_OVERS.is_in_force() {
+            return self.put_owner(found.id, writer).await;
+        }
+        let extension = Extension { take_overs, renewal_number: found.newest + 1 };
+        self.store.put_bytes(Name::Id, encode(&(found.id, writer, extension))?).await?;
+        self.delete_renewals(found, u64::MAX).await;
+        Ok(())
+    }
+
+    /// Ignores errors, because backups must work without the permission to delete.
+    async fn delete_renewals(&self, found: &Owner, below: u64) {
+        let names = Vec::from_iter(found.listed.iter().filter(|it| it.number < below).map(|it| Name::Renewal(*it)));
+        let newest = &names[names.len().saturating_sub(DELETIONS_MAX)..];
+        if let Err(error) = self.store.delete(LEASE_FOLDER, newest).await {
+            tracing::debug!(%error, "cannot delete old renewals of the archive's lease");
+        }
+    }
+}
