@@ -101,6 +101,7 @@ impl ClusterNode {
         crate::cluster::relay::awaited::serve(self);
         catch_up::serve(self, server.clone());
         crate::cluster::shared::old_encodings::serve(self);
+        crate::cluster::shared::fingerprints::serve(self);
         crate::cluster::relay::pauses::serve(self, server.clone());
         crate::cluster::relay::clients::serve(self, server.clone());
         addresses::serve(self);

@@ -27,6 +27,7 @@
 //! | `SETTING-ASIDE` | while the data is moved to `before-cache-N` or `before-load-N`: the name of that folder |
 //! | `IMPORT` | only on a standalone server during a live import: keys may be missing |
 //! | `RDB-IDS`, `RDB-LOADING` | empty markers that govern replacing RDB files, and show that one is being loaded (`server/persistence/save`) |
+//! | `kvorum-backup-fence` | only while another cluster's take-over has fenced this one: that take-over's number (`cluster/backup/fence.rs`) |
 //! | `kvorum-backup-place` | only with backups: distinguishes a copy of the directory from the original (`cluster/backup/writer.rs`) |
 //! | `kvorum-identity` | only after `kvorum repair --new-identity`: the new and the former ID, in 32 hexadecimal digits each |
 //! | `kvorum-instance` | the names of the RDB and append-only files by which a server finds this directory |
@@ -179,6 +180,14 @@ impl DataDir {
     /// Returns whether a server has stored data in `path`.
     pub fn has_data(path: &Path) -> bool {
         path.join(NODE_ID).exists() && ["log", "metadata"].iter().any(|name| path.join(name).is_dir())
+    }
+
+    /// Returns whether the path no longer leads to this node's identity, or to any log. Open files still accept writes
+    /// after they were deleted.
+    pub(crate) fn has_lost_files(&self) -> bool {
+        let is_gone = |error: io::Error| error.kind() == io::ErrorKind::NotFound;
+        let lacks_log = fs::read_dir(self.path.join("log")).map_or_else(is_gone, |mut files| files.next().is_none());
+        lacks_log || fs::metadata(self.path.join(NODE_ID)).is_err_and(is_gone)
     }
 
     /// Locks a data directory, creating it if it is missing.

@@ -7,7 +7,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from clusters import status, wait_for_problem, wait_healthy
+from clusters import codes, status, wait_for_problem, wait_healthy
 from harness import HOST, Client, Disconnected, ReplyError, free_port, info, kvorum_binary, wait_until
 
 NEW = "req -x509 -nodes -days 2 -newkey ec -pkeyopt ec_paramgen_curve"
@@ -181,3 +181,26 @@ def test_an_expired_certificate_does_not_replace_that_of_the_client_port(server)
     with pytest.raises(ReplyError, match="expired"):
         node.call("CONFIG", "SET", "tls-cert-file", Path("node.pem").resolve(), "tls-key-file", Path("node.key").resolve())
     assert admits(node, "self")
+
+
+@pytest.mark.heavy
+def test_a_certificate_without_the_name_of_its_node_is_reported(cluster):
+    made = cluster(start=False)
+    certify("neighbour", "-addext subjectAltName=DNS:localhost")
+    certify("stranger", "-addext subjectAltName=DNS:db.example")
+    certify("own", f"-addext subjectAltName=IP:{HOST}")
+    node, neighbour, third = made.nodes
+    node.settings |= tls("own.pem", "own.key")
+    for each in made.nodes:
+        each.start()
+    made.cli("create", "--nodes", f"{node.address},localhost:{neighbour.port},{third.address}")
+    wait_until("no problem", lambda: not codes(third) - {"certificate-expiring"})
+
+    def install(name):
+        node.call("CONFIG", "SET", "tls-cert-file", Path(f"{name}.pem").resolve(), "tls-key-file", Path(f"{name}.key").resolve())
+
+    install("stranger")
+    wait_for_problem(third, "certificate-name", node.address, f"does not name {HOST}")
+    wait_healthy(third)
+    install("neighbour")
+    wait_for_problem(third, "certificate-unusable", node.address, f"is for localhost, not for {HOST}")

@@ -226,3 +226,45 @@ def test_a_node_that_is_shutting_down_is_not_ready(cluster):
         client.read()
         leaving.process.terminate()
         wait_for_problem(asked, "not-ready", leaving.address, "shutting down")
+
+
+@pytest.mark.parametrize("deleted", ["*", "log/*"])
+@pytest.mark.parametrize("nodes", [1, pytest.param(3, marks=pytest.mark.heavy)])
+def test_deleted_files_are_noticed_while_memory_has_the_keys(server, cluster, nodes, deleted):
+    asked, *_, hit = cluster().nodes if nodes > 1 else [server({"appendonly": "yes"})] * 2
+    assert "files-missing" not in codes(asked)
+    for path in hit.directory.glob(deleted):
+        shutil.rmtree(path) if path.is_dir() else path.unlink()
+    wait_for_problem(asked, "files-missing", "kvorum cluster replace" if nodes > 1 else "kvorum export")
+
+
+@pytest.mark.heavy
+def test_a_node_that_reaches_no_leader_is_no_master(cluster):
+    asked, *others = cluster().nodes
+
+    def role():
+        with asked.client() as client:
+            return info(client, "replication")["role"]
+
+    assert role() == "master"
+    for node in others:
+        node.kill()
+    wait_until("load balancers drop the node", lambda: role() == "slave", 30)
+    others[0].start()
+    wait_until("they take it back", lambda: role() == "master", 30)
+
+
+@pytest.mark.heavy
+def test_a_node_with_other_users_or_settings_is_named(cluster):
+    asked, _, odd = cluster().nodes
+    odd.stop()
+    odd.settings |= {"users": "user ann on >hunter2 +@all", "notify-keyspace-events": "KEA", "slowlog-max-len": 7}
+    odd.start()
+    wait_for_problem(asked, "nodes-differ", f"users or passwords of {odd.address} differ")
+    wait_for_problem(odd, "nodes-differ", f"notify-keyspace-events of {odd.address} differs")
+    text = status_text(asked, 3)
+    assert text.count("nodes-differ") == 2 and "hunter2" not in text
+    wait_until("the node may be restarted to correct that", lambda: status(asked)["may_reboot"])
+    asked.call("CONFIG", "SET", "notify-keyspace-events", "KEA")
+    asked.call("ACL", "SETUSER", "bob")
+    wait_healthy(asked)

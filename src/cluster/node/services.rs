@@ -101,3 +101,5 @@ pub(in crate::cluster) const AWAITED_KEYS: u8 = SERVICE_FIRST_FREE + 126;
 pub(in crate::cluster) const RESOLVE: u8 = SERVICE_FIRST_FREE + 140;
 /// Withdraws the pauses that the sender's previous process issued; see `pauses`.
 pub(in crate::cluster) const WITHDRAW_PAUSES: u8 = SERVICE_FIRST_FREE + 141;
+/// Returns digests of a node's users and settings; see `fingerprints`.
+pub(in crate::cluster) const FINGERPRINT: u8 = SERVICE_FIRST_FREE + 142;

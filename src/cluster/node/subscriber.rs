@@ -51,6 +51,10 @@ pub struct Redirected {
 pub trait Subscriber: Send + Sync + 'static {
     /// Returns the problems that the server has detected in itself.
     fn problems(&self) -> Vec<Problem>;
+    /// Returns the users in force, in the format of an ACL file.
+    fn users_text(&self) -> Vec<u8> {
+        Vec::new()
+    }
     fn router(&self) -> Arc<Router>;
     fn set_router(&self, router: Router);
     /// Registers keyspace rules. Called before any key moves from one list's engine to another's.

@@ -21,6 +21,7 @@ use crate::stats::problems::{Code, Problems};
 /// How long the list of problems is cached for scrapes.
 const PROBLEMS_AGE_MAX: Duration = Duration::from_secs(1);
 const PROBLEMS_TIMEOUT: Duration = Duration::from_secs(3);
+const CUT_OFF_AFTER: Duration = Duration::from_secs(5);
 
 /// The health state of the process. It exists before the `Server` does.
 #[derive(Default)]
@@ -110,6 +111,19 @@ pub(in crate::server) fn why_broken(server: &Server) -> Option<String> {
         None => format!("shard {}", server.router().shards().find(|shard| shard.has_failed())?.id().0),
     };
     Some(format!("{stopped} has stopped after an error; see the server log"))
+}
+
+impl Server {
+    pub(in crate::server) fn note_reachability(&self) {
+        let mut since = self.leaderless_since.lock();
+        let can_serve = self.router().targets().iter().any(|target| reaches_leader(self, target));
+        *since = (self.cluster.is_some() && !can_serve).then(|| since.unwrap_or_else(clock::instant));
+    }
+
+    /// Returns for how long this node has reached no shard's leader, if that is longer than an election takes.
+    pub(in crate::server) fn cut_off_for(&self) -> Option<Duration> {
+        self.leaderless_since.lock().map(|since| since.elapsed()).filter(|&time| time >= CUT_OFF_AFTER)
+    }
 }
 
 fn reaches_leader(server: &Server, target: &Target) -> bool {

@@ -10,6 +10,7 @@ use crate::command::find;
 use crate::server::Server;
 use crate::server::dispatch::pause::PauseMode;
 use crate::server::import::status::{Phase, Status};
+use crate::settings::Setting;
 use crate::shard::disk_demand;
 use crate::shard::search::Build;
 use crate::stats::problems::{Code, FIRST_INDEX_BUILD, Problem, Problems};
@@ -67,8 +68,10 @@ impl Server {
             self.pause_problem(),
             self.import_status().map_or_else(|| self.refusal_problem(), import_problem),
             self.tls.problem(),
+            self.certificate_name_problem(),
             self.memory_problem(),
             self.disk_problem(),
+            self.files_problem(),
             self.stall_problem(),
             self.compaction_problem(),
             self.overload.problem(),
@@ -85,6 +88,27 @@ impl Server {
         let (set, router) = (find(b"SET")?, self.router());
         let error = router.targets().iter().find_map(|target| self.refusal_without_keys(set, Some(target)))?;
         Some(Code::WritesRefused.with(format_args!("writes get the error '{error}'")))
+    }
+
+    /// Only a warning, unless the certificate is another node's: clients may use a name that the cluster does not know.
+    fn certificate_name_problem(&self) -> Option<Problem> {
+        let node = self.cluster.as_ref()?;
+        let state = node.state()?;
+        let host = &state.nodes.get(&node.number)?.host;
+        let announced =
+            [Setting::ClusterAnnounceHostname, Setting::ClusterAnnounceIp].map(|it| self.settings.string(it));
+        let is_valid_for = |host: &str| self.tls.is_valid_for(host) == Some(true);
+        if self.tls.is_valid_for(host)? || announced.iter().any(|name| is_valid_for(name)) {
+            return None;
+        }
+        Some(match state.nodes.values().find(|other| is_valid_for(&other.host)) {
+            Some(other) => Code::CertificateUnusable
+                .with(format_args!("the certificate is for {}, not for {host}; install this node's own, and send SIGHUP", other.host)),
+            None => Code::CertificateName.with(format_args!(
+                "the certificate does not name {host}, so clients that are redirected here reject it; add that name, or \
+                 set cluster-announce-hostname"
+            )),
+        })
     }
 
     fn index_problem(&self) -> Option<Problem> {
@@ -136,6 +160,18 @@ impl Server {
             "writes have waited {seconds} s for the lsm engine's flushes and compactions, whose backlog is {backlog}; \
              write less, or use a faster disk, more cores or more nodes"
         )))
+    }
+
+    fn files_problem(&self) -> Option<Problem> {
+        let next_step = match self.cluster.as_ref() {
+            Some(_) => "replace this node with 'kvorum cluster replace'",
+            None => "save the keys with 'kvorum export' before any restart",
+        };
+        (self.settings.is_durable() && self.data_dir.has_lost_files()).then(|| {
+            Code::FilesMissing.with(format_args!(
+                "files in the data directory were deleted or replaced, so a restart would lose data; {next_step}"
+            ))
+        })
     }
 
     fn disk_problem(&self) -> Option<Problem> {

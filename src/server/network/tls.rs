@@ -17,9 +17,10 @@ use parking_lot::{Mutex, RwLock};
 use tokio::net::TcpStream;
 use tokio::signal::unix::Signal;
 use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::client::verify_server_name;
 use tokio_rustls::rustls::crypto::ring;
-use tokio_rustls::rustls::pki_types::CertificateDer;
-use tokio_rustls::rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
+use tokio_rustls::rustls::server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier};
 use tokio_rustls::rustls::{ServerConfig, SupportedProtocolVersion, version};
 use x509_cert::Certificate;
 use x509_cert::der::Decode;
@@ -62,6 +63,8 @@ struct Loaded {
     authority: Option<Expiry>,
     /// The expiry of the server's own certificate, without its chain.
     own: Option<Expiry>,
+    /// The certificate that `tls-port` presents.
+    presented: Option<CertificateDer<'static>>,
     /// Why peers would reject the certificate.
     flaw: Option<String>,
 }
@@ -142,6 +145,14 @@ impl Tls {
             _ => return None,
         };
         Some(code.with(format_args!("{cause}; {RENEW}")))
+    }
+
+    /// Returns whether a client that connects to `host` accepts the name in the certificate of `tls-port`, if there is
+    /// one.
+    pub(in crate::server) fn is_valid_for(&self, host: &str) -> Option<bool> {
+        let loaded = self.loaded.read();
+        let certificate = ParsedCertificate::try_from(loaded.presented.as_ref()?).ok()?;
+        Some(verify_server_name(&certificate, &ServerName::try_from(host).ok()?).is_ok())
     }
 
     /// Validates the files if they were faulty or have changed since `seen`. Returns their versions. Blocks the thread.
@@ -257,9 +268,10 @@ impl Tls {
         };
         let (own, server) = (first_expiry(identity.chain.iter().take(1)), first_expiry(identity.chain.iter()));
         let authority = first_expiry(authorities.iter().flat_map(Authorities::certificates));
+        let presented = identity.chain.first().filter(|_| has_port).cloned();
         let of_clients = authorities.as_ref().filter(|_| checks_clients);
         let acceptor = has_port.then(|| acceptor(settings, identity, of_clients)).transpose()?;
-        Ok(Loaded { acceptor, server, authority, own, flaw: checked.err().map(|error| error.to_string()) })
+        Ok(Loaded { acceptor, server, authority, own, presented, flaw: checked.err().map(|error| error.to_string()) })
     }
 }
 

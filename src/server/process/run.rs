@@ -327,6 +327,8 @@ async fn run_housekeeping(server: Arc<Server>) {
         let bus = server.cluster.as_ref().map(|node| &node.bus);
         let backlog_age = bus.and_then(|it| it.forward_backlog_age()).max(server.driver.admission_wait());
         server.overload.sample(backlog_age);
+        server.drop_cursors_for_memory();
+        server.note_reachability();
         server.compact_if_due();
         server.limit_memory_logs();
         server.evict_clients();

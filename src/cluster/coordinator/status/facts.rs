@@ -21,11 +21,11 @@ use crate::cluster::node::reports::Reports;
 use crate::cluster::plan::evidence::BusyKey;
 use crate::cluster::plan::sizing::CROSSING_MAX;
 use crate::cluster::plan::{plan_moves, plan_voters};
-use crate::cluster::shared::keyspaces;
+use crate::cluster::shared::{fingerprints, keyspaces};
 use crate::level::Level;
 use crate::ordered::{IntoTree, VecMap};
 use crate::settings::Setting;
-use crate::stats::problems::Code;
+use crate::stats::problems::{Code, Problem};
 use crate::types::{NodeId, ShardId, human};
 
 /// The timeout for reading current metadata. After it, the node shows its local copy.
@@ -52,6 +52,8 @@ pub(super) struct Facts {
     pub(super) jobs: Vec<JobProgress>,
     /// `None` if no node has a `backup-url`.
     pub(super) backup: Option<BackupStatus>,
+    /// The nodes whose users or settings differ from those of most others.
+    pub(super) differences: Vec<Problem>,
     /// The number of slots of each shard.
     pub(super) slots: VecMap<ShardId, u16>,
     /// The voters of each group, including the metadata group.
@@ -80,11 +82,12 @@ impl Facts {
         let _ = tokio::time::timeout(METADATA_TIMEOUT, node.current_state()).await;
         let state = node.state().filter(|_| !node.is_removed())?;
         let busy_keys = tokio::time::timeout(METADATA_TIMEOUT, node.busy_keys());
-        let ((reports, unowned), keyspaces, busy_keys, backup) = tokio::join!(
+        let ((reports, unowned), keyspaces, busy_keys, backup, differences) = tokio::join!(
             sample::gather(node, &state),
             keyspaces::summary(node),
             busy_keys,
-            backup::of_cluster(node, &state)
+            backup::of_cluster(node, &state),
+            fingerprints::differences(node, &state)
         );
         let mut voters: VecMap<ShardId, BTreeSet<NodeId>> =
             state.shards.iter().map(|(id, record)| (*id, record.replicas.iter().copied().into_set())).collect();
@@ -110,6 +113,7 @@ impl Facts {
             held_back_by: node.held_back_by(&state),
             jobs: JobProgress::all(&state, &survey, &plan, &delays),
             backup,
+            differences,
             slots,
             voters,
             busy_keys: busy_keys.ok().and_then(Result::ok).unwrap_or_default(),
@@ -279,10 +283,8 @@ impl Facts {
             ));
         }
         notes.extend(state.client_node.filter(|node| state.may_lead(*node)).map(|node| {
-            format!(
-                "most requests entered at {} lately, so it is preferred as the leader of its shards",
-                state.address(node)
-            )
+            let place = state.client_site().map_or_else(|| state.address(node), |zone| format!("zone {zone}"));
+            format!("most requests entered at {place} lately, so it is preferred as the leader of its shards")
         }));
         if let (slots @ 1.., false) = (self.slots_to_migrate(), state.is_resharding()) {
             let when = match state.import {

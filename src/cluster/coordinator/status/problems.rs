@@ -53,6 +53,7 @@ pub(super) fn of(facts: &Facts) -> Problems {
     let shortfalls = describe_shortfalls(state, &facts.survey, &facts.plan).0;
     all.extend(shortfalls.into_iter().chain(missing_voters(facts)).map(coded(Code::ReplicasMissing)));
     all.extend(unhealthy_replicas(facts).into_iter().map(coded(Code::ReplicaFailed)));
+    all.extend(facts.differences.iter().cloned());
     all.extend(state.restore.as_ref().map(|restore| restoring(&restore.source)));
     if let Some(import) = state.import.as_ref().filter(|import| !reports.has(import.node)) {
         all.push(Code::ImportStopped.with(format_args!(

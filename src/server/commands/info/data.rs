@@ -78,9 +78,17 @@ pub(super) fn persistence(out: &mut Writer, server: &Server) {
 pub(super) fn replication(out: &mut Writer, server: &Server) {
     let offset = server.applied_total();
     out.title("Replication");
-    match server.import_status() {
-        Some(status) => import(out, &status),
-        None => out.field("role", "master"),
+    match (server.import_status(), server.cut_off_for()) {
+        (Some(status), _) => import(out, &status),
+        // Load balancers look for `role:master`.
+        (None, Some(time)) => {
+            out.field("role", "slave");
+            out.field("master_host", "?");
+            out.field("master_port", 0);
+            out.field("master_link_status", "down");
+            out.field("master_link_down_since_seconds", time.as_secs());
+        }
+        (None, None) => out.field("role", "master"),
     }
     let mut replicas: Vec<_> = server
         .clients
