@@ -33,6 +33,7 @@ TRANSACTION_ROUNDS ?= 300
 # More nodes than replicas, and a delay on the bus.
 WIDE := --nodes 6 --bus-delay-ms 0.5
 SIMULATIONS ?= 500
+SOAK_MINUTES ?= 60
 PREFIX ?= $(or $(CARGO_HOME),$(HOME)/.cargo)
 PORT ?= 6379
 # The number of shards of `make run-cluster`; empty for the cluster's own choice.
@@ -183,9 +184,14 @@ programs: setup build ## BullMQ, Celery, RQ, Sidekiq, Django and others on clust
 	tests/clients/programs --cluster --shards 4 --no-tag $(WIDE) $(ARGS)
 
 .PHONY: lifecycle
-lifecycle: setup build ## job queues and counters on every node, through stalls, restarts, leader kills and growth
+lifecycle: setup build ## job queues and counters on every node, through stalls, restarts, leader kills, growth and lost sites
 	tests/clients/lifecycle $(ARGS)
 	tests/clients/lifecycle --shards 4 $(ARGS)
+	tests/clients/lifecycle --sites --stages site_losses growth $(ARGS)
+
+.PHONY: soak
+soak: setup build ## queues, a cache, search and all engines, with a fault every minute; plots each node's resources (SOAK_MINUTES=60)
+	tests/clients/soak --minutes $(SOAK_MINUTES) --plot $(CARGO_TARGET_DIR)/soak.svg $(ARGS)
 
 .PHONY: crash
 crash: setup build ## the long crash loop (CRASH_ROUNDS=50), power losses (POWER_ROUNDS=100, as root) and the full disk

@@ -1,6 +1,7 @@
-"""The clients that `lifecycle` connects to one node."""
+"""The clients that `lifecycle` and `soak` connect to one node."""
 
 import itertools
+import random
 import re
 import select
 import subprocess
@@ -21,6 +22,12 @@ BACKLOG = 3
 ANY_ERROR = re.compile(r".*(?<!security_)(error|exception).*", re.IGNORECASE)
 ERROR_REPLY = re.compile(r".*(outcome unknown|CLUSTERDOWN|TRYAGAIN|UNBLOCKED|(Response|Reply|Command)Error(?!: LOADING)).*")
 RQ_WAITS = re.compile(rb"flags=b .* cmd=blmove ")
+
+
+def raise_errors(replies):
+    for reply in replies:
+        if isinstance(reply, ReplyError):
+            raise reply
 
 
 class Queue(ExitStack):
@@ -126,9 +133,68 @@ class Sequence(PlainClient):
 
 
 class Incrementer(Sequence):
+    longest_wait_s = 0
+
     def use(self, client):
         while not self.done.wait(PAUSE_S):
+            sent_at = time.monotonic()
             self.expect_next(client.call("INCR", f"count:{self.node.port}"))
+            self.longest_wait_s = max(self.longest_wait_s, time.monotonic() - sent_at)
+
+
+class Ledger(PlainClient):
+    """Overwrites a ring of strings and hashes under each prefix. Each write first reads what the last lap has left."""
+
+    PREFIXES, RING, BATCH = ("session:", "event:", "item:"), 1000, 10
+    # The number of writes that were acknowledged under each prefix.
+    written = 0
+
+    @staticmethod
+    def value(number):
+        """The size differs from lap to lap, which fragments memory and files."""
+        chance = random.Random(number)
+        return chance.randbytes(chance.randrange(100, 2000))
+
+    def commands(self, prefix, number):
+        """The read and the write of a number's key."""
+        key = f"{prefix}{self.node.port}:{number % self.RING}"
+        if number % 2:
+            return ("HGET", key, "field"), ("HSET", key, "field", self.value(number))
+        return ("GET", key), ("SET", key, self.value(number))
+
+    def check_reads(self, client, numbers):
+        """The keys hold the lap before these numbers. A batch that was never acknowledged may have been written too."""
+        for prefix in self.PREFIXES:
+            replies = client.pipeline([self.commands(prefix, number)[0] for number in numbers])
+            for number, found in zip(numbers, replies):
+                allowed = [self.value(number - self.RING) if number >= self.RING else None]
+                allowed += [self.value(number)] * (number < self.written + self.BATCH)
+                assert found in allowed, f"{self.commands(prefix, number)[0]} has lost write {number - self.RING}: {found!r:.80}"
+
+    def check_all(self, server):
+        with server.client(PATIENCE_S) as client:
+            self.check_reads(client, range(self.written, self.written + self.RING))
+
+    def use(self, client):
+        while not self.done.wait(2 * PAUSE_S):
+            numbers = range(self.written, self.written + self.BATCH)
+            self.check_reads(client, numbers)
+            raise_errors(client.pipeline([self.commands(prefix, it)[1] for prefix in self.PREFIXES for it in numbers]))
+            self.written += self.BATCH
+            self.progress += 1
+
+
+class Cacher(PlainClient):
+    """Fills a cache with pages that never repeat, so the cache stays at its limit. Half of the pages expire."""
+
+    def use(self, client):
+        while not self.done.wait(2 * PAUSE_S):
+            numbers = [random.getrandbits(48) for _ in range(10)]
+            writes = [("SET", f"page:{it}", Ledger.value(it), *(("EX", 60) if it % 2 else ())) for it in numbers]
+            raise_errors(client.pipeline(writes))
+            for number, found in zip(numbers, client.call("MGET", *(f"page:{it}" for it in numbers))):
+                assert found in (None, Ledger.value(number)), f"page:{number} has another value"
+            self.progress += 1
 
 
 class Popper(Sequence):
@@ -151,17 +217,23 @@ class Searcher(PlainClient):
 
     texts = 0
 
+    @staticmethod
+    def body(number):
+        return " ".join(f"w{number * step % 9973}" for step in range(100))
+
     @classmethod
     def prepare(cls, node, texts):
         cls.texts = texts
         with node.client(PATIENCE_S) as client:
             client.call("FT.CREATE", "texts", "PREFIX", 1, "text:", "SCHEMA", "body", "TEXT")
             for first in range(0, texts, 500):
-                bodies = {n: " ".join(f"w{n * step % 9973}" for step in range(100)) for n in range(first, first + 500)}
-                client.pipeline([("HSET", f"text:{n}", "body", body) for n, body in bodies.items()])
+                client.pipeline([("HSET", f"text:{n}", "body", cls.body(n)) for n in range(first, first + 500)])
 
     def use(self, client):
         while not self.done.wait(2 * PAUSE_S):
+            # Rewriting a text leaves obsolete entries in the index.
+            number = random.randrange(self.texts)
+            client.call("HSET", f"text:{number}", "body", self.body(random.randrange(self.texts)))
             (reply,) = client.pipeline([("FT.SEARCH", "texts", "w0", "LIMIT", 0, 0)])
             if isinstance(reply, ReplyError) and "index" not in str(reply):
                 raise reply

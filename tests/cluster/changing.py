@@ -83,6 +83,12 @@ def is_even(status: dict) -> bool:
     return max(kept) - min(kept) <= 1 and max(led) - min(led) <= 1
 
 
+def is_spread_over_zones(status: dict) -> bool:
+    """True if no two replicas of a shard share a zone."""
+    zone_of = {node["id"]: node["zone"] for node in status["nodes"]}
+    return all(len({zone_of[it["node"]] for it in shard["replicas"]}) == len(shard["replicas"]) for shard in status["shards"])
+
+
 def filled_key(number: int) -> str:
     """A key as redis-benchmark names it."""
     return f"key:{number:012}"

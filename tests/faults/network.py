@@ -43,6 +43,7 @@ class Network:
     """The bus between the nodes: a proxy before each, which knows who dials.
 
     If the nodes have conditions (`Server.impose`), it applies their round trips and bandwidths, which `heal` leaves in force.
+    There is no delay between nodes with the same `zone`.
     """
 
     def __init__(self, nodes, latency_s=0.0):
@@ -164,6 +165,9 @@ class Network:
         """Waits for the sender's bandwidth. Returns when the bytes arrive."""
         known = [index for index in direction if index not in (None, -1)]
         left_at = self.uplinks[direction[0]].transmit(size) if direction[0] in known else time.monotonic()
+        zones = [self.nodes[index].settings.get("zone") for index in known]
+        if len(zones) == 2 and zones[0] and zones[0] == zones[1]:
+            return left_at
         return left_at + max(self.nodes[index].conditions.round_trip_ms for index in known) / 2000
 
     def _is_stalled(self, pair, forward, longer_s=0.0) -> bool:

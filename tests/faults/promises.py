@@ -2,6 +2,7 @@
 
 import itertools
 import json
+import math
 import subprocess
 import threading
 import time
@@ -9,7 +10,7 @@ import time
 from harness import Disconnected, ReplyError, kvorum_binary, wait_until
 from outages import key_of_each_shard
 
-HEALTHY_S, RESTORE_PAUSE_S = 5, 5
+HEALTHY_S = 5
 FAILURES = (OSError, Disconnected, ReplyError)
 
 
@@ -23,10 +24,10 @@ def backup_settings(directory):
 class Promises(threading.Thread):
     """Asks the nodes in turn. They need the `backup_settings` of the same directory."""
 
-    def __init__(self, nodes, directory):
+    def __init__(self, nodes, directory, restore_pause_s=5):
         super().__init__(daemon=True)
         self.nodes, self.directory, self.done = list(nodes), directory, threading.Event()
-        self.broken, self.probes, self.restores = [], 0, 0
+        self.broken, self.probes, self.restores, self.restore_pause_s = [], 0, 0, restore_pause_s
         wait_until("an index", lambda: nodes[0].call("FT.CREATE", "promise", "PREFIX", 1, "promise:", "SCHEMA", "text", "TEXT"))
         nodes[0].call("HSET", "promise:1", "text", "kept")
 
@@ -53,7 +54,7 @@ class Promises(threading.Thread):
 
     def run(self):
         # A fault may begin just after a status. So a failure counts if it is still there after five more healthy seconds.
-        failing_since, restore_at = {}, 0
+        failing_since, restored_at = {}, -math.inf
         for node in itertools.takewhile(lambda _: not self.done.wait(0.3), itertools.cycle(self.nodes)):
             try:
                 status = json.loads(node.call("CLUSTER", "STATUS", "JSON", timeout_s=5))
@@ -66,13 +67,13 @@ class Promises(threading.Thread):
                 failing_since.pop(node, None)
             elif now - failing_since.setdefault(node, time.monotonic()) > HEALTHY_S:
                 self.broken.append(f"the status stayed healthy, but on {node.directory.name}: {why}")
-            if (status.get("backup") or {}).get("state") == "ok" and now >= restore_at:
+            if (status.get("backup") or {}).get("state") == "ok" and now >= restored_at + self.restore_pause_s:
                 self.restore()
-                restore_at = time.monotonic() + RESTORE_PAUSE_S
+                restored_at = time.monotonic()
 
     def finish(self):
         """Waits until the healed cluster has kept both promises once more."""
-        probes, restores = self.probes, self.restores
+        probes, restores, self.restore_pause_s = self.probes, self.restores, 0
         wait_until("healthy and 'backup ok'", lambda: self.broken or (self.probes > probes and self.restores > restores), 180)
         self.done.set()
         self.join()

@@ -14,7 +14,7 @@ async function work(job) {
 }
 
 async function produce() {
-  const queue = new Queue("jobs", options);
+  const queue = new Queue("jobs", { ...options, defaultJobOptions: { removeOnComplete: 100 } });
   await run(async (number) => {
     await queue.add("job", { number }, kinds[number % kinds.length]);
     note("accepted", number);
