@@ -85,7 +85,7 @@ pub(super) fn error_of(lua: Lua<'_>, at: i32) -> Option<String> {
     let is_error = lua.type_of(at) == Type::Table && has(lua, at, "err", Type::String);
     is_error.then(|| {
         if lua.is_redis_8() {
-            lua.push_bytes(without_line_breaks(lua.c_string(lua.bytes(-1).unwrap_or_default()), false));
+            lua.with_bytes(-1, |text| lua.push_bytes(without_line_breaks(lua.c_string(text), false)));
             lua.replace(-2);
         }
         top_line(lua)
@@ -130,11 +130,10 @@ impl Writer<'_, '_> {
         // Check the reply's size, because a small table can reference one string or table any number of times.
         lua.check_size(reply.len().saturating_sub(self.start));
         match lua.type_of(at) {
-            Type::String => {
-                let text = lua.bytes_argument(at)?;
+            Type::String => lua.with_bytes(at, |text| {
                 lua.charge(text.len());
                 reply.bulk(text);
-            }
+            }),
             Type::Number => reply.integer(lua.integer_of(lua.number_argument(at)?)),
             Type::Boolean if self.chosen == Protocol::Resp3 => reply.boolean(lua.is_true(at)),
             Type::Boolean if lua.is_true(at) => reply.integer(1),
@@ -173,7 +172,7 @@ impl Writer<'_, '_> {
         {
             let format: String = top_line(lua).chars().filter(char::is_ascii).chain([' '; 3]).take(3).collect();
             lua.charge(lua.length(-2));
-            reply.verbatim(&format, lua.bytes(-2).unwrap_or_default());
+            lua.with_bytes(-2, |text| reply.verbatim(&format, text));
         } else {
             return false;
         }

@@ -207,8 +207,10 @@ fn load(lua: Lua<'_>) -> Returned {
     loop {
         lua.push_copy(1);
         lua.call(0, Some(1), None)?;
-        let Some(piece @ [_, ..]) = lua.bytes(-1) else { break };
-        super::strings::append(lua, &mut text, piece);
+        if lua.with_bytes(-1, <[u8]>::is_empty) {
+            break;
+        }
+        lua.with_bytes(-1, |piece| super::strings::append(lua, &mut text, piece));
         lua.pop();
     }
     compile(lua, text.bytes(), lua.bytes(2).unwrap_or(b"=(load)"))

@@ -114,7 +114,10 @@ fn translate(byte: u8, from: &[u8], to: &[u8]) -> Option<u8> {
 }
 
 fn write_string(lua: Lua<'_>, at: i32, out: &mut Vec<u8>) {
-    let text = lua.bytes(at).unwrap_or_default();
+    lua.with_bytes(at, |text| write_escaped(lua, text, out));
+}
+
+fn write_escaped(lua: Lua<'_>, text: &[u8], out: &mut Vec<u8>) {
     lua.charge(text.len());
     out.push(b'"');
     for &byte in text {

@@ -51,11 +51,10 @@ fn write(lua: Lua<'_>, at: i32, depth: usize, out: &mut Vec<u8>) -> Result<(), R
             number if f64::from(number as f32) == number => written(encode::write_f32(out, number as f32)),
             number => written(encode::write_f64(out, number)),
         },
-        Type::String => {
-            let text = lua.bytes_argument(at)?;
+        Type::String => lua.with_bytes(at, |text| {
             written(encode::write_str_len(out, text.len() as u32));
             out.extend(text);
-        }
+        }),
         Type::Table if depth < PACK_DEPTH_MAX => {
             lua.reserve(4)?;
             let (count, highest) = shape(lua, at)?;
@@ -80,14 +79,23 @@ fn write(lua: Lua<'_>, at: i32, depth: usize, out: &mut Vec<u8>) -> Result<(), R
 
 /// Returns to Lua the offset of the remaining input, or -1 at its end, followed by up to `limit` values.
 fn unpack(lua: Lua<'_>, limit: i64, offset: i64) -> Returned {
-    let all = lua.bytes_argument(1)?;
+    lua.pinning(1, |pinned| {
+        push_values(lua, pinned.bytes(1).ok_or_else(|| lua.expected(1, "string"))?, limit, offset)
+    })?;
+    lua.replace(1);
+    // With a limit and an offset of 0, Redis returns all values without an offset.
+    Ok(lua.top() - i32::from(lua.is_redis_8() && limit == 0 && offset == 0))
+}
+
+/// Pushes the values for [`unpack`], and then the offset.
+fn push_values(lua: Lua<'_>, all: &[u8], limit: i64, offset: i64) -> Result<(), Raise> {
     if limit < 0 || offset < 0 {
         // Redis's message shows the input length instead of the limit.
         let limit = if lua.is_redis_8() { all.len() as i64 } else { limit };
         return Err(format!("Invalid request to unpack with offset of {offset} and limit of {limit}.").into());
     }
     if lua.is_redis_8() && limit == 0 && offset == 0 {
-        return Ok(unpack(lua, i64::MAX, 0)? - 1);
+        return push_values(lua, all, i64::MAX, 0);
     }
     let beyond = || format!("Start offset {offset} greater than input length {}.", all.len());
     let mut rest = all.get(offset as usize..).ok_or_else(beyond)?;
@@ -96,8 +104,7 @@ fn unpack(lua: Lua<'_>, limit: i64, offset: i64) -> Returned {
         read(lua, &mut rest, 0)?;
     }
     lua.push_number(if rest.is_empty() { -1.0 } else { (all.len() - rest.len()) as f64 });
-    lua.replace(1);
-    Ok(lua.top())
+    Ok(())
 }
 
 fn read(lua: Lua<'_>, rest: &mut &[u8], depth: usize) -> Result<(), Raise> {

@@ -69,14 +69,16 @@ fn commands(lua: Lua<'_>) -> Result<RefMut<'_, Commands<'_>>, Raise> {
     Ok(lua.context().commands.as_ref().ok_or("a library cannot call commands while it is loaded")?.borrow_mut())
 }
 
-/// Converts the Lua arguments to the arguments of a request.
-fn request(lua: Lua<'_>) -> Result<SmallVec<[&[u8]; 8]>, Raise> {
+type Request<'a> = SmallVec<[&'a [u8]; 8]>;
+
+/// Converts the Lua arguments of a request to strings.
+fn stringify_request(lua: Lua<'_>) -> Result<(), Raise> {
     if lua.top() == 0 {
         return Err(error(lua, "Please specify at least one argument for this redis lib call"));
     }
-    let mut args = SmallVec::new();
     for at in 1..=lua.top() {
-        if lua.type_of(at) == Type::Number {
+        let found = lua.type_of(at);
+        if found == Type::Number {
             // Lua's own conversion would keep only 14 digits.
             let number = lua.number_argument(at)?;
             let is_integer = number as i64 as f64 == number && number < i64::MAX as f64;
@@ -88,19 +90,22 @@ fn request(lua: Lua<'_>) -> Result<SmallVec<[&[u8]; 8]>, Raise> {
                 lua.push_bytes(format_f64_17_digits(number).as_bytes());
             }
             lua.replace(at);
+        } else if found != Type::String {
+            return Err(error(lua, "Lua redis lib command arguments must be strings or integers"));
         }
-        let unfit = || error(lua, "Lua redis lib command arguments must be strings or integers");
-        args.push(lua.bytes(at).ok_or_else(unfit)?);
     }
-    Ok(args)
+    Ok(())
 }
 
 fn call(lua: Lua<'_>) -> Returned {
-    let mut args = request(lua)?;
-    let spec = commands(lua)?.resolve(&mut args);
-    let steps = commands(lua)?.steps(spec, &args);
-    lua.charge(steps);
-    let reply = commands(lua)?.call(spec, &args, &lua.context().claim).unwrap_or_else(|why| abort(why));
+    stringify_request(lua)?;
+    let reply = lua.pinning(-1, |pinned| {
+        let mut args: Request<'_> = (1..=lua.top()).filter_map(|at| pinned.bytes(at)).collect();
+        let spec = commands(lua)?.resolve(&mut args);
+        let steps = commands(lua)?.steps(spec, &args);
+        lua.charge(steps);
+        Ok::<_, Raise>(commands(lua)?.call(spec, &args, &lua.context().claim).unwrap_or_else(|why| abort(why)))
+    })?;
     lua.truncate(0);
     push_reply(lua, &mut &reply[..])?;
     let is_error = reply.starts_with(b"-");
@@ -113,7 +118,8 @@ fn call(lua: Lua<'_>) -> Returned {
 }
 
 fn acl_check_cmd(lua: Lua<'_>) -> Returned {
-    let args = request(lua)?;
+    stringify_request(lua)?;
+    let args: Request<'_> = (1..=lua.top()).filter_map(|at| lua.bytes(at)).collect();
     let steps = commands(lua)?.steps(None, &args);
     lua.charge(steps);
     let is_allowed = commands(lua)?.is_allowed(&args);

@@ -42,7 +42,7 @@ fn register(lua: Lua<'_>) -> Result<(), &'static str> {
     for index in 1..=lua.length(FLAGS) {
         lua.charge(8);
         lua.element(FLAGS, index);
-        flags = flags.or(lua.bytes(-1).and_then(ScriptFlags::named).ok_or("unknown flag given")?);
+        flags = flags.or(lua.with_bytes(-1, ScriptFlags::named).ok_or("unknown flag given")?);
         lua.pop();
     }
     let mut declared = lua.context().declared.borrow_mut();
@@ -68,7 +68,7 @@ fn spread(lua: Lua<'_>) -> Result<(), &'static str> {
         lua.push_nil();
         lua.insert(1);
     }
-    let place = |key, value| match (lua.bytes(key).unwrap_or_default(), lua.type_of(value)) {
+    let place = |key: &[u8], value| match (key, lua.type_of(value)) {
         (b"function_name", Type::String) => Ok(NAME),
         (b"function_name", _) => Err("function_name argument given to redis.register_function must be a string"),
         (b"callback", Type::Function) => Ok(CALLBACK),
@@ -82,7 +82,7 @@ fn spread(lua: Lua<'_>) -> Result<(), &'static str> {
     let mut refusal = "";
     let spread = lua.each_pair(FLAGS + 1, |key, value| {
         lua.push_copy(value);
-        lua.replace(place(key, value).inspect_err(|text| refusal = text)?);
+        lua.replace(lua.with_bytes(key, |key| place(key, value)).inspect_err(|text| refusal = text)?);
         Ok(())
     });
     spread.or(Err(refusal))

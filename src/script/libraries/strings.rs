@@ -82,8 +82,9 @@ fn gmatch(lua: Lua<'_>) -> Returned {
         lua.replace(upvalue(3));
         matcher.push_captures(1)
     }
-    lua.bytes_argument(1)?;
-    lua.bytes_argument(2)?;
+    for at in [1, 2] {
+        lua.pinning(at, |pinned| pinned.bytes(at).map(drop)).ok_or_else(|| lua.expected(at, "string"))?;
+    }
     lua.truncate(2);
     lua.push_number(0.0);
     lua.push_closure(next, 3);
@@ -121,7 +122,7 @@ fn substitute(lua: Lua<'_>, matcher: &Matcher<'_>, whole: &[u8], out: &mut Buffe
                 Some(b'0') => append(lua, out, whole),
                 Some(digit @ b'1'..=b'9') => {
                     matcher.push_capture(usize::from(digit - b'1'))?;
-                    append(lua, out, lua.bytes(-1).unwrap_or_default());
+                    lua.with_bytes(-1, |capture| append(lua, out, capture));
                     lua.pop();
                 }
                 escaped => append(lua, out, &[escaped.unwrap_or(byte)]),
@@ -136,8 +137,11 @@ fn substitute(lua: Lua<'_>, matcher: &Matcher<'_>, whole: &[u8], out: &mut Buffe
         lua.push_copy(3);
         lua.call(matcher.push_captures(1)?, Some(1), None)?;
     }
-    let value = if lua.is_true(-1) { lua.bytes(-1) } else { Some(whole) };
-    append(lua, out, value.ok_or_else(|| format!("invalid replacement value (a {})", lua.type_name(-1)))?);
+    match lua.type_of(-1) {
+        Type::String | Type::Number => lua.with_bytes(-1, |value| append(lua, out, value)),
+        _ if !lua.is_true(-1) => append(lua, out, whole),
+        _ => return Err(format!("invalid replacement value (a {})", lua.type_name(-1)).into()),
+    }
     lua.pop();
     Ok(())
 }

@@ -13,6 +13,7 @@
 
 mod heap;
 mod layout;
+mod pins;
 mod region;
 mod stack;
 mod strings;
@@ -74,6 +75,7 @@ struct Core {
     paced: Cell<*mut Global>,
     /// The collector's threshold after it was last paced.
     threshold_bytes: Cell<usize>,
+    pins: Cell<pins::Pins>,
 }
 
 impl Core {
@@ -185,8 +187,9 @@ impl Image {
 
 impl Vm {
     pub(super) fn new() -> io::Result<Self> {
-        let (steps, steps_max, poll_at, context, edition, paced, threshold_bytes) = Default::default();
-        let core = Core { heap: Heap::new()?, steps, steps_max, poll_at, context, edition, paced, threshold_bytes };
+        let (steps, steps_max, poll_at, context, edition, paced, threshold_bytes, pins) = Default::default();
+        let core =
+            Core { heap: Heap::new()?, steps, steps_max, poll_at, context, edition, paced, threshold_bytes, pins };
         Ok(Self { core: core.into() })
     }
 
@@ -246,6 +249,7 @@ impl Vm {
         core.edition.set(edition);
         core.paced.set(std::ptr::null_mut());
         core.threshold_bytes.set(0);
+        core.pins.take();
         core.steps.set(0);
         core.steps_max.set(budget.steps);
         core.poll_at.set(FIRST_POLL_STEPS.min(budget.steps));

@@ -1,8 +1,7 @@
 //! A wrapper for Lua's stack, restricted to operations that cannot raise a Lua error.
 //!
-//! Callers must follow the rules of Lua's C API:
-//! - A function may push up to 20 values. To push more, it must call [`Lua::reserve`].
-//! - A string's bytes are valid only while a stack or a table references the string.
+//! As in Lua's C API, a function may push up to 20 values. To push more, it must call [`Lua::reserve`]. `pins` lends the
+//! bytes of strings.
 
 use std::ffi::{CStr, c_char, c_void};
 
@@ -80,17 +79,17 @@ unsafe extern "C-unwind" fn enter(state: *mut ffi::lua_State) -> i32 {
         /// The cost of calling a native, in equivalent Lua instructions.
         const CALL_STEPS: usize = 10;
         lua.charge(CALL_STEPS);
-        match native(lua) {
-            Ok(results) => return Some(results),
-            Err(Raise::Top) => {}
-            Err(Raise::Message(text)) => {
-                lua.truncate(0);
-                // SAFETY: the stack has room.
-                unsafe { ffi::luaL_where(lua.state, 1) };
-                lua.push_bytes(&[lua.bytes(1).unwrap_or_default(), text.as_bytes()].concat());
-            }
+        let of_caller = lua.core.pins.take();
+        let returned = native(lua);
+        if let Err(Raise::Message(text)) = &returned {
+            lua.core.pins.take();
+            lua.truncate(0);
+            // SAFETY: the stack has room.
+            unsafe { ffi::luaL_where(lua.state, 1) };
+            lua.with_bytes(1, |place| lua.push_bytes(&[place, text.as_bytes()].concat()));
         }
-        None
+        lua.core.pins.set(of_caller);
+        returned.ok()
     }
     // SAFETY: `push_closure` has bound the native, and scripts cannot reach upvalues.
     unsafe {
@@ -121,8 +120,8 @@ unsafe extern "C-unwind" fn read(state: *mut ffi::lua_State, text: *mut c_void, 
 /// A running Lua thread.
 #[derive(Clone, Copy)]
 pub(crate) struct Lua<'l> {
-    state: *mut ffi::lua_State,
-    core: &'l Core,
+    pub(super) state: *mut ffi::lua_State,
+    pub(super) core: &'l Core,
 }
 
 // SAFETY, for all blocks below: the state is running, callers follow the module's rules, and metamethods are only
@@ -180,6 +179,7 @@ impl<'l> Lua<'l> {
 
     /// Sets the stack size to `top`, padding with nil if it grows.
     pub(crate) fn truncate(self, top: i32) {
+        self.release(if top == -1 { i32::MAX } else { top + 1 });
         unsafe { ffi::lua_settop(self.state, top) }
     }
 
@@ -194,11 +194,14 @@ impl<'l> Lua<'l> {
 
     /// Moves the top value to index `at`, shifting the values above it up.
     pub(crate) fn insert(self, at: i32) {
+        self.release(at);
         unsafe { ffi::lua_insert(self.state, at) }
     }
 
     /// Pops the top value into index `at`, replacing the value there.
     pub(crate) fn replace(self, at: i32) {
+        self.release(at);
+        self.release(-1);
         unsafe { ffi::lua_replace(self.state, at) }
     }
 
@@ -242,24 +245,17 @@ impl<'l> Lua<'l> {
         /// The memory to claim per byte. An invalid byte expands to three, and an error is copied several times before
         /// it reaches the client.
         const BYTES_PER_BYTE: usize = 12;
-        let bytes = self.bytes(at)?;
-        self.check_size(bytes.len() * BYTES_PER_BYTE);
-        self.charge(bytes.len() * 4);
-        Some(String::from_utf8_lossy(self.c_string(bytes)).replace(['\r', '\n'], " "))
+        self.pinning(at, |pinned| {
+            let bytes = pinned.bytes(at)?;
+            self.check_size(bytes.len() * BYTES_PER_BYTE);
+            self.charge(bytes.len() * 4);
+            Some(String::from_utf8_lossy(self.c_string(bytes)).replace(['\r', '\n'], " "))
+        })
     }
 
     /// In the second edition, truncates at the first NUL byte, as Redis's C code does.
     pub(crate) fn c_string(self, bytes: &[u8]) -> &[u8] {
         memchr::memchr(0, bytes).filter(|_| self.is_redis_8()).map_or(bytes, |end| &bytes[..end])
-    }
-
-    /// Returns the bytes of a string. A number is converted to a string in place.
-    pub(crate) fn bytes(self, at: i32) -> Option<&'l [u8]> {
-        let mut length = 0;
-        unsafe {
-            let start = ffi::lua_tolstring(self.state, at, &raw mut length);
-            (!start.is_null()).then(|| std::slice::from_raw_parts(start.cast(), length))
-        }
     }
 
     /// Lua's `#` operator.
@@ -345,7 +341,7 @@ impl<'l> Lua<'l> {
 
     fn table(self, at: i32) -> i32 {
         assert_eq!(self.type_of(at), Type::Table);
-        if at < 0 && at > ffi::LUA_REGISTRYINDEX { self.top() + 1 + at } else { at }
+        self.absolute(at)
     }
 
     /// Pushes a field of a table.
@@ -372,11 +368,13 @@ impl<'l> Lua<'l> {
 
     /// Pops a value into an element of a table.
     pub(crate) fn set_element(self, table: i32, index: usize) {
+        self.release(-1);
         unsafe { ffi::lua_rawseti_(self.state, self.table(table), index as i32) }
     }
 
     /// Pops a value and the key below it into a table.
     pub(crate) fn set(self, table: i32) -> Result<(), Raise> {
+        self.release(-2);
         match self.type_of(-2) {
             Type::Nil => return Err("table index is nil".into()),
             Type::Number if self.number(-2).is_some_and(f64::is_nan) => return Err("table index is NaN".into()),
@@ -399,6 +397,7 @@ impl<'l> Lua<'l> {
             self.push_copy(key);
             visit(key + 2, key + 1)?;
             self.truncate(key);
+            self.release(key);
         }
         Ok(())
     }
@@ -423,12 +422,14 @@ impl<'l> Lua<'l> {
 
     /// Pops a table and sets it as a value's metatable.
     pub(crate) fn set_metatable(self, of: i32) {
+        self.release(-1);
         unsafe { ffi::lua_setmetatable(self.state, of) };
     }
 
     /// Calls the function below its arguments in protected mode. On error, the error value, as returned by `handler`,
     /// is on top of the stack.
     pub(crate) fn call(self, arguments: i32, results: Option<i32>, handler: Option<i32>) -> Result<(), Raise> {
+        self.release(-1 - arguments);
         let results = results.unwrap_or(ffi::LUA_MULTRET);
         let status = unsafe { ffi::lua_pcall(self.state, arguments, results, handler.unwrap_or(0)) };
         if status == 0 { Ok(()) } else { Err(Raise::Top) }
@@ -496,7 +497,7 @@ impl<'l> Lua<'l> {
         }
     }
 
-    /// Returns the chunk name and line of the nearest caller that is written in Lua.
+    /// Returns the chunk name and line of the nearest caller that is written in Lua. That caller keeps the name alive.
     pub(crate) fn position(self) -> Option<(&'l [u8], i32)> {
         let frame = (1..4).filter_map(|level| self.frame(level)).find(|frame| frame.currentline > 0)?;
         Some((unsafe { CStr::from_ptr(frame.source) }.to_bytes(), frame.currentline))
@@ -517,10 +518,6 @@ impl<'l> Lua<'l> {
     /// Returns the error for an argument of the wrong type.
     pub(crate) fn expected(self, at: i32, wanted: &str) -> Raise {
         self.bad_argument(at, &format!("{wanted} expected, got {}", self.type_name(at)))
-    }
-
-    pub(crate) fn bytes_argument(self, at: i32) -> Result<&'l [u8], Raise> {
-        self.bytes(at).ok_or_else(|| self.expected(at, "string"))
     }
 
     pub(crate) fn number_argument(self, at: i32) -> Result<f64, Raise> {
