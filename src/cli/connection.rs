@@ -1,11 +1,12 @@
 //! A blocking connection to a node.
 
-use std::io::{BufReader, ErrorKind, Write};
+use std::io::{BufReader, Write};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use super::credentials::{Credentials, Transport};
+use crate::cluster::node::error_kind::ErrorKind;
 use crate::resp::client::{ReplyDecoder, ReplyLimits, Value, push_request};
 use crate::types::text;
 
@@ -102,7 +103,9 @@ impl Connection {
         loop {
             self.send(&request)?;
             match self.read(REPLY_LIMITS)? {
-                Value::Error(message) if message.starts_with("LOADING") && begun.elapsed() < LOADING_TIMEOUT => {
+                Value::Error(message)
+                    if ErrorKind::of(&message) == ErrorKind::Loading && begun.elapsed() < LOADING_TIMEOUT =>
+                {
                     std::thread::sleep(LOADING_RETRY);
                 }
                 Value::Error(message) => return Err(self.refused(message)),
@@ -118,7 +121,7 @@ impl Connection {
 
     /// Builds the error for a rejected request.
     pub(super) fn refused(&self, mut message: String) -> AdminError {
-        if message.starts_with("NOAUTH") {
+        if ErrorKind::of(&message) == ErrorKind::NoAuth {
             message += " Set KVORUM_PASSWORD, or pass --password.";
         }
         AdminError::Refused { address: self.address.clone(), message }
@@ -143,7 +146,9 @@ impl Connection {
         };
         // Redis resets a connection that sends plain text to its TLS port.
         let reply = reply.map_err(|error| match error.kind() {
-            ErrorKind::ConnectionReset => self.io_error(std::io::Error::new(error.kind(), format!("{error}{hint}"))),
+            std::io::ErrorKind::ConnectionReset => {
+                self.io_error(std::io::Error::new(error.kind(), format!("{error}{hint}")))
+            }
             _ => self.io_error(error),
         })?;
         reply.map_err(|error| self.strange(&format!("{error}{hint}")))

@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::connection::REPLY_LIMITS;
 use super::credentials::Credentials;
 use super::{AdminError, Connection};
+use crate::cluster::node::error_kind::ErrorKind;
 use crate::resp::client::{ReplyLimits, Value, push_request};
 
 /// Generous, because the reply for a huge value takes long to produce.
@@ -17,7 +18,7 @@ pub(super) const ATTEMPT_PAUSE: Duration = Duration::from_millis(200);
 
 /// Returns whether an error means that the request was not executed and can be retried.
 pub(super) fn is_transient(message: &str) -> bool {
-    matches!(message.split(' ').next(), Some("CLUSTERDOWN" | "TRYAGAIN" | "LOADING"))
+    matches!(ErrorKind::of(message), ErrorKind::NoLeader | ErrorKind::Unavailable | ErrorKind::Loading)
 }
 
 /// Returns whether an error may mean that the server lacks a command or option, or denies it to the user.
@@ -39,7 +40,7 @@ impl Pipeline {
             }
             Ok(_) => Err(self.strange("the reply to FUNCTION DUMP is not a string")),
             // A server may lack functions altogether, or only FUNCTION DUMP, as Kvrocks does.
-            Err(AdminError::Refused { message, .. }) if message.starts_with("ERR") => {
+            Err(AdminError::Refused { message, .. }) if ErrorKind::of(&message) == ErrorKind::Generic => {
                 match self.ask(&[b"FUNCTION", b"LIST"])? {
                     Some(Value::Array(libraries)) if !libraries.is_empty() => {
                         Err(self.refused(format!("it has function libraries, but FUNCTION DUMP fails: {message}")))
@@ -130,8 +131,9 @@ impl Pipeline {
         is_idempotent: bool,
         exchange: impl Fn(&mut Self) -> Result<T, AdminError>,
     ) -> Result<T, AdminError> {
-        let passes =
-            |message: &str| is_transient(message) || (is_idempotent && message.starts_with("ERR outcome unknown"));
+        let passes = |message: &str| {
+            is_transient(message) || (is_idempotent && ErrorKind::of(message) == ErrorKind::OutcomeUnknown)
+        };
         for _ in 1..ATTEMPTS_MAX {
             match exchange(self) {
                 Err(AdminError::Refused { message, .. }) if passes(&message) => std::thread::sleep(ATTEMPT_PAUSE),

@@ -109,7 +109,7 @@ pub(super) fn restore(node: &Node, dump: &Dump<'_>, replaces: bool) -> anyhow::R
     );
     let begin: [&[u8]; 4] = [b"RESTORING", b"BEGIN", dump.description.as_bytes(), b"REPLACE"];
     let filled = match connection.call_with_retry(&begin[..3 + usize::from(replaces)], true) {
-        Err(AdminError::Refused { message, .. }) if message.contains("not empty") || message.starts_with("NOPERM") => {
+        Err(AdminError::Refused { message, .. }) if self::status(&mut connection).is_ok_and(|now| !now.is_closed) => {
             bail!("{} rejected the restore: {message}", node.address)
         }
         begun => begun.map_err(Into::into).and_then(|_| fill(connection, node, dump, status.is_cluster)),

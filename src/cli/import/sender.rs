@@ -11,6 +11,7 @@ use super::super::{AdminError, Node};
 use super::STOPPED;
 use super::tally::Tally;
 use crate::clock;
+use crate::cluster::node::error_kind::ErrorKind;
 use crate::limits::BULK_MAX_BYTES_DEFAULT;
 use crate::ordered::IntoTree;
 use crate::resp::client::{Value, push_request};
@@ -73,7 +74,7 @@ fn verdict(message: &str, replace: bool) -> Verdict {
         "CLUSTERDOWN" | "LOADING" | "TRYAGAIN" => Verdict::Retry,
         "OOM" | "MISCONF" | "NOAUTH" | "NOPERM" | "WRONGPASS" | "READONLY" | "ABORTED" => Verdict::Stop,
         // It may have been executed, but a RESTORE with REPLACE is idempotent.
-        _ if message.starts_with("ERR outcome unknown") && replace => Verdict::Retry,
+        _ if ErrorKind::of(message) == ErrorKind::OutcomeUnknown && replace => Verdict::Retry,
         _ => Verdict::Failed,
     }
 }

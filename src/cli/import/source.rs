@@ -4,6 +4,7 @@ use crate::cli::keys::{Dumper, Peer, Scan, Shortfall, databases, primaries};
 use crate::cli::progress::StatusLine;
 use crate::cli::{AdminError, Node, terminal};
 use crate::clock;
+use crate::cluster::node::error_kind::ErrorKind;
 use crate::ordered::VecMap;
 use crate::types::Db;
 
@@ -31,7 +32,7 @@ impl<'n> Source<'n> {
     pub(super) fn open(node: &'n Node, only: Option<u16>) -> Result<Self, AdminError> {
         let mut source = Self { node, only, evicted_keys: VecMap::new() };
         match source.connect(&node.address) {
-            Err(AdminError::Refused { address, message }) if message.starts_with("NOAUTH") => {
+            Err(AdminError::Refused { address, message }) if ErrorKind::of(&message) == ErrorKind::NoAuth => {
                 let message = "it needs a password; set KVORUM_SOURCE_PASSWORD, or put it in the URL".to_owned();
                 return Err(AdminError::Refused { address, message });
             }

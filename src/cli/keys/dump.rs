@@ -6,6 +6,7 @@ use super::sizes::{Batch, Sizer};
 use crate::cli::pipeline::{ATTEMPT_PAUSE, ATTEMPTS_MAX, is_transient, is_unavailable};
 use crate::cli::{AdminError, Node};
 use crate::clock;
+use crate::cluster::node::error_kind::ErrorKind;
 use crate::ordered::VecMap;
 use crate::resp::client::Value;
 use crate::storage::rdb::{self, SaveOptions};
@@ -62,7 +63,7 @@ impl Dumper {
         for _ in 0..ATTEMPTS_MAX {
             let mut by_node = VecMap::<String, Vec<&[u8]>>::new();
             for (key, error) in std::mem::take(&mut refused) {
-                let address = error.rsplit(' ').next().filter(|_| error.starts_with("MOVED"));
+                let address = error.rsplit(' ').next().filter(|_| ErrorKind::of(&error) == ErrorKind::Moved);
                 by_node.entry(address.unwrap_or(&self.peer.node.address).to_owned()).or_default().push(key);
             }
             for (address, keys) in by_node {
@@ -77,7 +78,8 @@ impl Dumper {
     }
 
     fn unreadable(&self, key: &[u8], error: &str) -> AdminError {
-        let remedy = if error.starts_with("NOPERM") { "; the user needs +@read and %R~*" } else { "" };
+        let remedy =
+            if ErrorKind::of(&error) == ErrorKind::NoPermission { "; the user needs +@read and %R~*" } else { "" };
         self.peer.connection.refused(format!("cannot read key {}: {error}{remedy}", text::key(key)))
     }
 
@@ -115,7 +117,8 @@ impl Dumper {
             for (key, expiry, value) in replies {
                 match (expiry, value) {
                     (Value::Error(error), _) | (_, Value::Error(error)) => {
-                        if !is_transient(&error) && !error.starts_with("MOVED") && !error.starts_with("ASK") {
+                        if !is_transient(&error) && !matches!(ErrorKind::of(&error), ErrorKind::Moved | ErrorKind::Ask)
+                        {
                             return Err(self.unreadable(key, &error));
                         }
                         refused.push((key, error));

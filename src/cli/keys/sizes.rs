@@ -3,6 +3,7 @@
 use super::peer::{Peer, REQUEST_BYTES, number};
 use crate::cli::AdminError;
 use crate::cli::pipeline::is_unavailable;
+use crate::cluster::node::error_kind::ErrorKind;
 use crate::resp::client::Value;
 
 type Words = &'static [&'static [u8]];
@@ -63,7 +64,7 @@ impl Sizer {
             let replies = peer.ask_each(keys, question)?;
             if !replies.iter().all(|reply| matches!(reply, Value::Error(error) if is_unavailable(error))) {
                 let size = |reply: &Value| match reply {
-                    Value::Error(error) if error.starts_with("MOVED") => Some(0),
+                    Value::Error(error) if ErrorKind::of(&error) == ErrorKind::Moved => Some(0),
                     _ => number(reply),
                 };
                 return Ok(replies.iter().map(size).collect());

@@ -5,6 +5,7 @@ use super::scan::Scan;
 use crate::cli::connection::split;
 use crate::cli::pipeline::{is_transient, is_unavailable};
 use crate::cli::{AdminError, Node};
+use crate::cluster::node::error_kind::ErrorKind;
 use crate::ordered::VecMap;
 use crate::resp::client::Value;
 use crate::types::slot::client_slot_of;
@@ -102,7 +103,7 @@ fn probe(peer: &mut Peer, slots: &SlotSet) -> Result<Reach, AdminError> {
                     Err(error) => return Err(error),
                 };
             }
-            return Ok(if error.starts_with("MOVED") || error.starts_with("ASK") {
+            return Ok(if matches!(ErrorKind::of(&error), ErrorKind::Moved | ErrorKind::Ask) {
                 Reach::Part
             } else {
                 Reach::Unknown
@@ -181,7 +182,7 @@ pub(in crate::cli) fn databases(peer: &mut Peer, only: Option<u16>) -> Result<Ve
     for db in (1..count.unwrap_or(u16::MAX)).map(Db) {
         match peer.select(db) {
             // Services with a single database use many different error texts for this.
-            Err(AdminError::Refused { message, .. }) if message.starts_with("ERR") => break,
+            Err(AdminError::Refused { message, .. }) if ErrorKind::of(&message) == ErrorKind::Generic => break,
             Err(AdminError::Refused { message, .. }) => {
                 return Err(peer
                     .connection

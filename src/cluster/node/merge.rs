@@ -2,7 +2,7 @@
 
 use smallvec::SmallVec;
 
-use super::errors::says_executed;
+use super::error_kind::{ErrorKind, IN_PART, OUTCOME_UNKNOWN};
 use crate::command::{Combine, KeyRangeOptions};
 use crate::resp::{Protocol, Reply, ReplyReader};
 
@@ -112,20 +112,21 @@ pub fn merge(how: Merge, routes: &[u16], parts: &[Part<'_>], protocol: Protocol,
 pub fn error_of_write(parts: &[Part<'_>]) -> Option<String> {
     let errors = || parts.iter().filter_map(|(_, reply)| ReplyReader::new(reply).error()).map(String::from_utf8_lossy);
     let first = errors().next()?;
-    if let Some(unknown) = errors().find(|error| error.contains(OUTCOME)) {
+    let find = |is_wanted: fn(ErrorKind) -> bool| errors().find(|error| is_wanted(ErrorKind::of(error)));
+    if let Some(unknown) = find(|kind| matches!(kind, ErrorKind::OutcomeUnknown | ErrorKind::InterruptedByDisk)) {
         let cause = cause(&unknown);
-        let cause = cause.strip_prefix("ERR outcome unknown: ").unwrap_or(cause);
-        return Some(format!("ERR outcome unknown: some shards may have executed the command, others not: {cause}"));
+        let cause = cause.trim_start_matches(OUTCOME_UNKNOWN).trim_start_matches(": ");
+        return Some(format!("{OUTCOME_UNKNOWN}: some shards may have executed the command, others not: {cause}"));
     }
     // A rerouted part may itself have been split.
-    if let Some(in_part) = errors().find(|error| error.starts_with(IN_PART)) {
+    if let Some(in_part) = find(|kind| kind == ErrorKind::ExecutedInPart) {
         return Some(in_part.trim_end().to_owned());
     }
-    let Some(refused) = errors().find(|error| !says_executed(error)) else {
+    let Some(refused) = find(|kind| kind != ErrorKind::ReplyTooLong) else {
         // Every shard executed the command, but some replies were too long.
         return Some(first.trim_end().to_owned());
     };
-    if errors().filter(|error| !says_executed(error)).count() == parts.len() {
+    if errors().filter(|error| ErrorKind::of(error) != ErrorKind::ReplyTooLong).count() == parts.len() {
         return Some(refused.trim_end().to_owned());
     }
     Some(format!("{IN_PART}: some shards have executed the command, others have not: {}", cause(&refused)))
@@ -135,12 +136,6 @@ pub fn error_of_write(parts: &[Part<'_>]) -> Option<String> {
 fn cause(error: &str) -> &str {
     error.split(';').next().unwrap_or_default()
 }
-
-/// The prefix of the error for a write that only some shards executed.
-const IN_PART: &str = "ERR executed in part";
-
-/// A word that occurs only in the errors of commands whose outcome is unknown.
-const OUTCOME: &str = "outcome";
 
 /// Returns a reader positioned at the first element of an array.
 fn elements(array: &[u8]) -> ReplyReader<'_> {

@@ -10,7 +10,7 @@ use super::serve::Connection;
 use super::session::ReplyMode;
 use super::socket::End;
 use crate::clock;
-use crate::cluster::node::errors::says_executed;
+use crate::cluster::node::error_kind::ErrorKind;
 use crate::command::{CommandOutcome, Handler, ServerCommand};
 use crate::resp::{ReplyBuffer, ReplyReader};
 use crate::server::dispatch::dispatcher::{Dispatcher, Outcome};
@@ -75,7 +75,7 @@ fn is_executed(outcome: &CommandOutcome) -> bool {
     match outcome {
         CommandOutcome::Done => true,
         CommandOutcome::Nothing => false,
-        CommandOutcome::Failed(error) => says_executed(&error.to_string()),
+        CommandOutcome::Failed(error) => ErrorKind::of(&error.to_string()) == ErrorKind::ReplyTooLong,
     }
 }
 

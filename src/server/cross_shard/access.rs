@@ -8,9 +8,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use super::attempt::Attempt;
-use super::failure::{Failure, NeedsMigration, too_slow};
+use super::failure::{Failure, NeedsMigration};
 use super::mirrors::Mirrors;
 use super::predictions::Predictions;
+use super::refusal::Refusal;
 use super::routes::{Routes, brief};
 use crate::clock;
 use crate::cluster::participants::{Patience, Replica};
@@ -42,7 +43,7 @@ pub(super) enum Stop {
     /// The run would copy a large key to rename it.
     NeedsMigration(NeedsMigration),
     /// The current request fails with this error, and nothing of it is written.
-    Failed(String),
+    Failed(Refusal),
 }
 
 /// The slots that a run has used.
@@ -231,8 +232,8 @@ impl Access {
     }
 
     fn stop_for(&mut self, failure: Failure) -> Stop {
-        if let Failure::Refused(text) = failure {
-            return Stop::Failed(text);
+        if let Failure::Refused(why) = failure {
+            return Stop::Failed(why);
         }
         self.failure = Some(failure);
         Stop::Retry
@@ -369,7 +370,7 @@ impl Access {
 
     /// Returns the error for a request that has passed the [deadline](Self::deadline).
     pub(super) fn overdue(&self) -> Stop {
-        Stop::Failed(too_slow(self.limits.0))
+        Stop::Failed(Refusal::TooSlow(self.limits.0))
     }
 
     /// `cross-shard-max-bytes`

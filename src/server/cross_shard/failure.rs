@@ -1,7 +1,8 @@
 //! The reasons why an attempt ends without a commit, and their errors for clients.
 
-use std::time::Duration;
+use std::borrow::Cow;
 
+use super::refusal::Refusal;
 use crate::cluster::node::errors::{NO_LEADER, STILL_MIGRATING};
 use crate::shard::locks::{Response, SLOTS_LOCKED};
 use crate::shard::{CLIENT_LEFT, Moved, Probe};
@@ -14,33 +15,8 @@ pub(super) const INTERRUPTED: &str = "ERR outcome unknown: the transaction was i
 pub(super) const REPLY_LOST: &str =
     "ERR outcome unknown: the transaction across shards was committed, but a shard's reply was lost";
 pub(super) const ENDING: &str = "TRYAGAIN the server is shutting down; the command was not executed";
-pub(super) const ENTRY_TOO_LARGE: &str =
-    "ERR a shard's part of the transaction is too large for one log entry; it was not executed";
-pub(super) const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
 const LOCKS_LOST_ERROR: &str = "TRYAGAIN the transaction kept losing its locks, to changes of leader or because a step took \
     longer than two seconds or twice cross-shard-max-ms; the command was not executed";
-
-const ADVICE: &str = "nothing was written. Give the keys a common hash tag, or raise the limit";
-
-/// Returns the error for a request that copies or writes too much.
-pub(super) fn too_large(max_bytes: u64) -> String {
-    format!("ERR the transaction across shards exceeds cross-shard-max-bytes ({max_bytes}); {ADVICE}")
-}
-
-/// Returns the error for a request whose trial takes too long.
-pub(super) fn too_slow(time_max: Duration) -> String {
-    format!("ERR the transaction across shards exceeds cross-shard-max-ms ({}); {ADVICE}", time_max.as_millis())
-}
-
-/// Returns whether an error is about `cross-shard-max-ms` or `cross-shard-max-bytes`.
-pub(super) fn names_limit(text: &str) -> bool {
-    text.contains("cross-shard-max-")
-}
-
-/// Returns whether an error is about a limit that all members of a group share.
-pub(super) fn is_shared_limit(text: &str) -> bool {
-    names_limit(text) || text.contains("client-output-buffer-limit")
-}
 
 /// A large key and its new name are on different shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,9 +41,9 @@ pub(super) enum Failure {
     /// The run must be repeated with these slots locked too, or with all slots if `None`.
     NeedsMoreLocks(Option<Vec<Slot>>),
     /// The transaction as a whole gets this error.
-    Refused(String),
+    Refused(Refusal),
     /// The member at this position gets this error.
-    Stopped(usize, String),
+    Stopped(usize, Refusal),
     /// The member at this position has to wait for a [migration](super::colocation).
     NeedsMigration(usize, NeedsMigration),
     /// Blocked clients must be served first. The probes wait for them.
@@ -88,8 +64,8 @@ impl Failure {
             Response::NotLeader(_) | Response::Unknown => Self::NoLeader(shard),
             Response::Moved(slots) => Self::Moved(Moved { shard, slots }),
             Response::Refused(text) if text == SLOTS_LOCKED => Self::Conflict,
-            Response::Refused(text) => Self::Refused(text),
-            Response::TooLarge => Self::Refused(too_large(max_bytes)),
+            Response::Refused(text) => Self::Refused(Refusal::of_shard(text)),
+            Response::TooLarge => Self::Refused(Refusal::TooLarge(max_bytes)),
             Response::Claimed(probes) => Self::Claimed(probes),
             _ => Self::Void,
         }
@@ -123,15 +99,15 @@ impl Failure {
     }
 
     /// Returns the error for the client if there is no further attempt.
-    pub(super) fn text(&self) -> &str {
-        match self {
+    pub(super) fn text(&self) -> Cow<'static, str> {
+        Cow::Borrowed(match self {
             Self::Conflict | Self::NeedsMoreLocks(_) | Self::Claimed(_) => SLOTS_LOCKED,
             Self::Void => LOCKS_LOST_ERROR,
             Self::ClientLeft => CLIENT_LEFT,
             Self::Moved(_) | Self::NeedsMigration(..) => STILL_MIGRATING,
             Self::NoLeader(_) => NO_LEADER,
-            Self::Refused(text) | Self::Stopped(_, text) => text,
+            Self::Refused(why) | Self::Stopped(_, why) => return why.to_string().into(),
             Self::Stalled | Self::Unknown => UNDECIDED,
-        }
+        })
     }
 }

@@ -7,12 +7,13 @@ use std::time::{Duration, Instant};
 use tokio::sync::{OwnedMutexGuard, oneshot};
 
 use super::division::is_divisible;
-use super::failure::{REPLY_LOST, UNDECIDED, names_limit};
 use super::groups::Size;
 use super::overtaking::DEFERRALS_MAX;
+use super::refusal::Refusal;
 use super::stalls::Stall;
 use super::{Job, Watched};
 use crate::clock;
+use crate::cluster::node::error_kind::ErrorKind;
 use crate::command::{Flags, Waiting, keys_of};
 use crate::level::Level;
 use crate::limits::LOCK_WAIT_MAX;
@@ -206,19 +207,22 @@ impl Member {
         bytes
     }
 
-    pub(super) fn refuse(mut self, server: &Server, text: &str) {
-        if let Some(caller) = self.caller.as_ref().filter(|_| text == super::UNBUILT) {
+    pub(super) fn fail(mut self, server: &Server, why: &Refusal) {
+        if let Some(caller) = self.caller.as_ref().filter(|_| *why == Refusal::IndexUnbuilt) {
             caller.hit_index_build.store(true, Relaxed);
             self.is_counted = false;
         }
         let counters = &server.counters.cross_shard;
-        counters.limit_failures.fetch_add(u64::from(names_limit(text)), Relaxed);
+        counters.limit_failures.fetch_add(u64::from(why.is_over_setting()), Relaxed);
+        self.refuse(server, &why.to_string());
+    }
+
+    pub(super) fn refuse(self, server: &Server, text: &str) {
         self.answer(server, error_reply(text).into());
     }
 
     pub(super) fn answer(self, server: &Server, Answered { reply, took }: Answered) {
-        let error = ReplyReader::new(&reply).error();
-        if error.is_some_and(|error| [UNDECIDED, REPLY_LOST].iter().any(|text| error.starts_with(text.as_bytes()))) {
+        if ErrorKind::of_reply(&reply) == Some(ErrorKind::OutcomeUnknown) {
             server.counters.cross_shard.unknown_outcomes.fetch_add(1, Relaxed);
             server.counters.outcomes.unknown.fetch_add(1, Relaxed);
         }

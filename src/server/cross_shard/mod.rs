@@ -45,6 +45,7 @@ mod mirrors;
 mod overtaking;
 mod places;
 mod predictions;
+mod refusal;
 mod renewing;
 mod routes;
 mod running;
@@ -78,9 +79,6 @@ use renewing::Renewals;
 /// How long a shutdown waits for the transactions in flight.
 const FINISH_MAX: Duration = Duration::from_secs(1);
 const FINISH_POLL: Duration = Duration::from_millis(5);
-
-/// The error for a request that searches an index that is still being built.
-pub(in crate::server) const UNBUILT: &str = "LOADING the index is still being built; nothing was written";
 
 /// A client's watch at one shard.
 #[derive(Clone)]

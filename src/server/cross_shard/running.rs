@@ -9,18 +9,18 @@ use futures_util::future::OptionFuture;
 use tokio::runtime::Handle;
 
 use super::colocation::colocate;
-use super::failure::{ENDING, Failure, NeedsMigration, is_shared_limit};
+use super::failure::{ENDING, Failure, NeedsMigration};
 use super::gathering::Gathering;
 use super::groups::{Group, Size};
 use super::member::{
     Member, by_client, counts_by_client, deadline_of, names_of, size_of_all, slots_of, stalls_of, unrelated,
 };
 use super::places::Claim;
+use super::refusal::Refusal;
 use super::routes::Routes;
 use super::ways::drive;
 use crate::clock;
 use crate::cluster::node::errors::NO_LEADER;
-use crate::cluster::participants::PAUSED;
 use crate::cluster::relay::pauses::is_cluster_paused;
 use crate::limits::LOCK_WAIT_MAX;
 use crate::ordered::IntoTree;
@@ -309,14 +309,12 @@ async fn run(guard: &mut GroupGuard, mut pending: VecDeque<Member>, width: Optio
                 let is_wanted = !gatherings.is_empty() || server.driver.groups.lock().is_awaited(names);
                 attempt.finish(is_wanted || !batch.is_empty() || !pending.is_empty()).await;
             }
-            Err(Failure::Stopped(position, text)) if position > 0 && is_shared_limit(&text) => {
-                counts_max.push(position)
-            }
+            Err(Failure::Stopped(position, why)) if position > 0 && why.is_shared_limit() => counts_max.push(position),
             // On its own the member needs no trial, so a trial's limits do not apply to it.
-            Err(Failure::Stopped(0, text)) if batch.len() > 1 && batch[0].is_divisible && is_shared_limit(&text) => {
+            Err(Failure::Stopped(0, why)) if batch.len() > 1 && batch[0].is_divisible && why.is_shared_limit() => {
                 counts_max.push(1)
             }
-            Err(Failure::Stopped(position, text)) => batch.remove(position).refuse(server, &text),
+            Err(Failure::Stopped(position, why)) => batch.remove(position).fail(server, &why),
             Err(Failure::NeedsMigration(0, apart)) => {
                 put_back(&mut pending, std::mem::take(&mut batch));
                 let count = counts_by_client(pending.make_contiguous())[0];
@@ -338,7 +336,7 @@ async fn run(guard: &mut GroupGuard, mut pending: VecDeque<Member>, width: Optio
                     runtime::spawn(enter_after_stall(Arc::clone(server), own));
                 }
             }
-            Err(Failure::Refused(text)) if text == PAUSED => {
+            Err(Failure::Refused(Refusal::Paused)) => {
                 is_late = false;
                 wait_for_pause_end(server).await;
             }
@@ -363,8 +361,10 @@ async fn run(guard: &mut GroupGuard, mut pending: VecDeque<Member>, width: Optio
                 for member in std::mem::take(&mut batch) {
                     if failure.is_transient() && member.deadline > soon {
                         batch.push(member);
+                    } else if let Failure::Refused(why) = &failure {
+                        member.fail(server, why);
                     } else {
-                        member.refuse(server, failure.text());
+                        member.refuse(server, &failure.text());
                     }
                 }
             }

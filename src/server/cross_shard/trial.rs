@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use super::access::{Access, Stop};
 use super::execute::{Results, TrialExecutor};
-use super::failure::{Failure, KILLED, is_shared_limit};
+use super::failure::Failure;
 use super::member::{Answered, Member};
+use super::refusal::Refusal;
 use crate::clock;
 use crate::ordered::IntoTree;
 use crate::server::Server;
@@ -70,8 +71,10 @@ pub(super) async fn run(
     let is_void = access.hints.predictions.is_wrong() || methods(&access) != methods_before;
     let ran = match stop {
         // Other errors are not final: they may come from unlocked keys that changed during the run.
-        Some(Stop::Failed(text)) if text == KILLED || (!is_void && (unlocked.is_empty() || is_shared_limit(&text))) => {
-            Err(Failure::Stopped(answers.len(), text))
+        Some(Stop::Failed(why))
+            if why == Refusal::Killed || (!is_void && (unlocked.is_empty() || why.is_shared_limit())) =>
+        {
+            Err(Failure::Stopped(answers.len(), why))
         }
         Some(Stop::NeedsLocks) if used.is_all || unlocked.is_empty() => Err(Failure::NeedsMoreLocks(None)),
         _ if is_void || !unlocked.is_empty() => Err(Failure::NeedsMoreLocks(Some(unlocked))),

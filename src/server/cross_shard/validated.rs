@@ -6,8 +6,9 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::access::{Access, Stop};
 use super::division::{Assembly, Division, ShardReplies};
-use super::failure::{Failure, is_shared_limit};
+use super::failure::Failure;
 use super::member::{Answered, Member, deadline_of, slots_of};
+use super::refusal::Refusal;
 use super::routes::{Rounds, Routes, patient};
 use super::running::{put_back, renew_deadlines, take_batch};
 use super::trial;
@@ -15,7 +16,7 @@ use crate::clock;
 use crate::limits::FORWARD_TIMEOUT;
 use crate::ordered::VecMap;
 use crate::server::Server;
-use crate::shard::locks::{Action, Call, Client, Event, Operation, Outcome, REPLIES_TOO_LONG, Response, WatchedKeys};
+use crate::shard::locks::{Action, Call, Client, Event, Operation, Outcome, Response, WatchedKeys};
 use crate::types::{ReadPolicy, ShardId};
 
 /// The reads fall back to locks after this many failed validations.
@@ -50,8 +51,8 @@ pub(super) async fn read(server: &Arc<Server>, members: Vec<Member>, policy: Rea
                     member.answer(server, answered);
                 }
             }
-            Err(Failure::Stopped(position, text)) if position == 0 || !is_shared_limit(&text) => {
-                batch.remove(position).refuse(server, &text);
+            Err(Failure::Stopped(position, why)) if position == 0 || !why.is_shared_limit() => {
+                batch.remove(position).fail(server, &why);
             }
             Err(_) => {
                 put_back(&mut pending, batch);
@@ -109,15 +110,15 @@ pub(super) async fn read_divided(routes: Routes, batch: &[Member]) -> Result<Vec
     access.set_client(client.with_share(division.len()));
     let mut events = Vec::new();
     let mut read = access.act_on_shards(division).await.map(|outcomes| replies_of(outcomes, &mut events));
-    if matches!(&read, Err(Stop::Failed(text)) if text == REPLIES_TOO_LONG) {
+    if matches!(&read, Err(Stop::Failed(Refusal::ShardRepliesTooLong))) {
         let (division, _) = divide(&routes, batch);
         access = Access::unlocked(routes.clone(), deadline);
         read = read_in_turn(&mut access, client, division, &mut events).await;
     }
     let replies = match read {
         Ok(replies) => replies,
-        Err(Stop::Failed(text)) if batch.len() == 1 => return Err(Failure::Stopped(0, text)),
-        Err(Stop::Failed(text)) => return Err(Failure::Refused(text)),
+        Err(Stop::Failed(why)) if batch.len() == 1 => return Err(Failure::Stopped(0, why)),
+        Err(Stop::Failed(why)) => return Err(Failure::Refused(why)),
         Err(Stop::Retry | Stop::NeedsLocks | Stop::NeedsMigration(_)) => {
             return Err(access.take_failure().unwrap_or(Failure::Void));
         }

@@ -7,11 +7,12 @@ use std::time::{Duration, Instant};
 use super::access::{Access, RetryHints};
 use super::attempt::{Attempt, Proposal};
 use super::division::{Assembly, Division};
-use super::failure::{Failure, REPLY_LOST, too_large};
+use super::failure::{Failure, REPLY_LOST};
 use super::member::{
     Answered, Member, client_of, deadline_of, error_reply, has_client_left, names_of, size_of_all, slots_of, stalls_of,
 };
 use super::places::{OVERLOAD_PATIENCE, patience};
+use super::refusal::Refusal;
 use super::routes::{Rounds, Routes};
 use super::running::is_overloaded;
 use super::stalls::{self, STALLS_MAX, Stall};
@@ -284,7 +285,7 @@ impl Transaction<'_> {
         FailPoint::DriverTried.reach();
         let max_bytes = attempt.routes.limits().1;
         if results.writes.iter().map(|(_, operation)| operation.bytes() as u64).sum::<u64>() > max_bytes {
-            return Err(Failure::Refused(too_large(max_bytes)));
+            return Err(Failure::Refused(Refusal::TooLarge(max_bytes)));
         }
         let client = client_of(self.server, &self.batch[..answers.len()]);
         let mut proposal =

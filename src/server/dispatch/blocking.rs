@@ -32,7 +32,7 @@ use super::dispatcher::{Dispatcher, Outcome, Timed};
 use super::plan::Place;
 use super::request::Request;
 use crate::clock;
-use crate::command::error::CROSS_SLOT;
+use crate::cluster::node::error_kind::ErrorKind;
 use crate::command::{CommandSpec, Waiting};
 use crate::resp::Reply;
 use crate::server::Server;
@@ -110,7 +110,11 @@ impl Dispatcher<'_> {
             let wait = async {
                 match blocking.run_at_leader(slot, &mut batch).await {
                     // A shard split has separated the keys.
-                    End::Failed(text) if text == CROSS_SLOT && !is_redirected && blocking.server.has_transactions() => {
+                    End::Failed(text)
+                        if ErrorKind::of(&text) == ErrorKind::CrossSlot
+                            && !is_redirected
+                            && blocking.server.has_transactions() =>
+                    {
                         let step = batch.single().expect("the batch has one command");
                         Box::pin(blocking.run_across_slots(BlockingCommand::new(step, waiting))).await
                     }
@@ -174,11 +178,15 @@ enum End {
 }
 
 impl End {
-    fn is_unknown(&self) -> bool {
+    fn error_kind(&self) -> Option<ErrorKind> {
         match self {
-            Self::Served(reply) => reply.starts_with(b"-ERR outcome unknown"),
-            Self::Failed(text) => text.starts_with("ERR outcome unknown"),
-            Self::TimedOut | Self::CalledOff => false,
+            Self::Served(reply) => ErrorKind::of_reply(reply),
+            Self::Failed(text) => Some(ErrorKind::of(text)),
+            Self::TimedOut | Self::CalledOff => None,
         }
+    }
+
+    fn is_unknown(&self) -> bool {
+        self.error_kind() == Some(ErrorKind::OutcomeUnknown)
     }
 }

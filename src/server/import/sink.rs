@@ -12,6 +12,7 @@ use super::arguments::refusal;
 use super::fence::FencingToken;
 use super::source::{Chunk, Fault};
 use super::status::Phase;
+use crate::cluster::node::error_kind::ErrorKind;
 use crate::cluster::node::errors::NO_LEADER;
 use crate::cluster::node::router::{Args, Route, Router, Target};
 use crate::command::error::unavailable_command;
@@ -32,7 +33,6 @@ use crate::types::{Db, ReadPolicy, SlotSet};
 const ATTEMPTS_MAX: usize = 20;
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(200);
 
-const UNKNOWN: &str = "ERR outcome unknown";
 const NOT_REVOKED: &str = "a write is still in flight to a shard whose leader is not responding";
 const OPTIONS: ExecuteOptions =
     ExecuteOptions { protocol: Protocol::Resp2, touch: false, policy: ReadPolicy::Lease, count: true };
@@ -51,7 +51,7 @@ pub(super) struct Sink<'s> {
 /// Classifies a write's error: a transient error restarts the full sync, and any other stops the import.
 pub(super) fn refused(args: &[&[u8]], why: &str) -> Fault {
     const SHOWN_BYTES: usize = 64;
-    if [UNKNOWN, "CLUSTERDOWN", "TRYAGAIN"].iter().any(|passing| why.starts_with(passing)) {
+    if matches!(ErrorKind::of(why), ErrorKind::OutcomeUnknown | ErrorKind::NoLeader | ErrorKind::Unavailable) {
         return Fault::FullResync(why.to_owned());
     }
     let shown = args.iter().take(2).map(|arg| arg[..arg.len().min(SHOWN_BYTES)].escape_ascii().to_string());
@@ -171,7 +171,7 @@ impl<'s> Sink<'s> {
             match ReplyReader::new(&reply).error().map(lossy) {
                 None => return Ok(()),
                 // Nothing was written, so it is safe to retry.
-                Some(error) if error.starts_with("TRYAGAIN") || error.starts_with("CLUSTERDOWN") => {}
+                Some(error) if ErrorKind::of(&error).is_unavailable() => {}
                 Some(error) => return Err(refused(&args, &error)),
             }
             tokio::time::sleep(ATTEMPT_PAUSE).await;
@@ -258,8 +258,8 @@ impl<'s> Sink<'s> {
             .find_map(|(reply, (_, _, args))| Some((lossy(ReplyReader::new(reply).error()?), args)));
         let Some((error, args)) = failed else { return Ok(true) };
         // The commands of a full sync are idempotent, but those of the stream are not.
-        let may_repeat = error == NO_LEADER || (is_copy && error.starts_with(UNKNOWN));
-        if may_repeat {
+        let kind = ErrorKind::of(&error);
+        if kind == ErrorKind::NoLeader || (is_copy && kind == ErrorKind::OutcomeUnknown) {
             return Ok(false);
         }
         // RESTORE's error does not say what is wrong with the payload, so decode it here to find out.
@@ -288,7 +288,7 @@ impl<'s> Sink<'s> {
         fill(&mut batch);
         let replies = self.execute(target, batch).await;
         let mut reader = ReplyReader::new(&replies);
-        if reader.error().is_some_and(|error| error.starts_with(UNKNOWN.as_bytes())) {
+        if ErrorKind::of_reply(&replies) == Some(ErrorKind::OutcomeUnknown) {
             for _ in 0..ATTEMPTS_MAX {
                 if token.revoke().await {
                     return Ok(Some(replies));

@@ -11,8 +11,9 @@ use crate::limits::FORWARD_RETRY;
 use crate::ordered::{IntoTree, VecMap};
 use crate::server::cross_shard::division::ShardReplies;
 use crate::server::cross_shard::early_replies;
-use crate::server::cross_shard::failure::{ENTRY_TOO_LARGE, Failure};
+use crate::server::cross_shard::failure::Failure;
 use crate::server::cross_shard::kept_replies::KeptReplies;
+use crate::server::cross_shard::refusal::Refusal;
 use crate::server::cross_shard::routes::{patient, step_patience, until};
 use crate::server::cross_shard::settling::{ask_votes, first_answer};
 use crate::server::cross_shard::stalls::vote_of;
@@ -268,7 +269,7 @@ impl Attempt {
                     Some(Answer::No)
                 }
                 Response::TooLarge => {
-                    votes.failure = Some(Failure::Refused(ENTRY_TOO_LARGE.to_owned()));
+                    votes.failure = Some(Failure::Refused(Refusal::EntryTooLarge));
                     Some(Answer::No)
                 }
                 refusal => {

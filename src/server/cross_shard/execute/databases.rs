@@ -14,6 +14,7 @@ use crate::level::Level;
 use crate::ordered::ColdSort;
 use crate::resp::{Reply, ReplyReader};
 use crate::server::cross_shard::access::Stop;
+use crate::server::cross_shard::refusal::Refusal;
 use crate::shard::locks::Operation;
 use crate::storage::ScanCursor;
 use crate::storage::placement::{Position, position};
@@ -162,7 +163,8 @@ impl TrialExecutor {
     }
 
     async fn scan(&mut self, db: Db, args: &[&[u8]]) -> Result<Vec<u8>, Stop> {
-        let Step { from, count, .. } = Step::parse(args).map_err(|error| Stop::Failed(error.to_string()))?;
+        let Step { from, count, .. } =
+            Step::parse(args).map_err(|error| Stop::Failed(Refusal::Other(error.to_string())))?;
         // On a single shard, a SCAN outside a transaction may also have returned a hash engine cursor.
         let cursor = parse_u64(args[1]).filter(|&it| Place::of(it).is_none() && slot_of_cursor(it).is_none());
         let cursor = cursor.filter(|_| !self.server.may_migrate_slots());

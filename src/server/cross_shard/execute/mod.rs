@@ -31,13 +31,13 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 use super::access::{Access, Stop};
-use super::failure::too_large;
 use super::member::Member;
 use super::overtaking::Overtaking;
 use crate::clock;
 use crate::command::{CommandSpec, Flags, Shared};
 use crate::resp::{Protocol, Reply};
 use crate::server::Server;
+use crate::server::cross_shard::refusal::Refusal;
 use crate::server::search::Caller;
 use crate::shard::Step;
 use crate::shard::locks::{Action, Client, Event, Operation};
@@ -48,8 +48,6 @@ use calls::Calls;
 use overlay::Overlay;
 use plan::{Direct, Plan};
 use read_ahead::ReadAhead;
-
-const REPLY_TOO_LONG: &str = "ERR the reply is longer than client-output-buffer-limit allows; nothing was written";
 
 type Key = (Db, Vec<u8>);
 /// A command with its database and arguments, including its name.
@@ -236,7 +234,7 @@ impl TrialExecutor {
 
     fn check_bytes(&self, bytes: u64) -> Result<(), Stop> {
         let max_bytes = self.access.max_bytes();
-        if bytes > max_bytes { Err(Stop::Failed(too_large(max_bytes))) } else { Ok(()) }
+        if bytes > max_bytes { Err(Stop::Failed(Refusal::TooLarge(max_bytes))) } else { Ok(()) }
     }
 
     /// Returns the size limit of a reply; 0 for no limit.
@@ -246,7 +244,7 @@ impl TrialExecutor {
 
     fn check_reply(&self, reply: &[u8]) -> Result<(), Stop> {
         let max_bytes = self.reply_max_bytes();
-        if max_bytes > 0 && reply.len() > max_bytes { Err(Stop::Failed(REPLY_TOO_LONG.to_owned())) } else { Ok(()) }
+        if max_bytes > 0 && reply.len() > max_bytes { Err(Stop::Failed(Refusal::ReplyTooLong)) } else { Ok(()) }
     }
 }
 
@@ -262,5 +260,5 @@ fn is_error(reply: &[u8]) -> bool {
 
 /// Fails the whole request, for an error that is not an ordinary error reply of its command.
 fn failed(error: impl std::fmt::Display) -> Stop {
-    Stop::Failed(format!("ERR {error}; nothing was written"))
+    Stop::Failed(Refusal::Other(format!("ERR {error}; nothing was written")))
 }

@@ -5,6 +5,7 @@ use smallvec::{SmallVec, smallvec};
 use super::{Command, Key, TrialExecutor, failed};
 use crate::resp::ReplyReader;
 use crate::server::cross_shard::access::Stop;
+use crate::server::cross_shard::refusal::Refusal;
 use crate::shard::locks::{Action, Event, Operation, Outcome, Value};
 use crate::shard::{ChangedKeys, changed_keys, used_keys};
 use crate::storage::Kind;
@@ -81,7 +82,7 @@ impl Part {
 pub(super) fn checked(reply: &[u8]) -> Result<ReplyReader<'_>, Stop> {
     let reader = ReplyReader::new(reply);
     match reader.error() {
-        Some(text) => Err(Stop::Failed(String::from_utf8_lossy(text).into_owned())),
+        Some(text) => Err(Stop::Failed(Refusal::of_shard(String::from_utf8_lossy(text).into_owned()))),
         None => Ok(reader),
     }
 }

@@ -20,7 +20,7 @@ use crate::resp::{Reply, ReplyBuffer, ReplyReader};
 use crate::runtime::block_in_place;
 use crate::script::{self, Abort, Environment, Event, Fault, Host, Invocation};
 use crate::server::cross_shard::access::Stop;
-use crate::server::cross_shard::failure::KILLED;
+use crate::server::cross_shard::refusal::Refusal;
 use crate::shard::NOT_OWNED;
 use crate::shard::locks::Client;
 use crate::stats::scripts::LongScript;
@@ -77,7 +77,7 @@ impl TrialExecutor {
 
     fn run_script(&mut self, db: Db, args: &[&[u8]]) -> Result<Vec<u8>, Stop> {
         let Some((invocation, request)) = Invocation::split(args) else {
-            return Err(Stop::Failed("ERR the script is not named".to_owned()));
+            return Err(Stop::Failed(Refusal::Other("ERR the script is not named".to_owned())));
         };
         let unbounded = Invocation { may_cross_slots: true, ..invocation }.encode();
         let args = [request, &[unbounded.as_slice()]].concat();
@@ -112,7 +112,7 @@ impl TrialExecutor {
             return Err(stop);
         }
         match result.map_err(Fault::to_reply) {
-            Ok(()) if buffer.is_cut() => Err(Stop::Failed(super::REPLY_TOO_LONG.to_owned())),
+            Ok(()) if buffer.is_cut() => Err(Stop::Failed(Refusal::ReplyTooLong)),
             Ok(()) => Ok(buffer.into_vec()),
             Err(CommandError::Storage(error)) => Err(super::failed(error)),
             Err(error) => Ok(encoded(protocol, |reply| reply.error(&error.to_string()))),
@@ -143,7 +143,7 @@ impl Run<'_> {
             self.long = Some(self.register_as_long_running());
         }
         if self.long.as_ref().is_some_and(|script| script.is_killed.load(Relaxed)) {
-            return Err(self.abort(Stop::Failed(KILLED.to_owned())));
+            return Err(self.abort(Stop::Failed(Refusal::Killed)));
         }
         if now - self.reviewed.0 >= REVIEW_INTERVAL {
             self.review(now).map_err(|stop| self.abort(stop))?;

@@ -11,8 +11,8 @@ use crate::ordered::IntoTree;
 use crate::runtime::block_in_place;
 use crate::script::NO_SEARCH;
 use crate::search::{Definition, SearchError, invalid};
-use crate::server::cross_shard::UNBUILT;
 use crate::server::cross_shard::access::Stop;
+use crate::server::cross_shard::refusal::Refusal;
 use crate::server::search::SearchCommand;
 use crate::shard::ExecuteOptions;
 use crate::shard::search::Uncommitted;
@@ -21,7 +21,7 @@ use crate::types::{Db, ReadPolicy};
 impl TrialExecutor {
     pub(super) fn search<'s>(&'s mut self, (spec, _, args): Command<'s>) -> BoxFuture<'s, Result<Vec<u8>, Stop>> {
         Box::pin(async move {
-            let caller = self.caller.clone().ok_or_else(|| Stop::Failed(NO_SEARCH.to_string()))?;
+            let caller = self.caller.clone().ok_or_else(|| Stop::Failed(Refusal::Other(NO_SEARCH.to_string())))?;
             let (server, protocol) = (Arc::clone(&self.server), self.client.protocol());
             let options = ExecuteOptions {
                 protocol,
@@ -41,7 +41,7 @@ impl TrialExecutor {
                 }
             };
             if result == Err(SearchError::Building) {
-                return Err(Stop::Failed(UNBUILT.to_owned()));
+                return Err(Stop::Failed(Refusal::IndexUnbuilt));
             }
             Ok(result.unwrap_or_else(|error| encoded(protocol, |reply| reply.error(&error.to_string()))))
         })

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::parts::{Part, checked, kind_of};
-use super::{Command, Key, REPLY_TOO_LONG, TrialExecutor, failed};
+use super::{Command, Key, TrialExecutor, failed};
 use crate::command::events::{EventClass, Notification};
 use crate::command::{Access, Databases, Flags, keys_of};
 use crate::ordered::IntoTree;
@@ -12,6 +12,7 @@ use crate::resp::ReplyBuffer;
 use crate::runtime::block_in_place;
 use crate::server::cross_shard::access::Stop;
 use crate::server::cross_shard::failure::NeedsMigration;
+use crate::server::cross_shard::refusal::Refusal;
 use crate::shard::Scratch;
 use crate::shard::locks::{Event, Value};
 use crate::storage::{Address, Object};
@@ -77,7 +78,7 @@ impl TrialExecutor {
         };
         let notifications = ran.map_err(failed)?;
         if buffer.is_cut() {
-            return Err(Stop::Failed(REPLY_TOO_LONG.to_owned()));
+            return Err(Stop::Failed(Refusal::ReplyTooLong));
         }
         Ok(Ran { reply: buffer.into_vec(), notifications })
     }

@@ -14,6 +14,7 @@ use super::polling::{poll, probe_for_reply, queue_position_of};
 use super::queues::QueueTicket;
 use super::{Blocking, End};
 use crate::clock;
+use crate::cluster::node::error_kind::ErrorKind;
 use crate::cluster::node::errors;
 use crate::command::{CommandOutcome, Group};
 use crate::runtime::{self, join_all};
@@ -87,7 +88,10 @@ impl Blocking {
                 keys = only.map_or(keys, |key| vec![key]);
                 let attempt = self.attempt(command.with_keys(&keys)).await;
                 must_run = false;
-                if !is_first && !command.reads_in_group() && attempt.bytes.starts_with(b"-WRONGTYPE") {
+                if !is_first
+                    && !command.reads_in_group()
+                    && ErrorKind::of_reply(&attempt.bytes) == Some(ErrorKind::WrongType)
+                {
                     wrong_type = Some(attempt);
                     continue;
                 }

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use super::lua::Lua;
 use crate::clock;
+use crate::cluster::node::error_kind::ErrorKind;
 use crate::command::error::CommandResult;
 use crate::command::events::EventFilter;
 use crate::command::{
@@ -56,7 +57,7 @@ impl Failure {
 impl From<CommandError> for Failure {
     fn from(error: CommandError) -> Self {
         let why = error.to_string();
-        if why.starts_with("WRONGTYPE") { Self::AsInRedis(why) } else { Self::Lost(why) }
+        if ErrorKind::of(&why) == ErrorKind::WrongType { Self::AsInRedis(why) } else { Self::Lost(why) }
     }
 }
 

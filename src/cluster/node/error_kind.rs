@@ -1,0 +1,87 @@
+//! Classifies an error reply that has arrived from a shard, another node or another server.
+//!
+//! RESP carries an error only as text. This is the one place that parses it, by the codes and prefixes that
+//! `docs/reference/errors.md` promises to clients, and that released versions send.
+
+use super::errors::{NO_LEADER, says_executed};
+use crate::resp::ReplyReader;
+
+/// The prefix of the error for a write that only some shards executed.
+pub(super) const IN_PART: &str = "ERR executed in part";
+pub(super) const OUTCOME_UNKNOWN: &str = "ERR outcome unknown";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ErrorKind {
+    /// No command of the batch was executed, because its shard has no leader.
+    NoLeader,
+    /// Any other `CLUSTERDOWN`, or `TRYAGAIN`.
+    Unavailable,
+    Loading,
+    Moved,
+    Ask,
+    CrossSlot,
+    NoAuth,
+    NoPermission,
+    WrongType,
+    OutcomeUnknown,
+    /// A `MISCONF` for a command that is in the log, but could not be completed.
+    InterruptedByDisk,
+    ExecutedInPart,
+    /// The command was executed, and the error replaces its reply.
+    ReplyTooLong,
+    /// Any other `ERR`.
+    Generic,
+    OtherCode,
+}
+
+impl ErrorKind {
+    pub(crate) fn of(error: &str) -> Self {
+        match error.split([' ', '\r']).next().unwrap_or_default() {
+            _ if error.trim_end() == NO_LEADER => Self::NoLeader,
+            "CLUSTERDOWN" | "TRYAGAIN" => Self::Unavailable,
+            "LOADING" => Self::Loading,
+            "MOVED" => Self::Moved,
+            "ASK" => Self::Ask,
+            "CROSSSLOT" => Self::CrossSlot,
+            "NOAUTH" => Self::NoAuth,
+            "NOPERM" => Self::NoPermission,
+            "WRONGTYPE" => Self::WrongType,
+            "MISCONF" if error.contains("outcome") => Self::InterruptedByDisk,
+            "ERR" if error.starts_with(OUTCOME_UNKNOWN) => Self::OutcomeUnknown,
+            "ERR" if error.starts_with(IN_PART) => Self::ExecutedInPart,
+            "ERR" if says_executed(error) => Self::ReplyTooLong,
+            "ERR" => Self::Generic,
+            _ => Self::OtherCode,
+        }
+    }
+
+    /// Returns `None` if the encoded reply is not an error.
+    pub(crate) fn of_reply(reply: &[u8]) -> Option<Self> {
+        ReplyReader::new(reply).error().map(|error| Self::of(&String::from_utf8_lossy(error)))
+    }
+
+    /// Returns whether the command was not executed, and may succeed once the cluster has recovered.
+    pub(crate) fn is_unavailable(self) -> bool {
+        matches!(self, Self::NoLeader | Self::Unavailable)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::node::errors::{REPLY_TOO_LONG, STILL_MIGRATING, UNKNOWN};
+
+    #[test]
+    fn only_the_code_and_the_documented_prefixes_count() {
+        for (error, kind) in [
+            (NO_LEADER, ErrorKind::NoLeader),
+            (STILL_MIGRATING, ErrorKind::Unavailable),
+            (UNKNOWN, ErrorKind::OutcomeUnknown),
+            (REPLY_TOO_LONG, ErrorKind::ReplyTooLong),
+            ("ERR no such key 'outcome unknown'", ErrorKind::Generic),
+            ("ASKING for trouble", ErrorKind::OtherCode),
+        ] {
+            assert_eq!(ErrorKind::of_reply(format!("-{error}\r\n").as_bytes()), Some(kind));
+        }
+    }
+}
