@@ -8,7 +8,6 @@ use crate::level::Level;
 
 const UNKNOWN: &str = "Unknown command or category name in ACL";
 
-/// The commands that a rule names.
 #[derive(Clone)]
 enum Target {
     Category(&'static Category),
@@ -81,7 +80,6 @@ pub(super) struct CommandRules {
 }
 
 impl CommandRules {
-    /// Applies `+name` or `-name`.
     pub(super) fn apply(&mut self, allows: bool, name: &[u8]) -> Applied {
         if name.eq_ignore_ascii_case(b"@all") {
             *self = Self { allows_others: allows, rules: Vec::new() };

@@ -2,7 +2,6 @@
 
 use crate::limits::ACL_LOG_TEXT_MAX_BYTES;
 
-/// The kind of permission that is missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {
     /// The user is unknown or disabled, or the password is wrong.

@@ -11,7 +11,6 @@ const GROUPING_ENTRIES: usize = 10;
 /// An entry that has not been updated for this long takes no further denials.
 const GROUPING_MS: i64 = 60_000;
 
-/// Where a denied command was called.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Context {
     TopLevel,
@@ -71,7 +70,6 @@ impl DenialLog {
         self.entries.push_front(entry);
     }
 
-    /// Keeps only the newest `count` entries.
     pub fn truncate(&mut self, count: usize) {
         self.entries.truncate(count);
     }

@@ -36,10 +36,7 @@ impl Permissions {
         Self { selectors, rules, older_rules, is_unrestricted }
     }
 
-    /// Parses rules, such as those from [`Self::rules`]. Empty rules allow nothing.
-    ///
-    /// # Errors
-    /// If a rule is invalid, or is about passwords.
+    /// Parses rules, such as those from [`Self::rules`]. Empty rules allow nothing. Password rules are rejected.
     pub fn parse(rules: &[u8]) -> Result<Self, AclError> {
         let mut selectors = vec![Selector::new(Channels::None)];
         apply_all(words(rules), |rule| apply(&mut selectors, rule, Channels::None))?;
@@ -66,15 +63,12 @@ impl Permissions {
         !self.selectors.iter().any(|selector| selector.commands.has_newer_names(level))
     }
 
-    /// Returns the selectors. The first has the rules outside parentheses.
     pub fn selectors(&self) -> &[Selector] {
         &self.selectors
     }
 
-    /// Checks a request in database `db`. Its arity must have been checked.
-    ///
-    /// # Errors
-    /// The permission that is missing in the selector that comes closest.
+    /// Checks a request in database `db`. Its arity must have been checked. A denial names the permission that is
+    /// missing in the selector that comes closest.
     pub fn check(&self, spec: &CommandSpec, db: Db, args: &[&[u8]]) -> Result<(), Denial> {
         if self.is_unrestricted || spec.flags.has(Flags::NO_AUTH) {
             return Ok(());
@@ -84,9 +78,6 @@ impl Permissions {
     }
 
     /// Checks that a command may read, and if `write` also write, all keys of database 0 with the given prefixes.
-    ///
-    /// # Errors
-    /// As for [`Self::check`].
     pub fn check_prefixes(
         &self,
         spec: &CommandSpec,
@@ -131,7 +122,6 @@ fn text_of(selectors: &[Selector]) -> Vec<u8> {
     join(std::iter::once(selectors[0].text()).chain(others))
 }
 
-/// Applies a rule to the selectors of a user.
 pub(super) fn apply(selectors: &mut Vec<Selector>, rule: &[u8], channels: Channels) -> Applied {
     match rule {
         [b'(', rules @ .., b')'] => {

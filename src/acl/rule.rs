@@ -1,6 +1,6 @@
 //! The syntax that all rules share, and their errors.
 
-/// Why users or permissions cannot be parsed or changed. The text has no error code.
+/// The message has no error code.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AclError {
     #[error("Error in ACL SETUSER modifier '{rule}': {why}")]
@@ -12,7 +12,7 @@ pub enum AclError {
     Line {
         /// Starts at 1.
         number: usize,
-        /// Does not repeat a rule that may be a password.
+        /// Never quotes a rule that may be a password.
         why: String,
     },
     #[error("{0}")]

@@ -16,7 +16,6 @@ const AFTER_ALL_KEYS: &str = "Adding a pattern after the * pattern (or the 'allk
 const AFTER_ALL_CHANNELS: &str = "Adding a pattern after the * pattern (or the 'allchannels' flag) is not valid and \
     does not have any effect. Try 'resetchannels' to start with an empty list of channels";
 
-/// A glob pattern with its text.
 #[derive(Clone)]
 struct Pattern {
     text: Vec<u8>,

@@ -116,7 +116,6 @@ impl User {
         &self.hashes
     }
 
-    /// Returns the flags that ACL GETUSER lists.
     pub fn flags(&self) -> Vec<&'static str> {
         let mut flags = vec![if self.is_enabled { "on" } else { "off" }];
         flags.extend(self.nopass.then_some("nopass"));

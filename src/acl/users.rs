@@ -27,9 +27,6 @@ impl Default for Users {
 
 impl Users {
     /// Parses an ACL file. If it lacks the default user, that user gets all permissions and the password `requirepass`.
-    ///
-    /// # Errors
-    /// At the first invalid line.
     pub fn parse(text: &[u8], channels: Channels, requirepass: &str) -> Result<Self, AclError> {
         let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
         let mut named = Self(BTreeMap::new());
@@ -58,7 +55,6 @@ impl Users {
         }
     }
 
-    /// Returns the users as an ACL file.
     pub fn text(&self) -> Vec<u8> {
         self.all().flat_map(|user| user.line().into_iter().chain([b'\n'])).collect()
     }
@@ -81,10 +77,7 @@ impl Users {
         self.0.values()
     }
 
-    /// Applies rules to a user, creating the user if necessary.
-    ///
-    /// # Errors
-    /// If the name or a rule is invalid. Nothing is changed then.
+    /// Applies rules to a user, creating the user if necessary. An invalid name or rule changes nothing.
     pub fn set<'r>(
         &mut self,
         name: &[u8],
@@ -113,10 +106,7 @@ impl Users {
         self.set(DEFAULT_USER, [b"resetpass", rule.as_bytes()], Channels::None).expect("any password is a rule");
     }
 
-    /// Deletes users, and returns how many existed.
-    ///
-    /// # Errors
-    /// If the default user is named. Nothing is changed then.
+    /// Deletes users, and returns how many existed. Naming the default user is an error and changes nothing.
     pub fn delete(&mut self, names: &[Vec<u8>]) -> Result<usize, AclError> {
         if names.iter().any(|name| name == DEFAULT_USER) {
             return Err(AclError::Other("The 'default' user cannot be removed"));
