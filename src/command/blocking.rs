@@ -152,7 +152,6 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     },
 ];
 
-/// The parameters with which a request blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Waiting {
     /// `None` means no timeout.
@@ -176,7 +175,6 @@ impl Waiting {
         Some(Self { timeout_ms, kind, keys_max })
     }
 
-    /// Returns the keys that the request blocks on.
     pub fn keys<'a>(&self, spec: &CommandSpec, args: &[&'a [u8]]) -> Vec<&'a [u8]> {
         let keys = keys_of(spec, args).unwrap_or_default();
         keys.iter().take(self.keys_max).map(|&(index, _)| args[index]).collect()

@@ -180,8 +180,7 @@ pub struct WriteContext<'a> {
     pub first_argument: Option<(&'a [u8], Slot)>,
     /// Seeded from the log entry, so it is the same on every replica.
     pub rng: &'a mut Rng,
-    /// Set by a multi-key command that changed only this key. If `None`, every key that the command declares as written
-    /// counts as changed.
+    /// Set by a multi-key command that changed only this key. With `None`, all declared write keys count as changed.
     pub only_changed: Option<Vec<u8>>,
     /// Number of changes made, for `rdb_changes_since_last_save` and for key events.
     pub dirty: u64,
@@ -271,7 +270,6 @@ impl<'a> WriteContext<'a> {
         self.engine(at).zset(at, self.now)
     }
 
-    /// Looks up a set.
     pub fn members(&self, key: &[u8]) -> StorageResult<Option<SetRead<'_>>> {
         let at = self.at(key);
         self.engine(at).members(at, self.now)
@@ -291,13 +289,11 @@ impl<'a> WriteContext<'a> {
         }
     }
 
-    /// Records a keyspace event for a key in the selected database.
     #[inline]
     pub fn notify(&mut self, class: EventClass, name: &'static str, key: &[u8]) {
         self.notify_in(self.db, class, name, key);
     }
 
-    /// Records a keyspace event for a key in database `db`.
     #[inline]
     pub fn notify_in(&mut self, db: Db, class: EventClass, name: &'static str, key: &[u8]) {
         if self.shared.events.is_on() {
@@ -318,7 +314,6 @@ impl<'a> WriteContext<'a> {
         self.notify_if_emptied(key);
     }
 
-    /// Records an event for a hash field.
     #[inline]
     pub fn notify_field(&mut self, name: &'static str, key: &[u8], field: &[u8]) {
         if self.shared.events.is_on() {

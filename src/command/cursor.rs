@@ -23,7 +23,6 @@ impl<'a> Cursor<'a> {
         Some(arg)
     }
 
-    /// Returns the next argument, or a syntax error if there is none.
     pub fn required(&mut self) -> Result<&'a [u8], CommandError> {
         self.next_arg().ok_or(SYNTAX)
     }

@@ -90,7 +90,6 @@ fn dbsize(ctx: &ReadContext<'_>, _: &[&[u8]], reply: &mut Reply<'_>) -> CommandR
     Ok(())
 }
 
-/// Returns the databases named by the arguments of SWAPDB.
 fn swapped(_: Db, args: &[&[u8]]) -> SmallVec<[Db; 2]> {
     let named = args.iter().skip(1).filter_map(|arg| u16::try_from(parse_u64(arg)?).ok());
     named.map(Db).collect()
@@ -148,7 +147,6 @@ fn flush_whole(ctx: &mut WriteContext<'_>, db: Db) -> StorageResult<()> {
     Ok(())
 }
 
-/// The effect of a FLUSHALL, FLUSHDB or SWAPDB.
 pub enum Replacement {
     /// Empties the databases in this range.
     Flush(std::ops::Range<u16>),

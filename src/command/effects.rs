@@ -30,7 +30,6 @@ pub fn request(args: &[&[u8]]) -> Vec<u8> {
     bytes
 }
 
-/// Formats a number or an ID as a request argument.
 pub fn word(value: impl std::fmt::Display) -> Vec<u8> {
     value.to_string().into_bytes()
 }
@@ -61,13 +60,11 @@ impl Effects {
         (!is_incomplete).then_some(requests)
     }
 
-    /// Takes the key descriptions recorded by [`skip_unportable`](Self::skip_unportable).
     pub fn take_skipped(&mut self) -> BTreeSet<String> {
         std::mem::take(&mut self.skipped)
     }
 
-    /// If only kvorum can load the key's value, records the key as skipped and returns true. Such a key must not exist
-    /// on a Redis replica.
+    /// If only kvorum can load the value, records the key as skipped and returns true. Redis replicas must lack it.
     pub fn skip_unportable(&mut self, store: &Store, at: Address<'_>, now: UnixMs) -> StorageResult<bool> {
         match store.engine(at.db, at.key).meta(at, now)?.map(|meta| meta.kind) {
             Some(Kind::Extension(id)) if !id.identity().is_portable() => {

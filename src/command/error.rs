@@ -14,8 +14,7 @@ pub enum CommandError {
     Text(String),
     #[error("{0}")]
     Storage(#[from] StorageError),
-    /// A script accessed a key outside the slots of its declared keys. Its request is undone and handed back to the
-    /// client's node.
+    /// A script left the slots of its declared keys. The request is undone and handed back to the client's node.
     #[error("TRYAGAIN the script needs keys that it has not declared; the command was not executed")]
     Left,
 }
@@ -30,8 +29,7 @@ pub type CommandResult = Result<(), CommandError>;
 pub enum CommandOutcome {
     #[default]
     Done,
-    /// The command found nothing to pop or read, or a watched key had changed. The reply is nil. A blocking client
-    /// stays blocked.
+    /// Nothing to pop or read, or a watched key had changed. The reply is nil, and a blocking client stays blocked.
     Nothing,
     /// The command failed, and the reply is this error.
     Failed(CommandError),
@@ -43,7 +41,6 @@ impl CommandOutcome {
         if let Self::Failed(error) = self { Some(error) } else { None }
     }
 
-    /// Returns whether a script accessed a key outside the slots of its declared keys.
     #[inline]
     pub fn has_left(&self) -> bool {
         matches!(self, Self::Failed(CommandError::Left))

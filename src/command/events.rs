@@ -91,7 +91,6 @@ impl EventFilter {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Notification {
     pub class: EventClass,
-    /// The name of the event, such as `lpush`.
     pub name: &'static str,
     pub db: Db,
     pub key: Vec<u8>,

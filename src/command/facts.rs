@@ -25,7 +25,6 @@ impl CommandSpec {
         self.group == Group::Set && self.flags.has(Flags::POLLS)
     }
 
-    /// Whether the command is a form of SORT, whose patterns may name further keys.
     #[inline]
     pub fn is_sort(&self) -> bool {
         self.multi_key == MultiKey::Sort
@@ -38,7 +37,6 @@ impl CommandSpec {
         matches!(self.multi_key, Union | Intersection | IntersectionSize | Difference)
     }
 
-    /// Whether the command renames a key within its database.
     #[inline]
     pub fn is_rename(&self) -> bool {
         matches!(self.multi_key, MultiKey::Rename | MultiKey::RenameIfAbsent)
@@ -117,7 +115,6 @@ impl CommandSpec {
         self.flags.has(Flags::LISTS_INDEXES)
     }
 
-    /// Whether the command drops a search index, and possibly its documents.
     #[inline]
     pub fn drops_index(&self) -> bool {
         self.group == Group::Search && self.is_write() && !self.flags.has(Flags::MANAGES_INDEXES)

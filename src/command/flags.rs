@@ -48,8 +48,7 @@ impl Flags {
     pub const MAY_REPLICATE: Self = Self(1 << 26);
     /// The command pops or consumes elements, and needs no log entry if there are none (`shard/write/polls.rs`).
     pub const POLLS: Self = Self(1 << 27);
-    /// The command had [`Self::DENYOOM`] up to feature level 4, which still applies in scripts of those levels. Not
-    /// shown to clients.
+    /// Had [`Self::DENYOOM`] up to feature level 4, and still does in scripts of those levels. Not shown to clients.
     pub const DENYOOM_BELOW_REDIS_8: Self = Self(1 << 30);
     /// The command runs a script. Not shown to clients.
     pub const SCRIPT: Self = Self(1 << 29);
@@ -77,8 +76,7 @@ impl Flags {
     pub const MANAGES_INDEXES: Self = Self(1 << 41);
     /// The command reads only the names of search indexes.
     pub const LISTS_INDEXES: Self = Self(1 << 42);
-    /// The command is allowed while Redis's data files are being loaded. [`Self::LOADING`] is Redis's own flag, which
-    /// more commands have.
+    /// Allowed while Redis's data files are being loaded. More commands have Redis's own flag, [`Self::LOADING`].
     pub const LOADING_FILES: Self = Self(1 << 43);
 
     pub const fn or(self, other: Self) -> Self {

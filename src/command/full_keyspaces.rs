@@ -81,7 +81,6 @@ impl FullKeyspaces {
         })
     }
 
-    /// Encodes the list for a log entry.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         for Keyspace { db, is_full, prefix } in &self.0 {
@@ -92,7 +91,6 @@ impl FullKeyspaces {
         out
     }
 
-    /// Decodes the output of [`Self::encode`]. Fails if the input is truncated.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let (mut reader, mut all) = (Reader::new(bytes, "list of full keyspaces"), Vec::new());
         while reader.remaining() > 0 {

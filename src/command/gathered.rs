@@ -29,7 +29,6 @@ impl Gathered {
         self.position(hash_of(member), member).is_some()
     }
 
-    /// Adds a member. Returns false if it was already present.
     pub(super) fn add(&mut self, member: &[u8]) -> bool {
         let hash = hash_of(member);
         if self.position(hash, member).is_some() {
@@ -53,7 +52,6 @@ impl Gathered {
         }
     }
 
-    /// Returns the members in insertion order.
     pub(super) fn into_members(self) -> Vec<Vec<u8>> {
         self.members.into_iter().flatten().collect()
     }

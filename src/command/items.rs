@@ -5,14 +5,11 @@ use crate::resp::{Protocol, Reply};
 use crate::storage::{HashRead, ScanCursor, SetRead, StorageResult, ZsetRead};
 use crate::types::rng::Rng;
 
-/// The data that accompanies an item's name.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum ItemValue<'c> {
     /// A set member has no associated data.
     None,
-    /// The value of a hash field.
     Value(&'c [u8]),
-    /// The score of a sorted set member.
     Score(f64),
     /// A score that ZSCAN read from a small sorted set. ZSCAN formats it the way Redis stores it in a listpack.
     Packed(f64),
@@ -21,7 +18,6 @@ pub(super) enum ItemValue<'c> {
 /// Callback for each item. Returns whether to continue.
 pub(super) type VisitItem<'v> = dyn FnMut(&[u8], ItemValue<'_>) -> bool + 'v;
 
-/// A collection of uniquely named items.
 pub(super) trait Items {
     fn count(&self) -> StorageResult<u64>;
     /// Visits every item, in an order that depends only on the history of writes.
@@ -113,7 +109,6 @@ pub(super) struct Pairs<'r, 'b> {
 }
 
 impl Pairs<'_, '_> {
-    /// Writes the array header for `count` items.
     pub(super) fn begin(&mut self, count: usize) {
         let flat = self.with_values && self.reply.protocol() == Protocol::Resp2;
         self.reply.array(if flat { count * 2 } else { count });

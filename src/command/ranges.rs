@@ -218,7 +218,6 @@ fn bound(arg: &[u8]) -> Result<Limit<'_>, CommandError> {
     }
 }
 
-/// The start and end of a range, as passed to an engine.
 type Bounds<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
 
 struct Range<'a> {

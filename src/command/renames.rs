@@ -59,13 +59,11 @@ impl Renames {
         table::all().filter(|spec| !self.name_of(spec).is_some_and(<[u8]>::is_empty))
     }
 
-    /// Returns whether a new name is also a declared name. If so, a script's source does not reveal which commands it
-    /// calls.
+    /// Returns whether a new name is also a declared name, so that a script's source does not reveal its commands.
     pub fn reuses_names(&self) -> bool {
         self.0.iter().any(|(_, name)| table::find(name).is_some())
     }
 
-    /// Encodes the renames for a script invocation.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         for (spec, name) in &self.0 {
@@ -75,8 +73,7 @@ impl Renames {
         out
     }
 
-    /// Decodes the output of [`Self::encode`]. Skips commands that exist only in a newer build, since no script can
-    /// call them here.
+    /// Skips commands that exist only in a newer build, since no script can call them here.
     pub fn decode(bytes: &[u8]) -> Self {
         let mut reader = Reader::new(bytes, "renames");
         let pairs = std::iter::from_fn(|| Some((reader.sized().ok()?, reader.sized().ok()?)));

@@ -44,7 +44,6 @@ pub(super) enum Scanned {
 pub(crate) struct Options<'a> {
     /// `None` if all names match.
     pub(super) pattern: Option<glob::Pattern>,
-    /// The argument of MATCH.
     pub(crate) pattern_text: Option<&'a [u8]>,
     /// The literal prefix that all matching names share.
     pub(crate) prefix: Vec<u8>,
@@ -61,7 +60,6 @@ impl<'a> Options<'a> {
         Self::parse(Cursor::new(args, 2), Scanned::Keys, level)
     }
 
-    /// Parses the arguments after SCAN's cursor.
     pub(crate) fn after_cursor(options: &'a [&'a [u8]]) -> Result<Self, CommandError> {
         Self::parse(Cursor::new(options, 0), Scanned::Keys, Level::REDIS_8)
     }
@@ -153,8 +151,7 @@ pub(super) fn reply_step(
                 _ if options.no_values => return true,
                 ItemValue::None => return true,
                 ItemValue::Value(value) => out.bulk(value),
-                // Scores are bulk strings in both RESP2 and RESP3. For a large sorted set, even Redis 8 formats them
-                // with 17 digits.
+                // Scores are bulk strings even in RESP3. For a large sorted set, Redis 8 still prints 17 digits.
                 ItemValue::Score(score) => out.bulk(format_f64_17_digits(score).as_bytes()),
                 ItemValue::Packed(score) => match listpack_integer(score) {
                     Some(whole) => out.bulk(itoa::Buffer::new().format(whole).as_bytes()),

@@ -14,7 +14,6 @@ use crate::types::Db;
 use crate::types::extension::ExtensionId;
 use crate::types::number::parse_i64;
 
-/// The declaration of a command.
 #[derive(Debug)]
 pub struct CommandSpec {
     /// In upper case.
@@ -37,7 +36,6 @@ pub struct CommandSpec {
     pub summary: &'static str,
     /// Time complexity in big-O notation, as in Redis's documentation.
     pub complexity: &'static str,
-    /// The arguments after the name, for `COMMAND DOCS`.
     pub args: &'static [Arg],
     /// Redis's hints to proxies and clients, such as `nondeterministic_output`.
     pub tips: &'static [&'static str],
@@ -112,8 +110,7 @@ impl CommandSpec {
 /// How a command is distributed if it involves several shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shards {
-    /// The command cannot be split. Keys on different shards need a cross-shard transaction, or else the request is
-    /// rejected.
+    /// Cannot be split. Keys on different shards need a cross-shard transaction, or the request is rejected.
     One,
     /// The command can be split so that each shard executes it on its own keys.
     ByKey {
@@ -190,7 +187,6 @@ pub type DestinationOf = fn(Db, u16, &[&[u8]]) -> Result<Db, CommandError>;
 /// Returns the databases that a request changes as a whole, given the selected database and the arguments.
 pub type DatabasesOf = fn(Db, &[&[u8]]) -> SmallVec<[Db; 2]>;
 
-/// Which databases a write changes.
 #[derive(Clone, Copy, Debug)]
 pub enum Databases {
     /// Only the selected database.
@@ -248,7 +244,6 @@ pub struct Waits {
     pub keys_max: usize,
 }
 
-/// Which argument holds the timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TimeoutArg {
     /// The last argument, in seconds.
@@ -280,7 +275,6 @@ pub struct Subcommand {
     /// A one-sentence description.
     pub summary: &'static str,
     pub complexity: &'static str,
-    /// The arguments after the subcommand name.
     pub args: &'static [Arg],
     /// Redis's hints to proxies and clients.
     pub tips: &'static [&'static str],
@@ -306,7 +300,6 @@ pub type WriteFn = fn(&mut WriteContext<'_>, &[&[u8]], &mut Reply<'_>) -> Comman
 /// A read handler. `args[0]` is the command name, in any letter case.
 pub type ReadFn = fn(&ReadContext<'_>, &[&[u8]], &mut Reply<'_>) -> CommandResult;
 
-/// Where and how a command is executed.
 #[derive(Clone, Copy, Debug)]
 pub enum Handler {
     /// Reads the store under the shard's read lock.
@@ -406,7 +399,6 @@ impl Arity {
     }
 }
 
-/// Command groups, as in Redis's documentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Group {
     Bitmap,

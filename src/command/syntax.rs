@@ -10,7 +10,6 @@ pub struct Arg {
     /// The keyword that precedes the argument or, for [`ArgKind::Token`], the keyword itself. Empty if there is none.
     pub token: &'static str,
     pub optional: bool,
-    /// The argument may be repeated.
     pub multiple: bool,
     /// The token is repeated with each occurrence of the argument.
     pub multiple_token: bool,
@@ -35,15 +34,10 @@ impl Arg {
     const fn new(name: &'static str, kind: ArgKind) -> Self {
         Self { name, display: "", kind, token: "", optional: false, multiple: false, multiple_token: false }
     }
-    /// `[COUNT count]`
     pub const COUNT: Self = Self::integer("count").after("COUNT").optional();
-    /// `[MATCH pattern]`
     pub const MATCH: Self = Self::pattern("pattern").after("MATCH").optional();
-    /// `[ASC|DESC]`
     pub const ORDER: Self = Self::one_of("order", &[Self::word("asc", "ASC"), Self::word("desc", "DESC")]).optional();
-    /// `LEFT|RIGHT`, the ends of a list.
     pub const LEFT_OR_RIGHT: &'static [Self] = &[Self::word("left", "LEFT"), Self::word("right", "RIGHT")];
-    /// `MIN|MAX`, the ends of a sorted set.
     pub const MIN_OR_MAX: Self = Self::one_of("where", &[Self::word("min", "MIN"), Self::word("max", "MAX")]);
 
     pub const fn key(name: &'static str) -> Self {
@@ -74,7 +68,6 @@ impl Arg {
         arg.token = token;
         arg
     }
-    /// Exactly one of `choices`.
     pub const fn one_of(name: &'static str, choices: &'static [Arg]) -> Self {
         Self::new(name, ArgKind::OneOf(choices))
     }

@@ -166,8 +166,7 @@ pub(super) fn bitfield(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut R
     ctx.write_string(args[1], &patches)?;
     ctx.changed(changes, EventClass::String, "setbit", args[1]);
     if changes == 0 && grows {
-        // Growing the string is a change even if every write failed with an overflow. Redis emits no `setbit` event
-        // then.
+        // Growing the string is a change even if every write overflowed. Redis emits no `setbit` event then.
         ctx.dirty += 1;
         if is_new {
             ctx.notify(EventClass::New, "new", args[1]);

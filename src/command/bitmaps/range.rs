@@ -12,7 +12,6 @@ use crate::storage::StorageResult;
 use crate::storage::strings::StringRead;
 use crate::types::bits;
 
-/// A range of a string, as given in the request.
 struct Range {
     start: i64,
     /// `None` means the end of the string.

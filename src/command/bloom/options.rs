@@ -54,8 +54,7 @@ pub(super) fn of_reserve(args: &[&[u8]]) -> Result<Parameters, CommandError> {
     Ok(Parameters { error_rate, capacity, expansion, valkey: None })
 }
 
-/// Parses BF.INSERT. Returns the parameters for creating the filter (`None` with NOCREATE) and the index of the first
-/// item.
+/// Parses BF.INSERT. Returns the parameters for a new filter (`None` with NOCREATE) and the first item's index.
 pub(super) fn of_insert(args: &[&[u8]], level: Level) -> Result<(Option<Parameters>, usize), CommandError> {
     let (mut parameters, mut creates, mut scales) = (Parameters::DEFAULT, true, true);
     let mut cursor = Cursor::new(args, 2);

@@ -9,7 +9,6 @@ use crate::types::bloom::{Filter, ItemHash};
 
 pub(super) const NOT_FOUND: CommandError = CommandError::Static("ERR not found");
 
-/// Returns whether any sub-filter has all of the item's bits set.
 pub(super) fn contains(filter: &Filter, pages: &dyn Pages, item: ItemHash) -> StorageResult<bool> {
     'sub_filters: for probes in filter.probes(item) {
         for probe in probes {

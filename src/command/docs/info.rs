@@ -67,7 +67,6 @@ pub(super) fn flag_set(names: &[&str], reply: &mut Reply<'_>) {
     }
 }
 
-/// Returns Redis's key spec flags for an access type.
 pub(super) fn access_flags(access: Access) -> &'static [&'static str] {
     match access {
         Access::Read => &["RO", "access"],

@@ -5,7 +5,6 @@ use super::info::flag_set;
 use crate::command::spec::{Arg, ArgKind};
 use crate::resp::Reply;
 
-/// Writes the documentation of a command and its subcommands as a map.
 pub(super) fn docs(entry: &Entry, reply: &mut Reply<'_>) {
     let mut texts = vec![
         ("summary", entry.summary),

@@ -54,7 +54,6 @@ enum Order {
     Farthest,
 }
 
-/// The kind of score with which results are stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stored {
     Geohashes,

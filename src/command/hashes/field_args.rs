@@ -31,7 +31,6 @@ pub(super) enum FieldExpiry {
     At(UnixMs),
 }
 
-/// The arguments of HGETEX or HSETEX.
 #[derive(Default)]
 pub(super) struct ValueArgs<'a> {
     pub(super) fields: Fields<'a>,

@@ -55,7 +55,6 @@ pub(super) fn parse_fields<'a>(
     if usize::try_from(count).is_ok_and(|count| count == fields.len()) { Ok(fields) } else { Err(COUNT) }
 }
 
-/// The `NX`, `XX`, `GT` or `LT` condition for setting an expiry.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Condition {
     None,

@@ -46,8 +46,7 @@ pub(super) fn hgetdel(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Re
     Ok(())
 }
 
-/// `HGETEX key [EX seconds|PX milliseconds|EXAT unix-seconds|PXAT unix-milliseconds|PERSIST] FIELDS numfields field
-/// [field ...]`
+/// `HGETEX key [EX|PX|EXAT|PXAT time|PERSIST] FIELDS numfields field [field ...]`
 pub(super) fn hgetex(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let found = ctx.hash(args[1])?.is_some();
     let ValueArgs { fields, expiry, .. } = ValueArgs::of_hgetex(args, ctx.now, ctx.level)?;
@@ -78,8 +77,7 @@ pub(super) fn hgetex(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Rep
     Ok(())
 }
 
-/// `HSETEX key [NX|XX] [FNX|FXX] [EX seconds|PX milliseconds|EXAT unix-seconds|PXAT unix-milliseconds|KEEPTTL] FIELDS numfields
-/// field value [field value ...]`
+/// `HSETEX key [NX|XX] [FNX|FXX] [EX|PX|EXAT|PXAT time|KEEPTTL] FIELDS numfields field value [field value ...]`
 pub(super) fn hsetex(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let options = ValueArgs::of_hsetex(args, ctx.now, ctx.level)?;
     let pairs: Vec<(&[u8], &[u8])> = options.fields.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect();

@@ -70,7 +70,6 @@ fn len(hash: &HashRead<'_>) -> usize {
     usize::try_from(hash.len()).expect("counts fit the address space")
 }
 
-/// Returns the number of fields that have not expired.
 fn live_len(hash: &HashRead<'_>) -> StorageResult<usize> {
     Ok(usize::try_from(hash.live_len()?).expect("counts fit the address space"))
 }

@@ -92,8 +92,8 @@ pub(super) fn hdel(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply
     Ok(())
 }
 
-/// Returns those of `fields` that exist, without duplicates, for the notification. Ignores read errors: other replicas
-/// may skip this call, so failing here would make the replicas differ.
+/// Returns the distinct `fields` that exist, for the notification. Ignores read errors: other replicas may skip this
+/// call, so failing here would make the replicas differ.
 #[cold]
 fn present_fields(ctx: &WriteContext<'_>, key: &[u8], fields: &[&[u8]]) -> Vec<Vec<u8>> {
     let Ok(Some(hash)) = ctx.hash(key) else { return Vec::new() };

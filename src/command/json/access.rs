@@ -50,7 +50,6 @@ pub(super) fn edit_document(
     Ok(changed)
 }
 
-/// An edit of every match of a path.
 pub(super) struct Edit {
     pub(super) event: &'static str,
     /// Whether a match has the type that the command edits.
@@ -85,7 +84,6 @@ impl Edit {
     }
 }
 
-/// The result of an [`Edit`] for each match.
 pub(super) struct Edited<T> {
     pub(super) is_legacy: bool,
     pub(super) results: SmallVec<[Option<T>; 1]>,

@@ -72,7 +72,6 @@ pub(super) fn resp(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>)
     query.run(ctx, Target::of(args), reply, measured, |reply, value| reply_value(reply, &value))
 }
 
-/// Replies with a value in the form of JSON.RESP.
 pub(super) fn reply_value(reply: &mut Reply<'_>, value: &Value) {
     match value {
         _ if reply.check_limit() => {}

@@ -10,8 +10,7 @@ use crate::resp::Reply;
 use crate::types::json::path::{Budget, Path};
 use crate::types::json::{Array, Object, Value};
 
-/// `JSON.DEL key [path [KEEPEMPTY]]` and its alias JSON.FORGET. Without `KEEPEMPTY`, the key is deleted if its root
-/// becomes empty.
+/// `JSON.DEL key [path [KEEPEMPTY]]`, alias JSON.FORGET. Without `KEEPEMPTY`, emptying the root deletes the key.
 pub(super) fn del(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let target = Target::of(args);
     let keeps_empty = args.get(3).is_some_and(|word| word.eq_ignore_ascii_case(b"KEEPEMPTY"));

@@ -150,8 +150,7 @@ pub(super) fn merge(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Repl
     Ok(())
 }
 
-/// `JSON.MSET key path value [key path value ...]`. Edits copies of the documents, and stores them only after every
-/// triple has succeeded.
+/// `JSON.MSET key path value [key path value ...]`. Edits copies, and stores them only if every triple succeeds.
 pub(super) fn mset(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let (triples, []) = args[1..].as_chunks() else { return Err(wrong_arity(args)) };
     let mut setter = Setter::new(Mode::Set, ctx.level);

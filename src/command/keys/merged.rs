@@ -18,7 +18,6 @@ use crate::storage::{Engine, EngineKind, Kind, StorageResult};
 /// A step returns at least 1/`GATHERED_SHARE` of the keys that it had to collect.
 const GATHERED_SHARE: usize = 16;
 
-/// A collected key and its position.
 struct CollectedKey {
     position: Position,
     key: Vec<u8>,
@@ -34,8 +33,7 @@ pub(super) fn step(
     visit: &mut dyn FnMut(&[u8], Kind),
 ) -> StorageResult<Option<Position>> {
     let (mut met, mut until, mut wanted) = (Vec::new(), None, count.max(1));
-    // The hash engine comes first. The number of keys that it had to collect determines how many to request from the
-    // others.
+    // The hash engine comes first: the number of keys that it collects sets how many to request from the others.
     for (kind, engine) in ctx.store.engines_of(ctx.db) {
         let end = gather(ctx, kind, engine, &span, wanted, &mut met)?;
         wanted = wanted.max(met.len() / GATHERED_SHARE);

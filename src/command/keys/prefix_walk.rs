@@ -84,8 +84,7 @@ impl<'a> PrefixWalk<'a> {
         Ok(visited <= limit)
     }
 
-    /// Scans one step in descending order, starting at `from` or else at the greatest key. Returns the key at which the
-    /// next step starts.
+    /// Scans one step downwards from `from`, or from the greatest key. Returns the next step's first key.
     pub(super) fn step(&self, from: Option<&[u8]>, found: &mut Found) -> StorageResult<Option<Vec<u8>>> {
         let (mut visited, mut next) = (0, Ok(None));
         self.walk(from, true, &mut |key, kind| {

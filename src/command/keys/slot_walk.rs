@@ -32,8 +32,7 @@ const SHORT_POSITIONS: u64 = END / 2;
 /// The short form of a hash engine cursor is this base plus the cursor.
 const SHORT_HASH: u64 = END / 4;
 
-/// Rounds a position down to one at which a scan can resume. Positions with the same result are visited in the same
-/// step.
+/// Rounds a position down to one at which a scan can resume. Positions with the same result share a step.
 pub fn step_start(position: Position, level: Level) -> Position {
     if level >= Level::SCAN_CURSORS { position & !1 } else { position }
 }
@@ -46,7 +45,6 @@ pub enum Place {
 }
 
 impl Place {
-    /// Returns the beginning of a slot.
     pub fn before(slot: Slot) -> Self {
         Self::Position(beginning_of(slot))
     }
@@ -98,8 +96,7 @@ fn beginning_of(slot: Slot) -> Position {
     Position::from(slot.0) * SLOT_POSITIONS
 }
 
-/// Visits about `count` keys in `scope`, starting at the cursor. Returns the place to resume from, or `None` at the end
-/// of the scope.
+/// Visits about `count` keys in `scope` from the cursor on. Returns where to resume, or `None` at the scope's end.
 pub(super) fn step(
     ctx: &ReadContext<'_>,
     scope: &SlotSet,
@@ -133,10 +130,8 @@ pub(super) fn step(
 pub struct Step {
     /// Where the step starts. `None` if the number is not a valid cursor, which ends the scan.
     pub from: Option<Place>,
-    /// The COUNT hint.
     pub count: usize,
-    /// Whether this is the first step and the pattern has a literal prefix. If so, an ordered engine may complete the
-    /// scan in one step.
+    /// This is the first step and the pattern has a literal prefix, so an ordered engine may finish in one step.
     pub may_use_prefix: bool,
 }
 

@@ -13,7 +13,6 @@ use crate::types::number::parse_i64;
 
 const SAME: CommandError = CommandError::Static("ERR source and destination objects are the same");
 
-/// Validates a database index.
 pub fn database(number: i64, databases: u16) -> Result<Db, CommandError> {
     const NO_SUCH_DATABASE: CommandError = CommandError::Static("ERR DB index is out of range");
     u16::try_from(number).ok().filter(|&number| number < databases).map(Db).ok_or(NO_SUCH_DATABASE)
@@ -44,8 +43,7 @@ fn transfer(ctx: &mut WriteContext<'_>, from: Address<'_>, to: Address<'_>, take
     if ctx.store.in_one_engine(from, to) {
         ctx.store.note_write(from.db, from.key);
         let transferred = ctx.engine_mut(to).transfer(from, to, take, now)?;
-        // Copying rebuilds a hash with expiring fields, possibly in the compact encoding, so restore the source's
-        // encoding.
+        // Copying rebuilds a hash with expiring fields, possibly as a compact one, so restore the source's encoding.
         if transferred && !take && ctx.level >= Level::REDIS_8 && is_hash_table(ctx, from)? {
             ctx.engine_mut(to).hash_make_table(to, now)?;
         }
@@ -106,7 +104,6 @@ fn move_value(ctx: &mut WriteContext<'_>, from: &[u8], to: &[u8], replace: bool)
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct CopyOptions {
-    /// The destination database.
     pub(crate) db: Db,
     pub(crate) replace: bool,
 }

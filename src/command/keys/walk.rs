@@ -24,7 +24,6 @@ pub(super) const ENGINE_CURSOR_BITS: u32 = 46;
 /// The tag of a cursor whose payload is a position. It follows the engines' tags.
 pub(super) const POSITIONS: u64 = EngineKind::ALL.len() as u64;
 
-/// `KEYS pattern`
 pub(super) fn keys(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let pattern = args[1];
     let prefix = glob::literal_prefix(pattern);
@@ -108,7 +107,6 @@ pub(super) fn scan(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>)
     Ok(())
 }
 
-/// The start of the next step.
 enum Next {
     Cursor(u64),
     Key(Vec<u8>),

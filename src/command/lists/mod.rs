@@ -18,7 +18,6 @@ use read::{lindex, llen, lrange};
 pub(super) use transfer::lmove;
 pub(crate) use transfer::move_ends;
 
-/// Parses `LEFT` or `RIGHT`.
 fn end_of(word: &[u8]) -> Option<ListEnd> {
     if word.eq_ignore_ascii_case(b"left") {
         Some(ListEnd::Head)

@@ -55,8 +55,7 @@ pub(super) fn pop_event(end: ListEnd) -> &'static str {
     if end == ListEnd::Head { "lpop" } else { "rpop" }
 }
 
-/// Pops up to `count` elements, passes each to `popped`, and counts the changes. Returns the number popped, which is 0
-/// if the list does not exist.
+/// Pops up to `count` elements, passes each to `popped`, and counts the changes. Returns 0 for a missing list.
 fn pop(
     ctx: &mut WriteContext<'_>,
     key: &[u8],

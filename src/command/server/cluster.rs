@@ -2,9 +2,7 @@
 
 use crate::command::spec::{Arg, Arity, CommandSpec, Flags, Group, Handler, ServerCommand, Subcommand};
 
-/// Flags of the read-only subcommands.
 const LOOK: Flags = Flags::LOADING.or(Flags::STALE);
-/// Flags of the subcommands that change the cluster.
 const CHANGE: Flags = Flags::NO_ASYNC_LOADING.or(Flags::ADMIN).or(Flags::STALE);
 /// The arity of subcommands whose handler checks the number of arguments.
 const ANY_ARGS: Arity = Arity::at_least(2);

@@ -27,14 +27,12 @@ static IN_BLOCKS: [CommandSpec; 2] = [
 ];
 
 impl CommandSpec {
-    /// Returns whether this is PUBLISH or SPUBLISH.
     #[inline]
     pub fn is_message(&self) -> bool {
         self.group == Group::Pubsub && self.flags.has(Flags::MAY_REPLICATE)
     }
 
-    /// Returns the variant of PUBLISH or SPUBLISH for MULTI blocks, used from feature level 6 on. Returns any other
-    /// command unchanged.
+    /// Returns the MULTI variant of PUBLISH or SPUBLISH, used from feature level 6 on. Other commands are unchanged.
     #[inline]
     pub fn in_block(&'static self) -> &'static Self {
         if self.is_message() { &IN_BLOCKS[usize::from(self.is_sharded_message())] } else { self }

@@ -67,8 +67,7 @@ fn different<'k>(named: &[Named<'k>]) -> Vec<Named<'k>> {
     named.iter().copied().filter(|set| seen.insert(set.key)).collect()
 }
 
-/// Returns up to `limit` members of `first` that are in all of `others` if `wanted` is true, or in none of them if it
-/// is false.
+/// Returns up to `limit` members of `first` that are in all of `others` if `wanted`, and otherwise in none.
 fn filter(
     sets: &dyn Sets,
     first: Named<'_>,
@@ -160,8 +159,7 @@ fn reply_members(members: &[Vec<u8>], reply: &mut Reply<'_>) {
     members.iter().for_each(|member| reply.bulk(member));
 }
 
-/// Orders the members of a set that will replace the one at `key`, so that an SSCAN in progress still visits the
-/// members that remain.
+/// Orders the members of a set that will replace `key`, so that a running SSCAN still visits those that remain.
 pub(super) fn arrange(ctx: &WriteContext<'_>, key: &[u8], members: &mut [Vec<u8>]) -> CommandResult {
     let at = ctx.at(key);
     if ctx.level >= Level::VALUE_CONDITIONS

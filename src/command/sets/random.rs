@@ -14,8 +14,7 @@ use crate::storage::StorageResult;
 use crate::storage::sets::SetEncoding;
 use crate::types::number::parse_i64;
 
-/// As in Redis, if SPOP pops more than this many times the number of remaining members, it builds a new set from the
-/// remaining ones.
+/// As in Redis, SPOP rebuilds the set from the remaining members if it pops more than this many times their number.
 const MOVE_MIN_RATIO: usize = 5;
 
 /// `SRANDMEMBER key [count]`

@@ -102,7 +102,6 @@ impl CommandSpec {
     }
 }
 
-/// The context in which the sorted key and the keys named by patterns are looked up.
 #[derive(Clone, Copy)]
 struct Source<'a> {
     store: &'a Store,

@@ -57,7 +57,6 @@ impl<'a> SortOption<'a> {
     }
 }
 
-/// The sort key.
 pub(super) enum By<'a> {
     /// The element itself.
     Elements,

@@ -9,7 +9,6 @@ use crate::command::error::CommandError;
 use crate::level::Level;
 use crate::types::number::{is_c_space, parse_f64};
 
-/// Sorts elements by their own value.
 pub(super) fn by_elements(
     elements: &mut Vec<Vec<u8>>,
     options: &Options<'_>,
@@ -64,8 +63,7 @@ pub(super) fn by_numbers(numbers: Vec<f64>, elements: Vec<Vec<u8>>, options: &Op
     numbered.into_iter().map(|(_, element)| element).collect()
 }
 
-/// Parses a number as feature levels up to 4 do, like `strtod`: leading whitespace is skipped, and an empty string is
-/// 0.
+/// Parses a number like `strtod`, for feature levels up to 4: leading whitespace is skipped, and an empty string is 0.
 fn number(text: &[u8]) -> Option<f64> {
     let text = c_string(text);
     if text.is_empty() {
@@ -74,8 +72,7 @@ fn number(text: &[u8]) -> Option<f64> {
     parse_f64(&text[text.iter().take_while(|byte| is_c_space(**byte)).count()..])
 }
 
-/// Compares two strings. With `STORE`, all bytes count. Otherwise the comparison stops at a NUL byte, like Redis's in
-/// the C locale.
+/// Compares all bytes with `STORE`. Otherwise stops at a NUL byte, like Redis in the C locale.
 fn compare(a: &[u8], b: &[u8], options: &Options<'_>) -> Ordering {
     if options.store.is_some() { a.cmp(b) } else { compare_c_strings(a, b) }
 }

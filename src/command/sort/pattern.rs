@@ -17,7 +17,6 @@ enum Parts<'a> {
     Key { prefix: &'a [u8], suffix: &'a [u8], field: Option<&'a [u8]> },
 }
 
-/// Returns the hash field that a SORT pattern names, if any.
 pub fn field_of_pattern(text: &[u8]) -> Option<&[u8]> {
     if let Parts::Key { field, .. } = Pattern::new(text).0 { field } else { None }
 }
@@ -60,8 +59,7 @@ impl<'a> Pattern<'a> {
         }
     }
 
-    /// Returns whether every key that the pattern can name is in the slot of `key`, which requires a hash tag before
-    /// the `*`.
+    /// Returns whether the pattern can only name keys in the slot of `key`, which needs a hash tag before the `*`.
     pub(super) fn stays_in_slot_of(&self, key: &[u8]) -> bool {
         let Parts::Key { prefix, .. } = self.0 else { return true };
         let open = prefix.iter().position(|&byte| byte == b'{');

@@ -79,8 +79,7 @@ pub(super) fn xadd(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply
     if let Some(trimmed) = added {
         ctx.effect(|| request(&[&[args[0], args[1], &word(id)], fields].concat()));
         if let Some((producer, key)) = &message {
-            // Use XIDMPRECORD instead of XADD with IDMP: a Redis replica whose clock is behind could reject the entry
-            // as a duplicate.
+            // Not XADD with IDMP: a Redis replica whose clock is behind could reject the entry as a duplicate.
             ctx.effect(|| request(&[b"XIDMPRECORD", args[1], producer, key, &word(id)]));
         }
         ctx.changed(1, EventClass::Stream, "xadd", args[1]);

@@ -94,19 +94,16 @@ pub(super) fn edit<T>(
 /// The options of XADD, between its key and its fields, or of XTRIM.
 #[derive(Default)]
 pub(super) struct AddOptions<'a> {
-    /// `NOMKSTREAM`.
     pub(super) no_stream: bool,
     pub(super) trim: Option<Trim>,
     /// How to handle consumer groups' references to trimmed entries.
     pub(super) references: Option<References>,
-    /// The idempotent producer.
     pub(super) origin: Option<Origin<'a>>,
     /// `REPLICATED`, an option that an import adds to the source's XADD. The source has already checked for a
     /// duplicate, and supplies an explicit ID unless it found one.
     pub(super) is_replicated: bool,
     /// The ID argument of XADD. `None` for XTRIM.
     pub(super) id: Option<NewId>,
-    /// The argument index of XADD's first field.
     pub(super) fields_at: usize,
 }
 
@@ -205,7 +202,6 @@ pub(super) fn reply_id(id: StreamId, reply: &mut Reply<'_>) {
     reply.bulk_display(id);
 }
 
-/// Replies with an entry's ID and its fields and values.
 pub(super) fn reply_entry(id: StreamId, fields: &Fields<'_>, reply: &mut Reply<'_>) {
     reply.array(2);
     reply_id(id, reply);
@@ -232,8 +228,7 @@ pub(in crate::command) fn reply_whole(view: &dyn StreamView, reply: &mut Reply<'
 /// Replies with the entry that has this ID, if it exists. Returns whether it does.
 pub(super) fn reply_one(view: &dyn StreamView, id: StreamId, reply: &mut Reply<'_>) -> Result<bool, CommandError> {
     if reply.check_limit() {
-        // The reply will be discarded, so skip reading the entry: a request may name one large entry thousands of
-        // times.
+        // The reply will be discarded, so skip the read: a request may name one large entry thousands of times.
         return Ok(view.contains(id)?);
     }
     let mut found = false;
@@ -274,7 +269,6 @@ impl Gathered {
         self.buffer.is_cut()
     }
 
-    /// Writes the buffered elements as an array.
     pub(super) fn finish(mut self, reply: &mut Reply<'_>) {
         reply.array(self.count);
         reply.append(&mut self.buffer);

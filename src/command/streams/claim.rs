@@ -263,7 +263,6 @@ fn first_pending(stream: &dyn StreamView, group: GroupId, start: StreamId) -> Re
     Ok(first)
 }
 
-/// The progress of an XAUTOCLAIM.
 struct Auto {
     /// The next ID to examine. `None` after the largest possible ID.
     next: Option<StreamId>,

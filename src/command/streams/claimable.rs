@@ -23,7 +23,6 @@ fn idle_time_ms(pending: &Pending, now: UnixMs) -> i64 {
     now.0.saturating_sub(pending.delivered_at().0).max(0)
 }
 
-/// Finds up to `limit` entries to claim.
 pub(super) fn claimable(
     stream: &dyn StreamView,
     group: GroupId,
@@ -48,8 +47,7 @@ pub(super) fn claimable(
     is_there.map(|_| idle)
 }
 
-/// Returns whether [`claimable`] would encounter any entry, including a deleted one. The result may differ between
-/// replicas.
+/// Returns whether [`claimable`] would encounter any entry, even a deleted one. Replicas may disagree.
 pub(super) fn has_idle(stream: &dyn StreamView, group: GroupId, min_idle_ms: i64, now: UnixMs) -> StorageResult<bool> {
     let (mut found, last) = (false, stream.head().last);
     stream.pending_by_rank(group, &mut |id, pending| {
@@ -60,7 +58,6 @@ pub(super) fn has_idle(stream: &dyn StreamView, group: GroupId, min_idle_ms: i64
     Ok(found)
 }
 
-/// Removes deleted entries from a group's claim index.
 pub(super) fn unindex_deleted(stream: &mut dyn StreamEdit, group: GroupId, gone: &[StreamId]) -> StorageResult<()> {
     gone.iter().try_for_each(|&id| stream.unindex_pending(group, id))
 }

@@ -97,15 +97,13 @@ fn reply_with_history(id: StreamId, fields: &Fields<'_>, (idle_ms, deliveries): 
     reply.integer(i64::try_from(deliveries).unwrap_or(i64::MAX));
 }
 
-/// The entries delivered to a consumer from one stream.
 struct Delivery {
     group: GroupId,
     head: GroupHead,
     consumer: ConsumerId,
     now: UnixMs,
     level: Level,
-    /// The reply is already over its size limit, so avoid reading entries: a request may name one stream thousands of
-    /// times.
+    /// The reply is over its size limit, so skip reading entries: a request may name one stream thousands of times.
     is_reply_discarded: bool,
     entries: Gathered,
     /// The entries now pending for the consumer, with their delivery counts.
@@ -194,8 +192,7 @@ impl Delivery {
         Ok(())
     }
 
-    /// Records effects that bring a Redis replica to the same state, regardless of its clock and of how it counts
-    /// deliveries and reads.
+    /// Records effects that give a Redis replica the same state, whatever its clock and its delivery and read counting.
     fn record_effects(&self, ctx: &mut WriteContext<'_>, [key, group, consumer]: [&[u8]; 3], last_before: StreamId) {
         for (id, deliveries) in &self.pending {
             ctx.effect(|| {

@@ -13,7 +13,6 @@ use crate::storage::streams::{
 use crate::types::number::parse_i64;
 use crate::types::{StreamId, UnixMs};
 
-/// The default COUNT of `XINFO STREAM … FULL`.
 const FULL_COUNT: usize = 10;
 /// For a stream with up to this many nodes, `radix-tree-nodes` is computed exactly. Beyond that, it is estimated.
 const COUNTED_NODES_MAX: u64 = 1000;
@@ -98,8 +97,7 @@ fn beginning(ctx: &ReadContext<'_>, stream: &dyn StreamView, more: usize, reply:
     Ok(())
 }
 
-/// Returns the number of nodes that Redis's radix tree would have. Its keys are the 16-byte master IDs of the stream's
-/// nodes.
+/// Returns the number of nodes in Redis's radix tree, whose keys are the 16-byte master IDs of the stream's nodes.
 fn radix_nodes(stream: &dyn StreamView) -> Result<u64, CommandError> {
     let nodes = stream.head().nodes;
     if nodes > COUNTED_NODES_MAX {

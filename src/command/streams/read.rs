@@ -10,7 +10,6 @@ use crate::storage::streams::IdRange;
 use crate::types::number::parse_i64;
 use crate::types::{StreamId, UnixMs};
 
-/// The position from which a stream is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum From {
     After(StreamId),
@@ -34,7 +33,6 @@ pub(super) struct ReadArgs<'a> {
     /// Group and consumer.
     pub(super) group: Option<(&'a [u8], &'a [u8])>,
     pub(super) no_ack: bool,
-    /// The argument index of the first key.
     pub(super) keys_at: usize,
     pub(super) keys: &'a [&'a [u8]],
     pub(super) ids: &'a [&'a [u8]],
@@ -131,8 +129,7 @@ impl<'a> ReadArgs<'a> {
     }
 }
 
-/// Returns the `BLOCK` timeout of an XREAD or XREADGROUP, where 0 means no timeout. Returns `None` if the request is
-/// non-blocking or invalid.
+/// Returns the `BLOCK` timeout of an XREAD or XREADGROUP (0 for no timeout), or `None` if non-blocking or invalid.
 pub(in crate::command) fn block_ms(args: &[&[u8]]) -> Option<u64> {
     // Errors that depend on the time or the feature level are reported when the request is executed.
     ReadArgs::parse(args, UnixMs(0), Level::REDIS_8).ok()?.block_ms
@@ -168,7 +165,6 @@ pub fn shared_options(args: &[&[u8]]) -> Vec<Vec<u8>> {
     options
 }
 
-/// Returns the error for unequal numbers of keys and IDs.
 fn unbalanced(groups: bool, level: Level) -> CommandError {
     let (name, ids) = match (level >= Level::REDIS_8, groups) {
         (false, _) => ("XREAD", "ID or '$'"),
@@ -190,7 +186,6 @@ fn timeout(arg: &[u8], now: UnixMs, level: Level) -> Result<u64, CommandError> {
     u64::try_from(timeout_ms).map_err(|_negative| NEGATIVE)
 }
 
-/// Returns XREADGROUP's error for a missing key or group.
 pub(super) fn no_group(key: &[u8], group: &[u8]) -> CommandError {
     let (key, group) = (String::from_utf8_lossy(key), String::from_utf8_lossy(group));
     CommandError::Text(format!(

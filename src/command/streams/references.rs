@@ -34,7 +34,6 @@ pub(super) struct Remover {
     groups: Vec<GroupId>,
     /// Entries with a greater ID must not be removed.
     last_removable: StreamId,
-    /// The number of entries removed from the stream.
     pub(super) removed: u64,
     /// The number of entries removed from pending lists.
     pub(super) released: u64,
@@ -76,7 +75,6 @@ impl Remover {
 #[derive(Clone, Copy, Default)]
 pub(super) struct Trimmed {
     pub(super) removed: u64,
-    /// The number of entries remaining.
     left: u64,
     /// The last removed ID. `None` if nothing was removed, and with KEEPREF, which leaves no earlier entries.
     last: Option<StreamId>,

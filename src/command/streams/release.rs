@@ -9,7 +9,6 @@ use crate::storage::streams::{Holder, Pending};
 use crate::types::StreamId;
 use crate::types::number::parse_i64;
 
-/// How a released entry's delivery count changes.
 #[derive(Clone, Copy)]
 enum Deliveries {
     OneLess,

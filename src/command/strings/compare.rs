@@ -8,10 +8,8 @@ use crate::resp::Reply;
 use crate::storage::Kind;
 use crate::storage::strings::StringRead;
 
-/// The length of a digest in hexadecimal digits.
 const DIGEST_DIGITS: usize = 16;
 
-/// A way to compare a stored string with an argument.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Comparison {
     Equal,

@@ -18,7 +18,6 @@ use crate::types::number::parse_i64;
 
 const SECOND_MS: i64 = 1000;
 
-/// The unit of an expiry argument.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Unit {
     Seconds,
@@ -28,7 +27,6 @@ pub(super) enum Unit {
 }
 
 impl Unit {
-    /// Parses `EX`, `PX`, `EXAT` or `PXAT`.
     pub(super) fn of(word: &[u8]) -> Option<Self> {
         const WORDS: [(&str, Unit); 4] = [
             ("EX", Unit::Seconds),
@@ -112,7 +110,6 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
-    /// Returns the expiry to give the written keys.
     fn expiry(&self, now: UnixMs, invalid: CommandError) -> Result<Expiry, CommandError> {
         Ok(match self.expire {
             Some((unit, time)) => Expiry::At(unit.time(time, now, invalid)?),

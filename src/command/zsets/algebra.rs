@@ -19,8 +19,7 @@ use crate::storage::{Address, SetRead, StorageError, StorageResult, ZsetRead};
 use crate::types::number::{parse_f64, parse_i64};
 use crate::types::{Db, UnixMs};
 
-/// The score of each member. The iteration order differs between replicas, but is not visible because results are
-/// sorted.
+/// The score of each member. Iteration order differs between replicas, which is harmless because results are sorted.
 type Scores = HashMap<Vec<u8>, f64>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,7 +29,6 @@ enum Operation {
     Difference,
 }
 
-/// How the scores of a member that occurs in several inputs are combined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Aggregate {
     Sum,
@@ -61,7 +59,6 @@ fn not_nan(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score }
 }
 
-/// An input set.
 struct Source<'k> {
     key: &'k [u8],
     /// 0 if the key does not exist.
@@ -97,7 +94,6 @@ impl Opened<'_> {
     }
 }
 
-/// The context in which inputs are looked up.
 #[derive(Clone, Copy)]
 struct Place<'a> {
     store: &'a Store,

@@ -16,7 +16,6 @@ pub(in crate::command) enum End {
     Max,
 }
 
-/// The reply format of a pop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Shape {
     /// ZPOPMIN without a count: member and score.
@@ -78,8 +77,7 @@ pub(in crate::command) fn parse_zmpop<'a>(
     })
 }
 
-/// Pops up to `count` members from the first sorted set that exists, and replies with them. Returns false, without
-/// replying, if none exists.
+/// Pops and replies with up to `count` members of the first sorted set that exists. If none does, only returns false.
 fn pop_first(
     ctx: &mut WriteContext<'_>,
     keys: &[&[u8]],

@@ -20,7 +20,6 @@ enum By {
     Lex,
 }
 
-/// The bounds of a range.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Limits<'a> {
     /// The ranks of the first and the last member. Negative ranks count from the end.

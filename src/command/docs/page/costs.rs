@@ -96,7 +96,6 @@ fn requests(list: &str) -> Vec<String> {
     list.split(';').flat_map(repeat).collect()
 }
 
-/// Executes a request, and returns the length of its reply.
 fn execute(store: &mut Store, request: &str) -> usize {
     let args: Vec<&[u8]> = request.split(' ').map(str::as_bytes).collect();
     let (db, now, level, shared) = (Db(0), UnixMs(1000), Level::OF_BUILD, &SHARED);
@@ -118,8 +117,7 @@ fn execute(store: &mut Store, request: &str) -> usize {
     reply.len()
 }
 
-/// Returns for each request the bytes of the rows read, the memory used by the rows written, and the bytes of the
-/// reply.
+/// Returns for each request the bytes of rows read, the memory of rows written, and the reply's length.
 fn measure(engine: EngineKind, elements: usize, measured: &[String]) -> Vec<[usize; 3]> {
     let (directory, rules) = (tempfile::tempdir().unwrap(), Arc::new(KeyspaceRules::new(engine, Vec::new())));
     let options = RowOptions { durable: false, overlay_rows: Some(1), ..RowOptions::default() };

@@ -1,5 +1,4 @@
-//! MEMORY USAGE as a single-key read, for transactions and scripts. The server layer executes all other subcommands of
-//! MEMORY.
+//! MEMORY USAGE as a single-key read, for transactions and scripts. The server layer runs the other subcommands.
 
 use super::MEMORY;
 use crate::command::context::ReadContext;
@@ -12,8 +11,7 @@ use crate::types::number::parse_i64;
 
 /// The default number of elements to sample, as in Redis.
 const SAMPLES_DEFAULT: usize = 5;
-/// The estimated overhead per key and per element. A script may store an estimate, so changing these values needs a new
-/// feature level.
+/// Estimated overhead per key and per element. A script may store an estimate, so a change needs a new feature level.
 const KEY_OVERHEAD_BYTES: u64 = 48;
 const ELEMENT_OVERHEAD_BYTES: u64 = 8;
 
