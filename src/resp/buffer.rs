@@ -26,13 +26,10 @@ pub struct ReplyBuffer {
 #[derive(Debug, Default)]
 pub(super) struct Closed {
     chunks: VecDeque<Vec<u8>>,
-    /// Total length of the chunks.
     bytes: usize,
-    /// Total capacity of the chunks.
     allocated: usize,
     /// Limit on the length of the closed and open chunks together; 0 for no limit.
     limit: usize,
-    /// Data was dropped because of the limit.
     is_cut: bool,
 }
 
@@ -132,8 +129,7 @@ impl Closed {
 }
 
 impl ReplyBuffer {
-    /// Creates an empty buffer for data that will be appended to `reply` later. It is limited to the space left in the
-    /// reply's buffer.
+    /// Creates a buffer for data to append to `reply` later, limited to the space left in the reply's buffer.
     pub fn beside(reply: &Reply<'_>) -> Self {
         let mut buffer = Self::default();
         buffer.closed.limit = reply.left();
@@ -173,7 +169,6 @@ impl ReplyBuffer {
         self.len() == 0
     }
 
-    /// Returns the number of bytes left to send.
     #[inline]
     pub fn unsent(&self) -> usize {
         self.len() - self.sent
@@ -185,7 +180,6 @@ impl ReplyBuffer {
         self.closed.allocated + self.open.len() - sent
     }
 
-    /// Removes everything after the first `len` bytes.
     pub fn truncate(&mut self, len: usize) {
         match len.checked_sub(self.closed.bytes) {
             Some(len) => self.open.truncate(len),
@@ -204,7 +198,6 @@ impl ReplyBuffer {
         self.open.get(start.saturating_sub(self.closed.bytes)..).unwrap_or_default()
     }
 
-    /// Returns the contents from offset `start` on.
     #[inline]
     pub(crate) fn chunks_since(&self, mut start: usize) -> impl Iterator<Item = &[u8]> {
         self.closed.chunks.iter().chain([&self.open]).map(move |chunk| {
@@ -260,8 +253,7 @@ impl ReplyBuffer {
         }
     }
 
-    /// Returns all bytes in one vector. Nothing may have been sent. Each chunk is freed as soon as it is copied, and a
-    /// single chunk is not copied.
+    /// Nothing may have been sent. Each chunk is freed as soon as it is copied, and a single chunk is not copied.
     pub fn into_vec(mut self) -> Vec<u8> {
         debug_assert_eq!(self.sent, 0, "an intermediate buffer is never partly sent");
         if self.closed.chunks.is_empty() {
@@ -330,8 +322,7 @@ impl ReplyBuffer {
         open
     }
 
-    /// Prepares to wait for a writable socket: closes the open chunk if it is large, or else drops its sent part if
-    /// that is over half.
+    /// Prepares to wait for the socket: closes the open chunk if large, or else drops its sent part if over half.
     pub fn settle(&mut self) {
         self.close_large();
         if self.closed.chunks.is_empty() && self.sent > self.open.len() / 2 {
@@ -345,7 +336,6 @@ impl ReplyBuffer {
         self.closed.chunks.iter().chain([&self.open]).map(Vec::as_slice)
     }
 
-    /// Copies all unsent bytes into one vector.
     pub fn to_vec(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(self.unsent());
         for chunk in self.closed.chunks.iter().chain([&self.open]) {

@@ -20,7 +20,6 @@ pub fn push_request(out: &mut Vec<u8>, args: &[impl AsRef<[u8]>]) {
     encode_borrowed(&mut out[start..], &request, false).expect("the buffer has the length of the request");
 }
 
-/// A reply from another server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value {
     /// A simple string, a bulk string, or an integer in decimal.
@@ -58,12 +57,10 @@ impl Value {
     }
 }
 
-/// The largest reply that a client accepts.
 #[derive(Clone, Copy, Debug)]
 pub struct ReplyLimits {
     /// Maximum length of a line, including its line ending.
     pub line_max_bytes: u64,
-    /// Maximum length of a bulk string.
     pub bulk_max_bytes: u64,
     /// Maximum levels of nested arrays; 0 allows no array.
     pub depth_max: usize,
@@ -72,7 +69,6 @@ pub struct ReplyLimits {
 /// Why a reply cannot be decoded. The connection is unusable afterwards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReplyError {
-    /// The input ended before the reply did.
     #[error("the server closed the connection")]
     Closed,
     #[error("the reply is not valid RESP")]
@@ -84,7 +80,7 @@ pub enum ReplyError {
     TooDeep,
 }
 
-/// What the caller must append to [`ReplyDecoder::input`] next. It may append less only at the end of the stream.
+/// The input that the caller must append to [`ReplyDecoder::input`] next, or less only at the end of the stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Needed {
     /// A line with its `\n`, but at most this many bytes.
@@ -120,10 +116,7 @@ impl ReplyDecoder {
         &mut self.input
     }
 
-    /// Checks the bytes that were appended, and returns the reply if it is complete.
-    ///
-    /// # Errors
-    /// If the reply is truncated, invalid or over a limit.
+    /// Checks the appended bytes, and returns the reply if it is complete.
     pub fn advance(&mut self) -> Result<Option<Value>, ReplyError> {
         let new_bytes = (self.input.len() - self.checked_bytes) as u64;
         let ends_element = match std::mem::replace(&mut self.needed, Needed::Line(self.limits.line_max_bytes)) {
@@ -147,7 +140,7 @@ impl ReplyDecoder {
 
     /// Checks the last line. Returns false if it is a header whose contents follow.
     fn check_line(&mut self) -> Result<bool, ReplyError> {
-        // Lines may end in a bare LF. The crate would read past one, and see a structure other than the one checked here.
+        // Lines may end in a bare LF. The crate would read past one, and see a different structure than this check.
         let end = self.checked_bytes + self.input[self.checked_bytes..].trim_ascii_end().len();
         self.input.truncate(end);
         self.input.extend_from_slice(LINE_END);
@@ -189,10 +182,7 @@ impl ReplyDecoder {
         }
     }
 
-    /// Reads one reply from a blocking stream.
-    ///
-    /// # Errors
-    /// The outer error is the stream's, the inner one the reply's.
+    /// Reads one reply from a blocking stream. The outer error is the stream's, the inner one the reply's.
     pub fn read_from(&mut self, stream: &mut impl BufRead) -> io::Result<Result<Value, ReplyError>> {
         loop {
             match self.needed {

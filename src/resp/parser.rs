@@ -42,7 +42,6 @@ pub struct ParseLimits {
 pub enum Parsed {
     /// A complete request with at least one argument. The parser has its arguments.
     Request,
-    /// The buffer ends before the request does.
     Incomplete,
 }
 
@@ -190,9 +189,6 @@ impl RequestParser {
     }
 
     /// Returns an argument of the request that the last call of [`parse`](Self::parse) found in the same `buffer`.
-    ///
-    /// # Panics
-    /// If `index` is out of range.
     pub fn arg<'a>(&'a self, buffer: &'a [u8], index: usize) -> &'a [u8] {
         assert!(self.args_left == 0, "no request is complete");
         let ArgRange { start, end } = self.args[index];

@@ -17,7 +17,6 @@ impl<'a> ReplyReader<'a> {
         Self { rest: replies }
     }
 
-    /// Returns the unread bytes.
     pub fn rest(&self) -> &'a [u8] {
         self.rest
     }
@@ -53,7 +52,6 @@ impl<'a> ReplyReader<'a> {
         reply
     }
 
-    /// Reads a header line and returns its number.
     fn header(&mut self) -> Option<i64> {
         let (line, rest) = self.rest.split_at(line_end(self.rest));
         self.rest = &rest[LINE_END.len()..];
@@ -73,7 +71,6 @@ fn line_end(reply: &[u8]) -> usize {
     reply.windows(2).position(|pair| pair == LINE_END).expect("replies are made of lines")
 }
 
-/// Returns the length of the first reply in `replies`.
 fn length(replies: &[u8]) -> usize {
     let line = line_end(replies) + LINE_END.len();
     let count = || parse_i64(&replies[1..line - LINE_END.len()]).and_then(|count| usize::try_from(count).ok());

@@ -284,7 +284,6 @@ impl<'a> Reply<'a> {
         self.len() == 0
     }
 
-    /// Removes everything after the first `len` bytes of the buffer.
     pub fn truncate(&mut self, len: usize) {
         let before = self.closed.as_ref().map_or(0, |closed| closed.bytes());
         match (len.checked_sub(before), &mut self.closed) {

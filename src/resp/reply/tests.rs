@@ -94,7 +94,6 @@ fn displayed_bulk_is_a_bulk() {
     }
 }
 
-/// A reply to be written and read back.
 #[derive(Clone, Debug)]
 enum Value {
     Simple(String),
