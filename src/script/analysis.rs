@@ -25,8 +25,7 @@ pub(super) fn uses_no_keys(text: &[u8]) -> bool {
     only_calls(text, |spec, _| matches!(spec.handler, Handler::Server(command) if command != ServerCommand::Memory))
 }
 
-/// Returns whether every command is named by a literal and only accesses elements of KEYS, and the script never
-/// modifies KEYS.
+/// Returns whether every command is named by a literal and accesses only elements of KEYS, and KEYS is never modified.
 pub(super) fn keeps_to_declared_keys(text: &[u8]) -> bool {
     let mut mentions = Tokens::of(text).filter(|&token| token == Name(b"KEYS")).count();
     let are_calls_fit = only_calls(text, |spec, arguments| {
@@ -61,8 +60,7 @@ fn only_calls(text: &[u8], mut is_fit: impl FnMut(&CommandSpec, &Tokens<'_>) -> 
                 _ => false,
             },
             Name(name) => !INDIRECT.contains(&name),
-            // Lua's lexer treats a NUL byte in a number as an exponent marker, so a following `--` may not start a
-            // comment.
+            // Lua's lexer takes a NUL in a number for an exponent marker, so a following `--` may not be a comment.
             Symbol(symbol) => symbol != b"\0",
             String(_) => true,
         };

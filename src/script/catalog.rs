@@ -121,13 +121,11 @@ impl Libraries {
         self.functions.len()
     }
 
-    /// Returns the estimated memory used by all libraries.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Returns the subset that a new library could conflict with: the library called `name`, and those that define one
-    /// of `functions`.
+    /// Returns the libraries that a new one could conflict with: `name`, and those that define one of `functions`.
     #[must_use]
     pub fn concerning(&self, name: &str, functions: &[Declaration]) -> Self {
         let owner =
@@ -166,7 +164,6 @@ impl Libraries {
         Ok(())
     }
 
-    /// Removes a library. Returns whether it existed.
     pub fn remove(&mut self, name: &str) -> bool {
         let Some(library) = self.by_name.remove(name) else { return false };
         self.bytes -= library.bytes();
@@ -177,8 +174,7 @@ impl Libraries {
     }
 }
 
-/// The script cache. When full, it evicts the oldest script added by EVAL or, if there is none, the oldest added by
-/// SCRIPT LOAD.
+/// The script cache. When full, it evicts the oldest script added by EVAL, or failing that by SCRIPT LOAD.
 #[derive(Default)]
 pub struct Catalog {
     by_name: BTreeMap<String, Arc<Program>>,
@@ -202,8 +198,7 @@ impl Catalog {
         (self.by_name.len(), self.bytes)
     }
 
-    /// Adds a script unless its SHA-1 is already cached. `is_loaded` marks a new or cached script as added by SCRIPT
-    /// LOAD.
+    /// Adds a script unless its SHA-1 is cached. `is_loaded` marks it as added by SCRIPT LOAD, even if cached.
     pub fn add(&mut self, script: &Arc<Program>, is_loaded: bool) {
         if self.by_name.contains_key(&script.name) {
             let at = is_loaded.then(|| self.evaluated.iter().position(|other| Arc::ptr_eq(other, script))).flatten();

@@ -40,8 +40,7 @@ pub const NO_SEARCH: CommandError = CommandError::Static(
 const ALL_SHARDS: CommandError =
     CommandError::Static("ERR This Redis command is not allowed from script: it concerns all shards");
 
-/// Below feature level 5, scripts may not call these at all. Other blocking commands are rejected only if the request
-/// is a blocking one.
+/// Below feature level 5, scripts may not call these at all. Other commands are rejected only in a blocking form.
 const BLOCKING_POPS: [&str; 6] = ["BLMOVE", "BLPOP", "BRPOP", "BRPOPLPUSH", "BZPOPMAX", "BZPOPMIN"];
 /// Subcommands that are treated as unknown below a feature level.
 const NEW_SUBCOMMANDS: &[(&str, &str, Level)] = &[
@@ -76,8 +75,7 @@ pub(super) struct Commands<'c> {
     /// Whether writes to full keyspaces are rejected. Cleared once the script has removed data, because it may be
     /// moving that data into a full keyspace.
     is_bounded: bool,
-    /// The most recent command error. It is counted in the statistics only after it has turned out not to end the
-    /// script.
+    /// The most recent command error. It is counted in the statistics only once it is known not to end the script.
     last_error: Option<String>,
     spare: Vec<u8>,
     /// The invocation's subscriptions, decoded when the script first publishes.
@@ -128,8 +126,7 @@ impl<'c> Commands<'c> {
         })
     }
 
-    /// Like `find`, but also replaces a renamed command's name in `args` by its declared name, which handlers and the
-    /// log require.
+    /// Like `find`, but also restores a renamed command's declared name in `args`, for handlers and the log.
     pub(super) fn resolve(&self, args: &mut [&[u8]]) -> Option<&'static CommandSpec> {
         let spec = self.find(args)?;
         if !self.renames.is_empty() && !args[0].eq_ignore_ascii_case(spec.name.as_bytes()) {
@@ -194,7 +191,6 @@ impl<'c> Commands<'c> {
         Ok(reply)
     }
 
-    /// Keeps a reply's buffer for reuse.
     pub(super) fn recycle(&mut self, mut reply: Vec<u8>) {
         reply.clear();
         self.spare = reply;
@@ -288,8 +284,7 @@ impl<'c> Commands<'c> {
         buffer: &mut ReplyBuffer,
         claim: &Claim,
     ) -> Result<CommandOutcome, Abort> {
-        /// Extra room above the memory budget, so that the outcome does not depend on exactly where the buffer
-        /// truncates a reply.
+        /// Room above the memory budget, so that the outcome does not depend on where the buffer truncates a reply.
         const SLACK_BYTES: usize = 16 << 20;
         let (db, max_bytes) = (self.environment.db, self.invocation.budget.memory_bytes.saturating_add(SLACK_BYTES));
         self.has_written |= spec.is_write();

@@ -23,7 +23,6 @@ pub(crate) struct Context<'c> {
     pub(super) random_state: Cell<u64>,
     /// The settings of `cjson`, followed by those of each instance created by `cjson.new`.
     pub(super) json: RefCell<SmallVec<[JsonOptions; 1]>>,
-    /// The call's memory budget.
     pub(super) memory_bytes: usize,
     /// The call's share of the memory pool for all scripts.
     pub(super) claim: Claim,
@@ -81,7 +80,6 @@ impl<'c> Context<'c> {
         }
     }
 
-    /// Polls the host, and returns an error if the call must be aborted.
     pub(super) fn poll(&self) -> Result<(), Abort> {
         match &self.commands {
             Some(commands) => commands.try_borrow_mut().map_or(Ok(()), |mut commands| commands.host.poll()),

@@ -179,8 +179,7 @@ impl Writer<'_, '_> {
         true
     }
 
-    /// Writes a map, a set or an array. Map and set entries are copied first, because the garbage collector may empty a
-    /// weak table.
+    /// Writes a map, a set or an array. Copies map and set entries first, as the collector may empty a weak table.
     fn collection(&mut self, table: i32, depth: usize) -> Result<(), Raise> {
         let lua = self.lua;
         let (copy, mut count) = (lua.push_table(0, 0), 0);

@@ -51,8 +51,7 @@ impl Habit {
     }
 }
 
-/// Identifies a script or function in the table. Calls whose first key has a hash tag are tracked separately from the
-/// others.
+/// Identifies a script or function in the table. Calls whose first key has a hash tag are tracked separately.
 #[derive(Clone, Copy, Debug)]
 pub struct HabitKey(u64);
 

@@ -17,8 +17,7 @@ impl ScriptFlags {
     pub const NO_CLUSTER: Self = Self(1 << 3);
     /// On a member port, the script may access keys in several slots.
     pub const ALLOW_CROSS_SLOT_KEYS: Self = Self(1 << 4);
-    /// The script declares its flags, possibly none. Without a declaration, the flags do not tell whether a script
-    /// writes.
+    /// The script declares its flags, possibly none. Otherwise the flags do not tell whether it writes.
     pub const DECLARED: Self = Self(1 << 7);
 
     pub(super) fn named(name: &[u8]) -> Option<Self> {
@@ -38,7 +37,6 @@ impl ScriptFlags {
     }
 }
 
-/// A function registered by a library.
 #[derive(Clone, Debug)]
 pub struct Declaration {
     /// Callers may use any letter case.
@@ -53,8 +51,7 @@ pub(super) fn name_of(name: &[u8]) -> Option<String> {
     is_valid.then(|| String::from_utf8_lossy(name).into_owned())
 }
 
-/// Splits a source into its shebang line, without the `#!`, and its code. The code keeps the line break to preserve
-/// line numbers.
+/// Splits a source into its shebang line, without `#!`, and its code, which keeps the line break for line numbering.
 pub(super) fn split(text: &[u8]) -> Option<(String, &[u8])> {
     let text = text.strip_prefix(b"#!")?;
     let (line, code) = text.split_at(memchr::memchr(b'\n', text)?);

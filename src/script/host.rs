@@ -12,9 +12,7 @@ use crate::types::{Db, UnixMs};
 /// The reason for aborting a script. The script cannot catch an abort. Its earlier writes persist, except after `Left`.
 #[derive(Debug)]
 pub enum Abort {
-    /// The script exhausted its step budget.
     Steps,
-    /// The script exhausted its memory budget.
     Memory,
     /// The host aborted the script, with this error for the client.
     Ended(&'static str),
@@ -38,13 +36,11 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// Extracts the fault from a storage error, if it wraps one.
     pub fn of(error: &StorageError) -> Option<&Self> {
         if let StorageError::Io(error) = error { error.get_ref()?.downcast_ref() } else { None }
     }
 
-    /// Converts a fault to an ordinary error reply. Used for scripts that are not in the log, where no replica has to
-    /// stop.
+    /// Converts a fault to an ordinary error reply, for scripts outside the log, where no replica has to stop.
     pub fn to_reply(error: CommandError) -> CommandError {
         let fault = if let CommandError::Storage(error) = &error { Self::of(error) } else { None };
         fault.map(|fault| CommandError::Text(format!("ERR {fault}"))).unwrap_or(error)
@@ -58,8 +54,7 @@ impl From<Fault> for StorageError {
     }
 }
 
-/// Returns true once a client's script has taken too long to load. It must never return true for a script that was
-/// already accepted.
+/// Returns true once a client's script has taken too long to load. Must stay false for a script already accepted.
 pub type IsLate<'l> = &'l dyn Fn() -> bool;
 
 /// The inputs of a call besides its request.
@@ -106,8 +101,7 @@ pub trait Host {
     /// Returns whether this script blocks the shard's writes, rather than just one client.
     fn is_urgent(&self) -> bool;
 
-    /// Returns whether the script's commands wait for shards, and therefore for the scripts running there. True for the
-    /// transaction driver.
+    /// True for the transaction driver, whose commands wait for shards and so for the scripts running there.
     fn waits_for_shards(&self) -> bool {
         false
     }

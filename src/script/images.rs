@@ -8,7 +8,6 @@ use crate::limits::IMAGES_MAX_BYTES;
 
 type Key = (SourceId, Edition);
 
-/// The images of one interpreter.
 pub(super) struct Images {
     by_key: BTreeMap<Key, Image>,
     bytes: usize,
@@ -37,8 +36,7 @@ impl Images {
         self.by_key.insert(key, image);
     }
 
-    /// Evicts the images of deleted or replaced libraries, unless the cache is small. A replay may still call such a
-    /// library.
+    /// Evicts the images of deleted or replaced libraries, unless the cache is small. A replay may still call them.
     pub(super) fn evict_unloaded(&mut self) {
         if self.bytes > IMAGES_MAX_BYTES {
             self.by_key.retain(|(id, _), _| Source::find(id).is_some_and(|source| source.is_loaded()));

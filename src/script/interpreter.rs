@@ -32,7 +32,6 @@ const GLOBALS: i32 = 1;
 const HANDLER: i32 = 2;
 const CODE: i32 = 3;
 
-/// The maximum number of parsed permission sets that an interpreter caches.
 const PERMISSIONS_MAX: usize = 64;
 
 /// The pool of idle interpreters. They are interchangeable: each gives the same result.
@@ -99,8 +98,7 @@ pub(super) fn compile(
     .map_err(|error| Fault::to_reply(error).to_string())
 }
 
-/// Runs the script of a request that ends with an [`Invocation`]. Unlike a command, a script that returns an error may
-/// have changed data.
+/// Runs the script of a request that ends with an [`Invocation`]. A script that fails may have changed data.
 pub fn run(args: &[&[u8]], environment: Environment<'_>, host: &mut dyn Host, reply: &mut Reply<'_>) -> CommandResult {
     let (invocation, request) = Invocation::split(args).ok_or(CommandError::Static("ERR the script is not named"))?;
     if !invocation.refusal.is_empty() {

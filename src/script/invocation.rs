@@ -19,17 +19,13 @@ use super::source::SourceId;
 use crate::codec::{DecodeError, Reader, push_sized, push_varint};
 use crate::command::{CommandSpec, Flags, SCRIPT_CALLS};
 
-/// The bit of the kind byte that encodes [`Invocation::is_undoable`].
 const UNDOABLE: u8 = 128;
-/// The bit of the kind byte that indicates an [`Invocation::tracker`].
 const TRACKED: u8 = 64;
 
-/// The resource limits of a call.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Budget {
     /// One Lua instruction costs one step. Other work is converted to steps.
     pub steps: u64,
-    /// The limit on the interpreter's memory.
     pub memory_bytes: usize,
 }
 
@@ -57,24 +53,20 @@ impl Kind {
         self.0 % Self::FORMS == 2
     }
 
-    /// Returns the `_RO` form.
     #[must_use]
     pub fn read_only(self) -> Self {
         Self(self.0 % Self::FORMS + Self::FORMS)
     }
 
-    /// Returns the form without `_RO`.
     #[must_use]
     pub fn writing(self) -> Self {
         Self(self.0 % Self::FORMS)
     }
 }
 
-/// The parameters of one script call.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Invocation<'a> {
     pub kind: Kind,
-    /// Writes are rejected.
     pub is_read_only: bool,
     /// Commands that need memory are rejected, unless the script has already written.
     pub is_over_memory: bool,
@@ -101,8 +93,7 @@ pub struct Invocation<'a> {
     pub refusal: &'a [u8],
     /// The INFO sections that the script may request, as generated on the client's node.
     pub info: Option<&'a [u8]>,
-    /// The encoded [`Subscriptions`](super::Subscriptions) of the client's node, if the script may need them for PUBSUB
-    /// or PUBLISH.
+    /// The encoded [`Subscriptions`](super::Subscriptions) of the client's node, if PUBSUB or PUBLISH may need them.
     pub subscriptions: Option<&'a [u8]>,
     /// The encoded [`Renames`](crate::command::renames::Renames) of the client's node, if it has any.
     pub renames: Option<&'a [u8]>,

@@ -23,11 +23,9 @@ const UNIT_BYTES: usize = 1 << 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 static POOL: Pool = Pool::new();
-/// A separate pool for calls that wait for shards. A script on a shard must never wait for memory that such a call
-/// holds.
+/// A separate pool for calls that wait for shards. A script on a shard must never wait for such a call's memory.
 static POOL_ACROSS_SHARDS: Pool = Pool::new();
 
-/// Returns an error if the call must be aborted.
 pub(super) type Poll<'p> = &'p mut dyn FnMut() -> Result<(), Abort>;
 
 /// A position in the wait queue: `(is not urgent, sequence number)`. The smallest ticket goes first.
@@ -75,7 +73,6 @@ impl Claim {
         Self { pool, is_urgent, heap_bytes, buffer_bytes, pooled_bytes, is_exclusive, ticket }
     }
 
-    /// Creates a claim for a call that waits for shards.
     pub(super) fn across_shards() -> Self {
         Self::on(&POOL_ACROSS_SHARDS, false)
     }

@@ -35,7 +35,6 @@ pub struct Channels {
 
 /// The data that PUBSUB and PUBLISH report.
 pub struct Subscriptions {
-    /// The number of patterns.
     pub patterns: usize,
     /// The ordinary channels and the shard channels.
     pub channels: [Channels; 2],

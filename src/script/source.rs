@@ -56,7 +56,6 @@ impl Source {
         SOURCES.read().get(id)?.upgrade()
     }
 
-    /// Returns the server features that the source may use, computed on first access.
     pub fn usage(&self) -> &Usage {
         self.usage.get_or_init(|| Usage::of(&self.text))
     }

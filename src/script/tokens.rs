@@ -9,7 +9,6 @@ pub(super) enum Token<'t> {
     Name(&'t [u8]),
     /// The contents of a string literal. Escape sequences are not decoded.
     String(&'t [u8]),
-    /// An operator or a punctuation mark.
     Symbol(&'t [u8]),
 }
 

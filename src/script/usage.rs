@@ -14,11 +14,9 @@ use crate::ordered::IntoTree;
 const EVERYTHING: &[u8] = b"everything";
 /// A script that names more INFO sections than this gets all of them.
 const SECTIONS_MAX: usize = 32;
-/// How many levels of nested string literals are scanned. A string may hold code for `loadstring`, or a command in
-/// JSON.
+/// Levels of nested string literals to scan. A string may hold code for `loadstring`, or a command in JSON.
 const NESTING_MAX: usize = 3;
 
-/// The server features that a script may use.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Usage {
     /// The INFO sections that the script names.
@@ -30,7 +28,6 @@ pub struct Usage {
     names_flush: bool,
     /// The script calls commands whose names are not literals.
     has_variable_commands: bool,
-    /// The script may call PUBLISH or SPUBLISH.
     pub may_publish: bool,
     /// The script names PUBLISH or SPUBLISH and may use the reply.
     counts_receivers: bool,
@@ -62,8 +59,7 @@ impl Usage {
                         !matches!(tokens.peek(), [String(_), Symbol(b"," | b")")] | [Name(b"function"), _]);
                 }
                 Name(_) if before[1] != Symbol(b".") => before_name = before,
-                // `call` is assigned or passed on. The scan can only follow aliases whose names end in `call`, such as
-                // `rcall`.
+                // `call` is assigned or passed on. The scan follows only aliases ending in `call`, such as `rcall`.
                 Name(b"call" | b"pcall") if !matches!(tokens.peek(), [Symbol(b"(") | String(_)]) => {
                     self.has_variable_commands |= !is_call(before_name[0]);
                 }
@@ -90,8 +86,7 @@ impl Usage {
         self.names_pubsub |= word == b"pubsub" && role != Role::Data;
         if word == b"info" {
             match (role, literal_arguments(behind.clone())) {
-                // As the first argument of an unknown function with non-literal arguments, `info` is probably a log
-                // level.
+                // `info` as the first argument of an unknown function with non-literal arguments is likely a log level.
                 (Role::Data, _) | (Role::FirstArgument, None) => {}
                 (Role::Stored, _) => self.stores_info = true,
                 (_, None) => self.sections.extend([EVERYTHING.to_vec()]),
@@ -115,7 +110,6 @@ impl Usage {
         }
     }
 
-    /// Returns whether a call with these keys and arguments may run PUBSUB.
     pub fn may_call_pubsub(&self, values: &[&[u8]]) -> bool {
         self.names_pubsub
             || self.is_passed(values, |spec| matches!(spec.handler, Handler::Server(ServerCommand::Pubsub)))
@@ -126,7 +120,6 @@ impl Usage {
         self.names_search || self.is_passed(values, CommandSpec::reads_indexes)
     }
 
-    /// Returns whether a call with these keys and arguments may run FLUSHALL or FLUSHDB.
     pub fn may_flush(&self, values: &[&[u8]]) -> bool {
         self.names_flush || self.is_passed(values, CommandSpec::is_flush)
     }

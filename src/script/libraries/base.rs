@@ -42,8 +42,7 @@ fn unwrap_view_argument(lua: Lua<'_>) -> Returned {
     ORIGINAL
 }
 
-/// `pairs`, with Lua's `next` as its upvalue. The table behind a view is writable, so only the iterator may access it,
-/// never the script.
+/// `pairs`, with Lua's `next` as its upvalue. The table behind a view is writable, so the script must never see it.
 fn pairs(lua: Lua<'_>) -> Returned {
     if lua.type_of(1) != Type::Table {
         return Err(lua.expected(1, "table"));
@@ -124,7 +123,6 @@ pub(super) fn refuse_missing(lua: Lua<'_>, table: i32) {
     lua.set_metatable(table);
 }
 
-/// Returns whether the metatable of the first argument has this field.
 fn has_metafield(lua: Lua<'_>, name: &str) -> bool {
     let top = lua.top();
     let has = top > 0 && lua.metatable(1) && lua.field(-1, name) != Type::Nil;
@@ -227,8 +225,7 @@ fn compile(lua: Lua<'_>, text: &[u8], name: &[u8]) -> Returned {
     Ok(2)
 }
 
-/// `collectgarbage`. Options that tune the collector are ignored, because a script could otherwise force a full
-/// collection on every allocation.
+/// `collectgarbage`. Ignores tuning options, with which a script could force a full collection on every allocation.
 fn collect(lua: Lua<'_>) -> Returned {
     match lua.bytes(1).unwrap_or(b"collect") {
         b"count" => return lua.return_number(lua.used_kilobytes() as f64),
@@ -244,7 +241,6 @@ fn collect(lua: Lua<'_>) -> Returned {
     lua.return_number(0)
 }
 
-/// Returns the error for an argument that is not a valid option.
 pub(super) fn invalid_option(lua: Lua<'_>, at: i32) -> Raise {
     lua.bad_argument(at, &format!("invalid option '{}'", lua.line(at).unwrap_or_default()))
 }

@@ -1,5 +1,4 @@
-//! The `math` library. Random numbers come from the call's seed, and transcendental functions from `libm` instead of
-//! the platform's C library.
+//! The `math` library. Random numbers come from the call's seed, and transcendental functions from `libm`, not libc.
 
 use super::base::charge_strings;
 use crate::script::vm::{Lua, Raise, Returned, Standard};

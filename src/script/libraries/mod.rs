@@ -82,8 +82,7 @@ fn add_name(lua: Lua<'_>, library: i32, name: &str, version: &str) {
     }
 }
 
-/// Pushes the globals that a function library sees while it loads. The functions that it registers are stored in the
-/// table at index `functions`.
+/// Pushes the globals that a function library sees while it loads. Registered functions go into the table `functions`.
 pub(super) fn open_for_loading(lua: Lua<'_>, functions: i32) {
     let globals = lua.push_table(0, 2);
     let api = lua.push_table(0, 8);

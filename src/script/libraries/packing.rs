@@ -1,5 +1,4 @@
-//! The `struct` library, which packs numbers and strings as C structures. Default sizes and byte order are those of
-//! x86-64 on every platform.
+//! The `struct` library, which packs values as C structures. Default sizes and byte order are always those of x86-64.
 
 use crate::script::vm::{Lua, Raise, Returned, Type};
 

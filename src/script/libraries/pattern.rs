@@ -22,7 +22,6 @@ pub(super) struct Matcher<'l> {
     lua: Lua<'l>,
     text: &'l [u8],
     captures: SmallVec<[Capture; 4]>,
-    /// The start and end of the most recent match.
     whole: (usize, usize),
 }
 

@@ -135,8 +135,7 @@ fn sha1hex(lua: Lua<'_>) -> Returned {
     lua.return_bytes(&sha1_hex(text))
 }
 
-/// Returns the argument of `redis.error_reply` or `redis.status_reply`. If it is invalid, pushes an error and returns
-/// `None`.
+/// Returns the argument of `redis.error_reply` or `redis.status_reply`. Pushes an error if it is invalid.
 fn reply_text(lua: Lua<'_>) -> Option<&[u8]> {
     if lua.top() == 1 && lua.type_of(1) == Type::String {
         return lua.bytes(1);

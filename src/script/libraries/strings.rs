@@ -1,5 +1,4 @@
-//! The `string` library. The pattern functions and `rep` are replaced, and other expensive functions are charged to the
-//! budget.
+//! The `string` library. Replaces the pattern functions and `rep`, and charges other costly functions to the budget.
 
 use super::base::charge_strings;
 use super::pattern::Matcher;

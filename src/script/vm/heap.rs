@@ -51,7 +51,6 @@ pub(super) struct Heap {
     nonempty_classes: Cell<u128>,
     free_bytes: Cell<usize>,
     reuses: Cell<bool>,
-    /// Bytes freed since the last merge.
     unmerged_bytes: Cell<usize>,
     /// Steps for merges that have not been charged yet.
     steps: Cell<usize>,

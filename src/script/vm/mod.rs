@@ -33,10 +33,8 @@ use heap::{Heap, Saved};
 use layout::{Global, global_of};
 pub(super) use stack::{GLOBALS, Lua, Native, ORIGINAL, Raise, Returned, Standard, Type, format_number, upvalue};
 
-/// Instructions per call of the count hook.
 const INSTRUCTIONS_PER_HOOK: i32 = 100;
-/// The steps before the host is first polled, and between later polls. Polls are frequent because a single step can
-/// take as long as a second.
+/// Steps before the first poll of the host, and between polls. Polls are frequent because one step can take a second.
 const FIRST_POLL_STEPS: u64 = 4000;
 const STEPS_PER_POLL: u64 = 150;
 /// The fixed cost of an allocation, in addition to the cost per byte.
@@ -160,7 +158,6 @@ unsafe extern "C-unwind" fn count(state: *mut ffi::lua_State, _: *mut ffi::lua_D
     unsafe { Lua::of(state).charge(ffi::lua_gethookcount(state) as usize) };
 }
 
-/// An interpreter that runs one call at a time.
 pub(super) struct Vm {
     /// Its address must stay fixed, because images contain it.
     core: std::rc::Rc<Core>,

@@ -77,7 +77,7 @@ impl<'l> Lua<'l> {
         result
     }
 
-    /// Lends the bytes of a string or number to `work`. Any other value has none.
+    /// Lends the bytes of a string or number to `work`. Any other value gives an empty slice.
     pub(crate) fn with_bytes<T>(self, at: i32, work: impl FnOnce(&[u8]) -> T) -> T {
         self.pinning(at, |pinned| work(pinned.bytes(at).unwrap_or_default()))
     }

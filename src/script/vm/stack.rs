@@ -102,8 +102,7 @@ unsafe extern "C-unwind" fn enter(state: *mut ffi::lua_State) -> i32 {
     }
 }
 
-/// Feeds the source to Lua's parser in small pieces, and charges for each. Parsing can take quadratic time and never
-/// calls the hook.
+/// Feeds Lua's parser in small pieces and charges for each. Parsing can take quadratic time and never calls the hook.
 unsafe extern "C-unwind" fn read(state: *mut ffi::lua_State, text: *mut c_void, length: *mut usize) -> *const c_char {
     const PIECE_BYTES: usize = 256;
     // SAFETY: Lua passes the pointer that `Lua::compile` gave it.
@@ -147,13 +146,11 @@ impl<'l> Lua<'l> {
         self.core.edition.get() == Edition::Second
     }
 
-    /// Returns the steps that the call has used so far.
     pub(crate) fn steps(self) -> u64 {
         self.core.steps.get()
     }
 
-    /// Converts a number to an integer. In the second edition, NaN and out-of-range numbers give `i64::MIN`, as in
-    /// Redis on x86-64.
+    /// In the second edition, NaN and out-of-range numbers give `i64::MIN`, as in Redis on x86-64.
     pub(crate) fn integer_of(self, number: f64) -> i64 {
         if self.is_redis_8() && (number.is_nan() || number >= i64::MAX as f64) { i64::MIN } else { number as i64 }
     }
@@ -187,7 +184,6 @@ impl<'l> Lua<'l> {
         self.truncate(-2);
     }
 
-    /// Makes room for this many more values on the stack.
     pub(crate) fn reserve(self, values: i32) -> Result<(), Raise> {
         if unsafe { ffi::lua_checkstack(self.state, values) } == 0 { Err("stack overflow".into()) } else { Ok(()) }
     }
@@ -327,8 +323,7 @@ impl<'l> Lua<'l> {
         unsafe { ffi::lua_iscfunction(self.state, at) != 0 }
     }
 
-    /// Sets the hook to fire on every instruction of the coroutine on top of the stack, as returned by
-    /// `coroutine.create` or `wrap`.
+    /// Hooks every instruction of the coroutine on top of the stack, as returned by `coroutine.create` or `wrap`.
     pub(crate) fn count_each_instruction(self) {
         let top = self.top();
         unsafe {
@@ -344,7 +339,6 @@ impl<'l> Lua<'l> {
         self.absolute(at)
     }
 
-    /// Pushes a field of a table.
     pub(crate) fn field(self, table: i32, name: &str) -> Type {
         let table = self.table(table);
         self.push_bytes(name.as_bytes());
@@ -352,7 +346,6 @@ impl<'l> Lua<'l> {
         self.type_of(-1)
     }
 
-    /// Pushes an element of a table.
     pub(crate) fn element(self, table: i32, index: usize) -> Type {
         unsafe { ffi::lua_rawgeti_(self.state, self.table(table), index as i32) };
         self.type_of(-1)
@@ -383,8 +376,7 @@ impl<'l> Lua<'l> {
         Ok(())
     }
 
-    /// Calls `visit` for each entry of a table, with the stack indexes of copies of the key and the value. `visit` must
-    /// not change the table.
+    /// Calls `visit` with the stack indexes of copies of each key and value. `visit` must not change the table.
     pub(crate) fn each_pair(
         self,
         table: i32,
@@ -503,7 +495,6 @@ impl<'l> Lua<'l> {
         Some((unsafe { CStr::from_ptr(frame.source) }.to_bytes(), frame.currentline))
     }
 
-    /// Returns a `bad argument` error for the running native.
     pub(crate) fn bad_argument(self, at: i32, why: &str) -> Raise {
         let name = self.frame(0).map(|frame| frame.name).filter(|name| !name.is_null());
         let name = name.map_or(c"?", |name| unsafe { CStr::from_ptr(name) }).to_string_lossy();
@@ -515,7 +506,6 @@ impl<'l> Lua<'l> {
         }
     }
 
-    /// Returns the error for an argument of the wrong type.
     pub(crate) fn expected(self, at: i32, wanted: &str) -> Raise {
         self.bad_argument(at, &format!("{wanted} expected, got {}", self.type_name(at)))
     }

@@ -1,5 +1,4 @@
-//! `cjson.decode` for log entries below feature level 5. It differs slightly from Redis in the input it accepts and in
-//! its error messages.
+//! `cjson.decode` for log entries below feature level 5. Its accepted input and errors differ slightly from Redis's.
 
 use super::{ESCAPED, LETTERS, translate};
 use crate::script::context::{JSON_DEPTH_MAX, JsonOptions};
@@ -11,7 +10,6 @@ pub(super) fn decode<'l>(lua: Lua<'l>, text: &'l [u8], options: JsonOptions) -> 
     if parser.peek().is_some() { Err(parser.expected("the end")) } else { Ok(1) }
 }
 
-/// Parses JSON, pushing the values on the Lua stack.
 struct Parser<'l> {
     lua: Lua<'l>,
     text: &'l [u8],
@@ -21,7 +19,6 @@ struct Parser<'l> {
 }
 
 impl Parser<'_> {
-    /// Skips whitespace and returns the next byte.
     fn peek(&mut self) -> Option<u8> {
         self.at += self.text[self.at..].iter().take_while(|byte| matches!(byte, b' ' | b'\t' | b'\n' | b'\r')).count();
         self.text.get(self.at).copied()

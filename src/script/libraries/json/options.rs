@@ -9,8 +9,7 @@ const PRECISION_MAX: usize = 14;
 
 type Field<T> = fn(&mut JsonOptions) -> &mut T;
 
-/// Returns the index of the running function's `cjson` instance. The functions of `cjson` itself have no upvalue and
-/// use instance 0.
+/// Returns the index of the running function's `cjson` instance. `cjson`'s own functions have no upvalue and use 0.
 fn instance(lua: Lua<'_>) -> usize {
     if lua.type_of(upvalue(1)) == Type::Number { lua.number(upvalue(1)).unwrap_or_default() as usize } else { 0 }
 }
@@ -19,7 +18,6 @@ pub(super) fn current(lua: Lua<'_>) -> JsonOptions {
     lua.context().json.borrow()[instance(lua)]
 }
 
-/// Adds an instance with default settings, and returns its index.
 pub(super) fn add_instance(lua: Lua<'_>) -> usize {
     let instance = lua.context().json.borrow().len();
     lua.check_size(2 * instance * size_of::<JsonOptions>());
