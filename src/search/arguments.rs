@@ -6,7 +6,6 @@ use super::error::{Result, invalid, quoted};
 use super::value::parse_number;
 use crate::types::number::parse_u64;
 
-/// The remaining arguments.
 pub(crate) struct Arguments<'a>(pub(crate) &'a [&'a [u8]]);
 
 impl<'a> Arguments<'a> {
@@ -66,7 +65,6 @@ impl<'a> Arguments<'a> {
         Ok(found.1)
     }
 
-    /// Fails if any arguments remain.
     pub(crate) fn end(&mut self) -> Result<()> {
         self.next().map_or(Ok(()), |word| unknown(&quoted(word)))
     }

@@ -9,7 +9,6 @@ use crate::clock;
 
 /// The maximum timeout, which `TIMEOUT 0` selects.
 pub(crate) const TIME_MAX: Duration = Duration::from_secs(600);
-/// The number of steps between two checks of the deadline.
 const STEPS_PER_CHECK: usize = 1024;
 
 pub(crate) struct Budget {

@@ -23,7 +23,6 @@ pub(crate) struct Record {
 /// Callback that receives a key's index in the requested list, and its document if there is one.
 pub(crate) type Visit<'v> = dyn FnMut(usize, Option<Record>) -> Result<()> + 'v;
 
-/// Provides access to stored documents.
 pub(crate) trait Source {
     /// Visits the documents of `keys` in order. For a hash, only `fields` are needed, or all if it is `None`.
     fn read(&self, keys: &[&[u8]], fields: Option<&[&[u8]]>, visit: &mut Visit<'_>) -> Result<()>;

@@ -58,8 +58,7 @@ impl Value {
         self.double()?.partial_cmp(&other.double()?).map(|_| self.cmp(other))
     }
 
-    /// Returns the exact integer value. Returns `None` for a non-number, a fraction, or a double that may have been
-    /// rounded.
+    /// Returns `None` for a non-number, a fraction, or a double that may have been rounded.
     fn integer(&self) -> Option<i128> {
         match self {
             Self::Long(integer) => Some(*integer),

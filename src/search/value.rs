@@ -8,8 +8,7 @@ use crate::resp::Reply;
 use crate::types::geo::{LATITUDE_MAX, LONGITUDE_MAX, Point};
 use crate::types::number::parse_f64;
 
-/// A value in a result row. The sort order is: missing values, numbers, texts, lists. Sent over the bus, so new
-/// variants must go at the end.
+/// Sorted as: missing values, numbers, texts, lists. Sent over the bus, so new variants must go at the end.
 #[derive(Clone, Debug, Default, Encode, Decode)]
 pub(crate) enum Value {
     /// The document lacks the field, which is then omitted from the reply.

@@ -50,8 +50,7 @@ enum Node {
     Constant(Value),
     Column(usize),
     Not(Box<Node>),
-    /// Operators of equal precedence, applied left to right. They are stored flat, because a tree could be too deep to
-    /// evaluate recursively.
+    /// Equal-precedence operators, applied left to right. Flat, because a tree could be too deep for recursion.
     Chain(Box<Node>, Vec<(&'static str, Node)>),
     Call(&'static Function, Vec<Node>),
 }
@@ -176,8 +175,7 @@ impl Node {
     }
 }
 
-/// Applies a binary operator. Arithmetic on a missing value yields null, and a missing value is neither less nor
-/// greater than any other.
+/// Arithmetic on a missing value yields null, and a missing value is neither less nor greater than any other.
 fn apply(operator: &str, left: &Value, right: &Value, rules: Rules) -> Result<Value> {
     let numbers = || Some((rules.round(left.exact()?), rules.round(right.exact()?)));
     let has_number = left.double().or(right.double()).is_some();

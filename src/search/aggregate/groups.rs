@@ -67,8 +67,7 @@ fn elements(value: &Value) -> &[Value] {
     if let Value::List(list) = value { list } else { std::slice::from_ref(value) }
 }
 
-/// Returns a quantile. It selects among the doubles first, and compares exactly only the numbers that round to the
-/// selected double.
+/// Selects among the doubles first, and compares exactly only the numbers that round to the selected double.
 fn quantile(share: f64, mut all: Vec<f64>, longs: Vec<i128>) -> Value {
     let rank = ((share * all.len() as f64).ceil() as usize).saturating_sub(1);
     let (before, &mut double, behind) = all.select_nth_unstable_by(rank, f64::total_cmp);
@@ -112,7 +111,6 @@ impl Reducer {
         args.end().map(|()| Self { function, column, rules })
     }
 
-    /// Returns the state for a single row.
     fn state_of(&self, row: &Row) -> State {
         let Some(value) = row.values.get(self.column).filter(|_| self.function != Function::Count) else {
             return State::Moments(1.0, 0.0, 0.0);

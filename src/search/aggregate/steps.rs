@@ -27,7 +27,6 @@ impl Order {
 }
 
 pub(in crate::search) enum Step {
-    /// Sets a column to the value of an expression.
     Apply(usize, Expression),
     Filter(Expression),
     Group(Grouping),

@@ -31,8 +31,7 @@ pub(in crate::search) struct Column {
     pub(in crate::search) vectors: Option<Box<Vectors>>,
     /// The total number of words in this TEXT field across all documents.
     pub(in crate::search) word_count: u64,
-    /// For a SORTABLE field, the first text value. It is prefixed with a marker byte to distinguish an empty text from
-    /// a missing one.
+    /// For a SORTABLE field, the first text value, after a marker byte that tells an empty text from a missing one.
     sort_keys: Lists<u8>,
     digests: Pages<Digest>,
     /// The correction that restores a document's first number exactly from its double. Takes no pages unless the field

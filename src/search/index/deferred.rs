@@ -1,5 +1,4 @@
-//! Deferred indexing work that most queries need not wait for: fields added by FT.ALTER, and slots that the shard does
-//! not own.
+//! Deferred indexing that most queries need not wait for: fields added by FT.ALTER, and slots the shard does not own.
 
 use std::sync::Arc;
 

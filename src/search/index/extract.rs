@@ -9,7 +9,6 @@ use crate::search::value::{self, parse_point};
 use crate::types::geo::score_of;
 use crate::types::json::Value;
 
-/// A document's values for one field.
 #[derive(Default)]
 pub(super) struct Extracted<'c> {
     pub(super) is_present: bool,

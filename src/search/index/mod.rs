@@ -68,7 +68,6 @@ pub(crate) struct Index {
     /// The weighted count of each document's most frequent word.
     pub(super) highest_frequencies: Lists<f64>,
     deferred: Deferred,
-    /// One column per schema field.
     pub(super) columns: Vec<Column>,
 }
 
@@ -208,7 +207,6 @@ impl Index {
         self.expiries.starting(|_| false).take_while(move |entry| entry.0 < now.0).map(|entry| self.key(entry.1))
     }
 
-    /// Returns the live documents in `slots`.
     pub(crate) fn documents_in(&self, slots: &SlotSet) -> RoaringBitmap {
         self.live
             .iter()
@@ -238,8 +236,8 @@ impl Index {
     ) -> Result<()> {
         let keys = Vec::from_iter(documents.iter().map(|&document| self.key(document)));
         source.read(&keys, fields, &mut |at, record| {
-            // Unlike other overwritten data, what the expiry sweep removes is not kept for running queries. So a
-            // changed expiry means that the query is outdated.
+            // Unlike overwritten data, data removed by the expiry sweep is not kept for running queries. So a changed
+            // expiry means that the query is outdated.
             let record = record.filter(|record| record.expires_at == self.documents[documents[at]].expires_at());
             visit(at, record.ok_or(SearchError::Outdated)?.content)
         })

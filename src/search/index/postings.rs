@@ -104,7 +104,6 @@ impl Postings {
         }
     }
 
-    /// Estimates the heap memory used.
     pub(in crate::search) fn bytes(&self) -> usize {
         const BITMAP_BYTES: usize = 192;
         match self {

@@ -61,8 +61,7 @@ impl Terms {
         self.stems.starting(move |entry| entry.0 < hash).take_while(move |entry| entry.0 == hash).map(|entry| entry.1)
     }
 
-    /// Returns a term's number, adding the term if it is new. A new term must be passed to the next call of
-    /// [`Self::set`].
+    /// Returns a term's number, adding the term if it is new. A new term must be passed to the next [`Self::set`].
     #[inline]
     pub(super) fn number_of(&mut self, term: &[u8]) -> u32 {
         self.find(term).unwrap_or_else(|| {

@@ -91,8 +91,7 @@ impl Scanner<'_> {
         if tag.is_empty() { self.error("expected a tag") } else { Ok(vec![tag]) }
     }
 
-    /// Parses a range bound. Returns its `ordinal`, and the amount by which to narrow the range: 1 if `(` makes the
-    /// bound exclusive, otherwise 0.
+    /// Returns a range bound's `ordinal`, and the amount by which to narrow the range: 1 after `(`, otherwise 0.
     pub(super) fn bound(&mut self) -> Result<(u64, u64)> {
         let (is_open, is_negated, before) = (self.accept("("), self.accept("-"), self.rest);
         self.accept("+");
@@ -112,7 +111,6 @@ impl Scanner<'_> {
         self.expect("]").map(|()| Node::Range(field, min.0 + min.1, max.0 - max.1))
     }
 
-    /// Parses a comparison operator and a number.
     pub(super) fn comparison(&mut self, field: usize) -> Result<Node> {
         let Some(operator) = ["==", "!=", "<=", ">=", "<", ">"].into_iter().find(|it| self.accept(it)) else {
             return self.error("expected `:` after the name of a field");

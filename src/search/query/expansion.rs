@@ -14,8 +14,7 @@ const CANDIDATES_MAX: u64 = 256;
 /// The maximum length of a pattern or fuzzy word. One comparison can cost this length times the term's length.
 const PATTERN_MAX_BYTES: usize = 1024;
 
-/// Callback that receives the name under which a term is scored, and the term's number. Terms found through the same
-/// stem share a name.
+/// Receives the name under which a term is scored, and the term's number. Terms found through one stem share a name.
 pub(super) type Found<'f> = dyn FnMut(&[u8], u32) -> Result<()> + 'f;
 
 /// A field's terms, and optionally the candidate documents. Terms that occur in no candidate may be skipped.

@@ -42,7 +42,7 @@ pub(super) struct Hit {
 }
 
 impl Matched<'_> {
-    /// Returns those of a document's hits that belong to this word.
+    /// Returns the document's hits that belong to this word.
     pub(super) fn own<'h>(&self, hits: &'h [Hit]) -> &'h [Hit] {
         let start = |of: usize| hits.partition_point(|hit| hit.expansion < of);
         &hits[start(self.expansions.start)..start(self.expansions.end)]
@@ -89,7 +89,6 @@ impl Proximity {
     }
 }
 
-/// The state of one query's evaluation on one index.
 pub(in crate::search) struct Matcher<'q> {
     pub(in crate::search) index: &'q Index,
     /// The documents to consider, or `None` for all.

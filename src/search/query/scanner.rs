@@ -48,7 +48,6 @@ impl<'q> Scanner<'q> {
         self.depth -= 1;
     }
 
-    /// Skips whitespace and returns the next byte.
     pub(in crate::search) fn peek(&mut self) -> Option<u8> {
         self.rest = self.rest.trim_ascii_start();
         self.rest.first().copied()

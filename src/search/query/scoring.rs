@@ -161,8 +161,7 @@ impl<'s> Scoring<'s> {
         }
     }
 
-    /// Returns the slop penalty: the Euclidean norm of the minimum distances between consecutive query words, at least
-    /// 1.
+    /// Returns the slop penalty, at least 1: the Euclidean norm of the least distances between consecutive query words.
     fn spread(&self, document: u32, hits: &[Hit]) -> f64 {
         let least = |pair: &[Vec<usize>]| {
             let around = |&at: &usize| {

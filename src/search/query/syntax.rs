@@ -5,19 +5,16 @@ use std::sync::Arc;
 use crate::search::vectors::nearest::Target;
 use crate::types::geo::Point;
 
-/// How a word or tag is matched.
 #[derive(Clone, Debug)]
 pub(in crate::search) enum Term {
     Exact(Vec<u8>),
     /// The word, and all words with the same stem.
     Stemmed(Vec<u8>),
-    /// A glob.
     Pattern(Vec<u8>),
     /// Words within the given Levenshtein distance.
     Fuzzy(Vec<u8>, usize),
 }
 
-/// Proximity constraints on the words of an intersection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::search) struct Proximity {
     /// The maximum number of intervening words.

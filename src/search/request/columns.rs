@@ -20,8 +20,7 @@ pub(super) enum Origin {
     Stored(Vec<u8>),
     /// Like `Stored`, converted to a number if possible.
     Number(Vec<u8>),
-    /// Like `Stored`, for sorting and arithmetic: a JSON number is a number, and only the first of several matches is
-    /// used.
+    /// Like `Stored`, for sorting and arithmetic: a JSON number is a number, and only the first match is used.
     Operand(Vec<u8>),
     /// Like `Operand`, but a long integer stays text. Used for GROUPBY and APPLY at feature level 7, which has no other
     /// way to preserve its digits.

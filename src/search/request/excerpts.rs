@@ -30,7 +30,6 @@ pub(super) struct Excerpts {
 type Word = (Range<usize>, bool);
 
 impl Excerpts {
-    /// Parses the arguments of HIGHLIGHT or SUMMARIZE.
     pub(super) fn parse(&mut self, word: &str, args: &mut Arguments<'_>, index: &Definition) -> Result<()> {
         const OPTIONS_MAX: usize = 256;
         const COUNTS: std::ops::RangeInclusive<usize> = 1..=u32::MAX as usize;

@@ -46,7 +46,6 @@ struct Layout {
     omits_content: bool,
 }
 
-/// The options specific to FT.SEARCH.
 #[derive(Default)]
 struct Page<'q> {
     layout: Layout,
@@ -147,7 +146,6 @@ impl Request {
         Ok(Self { query, keys, language, scorer, has_arrays, pipeline, layout, excerpts, hybrid, timeout, cursor })
     }
 
-    /// Returns whether scoring needs corpus statistics.
     pub(crate) fn needs_statistics(&self) -> bool {
         let has_scores = self.pipeline.columns.0.iter().any(|column| column.1 == Origin::Score);
         let scores_all = matches!(
@@ -184,7 +182,6 @@ impl Request {
         }
     }
 
-    /// Returns whether a FILTER step may drop some of the matches.
     pub(crate) fn has_filter(&self) -> bool {
         self.pipeline.steps.iter().any(|step| matches!(step, Step::Filter(_)))
     }

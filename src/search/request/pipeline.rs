@@ -26,7 +26,6 @@ const TEXT_MAX_BYTES: usize = 1 << 20;
 pub(super) enum Clause<'q> {
     /// `None` loads all fields.
     Load(Option<Arguments<'q>>),
-    /// An expression and the name of its result.
     Apply(&'q [u8], &'q [u8]),
     Filter(&'q [u8]),
     /// The properties to group by, and each reducer's function, arguments and name.
@@ -41,8 +40,7 @@ pub(super) fn limit(args: &mut Arguments<'_>) -> Result<Range<usize>> {
 }
 
 impl<'q> Clause<'q> {
-    /// Parses a step, or returns false if `word` does not start one. Adjacent SORTBY and LIMIT, in either order, form
-    /// one step.
+    /// Parses a step, or returns false if `word` starts none. Adjacent SORTBY and LIMIT, in either order, are one step.
     pub(super) fn accept(all: &mut Vec<Self>, word: &str, args: &mut Arguments<'q>) -> Result<bool> {
         let alias = |args: &mut Arguments<'q>| args.accept("AS").then(|| args.value("AS")).transpose();
         match (word, all.last_mut()) {
@@ -96,8 +94,7 @@ pub(super) struct Pipeline {
     pub(super) steps: Vec<Step>,
     /// The columns after the last GROUPBY, if there is one.
     pub(super) grouped: Option<Columns>,
-    /// Maps a reply column to the column that steps read instead of it. The flag selects the [`Origin::LongAsText`]
-    /// variant.
+    /// Maps a reply column to the column that steps read instead. The flag selects [`Origin::LongAsText`].
     pub(super) operands: VecMap<(usize, bool), usize>,
     /// The names listed in all LOAD steps. `*` means all fields.
     pub(super) loaded: BTreeSet<Vec<u8>>,
@@ -148,8 +145,7 @@ impl Pipeline {
             return grouped.find(name).map_or_else(|| not_loaded(name), Ok);
         }
         let is_indexed = |&at: &usize| match index.fields[at].kind {
-            // In Redis, JSON values and explicitly loaded values keep their case, so they cannot use the index's
-            // lower-cased sort key.
+            // JSON and explicitly loaded values keep their case in Redis, so the lower-cased sort key is unusable.
             Kind::Tag | Kind::Text => {
                 index.fields[at].has(Flag::Sortable)
                     && !index.is_json

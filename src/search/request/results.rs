@@ -84,8 +84,7 @@ impl Request {
         self.finish((total, rows), &[Step::Arrange(None, std::mem::replace(wanted, later))], budget)
     }
 
-    /// Merges one of the two rankings of FT.HYBRID. As in Redis, the scores are 0 if the text query consists only of
-    /// filters.
+    /// Merges one of the two rankings of FT.HYBRID. As in Redis, the scores are 0 if the text query has only filters.
     pub(crate) fn ranking(&self, parts: Vec<Part>, budget: &Budget) -> Result<Ranking> {
         let [Step::Arrange(Some(order), _)] = &self.pipeline.steps[..] else {
             unreachable!("`Hybrid` wrote the command")
@@ -165,7 +164,6 @@ impl Results {
         std::mem::take(&mut self.rows).pop_front().map(|row| row.key)
     }
 
-    /// Writes the reply of FT.HYBRID.
     pub(crate) fn write_fused(&self, took: Duration, reply: &mut Reply<'_>) {
         reply.map(4);
         reply.simple("total_results");

@@ -1,5 +1,4 @@
-//! The definition of an index. It is stored as its FT.CREATE command, so a command that parses today must also parse in
-//! all future versions.
+//! An index definition. It is stored as its FT.CREATE, so a command that parses today must parse in all later versions.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -143,8 +142,7 @@ impl Definition {
         self.fields.len()
     }
 
-    /// Returns the definition without the fields added after `version`, so that a request has the columns that its
-    /// sender expects.
+    /// Omits the fields added after `version`, so that a request has the columns that its sender expects.
     pub(crate) fn as_of(&self, version: usize) -> Cow<'_, Self> {
         let mut earlier = Cow::Borrowed(self);
         if version < self.version() {

@@ -1,5 +1,4 @@
-//! The reply of FT.INFO, and the conversion of such a reply back to an FT.CREATE. Client libraries read the reply by
-//! position.
+//! The reply of FT.INFO, which client libraries read by position, and its conversion back to an FT.CREATE.
 
 use super::definition::Definition;
 use super::field::{FLAGS, Field, KINDS, Kind};
@@ -25,12 +24,10 @@ const GC_STATS: [&str; 7] = [
 #[derive(Clone, Debug, Default, Encode, Decode)]
 pub(crate) struct Summary {
     pub(crate) documents: u64,
-    /// The number of documents with an expiry.
     pub(crate) expiring: u64,
     pub(crate) terms: u64,
     /// The number of (document, term) and (document, number) pairs.
     pub(crate) records: u64,
-    /// The total number of words in TEXT fields.
     pub(crate) words: u64,
     pub(crate) document_bytes: u64,
     pub(crate) key_table_bytes: u64,
@@ -132,8 +129,7 @@ fn attribute(field: &Field, protocol: Protocol) -> Item<'_> {
 }
 
 impl Definition {
-    /// Writes the reply of FT.INFO. `cursors` holds the number of open cursors on the node, their maximum, and the
-    /// number for this index.
+    /// Writes the reply of FT.INFO. `cursors` is the node's open cursors, their maximum, and the count for this index.
     pub(crate) fn describe(&self, summary: &Summary, cursors: [usize; 3], reply: &mut Reply<'_>) {
         let megabytes = |bytes: u64| Item::Number(bytes as f64 / f64::from(1 << 20));
         let mean = |sum: u64, count: u64| Item::Number(sum as f64 / count.max(1) as f64);
@@ -210,7 +206,7 @@ fn push_counted(command: &mut Vec<Vec<u8>>, name: impl Into<Vec<u8>>, words: Vec
     command.extend(words);
 }
 
-/// The entries of a field in Valkey's FT.INFO that are no part of its definition.
+/// The statistics that Valkey's FT.INFO lists among a field's options.
 const VALKEY_FIGURES: [&str; 4] = ["user_indexed_memory", "size", "capacity", "index"];
 
 /// Converts a field of Valkey's FT.INFO, which has nested lists and gives each flag a value.
@@ -239,8 +235,7 @@ fn in_redis_layout(field: &Value) -> Option<Vec<Vec<u8>>> {
     (head.len() >= 6).then(|| [head, options, flags].concat())
 }
 
-/// Reconstructs the FT.CREATE command from a RESP2 reply to FT.INFO. Unsupported options are kept, so that FT.CREATE
-/// rejects them by name.
+/// Rebuilds FT.CREATE from a RESP2 reply to FT.INFO. Keeps unsupported options, so that FT.CREATE rejects them by name.
 pub(crate) fn command_from_info(info: &Value) -> Option<Vec<Vec<u8>>> {
     let part = |name: &str| elements(info).chunks_exact(2).find(|pair| pair[0].text() == name).map(|pair| &pair[1]);
     let words = |list: &Value| Vec::from_iter(elements(list).iter().map(bytes));

@@ -66,7 +66,6 @@ fn shorten(bits: u32, dropped: u32) -> u32 {
     (bits + (1 << (dropped - 1)) - 1 + (bits >> dropped & 1)) >> dropped
 }
 
-/// A validated vector.
 #[derive(Clone, Debug, Default)]
 pub(in crate::search) struct Vector {
     pub(super) bytes: bytes::Bytes,
@@ -123,8 +122,7 @@ impl Space {
         Ok(())
     }
 
-    /// Encodes the elements of a JSON array as a vector. Returns `None` if one is not a number or does not fit an
-    /// integer type.
+    /// Encodes a JSON array as a vector. Returns `None` if an element is not a number or does not fit an integer type.
     pub(in crate::search) fn encode(&self, numbers: &mut dyn Iterator<Item = Option<f64>>) -> Option<Vec<u8>> {
         let mut bytes = Vec::with_capacity(self.vector_bytes());
         for number in numbers {

@@ -114,8 +114,7 @@ impl Vectors {
         chosen
     }
 
-    /// Returns a node's links, in which those to `doomed` nodes are replaced, where possible, by links to the neighbors
-    /// of these nodes.
+    /// Returns a node's links, with those to `doomed` nodes replaced by links to their neighbors where possible.
     fn repaired(&self, node: u32, layer: usize, doomed: &RoaringBitmap) -> Vec<u32> {
         let links = self.nodes[node].links(layer);
         let (lost, kept): (Vec<u32>, Vec<u32>) = links.iter().partition(|&&link| doomed.contains(link));
@@ -149,8 +148,7 @@ impl Vectors {
         self.relink_unreached(&sweep.reached);
     }
 
-    /// Chooses a new entry point, and queues for relinking the nodes without incoming or outgoing links in the lowest
-    /// layer.
+    /// Chooses a new entry point, and queues for relinking the nodes without in-links or out-links in the lowest layer.
     pub(super) fn relink_unreached(&mut self, reached: &RoaringBitmap) {
         let (nodes, all) = (&self.nodes, 0..self.nodes.end());
         let linked = all.clone().filter(|&node| nodes[node].layers() > 0);

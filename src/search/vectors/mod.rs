@@ -108,7 +108,6 @@ impl Vectors {
         self.by_content.len() - self.dead.len() as usize
     }
 
-    /// Returns the number of vectors waiting to be linked.
     pub(in crate::search) fn unlinked(&self) -> u64 {
         if self.options.has_graph { self.unlinked.len() } else { 0 }
     }

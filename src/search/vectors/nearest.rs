@@ -22,7 +22,6 @@ const PREFETCHED_LINES_MAX: usize = 32;
 /// the heap so that each can be freed on its own.
 const PREFETCHED_AHEAD: usize = 3;
 
-/// The parameters of a vector query.
 #[derive(Clone, Debug)]
 pub(in crate::search) struct Target {
     pub(in crate::search) vector: Vector,
@@ -158,8 +157,7 @@ impl Vectors {
         documents
     }
 
-    /// Repeats the graph search with more candidates until it has enough results. Returns `None` once a scan would be
-    /// cheaper.
+    /// Repeats the graph search with more candidates until it has enough results, or `None` once a scan is cheaper.
     fn walk_for(&self, target: &Target, filter: Option<&RoaringBitmap>, budget: &Budget) -> Option<Vec<Near>> {
         let matches = filter.map_or(usize::MAX, |filter| filter.len() as usize).min(self.len());
         let (is_range, mut steps_left) = (target.count == usize::MAX, matches);
