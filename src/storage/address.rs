@@ -18,8 +18,7 @@ impl<'a> Address<'a> {
         Self { touch, ..self }
     }
 
-    /// Like `new`, but reuses the slot in `known` if its slice has the same address and length as `key`, which is
-    /// common.
+    /// Like `new`, but reuses the slot in `known` if its slice has the same address and length as `key`, as is common.
     #[inline]
     pub fn with_known(db: Db, key: &'a [u8], known: Option<(&[u8], Slot)>) -> Self {
         match known {
@@ -28,8 +27,7 @@ impl<'a> Address<'a> {
         }
     }
 
-    /// Like `new`, but reuses the slot of `previous` if the key is equal. Consecutive commands often name the same key,
-    /// such as that of a queue.
+    /// Like `new`, but reuses the slot of `previous` if the key is equal, as in consecutive commands on a queue.
     #[inline]
     pub fn after(previous: Option<&Self>, db: Db, key: &'a [u8]) -> Self {
         match previous {

@@ -64,7 +64,6 @@ pub(super) fn each(settings: &EncodingSettings, check: impl Fn(&str, AnyEngine, 
     });
 }
 
-/// Returns all chunks of a snapshot.
 pub(super) fn snapshot(engine: &mut HashEngine) -> Vec<Vec<u8>> {
     let snapshot = engine.begin_snapshot();
     let mut next = Some(SlotCursor::default());

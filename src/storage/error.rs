@@ -49,8 +49,7 @@ impl StorageError {
         match self {
             Self::Corrupt { .. } => true,
             Self::Io(error) => is_damage(error),
-            // LMDB reads through a memory map, so its other I/O errors come from writes, for example on a nearly full
-            // disk.
+            // LMDB reads through a memory map, so its other I/O errors come from writes, as on a nearly full disk.
             Self::BTree(heed::Error::Io(error)) => error.kind() == io::ErrorKind::NotFound,
             // `Panic` is not damage: LMDB returns it for every call after an ill-timed full disk, although the file is
             // intact. A file with another format version is intact too.

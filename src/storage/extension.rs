@@ -12,19 +12,16 @@ pub(super) const NOTED_EDITS_MAX: usize = 32;
 /// The size assumed for a page in estimates.
 pub const NOMINAL_PAGE_BYTES: u64 = 512;
 
-/// Read access to the pages of a value.
 pub trait Pages {
     /// Passes the page to `found`, if it exists.
     fn read(&self, number: u32, found: &mut dyn FnMut(&[u8])) -> StorageResult<()>;
 }
 
-/// Write access to the pages of a value.
 pub trait PagesMut: Pages {
     /// Edits a page. A page that does not exist yet starts empty.
     fn edit(&mut self, number: u32, edit: &mut dyn FnMut(&mut Vec<u8>)) -> StorageResult<()>;
 }
 
-/// A read view of a stored value.
 pub trait ExtensionView: Pages {
     fn head(&self) -> &dyn AnyHead;
     fn page_count(&self) -> u64;
@@ -39,7 +36,6 @@ pub trait ExtensionView: Pages {
 /// Edits a value. Returns true if it changed the value; it must change nothing if it returns false.
 pub type EditExtension<'e> = dyn FnMut(&mut dyn AnyHead, &mut dyn PagesMut) -> bool + 'e;
 
-/// The part of [`Engine`](super::Engine) for extension types.
 pub trait ExtensionEngine {
     /// Returns the value at a key, or `WrongType` if the key holds another type.
     fn extension(
@@ -88,7 +84,7 @@ pub(super) fn push_head(out: &mut Vec<u8>, head: &dyn AnyHead) {
     push_sized(out, &head.encoded());
 }
 
-/// Reads what [`push_head`] wrote.
+/// Decodes the output of [`push_head`].
 pub(super) fn read_head(reader: &mut Reader<'_>) -> StorageResult<Head> {
     decode_head(ExtensionId(reader.u8()?), reader.sized()?)
 }
@@ -112,7 +108,6 @@ impl ExtensionObject {
         Self { head, pages: Vec::new() }
     }
 
-    /// Copies a stored value.
     pub(super) fn of(view: &dyn ExtensionView) -> StorageResult<Self> {
         let mut pages = Vec::new();
         view.for_each_page(&mut |number, page| {
@@ -141,7 +136,6 @@ impl ExtensionObject {
         }
     }
 
-    /// Reads what [`encode`](Self::encode) wrote.
     pub(super) fn decode(reader: &mut Reader<'_>) -> StorageResult<Self> {
         let mut object = Self::new(read_head(reader)?);
         for _ in 0..reader.varint()? {

@@ -17,7 +17,6 @@ pub struct ExpiringField {
 /// Called with the database, key and name of each expired field that is removed.
 pub type FieldRemoved<'r> = dyn FnMut(Db, &[u8], &[u8]) + 'r;
 
-/// The part of [`super::Engine`] for field expiry.
 pub trait FieldExpiryEngine {
     /// Like [`hash_set`](super::Engine::hash_set), but existing fields keep their expiries.
     fn hash_update(&mut self, at: Address<'_>, pairs: &[(&[u8], &[u8])], now: UnixMs) -> StorageResult<usize>;

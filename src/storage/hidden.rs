@@ -16,7 +16,6 @@ impl Hidden {
         Self((!slots.is_empty()).then(|| Arc::new(slots)))
     }
 
-    /// Returns `None` if no slot is hidden.
     #[inline]
     pub(super) fn slots(&self) -> Option<&SlotSet> {
         self.0.as_deref()

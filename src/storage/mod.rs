@@ -126,7 +126,6 @@ pub trait Engine:
     }
     /// Returns the number of keys in the database, including expired keys that have not been swept yet.
     fn len(&self, db: Db) -> u64;
-    /// Returns the number of keys in the database that have an expiry.
     fn expires(&self, db: Db) -> u64;
     /// Returns a random live key, or `None` if none is found. The work spent on expired keys is bounded.
     fn random_key(&self, db: Db, now: UnixMs, rng: &mut Rng) -> StorageResult<Option<Vec<u8>>>;
@@ -224,8 +223,7 @@ pub trait Engine:
         let _ = ranges;
         self.edit_string(at, now, edit)
     }
-    /// Like `edit_string`, for a list of patches. On every engine, the cost for a long string depends only on the
-    /// patched parts.
+    /// Like `edit_string`, for a list of patches. On every engine, a long string costs only its patched parts.
     #[doc(hidden)]
     fn write_string(&mut self, at: Address<'_>, now: UnixMs, patches: &[strings::Patch<'_>]) -> StorageResult<()> {
         let ranges: smallvec::SmallVec<[_; 4]> = patches.iter().map(|&(start, it)| start..start + it.len()).collect();
@@ -246,8 +244,7 @@ pub trait Engine:
 
     // ---- durability (no-ops in the hash engine) ----
 
-    /// Marks the end of log entry `index`. After a crash, the writes since the previous call are recovered either all
-    /// or not at all.
+    /// Marks the end of log entry `index`. A crash recovers all of the writes since the previous call, or none.
     fn commit(&mut self, index: u64) -> StorageResult<()>;
     /// Returns the index of the last log entry that the engine's files included when they were opened, or `None` for an
     /// engine without files. Replay must skip the writes of entries up to this index.

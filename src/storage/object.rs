@@ -5,13 +5,11 @@ use super::field_expiry::ExpiringField;
 use super::streams::StreamObject;
 use super::value::Kind;
 
-/// An engine-independent copy of a value, used to move values between engines, to serialise them and to compute
-/// digests.
+/// An engine-independent copy of a value, for moves between engines, serialization and digests.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Object {
     String(Vec<u8>),
-    /// Fields and values in the source engine's iteration order. A row engine that receives them reorders them by name
-    /// hash.
+    /// Fields and values in the source engine's iteration order. A receiving row engine reorders them by name hash.
     Hash(Vec<(Vec<u8>, Vec<u8>)>),
     /// Like `Hash`, but at least one field has an expiry.
     ExpiringHash(Vec<ExpiringField>),
@@ -45,8 +43,7 @@ impl Object {
         longest
     }
 
-    /// Returns a size estimate that does not depend on the engine: the lengths of all strings, plus a fixed overhead
-    /// for each.
+    /// Returns an engine-independent size estimate: the lengths of all strings, plus a fixed overhead for each.
     pub fn nominal_bytes(&self) -> usize {
         const BYTES_PER_STRING: usize = 16;
         let mut bytes = 0;

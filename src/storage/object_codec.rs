@@ -34,11 +34,9 @@ const KIND_EXPIRING_HASH: u8 = 9;
 /// Up to this many fields, duplicates are found by pairwise comparison instead of sorting.
 const PAIRWISE_MAX_FIELDS: usize = 16;
 
-/// Returns a corruption error that names `found` and the reader's offset.
 pub(crate) fn corrupt(reader: &Reader<'_>, found: impl std::fmt::Display) -> StorageError {
     StorageError::Corrupt { what: reader.what(), detail: format!("{found}, before byte {}", reader.offset()) }
 }
-/// Returns an error if a field occurs twice.
 pub(crate) fn reject_duplicates(reader: &Reader<'_>, fields: &[&[u8]]) -> StorageResult<()> {
     let unique = if fields.len() <= PAIRWISE_MAX_FIELDS {
         fields.iter().enumerate().all(|(index, field)| !fields[..index].contains(field))
@@ -99,8 +97,7 @@ impl Object {
         }
     }
 
-    /// Decodes what [`encode`](Self::encode) wrote. Returns [`StorageError::Corrupt`] unless the bytes are exactly one
-    /// object.
+    /// Fails with [`StorageError::Corrupt`] unless the bytes are exactly one [encoded](Self::encode) object.
     pub fn decode(bytes: &[u8]) -> StorageResult<Self> {
         let mut reader = Reader::new(bytes, "object");
         let version = reader.u8()?;
@@ -133,8 +130,7 @@ fn encode_runs(out: &mut Vec<u8>, kind: u8, runs: &[Vec<u8>]) {
     runs.iter().for_each(|run| push_sized(out, run));
 }
 
-/// Reads an item count. Rejects zero, and a count that cannot fit in the remaining input at `item_bytes` or more per
-/// item.
+/// Reads an item count. Rejects zero, and a count that the remaining input cannot hold at `item_bytes` per item.
 fn decode_count(reader: &mut Reader<'_>, item_bytes: usize) -> StorageResult<usize> {
     let count = reader.varint()?;
     if count == 0 || count > (reader.remaining() / item_bytes) as u64 {

@@ -103,8 +103,7 @@ impl Placement {
         }
     }
 
-    /// Records that all keys below `position` have moved. Returns true if that completes the change, and then drops the
-    /// old list.
+    /// Records that all keys below `position` have moved. If that ends the change, drops the old list and returns true.
     pub(super) fn reach(&mut self, position: Position) -> bool {
         let Some(change) = self.change.as_mut() else { return false };
         change.reached = change.reached.max(position);

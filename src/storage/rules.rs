@@ -94,7 +94,6 @@ pub struct KeyspaceRule {
     pub memory: KeyspaceLimit,
 }
 
-/// A list of keyspace rules, and the default engine for keys that match none.
 #[derive(Clone, Debug)]
 pub struct KeyspaceRules {
     default: EngineKind,

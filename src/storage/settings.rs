@@ -4,20 +4,16 @@
 /// `hash_max_listpack_entries`, which is 512 in Redis and in `settings/table.rs`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EncodingSettings {
-    /// Maximum number of fields in a listpack hash.
     pub hash_max_listpack_entries: usize,
     /// Maximum bytes of a field or value in a listpack hash.
     pub hash_max_listpack_value: usize,
     /// If positive, the maximum number of elements in a list node. If negative, a node's size limit: from -1 (4 KiB) to
     /// -5 (64 KiB), doubling at each step.
     pub list_max_listpack_size: i64,
-    /// Maximum number of members in an intset.
     pub set_max_intset_entries: usize,
-    /// Maximum number of members in a listpack set.
     pub set_max_listpack_entries: usize,
     /// Maximum bytes of a member in a listpack set.
     pub set_max_listpack_value: usize,
-    /// Maximum number of members in a listpack sorted set.
     pub zset_max_listpack_entries: usize,
     /// Maximum bytes of a member in a listpack sorted set.
     pub zset_max_listpack_value: usize,
@@ -86,7 +82,6 @@ impl EncodingSettings {
 }
 
 impl EncodingSettings {
-    /// Returns the name and value of every setting.
     pub(crate) fn all(&self) -> [(&'static str, i64); 13] {
         let number = |value: usize| i64::try_from(value).unwrap_or(i64::MAX);
         [
@@ -106,7 +101,6 @@ impl EncodingSettings {
         ]
     }
 
-    /// Returns the name and value of each setting that differs from its default.
     pub fn changed(&self) -> impl Iterator<Item = (&'static str, i64)> {
         let pairs = self.all().into_iter().zip(Self::DEFAULT.all());
         pairs.filter(|(own, default)| own != default).map(|(own, _)| own)

@@ -33,8 +33,8 @@ pub struct SlotDigest {
 }
 
 impl SlotDigest {
-    /// Takes a view of those of `slots` that the shard owns, without copying their keys. The digest covers the keys
-    /// that are live at `now`. Must be called between log entries.
+    /// Takes a view of the owned slots among `slots`, without copying their keys. The digest covers the keys that are
+    /// live at `now`. Must be called between log entries.
     pub fn begin(store: &mut Store, slots: &SlotSet, now: UnixMs) -> StorageResult<Self> {
         let slots = slots.intersection(store.owned());
         Ok(Self {

@@ -56,7 +56,6 @@ pub struct Store {
     ahead: [bool; 3],
     /// The highest log index that any engine's files included when they were opened.
     ahead_until: u64,
-    /// The term of the entry that is being applied.
     term: u64,
     /// Whether an engine was borrowed mutably since the current command began.
     is_changing: bool,
@@ -87,7 +86,6 @@ impl Store {
         }
     }
 
-    /// Returns and clears the keys accessed in a scratch store.
     pub fn take_asked(&mut self) -> AccessedKeys {
         self.asked.as_mut().map(|asked| std::mem::take(asked.get_mut())).unwrap_or_default()
     }
@@ -257,7 +255,6 @@ impl Store {
         self.engines().any(|(_, engine)| engine.has_due(now))
     }
 
-    /// Returns whether [`Self::sweep`] may have rows to remove.
     pub fn has_garbage(&self) -> bool {
         self.lsm.iter().chain(&self.btree).any(RowEngine::has_garbage)
     }
@@ -381,7 +378,6 @@ impl Store {
         keys.fold((0, 0), |all, one| (all.0 + one.0, all.1 + one.1))
     }
 
-    /// Iterates over the open engines.
     pub fn engines(&self) -> impl Iterator<Item = (EngineKind, &dyn Engine)> {
         EngineKind::ALL.into_iter().filter_map(|kind| Some((kind, self.engine_of_kind(kind)?)))
     }

@@ -30,7 +30,6 @@ pub use trim::{Threshold, Trim};
 use super::{Address, StorageResult};
 use crate::types::{StreamId, UnixMs};
 
-/// The length and counters of a stream.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StreamHead {
     pub len: u64,
@@ -46,7 +45,6 @@ pub struct StreamHead {
     pub nodes: u64,
 }
 
-/// The ID range and size of a node of entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NodeMark {
     /// ID of the first entry added to the node, which may since have been removed.
@@ -69,14 +67,12 @@ pub struct GroupId(pub u64);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ConsumerId(pub u64);
 
-/// The position and counters of a consumer group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GroupHead {
     /// ID of the last delivered entry.
     pub last: StreamId,
     /// Number of entries read up to `last`, if known.
     pub entries_read: Option<u64>,
-    /// Number of pending entries.
     pub pending: u64,
     pub consumers: u64,
     /// Number of pending entries that XNACK has released.
@@ -85,14 +81,12 @@ pub struct GroupHead {
     pub next_turn: u64,
 }
 
-/// The activity times and pending count of a consumer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ConsumerHead {
     /// Time of the last attempt to read or claim.
     pub seen_at: UnixMs,
     /// Time of the last successful read or claim.
     pub active_at: Option<UnixMs>,
-    /// Number of entries pending for this consumer.
     pub pending: u64,
 }
 
@@ -136,7 +130,6 @@ pub type VisitPending<'v> = dyn FnMut(StreamId, &Pending) -> bool + 'v;
 /// Called with a key of the producer table; returns whether to continue.
 pub type VisitKey<'v> = dyn FnMut(&[u8]) -> StorageResult<bool> + 'v;
 
-/// Read access to one stream.
 pub trait StreamView {
     fn head(&self) -> StreamHead;
     fn contains(&self, id: StreamId) -> StorageResult<bool>;
@@ -156,7 +149,6 @@ pub trait StreamView {
     fn pending_entry(&self, group: GroupId, id: StreamId) -> StorageResult<Option<Pending>>;
     /// Visits the pending entries of a range in ID order.
     fn pending(&self, owner: Owner, range: IdRange, visit: &mut VisitPending<'_>) -> StorageResult<()>;
-    /// Returns the smallest and largest pending ID of a group.
     fn pending_bounds(&self, group: GroupId) -> StorageResult<Option<(StreamId, StreamId)>>;
     /// Visits a group's pending entries: first the released ones by turn, then the others by delivery time and ID. Has
     /// to sort all of them first, unless [`StreamEdit::index_pending`] was called.
@@ -180,8 +172,7 @@ pub trait StreamEdit: StreamView {
     fn remove(&mut self, id: StreamId) -> StorageResult<bool>;
     /// Removes entries from the front and returns how many.
     fn trim(&mut self, trim: &Trim) -> StorageResult<u64>;
-    /// Sets the last ID and the counters. The length and first ID stay unchanged, even if they contradict the new
-    /// values.
+    /// Sets the last ID and the counters. The length and first ID stay unchanged, even if they contradict these.
     fn set_counters(&mut self, last: StreamId, added: u64, max_deleted: StreamId) -> StorageResult<()>;
     /// Creates a group. The name must be unused.
     fn create_group(&mut self, name: &[u8], last: StreamId, entries_read: Option<u64>) -> StorageResult<GroupId>;
@@ -203,7 +194,6 @@ pub trait StreamEdit: StreamView {
     fn remove_consumer(&mut self, group: GroupId, consumer: ConsumerId, name: &[u8]) -> StorageResult<u64>;
     /// Adds or replaces the pending entry for `id`, which may have belonged to another consumer.
     fn put_pending(&mut self, group: GroupId, id: StreamId, pending: Pending) -> StorageResult<()>;
-    /// Removes a pending entry. Returns whether it existed.
     fn remove_pending(&mut self, group: GroupId, id: StreamId) -> StorageResult<bool>;
     /// Starts maintaining an index for [`StreamView::pending_by_rank`]. Needs feature level 5. The index changes no
     /// result, and a copy of the stream may lack it.
@@ -219,7 +209,6 @@ pub trait StreamEdit: StreamView {
 /// error, it must not have changed anything.
 pub type EditStream<'e> = dyn FnMut(&mut dyn StreamEdit) -> StorageResult<bool> + 'e;
 
-/// The part of [`super::Engine`] for streams.
 pub trait StreamEngine {
     /// Returns a read view of the stream at a key, or `WrongType` if the key holds another kind.
     fn stream(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<Box<dyn StreamView + '_>>>;

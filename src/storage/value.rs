@@ -13,7 +13,6 @@ pub struct KeyMeta {
     pub expires_at: Option<UnixMs>,
 }
 
-/// The effect of a write on the key's expiry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expiry {
     Clear,
@@ -55,7 +54,6 @@ pub struct EngineUsage {
     pub compression_saved_bytes: u64,
 }
 
-/// The number and size of the keys in one slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SlotUsage {
     pub keys: u64,

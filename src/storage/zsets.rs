@@ -110,7 +110,6 @@ impl ScoreRule {
     }
 }
 
-/// The result of a ZADD.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct ZaddOutcome {
     /// Number of new members.
@@ -124,8 +123,7 @@ pub struct ZaddOutcome {
 }
 
 impl ZaddOutcome {
-    /// Records the verdict for a member whose current score is `old`. Returns the score to store, or `None` if nothing
-    /// changes.
+    /// Records the verdict for a member whose score is `old`. Returns the score to store, or `None` if unchanged.
     pub(super) fn note(&mut self, old: Option<f64>, verdict: Verdict) -> Option<f64> {
         self.score = None;
         match (verdict, old) {

@@ -52,8 +52,7 @@ impl<R: BufRead> CommandReader<R> {
         self.offset
     }
 
-    /// Returns the next command, or all commands between the next MULTI and its EXEC. Returns `None` at the end of the
-    /// file.
+    /// Returns the next command, or all commands between the next MULTI and its EXEC; `None` at the end of the file.
     pub fn next_unit(&mut self) -> Result<Option<Vec<Command>>, AofError> {
         let mut transaction: Option<Vec<Command>> = None;
         self.unit_offset = self.offset;
@@ -116,8 +115,7 @@ impl<R: BufRead> CommandReader<R> {
         Ok(())
     }
 
-    /// Parses the number after `sign` in the current line. Returns `None` if the line starts otherwise or has no valid
-    /// number.
+    /// Parses the number after `sign` in the current line. Returns `None` for another first byte or an invalid number.
     fn number(&self, sign: u8) -> Result<Option<i64>, AofError> {
         match &self.line[..] {
             [first, ..] if *first != sign => Ok(None),

@@ -24,8 +24,7 @@ pub fn marks_base(name: &[u8], value: &[u8]) -> bool {
     name == b"aof-base" && value != b"0"
 }
 
-/// Returns whether an auxiliary field marks an RDB file as an AOF base, or as the preamble of a single-file AOF (Redis
-/// 4 to 6).
+/// Returns whether an auxiliary field marks an RDB file as an AOF base, or a single-file AOF's preamble (Redis 4 to 6).
 pub fn marks_start(name: &[u8], value: &[u8]) -> bool {
     marks_base(name, value) || (name == b"aof-preamble" && value != b"0")
 }

@@ -26,7 +26,6 @@ impl<'a> HashRead<'a> {
         }
     }
 
-    /// Always false: empty hashes do not exist.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -39,7 +38,6 @@ impl<'a> HashRead<'a> {
         }
     }
 
-    /// Number of fields that have not expired.
     pub fn live_len(&self) -> StorageResult<u64> {
         match self {
             Self::Native(hash) => Ok(hash.live_len()),
@@ -62,7 +60,6 @@ impl<'a> HashRead<'a> {
         }
     }
 
-    /// Returns whether an expired field has yet to be removed.
     pub fn has_due_fields(&self) -> bool {
         match self {
             Self::Native(hash) => hash.has_due_fields(),
@@ -124,8 +121,7 @@ impl<'a> HashRead<'a> {
         }
     }
 
-    /// Runs one step of `HSCAN`, with the guarantees of [`crate::storage::Engine::scan`]. A compact hash is returned in
-    /// a single step.
+    /// One step of `HSCAN`, with the guarantees of [`crate::storage::Engine::scan`]. A compact hash takes one step.
     pub fn scan(&self, cursor: ScanCursor, count: usize, visit: &mut VisitField<'_>) -> StorageResult<ScanCursor> {
         match self {
             Self::Native(hash) => Ok(hash.scan(cursor, count, visit)),

@@ -22,15 +22,11 @@ impl<'a> ListRead<'a> {
         }
     }
 
-    /// Always false: empty lists do not exist.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Returns the element at `index`, or `None` if it is out of range.
-    ///
-    /// # Errors
-    /// If the engine's files cannot be read.
+    /// Returns `None` if `index` is out of range.
     pub fn get(&self, index: u64) -> StorageResult<Option<Cow<'a, [u8]>>> {
         match self {
             Self::Native(list) => Ok(list.get(index).map(Cow::Borrowed)),
@@ -38,11 +34,7 @@ impl<'a> ListRead<'a> {
         }
     }
 
-    /// Visits the elements from index `from` towards the tail, or towards the head if `reverse`, until `visit` returns
-    /// false.
-    ///
-    /// # Errors
-    /// If the engine's files cannot be read.
+    /// Visits the elements from index `from` on, towards the head if `reverse`, until `visit` returns false.
     pub fn walk(&self, from: u64, reverse: bool, visit: &mut VisitElement<'_>) -> StorageResult<()> {
         match self {
             Self::Native(list) => {
@@ -63,10 +55,8 @@ impl<'a> ListRead<'a> {
     }
 }
 
-/// The list operations of [`crate::storage::Engine`]. All except `put_list` fail with `WrongType` if the key holds
-/// another type.
+/// All operations except `put_list` fail with `WrongType` if the key holds another type.
 pub trait ListEngine {
-    /// Copies the whole list at a key.
     fn list_object(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<Object>> {
         self.list(at, now)?.map(|list| list.to_object()).transpose()
     }
@@ -90,7 +80,6 @@ pub trait ListEngine {
     fn list_insert(&mut self, at: Address<'_>, index: u64, element: &[u8], now: UnixMs) -> StorageResult<()>;
     /// Replaces the element at `index`, which must exist.
     fn list_set(&mut self, at: Address<'_>, index: u64, element: &[u8], now: UnixMs) -> StorageResult<()>;
-    /// Removes ranges of elements, and the key if the list becomes empty. The ranges must be sorted, disjoint,
-    /// non-empty and in bounds.
+    /// Removes sorted, disjoint, non-empty, in-bounds ranges of elements, and the key if the list becomes empty.
     fn list_remove(&mut self, at: Address<'_>, ranges: &[Range<u64>], now: UnixMs) -> StorageResult<()>;
 }

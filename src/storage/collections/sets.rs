@@ -7,7 +7,6 @@ use crate::storage::{Address, Object, ScanCursor, StorageResult};
 use crate::types::UnixMs;
 use crate::types::rng::Rng;
 
-/// The set operations of [`crate::storage::Engine`].
 pub trait SetEngine {
     /// Returns a view of the set at a key, or `WrongType` if it holds another type.
     fn members(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<SetRead<'_>>>;
@@ -26,7 +25,6 @@ pub trait SetEngine {
     ) -> StorageResult<bool> {
         pop_random_by_name(self, at, rng, now, popped)
     }
-    /// Copies the whole set at a key.
     fn set_object(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<Object>> {
         let Some(set) = self.members(at, now)? else { return Ok(None) };
         let mut members = Vec::with_capacity(usize::try_from(set.len()).expect("counts fit the address space"));
@@ -66,8 +64,7 @@ pub(in crate::storage) fn pop_random_by_name(
 }
 
 impl SetRead<'_> {
-    /// Orders the members of a set that will replace this one, so that a running scan still visits the members that
-    /// both have.
+    /// Orders the members of a set that will replace this one, so that a running scan still visits the common members.
     pub fn arrange(&self, members: &mut [Vec<u8>]) {
         if let Self::Native(set) = self {
             members.sort_by_cached_key(|member| set.place(member).unwrap_or(usize::MAX));
@@ -88,7 +85,6 @@ impl SetRead<'_> {
         }
     }
 
-    /// Always false: empty sets do not exist.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }

@@ -9,11 +9,9 @@ use crate::storage::{Address, Object, ScanCursor, StorageResult};
 use crate::types::UnixMs;
 use crate::types::rng::Rng;
 
-/// The sorted set operations of [`crate::storage::Engine`].
 pub trait ZsetEngine {
     /// Returns a view of the sorted set at a key, or `WrongType` if it holds another type.
     fn zset(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<ZsetRead<'_>>>;
-    /// Copies the whole sorted set at a key.
     fn zset_object(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<Object>> {
         let Some(zset) = self.zset(at, now)? else { return Ok(None) };
         let mut members = Vec::with_capacity(zset.len() as usize);
@@ -23,8 +21,7 @@ pub trait ZsetEngine {
         })?;
         Ok(Some(Object::Zset(members)))
     }
-    /// Adds or updates the members in order, as `rule` allows. Creates the key with its first member. No score may be
-    /// NaN.
+    /// Adds or updates the members in order, as `rule` allows, creating the key if needed. No score may be NaN.
     fn zset_add(
         &mut self,
         at: Address<'_>,
@@ -67,7 +64,6 @@ impl ZsetRead<'_> {
         }
     }
 
-    /// Always false: empty sorted sets do not exist.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -123,8 +119,7 @@ impl ZsetRead<'_> {
         }
     }
 
-    /// Runs one step of `ZSCAN`, with the guarantees of [`crate::storage::Engine::scan`]. A compact set is returned in
-    /// a single step.
+    /// One step of `ZSCAN`, with the guarantees of [`crate::storage::Engine::scan`]. A compact set takes one step.
     pub fn scan(&self, cursor: ScanCursor, count: usize, visit: &mut VisitMember<'_>) -> StorageResult<ScanCursor> {
         match self {
             Self::Native(zset) => Ok(zset.scan(cursor, count, visit)),

@@ -29,7 +29,7 @@ const TICKS_PER_SECOND: u64 = 16;
 /// The initial access counter of a key, as in Redis. The counters of unused keys decay below it.
 const FIRST_COUNT: u32 = 5;
 
-/// What the low 8 bits of an access clock (its detail) hold.
+/// The meaning of an access clock's detail, its low 8 bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tracking {
     /// A constant, so that reads write to a key's memory at most once a second.
@@ -49,8 +49,7 @@ thread_local! {
     static IS_IGNORING: Cell<bool> = const { Cell::new(false) };
 }
 
-/// While this guard lives, accesses on the current thread update no clock (`CLIENT NO-TOUCH`). Do not hold it across an
-/// await.
+/// While this guard lives, the current thread updates no clock (`CLIENT NO-TOUCH`). Do not hold it across an await.
 pub struct IgnoredAccesses(());
 
 impl IgnoredAccesses {
@@ -157,8 +156,7 @@ fn decayed(clock: u32, seconds: u32, decay_minutes: u32) -> u32 {
 
 #[inline(never)]
 fn counted(clock: u32, now: u32, log_factor: u32, decay_minutes: u32) -> u32 {
-    // Measure from the start of the last access's minute. Otherwise accesses less than a minute apart would prevent all
-    // decay.
+    // Measure from the start of the last access's minute, or accesses under a minute apart would prevent all decay.
     let count = decayed(clock, (clock >> DETAIL_BITS) % 60 + idle_seconds(clock, now), decay_minutes);
     let odds = u64::from(count.saturating_sub(FIRST_COUNT)) * u64::from(log_factor) + 1;
     let grows = Rng::new(DRAWS.replace(DRAWS.get().wrapping_add(1))).below(odds) == 0;

@@ -23,7 +23,6 @@ use super::sharing::{self, Keep};
 use super::{cpu, slab};
 use crate::types::compaction::Compaction;
 
-/// Offset of the length.
 const LENGTH_AT: usize = size_of::<AtomicU32>();
 /// Offset of the bytes in a short blob, and of `owners` in a shareable blob.
 const SHORT_HEADER_BYTES: usize = LENGTH_AT + size_of::<u16>();
@@ -64,7 +63,6 @@ const fn whole_bytes(length: usize) -> usize {
     }
 }
 
-/// Splits an address into the two fields of a [`Blob`].
 #[inline]
 fn split_address(memory: NonNull<u8>) -> (u32, u16) {
     // Linux returns addresses above 48 bits only on request, and jemalloc does not request them.
@@ -111,8 +109,7 @@ impl Blob {
         unsafe { NonNull::new_unchecked(ptr::with_exposed_provenance_mut(self.address())) }
     }
 
-    /// Overwrites the bytes in place with `parts`. Returns `false`, changing nothing, if the length differs or a clone
-    /// shares the memory.
+    /// Overwrites the bytes in place. Returns `false`, changing nothing, if the length differs or a clone shares them.
     pub(super) fn overwrite(&mut self, parts: &[&[u8]]) -> bool {
         if parts.iter().map(|part| part.len()).sum::<usize>() != self.len() {
             return false;
@@ -190,7 +187,6 @@ impl Blob {
         slab::taken_bytes(whole_bytes(self.len()))
     }
 
-    /// Returns the access clock (see `access`).
     pub(super) fn clock(&self) -> u32 {
         self.clock_cell().load(Ordering::Relaxed)
     }

@@ -15,7 +15,6 @@ use crate::types::{Db, SLOT_COUNT, Slot};
 
 /// Number of slots that share one word of the database's occupancy bitmap and one key count.
 pub(super) const GROUP: usize = 64;
-/// Number of slot groups.
 pub(super) const GROUPS: usize = SLOT_COUNT as usize / GROUP;
 
 /// Source of process-wide unique census IDs.
@@ -64,7 +63,6 @@ pub(super) struct Counts {
     pub(super) by_group: Vec<u32>,
 }
 
-/// The counts of one database.
 pub(super) struct Census {
     prefixes: Prefixes,
     pub(super) classes: Vec<Counts>,
@@ -132,7 +130,6 @@ impl Census {
         counts.by_group[usize::from(slot.0) / GROUP] += 1;
     }
 
-    /// Reverses [`Self::add`].
     #[inline]
     pub(super) fn remove(&mut self, slot: Slot, key: &[u8], expires: bool, bytes: usize) {
         let class @ 1.. = self.class_of(key, expires) else { return };
@@ -142,7 +139,6 @@ impl Census {
         counts.by_group[usize::from(slot.0) / GROUP] -= 1;
     }
 
-    /// Records that a value has changed its size.
     #[inline]
     pub(super) fn resize(&mut self, class: usize, bytes_before: usize, bytes_after: usize) {
         if class != 0 {

@@ -53,7 +53,6 @@ enum Change {
 
 /// The changes inside a database's large values since the savepoint began. Nothing is recorded without a savepoint.
 pub(super) struct Changes {
-    /// Whether a savepoint is open.
     pub(super) is_open: bool,
     list: Vec<Change>,
     /// Addresses of heads that were allocated since the savepoint began. Their edits need no record, because an earlier
@@ -109,7 +108,6 @@ impl Changes {
         self.note(|| hash.is_small().then_some(Change::Small));
     }
 
-    /// See [`LargeHash::set`].
     pub(super) fn set_field(
         &mut self,
         hash: &mut LargeHash,
@@ -123,7 +121,6 @@ impl Changes {
         hash.set(field, value, expiry, now)
     }
 
-    /// See [`LargeHash::set_expiry`].
     pub(super) fn set_field_expiry(
         &mut self,
         hash: &mut LargeHash,
@@ -135,20 +132,17 @@ impl Changes {
         hash.set_expiry(field, expires_at, now)
     }
 
-    /// See [`LargeHash::remove`].
     pub(super) fn remove_field(&mut self, hash: &mut LargeHash, field: &[u8], now: UnixMs) -> bool {
         self.note(|| find(hash.table(), field).map(|at| Change::Removed(at, hash.records()[at].clone())));
         hash.remove(field, now)
     }
 
-    /// See [`LargeSet::add`].
     pub(super) fn add_member(&mut self, set: &mut LargeSet, member: &[u8]) -> bool {
         let is_new = set.add(member);
         self.note(|| is_new.then_some(Change::Added));
         is_new
     }
 
-    /// See [`LargeSet::remove`].
     pub(super) fn remove_member(&mut self, set: &mut LargeSet, member: &[u8]) -> bool {
         self.note(|| find(set.table(), member).map(|at| Change::Removed(at, set.records()[at].clone())));
         set.remove(member)
@@ -161,7 +155,6 @@ impl Changes {
         self.note(|| Some(Change::Removed(position, blob)));
     }
 
-    /// See [`LargeZset::add`].
     pub(super) fn add_scored(
         &mut self,
         zset: &mut LargeZset,
@@ -181,7 +174,6 @@ impl Changes {
         }
     }
 
-    /// See [`LargeZset::remove`].
     pub(super) fn remove_scored(&mut self, zset: &mut LargeZset, member: &[u8]) -> bool {
         self.note(|| find(zset.table(), member).map(|at| Change::removed_from(zset, at)));
         zset.remove(member)

@@ -73,7 +73,6 @@ pub(super) fn is_unfinished(chunk: &[u8]) -> bool {
     Position::read(&mut Reader::new(chunk, "snapshot chunk")).is_ok_and(Position::is_unfinished)
 }
 
-/// Writes slots into chunks.
 #[derive(Default)]
 pub(super) struct ChunkWriter {
     full: Vec<Piece>,
@@ -116,8 +115,7 @@ impl ChunkWriter {
         }
         if is_part || self.open.len() >= CHUNK_FULL_BYTES {
             self.close();
-            // More keys are likely to follow. Reserve extra capacity for the record that fills the chunk, to avoid
-            // reallocation.
+            // More keys are likely to follow. Reserve extra room, so the record that fills the chunk fits too.
             self.open.reserve_exact(CHUNK_FULL_BYTES + CHUNK_FULL_BYTES / 4);
         }
         written
@@ -143,11 +141,8 @@ impl ChunkWriter {
     }
 }
 
-/// Adds the keys of a chunk to `databases`, in order.
-///
-/// # Errors
-/// `Corrupt` if the chunk is malformed, or contains a key that already exists or that `admits` rejects. The keys before
-/// the error stay loaded.
+/// Adds the keys of a chunk to `databases`, in order. Fails with `Corrupt` if the chunk is malformed, or contains a key
+/// that already exists or that `admits` rejects. The keys before the error stay loaded.
 pub(super) fn load(
     chunk: &[u8],
     clock: u32,

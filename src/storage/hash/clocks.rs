@@ -50,9 +50,6 @@ impl HashEngine {
     }
 
     /// Applies a chunk of clocks to the keys in `slots`, whether hidden or not.
-    ///
-    /// # Errors
-    /// If the chunk is truncated.
     pub fn load_clocks(&self, slots: &SlotSet, chunk: &[u8]) -> StorageResult<()> {
         let mut reader = Reader::new(chunk, "access clocks");
         while reader.remaining() > 0 {

@@ -11,7 +11,6 @@ use crate::codec::{Reader, push_sized, push_varint, read_varint, varint_bytes};
 use crate::storage::StorageResult;
 use crate::storage::object_codec::{corrupt, reject_duplicates};
 
-/// A field and its value.
 pub(super) type Pair<'a> = (&'a [u8], &'a [u8]);
 
 pub(super) fn len(compact: &[u8]) -> usize {
@@ -47,7 +46,6 @@ pub(super) fn get<'a>(compact: &'a [u8], field: &[u8]) -> Option<&'a [u8]> {
     iter(compact).find(|(name, _)| *name == field).map(|(_, value)| value)
 }
 
-/// Resets `out` to an empty compact hash.
 pub(super) fn clear(out: &mut Vec<u8>) {
     out.clear();
     out.push(0);
@@ -96,7 +94,6 @@ fn set_len(compact: &mut Vec<u8>, count: usize) {
     compact.splice(..used, encoded);
 }
 
-/// The byte offsets of a field.
 struct Place {
     start: usize,
     /// Offset of the value's length prefix.

@@ -73,7 +73,6 @@ pub(super) fn score(compact: &[u8], member: &[u8]) -> Option<f64> {
     iter(compact).find(|(_, other)| *other == member).map(|(score, _)| score)
 }
 
-/// Resets `out` to an empty compact sorted set.
 pub(super) fn clear(out: &mut Vec<u8>) {
     out.clear();
     out.push(0);

@@ -4,7 +4,6 @@
 //! immediately.
 
 const LINE_BYTES: usize = 64;
-/// Tags that [`matching_tags`] compares in parallel.
 pub(super) const TAGS_AT_ONCE: usize = 16;
 
 /// Prefetches the cache line of an address, which need not be valid.

@@ -27,7 +27,6 @@ const SLOTS: usize = SLOT_COUNT as usize;
 /// Number of samples after which [`Database::random`] falls back to scanning for a live key.
 const RANDOM_TRIES: usize = 100;
 
-/// A value that is about to be stored.
 pub(super) enum NewValue<'a> {
     /// Stored in the key's record.
     Inline(Payload<'a>),
@@ -39,7 +38,6 @@ pub(super) struct Database {
     slots: SlotMap<SlotTable>,
     /// A bit for each slot that has keys.
     occupied: [u64; GROUPS],
-    /// Number of keys in each group of slots.
     group_keys: [u32; GROUPS],
     keys: u64,
     with_expiry: u64,
@@ -80,12 +78,10 @@ impl Database {
         self.keys
     }
 
-    /// Number of visible keys.
     pub(super) fn visible_len(&self) -> u64 {
         self.keys - self.keys_in(self.hidden.iter())
     }
 
-    /// Number of keys in some slots.
     pub(super) fn keys_in(&self, slots: impl Iterator<Item = Slot>) -> u64 {
         slots.filter_map(|slot| self.slot(slot)).map(|table| table.table.len() as u64).sum()
     }
@@ -100,7 +96,6 @@ impl Database {
         self.hidden.contains(slot)
     }
 
-    /// Returns the approximate memory use in bytes.
     pub(super) fn bytes(&self) -> usize {
         let due = self.expiries.bytes() + self.field_expiries.bytes();
         size_of::<Self>() + self.slots.index_bytes() + self.bytes + due
@@ -134,7 +129,6 @@ impl Database {
         self.field_expiries.first(&self.hidden, last)
     }
 
-    /// Returns a slot's table, or `None` if it has none.
     #[inline]
     pub(super) fn slot(&self, slot: Slot) -> Option<&SlotTable> {
         self.slots.get(slot)
@@ -173,13 +167,11 @@ impl Database {
         })
     }
 
-    /// Returns the position of a key in its slot.
     #[inline]
     pub(super) fn find(&self, slot: Slot, hash: u64, key: &[u8]) -> Option<usize> {
         self.slot(slot)?.table.find(hash, key)
     }
 
-    /// Returns the position and the record of a key.
     #[inline]
     pub(super) fn find_record(&self, slot: Slot, hash: u64, key: &[u8]) -> Option<(usize, Record<'_>)> {
         let table = &self.slot(slot)?.table;
@@ -198,8 +190,7 @@ impl Database {
         self.expiries.index.find_first(due, &self.slot(due.slot)?.table, due_of)
     }
 
-    /// Returns the position of the hash whose earliest field expiry matches `due`. If several match, the smallest name
-    /// wins.
+    /// Returns the position of the hash whose earliest field expiry matches `due`. The smallest name wins a tie.
     pub(super) fn find_field_due(&self, due: Due) -> Option<usize> {
         let table = self.slot(due.slot)?;
         let due_of = |record: Record<'_>| match record.payload() {
@@ -209,7 +200,6 @@ impl Database {
         self.field_expiries.index.find_first(due, &table.table, due_of)
     }
 
-    /// Returns the access clock of the key at `position`.
     pub(super) fn clock(&self, slot: Slot, position: usize) -> u32 {
         self.slot(slot).expect("the position was found").table.entries()[position].clock()
     }
@@ -473,13 +463,11 @@ impl Database {
         self.change_expiry((slot, hash, key), old_expires_at, expires_at);
     }
 
-    /// Records an access to the key at `position`.
     pub(super) fn touch(&self, slot: Slot, position: usize, clock: u32) {
         access::touch(&self.slot(slot).expect("the position was found").table.entries()[position], clock);
     }
 
-    /// Records an access, modifies a large value in place, and returns the result of `change`. `change` must record its
-    /// writes in [`Changes`].
+    /// Records an access and modifies a large value in place. `change` must record its writes in [`Changes`].
     pub(super) fn change_large<T>(
         &mut self,
         slot: Slot,
@@ -536,7 +524,6 @@ impl Database {
         result
     }
 
-    /// Removes the key at `position`.
     pub(super) fn remove(&mut self, slot: Slot, hash: u64, position: usize) {
         let (record, large) = self.take(slot, hash, position);
         if self.has_savepoint() {
@@ -621,7 +608,6 @@ impl Database {
         self.frozen.push(part);
     }
 
-    /// Returns whether `part` is registered with this database.
     pub(super) fn has_snapshot_part(&self, part: &Arc<Part>) -> bool {
         self.frozen.iter().any(|other| Arc::ptr_eq(other, part))
     }

@@ -27,7 +27,6 @@ use super::segmented::{FEW_SEGMENTS_MAX, Segmented};
 pub(super) use crate::storage::keyed_hash::keyed_hash as hash_of;
 use crate::types::compaction::{Compaction, DONE, Step};
 
-/// Minimum capacity after growing.
 const ENTRIES_MIN: usize = 4;
 /// Maximum records for `Positions::Few`, which stores one byte of each hash inline.
 const FEW_MAX: usize = 8;
@@ -44,7 +43,6 @@ pub(super) fn record_bytes(blob: &Blob) -> usize {
     blob.taken_bytes() + INDEX_BYTES
 }
 
-/// Maps hashes to record positions.
 #[derive(Clone)]
 enum Positions {
     /// One byte of each record's hash, by position. Stored inline, which saves an allocation and a cache miss.
@@ -215,7 +213,6 @@ impl DenseTable {
         &mut self.entries[position]
     }
 
-    /// Returns the position of `key`, whose hash is `hash`.
     #[inline]
     pub(super) fn find(&self, hash: u64, key: &[u8]) -> Option<usize> {
         self.positions.find(hash, &self.entries, |position| Record::of(&self.entries[position]).key() == key)
@@ -242,8 +239,7 @@ impl DenseTable {
         touched.for_each(|position| self.prefetch_positions(hash_at(&self.entries, position)));
     }
 
-    /// Visits all records with this hash, in no particular order. In practice there are several only if keys were
-    /// crafted to collide.
+    /// Visits all records with this hash, in any order. In practice only keys crafted to collide give several.
     pub(super) fn for_each_with_hash(&self, hash: u64, mut visit: impl FnMut(usize, Record<'_>)) {
         self.positions.find(hash, &self.entries, |position| {
             let record = self.record(position);
@@ -381,8 +377,7 @@ impl DenseTable {
     }
 }
 
-/// Returns the next capacity for a vector of length `len`: at least an eighth more, rounded up to the allocator's size
-/// class.
+/// Returns the next capacity after `len`: at least an eighth more, rounded up to the allocator's size class.
 pub(super) fn grown<T>(len: usize) -> usize {
     let wanted = (len + 1 + len / 8).max(ENTRIES_MIN);
     allocated_bytes(wanted * size_of::<T>()) / size_of::<T>()

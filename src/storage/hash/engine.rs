@@ -35,7 +35,6 @@ use crate::types::{Db, SLOT_COUNT, UnixMs};
 /// where 0 means the slot's current end.
 const CURSOR_SLOT_BITS: u32 = SLOT_COUNT.trailing_zeros();
 
-/// The result of a key lookup.
 #[derive(Clone, Copy)]
 pub(super) struct Found<'a> {
     pub(super) table: &'a SlotTable,
@@ -43,7 +42,6 @@ pub(super) struct Found<'a> {
     pub(super) record: Record<'a>,
 }
 
-/// A typed view of a value.
 enum View<'a> {
     String(StringValue<'a>),
     Hash(HashFields<'a>),
@@ -79,7 +77,6 @@ impl<'a> Found<'a> {
         }
     }
 
-    /// Returns the list, or `None` if the value has another type.
     fn list(self) -> Option<ListElements<'a>> {
         match self.record.payload() {
             Payload::List(payload) => Some(ListElements::small(payload)),
@@ -166,13 +163,11 @@ impl HashEngine {
         Some(found)
     }
 
-    /// Returns the list at a key, or `WrongType`.
     pub(super) fn list_elements(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<ListElements<'_>>> {
         let found = self.lookup_and_touch(at, now);
         found.map(|found| found.list().ok_or(StorageError::WrongType)).transpose()
     }
 
-    /// Returns the sorted set at a key, or `WrongType`.
     pub(super) fn sorted_set(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<SortedSet<'_>>> {
         match self.lookup_and_touch(at, now).map(|found| found.view(now)) {
             None => Ok(None),
@@ -198,7 +193,6 @@ impl HashEngine {
         Some(position)
     }
 
-    /// Creates or replaces a key.
     #[inline]
     pub(super) fn put_value(&mut self, at: Address<'_>, expiry: Expiry, value: NewValue<'_>, now: UnixMs) {
         let hash = hash_of(at.key);

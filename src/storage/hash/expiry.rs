@@ -26,7 +26,6 @@ pub(super) const TIEBREAKER_SEED: u64 = 0x6b76_6f72_756d_0001;
 pub(super) struct Tiebreaker([u8; 6]);
 
 impl Tiebreaker {
-    /// Hashes the name of a key or a field.
     pub(super) fn of(name: &[u8]) -> Self {
         let [tiebreaker @ .., _, _] = XxHash3_64::oneshot_with_seed(TIEBREAKER_SEED, name).to_be_bytes();
         Self(tiebreaker)
@@ -145,13 +144,11 @@ impl<D: Copy + Ord> ExpiryIndex<D> {
         self.hashes.range((place.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded)).map(|(due, _)| *due)
     }
 
-    /// Returns whether any name has this sort key.
     pub(super) fn contains(&self, due: D) -> bool {
         self.hashes.get(&due).is_some()
     }
 
-    /// Returns the position in `table` of the smallest name with the sort key `due`. `due_of` computes a record's sort
-    /// key.
+    /// Returns the position in `table` of the smallest name whose sort key, as computed by `due_of`, is `due`.
     pub(super) fn find_first(
         &self,
         due: D,
@@ -183,7 +180,6 @@ impl<D: Copy + Ord> ExpiryIndex<D> {
     }
 }
 
-/// The expiries of one hash's fields.
 #[derive(Clone, Default)]
 pub(super) struct FieldExpiries {
     pub(super) by_time: ExpiryIndex<FieldDue>,

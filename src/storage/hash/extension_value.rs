@@ -1,5 +1,4 @@
-//! An in-memory value of an extension type. Its pages are stored as hash fields, so snapshots share them in the same
-//! way.
+//! An in-memory value of an extension type. Its pages are stored, and shared with snapshots, like hash fields.
 
 use super::allocation::allocated_bytes;
 use super::fields::LargeHash;

@@ -117,8 +117,7 @@ impl FieldExpiryEngine for HashEngine {
     }
 }
 
-/// Removes up to `limit` expired fields of one hash, and the key if no field is left. Returns the number of fields
-/// removed.
+/// Removes up to `limit` expired fields of one hash, and the key if none is left. Returns the number removed.
 fn expire_in(
     database: &mut Database,
     (slot, position): (crate::types::Slot, usize),

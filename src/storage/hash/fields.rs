@@ -15,7 +15,7 @@ use crate::types::rng::Rng;
 /// Number of random samples after which the first unexpired field is taken instead.
 const RANDOM_TRIES: usize = 100;
 
-/// What setting a field does to its expiry.
+/// The effect of setting a field on its expiry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FieldExpiry {
     Clear,
@@ -27,7 +27,6 @@ pub(super) enum FieldExpiry {
 #[derive(Clone)]
 pub(super) struct LargeHash {
     table: DenseTable,
-    /// Approximate bytes of all fields.
     bytes: usize,
     /// `None` until a field gets an expiry or `make_small` is called.
     expiries: Option<Box<FieldExpiries>>,
@@ -69,7 +68,6 @@ impl LargeHash {
         self.table.reserve(fields);
     }
 
-    /// Returns whether the encoding is reported as `listpackex`.
     pub(super) fn is_small(&self) -> bool {
         self.expiries.as_ref().is_some_and(|expiries| expiries.small)
     }
@@ -200,7 +198,6 @@ impl LargeHash {
         }
     }
 
-    /// Returns the earliest field expiry.
     pub(super) fn first_expiry(&self) -> Option<UnixMs> {
         self.expiries.as_ref()?.by_time.first().map(|due| due.at)
     }
@@ -258,7 +255,6 @@ impl<'a> HashFields<'a> {
         }
     }
 
-    /// Always false: empty hashes do not exist.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -270,7 +266,6 @@ impl<'a> HashFields<'a> {
         last.is_some_and(|(last, count)| last.at < self.now && count == hash.len())
     }
 
-    /// Number of fields that have not expired.
     pub fn live_len(&self) -> u64 {
         match self.form {
             Form::Large(hash) if self.has_due_fields() => {
@@ -303,7 +298,6 @@ impl<'a> HashFields<'a> {
         matches!(self.form, Form::Large(hash) if hash.first_expiry().is_some())
     }
 
-    /// Returns whether an expired field has yet to be removed.
     pub fn has_due_fields(&self) -> bool {
         matches!(self.form, Form::Large(hash) if hash.first_expiry().is_some_and(|at| self.now > at))
     }

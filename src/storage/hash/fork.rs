@@ -16,8 +16,7 @@ impl HashEngine {
         Self { clock: self.clock, ..Self::new(self.encoding.clone()) }
     }
 
-    /// Copies the key `from` of `real` to `at`, even if it has expired. Returns the size of its large value, or 0 if it
-    /// has none.
+    /// Copies the key `from` of `real` to `at`, even if it has expired. Returns the size of its large value, or 0.
     pub(in crate::storage) fn include(&mut self, real: &Self, from: Address<'_>, at: Address<'_>) -> usize {
         let Some(found) = real.live(from, UnixMs(i64::MIN)) else { return 0 };
         let (bytes, value) = match found.record.payload() {

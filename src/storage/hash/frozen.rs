@@ -32,8 +32,7 @@ use crate::types::{Db, Slot};
 
 /// Minimum number of chunks for a list to be frozen.
 const FROZEN_MIN_CHUNKS: usize = 32;
-/// Maximum number of elements or keys in a part. Loading a part holds the write lock for a time proportional to this
-/// number.
+/// Maximum elements or keys in a part. Loading a part holds the write lock for a time proportional to their number.
 const PART_ITEMS_MAX: usize = 8192;
 
 /// Returns whether a value is large enough to be frozen instead of serialized under the lock.
@@ -73,7 +72,6 @@ pub(super) struct FrozenValue {
     len: usize,
     /// Number of elements written so far.
     given: usize,
-    /// Approximate bytes of the value in memory.
     bytes: usize,
     /// Accounts for the memory of a chunk that holds the whole value, until the caller requests the next chunk.
     whole: Option<Counted>,

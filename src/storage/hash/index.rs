@@ -24,7 +24,6 @@ const OVERFLOW_MAX: usize = 16;
 /// Most probes stay within this many bytes from the home.
 const PROBE_BYTES: usize = 48;
 
-/// An integer that holds a position.
 pub(super) trait Position: Copy + Default {
     fn narrow(position: usize) -> Self;
     fn widen(self) -> usize;
@@ -89,7 +88,6 @@ impl<P: Position> Index<P> {
         Self { buckets: vec![Bucket::empty(); buckets], homes: buckets - overflow, len: 0 }
     }
 
-    /// Returns the number of entries that fit without growing.
     pub(super) fn capacity(&self) -> usize {
         self.homes * 7 / 8
     }
@@ -119,7 +117,6 @@ impl<P: Position> Index<P> {
         self.find_bucket(hash, |other| other == position).expect("every record has a position")
     }
 
-    /// Prefetches the buckets that a lookup of `hash` probes.
     #[inline]
     pub(super) fn prefetch(&self, hash: u64) {
         cpu::prefetch_bytes(self.buckets.as_ptr().wrapping_add(self.home(tag_of(hash))).addr(), PROBE_BYTES);
@@ -208,8 +205,7 @@ mod tests {
 
     #[test]
     fn agrees_with_a_list_however_the_hashes_cluster() {
-        // The hashes are evenly spread, limited to four tags, clustered at the end of the table, or equal to the
-        // `EMPTY` tag.
+        // The hashes are evenly spread, limited to four tags, clustered at the table's end, or equal to `EMPTY`.
         for fixed_bits in [0, u64::MAX >> 2, u64::MAX << 54, u64::MAX] {
             let mut rng = Rng::new(fixed_bits);
             let (mut index, mut hashes) = (Index::<u32>::with_capacity(0), Vec::new());

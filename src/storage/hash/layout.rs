@@ -173,7 +173,6 @@ pub(super) fn read_count(reader: &mut Reader<'_>) -> StorageResult<usize> {
     Ok(count as usize)
 }
 
-/// Reads `count` fields into a hash.
 pub(super) fn load_fields(reader: &mut Reader<'_>, hash: &mut LargeHash, count: usize) -> StorageResult<()> {
     for _ in 0..count {
         let bytes = reader.sized()?;
@@ -188,7 +187,6 @@ pub(super) fn load_fields(reader: &mut Reader<'_>, hash: &mut LargeHash, count: 
     Ok(())
 }
 
-/// Reads a sorted set member and its score.
 pub(super) fn read_scored<'a>(reader: &mut Reader<'a>) -> StorageResult<(f64, &'a [u8])> {
     let member = reader.sized()?;
     let score = f64::from_le_bytes(reader.array()?);
@@ -204,7 +202,6 @@ fn load_zset(reader: &mut Reader<'_>) -> StorageResult<LargeZset> {
     LargeZset::from_unordered(members.into_iter()).ok_or_else(|| corrupt(reader, "duplicate member"))
 }
 
-/// Reads `count` members into a set.
 pub(super) fn load_members(reader: &mut Reader<'_>, set: &mut LargeSet, count: usize) -> StorageResult<()> {
     for _ in 0..count {
         let bytes = reader.sized()?;

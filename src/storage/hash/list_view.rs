@@ -11,7 +11,6 @@ use crate::storage::StorageResult;
 use crate::storage::lists::VisitElement;
 use crate::storage::object_codec::corrupt;
 
-/// A read view of a list in this engine.
 #[derive(Clone, Copy)]
 pub struct ListElements<'a>(Form<'a>);
 
@@ -38,7 +37,6 @@ impl<'a> ListElements<'a> {
         }
     }
 
-    /// Always false: empty lists do not exist.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }

@@ -38,14 +38,12 @@ enum Found {
     Large(u32),
 }
 
-/// A mutable list in either form.
 enum ListMut<'l> {
     Small(&'l mut Chunk),
     Large(&'l mut Quicklist, &'l mut Changes),
 }
 
 impl HashEngine {
-    /// Returns the chunk limits under the current settings.
     fn limits(&self) -> ChunkLimits {
         ChunkLimits::of(self.encoding.list_max_listpack_size)
     }
@@ -81,8 +79,7 @@ impl HashEngine {
         }
     }
 
-    /// Stores a modified small list: inline, as a quicklist if it has become too large, or by removing the key if it is
-    /// empty.
+    /// Stores a modified small list inline, or as a quicklist if it has grown too large. Removes the key if empty.
     fn store_small_list(&mut self, at: Address<'_>, place: &Place, chunk: Chunk) {
         let (limits, clock) = (self.limits(), self.clock);
         let database = database_mut(&mut self.databases, at.db);

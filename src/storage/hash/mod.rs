@@ -117,12 +117,10 @@ use crate::types::{Db, SLOT_COUNT, Slot, SlotSet, UnixMs};
 /// A database or value with at least this many keys or elements is freed on a background thread.
 const LAZY_FREE_MIN_ITEMS: usize = 4096;
 
-/// Longest string that is stored in its key's record. Longer strings are stored separately, so that changing the expiry
-/// does not copy them.
+/// Longest string stored in its key's record. Longer ones are separate, so that changing the expiry does not copy them.
 const INLINE_MAX_BYTES: usize = 16 * 1024;
 
-/// Longest string that stays in its key's record after an in-place edit. Longer strings are stored separately, so that
-/// they keep their spare capacity.
+/// Longest string that stays in its key's record after an edit. Longer ones are separate, to keep their spare capacity.
 const INLINE_EDITED_MAX_BYTES: usize = 256;
 
 /// The databases, indexed by number, and the settings that new databases start with.
@@ -131,7 +129,6 @@ struct Databases {
     by_number: Vec<Option<Box<Database>>>,
     /// The key prefixes for which every database counts keys and bytes.
     prefixes: Prefixes,
-    /// The slots that are hidden in every database.
     hidden: Hidden,
     /// Whether a savepoint is open, so that every database keeps an undo journal.
     has_savepoint: bool,

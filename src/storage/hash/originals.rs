@@ -38,8 +38,7 @@ fn large_value<'t>(table: &'t SlotTable, blob: &Blob) -> Option<&'t Large> {
     }
 }
 
-/// Serializes the key at `position`. If its value is large enough to be frozen, writes nothing and returns the record
-/// and the frozen value.
+/// Serializes the key at `position`. If its value should be frozen, instead returns the record and the frozen value.
 #[inline]
 fn write_key(out: &mut Vec<u8>, table: &SlotTable, position: usize) -> Option<(Blob, Box<FrozenValue>)> {
     let blob = &table.table.entries()[position];

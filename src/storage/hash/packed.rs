@@ -125,8 +125,7 @@ pub(super) fn offsets_of(packed: &[u8], range: &Range<usize>, count: usize) -> R
     start..end
 }
 
-/// Validates untrusted bytes and returns the number of elements. The other functions of this module assume a valid
-/// encoding.
+/// Validates untrusted bytes and returns the element count. The module's other functions assume a valid encoding.
 pub(super) fn verify(packed: &[u8]) -> StorageResult<u64> {
     let mut reader = Reader::new(packed, "packed list");
     let mut count = 0;

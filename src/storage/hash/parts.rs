@@ -36,7 +36,6 @@ pub(super) enum Position {
 }
 
 impl Position {
-    /// Reads a chunk's header.
     pub(super) fn read(reader: &mut Reader<'_>) -> StorageResult<Self> {
         Ok(match reader.u8()? {
             VERSION => Self::Alone,
@@ -48,12 +47,10 @@ impl Position {
         })
     }
 
-    /// Returns whether the chunk holds a part of a value.
     pub(super) fn is_value_part(self) -> bool {
         matches!(self, Self::InList { .. } | Self::InValue { .. })
     }
 
-    /// Returns whether the value continues in the next chunk.
     pub(super) fn is_unfinished(self) -> bool {
         matches!(self, Self::InList { is_last: false } | Self::InValue { after: 1.., .. })
     }

@@ -20,7 +20,6 @@ use crate::types::rng::Rng;
 
 type Batch<T> = SmallVec<[T; LOOK_AHEAD_COMMANDS_MAX]>;
 
-/// A lookup in progress.
 #[derive(Clone, Copy)]
 struct Probe<'a> {
     table: &'a DenseTable,

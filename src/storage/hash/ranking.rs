@@ -40,7 +40,6 @@ const INDEX_GROUP: usize = 16;
 pub(super) struct Items<'a> {
     /// The members, as keys of records.
     pub(super) table: &'a DenseTable,
-    /// The score of each position.
     pub(super) scores: &'a Paged<f64>,
 }
 
@@ -293,13 +292,11 @@ impl Ranking {
         }
     }
 
-    /// Returns the rank of the item at `position`.
     pub(super) fn rank(&self, items: Items<'_>, position: u32) -> usize {
         let key = items.key(position);
         self.count_before(items, |score, other| items.is_before(score, other, key))
     }
 
-    /// Returns the position of the item with this rank.
     pub(super) fn nth(&self, mut rank: usize) -> Option<u32> {
         let mut node = &self.root;
         loop {

@@ -32,12 +32,10 @@ pub(super) const EXPIRES: u8 = 1 << 7;
 /// Maximum size of a record's header: tag, expiry and key length.
 const HEAD_MAX_BYTES: usize = 1 + 8 + VARINT_MAX_BYTES;
 
-/// The value in a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Payload<'a> {
     Bytes {
         bytes: &'a [u8],
-        /// Whether the string was edited in place.
         edited: bool,
     },
     /// A string that is the canonical decimal form of this integer.
@@ -157,14 +155,12 @@ impl<'a> Record<'a> {
         Some(UnixMs(i64::from_le_bytes(self.0[1..9].try_into().expect("eight bytes"))))
     }
 
-    /// Returns whether the key has expired at `now`. As in Redis, a key still exists during the millisecond of its
-    /// expiry.
+    /// As in Redis, a key still exists during the millisecond of its expiry.
     #[inline]
     pub(super) fn is_expired(self, now: UnixMs) -> bool {
         self.expires_at().is_some_and(|at| now > at)
     }
 
-    /// Returns the key and the payload.
     #[inline(always)]
     fn split(self) -> (&'a [u8], &'a [u8]) {
         let start = if self.tag() & EXPIRES == 0 { 1 } else { 9 };

@@ -17,8 +17,7 @@ use crate::types::eviction::{Amount, Order};
 use crate::types::rng::Rng;
 use crate::types::{Db, Slot, UnixMs};
 
-/// A prime greater than any table's length. Stepping by it modulo the length visits each position once, in an order
-/// unrelated to age.
+/// A prime above any table's length. Stepping by it modulo the length visits each position once, in scattered order.
 const SCATTER: u64 = 1_000_000_000_000_000_003;
 
 /// Approximate number of runs in a large sample. With fewer, one hash tag could dominate the sample; with many more,
@@ -31,7 +30,6 @@ pub struct KeyClass<'a> {
     pub db: Db,
     /// Empty for keys without a metered prefix.
     pub prefix: &'a [u8],
-    /// Whether the keys have an expiry.
     pub is_volatile: bool,
 }
 
@@ -39,7 +37,6 @@ pub struct KeyClass<'a> {
 #[derive(Default)]
 pub struct SeenAmounts(Vec<(Mark, Vec<Amount>)>);
 
-/// A candidate for eviction.
 pub struct Sample<'a> {
     pub db: Db,
     pub key: &'a [u8],

@@ -1,5 +1,4 @@
-//! The engine's savepoint: an undo journal per database, plus the moves of large values, which link two journal
-//! entries.
+//! The engine's savepoint: an undo journal per database, plus the moves of large values, which link two entries.
 
 use super::blob::Blob;
 use super::changes::KEPT_ENTRIES_MAX;
@@ -19,7 +18,6 @@ impl HashEngine {
         self.databases.has_savepoint
     }
 
-    /// Starts or stops journaling writes.
     pub(in crate::storage) fn set_savepoint(&mut self, is_open: bool) {
         self.databases.has_savepoint = is_open;
         for database in self.databases.iter_mut().flatten() {

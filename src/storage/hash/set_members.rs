@@ -14,7 +14,6 @@ use crate::types::rng::Rng;
 #[derive(Clone)]
 pub(super) struct LargeSet {
     table: DenseTable,
-    /// Approximate bytes of all members.
     bytes: usize,
 }
 
@@ -104,7 +103,6 @@ impl LargeSet {
     }
 }
 
-/// A read view of a set in this engine.
 #[derive(Clone, Copy)]
 pub struct SetMembers<'a>(Form<'a>);
 
@@ -137,7 +135,6 @@ impl<'a> SetMembers<'a> {
         }
     }
 
-    /// Always false: empty sets do not exist.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }

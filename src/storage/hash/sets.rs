@@ -13,7 +13,6 @@ use crate::storage::{Address, EncodingSettings, SetEngine, SetRead, StorageError
 use crate::types::UnixMs;
 use crate::types::rng::Rng;
 
-/// Returns the set at a key, or `WrongType`.
 pub(super) fn view(found: Found<'_>) -> StorageResult<SetMembers<'_>> {
     match found.record.payload() {
         Payload::Set(bytes) => Ok(SetMembers::small(bytes)),

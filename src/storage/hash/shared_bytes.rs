@@ -55,7 +55,6 @@ impl SharedBytes {
         self.make_mut()
     }
 
-    /// Returns the allocated size in bytes.
     #[inline]
     pub(super) fn memory(&self) -> usize {
         match self {

@@ -11,7 +11,6 @@ use std::sync::atomic::{AtomicIsize, Ordering};
 use super::allocation::allocated_bytes;
 use crate::types::compaction::Compaction;
 
-/// Size of an `Arc`'s reference counts.
 const ARC_BYTES: usize = 2 * size_of::<usize>();
 
 /// Snapshot-only bytes of all engines in the process. Signed, because one thread may subtract just before another adds.
@@ -28,7 +27,6 @@ pub fn snapshot_bytes() -> usize {
     usize::try_from(SNAPSHOT_BYTES.load(Ordering::Relaxed)).unwrap_or(0)
 }
 
-/// Adds `bytes` to [`snapshot_bytes`].
 pub(super) fn count(bytes: isize) {
     SNAPSHOT_BYTES.fetch_add(bytes, Ordering::Relaxed);
     #[cfg(test)]
@@ -203,8 +201,7 @@ impl<T: Keep> Deref for Live<T> {
 
 impl<T: Keep> Drop for Live<T> {
     fn drop(&mut self) {
-        // If the snapshot drops its reference concurrently, our inner `Frozen` is the last one and subtracts the bytes
-        // again.
+        // If the snapshot drops its reference concurrently, our `Frozen` is the last and subtracts the bytes again.
         if let Some(inner) = self.shared()
             && inner.counted.fetch_add(1, Ordering::Relaxed) == 0
         {

@@ -35,7 +35,6 @@ const SLAB_BYTES: usize = 32 * 1024;
 /// Granularity and alignment of blocks.
 const STEP_BYTES: usize = 4;
 const BLOCK_MAX_BYTES: usize = 512;
-/// Number of block sizes.
 const SIZES: usize = BLOCK_MAX_BYTES / STEP_BYTES;
 /// Number of sets of lists. Each set may hold a partly used slab of every size.
 const SETS: usize = 8;
@@ -47,8 +46,7 @@ const NONE: u16 = u16::MAX;
 /// Offset of a slab's first block.
 const BLOCKS_START: usize = size_of::<Slab>().next_multiple_of(STEP_BYTES);
 
-/// A slab's header. `set` and `size` identify its list and never change. The other fields are guarded by that list's
-/// lock.
+/// A slab's header. `set` and `size` identify its list and never change. That list's lock guards the other fields.
 #[repr(C)]
 struct Slab {
     set: u16,
@@ -70,8 +68,7 @@ struct List {
     last: *mut Slab,
     /// Number of slabs, full ones included.
     slabs: usize,
-    /// Blocks allocated minus blocks freed through this list. Can be negative, since a block may be freed through
-    /// another set.
+    /// Blocks allocated minus blocks freed through this list. Can be negative, as any set may free a block.
     used: isize,
     /// Freed blocks of this size that are cached for reuse. Their slabs may belong to any set.
     spare: [*mut u8; SPARE_MAX],
@@ -119,7 +116,6 @@ fn slab_layout() -> Layout {
     Layout::from_size_align(SLAB_BYTES, SLAB_BYTES).expect("a power of two")
 }
 
-/// Returns the layout of an allocation that is too large for a block.
 fn large_layout(bytes: usize) -> Layout {
     Layout::from_size_align(bytes, STEP_BYTES).expect("the bytes are in memory already")
 }

@@ -44,7 +44,6 @@ impl<T> SlotMap<T> {
         Self { places: [NOWHERE; GROUPS], groups: Vec::new() }
     }
 
-    /// Returns the size of the group headers.
     pub(super) fn index_bytes(&self) -> usize {
         self.groups.capacity() * size_of::<Group<T>>()
     }

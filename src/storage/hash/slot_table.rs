@@ -17,14 +17,12 @@ use super::stream::MemoryStream;
 use crate::types::UnixMs;
 use crate::types::compaction::{Compaction, DONE, Step};
 
-/// A snapshot shares a value of at least this size instead of serializing it under the lock. Lists have their own
-/// limit.
+/// A snapshot shares a value of at least this size instead of serializing it under the lock. Lists have another limit.
 pub(super) const FROZEN_MIN_BYTES: usize = 256 * 1024;
 /// A list with at least this many chunks is freed on a background thread. Each chunk is a separate allocation.
 const LAZY_FREE_MIN_CHUNKS: usize = 256;
 
-/// A value that is stored outside its key's record, because it is large or grows in place. A clone shares its pages,
-/// chunks and nodes.
+/// A value that is large or grows in place, stored outside its key's record. Clones share pages, chunks and nodes.
 #[derive(Clone)]
 pub(super) enum Large {
     String(SharedBytes),
@@ -44,10 +42,7 @@ impl Large {
         Self::String(bytes)
     }
 
-    /// Edits a string in place.
-    ///
-    /// # Panics
-    /// If the value is not a string.
+    /// Edits a string in place. Panics for any other value.
     pub(super) fn edit_string(&mut self, edit: impl FnOnce(&mut Vec<u8>)) {
         let Self::String(bytes) = self else { unreachable!("it was a string") };
         edit(bytes.make_mut());
@@ -68,7 +63,6 @@ impl Large {
         }
     }
 
-    /// Returns the approximate memory use in bytes.
     pub(super) fn bytes(&self) -> usize {
         size_of::<Self>()
             + match self {
@@ -170,7 +164,6 @@ impl SlotTable {
         values.values[index as usize].as_mut().expect("a record names a large value")
     }
 
-    /// Stores a large value and returns its index.
     pub(super) fn add_large(&mut self, value: Large) -> u32 {
         let large = self.large.get_or_insert_default();
         match large.free.pop() {
@@ -186,7 +179,6 @@ impl SlotTable {
         }
     }
 
-    /// Removes a large value and frees its index.
     pub(super) fn take_large(&mut self, index: u32) -> Large {
         let large = self.large.as_mut().expect("a record names a large value");
         let value = large.values[index as usize].take().expect("a record names a large value");
@@ -206,8 +198,7 @@ impl SlotTable {
         record_bytes(blob) + large
     }
 
-    /// Compacts the keys and values. This may renumber large values, which is safe because no snapshot or journal
-    /// depends on their indexes.
+    /// Compacts the keys and values. May renumber large values, as no snapshot or journal depends on their indexes.
     pub(super) fn compact(&mut self, compaction: &mut Compaction) -> Step {
         self.table.compact(compaction, |compaction, blob| {
             let Some(large) = &mut self.large else { return DONE };
@@ -224,7 +215,6 @@ impl SlotTable {
     }
 }
 
-/// Returns the earliest field expiry, if the value is a hash that has one.
 pub(super) fn field_due(large: &Large) -> Option<UnixMs> {
     match large {
         Large::Hash(hash) => hash.first_expiry(),

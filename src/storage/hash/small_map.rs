@@ -159,8 +159,7 @@ impl<K: Ord, V> SmallMap<K, V> {
         }
     }
 
-    /// Compacts the map in one step, skipping the nodes of a long tree. Each entry that moves is passed through
-    /// `renew`.
+    /// Compacts the map in one step, skipping the nodes of a long tree. Each moved entry is passed through `renew`.
     pub(super) fn compact_short(&mut self, compaction: &mut Compaction, renew: impl FnMut((K, V)) -> (K, V)) {
         match self {
             Self::Vector(entries) => {

@@ -17,7 +17,6 @@ use crate::types::number::parse_i64;
 /// First byte of the listpack form.
 const LISTPACK: u8 = 0;
 
-/// Resets `out` to an empty set with this encoding.
 pub(super) fn clear(out: &mut Vec<u8>, encoding: SetEncoding) {
     out.clear();
     match encoding {
@@ -99,7 +98,6 @@ pub(super) fn contains(set: &[u8], member: &[u8]) -> bool {
     }
 }
 
-/// Visits the members in order until `visit` returns false.
 pub(super) fn for_each(set: &[u8], visit: &mut VisitMember<'_>) {
     match encoding(set) {
         SetEncoding::Intset => {

@@ -48,7 +48,6 @@ pub(super) struct Part {
 }
 
 impl Part {
-    /// Returns whether the snapshot has finished or was abandoned.
     pub(super) fn is_over(&self) -> bool {
         self.shared.over.load(Ordering::Relaxed)
     }

@@ -27,7 +27,6 @@ pub(super) struct LargeZset {
     table: DenseTable,
     scores: Paged<f64>,
     ranking: Ranking,
-    /// Approximate bytes of the members' records.
     bytes: usize,
 }
 
@@ -185,7 +184,6 @@ impl LargeZset {
         self.ranking.insert(Items { table: &self.table, scores: &self.scores }, position as u32);
     }
 
-    /// Returns the position of the member with this rank.
     pub(super) fn position_of_rank(&self, rank: usize) -> usize {
         self.ranking.nth(rank).expect("the rank is below the length") as usize
     }
@@ -239,7 +237,6 @@ impl LargeZset {
     }
 }
 
-/// A read view of a sorted set in this engine.
 #[derive(Clone, Copy)]
 pub struct SortedSet<'a>(Form<'a>);
 
@@ -269,7 +266,6 @@ impl<'a> SortedSet<'a> {
         }
     }
 
-    /// Always false: empty sorted sets do not exist.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -294,7 +290,6 @@ impl<'a> SortedSet<'a> {
         }
     }
 
-    /// Returns the number of members before `edge`.
     pub fn count_before(&self, edge: ZsetEdge<'_>) -> u64 {
         match self.0 {
             Form::Compact(bytes) => {

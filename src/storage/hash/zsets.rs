@@ -177,8 +177,7 @@ impl ZsetEngine for HashEngine {
 }
 
 impl HashEngine {
-    /// Removes members with the closure that matches the set's form, and the key if no member is left. Returns the
-    /// closure's count.
+    /// Removes members with the closure for the set's form, and the key if none is left. Returns the closure's count.
     fn shrink_zset(
         &mut self,
         at: Address<'_>,

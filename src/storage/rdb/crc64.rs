@@ -12,8 +12,7 @@ pub fn crc64(crc: u64, bytes: &[u8]) -> u64 {
     digest.finalize()
 }
 
-/// Returns the checksum after XORing one byte of the input with `flipped`. `following` is the number of bytes after
-/// that byte.
+/// Returns the checksum after XORing one input byte with `flipped`. `following` counts the bytes after it.
 pub(super) fn after_change(crc: u64, flipped: u8, mut following: u64) -> u64 {
     // The checksum is linear, and each zero byte multiplies it by x^8.
     let (mut difference, mut factor) = (crc64(0, &[flipped]), 1 << (63 - 8));

@@ -44,7 +44,6 @@ const OP_EXPIRY_S: u8 = 253;
 const OP_SELECT: u8 = 254;
 const OP_END: u8 = 255;
 
-/// Returns whether the bytes start with the magic string of an RDB file.
 pub fn has_magic(bytes: &[u8]) -> bool {
     bytes.starts_with(MAGIC) || bytes.starts_with(VALKEY_MAGIC)
 }

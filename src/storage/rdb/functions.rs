@@ -10,7 +10,6 @@ use super::output::Output;
 use super::{RestoreError, VERSION, crc64, split};
 use crate::limits::LIBRARIES_MAX_BYTES;
 
-/// Encodes the source code of libraries as a payload.
 pub fn dump<'t>(texts: impl Iterator<Item = &'t [u8]>) -> Vec<u8> {
     let mut payload = Vec::new();
     for text in texts {

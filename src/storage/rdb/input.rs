@@ -19,8 +19,7 @@ const RESERVED_MAX_ITEMS: usize = 1 << 16;
 /// Memory overhead of an item in addition to its bytes: a `Vec` and its allocation.
 const ITEM_BYTES: usize = 40;
 
-/// Memory allowed per payload byte, on top of a fixed allowance. Legitimate streams and lists of short items need
-/// nearly this much.
+/// Memory allowed per payload byte, beyond a fixed allowance. Valid streams and lists of short items need nearly this.
 const MEMORY_PER_BYTE: usize = 32;
 
 /// The remaining memory budget for decoding one value. Without it, a malicious payload could expand thousands of times.
@@ -63,18 +62,16 @@ impl Memory {
     }
 }
 
-/// A decoded length prefix.
 pub(super) enum Length {
     Plain(u64),
     /// Not a length, but the number of a special string encoding.
     Special(u8),
 }
 
-/// A reader for the body of a value.
 pub(super) struct Input<'a> {
     reader: Reader<'a>,
     pub(super) memory: Memory,
-    /// Whether to accept only what feature levels below 5 accepted.
+    /// Whether to accept only the input that feature levels below 5 accepted.
     pub(super) is_before_redis_8: bool,
 }
 
@@ -85,7 +82,6 @@ impl<'a> Input<'a> {
         Self { reader: Reader::new(bytes, what), memory: Memory::new(memory), is_before_redis_8: false }
     }
 
-    /// Returns an error at the current offset.
     pub(super) fn error(&self, reason: &'static str) -> DecodeError {
         self.reader.error(reason)
     }
@@ -102,7 +98,6 @@ impl<'a> Input<'a> {
         self.reader.u8()
     }
 
-    /// Returns an error if any bytes are left.
     pub(super) fn end(&self) -> Result<(), DecodeError> {
         self.reader.end()
     }
@@ -119,7 +114,6 @@ impl<'a> Input<'a> {
         }))
     }
 
-    /// Reads a length-encoded number.
     pub(super) fn length(&mut self) -> Result<u64, DecodeError> {
         match self.any_length()? {
             Length::Plain(length) => Ok(length),
@@ -176,12 +170,10 @@ impl<'a> Input<'a> {
         lzf::decompress(bytes, length).ok_or_else(|| self.error("a damaged compressed string"))
     }
 
-    /// Charges `bytes` to the memory budget.
     pub(super) fn keep(&mut self, bytes: usize) -> Result<(), DecodeError> {
         self.memory.take(bytes).map_err(|reason| self.error(reason))
     }
 
-    /// Charges the fixed overhead of `count` items to the memory budget.
     pub(super) fn keep_items(&mut self, count: usize) -> Result<(), DecodeError> {
         self.memory.take_items(count).map_err(|reason| self.error(reason))
     }

@@ -12,7 +12,6 @@ use crate::types::number::parse_f64;
 type Pairs = Vec<(Vec<u8>, Vec<u8>)>;
 type Scored = Vec<(Vec<u8>, f64)>;
 
-/// Reads the body of a value of the RDB type `kind`.
 pub(super) fn load(kind: u8, input: &mut Input<'_>) -> Result<Object, DecodeError> {
     match kind {
         STRING => Ok(Object::String(input.string()?.into_owned())),

@@ -19,7 +19,6 @@ const TABLE_BITS: u32 = 13;
 /// The highest possible compression ratio: three bytes encode the longest copy.
 const EXPANSION_MAX: usize = COPY_MAX_BYTES / 3;
 
-/// Returns whether `compressed` bytes can possibly decompress to `length` bytes.
 pub(super) fn can_expand(compressed: usize, length: usize) -> bool {
     length / EXPANSION_MAX <= compressed
 }

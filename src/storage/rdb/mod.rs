@@ -59,7 +59,6 @@ const REDIS_VERSION_MAX: u16 = 17;
 /// The RDB version of Valkey 9.
 pub const VALKEY_VERSION: u16 = 80;
 
-/// Size of the version and checksum that follow a payload's body.
 const FOOTER_BYTES: usize = 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -81,17 +80,14 @@ pub fn dump(object: &Object, options: SaveOptions<'_>) -> Vec<u8> {
     dump_for(Dialect::Redis70, object, options)
 }
 
-/// Encodes a value as a DUMP payload in the given dialect.
 pub fn dump_for(dialect: Dialect, object: &Object, options: SaveOptions<'_>) -> Vec<u8> {
     let mut value = vec![0];
     value[0] = save::save(object, options, dialect, &mut value);
     with_footer(value)
 }
 
-/// Re-encodes a payload for a server of the given dialect. Returns `None` if that server can use the payload as it is.
-///
-/// # Errors
-/// If the payload needs re-encoding and is not exactly one valid value.
+/// Re-encodes a payload for a server of the given dialect. Returns `None`, without validating the payload, if that
+/// server can use it as it is.
 pub fn convert(payload: &[u8], dialect: Dialect) -> Result<Option<Vec<u8>>, RestoreError> {
     let is_foreign = match payload.first().copied().unwrap_or_default() {
         kinds::STREAM_3 => dialect == Dialect::Redis70,
@@ -128,7 +124,6 @@ pub fn unportable_type(object: &Object) -> Option<&'static Identity> {
     Some(object.head.identity()).filter(|identity| !identity.is_portable())
 }
 
-/// Formats a message that names a key whose type only kvorum can load.
 pub fn describe_unportable(db: Db, key: &[u8], identity: &Identity) -> String {
     format!(
         "key {} in database {}: the target may not be able to load this format of {}",
@@ -153,8 +148,7 @@ pub fn restore(payload: &[u8]) -> Result<Object, RestoreError> {
     Ok(decode(&file::translate(body, version).map_err(invalid)?)?)
 }
 
-/// Like `restore`, but accepts only what feature level `level` accepted, so that replaying a log entry gives the same
-/// result.
+/// Like `restore`, but accepts only the payloads that `level` accepted, so that a replay gives the same result.
 pub fn restore_at(level: Level, payload: &[u8]) -> Result<Object, RestoreError> {
     if level >= Level::REDIS_8 {
         return match restore(payload)? {

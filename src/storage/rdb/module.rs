@@ -47,7 +47,6 @@ pub(super) fn is_valkey_filter(id: u64) -> bool {
     id == module_id(VALKEY_RDB)
 }
 
-/// Returns the head if the object is a Bloom filter in Valkey's layout.
 pub(super) fn valkey_filter(object: &ExtensionObject) -> Option<&Filter> {
     (&*object.head as &dyn Any).downcast_ref::<Filter>().filter(|filter| filter.has_valkey_layout())
 }

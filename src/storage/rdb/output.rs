@@ -24,7 +24,6 @@ impl<'o> Output<'o> {
         self.bytes.extend_from_slice(bytes);
     }
 
-    /// Writes a length-encoded number.
     pub(super) fn length(&mut self, length: u64) {
         match length {
             0..0x40 => self.bytes.push(length as u8),

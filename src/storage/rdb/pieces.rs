@@ -1,5 +1,4 @@
-//! Splits a large collection into commands that rebuild it. A single huge RESTORE would block its shard and be copied
-//! several times.
+//! Splits a large collection into commands. A single huge RESTORE would block its shard and be copied several times.
 
 use crate::storage::Object;
 
@@ -21,11 +20,8 @@ pub struct Pieces {
 }
 
 impl Pieces {
-    /// Splits a collection into commands.
-    ///
-    /// # Errors
-    /// Returns the object unless it is a list, set, hash or sorted set: commands cannot rebuild a stream exactly, and a
-    /// string or a document is a single argument anyway.
+    /// Splits a list, set, hash or sorted set into commands. Returns any other object as the error: commands cannot
+    /// rebuild a stream exactly, and a string or a document is a single argument anyway.
     pub fn of(key: &[u8], object: Object) -> Result<Self, Object> {
         Ok(match object {
             Object::List(elements) => Self::adding(key, ["RPUSH", "LLEN"], elements.into_iter().map(|it| [it])),

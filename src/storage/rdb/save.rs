@@ -23,7 +23,6 @@ const INTSET_MAX_ENTRIES: usize = 1 << 30;
 #[derive(Clone, Copy, Debug)]
 pub struct SaveOptions<'s> {
     pub encoding: &'s EncodingSettings,
-    /// Whether long strings are compressed.
     pub compress: bool,
 }
 
@@ -35,8 +34,7 @@ pub enum Dialect {
     Redis,
     /// Like `Redis`, but drops the active times of stream consumers if only those would rule out Redis 7.0.
     Redis70,
-    /// Streams lose their idempotent producers, and entries released by XNACK are assigned to a consumer with an empty
-    /// name.
+    /// Streams lose their idempotent producers, and entries released by XNACK go to a consumer with an empty name.
     Valkey,
 }
 

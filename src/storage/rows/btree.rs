@@ -190,8 +190,7 @@ impl BTreeStore {
         self.commit(&plan.changes(), &plan.removed, &last.tree.coverage, plan.journal.clone())
     }
 
-    /// Commits sorted changes as they are, deferring none, and installs `journal`. Rows within `coverage` get a
-    /// checksum.
+    /// Commits sorted changes without deferring any, and installs `journal`. Rows within `coverage` get a checksum.
     fn commit(
         &self,
         rows: &[Change<'_>],

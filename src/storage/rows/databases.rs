@@ -74,8 +74,7 @@ pub(super) struct Database {
     /// The position at which `clear_slots` resumes. The slot of this position has no keys at lower positions.
     pub(super) cleared_until: Option<Position>,
     earliest: Earliest,
-    /// The first row of the expiry index. `earliest` alone cannot skip all tombstones, because many rows may share one
-    /// millisecond.
+    /// The first row of the expiry index. `earliest` cannot skip all tombstones, as many rows may share a millisecond.
     expiries: Front,
     /// Like `earliest`, for hash fields. Exact and `i64::MAX` if no field has an expiry.
     earliest_field: Earliest,
@@ -172,7 +171,6 @@ impl Database {
         }
     }
 
-    /// Records the removal of a row from the field expiry index.
     pub(super) fn field_due_removed(&mut self, at: UnixMs, row: &[u8]) {
         self.field_dues.removed(row);
         if at == self.earliest_field.at_or_after() {
@@ -249,7 +247,6 @@ impl Database {
         self.hidden.slots().is_some() && split_expiry(row).is_ok_and(|(_, it)| self.hidden.hides(index_name(it, value)))
     }
 
-    /// Replaces the set of hidden slots.
     fn hide(&mut self, hidden: &Hidden) {
         let counts = self.counts.lock();
         let shows_keys = self.hidden.iter().any(|slot| !hidden.contains(slot) && counts.may_have_keys(slot));
@@ -289,7 +286,6 @@ impl Databases {
         Ok(Self { by_number, next_physical, hidden: Hidden::default() })
     }
 
-    /// Returns a deep copy.
     pub(super) fn copy(&self) -> Self {
         let mut copy = Self { by_number: BTreeMap::new(), hidden: self.hidden.clone(), ..*self };
         copy.by_number.extend(self.iter().map(|(db, database)| (db, database.copy())));
@@ -300,7 +296,6 @@ impl Databases {
         &self.hidden
     }
 
-    /// Replaces the set of hidden slots.
     pub(super) fn hide(&mut self, hidden: &Hidden) {
         self.hidden = hidden.clone();
         self.by_number.values_mut().for_each(|database| database.hide(hidden));

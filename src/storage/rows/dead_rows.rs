@@ -22,8 +22,7 @@ const RESCAN_FRACTION: u64 = 64;
 struct State {
     /// Incremented for each new memtable, so that a measurement of the previous one is discarded.
     memtable: u64,
-    /// The deleted rows whose hash has at least `zero_bits` trailing zeros, each with its size in the files once that
-    /// is known.
+    /// The deleted rows whose hash has at least `zero_bits` trailing zeros, each with its size in the files if known.
     sample: BTreeMap<Vec<u8>, Option<u64>>,
     zero_bits: u32,
     range_bytes: u64,
@@ -37,8 +36,7 @@ struct State {
 pub(super) struct DeadRows(Mutex<State>);
 
 impl DeadRows {
-    /// Samples the deletions of a written batch. `range_bytes` is the size of its deleted ranges that are too small for
-    /// `DeadRanges`.
+    /// Samples the deletions of a written batch. `range_bytes` covers its deleted ranges too small for `DeadRanges`.
     pub(super) fn note(&self, rows: &Rows, range_bytes: u64) {
         let state = &mut *self.0.lock();
         state.range_bytes += range_bytes;

@@ -1,5 +1,4 @@
-//! Values of extension types as rows. A value is a collection whose elements are its pages and, if it is long, its
-//! head.
+//! Values of extension types as rows. A value is a collection of its pages and, if it is long, its head.
 
 use super::RowEngine;
 use super::format::{
@@ -17,7 +16,6 @@ use crate::types::extension::{AnyHead, ExtensionId, Head};
 /// A longer head gets its own row, so that SCAN, TYPE, EXPIRE and RENAME do not read it.
 const INLINE_HEAD_MAX_BYTES: usize = 4096;
 
-/// Returns the row key of a long head.
 pub(super) fn head_row(version: u64) -> Vec<u8> {
     element_row(version, b"")
 }
@@ -31,7 +29,6 @@ pub(super) fn inline_head<'r>(meta: &Meta<'r>) -> Option<&'r [u8]> {
     meta.body.get(COLLECTION_BYTES..).filter(|head| !head.is_empty())
 }
 
-/// Describes a value's element rows.
 #[derive(Clone, Copy)]
 struct Layout {
     version: u64,

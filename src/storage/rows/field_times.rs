@@ -1,5 +1,4 @@
-//! Encodes the rows for hash field expiry, and the expiry summary in the row of a hash's key. See
-//! [`format`](super::format).
+//! Encodes the rows for hash field expiry, and their summary in the key's row. See [`format`](super::format).
 
 use std::collections::BTreeMap;
 
@@ -17,7 +16,6 @@ pub(super) fn field_due_row(physical: Physical, at: UnixMs, key: &[u8]) -> Vec<u
     row
 }
 
-/// Returns the prefix of a database's field expiry index.
 pub(super) fn field_due_prefix(physical: Physical) -> Vec<u8> {
     let mut row = row_with(b'Y', EXPIRY_HEADER_BYTES);
     push_physical(&mut row, physical);
@@ -52,7 +50,6 @@ pub(super) fn split_field_time<'r>(row: &'r [u8], value: &'r [u8]) -> StorageRes
 pub(super) struct FieldTimes {
     /// The version of the element rows that hold the expiries.
     pub(super) expiries: u64,
-    /// Number of fields with an expiry.
     pub(super) count: u64,
     /// The earliest expiry, if `count` is not 0. Only a lower bound while expiries are being removed.
     pub(super) earliest: UnixMs,
@@ -79,8 +76,7 @@ impl FieldTimes {
         self.expiries + 1
     }
 
-    /// Returns the range of the rows that order the fields by expiry. It starts at `earliest`, which skips older
-    /// tombstones.
+    /// Returns the range of the time-ordered rows. It starts at `earliest`, which skips older tombstones.
     pub(super) fn rows(&self) -> RowRange {
         let prefix = element_prefix(self.times());
         let end = after_prefix(&prefix);
@@ -96,7 +92,6 @@ impl FieldTimes {
         range
     }
 
-    /// Returns the earliest expiry, if any field has one.
     pub(super) fn due(&self) -> Option<UnixMs> {
         (self.count > 0).then_some(self.earliest)
     }

@@ -64,7 +64,6 @@ use crate::storage::{Kind, StorageError, StorageResult};
 use crate::types::extension::ExtensionId;
 use crate::types::{Db, SLOT_COUNT, Slot, StreamId, UnixMs};
 
-/// The version of the row format, stored in the state row.
 pub(super) const FORMAT_VERSION: u8 = 2;
 /// The older format, whose state row has no term.
 const FORMAT_WITHOUT_TERM: u8 = 1;
@@ -318,7 +317,6 @@ pub(super) fn split_position(row: &[u8]) -> StorageResult<(Position, &[u8])> {
     Ok((u64::from_be_bytes(position), &row[POSITION_HEADER_BYTES..]))
 }
 
-/// Returns a key's row key in the slot index.
 pub(super) fn slot_row(physical: Physical, slot: Slot, key: &[u8]) -> Vec<u8> {
     positioned_row(b'S', physical, slot, key)
 }
@@ -355,7 +353,6 @@ pub(super) fn key_row(order: KeyOrder, physical: Physical, slot: Slot, key: &[u8
     }
 }
 
-/// Returns the common prefix of the rows of a database's keys.
 pub(super) fn key_prefix(physical: Physical) -> Vec<u8> {
     let mut row = row_with(b'K', DATABASE_HEADER_BYTES + NAME_MAX_BYTES);
     push_physical(&mut row, physical);
@@ -371,7 +368,6 @@ pub(super) fn key_part(order: KeyOrder, row: &[u8]) -> StorageResult<&[u8]> {
     row.get(header..).ok_or_else(|| corrupt("key row", row))
 }
 
-/// The stored representation of a key's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Shape {
     /// A string stored as bytes.
@@ -508,7 +504,6 @@ impl<'r> Meta<'r> {
         self.name.unwrap_or(part)
     }
 
-    /// Decodes the body of a `Shape::Int`.
     pub(super) fn int(&self) -> StorageResult<i64> {
         Ok(be_u64(self.body, "integer string")?.cast_signed())
     }
@@ -521,7 +516,6 @@ impl<'r> Meta<'r> {
         }
     }
 
-    /// Returns the version and element count of a collection.
     pub(super) fn collection(&self) -> StorageResult<(u64, u64)> {
         const WHAT: &str = "collection";
         if self.body.len() < 16 {
@@ -555,7 +549,6 @@ pub(super) fn canonical_int(bytes: &[u8]) -> Option<i64> {
 
 // ---- expiry ----
 
-/// Returns the prefix of a database's expiry index.
 pub(super) fn expiry_prefix(physical: Physical) -> Vec<u8> {
     let mut row = row_with(b'X', EXPIRY_HEADER_BYTES);
     push_physical(&mut row, physical);
@@ -719,7 +712,6 @@ pub(super) fn garbage_rows() -> RowRange {
     RowRange { start: b"G".to_vec(), end: GARBAGE_END.to_vec() }
 }
 
-/// Decodes the element count in a deleted collection's garbage row.
 pub(super) fn decode_garbage_len(value: &[u8]) -> StorageResult<u64> {
     be_u64(value, "garbage row")
 }

@@ -17,8 +17,7 @@ use crate::storage::StorageResult;
 
 /// Maximum number of early rows. Beyond that, the bound moves back.
 const EARLY_MAX: usize = 1024;
-/// A larger row moves the bound back instead of being kept. Rows can be large because their value holds any digested
-/// name in full.
+/// A larger row moves the bound back instead of being kept. A row's value holds any digested name in full.
 const EARLY_MAX_BYTES: usize = 4096;
 
 #[derive(Debug, Default)]
@@ -65,8 +64,7 @@ impl Front {
         self.walk_without(reads, range, |_, _| false, visit)
     }
 
-    /// Like `walk`, but treats hidden rows as deleted. The `Front` must be reset before a hidden row becomes visible
-    /// again.
+    /// Like `walk`, but treats hidden rows as deleted. The `Front` must be reset before such a row is visible again.
     pub(super) fn walk_without(
         &self,
         reads: &Merged<'_>,

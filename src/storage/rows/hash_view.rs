@@ -45,7 +45,6 @@ impl<'a> RowHash<'a> {
         self.len
     }
 
-    /// Always false, because empty hashes do not exist.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
@@ -58,7 +57,6 @@ impl<'a> RowHash<'a> {
         self.reads.get_with(&row, |bytes| Ok(Cow::Owned(element_body(field, bytes)?.to_vec())))
     }
 
-    /// Returns whether a field has expired.
     fn is_due(&self, field: &[u8]) -> StorageResult<bool> {
         match self.due {
             Some((times, now)) => Ok(field_time(&self.reads, times, field)?.is_some_and(|at| now > at)),
@@ -66,7 +64,6 @@ impl<'a> RowHash<'a> {
         }
     }
 
-    /// Returns whether all fields have expired.
     pub fn is_expired(&self) -> StorageResult<bool> {
         let Some((times, now)) = self.due.filter(|(times, _)| times.count == self.len) else { return Ok(false) };
         let mut is_expired = true;
@@ -77,7 +74,6 @@ impl<'a> RowHash<'a> {
         Ok(is_expired)
     }
 
-    /// Returns the number of fields that have not expired.
     pub fn live_len(&self) -> StorageResult<u64> {
         let mut live = self.len;
         if let Some((times, now)) = self.due {
@@ -104,7 +100,6 @@ impl<'a> RowHash<'a> {
         self.times.is_some_and(|times| times.count > 0)
     }
 
-    /// Returns whether any field has expired and has not been swept yet.
     pub fn has_due_fields(&self) -> bool {
         self.due.is_some()
     }

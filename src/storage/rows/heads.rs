@@ -58,11 +58,9 @@ fn is_worth_caching(head: &Head) -> bool {
     head.bytes() >= HEAD_MIN_BYTES && USED_BYTES.load(Relaxed) + head.bytes() <= LIMIT_BYTES.load(Relaxed)
 }
 
-/// The information that a rollback needs to restore a head.
 #[derive(Default)]
 struct HeadUndo {
-    /// Whether the head was unwritten before its first edit. If not, its row has the old state, so nothing is
-    /// journaled.
+    /// Whether the head was unwritten before its first edit. If not, its row has the old state and needs no journal.
     was_unwritten: bool,
     edits: Vec<Undo>,
     /// A copy of the head after `edits`, made when journaling stops or the head leaves the cache.
@@ -114,8 +112,7 @@ impl Heads {
         copy
     }
 
-    /// Edits a cached head. Returns the head if it has left the cache with unwritten changes; the caller must then
-    /// write its row.
+    /// Edits a cached head. Returns the head if it left the cache unwritten; the caller must then write its row.
     pub(super) fn edit(&mut self, version: u64, edit: &mut dyn FnMut(&mut dyn AnyHead) -> bool) -> Option<Head> {
         let CachedHead { mut head, mut is_unwritten, .. } = self.kept.get_mut().remove(&version).expect("it is kept");
         let first = HeadUndo { was_unwritten: is_unwritten, ..HeadUndo::default() };

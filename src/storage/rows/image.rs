@@ -60,8 +60,7 @@ struct Chunk {
 }
 
 impl Chunk {
-    /// Returns the size plus a fixed weight per row. Loading a chunk blocks the target's clients for a time
-    /// proportional to its rows.
+    /// Returns the size plus a fixed weight per row, since loading blocks the target's clients in proportion to rows.
     fn weight(&self) -> usize {
         self.bytes.len() + self.rows * ROW_WEIGHT_BYTES
     }

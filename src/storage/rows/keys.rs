@@ -92,8 +92,7 @@ impl RowEngine {
         self.after_write()
     }
 
-    /// Updates the indexes and counters for a key that changes from `old` to `new`. Returns the physical number of its
-    /// database.
+    /// Updates the indexes and counters as a key changes from `old` to `new`. Returns its physical database number.
     #[inline]
     pub(super) fn index_key(&mut self, at: Address<'_>, old: Option<Known>, new: Option<Known>) -> Physical {
         let database = self.databases.get_mut(at.db);

@@ -15,7 +15,6 @@ pub(super) struct Known {
     pub(super) big: bool,
     /// Meaningful only for a set.
     pub(super) set_encoding: SetEncoding,
-    /// The summary of a hash's field expiries.
     pub(super) times: Option<FieldTimes>,
     /// The version and element count of a collection.
     pub(super) collection: Option<(u64, u64)>,

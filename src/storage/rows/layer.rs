@@ -1,5 +1,4 @@
-//! A sorted in-memory layer of row changes. It has a Bloom filter, because most lookups are for rows that were not
-//! changed recently.
+//! A sorted in-memory layer of row changes. It has a Bloom filter, because most lookups are for unchanged rows.
 
 use std::ops::Bound;
 
@@ -94,7 +93,6 @@ impl Layer {
         &self.rows
     }
 
-    /// Returns the approximate memory used.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }

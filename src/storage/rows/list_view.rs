@@ -15,7 +15,6 @@ impl RowList<'_> {
         self.tree.len()
     }
 
-    /// Always false, because empty lists do not exist.
     pub fn is_empty(&self) -> bool {
         self.tree.len() == 0
     }

@@ -56,7 +56,7 @@ impl RowEngine {
             return self.replace(at, emptied, None);
         }
         let body = tree.body();
-        // As in Redis 7.0, a list is a quicklist however short it is.
+        // A list has no compact encoding here. From feature level 5 on, OBJECT ENCODING judges by the list's size.
         let meta = Meta { expires_at, big: true, ..Meta::new(Shape::List, at.key, &body) };
         self.replace(at, old, Some(&meta))
     }

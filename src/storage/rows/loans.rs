@@ -13,8 +13,7 @@ use super::pinned::Pinned;
 use super::store::{OrderedStore, VisitRow};
 use crate::storage::{StorageError, StorageResult};
 
-/// Maximum number of pins per engine; the oldest is dropped first. Each takes an LMDB reader slot, which snapshots also
-/// need.
+/// Maximum pins per engine; the oldest is dropped first. Each takes an LMDB reader slot, which snapshots also need.
 const PINS_MAX: usize = 256;
 
 /// The state of the files between two writes. `None` if it could not be pinned, or the engine was closed.
@@ -28,7 +27,6 @@ pub(super) struct Lender {
 }
 
 impl Lender {
-    /// Returns a loan of the current state of the files.
     pub(super) fn lend(&self, files: &Arc<dyn OrderedStore>) -> Arc<Loan> {
         let mut current = self.current.lock();
         let loan = current.upgrade().unwrap_or_else(|| Arc::new(Loan(Mutex::new(Some(Arc::downgrade(files))))));
@@ -57,8 +55,7 @@ impl Drop for Lender {
     }
 }
 
-/// A fork's substitute for files: it exposes only the rows of certain versions, each through its loan. Clones share the
-/// state.
+/// A fork's substitute for files: exposes only the rows of certain versions, each through its loan. Clones share state.
 #[derive(Clone, Default)]
 pub(super) struct Borrowed(Arc<Mutex<BTreeMap<u64, Arc<Loan>>>>);
 
@@ -68,7 +65,6 @@ pub(super) fn outdated() -> StorageError {
 }
 
 impl Borrowed {
-    /// Returns whether the rows of a version are exposed.
     pub(super) fn has(&self, version: u64) -> bool {
         self.0.lock().contains_key(&version)
     }

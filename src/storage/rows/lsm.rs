@@ -59,8 +59,7 @@ use crate::storage::{StorageError, StorageResult, SyncJob};
 const MEMTABLE_RANGES_MAX: u64 = 1024;
 /// A file with this fraction of tombstones is marked for compaction.
 const TOMBSTONES_MAX_SHARE: f64 = 0.5;
-/// Maximum time for which `compact_level_0` keeps the compaction trigger lowered. A running compaction continues after
-/// it.
+/// Maximum time for which `compact_level_0` keeps the trigger lowered. A running compaction continues afterwards.
 const LOW_TRIGGER_MAX: Duration = Duration::from_secs(5);
 /// The row cache takes half of the cache budget, up to this limit.
 const ROW_CACHE_MAX_BYTES: usize = 16 << 30;
@@ -262,8 +261,7 @@ fn wait_until_flushed(
     }
 }
 
-/// Compacts level 0 into the next level by lowering its trigger. A manual compaction could flush new rows before the
-/// log is synced.
+/// Compacts level 0 by lowering its trigger. A manual compaction could flush new rows before the log is synced.
 fn compact_level_0(db: &DB) -> StorageResult<()> {
     let set_trigger = |files: u64| db.set_options(&[("level0_file_num_compaction_trigger", &files.to_string())]);
     let (lowered, mut waited) = (set_trigger(1), Duration::ZERO);
@@ -271,8 +269,7 @@ fn compact_level_0(db: &DB) -> StorageResult<()> {
         std::thread::sleep(FLUSH_POLL_INTERVAL);
         waited += FLUSH_POLL_INTERVAL;
     }
-    // Restore the trigger even if lowering it failed: an option takes effect even if RocksDB cannot write its options
-    // file.
+    // Restore the trigger even after an error: an option takes effect even if RocksDB cannot write its options file.
     Ok(set_trigger(LEVEL_0_TRIGGER).and(lowered)?)
 }
 

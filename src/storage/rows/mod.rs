@@ -173,7 +173,6 @@ pub(crate) const BEHIND_POLL: Duration = Duration::from_millis(2);
 /// Maximum number of garbage rows that a commit removes.
 const SWEEP_ROWS_PER_COMMIT: usize = 128;
 
-/// A storage engine over an ordered key-value store.
 pub struct RowEngine {
     /// Declared first, so that its pins are dropped before `files`.
     lender: Lender,
@@ -246,8 +245,7 @@ impl RowEngine {
         Ok(Self { writer: Some(Writer::new()), ..engine })
     }
 
-    /// Returns whether the files in a directory are incomplete, because a load or copy into them was interrupted. Such
-    /// a directory cannot be opened.
+    /// Returns whether an interrupted load or copy left a directory's files incomplete, so that it cannot be opened.
     pub fn must_rebuild(path: &Path) -> StorageResult<bool> {
         Ok(markers::must_rebuild(path)?)
     }
@@ -325,8 +323,7 @@ impl RowEngine {
         Ok(())
     }
 
-    /// Returns a snapshot of all rows as of the last commit, for copying to another replica. Must be called between log
-    /// entries.
+    /// Returns a snapshot of all rows as of the last commit, for another replica. Must be called between log entries.
     pub fn freeze(&mut self) -> StorageResult<Box<dyn FrozenRows>> {
         self.flush_overlay()?;
         Ok(self.users.reading(self.files.freeze()?))
@@ -366,8 +363,7 @@ impl RowEngine {
         self.files.write(&frozen::rows_of(chunk)?, &[])
     }
 
-    /// Finishes the copy that [`begin_copy`](Self::begin_copy) started, reloads the counters, and makes the files
-    /// durable. Slow.
+    /// Finishes [`begin_copy`](Self::begin_copy), reloads the counters, and makes the files durable. Slow.
     pub fn end_copy(&mut self) -> StorageResult<()> {
         let (state, mut databases) = read_state(&*self.files)?;
         databases.hide(self.databases.hidden());
@@ -418,8 +414,7 @@ impl RowEngine {
         self.flush_if_large()
     }
 
-    /// Returns whether the next entry should wait for flushes or compactions to catch up. Only the writer may call
-    /// this.
+    /// Returns whether the next entry should wait for flushes or compactions. Only the writer may call this.
     pub(in crate::storage) fn is_behind(&self) -> bool {
         self.files.is_behind()
     }
@@ -513,7 +508,6 @@ impl RowEngine {
     }
 }
 
-/// Reads the counters and databases from the files.
 fn read_state(files: &dyn OrderedStore) -> StorageResult<(StateRow, Databases)> {
     let overlay = Overlay::default();
     let reads = Merged::new(&overlay, files);

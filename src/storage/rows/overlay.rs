@@ -121,7 +121,6 @@ impl Overlay {
         self.rows.get(row).or_else(|| self.frozen.as_ref()?.get(row))
     }
 
-    /// Returns the pending range deletions.
     pub(super) fn removed(&self) -> &[RowRange] {
         &self.removed
     }
@@ -141,7 +140,6 @@ impl Overlay {
         self.rows.bytes() + self.frozen.as_ref().map_or(0, |frozen| frozen.bytes())
     }
 
-    /// Returns whether the next batch deletes any row.
     pub(super) fn has_removals(&self) -> bool {
         self.has_removals
     }
@@ -231,15 +229,13 @@ impl<'a> Merged<'a> {
         Ok(found.is_some())
     }
 
-    /// Returns the attributes in the row of a key.
     pub(super) fn known(&self, row: &[u8]) -> StorageResult<Option<Known>> {
         if let Some(Some(known)) = self.long_row(row) {
             return Ok(Some(known));
         }
         self.get_with(row, |value| {
             let known = Known::of(&Meta::decode(value)?)?;
-            // A collection can have a long row too, for example if its name is long. It is not cached, because reads
-            // need the row's body.
+            // A collection's row can be long too, as with a long name. It is not cached, because reads need its body.
             if known.collection.is_none() {
                 self.note_long(row, value, known);
             }

@@ -112,8 +112,7 @@ impl Probe<'_> {
         io::Error::from(io::ErrorKind::WouldBlock).into()
     }
 
-    /// Calls `read` on a row that is in memory. Returns an error, which ends the probe, if the row is absent or needs a
-    /// disk read.
+    /// Calls `read` on a row in memory. An absent row or a needed disk read is an error, which ends the probe.
     fn get<T>(&self, row: Vec<u8>, read: impl FnOnce(&[u8]) -> StorageResult<T>) -> StorageResult<T> {
         let (mut read, mut result) = (Some(read), None);
         let mut found = |value: &[u8]| {

@@ -38,8 +38,7 @@ const WAITING_ROWS_MIN: usize = 128;
 /// Maximum number of garbage rows to sweep before measuring the live rows.
 const SWEEP_MAX_ROWS: usize = 100_000;
 
-/// A reference count of the background jobs and snapshots that use an engine's files. The files cannot be replaced
-/// while there are any.
+/// Counts the background jobs and snapshots that use an engine's files, which cannot be replaced while there are any.
 #[derive(Clone, Default)]
 pub(super) struct Users(Arc<()>);
 
@@ -104,8 +103,7 @@ impl RowEngine {
             && if self.writer.is_some() { self.can_start_batch() } else { may_write() }
     }
 
-    /// Completes a finished batch and writes any waiting rows. An idle engine needs this call, because it gets no
-    /// commits.
+    /// Completes a finished batch and writes any waiting rows. Needed by an idle engine, which gets no commits.
     pub(in crate::storage) fn advance_batches(&mut self) -> StorageResult<()> {
         self.retry()?;
         match self.writer {
@@ -147,8 +145,7 @@ impl RowEngine {
         Ok(self.users.during(self.files.compaction_job(self.is_idle())))
     }
 
-    /// Copies the live rows to `ENGINE.new`, if that frees enough space and fits in `room_bytes`. Returns whether a
-    /// copy was made.
+    /// Copies the live rows to `ENGINE.new` and returns true, if that frees enough space and fits in `room_bytes`.
     pub(in crate::storage) fn write_replacement(
         &mut self,
         options: &RowOptions,
@@ -167,8 +164,7 @@ impl RowEngine {
         }
         self.finish_batch()?;
         if !self.has_no_keys() {
-            // A corrupt page pointer may lead to stale rows with valid checksums, which would be undetectable in the
-            // copy.
+            // A corrupt page pointer may lead to stale rows with valid checksums, undetectable in the copy.
             self.files.pin()?.verify_structure()?;
         }
         let path = self.directory.with_extension("new");

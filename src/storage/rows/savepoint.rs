@@ -51,7 +51,6 @@ impl RowEngine {
         self.heads.set_savepoint(is_open);
     }
 
-    /// Closes the savepoint and undoes its writes.
     pub(in crate::storage) fn roll_back(&mut self) {
         let Some(savepoint) = self.savepoint.take() else { return };
         for KeyChange { db, key, old, new } in savepoint.keys.into_iter().rev() {

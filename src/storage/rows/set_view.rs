@@ -18,7 +18,6 @@ impl<'a> RowSet<'a> {
         self.0.len()
     }
 
-    /// Always false, because empty sets do not exist.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

@@ -9,7 +9,6 @@ use crate::storage::{Address, Kind, SetEngine, SetRead, StorageError, StorageRes
 use crate::types::UnixMs;
 use crate::types::number::parse_i64;
 
-/// Encodes the body in the row of a set's key.
 fn set_body(version: u64, len: u64, encoding: SetEncoding) -> [u8; 17] {
     let mut body = [0; 17];
     body[..16].copy_from_slice(&collection_body(version, len));

@@ -95,8 +95,7 @@ impl Drop for Shrinker {
 }
 
 impl RowEngine {
-    /// Returns whether [`advance_shrinking`](Self::advance_shrinking) has work to do, given `room_bytes` of space for a
-    /// copy.
+    /// Returns whether [`advance_shrinking`](Self::advance_shrinking) has work to do, given `room_bytes` for a copy.
     pub(in crate::storage) fn is_due_for_shrinking(&self, room_bytes: u64) -> bool {
         let is_due = match &self.shrinker {
             Some(shrinker) => shrinker.has_ended(),

@@ -12,7 +12,6 @@ use crate::types::{SLOT_COUNT, Slot};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct SlotCount {
     pub(super) keys: u32,
-    /// Number of keys with an expiry.
     pub(super) expires: u32,
 }
 

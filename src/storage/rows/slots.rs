@@ -19,7 +19,6 @@ fn slots_of(run: &Range<Position>) -> impl Iterator<Item = Slot> + use<> {
 }
 
 impl RowEngine {
-    /// Replaces the set of hidden slots.
     pub(in crate::storage) fn hide(&mut self, hidden: &Hidden) {
         self.databases.hide(hidden);
     }

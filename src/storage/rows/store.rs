@@ -26,7 +26,6 @@ pub(crate) struct Demand {
     pub(crate) is_failing: bool,
     /// Files are being rewritten to free space on a full disk.
     pub(crate) is_reclaiming: bool,
-    /// Bytes that await compaction.
     pub(crate) backlog_bytes: u64,
     pub(crate) level_0_files: u64,
     /// Memtables are queued for flushing and the flushes are not failing, so further writes would pile up in memory.
@@ -88,8 +87,7 @@ pub(super) trait OrderedStore: Send + Sync {
     fn begin_mirror(&self, _path: &Path, _options: &RowOptions, _is_cancelled: &dyn Fn() -> bool) -> StorageResult<()> {
         Err(std::io::Error::from(std::io::ErrorKind::Unsupported).into())
     }
-    /// Copies some more rows to the mirror, and returns whether it is complete. Runs concurrently with reads and
-    /// writes.
+    /// Copies more rows to the mirror, and returns whether it is complete. Runs concurrently with reads and writes.
     fn extend_mirror(&self) -> StorageResult<bool> {
         Err(std::io::Error::from(std::io::ErrorKind::Unsupported).into())
     }
@@ -102,8 +100,7 @@ pub(super) trait OrderedStore: Send + Sync {
     fn estimation_job(&self, _is_idle: bool) -> Option<SyncJob> {
         None
     }
-    /// Returns whether deleted rows and ranges, including the `pending` range deletions, take enough space to justify a
-    /// `compaction_job`.
+    /// Returns whether deleted rows and ranges, including the `pending` ranges, justify a `compaction_job`.
     fn is_worth_compacting(&self, _pending: &[RowRange], _is_idle: bool) -> bool {
         false
     }
@@ -123,7 +120,6 @@ pub(super) trait OrderedStore: Send + Sync {
     fn reclaim_job(&self, _fill: Fill) -> Option<SyncJob> {
         None
     }
-    /// Returns the first corruption that any read has found.
     fn damage(&self) -> Option<&str> {
         None
     }
@@ -131,7 +127,6 @@ pub(super) trait OrderedStore: Send + Sync {
     fn verify_structure(&self) -> StorageResult<()> {
         Ok(())
     }
-    /// Returns whether some rows have no checksum.
     fn lacks_checksums(&self) -> bool {
         false
     }

@@ -11,7 +11,6 @@ use crate::types::UnixMs;
 /// Length of the version and element count that precede the stream's state in the body.
 const COLLECTION_BYTES: usize = 16;
 
-/// Decodes a stream's version and state from the row of its key.
 fn state_of(meta: &Meta<'_>) -> StorageResult<(u64, State)> {
     if meta.shape != Shape::Stream {
         return Err(StorageError::WrongType);
@@ -21,8 +20,7 @@ fn state_of(meta: &Meta<'_>) -> StorageResult<(u64, State)> {
 }
 
 impl RowEngine {
-    /// Returns the sorted ranges of a stream's rows that were trimmed but may not have been swept yet. Empty for other
-    /// values.
+    /// Returns the sorted ranges of a stream's trimmed rows that may not have been swept yet. Empty for other values.
     pub(super) fn trimmed_rows(&self, meta: &Meta<'_>) -> StorageResult<Vec<RowRange>> {
         if meta.shape != Shape::Stream {
             return Ok(Vec::new());

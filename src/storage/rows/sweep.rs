@@ -78,8 +78,7 @@ impl RowEngine {
         Ok(removed.max(1))
     }
 
-    /// Removes up to `limit` rows of a range. If `many` is set and range deletions are cheap, removes the whole range
-    /// instead.
+    /// Removes up to `limit` rows of a range, or the whole range if `many` is set and range deletions are cheap.
     pub(super) fn sweep_rows(&mut self, range: RowRange, many: bool, limit: usize) -> StorageResult<usize> {
         let at_once = many && self.files.removes_ranges_cheaply();
         let rows = self.collect_rows(&range, if at_once { 1 } else { limit }, |_, _| Ok(()))?;

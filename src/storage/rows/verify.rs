@@ -8,8 +8,7 @@ use crate::storage::StorageResult;
 /// The fixed cost charged for verifying a row, in addition to its bytes.
 const ROW_COST_BYTES: usize = 32;
 
-/// A snapshot of an engine's files, for one verification step. Drop it soon, because a B+ tree cannot reuse pages while
-/// it exists.
+/// A snapshot of an engine's files, for one verification step. Drop it soon: a B+ tree cannot reuse pages meanwhile.
 pub struct FileCheck {
     files: Box<dyn OrderedStore>,
     _user: Users,
@@ -43,7 +42,6 @@ impl FileCheck {
 }
 
 impl RowEngine {
-    /// Returns the first corruption that any read has found in the files.
     pub fn damage(&self) -> Option<&str> {
         self.files.damage()
     }
@@ -53,7 +51,6 @@ impl RowEngine {
         Ok(FileCheck { files: self.files.pin()?, _user: self.users.clone() })
     }
 
-    /// Returns whether some rows in the files have no checksum.
     pub fn lacks_checksums(&self) -> bool {
         self.files.lacks_checksums()
     }

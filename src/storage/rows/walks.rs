@@ -59,7 +59,6 @@ fn rows_between(physical: Physical, (start, end): KeyBounds<'_>) -> RowRange {
     RowRange { start, end }
 }
 
-/// Returns one of the keys, chosen uniformly at random.
 fn pick(mut keys: Vec<Vec<u8>>, rng: &mut Rng) -> Option<Vec<u8>> {
     if keys.is_empty() {
         return None;
@@ -68,8 +67,7 @@ fn pick(mut keys: Vec<Vec<u8>>, rng: &mut Rng) -> Option<Vec<u8>> {
     Some(keys.swap_remove(chosen))
 }
 
-/// Digested keys with the same prefix. The files order them by digest, so they are buffered and sorted before they are
-/// visited.
+/// Digested keys with the same prefix. The files order them by digest, so they are buffered and sorted first.
 struct DigestedGroup {
     keys: Vec<(Vec<u8>, Kind)>,
     reverse: bool,
@@ -158,8 +156,7 @@ impl RowEngine {
         }
     }
 
-    /// Runs one step of SCAN. The cursor is the position to resume at, plus 1. Keys with the same position are visited
-    /// in the same step.
+    /// One step of SCAN. The cursor is the position to resume at, plus 1. Keys with the same position share a step.
     pub(super) fn scan_keys(
         &self,
         db: Db,
@@ -213,8 +210,7 @@ impl RowEngine {
         }
     }
 
-    /// Visits the live keys between two bounds in byte order, descending if `reverse` is set. Requires
-    /// `KeyOrder::Bytes`.
+    /// Visits the live keys between two bounds in byte order, descending if `reverse`. Requires `KeyOrder::Bytes`.
     pub(super) fn walk_range(
         &self,
         db: Db,
@@ -318,7 +314,6 @@ impl RowEngine {
         Ok(due)
     }
 
-    /// Removes the [`due_keys`](Self::due_keys).
     pub(super) fn remove_expired(
         &mut self,
         now: UnixMs,

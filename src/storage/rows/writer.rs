@@ -29,7 +29,6 @@ const ROOM_PARTS: usize = 256;
 /// soon as one does not fit.
 const ROOM_MIN_BYTES: u64 = 256 << 20;
 
-/// The number of `Writer`s in this process.
 static WRITERS: AtomicUsize = AtomicUsize::new(0);
 
 /// Returns the number of B+ trees in this process, but at least 1.
@@ -56,8 +55,7 @@ impl Writer {
         Self(None)
     }
 
-    /// Returns whether a batch is still being written and the overlay, with these new `rows` and `bytes`, has room for
-    /// more.
+    /// Returns whether a batch is still being written and the overlay, with these new `rows` and `bytes`, has room.
     pub(super) fn can_buffer_more(&mut self, rows: usize, bytes: usize, limits: FlushLimits) -> bool {
         let Some(batch) = &mut self.0 else { return false };
         let rows_max = limits.rows * (ROWS_GROWTH_SHARED / count()).max(GROWTH_MIN);
@@ -81,8 +79,7 @@ fn interrupted() -> StorageError {
 }
 
 impl RowEngine {
-    /// Returns whether writes should pause because the overlay is filling up. Each call that returns true counts as one
-    /// pause.
+    /// Returns whether writes should pause because the overlay is filling up. Each true result counts as one pause.
     pub(in crate::storage) fn asks_for_pause(&self) -> bool {
         let Some(Writer(Some(batch))) = &self.writer else { return false };
         let count = |paused| (paused < batch.used_parts).then_some(paused + 1);

@@ -97,7 +97,6 @@ impl<'a> RowZset<'a> {
         self.head.tree.len()
     }
 
-    /// Always false, because empty sorted sets do not exist.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -106,14 +105,12 @@ impl<'a> RowZset<'a> {
         score_in(&self.reads, self.head.tree.version(), member)
     }
 
-    /// Returns a member's rank and score.
     pub fn rank(&self, member: &[u8]) -> StorageResult<Option<(u64, f64)>> {
         let Some(score) = self.score(member)? else { return Ok(None) };
         let (rank, found) = self.head.tree.rank(&self.reads, &item(score, member))?;
         if found { Ok(Some((rank, score))) } else { Err(corrupt("a member missing from the score index")) }
     }
 
-    /// Returns the number of members before `edge`.
     pub fn count_before(&self, edge: ZsetEdge<'_>) -> StorageResult<u64> {
         let bound = match edge {
             ZsetEdge::First => return Ok(0),

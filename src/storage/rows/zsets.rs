@@ -84,7 +84,6 @@ impl RowEngine {
             && members <= self.encoding.zset_max_listpack_entries as u64
     }
 
-    /// Writes the element row of a member.
     fn put_score(&mut self, head: &mut Head, member: &[u8], score: f64) {
         // Adding zero turns -0.0 into 0.0.
         let score = if head.big { score } else { score + 0.0 };
@@ -93,8 +92,7 @@ impl RowEngine {
         self.overlay.put(row, element_value(member, &score.to_be_bytes()));
     }
 
-    /// Removes the members in these ranges of ranks, which must be sorted and disjoint. `rows` are the keys of their
-    /// element rows.
+    /// Removes the members in these sorted, disjoint ranges of ranks. `rows` are the keys of their element rows.
     fn remove_members(
         &mut self,
         at: Address<'_>,

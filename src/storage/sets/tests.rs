@@ -22,7 +22,6 @@ fn settings() -> EncodingSettings {
     }
 }
 
-/// A set in the model.
 #[derive(Clone, Debug, PartialEq)]
 struct Expected {
     members: BTreeSet<Vec<u8>>,

@@ -18,8 +18,7 @@ use crate::types::{Db, SlotSet, UnixMs};
 pub struct Fork {
     store: Store,
     included: BTreeMap<Db, HashSet<Vec<u8>>>,
-    /// For each database flushed or swapped in the fork, the real database from which its keys are included. `None`
-    /// after a flush.
+    /// For each database flushed or swapped in the fork, the real database that supplies its keys; `None` if flushed.
     origins: BTreeMap<Db, Option<Db>>,
     /// Total length of the included keys' names.
     name_bytes: usize,

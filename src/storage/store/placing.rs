@@ -14,7 +14,6 @@ use crate::storage::rows::{RowEngine, RowOptions};
 use crate::storage::{Address, Engine, EngineKind, KeyspaceRules, Object, Placement, StorageResult};
 use crate::types::UnixMs;
 
-/// A value to move from one engine to another.
 pub struct Transfer<'a> {
     pub at: Address<'a>,
     pub from: EngineKind,
@@ -47,8 +46,7 @@ impl Store {
         Ok(())
     }
 
-    /// Removes a value from one engine and puts it into another, skipping an engine whose files already include this
-    /// entry.
+    /// Moves a value between engines, skipping an engine whose files already include this entry.
     pub fn transfer(&mut self, value: &Transfer<'_>) -> StorageResult<()> {
         let Transfer { at, from, to, object, expires_at } = *value;
         self.note_write(at.db, at.key);
@@ -82,7 +80,6 @@ impl Store {
         self.open_placed()
     }
 
-    /// Opens the engines that the placement uses.
     pub(super) fn open_placed(&mut self) -> StorageResult<()> {
         for kind in ROW_ENGINES {
             if self.placement.uses(kind) && self.engine_of_kind(kind).is_none() {

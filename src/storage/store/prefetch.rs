@@ -6,7 +6,6 @@ use crate::storage::{Address, EngineKind};
 use crate::types::UnixMs;
 
 impl Store {
-    /// Returns whether any row engine is open.
     #[inline]
     pub fn has_files(&self) -> bool {
         self.lsm.is_some() || self.btree.is_some()
@@ -33,8 +32,7 @@ impl Store {
         self.lsm.iter().chain(&self.btree).any(|engine| engine.has_garbage() || engine.is_overlay_large())
     }
 
-    /// Returns whether the next entry should pause briefly because writes outpace the B+ tree's commits. Call again
-    /// after each pause.
+    /// Returns whether writes outpace the B+ tree's commits, so the next entry should pause. Call again after a pause.
     pub fn asks_for_pause(&self) -> bool {
         self.btree.as_ref().is_some_and(RowEngine::asks_for_pause)
     }

@@ -29,8 +29,7 @@ pub(super) struct Visibility {
     has_given: bool,
     has_arrivals: bool,
     arrivals: SlotSet,
-    /// The last key loaded so far from each arriving image. The next chunk may continue its value, so the observer has
-    /// not been notified of it yet.
+    /// The last key loaded from each arriving image. The next chunk may continue it, so the observer is not told yet.
     loading: Vec<Vec<u8>>,
     is_in_cluster: bool,
 }
@@ -133,13 +132,11 @@ impl Store {
         self.note_loaded(&ended, Vec::new());
     }
 
-    /// Returns the hidden slots that are migrating to this shard.
     pub fn arrivals(&self) -> &SlotSet {
         &self.slots.arrivals
     }
 
-    /// Notifies the observer of the database 0 keys in a chunk of an image, deferring the last key until its value is
-    /// complete.
+    /// Notifies the observer of a chunk's keys in database 0, deferring the last key until its value is complete.
     pub(super) fn note_loaded(&mut self, slots: &SlotSet, mut keys: Vec<Vec<u8>>) {
         keys.splice(..0, self.slots.loading.extract_if(.., |key| slots.contains(slot_of(key))));
         keys.dedup();
@@ -156,8 +153,7 @@ impl Store {
         self.slots.is_in_cluster = true;
     }
 
-    /// Returns whether the shard is part of a cluster, where each slot has one owner. On a standalone server, every
-    /// shard owns all slots.
+    /// In a cluster, each slot has one owner. On a standalone server, every shard owns all slots.
     pub fn is_in_cluster(&self) -> bool {
         self.slots.is_in_cluster
     }

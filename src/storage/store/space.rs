@@ -44,8 +44,7 @@ impl Store {
         self.lsm.iter().chain(&self.btree).any(RowEngine::is_large_without_keys)
     }
 
-    /// Returns the approximate size of all data, in memory and in files. Unlike [`Self::footprint`], it does not visit
-    /// each slot.
+    /// Returns the approximate size of all data, in memory and in files. Unlike [`Self::footprint`], visits no slots.
     pub fn data_bytes(&self) -> u64 {
         self.hash.usage().memory_bytes + self.lsm.iter().chain(&self.btree).map(RowEngine::row_bytes).sum::<u64>()
     }
@@ -55,29 +54,22 @@ impl Store {
         self.lsm.iter().chain(&self.btree).map(RowEngine::unwritten_bytes).sum()
     }
 
-    /// Returns whether [`Self::advance_shrinking`] has work to do.
     pub fn is_due_for_shrinking(&self, room_bytes: u64) -> bool {
         self.btree.as_ref().is_some_and(|engine| engine.is_due_for_shrinking(room_bytes))
     }
 
     /// Starts a background copy of a sparse B+ tree file if it fits into `room_bytes`, or replaces the file with a
-    /// finished copy. Must be called between log entries.
-    ///
-    /// # Errors
-    /// As for [`Self::shrink_files`].
+    /// finished copy. Must be called between log entries. Fails like [`Self::shrink_files`].
     pub fn advance_shrinking(&mut self, room_bytes: u64) -> StorageResult<()> {
         self.replace_files(EngineKind::BTree, |engine, options| engine.advance_shrinking(options, room_bytes))
     }
 
-    /// Returns whether [`Self::advance_batches`] has work to do.
     pub fn has_waiting_batch(&self) -> bool {
         self.lsm.iter().chain(&self.btree).any(RowEngine::has_waiting_batch)
     }
 
-    /// Completes the B+ tree's last batch, and writes any waiting rows. Must be called between log entries.
-    ///
-    /// # Errors
-    /// As for [`Self::commit`].
+    /// Completes the B+ tree's last batch, and writes any waiting rows. Must be called between log entries. Fails like
+    /// [`Self::commit`].
     pub fn advance_batches(&mut self) -> StorageResult<()> {
         self.lsm.iter_mut().chain(&mut self.btree).try_for_each(RowEngine::advance_batches)
     }
@@ -100,8 +92,7 @@ impl Store {
         self.lsm.as_ref().map(RowEngine::demand).unwrap_or_default()
     }
 
-    /// Returns a job that starts or stops freeing the space of the LSM engine's deleted rows on a full disk. Must be
-    /// called periodically.
+    /// Returns a job that starts or stops freeing the LSM engine's deleted rows on a full disk. Call it periodically.
     pub(crate) fn reclaim_job(&self, fill: Fill) -> Option<SyncJob> {
         self.lsm.as_ref()?.reclaim_job(fill)
     }
@@ -118,7 +109,6 @@ impl Store {
         self.row_engine_of(at).is_none_or(|engine| engine.removes_in_bounded_memory(at))
     }
 
-    /// Returns whether [`Self::prepare_compaction`] has work to do.
     pub fn has_dead_ranges(&self) -> bool {
         self.lsm.as_ref().is_some_and(RowEngine::has_dead_ranges)
     }
@@ -139,8 +129,7 @@ impl Store {
         })
     }
 
-    /// Returns an error if a failed replacement of its files has left an engine closed. Entries must not be applied
-    /// then, nor snapshots taken.
+    /// Fails if a failed file replacement left an engine closed. No entry may be applied then, nor a snapshot taken.
     #[inline]
     pub fn check_open(&self) -> StorageResult<()> {
         if self.lacks_engine { Err(std::io::Error::other("an engine could not be reopened").into()) } else { Ok(()) }

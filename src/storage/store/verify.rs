@@ -5,7 +5,6 @@ use crate::storage::rows::{FileCheck, RowEngine};
 use crate::storage::{EngineKind, StorageResult};
 
 impl Store {
-    /// Returns the first corruption that any read has found in an engine's files.
     pub fn damage(&self) -> Option<&str> {
         self.lsm.iter().chain(&self.btree).find_map(RowEngine::damage)
     }
@@ -20,7 +19,6 @@ impl Store {
         engine.map(RowEngine::check_files).transpose()
     }
 
-    /// Returns whether some rows of the B+ tree have no checksum.
     pub fn lacks_checksums(&self) -> bool {
         self.btree.as_ref().is_some_and(RowEngine::lacks_checksums)
     }

@@ -23,7 +23,6 @@ use crate::storage::StorageResult;
 use crate::storage::object_codec::corrupt;
 use crate::types::{StreamId, UnixMs};
 
-/// A whole stream, independent of any engine.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StreamObject {
     /// The entries, by node. No node is empty.
@@ -61,7 +60,6 @@ pub struct StreamEntry {
     pub fields: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
-/// A consumer group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StreamGroup {
     pub name: Vec<u8>,
@@ -97,7 +95,6 @@ pub struct StreamPending {
     pub deliveries: u64,
 }
 
-/// A pending entry that XNACK has released.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StreamReleased {
     /// The entry may have been deleted since.
@@ -123,7 +120,6 @@ impl StreamNode {
         self.entries.last().map_or(self.master_id, |entry| entry.id)
     }
 
-    /// Returns the node's metadata.
     pub fn mark(&self) -> NodeMark {
         NodeMark {
             master: self.master_id,
@@ -150,9 +146,6 @@ impl StreamObject {
     }
 
     /// Copies a whole stream out of its engine.
-    ///
-    /// # Errors
-    /// If the engine cannot be read.
     pub fn of(view: &dyn StreamView) -> StorageResult<Self> {
         let mut nodes = Vec::new();
         view.nodes(&mut |mark| {
@@ -257,7 +250,6 @@ impl StreamObject {
         push_varint(out, self.entries_added);
     }
 
-    /// Appends the stream in this module's format.
     pub(in crate::storage) fn encode(&self, out: &mut Vec<u8>) {
         self.encode_counters(out);
         push_varint(out, self.nodes.len() as u64);
@@ -328,8 +320,7 @@ impl StreamGroup {
         Ok(Self { name, last_id: head.last, entries_read: head.entries_read, consumers, pending, released })
     }
 
-    /// Iterates over all pending entries, including released ones. `consumers` holds the ID that the engine assigned to
-    /// each consumer.
+    /// Iterates over all pending entries, including released ones. `consumers` holds each consumer's ID in the engine.
     pub(in crate::storage) fn all_pending(
         &self,
         consumers: &[ConsumerId],
@@ -344,7 +335,6 @@ impl StreamGroup {
         delivered.chain(released)
     }
 
-    /// Appends the group in this module's format.
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         push_sized(out, &self.name);
         out.extend_from_slice(&self.last_id.to_bytes());

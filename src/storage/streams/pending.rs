@@ -12,15 +12,13 @@ pub struct Pending {
     pub deliveries: u64,
 }
 
-/// The owner of a pending entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Holder {
     /// A consumer, and the time of the last delivery.
     Consumer(ConsumerId, UnixMs),
     /// No owner: XNACK has released the entry.
     Nobody {
-        /// A sequence number that orders a group's released entries. Replicas agree on the order, but not on the
-        /// values.
+        /// A sequence number that orders a group's released entries. Replicas agree on the order, not the values.
         turn: u64,
     },
 }

@@ -101,8 +101,7 @@ pub struct ProducerTable {
     pub duplicates: u64,
     producers: u64,
     messages: u64,
-    /// A lower bound for the entry ID of every producer's first message. Scans start here, to skip the tombstones of an
-    /// LSM tree.
+    /// A lower bound for the entry ID of every producer's first message. Scans start here, to skip LSM tombstones.
     oldest: StreamId,
 }
 
@@ -159,8 +158,7 @@ impl ProducerTable {
         Ok((producers, messages))
     }
 
-    /// Lists the producers in order of their first message's entry ID, while `takes` accepts that ID and the number
-    /// listed so far.
+    /// Lists the producers by their first message's entry ID, while `takes` accepts that ID and the count so far.
     fn by_age(
         &self,
         view: &dyn StreamView,
@@ -180,7 +178,6 @@ impl ProducerTable {
         Ok(found)
     }
 
-    /// Counts a message that was rejected as a duplicate.
     pub fn count_duplicate(mut self, stream: &mut dyn StreamEdit) {
         self.duplicates = self.duplicates.saturating_add(1);
         self.write(&mut |key, value| stream.set_producer_row(key, value));

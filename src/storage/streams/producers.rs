@@ -56,10 +56,7 @@ pub struct Message {
 }
 
 impl Producers {
-    /// Checks the invariants that engines rely on.
-    ///
-    /// # Errors
-    /// A description of the first violation.
+    /// Checks the invariants that engines rely on. The error describes the first violation.
     pub fn check(&self) -> Result<(), &'static str> {
         let ProducerLimits { duration_s, max_size } = self.limits;
         if !ProducerLimits::DURATIONS_S.contains(&duration_s) || !ProducerLimits::SIZES.contains(&max_size) {

@@ -11,7 +11,6 @@ const LIMIT_MAX: u64 = 1_000_000;
 /// The default LIMIT is this many times `stream-node-max-entries`.
 const LIMIT_NODES: u64 = 100;
 
-/// Which entries a trim keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Threshold {
     /// The newest entries, up to this number (`MAXLEN`).
@@ -43,7 +42,6 @@ impl Trim {
     }
 }
 
-/// The operations that an engine provides for trimming.
 pub(in crate::storage) trait TrimSteps {
     /// Returns the current length and counters. The first ID may be stale during a trim.
     fn trimmed_head(&self) -> StreamHead;
@@ -54,8 +52,7 @@ pub(in crate::storage) trait TrimSteps {
     fn trim_first_node(&mut self, node: &NodeMark, threshold: Threshold) -> StorageResult<u64>;
 }
 
-/// Trims a stream as Redis does, and returns the number of entries removed. The caller must update the stream's first
-/// ID.
+/// Trims a stream as Redis does, and returns the number of entries removed. The caller must update the first ID.
 pub(in crate::storage) fn run(
     stream: &mut impl TrimSteps,
     trim: &Trim,

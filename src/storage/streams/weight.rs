@@ -61,8 +61,7 @@ pub fn empty_node<'f>(fields: impl ExactSizeIterator<Item = &'f [u8]>) -> u64 {
     NODE_BYTES + integer(fields.len() as i64) + fields.map(element_bytes).sum::<u64>() + integer(0)
 }
 
-/// Returns the weight of an entry. `fields` alternates fields and values, and `same_fields` says whether its field
-/// names are the node's.
+/// Returns an entry's weight. `fields` alternates fields and values; `same_fields` means that it has the node's names.
 pub fn entry(id: StreamId, master: StreamId, fields: &[&[u8]], same_fields: bool) -> u64 {
     let pairs = (fields.len() / 2) as i64;
     let delta = |to: u64, from: u64| integer(to.wrapping_sub(from).cast_signed());

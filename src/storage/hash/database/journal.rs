@@ -35,8 +35,7 @@ enum Undo {
 pub(super) struct Journal {
     entries: Vec<(Slot, usize, Undo)>,
     pub(super) changes: Changes,
-    /// Keys that an earlier entry restores entirely. Their values are inline or strings, and further writes to them
-    /// need no entry.
+    /// Keys with inline or string values that an earlier entry restores entirely. Further writes need no entry.
     copied: BTreeSet<(Slot, usize)>,
 }
 
@@ -57,7 +56,6 @@ impl Database {
         self.journal.changes.is_open
     }
 
-    /// Starts or stops journaling writes.
     pub(in crate::storage::hash) fn set_savepoint(&mut self, is_open: bool) {
         self.journal.changes.is_open = is_open;
     }

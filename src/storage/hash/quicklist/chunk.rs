@@ -43,7 +43,6 @@ pub(in crate::storage::hash) struct Chunk {
     /// `room` bytes of free space, then the elements. The vector's spare capacity is the free space at the tail. Shared
     /// with snapshots, copy-on-write.
     bytes: Live<Vec<u8>>,
-    /// Bytes of free space in front of the elements.
     room: u32,
     count: u32,
 }
@@ -66,7 +65,6 @@ impl Chunk {
         Self { bytes: Live::new(bytes), room: room as u32, count: count as u32 }
     }
 
-    /// Returns a point-in-time view.
     pub(super) fn freeze(&self) -> FrozenChunk {
         FrozenChunk { bytes: self.bytes.freeze(), room: self.room }
     }
@@ -130,7 +128,6 @@ impl Chunk {
         self.count -= count as u32;
     }
 
-    /// Releases the free space at both ends.
     pub(super) fn shrink(&mut self) {
         let bytes = self.bytes.make_mut();
         bytes.drain(..self.room as usize);
@@ -172,13 +169,11 @@ impl Chunk {
         self.count -= ranges.iter().map(Range::len).sum::<usize>() as u32;
     }
 
-    /// Appends the elements of another chunk.
     pub(super) fn append(&mut self, other: &Self) {
         self.bytes.make_mut().extend_from_slice(other.packed());
         self.count += other.count;
     }
 
-    /// Splits off and returns the elements from `index` on.
     pub(super) fn split_off(&mut self, index: usize) -> Self {
         let offset = packed::offset_of(self.packed(), index, self.len());
         let tail = self.bytes.make_mut().split_off(self.room as usize + offset);
@@ -204,8 +199,7 @@ impl FrozenChunk {
     }
 }
 
-/// Returns the new capacity: 1.5 times `used`, at least 64 and at most the chunk limit, but always enough for `needed`
-/// more bytes.
+/// Returns 1.5 times `used`, at least 64 and at most the chunk limit, but always enough for `needed` more bytes.
 fn grown(used: usize, needed: usize, limits: ChunkLimits) -> usize {
     let enough = used + needed;
     enough.max((used + used / 2).max(64).min(limits.bytes_max))

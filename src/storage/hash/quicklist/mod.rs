@@ -36,7 +36,6 @@ impl Quicklist {
         Self { chunks: VecDeque::new(), len: 0, chunk_bytes: 0 }
     }
 
-    /// Builds a list from packed elements.
     pub(super) fn of_packed(packed: &[u8], limits: ChunkLimits) -> Self {
         let mut list = Self::new();
         Elements::of(packed).for_each(|element| list.push(ListEnd::Tail, element, limits));
@@ -47,7 +46,6 @@ impl Quicklist {
         self.len
     }
 
-    /// Returns the approximate heap size in bytes.
     pub(super) fn bytes(&self) -> usize {
         self.chunk_bytes + allocated_bytes(self.chunks.capacity() * size_of::<Chunk>())
     }
@@ -60,7 +58,6 @@ impl Quicklist {
         self.chunks.iter().map(Chunk::packed)
     }
 
-    /// Returns a point-in-time view of the chunks.
     pub(super) fn freeze(&self) -> VecDeque<FrozenChunk> {
         self.chunks.iter().map(Chunk::freeze).collect()
     }
@@ -71,7 +68,6 @@ impl Quicklist {
         self.len += count;
     }
 
-    /// Appends the chunks of another list.
     pub(super) fn extend(&mut self, other: Self) {
         self.len += other.len;
         self.chunk_bytes += other.chunk_bytes;
@@ -154,8 +150,7 @@ impl Quicklist {
 
     // ---- changing ----
 
-    /// Inserts chunks from [`copy_range`](Self::copy_range) before element `index`, or at the end if `index` is the
-    /// length.
+    /// Inserts chunks from [`copy_range`](Self::copy_range) before element `index`, which may equal the length.
     pub(super) fn insert_chunks(&mut self, index: u64, chunks: Vec<Chunk>, limits: ChunkLimits) {
         if chunks.is_empty() {
             return;

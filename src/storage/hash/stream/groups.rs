@@ -136,7 +136,6 @@ impl Group {
         }
     }
 
-    /// Returns the group's heap memory in bytes.
     pub(super) fn bytes(&self) -> usize {
         let ranks = self.ranks.as_ref().map_or(0, SharedMap::len) * tree_item_bytes(size_of::<Rank>());
         self.consumers.bytes() + self.pending.len() * PENDING_BYTES + ranks

@@ -40,7 +40,6 @@ pub(in crate::storage) struct MemoryStream {
     groups: Groups,
     /// The idempotent producers' table (see `streams::producer_table`).
     producers: BTreeMap<Box<[u8]>, Box<[u8]>>,
-    /// Size of `producers`.
     producer_bytes: usize,
 }
 
@@ -170,7 +169,6 @@ impl MemoryStream {
         self.nodes.range(..=id).next_back().map(|(master, node)| (*master, node))
     }
 
-    /// Recomputes `head.first`.
     fn find_first(&mut self) {
         let first = self.nodes.first_key_value().and_then(|(master, node)| node.packed(*master).find(Packed::is_live));
         self.head.first = first.map_or(StreamId::MIN, |entry| entry.id);
@@ -228,7 +226,6 @@ impl TrimSteps for MemoryEdit<'_> {
     }
 }
 
-/// An editor of an in-memory stream.
 pub(in crate::storage) struct MemoryEdit<'e> {
     stream: &'e mut MemoryStream,
     settings: &'e EncodingSettings,

@@ -33,7 +33,6 @@ const SHARED_MIN_BYTES: usize = 512;
 pub(super) struct Node {
     /// Shared bytes have no spare capacity, so a copy on write has the same size.
     bytes: SharedBytes,
-    /// Offset of the first entry.
     entries_at: u32,
     live: u32,
     total: u32,
@@ -43,7 +42,6 @@ pub(super) struct Node {
 
 #[derive(Clone, Copy)]
 pub(super) struct Packed<'a> {
-    /// The entry's offset in the node.
     at: usize,
     pub(super) id: StreamId,
     flags: u8,
@@ -90,7 +88,6 @@ impl Node {
         Self { bytes: SharedBytes::Own(bytes), entries_at, live: 0, total: 0, weight, last: StreamId::MIN }
     }
 
-    /// Returns a point-in-time view for a snapshot.
     pub(super) fn freeze(&self) -> Self {
         Self { bytes: self.bytes.freeze(), ..*self }
     }
@@ -103,7 +100,6 @@ impl Node {
         self.live
     }
 
-    /// Returns the allocated size of the node's buffer.
     pub(super) fn memory(&self) -> usize {
         self.bytes.memory()
     }
@@ -239,7 +235,6 @@ impl Node {
         node
     }
 
-    /// Serializes the node for a snapshot.
     pub(super) fn write(&self, master: StreamId, out: &mut Vec<u8>) {
         out.extend_from_slice(&master.to_bytes());
         out.extend_from_slice(&self.last.to_bytes());
@@ -273,7 +268,6 @@ impl Node {
     }
 }
 
-/// The properties that `verify` derives from a node's bytes.
 struct Verified {
     entries_at: u32,
     entries: u32,

@@ -23,7 +23,6 @@ use crate::types::StreamId;
 /// A lower bound for a node's encoded size.
 const NODE_MIN_BYTES: usize = 19;
 
-/// A point-in-time view of a stream.
 pub(in crate::storage::hash) struct FrozenStream {
     counters: Vec<u8>,
     /// The nodes that have yet to be written.
@@ -39,8 +38,7 @@ impl FrozenStream {
         &self.counters
     }
 
-    /// Writes nodes while `admit` accepts the length that `out` would reach, and then the tail, which is empty except
-    /// in the last part.
+    /// Writes nodes while `admit` accepts the length that `out` would reach, then the tail (empty until the last part).
     pub(in crate::storage::hash) fn take(&mut self, out: &mut Vec<u8>, mut admit: impl FnMut(usize) -> bool) {
         while let Some((master, node)) = self.nodes.front().filter(|(_, node)| admit(out.len() + node.packed_bytes())) {
             node.write(*master, out);
@@ -65,8 +63,7 @@ impl MemoryStream {
         FrozenStream { counters, nodes, groups, _counted: counted }
     }
 
-    /// Appends the next part of the stream. Returns `false`, changing nothing, if the part does not continue this
-    /// stream.
+    /// Appends the next part of the stream. Returns `false`, changing nothing, if the part does not continue it.
     pub(in crate::storage::hash) fn extend(&mut self, part: Self) -> bool {
         let last = self.nodes.last_key_value();
         let last = last.and_then(|(master, node)| node.packed(*master).filter(Packed::is_live).last());

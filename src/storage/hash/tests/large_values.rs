@@ -104,7 +104,6 @@ impl Shape {
         }
     }
 
-    /// Returns the table that holds the elements.
     fn table(self, engine: &HashEngine) -> Option<&DenseTable> {
         let slot = engine.database(DB).unwrap().slot(at(KEY).slot).unwrap();
         if self == Self::Slot {
@@ -236,7 +235,6 @@ fn a_copied_page_shares_long_records() {
     assert!(contents(&load(&walk(snapshot, &engine).collect::<Vec<_>>())) == expected);
 }
 
-/// Returns the snapshot memory that this thread has counted.
 fn counted() -> usize {
     usize::try_from(THREAD_SNAPSHOT_BYTES.get()).unwrap()
 }

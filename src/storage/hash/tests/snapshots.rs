@@ -208,7 +208,6 @@ fn damaged_chunks_are_refused_without_panic() {
     assert!(matches!(twice.load_chunk(&[9]), Err(StorageError::Corrupt { .. })));
 }
 
-/// Builds a model from an engine's contents.
 fn rebuild(engine: &HashEngine) -> super::model::Model {
     let values = listing(engine).into_iter().map(|(db, key, object, expires_at, _)| {
         let value = match object {

@@ -35,7 +35,6 @@ const COMPRESSORS: [(&str, &[u8]); 5] = [
     ("lz4", b"\x04\x22\x4d\x18"),
 ];
 
-/// A key read from an RDB file.
 #[derive(Debug)]
 pub struct Entry<'r> {
     pub db: Db,
@@ -123,10 +122,7 @@ pub struct FileReader<R> {
 }
 
 /// Converts a DUMP payload from another server into one that RESTORE accepts at every feature level, or at the lowest
-/// level that can represent the value. Does not verify the checksum.
-///
-/// # Errors
-/// If kvorum cannot store the value.
+/// level that can represent the value. Does not verify the checksum. Fails if kvorum cannot store the value.
 pub fn translate_payload(foreign: &[u8]) -> FileResult<Vec<u8>> {
     let (value, footer) = foreign.split_last_chunk::<FOOTER_BYTES>().ok_or(FileError::NotRdb)?;
     Ok(payload(&translate(value, u16::from_le_bytes([footer[0], footer[1]]))?))
@@ -287,7 +283,6 @@ impl<R: Read> FileReader<R> {
         Ok(())
     }
 
-    /// Reads and decodes a string.
     fn string(&mut self) -> FileResult<Vec<u8>> {
         let start = self.taken.len();
         self.skip_string()?;

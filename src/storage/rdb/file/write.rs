@@ -37,7 +37,6 @@ pub struct FragmentEnd {
     unportable: Option<(String, u64)>,
 }
 
-/// Returns the nine-byte file header.
 fn header(version: u16) -> Vec<u8> {
     let (magic, digits): (&[u8], _) = if version == VALKEY_VERSION { (VALKEY_MAGIC, 3) } else { (MAGIC, 4) };
     [magic, format!("{version:0digits$}").as_bytes()].concat()
@@ -125,7 +124,6 @@ impl<W: Write> FileWriter<W> {
         self.flush_if_large()
     }
 
-    /// Selects the database for the keys that follow.
     pub fn select(&mut self, db: Db) -> io::Result<()> {
         if self.db != Some(db) {
             self.db = Some(db);
@@ -172,10 +170,7 @@ impl<W: Write> FileWriter<W> {
         self.flush_if_large()
     }
 
-    /// Writes a key whose value is already encoded as a type byte and body.
-    ///
-    /// # Panics
-    /// If `value` is empty.
+    /// Writes a key whose `value` is already encoded as a type byte and body. Panics if `value` is empty.
     pub fn encoded(&mut self, key: &[u8], expires_at: Option<UnixMs>, value: &[u8]) -> io::Result<()> {
         let (form, body) = value.split_first().expect("a value has a form");
         self.expiry(expires_at);

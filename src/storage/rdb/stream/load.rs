@@ -25,7 +25,6 @@ const CONSUMER_MIN_BYTES: usize = 1 + 8 + 1;
 const NO_CONSUMER: usize = usize::MAX;
 const RELEASED: usize = usize::MAX - 1;
 
-/// Reads the body of a stream of the RDB type `form`.
 pub(in super::super) fn load(form: u8, input: &mut Input<'_>) -> Result<StreamObject, DecodeError> {
     let mut object = StreamObject::default();
     let mut last = None;
@@ -117,7 +116,6 @@ fn time(input: &mut Input<'_>) -> Result<UnixMs, DecodeError> {
     Ok(UnixMs(i64::from_le_bytes(input.array()?)))
 }
 
-/// A cursor over the listpack items of a node.
 struct Items<'i, 'a> {
     items: &'i [Item<'a>],
     at: usize,

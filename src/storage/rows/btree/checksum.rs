@@ -25,7 +25,6 @@ const VERSION: u8 = 1;
 const SHORT_MAX_BYTES: usize = 240;
 const CHECK_BYTES: usize = 4;
 
-/// The rows that have a checksum.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Coverage {
     None,

@@ -44,7 +44,6 @@ impl<'p> Cursor<'p> {
         self.path.last_mut().expect("the root is never removed")
     }
 
-    /// Returns the current leaf and the index within it.
     #[inline]
     pub(super) fn position(&self) -> (Page<'p>, usize) {
         let frame = &self.path[self.depth - 1];
@@ -56,8 +55,7 @@ impl<'p> Cursor<'p> {
         self.path.get(self.depth.checked_sub(2)?).map(|frame| (frame.page, frame.at))
     }
 
-    /// Moves to where `key` is or would be inserted, and returns its node if it exists. Successive calls must pass
-    /// ascending keys.
+    /// Moves to where `key` is or would be, and returns its node if any. Successive calls must pass ascending keys.
     #[inline]
     pub(super) fn seek(&mut self, key: &[u8]) -> Result<Option<Node<'p>>, Fault> {
         // Keep the part of the path that also leads to this key.

@@ -44,7 +44,6 @@ impl Root {
     }
 }
 
-/// The contents of a meta page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Header {
     pub(super) page_bytes: usize,

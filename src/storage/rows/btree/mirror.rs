@@ -42,8 +42,7 @@ fn step_from(tree: &Tree, start: &[u8]) -> StorageResult<(Rows, Vec<u8>)> {
 }
 
 impl Mirror {
-    /// Applies a commit of the tree to the mirror. Returns `None` if that fails, or if the tree has started adding
-    /// checksums.
+    /// Applies a commit of the tree to the mirror. Returns `None` on failure, or if the tree began adding checksums.
     pub(super) fn follow(self, rows: &[Change<'_>], removed: &[RowRange], coverage: &Coverage) -> Option<Self> {
         if *coverage != self.copy.last().tree.coverage {
             return None;

@@ -1,5 +1,4 @@
-//! An immutable sorted set of row keys that takes little more memory than their bytes. Modified copies share the
-//! unchanged chunks.
+//! An immutable sorted set of row keys, barely larger than their bytes. Modified copies share unchanged chunks.
 
 use std::sync::Arc;
 

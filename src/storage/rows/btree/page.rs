@@ -24,7 +24,6 @@ const LEAF_FLAG: u16 = 0x02;
 const OVERFLOW_FLAG: u16 = 0x04;
 const VALUE_OVERFLOWS: u16 = 0x01;
 
-/// Corruption found in a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("page {page} {what}")]
 pub(super) struct Fault {
@@ -133,7 +132,6 @@ pub(super) struct Node<'p> {
 }
 
 impl Node<'_> {
-    /// Returns the page that a branch node points to.
     #[inline]
     pub(super) fn child(&self) -> u64 {
         u64::from(self.size) | u64::from(self.flags) << 32
@@ -167,7 +165,6 @@ impl<'p> Page<'p> {
         Fault { page: self.number, what }
     }
 
-    /// Returns the total size of the nodes.
     pub(super) fn used_bytes(&self) -> usize {
         self.bytes.len() - self.upper
     }
@@ -211,8 +208,7 @@ impl<'p> Page<'p> {
         Ok((low - skipped, false))
     }
 
-    /// Checks that the nodes fill the page exactly, so that none is lost or listed twice. With `keys`, also checks
-    /// their order.
+    /// Checks that the nodes fill the page exactly, so none is lost or listed twice, and with `keys` their order.
     pub(super) fn check(&self, keys: bool) -> Result<(), Fault> {
         // Each node starts where another ends, so XOR cancels all boundaries except the outermost two.
         let (mut boundaries, mut bytes) = (self.upper ^ self.bytes.len(), 0);

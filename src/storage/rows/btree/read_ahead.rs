@@ -8,15 +8,13 @@ use std::ops::Range;
 use super::cursor::Cursor;
 use super::page::{Node, Page, Pages};
 
-/// Checking the page cache costs a system call, so a scan that finds its pages cached checks only once per this many
-/// nodes.
+/// Checking the page cache is a system call, so a scan that finds its pages cached checks once per this many nodes.
 const WARM_NODES: usize = 8;
 const WINDOW_MIN_NODES: usize = 4;
 const WINDOW_MAX_NODES: usize = 64;
 /// Maximum pages of one value to read ahead. The rest is requested when the value is read.
 const VALUE_MAX_PAGES: u64 = 32;
 
-/// The read-ahead state of one scan.
 #[derive(Default)]
 pub(super) struct ReadAhead {
     leaf: Option<u64>,
@@ -49,14 +47,12 @@ pub(super) struct Window {
     page: u64,
     /// How many of the upcoming nodes have already been requested, or are assumed to be cached.
     covered: usize,
-    /// Number of nodes requested at a time. It doubles while pages are missing, and halves down to 0 while they are
-    /// cached.
+    /// Nodes requested at a time. Doubles while pages are missing, and halves down to 0 while they are cached.
     size: usize,
 }
 
 impl Window {
-    /// Records that the scan has reached a node, and reads ahead if needed. `target` returns the pages that a node
-    /// points to.
+    /// Records that the scan has reached a node, and reads ahead if needed. `target` returns a node's pages.
     pub(super) fn advance(
         &mut self,
         pages: &Pages,

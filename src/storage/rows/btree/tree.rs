@@ -107,7 +107,6 @@ impl Tree {
         self.header.page_bytes
     }
 
-    /// Returns the size of the pages that hold rows.
     pub(super) fn used_bytes(&self) -> u64 {
         self.header.row_pages.saturating_mul(self.header.page_bytes as u64)
     }
@@ -117,8 +116,7 @@ impl Tree {
         self.header.row_count
     }
 
-    /// Converts a fault to an error that names the file. Also fails after a SIGBUS, since the result may then be based
-    /// on zeros.
+    /// Converts a fault to an error that names the file. Also fails after a SIGBUS, as the result may stem from zeros.
     #[inline]
     fn checked<T>(&self, result: Result<T, Fault>) -> StorageResult<T> {
         if self.pages.map.has_faulted() {
@@ -194,7 +192,6 @@ impl Tree {
         }
     }
 
-    /// Passes a row's value to `found`, if the row exists.
     pub(super) fn get(&self, row: &[u8], found: &mut dyn FnMut(&[u8])) -> StorageResult<()> {
         self.checked(self.find(row).map(|value| value.into_iter().for_each(found)))
     }
@@ -205,8 +202,7 @@ impl Tree {
         let mut descend = || {
             let mut number = root.page;
             for level in 1..=root.depth {
-                // Check only the lowest two levels: each check is a system call, and the upper pages are too hot to be
-                // evicted.
+                // Check only the lowest two levels: each check is a system call, and upper pages stay cached.
                 if level + 1 >= root.depth && !pages.is_in_memory(number) {
                     return Ok(false);
                 }
@@ -271,16 +267,14 @@ impl Tree {
         if reverse || at == leaf.len { cursor.step(!reverse) } else { leaf.node(at).map(Some) }
     }
 
-    /// Checks the pages that LMDB will read to write these rows. LMDB trusts them, so corruption could crash it or
-    /// misplace a row.
+    /// Checks the pages that LMDB will read to write these rows. Corruption there could crash LMDB or misplace a row.
     pub(super) fn check_before_writing(&self, rows: &[Change<'_>]) -> StorageResult<()> {
         self.checked(self.check_paths(rows))
     }
 
     fn check_paths(&self, rows: &[Change<'_>]) -> Result<(), Fault> {
         let Some(mut cursor) = Cursor::new(&self.pages, self.header.rows)? else { return Ok(()) };
-        // The current leaf, a lower bound for the bytes that remain in it, and whether its neighbours have been
-        // checked.
+        // The current leaf, a lower bound for the bytes left in it, and whether its neighbours have been checked.
         let (mut current, mut kept_bytes, mut has_neighbours) = (0, 0, false);
         for &(row, value) in rows {
             let found = cursor.seek(row)?;

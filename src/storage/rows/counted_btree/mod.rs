@@ -133,7 +133,6 @@ impl CountedBTree {
     }
 }
 
-/// Read access to the nodes of trees.
 pub(super) trait NodeRows {
     /// Calls `read` on a node's bytes. A missing node is reported as corruption.
     fn with_node<T>(

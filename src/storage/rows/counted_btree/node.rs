@@ -40,7 +40,6 @@ pub(super) fn replace(node: &mut Vec<u8>, range: Range<usize>, new: &[u8]) {
 
 // ---- leaves ----
 
-/// An iterator over the items of a leaf.
 pub(super) struct Items<'n> {
     rest: &'n [u8],
 }
@@ -68,7 +67,6 @@ impl<'n> Items<'n> {
         Ok(true)
     }
 
-    /// Returns the number of bytes left.
     pub(super) fn remaining(&self) -> usize {
         self.rest.len()
     }
@@ -132,7 +130,6 @@ pub(super) fn separator(order: Order, left: &[u8], right: &[u8]) -> Vec<u8> {
 
 // ---- inner nodes ----
 
-/// An inner node's entry for one child.
 #[derive(Clone, Debug)]
 pub(super) struct Entry<'n> {
     pub(super) node: u64,
@@ -141,7 +138,6 @@ pub(super) struct Entry<'n> {
 }
 
 impl Entry<'_> {
-    /// Returns the encoded size.
     pub(super) fn bytes(&self) -> usize {
         let separator = self.separator.len();
         varint_bytes(self.node) + varint_bytes(self.count) + varint_bytes(separator as u64) + separator
@@ -267,7 +263,6 @@ pub(super) enum Growth {
     Middle,
 }
 
-/// Limits on the number of items in each part of a split node.
 #[derive(Clone, Copy)]
 pub(super) struct PartLimits {
     pub(super) items_max: usize,

@@ -10,7 +10,6 @@ const NODE_OVERHEAD_BYTES: usize = 32;
 /// Called with an item; returns whether to continue.
 pub(in crate::storage::rows) type VisitItem<'v> = dyn FnMut(&[u8]) -> StorageResult<bool> + 'v;
 
-/// The size and item count of the leaves sampled so far.
 struct Sampled {
     bytes: usize,
     items: u64,
@@ -116,8 +115,7 @@ impl CountedBTree {
         Ok(())
     }
 
-    /// Visits a node's subtree, skipping the first `skip` items in the direction of the scan. Returns whether to
-    /// continue.
+    /// Visits a node's subtree after the first `skip` items in scan direction. Returns whether to continue.
     fn walk_node(
         &self,
         rows: &impl NodeRows,

@@ -46,8 +46,7 @@ impl CountedBTree {
         Ok(())
     }
 
-    /// Removes the items in `ranges` from a subtree whose first item has the index `base`. Returns `None` if the
-    /// subtree is now empty.
+    /// Removes the items in `ranges` from a subtree that starts at index `base`. Returns `None` if it is now empty.
     fn remove_below(
         &self,
         rows: &mut NodeWriter<'_>,

@@ -13,7 +13,6 @@ use crate::storage::rows::{RowEngine, interrupt};
 /// Bytes of items that [`CountedBTree::fill`] buffers before writing them.
 const FILL_BYTES: usize = 256 * 1024;
 
-/// Read and write access to the nodes of trees.
 pub(in crate::storage::rows) struct NodeWriter<'e> {
     overlay: &'e mut Overlay,
     files: &'e dyn OrderedStore,
@@ -34,15 +33,13 @@ impl<'e> NodeWriter<'e> {
         self.overlay.remove(node_row(tree.version, node));
     }
 
-    /// Returns a copy of a node's bytes.
     pub(super) fn load(&self, tree: &CountedBTree, node: u64) -> StorageResult<Vec<u8>> {
         self.with_node(tree, node, |bytes| Ok(bytes.to_vec()))
     }
 }
 
 impl RowEngine {
-    /// Returns write access to tree nodes. After a change, the caller must replace the key's row, which holds the
-    /// tree's head.
+    /// After a change to the nodes, the caller must replace the key's row, which holds the tree's head.
     pub(in crate::storage::rows) fn nodes_mut(&mut self) -> NodeWriter<'_> {
         NodeWriter::new(&mut self.overlay, &*self.files)
     }
@@ -74,7 +71,6 @@ impl NodeRows for NodeWriter<'_> {
     }
 }
 
-/// Where to insert items.
 #[derive(Clone, Copy)]
 enum Place<'p> {
     /// Before the item at this index.

@@ -22,8 +22,7 @@ pub(super) fn return_memtables() {
 mod tests {
     use super::*;
 
-    /// Returns whether glibc uses mmap for this size: a mapping is rounded up to a whole page, a heap block by only a
-    /// few bytes.
+    /// Returns whether glibc uses mmap for this size: a mapping is rounded up to a page, a heap block by a few bytes.
     fn is_mapped(bytes: usize) -> bool {
         // SAFETY: the block is only measured and freed.
         unsafe {

@@ -12,8 +12,7 @@ use crate::storage::rows::format::{RowRange, after_row};
 /// Maximum number of gaps per engine. On overflow, all are discarded.
 const GAPS_MAX: usize = 4096;
 
-/// Maximum number of consecutive splits of a gap. Without it, a queue growing into a gap would leave a tiny gap after
-/// each new row.
+/// Maximum consecutive splits of a gap. Otherwise a queue growing into a gap would leave a tiny gap after each row.
 const SPLITS_MAX: u8 = 8;
 
 struct Gap {

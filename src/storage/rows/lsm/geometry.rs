@@ -37,7 +37,6 @@ impl Geometry {
         self.room_bytes.min(1024 * MIB)
     }
 
-    /// Returns the size at which a memtable is flushed.
     pub(super) fn memtable_bytes(self) -> u64 {
         (self.room_bytes / 16).min(28 * MIB)
     }

@@ -50,7 +50,6 @@ const RING_PER_INDEX: usize = 8;
 const PREFETCHED_BYTES: usize = 128;
 const POSITION_MASK: u64 = (1 << 48) - 1;
 
-/// A copy of a cached value.
 pub(super) type Value = SmallVec<[u8; 256]>;
 
 /// Identifies one engine's rows in the cache. Switching to a new `Owner` invalidates them all.

@@ -99,8 +99,7 @@ impl<'e> RowStreamEdit<'e> {
         }
     }
 
-    /// Removes entries from the front while `goes` returns true, and updates the first ID. Returns how many were
-    /// removed.
+    /// Removes entries from the front while `goes` returns true, and updates the first ID. Returns their number.
     fn remove_front(&mut self, mut goes: impl FnMut(StreamId) -> bool) -> StorageResult<u64> {
         let mut gone = Vec::new();
         let mut first = StreamId::MIN;
@@ -151,8 +150,7 @@ impl TrimSteps for RowStreamEdit<'_> {
 
     fn trim_first_node(&mut self, node: &NodeMark, threshold: Threshold) -> StorageResult<u64> {
         let mut len = self.state.head.len;
-        // Remove only entries of this node. It may lose all its live entries, if the threshold would keep only deleted
-        // ones.
+        // Stay within this node. It may lose all its live entries, if the threshold would keep only deleted ones.
         let mut left = node.live;
         let removed = self.remove_front(|id| {
             let goes = left > 0

@@ -59,7 +59,6 @@ const UNKNOWN: u64 = u64::MAX;
 /// The consumer ID of an entry released by XNACK.
 const RELEASED_CONSUMER: u64 = u64::MAX;
 
-/// Decodes fixed-size fields from the front of a byte slice.
 struct Parts<'r> {
     rest: &'r [u8],
     what: &'static str,
@@ -155,7 +154,6 @@ fn with_id(mut prefix: Vec<u8>, id: StreamId) -> Vec<u8> {
     prefix
 }
 
-/// Returns the rows under `prefix` for a range of IDs.
 fn id_rows(prefix: &[u8], range: IdRange) -> RowRange {
     let start = with_id(prefix.to_vec(), range.start);
     let end = match range.end.next() {
@@ -165,7 +163,6 @@ fn id_rows(prefix: &[u8], range: IdRange) -> RowRange {
     RowRange { start, end }
 }
 
-/// Decodes the ID at the end of a row key.
 pub(super) fn id_of(row: &[u8]) -> StorageResult<StreamId> {
     match row.last_chunk() {
         Some(bytes) => Ok(StreamId::from_bytes(*bytes)),
@@ -279,7 +276,6 @@ pub(super) fn group_name_row(version: u64, name: &[u8]) -> Vec<u8> {
     name_row(tagged(version, GROUP_NAME), name)
 }
 
-/// Returns the prefix of the rows of group names.
 pub(super) fn group_names(version: u64) -> Vec<u8> {
     tagged(version, GROUP_NAME)
 }
@@ -344,7 +340,6 @@ pub(super) fn rank_rows(version: u64, group: GroupId, first: Rank) -> RowRange {
     RowRange { start: rank_row(version, group, first), ..RowRange::with_prefix(in_group(version, group, RANK)) }
 }
 
-/// Decodes the rank at the end of a row key.
 pub(super) fn rank_of(row: &[u8]) -> StorageResult<Rank> {
     match row.last_chunk() {
         Some(bytes) => Ok(Rank(*bytes)),
@@ -388,7 +383,6 @@ pub(super) fn consumer_name_row(version: u64, group: GroupId, name: &[u8]) -> Ve
     name_row(consumer_names(version, group), name)
 }
 
-/// Returns the prefix of the rows of a group's consumer names.
 pub(super) fn consumer_names(version: u64, group: GroupId) -> Vec<u8> {
     in_group(version, group, CONSUMER_NAME)
 }

@@ -169,7 +169,7 @@ fn write_large(replica: &mut Replica) -> Vec<(Db, Vec<u8>)> {
     keys.into_iter().map(|key| (Db(0), key)).collect()
 }
 
-/// Returns what commands can observe of a key, including the order of its elements and some random members.
+/// Returns a key's observable state, including the order of its elements and some random members.
 fn observable_state(replica: &mut Replica, (db, key): &(Db, Vec<u8>)) -> impl PartialEq + use<> {
     let (engine, at) = (replica.engine(), Address::new(*db, key));
     let mut drawn = Vec::new();
@@ -230,8 +230,7 @@ fn an_image_beside_writes_gives_the_values_of_its_moment() {
         for (key, looks) in keys.iter().zip(looks) {
             assert!(observable_state(&mut target, key) == looks, "{kind} {}", key.1.escape_ascii());
         }
-        // Reading the image has counted the slots as of before the writes, and the counts must include those writes
-        // too.
+        // Reading the image counted the slots as of before the writes, and the counts must include those writes too.
         let mut walked = 0;
         let mut count = |_: &dyn Engine, _: Address<'_>| {
             walked += 1;

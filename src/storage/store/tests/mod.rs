@@ -62,7 +62,6 @@ impl Replica {
         result
     }
 
-    /// Removes the expired keys and fields, and returns their names.
     fn sweep(&mut self, now: UnixMs) -> Vec<(Db, Vec<u8>)> {
         self.entry(|store| {
             let (engine, mut gone) = (store.engine_mut(Db(0), b""), Vec::new());

@@ -28,7 +28,6 @@ impl Writes {
         format!("{{{}}}{kind}{number}", self.tag).into_bytes()
     }
 
-    /// Returns all keys that may be written.
     pub(super) fn keys(self) -> Vec<(Db, Vec<u8>)> {
         let mut keys = Vec::new();
         for db in DATABASES {

@@ -47,13 +47,11 @@ impl Read for ReadAt<'_> {
 }
 
 impl<R: Read> FileReader<R> {
-    /// Makes the reader skip the entries of large streams. [`next_stream_commands`](FileReader::next_stream_commands)
-    /// returns them later.
+    /// Skips the entries of large streams, for [`next_stream_commands`](FileReader::next_stream_commands) to return.
     pub(crate) fn with_stream_entries_apart(self) -> Self {
         Self { skips_entries: true, ..self }
     }
 
-    /// Reads the nodes and counters of a stream.
     pub(super) fn take_stream_entries(&mut self, form: u8) -> FileResult<()> {
         let (nodes, offset) = (self.length()?, self.offset);
         // The oldest stream type cannot be split, because its groups' counters are derived from the entries.
@@ -82,8 +80,7 @@ impl<R: Read> FileReader<R> {
         Ok(StreamId::new(self.length()?, self.length()?))
     }
 
-    /// Returns the number of entries that were skipped in the last key; see
-    /// [`next_stream_commands`](FileReader::next_stream_commands).
+    /// Returns the number of entries that were skipped in the last key.
     pub(crate) fn skipped_entries(&self) -> Option<u64> {
         self.skipped.as_ref().map(|skipped| skipped.entries)
     }

@@ -1,7 +1,7 @@
 //! Reads the raw bytes of one value from a file, parsing only enough to find its end.
 //!
 //! Streams of Redis 8.6 and later, and expiring hashes of Valkey or of Redis's release candidates, are converted to the
-//! types of Redis 7.2 or 7.4 where possible, so that a partly upgraded cluster can load it.
+//! types of Redis 7.2 or 7.4 where possible, so that a partly upgraded cluster can load them.
 
 use std::io::Read;
 use std::ops::Range;
@@ -130,8 +130,7 @@ impl<R: Read> FileReader<R> {
         self.rest.is_some()
     }
 
-    /// Returns the next part of the last key, encoded as a value of the same type. `next_record` skips any unread
-    /// parts.
+    /// Returns the last key's next part, encoded as a value of the same type. `next_record` skips any unread parts.
     pub fn next_part(&mut self) -> FileResult<Option<&[u8]>> {
         match self.rest.take() {
             None => return Ok(None),
@@ -145,8 +144,7 @@ impl<R: Read> FileReader<R> {
         Ok(Some(&self.taken))
     }
 
-    /// Skips a Redis array: a count, a flag, the next insert position if the flag is set, then each element's index,
-    /// tag and value.
+    /// Skips a Redis array: a count, a flag, the next insert position if flagged, then each index, tag and value.
     fn skip_array(&mut self) -> FileResult<()> {
         let (count, has_position) = (self.length()?, self.length()?);
         self.skip_lengths(has_position.min(1))?;

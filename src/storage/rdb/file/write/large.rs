@@ -20,8 +20,7 @@ pub(in crate::storage) enum Outline {
     Stream(Box<StreamObject>, StreamHead),
 }
 
-/// Writes the items of one collection. The `add_*` methods return whether to continue, so that they can serve as an
-/// engine's visitor callbacks.
+/// Writes one collection's items. The `add_*` methods return whether to continue, so they can serve as visitors.
 pub(in crate::storage) struct Items<'w, W> {
     writer: &'w mut FileWriter<W>,
     outline: Outline,
