@@ -24,7 +24,6 @@ pub fn set(bytes: &mut Vec<u8>, offset: u64, on: bool) {
     }
 }
 
-/// Returns the mask of bit `offset` within its byte.
 fn mask(offset: u64) -> u8 {
     0x80 >> (offset % BYTE)
 }
@@ -39,16 +38,14 @@ struct BitRange<'a> {
 }
 
 impl<'a> BitRange<'a> {
-    /// # Panics
-    /// If the range is reversed or out of bounds.
+    /// Panics if the range is reversed or out of bounds.
     fn new(bytes: &'a [u8], first: u64, last: u64) -> Self {
         assert!(first <= last && last / BYTE < bytes.len() as u64, "the stretch lies in the string");
         let bytes = &bytes[(first / BYTE) as usize..=(last / BYTE) as usize];
         Self { head: 0xff >> (first % BYTE), tail: 0xff << (BYTE - 1 - last % BYTE), bytes }
     }
 
-    /// Returns the masked first byte, the middle bytes, and the masked last byte, which is 0 if the range has only one
-    /// byte.
+    /// Returns the masked first byte, the middle bytes, and the masked last byte (0 if the range has only one byte).
     fn parts(&self) -> (u8, &'a [u8], u8) {
         match self.bytes {
             [only] => (only & self.head & self.tail, &[], 0),
@@ -58,10 +55,7 @@ impl<'a> BitRange<'a> {
     }
 }
 
-/// Counts the set bits from `first` to `last`, inclusive.
-///
-/// # Panics
-/// If the range is reversed or out of bounds.
+/// Counts the set bits from `first` to `last`, inclusive. Panics if the range is reversed or out of bounds.
 pub fn count(bytes: &[u8], first: u64, last: u64) -> u64 {
     let (head, between, tail) = BitRange::new(bytes, first, last).parts();
     let ends = head.count_ones() + tail.count_ones();
@@ -77,10 +71,7 @@ pub fn count(bytes: &[u8], first: u64, last: u64) -> u64 {
     u64::from(ends) + sums.iter().sum::<u64>() + rest
 }
 
-/// Returns the offset of the first bit that equals `on`, from `first` to `last` inclusive.
-///
-/// # Panics
-/// If the range is reversed or out of bounds.
+/// Returns the offset of the first bit equal to `on` in `first..=last`. Panics if that is reversed or out of bounds.
 pub fn position(bytes: &[u8], on: bool, first: u64, last: u64) -> Option<u64> {
     // Searching for a clear bit is searching for a set bit in the complement.
     let flip = if on { 0 } else { 0xff };

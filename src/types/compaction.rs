@@ -60,7 +60,6 @@ impl TreeKey for StreamId {
     }
 }
 
-/// The state and statistics of one compaction pass.
 pub struct Compaction {
     is_in_sparse_slab: fn(usize) -> bool,
     /// The position in each of the nested loops.
@@ -132,8 +131,7 @@ impl Compaction {
         is_moved
     }
 
-    /// Decides whether to move an allocation, and records it. `inside` must point into a heap allocation, unless
-    /// `bytes` is 0.
+    /// Decides whether to move an allocation, and records it. Unless `bytes` is 0, `inside` must point into the heap.
     pub fn must_move<T>(&mut self, inside: *const T, bytes: usize) -> bool {
         bytes > 0 && self.note(bytes, bytes <= SLAB_OBJECT_MAX_BYTES && (self.is_in_sparse_slab)(inside.addr()))
     }
@@ -163,7 +161,6 @@ impl Compaction {
         }
     }
 
-    /// Compacts a boxed slice.
     pub fn slice<T>(&mut self, items: &mut Box<[T]>) {
         let mut vector = std::mem::take(items).into_vec();
         self.vec(&mut vector);
@@ -188,8 +185,7 @@ impl Compaction {
         Arc::get_mut(shared)
     }
 
-    /// Decides whether to move the tree nodes that hold `keys`. A few sparse nodes are tolerated, since some always
-    /// stay behind.
+    /// Decides whether to move the tree nodes that hold `keys`. Tolerates a few sparse nodes, as some always remain.
     fn must_move_nodes<'k, K: 'k, V>(&mut self, keys: impl Iterator<Item = &'k K>) -> bool {
         let (mut expected, mut entries, mut nodes, mut sparse) = (0, 0, 0, 0);
         for address in keys.map(|key| std::ptr::from_ref(key).addr()) {
@@ -205,16 +201,14 @@ impl Compaction {
         self.note(entries * size_of::<(K, V)>(), must_move)
     }
 
-    /// Compacts a tree of up to `TREE_BATCH_ENTRIES` entries, and ignores longer ones. Each entry that moves is passed
-    /// through `renew`.
+    /// Compacts a tree of up to `TREE_BATCH_ENTRIES` entries, ignoring longer ones. Moved entries go through `renew`.
     pub fn short_tree<K: Ord, V>(&mut self, tree: &mut BTreeMap<K, V>, renew: impl FnMut((K, V)) -> (K, V)) {
         if (1..=TREE_BATCH_ENTRIES).contains(&tree.len()) && self.must_move_nodes::<K, V>(tree.keys()) {
             *tree = std::mem::take(tree).into_iter().map(renew).collect();
         }
     }
 
-    /// Compacts a tree of any length. Removing a batch of entries frees their nodes, and reinserting it allocates new
-    /// ones.
+    /// Compacts a tree of any length. Removing a batch of entries frees their nodes; reinserting allocates new ones.
     pub fn tree<K: TreeKey, V>(&mut self, tree: &mut BTreeMap<K, V>) -> Step {
         if tree.len() <= TREE_BATCH_ENTRIES {
             self.short_tree(tree, |entry| entry);

@@ -2,7 +2,6 @@
 
 use std::io;
 
-/// The error that Linux returns for an unreadable sector.
 const EIO: i32 = 5;
 
 /// Returns whether an error means that a file is corrupt or missing, so that retrying is useless. Running out of

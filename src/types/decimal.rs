@@ -16,7 +16,6 @@ use super::number::{Digits, FloatText, Rounded, round_binary, scan_float};
 /// Inputs of at least this length are rejected (Redis's `MAX_LONG_DOUBLE_CHARS`).
 pub const TEXT_MAX_BYTES: usize = 5 * 1024;
 
-/// Bits of the mantissa.
 const PRECISION: u32 = 64;
 /// Exponent of the lowest mantissa bit in the smallest numbers.
 const EXPONENT_MIN: i32 = -16445;
@@ -25,7 +24,6 @@ const EXPONENT_MAX: i32 = 16320;
 /// Number of digits printed after the decimal point.
 const FRACTION_DIGITS: u32 = 17;
 
-/// An x87 extended precision number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LongDouble {
     negative: bool,
@@ -49,7 +47,6 @@ impl LongDouble {
     pub const ZERO: Self =
         Self { negative: false, magnitude: Magnitude::Finite { mantissa: 0, exponent: EXPONENT_MIN } };
 
-    /// The largest finite number.
     pub const MAX: Self =
         Self { negative: false, magnitude: Magnitude::Finite { mantissa: u64::MAX, exponent: EXPONENT_MAX } };
 

@@ -5,7 +5,6 @@ use std::ops::{Add, Sub};
 
 use super::ids::Db;
 
-/// The order in which keys are evicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, crate::codec::Encode, crate::codec::Decode)]
 pub enum Order {
     Lru,
@@ -61,7 +60,6 @@ impl Policy {
     }
 }
 
-/// A keyspace's memory settings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyspaceLimit {
     /// Maximum size of the keyspace on one node, or 0 for no separate limit.
@@ -79,7 +77,6 @@ pub struct MeteredKeyspace {
     pub limit: KeyspaceLimit,
 }
 
-/// A number of keys and their memory use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Amount {
     pub keys: u64,

@@ -15,12 +15,10 @@ use super::compaction::{Compaction, DONE, Step};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ExtensionId(pub u8);
 
-/// The reason why bytes are not a valid value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Malformed(pub &'static str);
 
-/// A type's ID and names.
 #[derive(Clone, Copy, Debug)]
 pub struct Identity {
     pub id: ExtensionId,
@@ -59,18 +57,13 @@ pub type Undo<T = dyn AnyHead> = Box<dyn FnOnce(&mut T) + Send + Sync>;
 pub trait Extension: Any + Clone + Debug + Send + Sync {
     const IDENTITY: Identity;
 
-    /// Appends the stored encoding, which begins with a version. Digests cover it, so equal heads must encode to equal
-    /// bytes.
+    /// Appends the stored encoding, which begins with a version. Digests cover it, so equal heads must encode equally.
     fn encode(&self, out: &mut Vec<u8>);
 
-    /// Decodes the output of [`encode`](Self::encode).
-    ///
-    /// # Errors
-    /// If the bytes, which may come from a client, are not exactly one valid head.
+    /// Fails unless the bytes, which may come from a client, are exactly one valid [encoded](Self::encode) head.
     fn decode(bytes: &[u8]) -> Result<Self, Malformed>;
 
-    /// Returns the approximate memory use, which must be the same for equal heads. Called on every write, so it must
-    /// not traverse the value.
+    /// Approximate memory use, the same for equal heads. Called on every write, so it must not traverse the value.
     fn memory_bytes(&self) -> usize;
 
     /// Returns how much less than `memory_bytes` this copy really uses. It may differ between replicas.
@@ -96,8 +89,7 @@ pub trait Extension: Any + Clone + Debug + Send + Sync {
         false
     }
 
-    /// Visits the numbers of the pages that a command will read for the argument `item`, so that they can be
-    /// prefetched.
+    /// Visits the numbers of the pages that a command will read for the argument `item`, for prefetching.
     fn pages_of(&self, _item: &[u8], _visit: &mut dyn FnMut(u32)) {}
 
     /// Returns the head's RDB fields. In the file, each page's number and bytes follow them.
@@ -108,9 +100,6 @@ pub trait Extension: Any + Clone + Debug + Send + Sync {
     }
 
     /// Reads a head from RDB fields of the encoding `version`.
-    ///
-    /// # Errors
-    /// If they are not a valid head.
     fn from_rdb(version: u16, fields: &mut RdbFields<'_, '_>) -> Result<Self, Malformed> {
         match fields.next() {
             Some(RdbField::String(bytes)) if version == Self::IDENTITY.rdb.1 => Self::decode(&bytes),
@@ -125,11 +114,8 @@ pub type RdbFields<'i, 'a> = dyn Iterator<Item = RdbField<'a>> + 'i;
 /// An entry of the registry, [`EXTENSIONS`](super::EXTENSIONS).
 #[derive(Debug)]
 pub struct ExtensionType {
-    /// See [`Extension::IDENTITY`].
     pub identity: Identity,
-    /// See [`Extension::decode`].
     pub decode: fn(&[u8]) -> Result<Head, Malformed>,
-    /// See [`Extension::from_rdb`].
     pub from_rdb: fn(u16, &mut RdbFields<'_, '_>) -> Result<Head, Malformed>,
 }
 

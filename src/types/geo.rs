@@ -115,7 +115,6 @@ impl GeoBox {
         Self::encode(point, Degrees::symmetric(LONGITUDE_MAX), Degrees::symmetric(LATITUDE_MAX), steps)
     }
 
-    /// Returns the box's longitude and latitude ranges.
     fn area(self) -> (Degrees, Degrees) {
         (
             Degrees::symmetric(LONGITUDE_MAX).part(gather(self.bits >> 1), self.steps),
@@ -180,7 +179,6 @@ fn latitude_distance(a: f64, b: f64) -> f64 {
     EARTH_RADIUS_METERS * (radians(b) - radians(a)).abs()
 }
 
-/// Which implementation of sine, cosine and arcsine to use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Functions {
     /// The `libm` crate, which gives the same results on every machine.

@@ -136,7 +136,6 @@ pub fn matches(pattern: &[u8], text: &[u8], nocase: bool) -> bool {
     Pattern::new(pattern, nocase).matches(text)
 }
 
-/// An element of a character class.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Member {
     Escaped(u8),
@@ -154,8 +153,7 @@ impl Member {
     }
 }
 
-/// Consumes the next member of a class, which starts after its `[` and `^`. At the end, consumes the `]` and returns
-/// `None`.
+/// Consumes the next member of a class, after its `[` and `^`. At the end, consumes the `]` and returns `None`.
 fn next_member(class: &mut &[u8]) -> Option<Member> {
     let (member, length) = match **class {
         [] => return None,

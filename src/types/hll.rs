@@ -36,7 +36,7 @@ const CARDINALITY: std::ops::Range<usize> = 8..16;
 /// Set in the last byte of the cached cardinality when it is stale.
 const STALE: u8 = 0x80;
 
-/// The bytes are not a valid HyperLogLog.
+/// The bytes are not a valid HyperLogLog: the header is invalid, or the runs do not cover exactly all registers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Corrupt;
 
@@ -111,10 +111,7 @@ pub fn raise(bytes: &mut Vec<u8>, (index, value): (usize, u8), sparse_max_bytes:
     }
 }
 
-/// Converts to the dense encoding. Returns whether it was sparse.
-///
-/// # Errors
-/// [`Corrupt`] if the header is invalid or the runs do not cover exactly all registers. Nothing is changed then.
+/// Returns whether the value was sparse. Fails, changing nothing, if the header or the runs are invalid.
 pub fn make_dense(bytes: &mut Vec<u8>) -> Result<bool, Corrupt> {
     if encoding(bytes).ok_or(Corrupt)? == Encoding::Dense {
         return Ok(false);
@@ -136,7 +133,6 @@ pub fn make_dense(bytes: &mut Vec<u8>) -> Result<bool, Corrupt> {
     Ok(true)
 }
 
-/// Marks the cached cardinality as stale.
 pub fn invalidate(bytes: &mut [u8]) {
     bytes[CARDINALITY.end - 1] |= STALE;
 }
@@ -148,9 +144,6 @@ pub fn cached(bytes: &[u8]) -> Option<u64> {
 }
 
 /// Estimates the number of distinct elements, ignoring the cache.
-///
-/// # Errors
-/// [`Corrupt`] if the header is invalid or the runs do not cover exactly all registers.
 pub fn count(bytes: &[u8]) -> Result<u64, Corrupt> {
     let encoding = encoding(bytes).ok_or(Corrupt)?;
     let registers = &bytes[HEADER_BYTES..];
@@ -162,9 +155,6 @@ pub fn count(bytes: &[u8]) -> Result<u64, Corrupt> {
 }
 
 /// Formats the runs of a sparse HyperLogLog for `PFDEBUG DECODE`.
-///
-/// # Errors
-/// [`Corrupt`] if the runs do not cover exactly all registers.
 pub fn describe_sparse(bytes: &[u8]) -> Result<String, Corrupt> {
     sparse::describe(bytes.get(HEADER_BYTES..).ok_or(Corrupt)?)
 }
@@ -180,9 +170,6 @@ impl Default for Registers {
 
 impl Registers {
     /// Merges a HyperLogLog by taking the maximum of each register.
-    ///
-    /// # Errors
-    /// [`Corrupt`] if the header is invalid or the runs do not cover exactly all registers.
     pub fn merge(&mut self, bytes: &[u8]) -> Result<(), Corrupt> {
         let encoding = encoding(bytes).ok_or(Corrupt)?;
         let registers = &bytes[HEADER_BYTES..];
@@ -206,7 +193,6 @@ impl Registers {
         &self.0
     }
 
-    /// Estimates the number of distinct elements.
     pub fn count(&self) -> u64 {
         let mut histogram: estimate::Histogram = [0; 64];
         self.0.iter().for_each(|&value| histogram[usize::from(value)] += 1);

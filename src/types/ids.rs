@@ -13,14 +13,11 @@ pub struct Slot(pub u16);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Encode, Decode)]
 pub struct Db(pub u16);
 
-/// A time in milliseconds since the Unix epoch.
-///
-/// Signed as in Redis, where an expiry time may be before 1970.
+/// Milliseconds since the Unix epoch. Signed as in Redis, where an expiry time may be before 1970.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Encode, Decode)]
 pub struct UnixMs(pub i64);
 
-/// The position of an entry in a raft group's log. The first entry has index 0 or 1, depending on how the group was
-/// created.
+/// The position of an entry in a raft group's log. The first is 0 or 1, depending on how the group was created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Encode, Decode)]
 pub struct LogIndex(pub u64);
 
@@ -33,8 +30,7 @@ pub struct ShardId(pub u32);
 pub struct NodeId(pub u64);
 
 impl NodeId {
-    /// The ID of a standalone server. It keeps this ID when it becomes the first node of a cluster, because its logs
-    /// contain it.
+    /// A standalone server's ID. It keeps this ID as the first node of a cluster, because its logs contain it.
     pub const STANDALONE: Self = Self(1);
 
     /// Returns whether `name` starts with this ID as 16 hex digits.

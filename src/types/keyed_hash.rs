@@ -42,8 +42,7 @@ mod tests {
 
     #[test]
     fn names_made_to_collide_do_not() {
-        // XXH3 XORs the first eight bytes with the secret and multiplies the result by the next eight. Here the first
-        // factor is zero.
+        // XXH3 XORs the first eight bytes with the secret and multiplies by the next eight. Here the XOR gives zero.
         let public_secret = 0xbe4b_a423_396c_feb8_u64;
         let names = (0..1_000_u64).map(|n| [&public_secret.to_le_bytes()[..], &n.to_le_bytes(), &[b'x'; 16]].concat());
         let (public, keyed): (BTreeSet<_>, BTreeSet<_>) =

@@ -65,10 +65,7 @@ pub static EXTENSIONS: &[ExtensionType] =
     &[ExtensionType::of::<json::Document>(), ExtensionType::of::<bloom::Filter>()];
 
 impl ExtensionId {
-    /// Returns the type's identity.
-    ///
-    /// # Panics
-    /// If the ID is not registered. Decoders reject such IDs.
+    /// Panics if the ID is not registered. Decoders reject such IDs.
     pub fn identity(self) -> &'static Identity {
         EXTENSIONS.iter().map(|entry| &entry.identity).find(|identity| identity.id == self).expect("it is registered")
     }

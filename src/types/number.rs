@@ -144,8 +144,7 @@ impl FloatString {
         }
     }
 
-    /// Writes digits in scientific notation. `exponent` is that of the first digit, and is zero-padded to
-    /// `exponent_width` digits.
+    /// Writes scientific notation. `exponent` is that of the first digit, zero-padded to `exponent_width` digits.
     fn push_scientific(&mut self, digits: &[u8], exponent: i32, exponent_width: usize) {
         self.push_positional(digits, 0);
         self.push(if exponent < 0 { b"e-" } else { b"e+" });

@@ -20,10 +20,7 @@ impl Rng {
         z ^ (z >> 31)
     }
 
-    /// Returns a number in `0..bound`.
-    ///
-    /// # Panics
-    /// If `bound` is 0.
+    /// Returns a number in `0..bound`. Panics if `bound` is 0.
     pub fn below(&mut self, bound: u64) -> u64 {
         assert!(bound > 0, "there is no number below 0");
         ((u128::from(self.next_u64()) * u128::from(bound)) >> 64) as u64

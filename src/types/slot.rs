@@ -37,7 +37,6 @@ const fn tables() -> [[u16; 256]; 8] {
     tables
 }
 
-/// CRC-16/XMODEM.
 pub fn crc16(bytes: &[u8]) -> u16 {
     let (chunks, rest) = bytes.as_chunks::<8>();
     let mut crc = 0u16;

@@ -51,7 +51,6 @@ impl StreamId {
         (u128::from(self.ms) << 64 | u128::from(self.seq)).to_be_bytes()
     }
 
-    /// The inverse of [`to_bytes`](Self::to_bytes).
     pub fn from_bytes(bytes: [u8; 16]) -> Self {
         let number = u128::from_be_bytes(bytes);
         Self { ms: (number >> 64) as u64, seq: number as u64 }
@@ -63,8 +62,7 @@ impl StreamId {
         Some(Self { ms: parse_u64(ms)?, seq: seq.map_or(Some(missing_seq), parse_u64)? })
     }
 
-    /// Parses the ID of a new entry. Like [`parse`](Self::parse) with a default sequence number of 0, but also accepts
-    /// `ms-*`.
+    /// Like [`parse`](Self::parse) with a default sequence number of 0, but also accepts `ms-*`.
     pub fn parse_new(text: &[u8]) -> Option<NewId> {
         let (ms, seq) = split(text)?;
         let ms = parse_u64(ms)?;

@@ -21,16 +21,12 @@ pub enum InvalidPrefixes {
     Character(String),
 }
 
-/// Rules in order of precedence. A `*` matches all bytes up to the first occurrence of the character that follows it in
-/// the rule.
+/// Rules in order of precedence. A `*` matches up to the first occurrence of the rule's next character.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct TagPrefixes(Vec<String>);
 
 impl TagPrefixes {
     /// Parses whitespace-separated rules.
-    ///
-    /// # Errors
-    /// If a rule is invalid, or there are too many.
     pub fn parse(text: &str) -> Result<Self, InvalidPrefixes> {
         let parse = |(position, rule): (usize, &str)| match rule {
             _ if position >= RULES_MAX || rule.len() > RULE_MAX_BYTES => Err(InvalidPrefixes::TooLong),

@@ -8,7 +8,6 @@ pub struct FieldType {
     bits: u32,
 }
 
-/// How to handle a value that does not fit its field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Overflow {
     /// Keep the low bits.
@@ -56,10 +55,7 @@ impl FieldType {
         i64::try_from(value).expect("a field has 64 bits, or 63 without a sign")
     }
 
-    /// Writes the field at a bit offset.
-    ///
-    /// # Panics
-    /// If the string ends before the field does.
+    /// Writes the field at a bit offset. Panics if the string ends before the field does.
     pub fn set(self, bytes: &mut [u8], offset: u64, value: i64) {
         let start = usize::try_from(offset / 8).expect("the field lies in the string");
         let end = usize::try_from((offset + self.bits()).div_ceil(8)).expect("the field lies in the string");

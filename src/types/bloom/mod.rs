@@ -43,7 +43,6 @@ const PAGES_MAX: u32 = 1 << 25;
 const SUB_FILTER_CAPACITY_MAX: u64 = 1 << 40;
 const SUB_FILTERS_MAX: usize = 1024;
 
-/// The reason why a filter cannot be created or cannot take another item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BloomError {
     #[error("non scaling filter is full")]
@@ -91,10 +90,7 @@ pub struct Filter {
 }
 
 impl Filter {
-    /// Creates an empty filter.
-    ///
-    /// # Errors
-    /// If it would be too large.
+    /// Creates an empty filter. Fails if it would be too large.
     pub fn new(Parameters { error_rate, capacity, expansion, valkey }: Parameters) -> Result<Self, BloomError> {
         let error_rate =
             if valkey.is_some() { error_rate } else { error_rate.clamp(*ERROR_RATES.start(), *ERROR_RATES.end()) };
@@ -149,10 +145,7 @@ impl Filter {
     }
 
     /// Counts a new item, scaling the filter if necessary, and returns the probes to set. The caller must have checked
-    /// that no sub-filter contains the item.
-    ///
-    /// # Errors
-    /// If the filter is full and cannot scale. It is then unchanged.
+    /// that no sub-filter contains the item. Fails, changing nothing, if the filter is full and cannot scale.
     pub fn admit(&mut self, item: ItemHash) -> Result<impl Iterator<Item = Probe> + use<>, BloomError> {
         if self.items == self.capacity() {
             let expansion = self.expansion().ok_or(BloomError::Full)?;
@@ -162,7 +155,6 @@ impl Filter {
         Ok(Probe::all(item, self.newest().first_page, self.newest().shape))
     }
 
-    /// Returns the number of items added.
     pub fn items(&self) -> u64 {
         self.items
     }

@@ -57,7 +57,6 @@ impl Probe {
         ((u128::from(word) * u128::from(bound)) >> 64) as u32
     }
 
-    /// Returns the number of the page that holds the bits.
     pub fn page(&self) -> u32 {
         self.first_page
             + self.bit.map_or_else(|| self.draw(0, self.shape.pages), |bit| (bit / u64::from(self.page_bits())) as u32)
@@ -70,7 +69,6 @@ impl Probe {
         bits.map(|bit| (bit as usize / 8, 1 << (bit % 8)))
     }
 
-    /// Returns whether all bits are set in `page`.
     pub fn is_in(&self, page: &[u8]) -> bool {
         self.bits().all(|(offset, mask)| page.get(offset).is_some_and(|byte| byte & mask != 0))
     }

@@ -9,7 +9,6 @@ const PAGE_MAX_BITS: f64 = PAGE_MAX_BYTES as f64 * 8.0;
 /// Filters are sized for this fraction of the requested error rate, so that the real rate stays below the request.
 const MARGIN: f64 = 0.85;
 
-/// The dimensions of a sub-filter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Shape {
     pub(super) pages: u32,

@@ -28,7 +28,6 @@ const LARGEST_PRIME: u64 = u64::MAX - 58;
 
 type Page = (u32, Vec<u8>);
 
-/// The additional parameters of a filter in Valkey's layout.
 #[derive(Clone, Copy, Debug)]
 pub struct ValkeyLayout {
     /// The keys of two SipHash-1-3 functions.

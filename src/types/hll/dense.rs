@@ -39,7 +39,6 @@ fn four(bytes: &[u8]) -> [u8; 4] {
     [0, 6, 12, 18].map(|shift| (word >> shift) as u8 & MASK)
 }
 
-/// Counts the registers with each value.
 pub(super) fn histogram(registers: &[u8]) -> Histogram {
     // Adjacent registers often have the same value. Four tables keep their increments from depending on each other.
     let mut tables: [Histogram; 4] = [[0; 64]; 4];

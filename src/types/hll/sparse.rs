@@ -35,7 +35,6 @@ pub(super) struct Run {
 }
 
 impl Run {
-    /// Decodes the run at offset `at`.
     fn read(bytes: &[u8], at: usize) -> Result<Self, Corrupt> {
         let first = bytes[at];
         if first & VALUE != 0 {
@@ -83,7 +82,6 @@ pub(super) fn runs(bytes: &[u8]) -> impl Iterator<Item = Result<Run, Corrupt>> {
     })
 }
 
-/// Counts the registers with each value.
 pub(super) fn histogram(bytes: &[u8]) -> Result<Histogram, Corrupt> {
     let mut histogram: Histogram = [0; 64];
     for run in runs(bytes) {

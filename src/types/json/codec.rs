@@ -81,7 +81,6 @@ fn put_tagged(tag: u8, number: u64, out: &mut Vec<u8>) {
     push_varint(out, number);
 }
 
-/// Decodes a document into its root value and its size.
 pub(super) fn decode(bytes: &[u8]) -> Result<(Value, Size), Malformed> {
     let [VERSION, rest @ ..] = bytes else { return Err(Malformed("an unknown version of a JSON document")) };
     let mut decoder = Decoder { rest, size: VALUE_BYTES.into() };

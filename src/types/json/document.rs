@@ -36,10 +36,7 @@ impl PartialEq for Document {
 }
 
 impl Document {
-    /// Creates a document and computes its size.
-    ///
-    /// # Errors
-    /// If the value is too deep or too large.
+    /// Fails if the value is too deep or too large.
     pub fn new(root: Value) -> Result<Self, LimitError> {
         check_depth(root.depth())?;
         let size = root.size();

@@ -7,13 +7,11 @@ pub const DEPTH_MAX: usize = 127;
 /// Maximum [`size_bytes`](super::Value::size_bytes) of a document.
 pub const DOCUMENT_MAX_BYTES: usize = 512 << 20;
 
-/// Maximum size of a JSON command's reply.
 pub const REPLY_MAX_BYTES: usize = 512 << 20;
 
 /// Maximum bytes that a command may move, compare or measure across all its path matches, which can overlap and repeat.
 pub const WORK_MAX_BYTES: usize = 4 * DOCUMENT_MAX_BYTES;
 
-/// The limit that an operation would exceed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LimitError {
     #[error("recursion limit exceeded")]
@@ -33,10 +31,7 @@ pub struct Work {
 }
 
 impl Work {
-    /// Adds `bytes` of work.
-    ///
-    /// # Errors
-    /// If the total exceeds [`WORK_MAX_BYTES`].
+    /// Fails if the total exceeds [`WORK_MAX_BYTES`].
     pub fn charge(&mut self, bytes: usize) -> Result<(), LimitError> {
         self.bytes = self.bytes.saturating_add(bytes);
         if self.bytes > WORK_MAX_BYTES { Err(LimitError::Work) } else { Ok(()) }
@@ -47,10 +42,7 @@ pub(super) fn check_depth(depth: usize) -> Result<(), LimitError> {
     if depth > DEPTH_MAX { Err(LimitError::Depth) } else { Ok(()) }
 }
 
-/// Checks the size of a document.
-///
-/// # Errors
-/// If it exceeds [`DOCUMENT_MAX_BYTES`].
+/// Fails if a document's size exceeds [`DOCUMENT_MAX_BYTES`].
 pub fn check_size(size_bytes: usize) -> Result<(), LimitError> {
     if size_bytes > DOCUMENT_MAX_BYTES { Err(LimitError::Document) } else { Ok(()) }
 }

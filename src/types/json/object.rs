@@ -39,8 +39,7 @@ impl Members {
         index.find(keyed_hash(name), |&at| self.list[at as usize].0.as_bytes() == name).map(|&at| at as usize)
     }
 
-    /// Removes duplicate names and builds the index if needed. A repeated name keeps its first position and its last
-    /// value.
+    /// Removes duplicate names and builds the index if needed. A repeated name keeps its first position and last value.
     fn new(mut list: Vec<(Text, Value)>) -> Self {
         let mut index = (list.len() > LINEAR_MEMBERS_MAX).then(|| Box::new(HashTable::with_capacity(list.len())));
         let mut kept = 0;

@@ -15,18 +15,13 @@ use super::{Array, Object, Precision, Text, Value};
 #[error(transparent)]
 pub struct ParseError(#[from] serde_json::Error);
 
-/// Parses exactly one value.
-///
-/// # Errors
-/// If the text is not JSON, or as soon as the value becomes too deep or too large for a document.
+/// Parses exactly one value. Fails as soon as it becomes too deep or too large for a document.
 pub fn parse(text: &[u8]) -> Result<Value, ParseError> {
     parse_with_precision(text, None)
 }
 
-/// Like [`parse`]. With a precision, the elements of every all-numeric array are rounded to floats of that precision.
-///
-/// # Errors
-/// As for `parse`, and if such an element is out of range.
+/// Like [`parse`]. With a precision, the elements of every all-numeric array are rounded to floats of that precision,
+/// and an element out of range is an error.
 pub fn parse_with_precision(text: &[u8], precision: Option<Precision>) -> Result<Value, ParseError> {
     // Validating the whole text once is faster than validating each string.
     match str::from_utf8(text) {

@@ -3,12 +3,9 @@
 /// A floating-point format. Numbers of every format are stored as the equal `f64`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Precision {
-    /// IEEE 754 binary16.
     F16,
     Bf16,
-    /// IEEE 754 binary32.
     F32,
-    /// IEEE 754 binary64.
     #[default]
     F64,
 }

@@ -27,18 +27,12 @@ pub struct Style<'a> {
 }
 
 impl Style<'_> {
-    /// Prints a value.
-    ///
-    /// # Errors
-    /// If the output would exceed `max_bytes`.
+    /// Fails if the output would exceed `max_bytes`.
     pub fn print(self, value: &Value, max_bytes: usize) -> Result<Vec<u8>, LimitError> {
         self.run(max_bytes, |printer| printer.value(value))
     }
 
-    /// Prints `values` as a JSON array.
-    ///
-    /// # Errors
-    /// If the output would exceed `max_bytes`.
+    /// Prints `values` as a JSON array. Fails if the output would exceed `max_bytes`.
     pub fn print_all(self, values: &[impl Borrow<Value>], max_bytes: usize) -> Result<Vec<u8>, LimitError> {
         self.run(max_bytes, |printer| printer.list(b"[]", values.iter().map(Borrow::borrow), Printer::value))
     }

@@ -63,7 +63,6 @@ impl Text {
         }
     }
 
-    /// Returns the heap memory of a string of `len` bytes.
     pub(super) const fn heap_bytes_for(len: usize) -> usize {
         if len <= INLINE_BYTES { 0 } else { SHARED_OVERHEAD_BYTES + len.next_multiple_of(16) }
     }

@@ -41,7 +41,6 @@ impl Value {
         }
     }
 
-    /// Iterates over the array elements or member values in order.
     pub fn children(&self) -> impl Iterator<Item = Cow<'_, Self>> {
         (0..).map_while(|position| self.child(position))
     }
@@ -151,7 +150,6 @@ impl From<u64> for Value {
     }
 }
 
-/// The memory use of one or more values.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Size {
     /// The size that limits apply to. It depends only on the content.

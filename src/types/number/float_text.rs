@@ -21,8 +21,7 @@ pub(in crate::types) struct Digits<'a> {
     pub(in crate::types) exponent: i64,
 }
 
-/// Exponents are clamped to this. It is far beyond any format's range, and adding a text's length to it cannot
-/// overflow.
+/// Exponents are clamped to this. It is far beyond any format's range, and adding a text's length cannot overflow.
 const EXPONENT_MAX: i64 = 1 << 56;
 
 /// Parses all of `text`. Returns `None` if it is invalid or NaN.

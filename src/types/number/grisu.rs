@@ -11,8 +11,7 @@ use std::f64::consts::LOG10_2;
 const FIRST_POWER: i32 = -348;
 const POWER_STEP: i32 = 8;
 const POWER_COUNT: usize = 87;
-/// The range of binary exponents of a scaled value. Its integer part then fits 32 bits, and ten times its fraction fits
-/// 64.
+/// The range of binary exponents of a scaled value: its integer part fits 32 bits, and ten times its fraction fits 64.
 const SCALED_EXPONENT_MIN: i32 = -60;
 const SCALED_EXPONENT_MAX: i32 = -32;
 

@@ -68,13 +68,11 @@ impl Budget {
         Ok(())
     }
 
-    /// Charges for one pass over `text`.
     pub(super) fn charge_text(&mut self, text: &[u8]) -> Limited<()> {
         self.charge(1 + text.len() / BYTES_PER_STEP)
     }
 
-    /// Charges for allocating and filling memory. Callers pass constant sizes, because `size_of` varies between
-    /// platforms.
+    /// Charges for allocating and filling memory. Callers pass constants, because `size_of` varies between platforms.
     pub(super) fn allocate(&mut self, bytes: usize) -> Limited<()> {
         self.memory_bytes = self.memory_bytes.checked_sub(bytes).ok_or(Exceeded::Memory)?;
         self.charge(bytes / BYTES_PER_STEP)

@@ -65,8 +65,7 @@ fn contains(array: &Array, wanted: &Value, budget: &mut Budget) -> Limited<bool>
     any(array.iter(), |element| equal(&element, wanted, numbers::equal, budget))
 }
 
-/// Tests deep equality. There is no shortcut for shared containers, because sharing differs between replicas and the
-/// cost must not.
+/// Tests deep equality. Shared containers get no shortcut: sharing differs between replicas, and the cost must not.
 fn equal(left: &Value, right: &Value, same_number: fn(&Value, &Value) -> bool, budget: &mut Budget) -> Limited<bool> {
     budget.charge(1)?;
     Ok(match (left, right) {

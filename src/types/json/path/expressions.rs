@@ -1,5 +1,4 @@
-//! A recursive-descent parser for filters and projections. The rules are listed from the lowest precedence to the
-//! highest.
+//! A recursive-descent parser for filters and projections. The rules are listed by ascending precedence.
 
 use super::scanner::{Parsed, Scanner};
 use super::syntax::{Arithmetic, COMPARISONS, Expression, Function, Origin, Segments, Unary};

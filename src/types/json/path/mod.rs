@@ -63,7 +63,6 @@ pub enum PathError {
     Syntax {
         /// The byte offset in the normalized path.
         position: usize,
-        /// What would have been valid there.
         expected: &'static str,
     },
     #[error("JSON path is not valid UTF-8")]

@@ -61,7 +61,6 @@ impl<'v> Operand<'v> {
         self.values.is_empty() && self.shape != Shape::List
     }
 
-    /// Returns the value if there is exactly one.
     pub(super) fn only(&self) -> Option<&Value> {
         match self.values.as_slice() {
             [value] => Some(value),
@@ -69,8 +68,7 @@ impl<'v> Operand<'v> {
         }
     }
 
-    /// Prepares the operand of an operator that expects a collection. Matches stay separate if `applies` holds for any
-    /// of them.
+    /// Prepares the operand of an operator that expects a collection. Matches stay separate if any satisfies `applies`.
     pub(super) fn for_operator(self, applies: fn(&Value) -> bool, budget: &mut Budget) -> Limited<Self> {
         let keep_matches = self.values.iter().any(|value| applies(value));
         self.gather(keep_matches, budget)

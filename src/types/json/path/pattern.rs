@@ -128,8 +128,7 @@ fn active_states(tree: &Hir, before: Option<&Hir>, text_bytes: usize) -> usize {
     }
 }
 
-/// Returns whether `before` cannot end inside a run of the class `body`, so that partial matches of the run never
-/// overlap.
+/// Returns whether `before` cannot end inside a run of the class `body`, so that partial matches never overlap.
 fn delimits(before: &Hir, body: &Hir) -> bool {
     let HirKind::Class(Class::Unicode(class)) = body.kind() else { return false };
     let has = |character| class.iter().any(|range| (range.start()..=range.end()).contains(&character));

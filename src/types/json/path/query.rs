@@ -26,7 +26,6 @@ enum Body<'p> {
 }
 
 impl<'p> Path<'p> {
-    /// Parses a path in either syntax.
     pub fn parse(text: &'p [u8]) -> Result<Self, PathError> {
         if text.len() > PATH_MAX_BYTES {
             return Err(PathError::TooLong);
@@ -49,7 +48,6 @@ impl<'p> Path<'p> {
         self.legacy
     }
 
-    /// Returns whether the path selects the whole document.
     pub fn is_root(&self) -> bool {
         self.segments().is_some_and(<[_]>::is_empty)
     }

@@ -42,8 +42,7 @@ pub(super) fn after_dot<'p>(scanner: &mut Scanner<'p>, segments: &mut Segments<'
     Ok(())
 }
 
-/// Parses a name or wildcard that follows `@` or `$` without a dot. Returns `None` if there is none, or if the token is
-/// an operator.
+/// Parses a name or wildcard that follows `@` or `$` without a dot. Returns `None` if absent or if it is an operator.
 pub(super) fn undotted<'p>(scanner: &mut Scanner<'p>) -> Option<Segment<'p>> {
     let mut ahead = *scanner;
     let token = if ahead.accept("*") { "*" } else { ahead.name()? };

@@ -124,7 +124,6 @@ pub(super) enum Function {
     Set(SetRelation),
 }
 
-/// A function of one number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Unary {
     Plus,
@@ -134,7 +133,6 @@ pub(super) enum Unary {
     Floor,
 }
 
-/// A function of an array of numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Aggregate {
     Min,
