@@ -16,15 +16,13 @@ use tokio::sync::Notify;
 
 use super::clock::boottime_ns;
 
-/// How long a follower's shortest round trip is remembered. The shortest is used because it has the least queueing and
-/// sync time.
+/// How long a follower's shortest round trip, which has the least queueing and sync time, is remembered.
 const ROUND_TRIP_LASTS_NS: u64 = 2_000_000_000;
 
 #[derive(Default)]
 pub(super) struct Acknowledged {
     account: Mutex<AckTimes>,
     round_trip_ns: AtomicU64,
-    /// Notified when an acknowledgement is recorded.
     pub(super) changed: Notify,
 }
 

@@ -53,12 +53,11 @@ impl Group {
         Ok(if is_held { needed.0 } else { kept })
     }
 
-    /// Returns whether the last purge stopped at an unarchived entry. If so, the caller should trim the log again soon.
+    /// Whether the last purge stopped at an unarchived entry. If so, the caller should trim the log again soon.
     pub fn is_held_for_archive(&self) -> bool {
         self.is_held_for_archive.load(Relaxed)
     }
 
-    /// Returns whether the entry still has to be archived.
     pub fn archive_lacks(&self, index: LogIndex) -> bool {
         self.log.first_unarchived().is_some_and(|first| first <= index)
     }

@@ -3,7 +3,6 @@
 use crate::runtime;
 use std::io;
 
-/// Runs `work` on a thread that may block. Fails if `work` panics or the runtime shuts down.
 pub(super) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
     // A simulation must be deterministic, so it cannot use another thread.
     #[cfg(test)]

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
 
-/// The total simulated suspend time (see `pretend_sleep`).
 static SLEPT_NS: AtomicU64 = AtomicU64::new(0);
 
 fn nanoseconds(clock: ClockId) -> u64 {

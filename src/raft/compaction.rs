@@ -17,10 +17,8 @@ impl Group {
     /// Writes a snapshot at the last applied entry and purges the log, except for a short tail. Returns the snapshot's
     /// last index. Writes nothing if the current snapshot already has this state.
     ///
-    /// The state is frozen between two entries, and later entries are applied while the file is written.
-    ///
-    /// # Errors
-    /// A failure to write the snapshot leaves the previous snapshot and the log unchanged.
+    /// The state is frozen between two entries, and later entries are applied while the file is written. A failure
+    /// leaves the previous snapshot and the log unchanged.
     pub async fn snapshot(&self) -> Result<LogIndex, SnapshotError> {
         let _alone = self.snapshotting.try_lock().map_err(|_| SnapshotError::InProgress)?;
         let begun = self.with_machine(|machine| ready(machine.begin_snapshot())).await?;

@@ -14,7 +14,6 @@ use super::types::TypeConfig;
 use super::{SnapshotJob, StateMachine};
 use crate::types::{LogIndex, ShardId};
 
-/// A state machine that counts entries.
 #[derive(Default)]
 struct Counter(u64);
 

@@ -14,8 +14,7 @@ use crate::codec::{Decode, Encode};
 use crate::ordered::{IntoTree, VecMap};
 use crate::types::NodeId;
 
-/// The progress of a snapshot transfer. Both fields are 0 while the file is being written, and equal while it is being
-/// installed.
+/// Both fields are 0 while the snapshot file is being written, and equal while it is being installed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct CopyProgress {
     /// Bytes that the receiver has acknowledged.
@@ -93,7 +92,6 @@ impl Copies {
         !self.by_node.lock().is_empty()
     }
 
-    /// Records whether the log is retained. It is not if disk space is low.
     pub(super) fn note_held(&self, are_held: bool) {
         self.are_held.store(are_held, Relaxed);
     }
@@ -108,7 +106,6 @@ impl Sending {
         self.copies.by_node.lock().entry(self.node).and_modify(|copy| copy.progress = progress);
     }
 
-    /// Records that the receiver has installed the snapshot and now catches up from the log.
     pub(super) fn installed(self) {
         if let Some(copy) = self.copies.by_node.lock().get_mut(&self.node) {
             copy.is_installed = true;

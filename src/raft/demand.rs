@@ -23,7 +23,6 @@ struct Awaited {
 }
 
 impl Demand {
-    /// Records that `follower` is waiting for the commit of `index`.
     pub(super) fn note(&self, follower: NodeId, index: LogIndex) {
         let mut followers = self.followers.lock();
         let awaited = followers.entry(follower).or_default();

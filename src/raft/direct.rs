@@ -51,7 +51,6 @@ impl<F: FnOnce(Result<LogIndex, ProposeError>)> Drop for Pending<F> {
     }
 }
 
-/// The append side of the log.
 pub(super) struct Tail {
     log: GroupLog,
     last: LogId,
@@ -59,8 +58,7 @@ pub(super) struct Tail {
     waiting: Option<JoinHandle<()>>,
 }
 
-/// Replaces the raft core in a standalone group. Lock `tail` before `machine`. Both are `None` once a core has taken
-/// over.
+/// Replaces the core in a standalone group. Lock `tail` before `machine`. Both are `None` once a core takes over.
 pub(super) struct Direct {
     pub(super) tail: AsyncMutex<Option<Tail>>,
     pub(super) machine: AsyncMutex<Option<Adapter>>,

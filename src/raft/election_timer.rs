@@ -1,5 +1,4 @@
-//! The conditions under which openraft's election timer runs. `candidacy` combines them into openraft's single on/off
-//! switch.
+//! The conditions under which openraft's election timer runs. `candidacy` combines them into one on/off switch.
 
 #[derive(Default)]
 pub(super) struct ElectionTimer {

@@ -7,15 +7,12 @@ use super::log::LogError;
 use super::snapshot::SnapshotFileError;
 use crate::types::{NodeId, ShardId, is_damage};
 
-/// A group cannot be opened, or has stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum GroupError {
     #[error("{path}: {source}")]
     Io { path: PathBuf, source: io::Error },
-    /// The group's part of the log is in use, or incomplete.
     #[error(transparent)]
     Log(#[from] LogError),
-    /// The group's snapshot cannot be loaded.
     #[error(transparent)]
     Snapshot(#[from] SnapshotFileError),
     #[error("{dir} has no snapshot up to entry {purged}, and the log before that entry is gone")]
@@ -71,7 +68,6 @@ pub enum ProposeError {
 pub enum SnapshotError {
     #[error("a snapshot is in progress")]
     InProgress,
-    /// The state machine could not freeze its state.
     #[error("the snapshot could not begin: {0}")]
     Begin(io::Error),
     #[error("writing a snapshot in {dir} failed: {source}")]

@@ -39,14 +39,12 @@ use crate::types::{LogIndex, NodeId, ShardId};
 #[doc(hidden)]
 pub use super::errors::{GroupError, ProposeError, SnapshotError};
 
-/// A group's state, for INFO.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupStatus {
     pub term: u64,
     pub leader: Option<NodeId>,
     pub state: Role,
     pub last_log_index: Option<u64>,
-    /// The last index known to be committed.
     pub committed: Option<u64>,
     pub applied: Option<u64>,
     /// The last index that the snapshot contains.
@@ -55,7 +53,6 @@ pub struct GroupStatus {
     /// In a joint configuration, both the old and the new voters.
     pub voters: BTreeSet<NodeId>,
     pub learners: BTreeSet<NodeId>,
-    /// The group is in a joint configuration.
     pub is_changing: bool,
     /// On the leader, the last index known to be replicated to each other replica.
     pub matched: BTreeMap<NodeId, Option<u64>>,
@@ -80,7 +77,6 @@ pub struct Group {
     pub(super) direct: Option<Arc<Direct>>,
     gate: Arc<Gate>,
     failure: Failure,
-    /// Held while a snapshot is being taken.
     pub(super) snapshotting: tokio::sync::Mutex<()>,
     /// The state shared with the bus's handlers. Unset without a bus.
     pub(super) member: OnceLock<Arc<Member>>,
@@ -102,7 +98,6 @@ impl Group {
     /// existing group takes part in elections, and a new replica waits to become a member: through
     /// [`Group::initialize`] on one node of a new group, or [`Group::add_learner`] on the leader of an existing one.
     ///
-    /// # Errors
     /// Corrupt files are reported and left unchanged.
     pub async fn open(options: GroupOptions, machine: impl StateMachine) -> Result<Self, GroupError> {
         let Some(cluster) = &options.cluster else { return Self::open_here(options, machine).await };
@@ -235,8 +230,7 @@ impl Group {
         }
         if is_only_voter && !member.may_lack_memberships() {
             // No lease depends on a sole voter's promise, and it has no peer to catch up with. Its membership is
-            // current: memberships are always synced, and the caller has ruled out a restored directory (see
-            // `restored`).
+            // current: memberships are always synced, and the caller has ruled out a restored directory (`restored`).
             member.only_voter_trusts_itself().map_err(|source| self.io_error(source))?;
         } else if let Some(until) = member.votes.quiet_until() {
             let member = Arc::downgrade(member);
@@ -254,7 +248,6 @@ impl Group {
         Ok(())
     }
 
-    /// Returns the directory that holds the group's snapshots.
     pub fn dir(&self) -> &std::path::Path {
         &self.dir
     }
@@ -290,7 +283,6 @@ impl Group {
         self.timing
     }
 
-    /// Returns a channel with the current term, leader, role and lease state.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.leadership.clone()
     }
@@ -314,10 +306,8 @@ impl Group {
     /// not for the outcome.
     ///
     /// `done` is called exactly once: with the index after the entry is applied on this node, or with an error. It runs
-    /// on a raft task or inside this call, so it must be short.
-    ///
-    /// # Errors
-    /// Fails if the payload was not queued. `done` has then been called with the same error.
+    /// on a raft task or inside this call, so it must be short. If the payload was not queued, the error is both
+    /// returned and passed to `done`.
     pub async fn propose(
         &self,
         payload: bytes::Bytes,
@@ -366,8 +356,7 @@ impl Group {
         self.gate.is_open()
     }
 
-    /// Returns a counter that changes between two calls if this leader was in an outage (see `read_gate`) at any time
-    /// between them.
+    /// A counter that differs between two calls if this leader had an outage (see `read_gate`) between them.
     pub(crate) fn outage_mark(&self) -> u64 {
         self.gate.hold_reads_after_outage();
         self.gate.proposals.generation()
@@ -402,13 +391,11 @@ impl Group {
         self.gate.applied_term.load(Acquire)
     }
 
-    /// Waits until this node is the leader, holds the lease and has applied all earlier commits. Fails if the group
-    /// stops first.
+    /// Waits until this node leads, holds the lease and has applied all earlier commits, or fails if the group stops.
     pub async fn wait_ready(&self) -> Result<(), GroupError> {
         loop {
             let changed = self.gate.changed.notified();
             tokio::pin!(changed);
-            // Register before checking, so that no notification is missed.
             changed.as_mut().enable();
             if self.gate.is_open() {
                 return Ok(());
@@ -439,18 +426,15 @@ impl Group {
         stopped(self.id, &reason.as_deref().unwrap_or("its task has exited"))
     }
 
-    /// Returns [`GroupStatus::contradicted`] without building a full status.
     pub fn is_contradicted(&self) -> bool {
         self.gate.contradicted.load(Acquire)
     }
 
-    /// Returns [`GroupStatus::is_changing`] without building a full status.
     pub fn is_changing(&self) -> bool {
         let Some(core) = self.core.get() else { return false };
         core.metrics().borrow_watched().membership_config.membership().get_joint_config().len() > 1
     }
 
-    /// Returns [`GroupStatus::snapshot_index`] without building a full status.
     pub fn snapshot_index(&self) -> Option<u64> {
         match self.core.get() {
             Some(core) => core.metrics().borrow_watched().snapshot.map(|id| id.index),
@@ -458,7 +442,6 @@ impl Group {
         }
     }
 
-    /// Returns the group's status if this node is the leader.
     pub fn status_as_leader(&self) -> Option<GroupStatus> {
         let leads = self.leadership.borrow().role == Role::Leader;
         leads.then(|| self.status()).filter(|status| status.state == Role::Leader)

@@ -26,7 +26,6 @@ use crate::bus::Bus;
 use crate::fail_point::FailPoint;
 
 impl Group {
-    /// Creates the state that the bus's handlers and the group's tasks share, and starts those tasks.
     pub(super) fn become_member(
         &self,
         core: Core,
@@ -61,9 +60,6 @@ impl Group {
 
     /// Attaches a standalone group to a bus, so that members can be added. They must use the default
     /// [`Timing`](super::Timing). Not cancel-safe.
-    ///
-    /// # Errors
-    /// Fails if the group's directory cannot be read or the log has stopped.
     pub async fn join(&self, bus: &Arc<Bus>) -> Result<(), GroupError> {
         let Some(direct) = self.direct.as_ref().filter(|_| self.member().is_none()) else { return Ok(()) };
         // No other leader's lease depends on a sole voter, so it needs no quiet period.

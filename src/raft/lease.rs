@@ -46,11 +46,9 @@ use crate::types::{LogIndex, NodeId};
 const DRIFT_MARGIN_DIVISOR: u32 = 10;
 /// The maximum number of times per lease period that a valid lease is recomputed from acknowledgements.
 const CHECKS_PER_LEASE: u32 = 12;
-/// After this long without a lease, reads must wait for the [proposals](Proposals) in flight. No client's write times
-/// out sooner.
+/// After this long without a lease, reads wait for the [proposals](Proposals) in flight. No write times out sooner.
 const OUTAGE_MIN_NS: u64 = 1_000_000_000;
 
-/// Returns the lease duration, counted from the send time of a request that a quorum has acknowledged.
 pub(super) fn lease_of(election_max: Duration) -> Duration {
     election_max - election_max / DRIFT_MARGIN_DIVISOR
 }
@@ -77,12 +75,10 @@ pub(super) struct Gate {
     /// The index of the last applied entry plus 1, or 0 if there is none.
     pub(super) applied_next: AtomicU64,
     applied_id: Mutex<Option<LogId>>,
-    /// The index of the newest entry passed to the state machine, plus 1. Clients may have seen its effects before it
-    /// counts as applied.
+    /// 1 + the newest index passed to the state machine. Clients may see its effects before it counts as applied.
     given_next: AtomicU64,
     /// The newest entry passed to the state machine.
     pub(super) given_id: Mutex<Option<LogId>>,
-    /// Pauses the state machine for a backup mark.
     pub(super) hold: Hold,
     pub(super) proposals: Arc<Proposals>,
     /// This node is the only voter, so no other node can become leader and the lease never expires.
@@ -97,7 +93,6 @@ pub(super) struct Gate {
     lease_end_ns: AtomicU64,
     /// Held while `leader_term` changes, and while the lease is extended from outside [`watch_leadership`].
     term_lock: Mutex<()>,
-    /// The last published value of [`Leadership::lease`].
     is_lease_published: AtomicBool,
     /// Whether the group is idle, and the promise that this replica has made for coalesced heartbeats.
     pub(super) quiescence: Quiescence,
@@ -156,7 +151,6 @@ impl Default for Gate {
 }
 
 impl Gate {
-    /// See `Group::read_gate`.
     pub(super) fn admits_reads(&self) -> bool {
         self.is_open() && self.proposals.are_settled()
     }
@@ -190,8 +184,7 @@ impl Gate {
         term != 0 && self.leader_term.load(Acquire) == term && self.given_up_term.load(SeqCst) != term
     }
 
-    /// Extends the lease of `term` to `end_ns`, after all members have acknowledged a request. Wakes no task unless the
-    /// lease had expired.
+    /// Extends the lease after all members have acknowledged a request. Wakes no task unless the lease had expired.
     pub(super) fn extend_lease(&self, term: u64, end_ns: u64) {
         let _same_term = self.term_lock.lock();
         if self.leader_term.load(Acquire) == term {
@@ -217,7 +210,6 @@ impl Gate {
         *self.applied_id.lock()
     }
 
-    /// Records that the state machine is about to apply an entry.
     pub(super) fn note_given(&self, id: LogId) {
         *self.given_id.lock() = Some(id);
         self.given_next.store(id.index + 1, SeqCst);
@@ -233,8 +225,7 @@ impl Gate {
         self.given_up_term.store(term, SeqCst);
     }
 
-    /// Records the vote in a leader's request, so that clients can be routed to that leader even while the local disk
-    /// is stalled.
+    /// Records the vote in a leader's request, so that clients are routed to it even while the local disk stalls.
     pub(super) fn note_leader(&self, vote: Vote) {
         if vote.committed && *self.heard_leader.borrow() < Some(vote) {
             self.heard_leader.send_replace(Some(vote));
@@ -265,13 +256,11 @@ impl Gate {
         }
     }
 
-    /// Injects a bug: the gate is open on any node that believes it is the leader.
     pub(super) fn ignore_lease(&self) {
         self.ignores_lease.store(true, SeqCst);
         self.only_voter.store(true, SeqCst);
     }
 
-    /// Sets the term in which this node is the leader, or 0 if it is not the leader.
     fn set_leader_term(&self, term: u64) {
         if self.leader_term.load(Acquire) != term {
             let _changing = self.term_lock.lock();
@@ -331,7 +320,6 @@ impl Gate {
         }
     }
 
-    /// Makes this node the leader and only voter in `term`.
     pub(super) fn lead_alone(&self, term: u64) {
         self.set_only_voter(true);
         self.set_leader_term(term);

@@ -22,7 +22,6 @@ use crate::ordered::IntoTree;
 use crate::runtime::spawn_on;
 use crate::types::NodeId;
 
-/// How often a learner's progress is polled.
 const CATCH_UP_INTERVAL: Duration = Duration::from_millis(20);
 /// A learner counts as caught up if it lacks at most this many entries. It receives them during the voter change.
 const CATCH_UP_ENTRIES: u64 = 64;
@@ -36,7 +35,6 @@ pub struct Members {
     pub term: u64,
     /// In a joint configuration, only the new voters.
     pub voters: BTreeSet<NodeId>,
-    /// All other members.
     pub learners: BTreeSet<NodeId>,
     /// The group is in a joint configuration, so the old voters still vote too.
     pub is_joint: bool,
@@ -109,9 +107,7 @@ impl Group {
         self.core.get().ok_or_else(|| invalid("the group is not connected to the cluster bus"))
     }
 
-    /// Returns the committed membership, after a quorum has confirmed that this node is the leader.
-    ///
-    /// # Errors
+    /// Returns the committed membership, after a quorum has confirmed that this node is the leader. Fails with
     /// [`MembershipError::InProgress`] while the log has an uncommitted membership.
     pub async fn members(&self) -> Result<Members, MembershipError> {
         let super::Leadership { term, leader, .. } = *self.leadership().borrow();
@@ -136,13 +132,11 @@ impl Group {
         self.status().matched.into_keys().filter(|node| self.gate().acknowledged.by(node.0) < Some(since_ns)).into_set()
     }
 
-    /// Returns the progress of the snapshots that this node is sending, by receiver.
     pub fn copies(&self) -> BTreeMap<NodeId, CopyProgress> {
         self.member().map(|member| member.copies.in_progress()).unwrap_or_default()
     }
 
-    /// Returns whether a replica is receiving a snapshot or catching up after one. If so, the caller should trim the
-    /// log again soon.
+    /// Whether a replica is receiving a snapshot or catching up after one. If so, the caller should trim again soon.
     pub fn sends_copies(&self) -> bool {
         self.member().is_some_and(|member| member.copies.any())
     }
@@ -166,10 +160,7 @@ impl Group {
     }
 
     /// Adds a learner, and waits up to `catch_up` until it has nearly all entries. For an existing member, only the
-    /// address is updated.
-    ///
-    /// # Errors
-    /// After [`MembershipError::Timeout`], the node is a member and continues to catch up.
+    /// address is updated. After [`MembershipError::Timeout`], the node is a member and continues to catch up.
     pub async fn add_learner(&self, node: NodeId, address: &str, catch_up: Duration) -> Result<(), MembershipError> {
         let is_member = {
             let metrics = self.raft()?.metrics();
@@ -276,11 +267,8 @@ impl Group {
     /// Transfers leadership to another voter, if that voter reports that it can lead.
     ///
     /// The lease is given up first, for the rest of the term, and new proposals are rejected during the transfer. If
-    /// the target then fails to take over, the voters hold a normal election.
-    ///
-    /// # Errors
-    /// [`MembershipError::Unwilling`] if the target cannot lead. [`MembershipError::Timeout`] if there is no new leader
-    /// after a few election timeouts.
+    /// the target then fails to take over, the voters hold a normal election. The call times out if there is no new
+    /// leader after a few election timeouts.
     pub async fn transfer_leader(&self, to: NodeId) -> Result<(), MembershipError> {
         let mut leadership = self.leadership();
         let before = *leadership.borrow();
@@ -311,9 +299,8 @@ impl Group {
         }
     }
 
-    /// Accepts the loss of acknowledged entries: for a limited time, the reachable voters may elect the voter with the
-    /// longest log. An operator uses this when voters have lost entries and the voter that may still have them is gone
-    /// for good.
+    /// Accepts the loss of acknowledged entries: for a limited time, the reachable voters may elect the one with the
+    /// longest log. For operators, when voters have lost entries and the one that may have them is gone for good.
     pub fn trust_log(&self) {
         if let Some(member) = self.member() {
             member.votes.accept_loss();

@@ -116,8 +116,7 @@ pub use role::Role;
 pub use screen::Screen;
 pub use threads::start_runtime;
 
-/// Returns the bytes that `used_memory` excludes for raft's preallocated queues. Always 0, because the queues grow on
-/// demand.
+/// The bytes that `used_memory` excludes for raft's preallocated queues: none, because the queues grow on demand.
 #[doc(hidden)]
 pub fn reserved_bytes() -> u64 {
     0
@@ -128,10 +127,7 @@ use crate::types::LogIndex;
 /// The state that a group replicates.
 pub trait StateMachine: Send + 'static {
     /// Applies one committed payload. Called in log order, and at most once per index in the life of a process. `term`
-    /// is the term of the leader that appended the entry.
-    ///
-    /// # Errors
-    /// Only for local failures of the state machine. An error stops the group.
+    /// is the term of the leader that appended the entry. Return an error only for a local failure: it stops the group.
     fn apply(&mut self, index: LogIndex, term: u64, payload: &Bytes) -> io::Result<()>;
     /// Called instead of `apply` for an entry without a payload (a blank or membership entry).
     fn skip(&mut self, index: LogIndex, term: u64) -> io::Result<()>;
@@ -140,8 +136,7 @@ pub trait StateMachine: Send + 'static {
     fn must_sync(&self) -> fn(&[u8]) -> bool {
         |_| false
     }
-    /// Freezes the state at the last applied entry. The returned job writes it out while entries continue to be
-    /// applied.
+    /// Freezes the state at the last applied entry. The returned job writes it out while later entries are applied.
     fn begin_snapshot(&mut self) -> io::Result<Box<dyn SnapshotJob>>;
     /// Freezes a self-contained copy of the state for another replica, for use when regular snapshots depend on local
     /// files. `newest` is the path and body offset of the newest snapshot. Returns `None` if that snapshot can be sent

@@ -57,7 +57,6 @@ fn rpc_error(error: &BusError) -> RpcError {
     }
 }
 
-/// Creates openraft's clients for the peers of one group.
 #[derive(Clone)]
 pub(super) struct BusPeers {
     /// Set before the group has a second member.
@@ -93,7 +92,6 @@ impl RaftNetworkFactory<TypeConfig> for BusPeers {
     }
 }
 
-/// The client for one other replica of a group.
 pub(super) struct Peer {
     bus: Arc<Bus>,
     screen: Screen,

@@ -40,7 +40,6 @@ pub(super) fn announced_commit(request: &wire::Append, applied: Option<LogId>) -
     if reaches >= told && reaches < request.leader_commit { None } else { told }
 }
 
-/// A notice that has not been sent yet.
 struct Held {
     request: wire::Append,
     is_delayed: bool,
@@ -49,7 +48,6 @@ struct Held {
 
 /// The stream of requests to one follower, without the notices that later requests make redundant.
 pub(super) struct Paced<S> {
-    /// `None` once the input has ended.
     input: Option<S>,
     gate: Arc<Gate>,
     follower: NodeId,

@@ -36,7 +36,6 @@ impl Timing {
     }
 }
 
-/// Options for a group that can have peers.
 #[derive(Clone)]
 pub struct ClusterOptions {
     pub bus: Arc<Bus>,

@@ -29,11 +29,9 @@ use crate::ordered::VecMap;
 use crate::runtime::spawn_on;
 use crate::types::{NodeId, ShardId};
 
-/// The error response for a group whose local replica is damaged. Released versions match this text, so it must not
-/// change.
+/// The error response for a damaged local replica. Released versions match this text, so it must not change.
 pub(super) const DAMAGED: &str = "this node's replica of the group is damaged";
-/// The error response of a replica that must not lead ([`set_unfit`](super::Group::set_unfit)). Released versions match
-/// this text too.
+/// The error response of an [unfit](super::Group::set_unfit) replica. Released versions match this text too.
 pub(super) const UNFIT: &str = "this replica's state is not what the log leads to";
 
 /// The state of one replica that the bus's handlers and the group's tasks share.
@@ -62,7 +60,6 @@ impl Member {
         loop {
             let changed = gate.changed.notified();
             tokio::pin!(changed);
-            // Register before checking, so that no notification is missed.
             changed.as_mut().enable();
             let Some(member) = member.upgrade().filter(|member| member.votes.is_in_doubt()) else { return };
             if gate.is_open() {
@@ -79,7 +76,6 @@ impl Member {
         }
     }
 
-    /// Marks the log as complete, and enables elections.
     pub(super) fn trust(&self) -> std::io::Result<()> {
         self.votes.trust()?;
         self.allow_elections();
@@ -143,8 +139,7 @@ impl Member {
         };
         let answer = self.raft.vote(request).await.map_err(text)?;
         if answer.vote_granted {
-            // The candidate may become leader as soon as it gets this response, and `watch_leadership` may run too
-            // late.
+            // The candidate may win as soon as it gets this response, and `watch_leadership` may run too late.
             self.gate.give_up_current_lease();
         }
         Ok(answer)
@@ -189,8 +184,7 @@ impl Member {
         Ok(move |answer| wire::Ballot { standing, accepts_loss, answer })
     }
 
-    /// Handles a vote request from an older version, which counts all votes equally. An untrusted voter must therefore
-    /// refuse.
+    /// Handles a vote request from an older version, which counts all votes equally, so an untrusted voter refuses.
     async fn vote(self: Arc<Self>, incoming: Incoming) -> Answer {
         let request = wire::read_vote(&incoming.payload, self.votes.vote()).map_err(text)?;
         if let Some(why) = self.votes.refusal() {
@@ -215,8 +209,7 @@ impl Member {
         Ok(wire::vote_answer(&answer).into())
     }
 
-    /// Fails unless this node can connect to a majority. A node that cannot may still follow a leader, but cannot be
-    /// elected.
+    /// Fails unless this node can connect to a majority. Without one it may follow a leader, but cannot be elected.
     async fn check_majority_reachable(&self) -> Result<(), String> {
         let voters = self.raft.with_raft_state(|state| state.membership_state.effective().get_joint_config().clone());
         let is_reached = |voter: &&u64| **voter == self.node.0 || !self.bus.is_out_of_reach(NodeId(**voter));
@@ -229,8 +222,7 @@ impl Member {
         Err("this node has no connection to a majority".to_owned())
     }
 
-    /// Makes the bus reconnect to a node. The bus dials only for a call, and followers do not otherwise call each
-    /// other.
+    /// Makes the bus reconnect: it dials only for a call, and followers do not otherwise call each other.
     fn dial(&self, node: NodeId) {
         let vote = Vote { leader_id: LeaderId { term: 0, node_id: self.node.0 }, committed: false };
         let question = wire::vote(&wire::VoteCall::new(vote, None)).into();
@@ -260,7 +252,6 @@ fn text(error: impl Display) -> String {
     error.to_string()
 }
 
-/// The open groups of this node, by ID.
 #[derive(Default)]
 pub(crate) struct Registry {
     /// Weak references, so that the registry does not keep a dropped group alive.
@@ -272,7 +263,6 @@ pub(crate) struct Registry {
 }
 
 impl Screen {
-    /// Returns the screen of the node that owns `bus`.
     pub fn of(bus: &Bus) -> Self {
         Registry::of(bus).screen.clone()
     }

@@ -43,7 +43,6 @@ impl Proposals {
         self.overdue.store(counts.in_flight, SeqCst);
     }
 
-    /// Returns a counter that changes with each call of [`Self::hold_reads`].
     pub(super) fn generation(&self) -> u64 {
         self.counts.lock().generation
     }

@@ -118,7 +118,6 @@ impl Quiescence {
         }
     }
 
-    /// Returns whether a new entry must wait for a round of ordinary heartbeats.
     pub(super) fn is_stale(&self) -> bool {
         self.is_stale.load(Relaxed)
     }

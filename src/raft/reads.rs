@@ -31,7 +31,6 @@ use crate::types::{LogIndex, NodeId};
 /// How long a follower waits for the leader's response, and a leader for a quorum.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Why a linearizable read is not possible now.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
     #[error("this node does not lead the shard")]
@@ -122,7 +121,6 @@ pub(super) struct ReadIndex {
 pub(super) type StateTime = Box<dyn Fn() -> i64 + Send + Sync>;
 
 impl ReadIndex {
-    /// `urgent` is shared with the group's network clients.
     pub(super) fn new(urgent: Arc<AtomicUsize>) -> Self {
         Self { urgent, ..Self::default() }
     }
@@ -187,8 +185,7 @@ impl Member {
 
     async fn leader_read_index(self: &Arc<Self>) -> Outcome {
         if self.gate.admits_reads() {
-            // Use the last entry passed to the state machine, because clients get their replies before the entry counts
-            // as applied.
+            // Use the last entry passed to the state machine: clients get replies before it counts as applied.
             return Ok(self.gate.last_given().unwrap_or_default().into());
         }
         self.reads.of_leader(self).await
@@ -233,8 +230,7 @@ impl Group {
         self.gate().notices.note(follower, index);
     }
 
-    /// Sets the callback that returns the local state machine's time in ms. Followers use the leader's time for their
-    /// reads.
+    /// Sets the source of the local state machine's time, in ms. Followers use the leader's time for their reads.
     pub fn set_time(&self, time: impl Fn() -> i64 + Send + Sync + 'static) {
         if let Some(member) = self.member() {
             // Called only once, by the group's owner.
@@ -244,10 +240,7 @@ impl Group {
 
     /// Waits until an entry is applied on this node, for at most `ROUND_TIMEOUT`. The limit is needed because a
     /// partitioned replica may never learn of the commit, and a leader cannot commit while its followers wait for a
-    /// snapshot.
-    ///
-    /// # Errors
-    /// [`ReadError::Stopped`] if the group stops first, and [`ReadError::Leader`] on a timeout.
+    /// snapshot. A timeout is reported as [`ReadError::Leader`].
     pub async fn wait_applied(&self, index: LogIndex) -> Result<(), ReadError> {
         match tokio::time::timeout(ROUND_TIMEOUT, self.gate().applied(index)).await {
             Ok(applied) => applied.map_err(|_| ReadError::Stopped),

@@ -39,16 +39,14 @@ const MARKER: &str = "REBUILD";
 /// The extension of a group's directory while it is being deleted.
 const REMOVED: &str = "removed";
 
-/// The prefix of files in a group's directory that describe the server rather than the data. They survive when the
-/// replica is emptied.
+/// The prefix of a group's files that describe the server rather than the data, and survive emptying the replica.
 pub const LASTING: &str = "lasting-";
 
 /// How many terms to skip in order to overtake unreachable voters. They cannot have held this many elections since they
 /// were last heard from.
 pub const UNHEARD_TERMS: u64 = 1 << 20;
 
-/// The candidate that a voter has voted for, or the leader that it follows. The voter rejects requests with a lower
-/// term and node.
+/// The candidate or leader that a voter backs. The voter rejects requests with a lower term and node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct Promise {
     pub term: u64,
@@ -81,7 +79,6 @@ pub async fn is_half_empty(log: &Arc<SharedLog>, id: ShardId, dir: &Path) -> io:
     blocking(look).await?
 }
 
-/// Completes [`empty_replica`].
 pub async fn finish_emptying(log: &Arc<SharedLog>, id: ShardId, dir: &Path) -> io::Result<()> {
     // Reset the log first, so that the voter is untrusted whatever happens to its files.
     log.group_when_free(id).await?.begin_anew().await?;

@@ -22,7 +22,6 @@ use crate::bus::{Answer, Incoming};
 /// Sync at this interval, so that the log's own syncs never wait behind a whole snapshot.
 const SYNC_EVERY_BYTES: u64 = 16 * 1024 * 1024;
 
-/// The state of a group's incoming snapshot transfer.
 #[derive(Default)]
 pub(crate) struct Receiver {
     transfers: u64,
@@ -44,8 +43,7 @@ struct IncomingSnapshot {
 
 impl Drop for IncomingSnapshot {
     fn drop(&mut self) {
-        // An installed file has already been renamed. If deletion fails, the file is deleted when the group is next
-        // opened.
+        // An installed file was already renamed. If deletion fails, the next opening of the group deletes it.
         drop(std::fs::remove_file(&self.path));
     }
 }

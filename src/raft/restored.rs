@@ -38,7 +38,7 @@ pub fn log_end(log: &Arc<SharedLog>, id: ShardId) -> LogEnd {
     end.map_or_else(LogEnd::default, |(by, index)| LogEnd { term: by.term, leader: by.node_id, index: index.0 })
 }
 
-/// Marks the replica in `dir` as restored. Blocking.
+/// Blocking.
 pub fn mark(dir: &Path) -> io::Result<()> {
     write_marker(dir, MARKER)
 }
@@ -49,12 +49,11 @@ pub fn note_was_alone(dir: &Path) -> io::Result<()> {
     write_marker(dir, WAS_ALONE)
 }
 
-/// Returns whether [`note_was_alone`] was called for the replica in `dir`.
 pub fn was_alone(dir: &Path) -> io::Result<bool> {
     dir.join(WAS_ALONE).try_exists()
 }
 
-/// Returns whether the replica in `dir` is marked as restored. Emptying the replica removes the mark.
+/// Emptying the replica removes the mark.
 pub fn is_marked(dir: &Path) -> io::Result<bool> {
     dir.join(MARKER).try_exists()
 }

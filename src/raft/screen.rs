@@ -12,7 +12,6 @@ use parking_lot::RwLock;
 use crate::bus::BusError;
 use crate::types::NodeId;
 
-/// The error text for a blocked message.
 pub(super) const NOT_ADMITTED: &str = "the nodes have not verified each other's data directories yet";
 
 /// The set of admitted peers. All peers are admitted until the screen is closed.

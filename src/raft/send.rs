@@ -33,7 +33,6 @@ pub(super) struct Sender<'a> {
     pub(super) bus: &'a Arc<Bus>,
     pub(super) target: &'a Target,
     pub(super) group: u32,
-    /// Receives progress updates.
     pub(super) sending: Option<&'a Sending>,
 }
 

@@ -47,8 +47,7 @@ const SYNC_EVERY_BYTES: u64 = 2 * 1024 * 1024;
 const PREFIX: &str = "snapshot-";
 const SUFFIX: &str = ".kvs";
 
-/// A snapshot file, as passed through openraft. The open handle keeps the content readable after a newer snapshot
-/// replaces the file.
+/// A snapshot as passed through openraft. The open handle keeps it readable after a newer one replaces the file.
 #[derive(Clone, Debug)]
 pub struct SnapshotFile {
     pub path: PathBuf,
@@ -100,14 +99,12 @@ impl From<SnapshotFileError> for io::Error {
     }
 }
 
-/// The decoded header of a snapshot file.
 #[derive(Clone, Debug)]
 pub(super) struct Described {
     pub(super) meta: SnapshotMeta,
     pub(super) body_offset: u64,
 }
 
-/// Returns the path of the snapshot whose last entry is `index`.
 pub(super) fn path(dir: &Path, index: u64) -> PathBuf {
     dir.join(format!("{PREFIX}{index:020}{SUFFIX}"))
 }
@@ -125,8 +122,7 @@ pub(super) fn newest(dir: &Path) -> io::Result<Option<PathBuf>> {
     Ok(newest.map(|(_, path)| path))
 }
 
-/// Deletes the snapshots older than `index`. A newer snapshot is never deleted, because it may be the only copy of
-/// purged entries.
+/// Deletes the snapshots older than `index`. A newer one may be the only copy of purged entries.
 pub(super) fn remove_older(dir: &Path, index: u64) -> io::Result<()> {
     for (found, path) in list(dir)? {
         if found.is_some_and(|found| found < index) {
@@ -171,8 +167,7 @@ pub(super) struct TemporarySnapshot {
 
 impl Drop for TemporarySnapshot {
     fn drop(&mut self) {
-        // A finished file has already been renamed. If deletion fails, the file is deleted when the group is next
-        // opened.
+        // A finished file was already renamed. If deletion fails, the next opening of the group deletes it.
         drop(fs::remove_file(&self.temporary));
     }
 }
@@ -270,7 +265,6 @@ impl Write for BodyWriter {
     }
 }
 
-/// Makes renames and deletions in `dir` durable.
 pub(super) fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }

@@ -28,13 +28,11 @@ use crate::types::LogIndex;
 
 type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotFile>;
 
-/// The newest snapshot of a group, shared with builders.
 #[derive(Clone, Default)]
 struct Current(Arc<Mutex<Option<Snapshot>>>);
 
 impl Current {
-    /// Makes a locally written file the current snapshot, unless a newer one exists. Returns the resulting current
-    /// snapshot.
+    /// Makes a locally written file the current snapshot, unless a newer one exists. Returns the current one.
     async fn take(self, dir: PathBuf, meta: SnapshotMeta, file: TemporarySnapshot) -> io::Result<Snapshot> {
         let is_newer = |current: &Snapshot| current.meta.last_log_id > meta.last_log_id;
         let newer = self.0.lock().clone().filter(is_newer);
@@ -212,9 +210,8 @@ impl RaftStateMachine<TypeConfig> for Adapter {
         while let Some(turn) = turns.next().await {
             let is_backlog = turn.len() == APPLY_TURN_ENTRIES && !self.gate.hold.is_set();
             if is_backlog && !turn.iter().flatten().any(|(entry, _)| lacks_payload(entry)) {
-                // Replay a long log in `block_in_place`, so that it does not delay other tasks such as heartbeats. Do
-                // so per chunk: leaving the runtime for each entry would start threads faster than a busy CPU can run
-                // them.
+                // Replay a long log in `block_in_place`, so as not to delay tasks such as heartbeats. Do so per chunk:
+                // once per entry would start threads faster than a busy CPU can run them.
                 block_in_place(|| turn.into_iter().try_for_each(|entry| self.apply_entry(entry?)))?;
                 tokio::task::yield_now().await;
                 continue;
@@ -265,8 +262,7 @@ impl RaftStateMachine<TypeConfig> for Adapter {
                 std::fs::rename(&received.path, &path)?;
                 snapshot::sync_dir(&dir)?;
             } else if received.path != path {
-                // In tests the source may be in another group's directory. Copying works from anywhere and leaves the
-                // source intact.
+                // Copy, because in tests the source may be in another group's directory and must stay intact.
                 let temporary = path.with_extension("tmp");
                 std::fs::copy(&received.path, &temporary)?;
                 std::fs::File::open(&temporary)?.sync_all()?;

@@ -50,8 +50,7 @@ impl Drop for Abstention<'_> {
 }
 
 impl Group {
-    /// Waits for `until`. Meanwhile, abstains from elections and polls `successor` for a leader with a term above
-    /// `term`.
+    /// Waits for `until`. Meanwhile, abstains from elections and polls `successor` for a leader above `term`.
     pub(super) async fn following_successor<T>(
         &self,
         successor: NodeId,
@@ -101,8 +100,7 @@ impl Member {
             let is_new_leader =
                 |vote: &Vote| vote.committed && vote.leader_id.term > term && vote.leader_id.node_id != self.node.0;
             if let Some(vote) = self.vote_of(successor, interval).await.filter(is_new_leader) {
-                // A committed vote belongs to an elected leader. Simulate the first heartbeat that this leader would
-                // send.
+                // A committed vote belongs to an elected leader. Simulate that leader's first heartbeat.
                 let heartbeat = wire::Append { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
                 self.gate.note_leader(vote);
                 drop(self.raft.append_entries(heartbeat).await);

@@ -28,7 +28,6 @@ use crate::ordered::IntoTree;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum Standing {
-    /// Nothing is missing.
     Whole = 0,
     /// The unsynced tail may be missing after a machine crash, as the fsync policy allows.
     Cut = 1,
@@ -36,7 +35,6 @@ pub(super) enum Standing {
     Unknown = 2,
 }
 
-/// A voter's response to a candidate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Word {
     Granted {
@@ -46,11 +44,9 @@ pub(super) enum Word {
     },
     /// The voter has not granted its vote, or its replica is closed but may have every entry.
     Refused,
-    /// The voter's replica is damaged and cannot be opened.
     Damaged,
 }
 
-/// The responses that a candidate has received in its latest election.
 #[derive(Default)]
 pub(super) struct Tally {
     round: Mutex<Option<Round>>,
@@ -67,9 +63,7 @@ struct Round {
     has_warned: bool,
 }
 
-/// An election, as seen by its candidate.
 pub(super) struct Election {
-    /// The vote that the candidate requests.
     pub(super) vote: Vote,
     /// One set of voters, or two in a joint configuration.
     pub(super) voters: Vec<BTreeSet<u64>>,

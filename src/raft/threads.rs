@@ -84,7 +84,7 @@ struct Seat {
 }
 
 impl Seat {
-    /// Shards take turns, starting with the bus's runtime. Returns `None` for those that stay there, as the metadata does.
+    /// Assigns shards round-robin, starting with the bus's runtime. `None` for those that stay there, and the metadata.
     fn of(group: ShardId, bus: &Bus) -> Option<Self> {
         let others = OTHERS.get()?;
         let position = (group.0.saturating_sub(1) as usize % (others.len() + 1)).checked_sub(1)?;
@@ -130,7 +130,6 @@ impl Seat {
     }
 }
 
-/// Starts a task on a group's thread.
 pub(super) fn spawn_for<T: Send + 'static>(
     group: ShardId,
     bus: &Bus,
@@ -142,7 +141,6 @@ pub(super) fn spawn_for<T: Send + 'static>(
     }
 }
 
-/// Starts a task of the group whose task is running.
 pub(super) fn spawn_beside<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
     match SEAT.try_with(Seat::clone) {
         Ok(seat) => spawn(seat.follow(Box::pin(work))),

@@ -1,5 +1,4 @@
-//! Pauses raft's timers when they are not needed: on a leader without other members, and on a quiescent replica
-//! (`quiescence`).
+//! Pauses raft's timers on a leader without other members, and on a quiescent replica (`quiescence`).
 
 use std::sync::atomic::Ordering::Acquire;
 use std::sync::{Arc, Weak};

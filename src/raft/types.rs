@@ -6,17 +6,13 @@ use bytes::Bytes;
 use openraft::RaftTypeConfig;
 use openraft::raft::responder::Responder;
 
-/// Identifies an entry by the leader that created it and its index.
 pub type LogId = openraft::alias::LogIdOf<TypeConfig>;
-/// A term and the node that leads it.
 pub type LeaderId = openraft::alias::LeaderIdOf<TypeConfig>;
 pub type Vote = openraft::alias::VoteOf<TypeConfig>;
 pub type Entry = openraft::alias::EntryOf<TypeConfig>;
 pub type EntryPayload = openraft::alias::PayloadOf<TypeConfig>;
 pub type Membership = openraft::Membership<u64, PeerNode>;
-/// A membership and the ID of the entry that set it.
 pub type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfig>;
-/// The last log ID and the membership of a snapshot.
 pub type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
 /// A callback for when entries are as durable as the fsync policy requires.
 pub type Flushed = openraft::storage::IOFlushed<TypeConfig>;

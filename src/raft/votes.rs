@@ -50,7 +50,6 @@ const LOSS_ACCEPTED_FOR: Duration = Duration::from_secs(60);
 /// The error response of a voter in its quiet period.
 const JUST_STARTED: &str = "this voter has just started";
 
-/// Tracks whether this replica may vote, and whether its log can be trusted.
 pub(super) struct Votes {
     quiet_until: Option<Instant>,
     log: GroupView,
@@ -116,7 +115,6 @@ impl Votes {
         self.quiet_until
     }
 
-    /// Returns the last vote written to the log.
     pub(super) fn vote(&self) -> Option<Vote> {
         self.log.vote()
     }
@@ -125,7 +123,6 @@ impl Votes {
         &self.log
     }
 
-    /// Returns whether acknowledged entries may be missing.
     pub(super) fn is_untrusted(&self) -> bool {
         self.log.is_untrusted()
     }
@@ -134,8 +131,7 @@ impl Votes {
         *self.loss_accepted_until.lock() = Some(Instant::now() + LOSS_ACCEPTED_FOR);
     }
 
-    /// Returns whether an operator has recently accepted data loss, and the voter has not caught up with a leader
-    /// since.
+    /// Whether an operator has recently accepted data loss, and the voter has not caught up with a leader since.
     pub(super) fn accepts_loss(&self) -> bool {
         self.loss_accepted_until.lock().is_some_and(|until| Instant::now() < until)
     }
@@ -145,7 +141,6 @@ impl Votes {
         self.is_untrusted() || self.accepts_loss()
     }
 
-    /// Marks the log as complete again, and ends any acceptance of data loss.
     pub(super) fn trust(&self) -> io::Result<()> {
         *self.loss_accepted_until.lock() = None;
         self.log.trust()?;
@@ -194,7 +189,7 @@ pub(super) fn note_outdated(dir: &Path) -> io::Result<()> {
     write_marker(dir, OUTDATED)
 }
 
-/// Creates an empty file in a group's directory, durably. Blocking.
+/// Creates an empty file durably. Blocking.
 pub(super) fn write_marker(dir: &Path, name: &str) -> io::Result<()> {
     crate::disk::create_dir_all(dir)?;
     fs::File::create(dir.join(name))?.sync_all()?;

@@ -51,7 +51,6 @@ const COPY_MAX_BYTES: usize = 16 * 1024;
 /// Entry contents shorter than this are copied out of the received frame, so that a small cached entry does not keep
 /// the whole frame in memory.
 const KEEP_FRAME_MIN_BYTES: usize = 16 * 1024;
-/// The size of an entry's header in an append request: log ID, kind and length.
 const ENTRY_HEAD_BYTES: usize = 24 + 1 + 4;
 
 fn versioned(bytes: &[u8]) -> Result<Reader<'_>, DecodeError> {
@@ -207,7 +206,6 @@ pub(super) fn read_vote_answer(bytes: &[u8]) -> Result<VoteAnswer, DecodeError> 
     Ok(answer)
 }
 
-/// A vote response, together with the voter's standing (see `tally`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Ballot {
     pub(super) standing: Standing,
@@ -263,7 +261,6 @@ pub(super) fn read_read_index(bytes: &[u8]) -> Result<(u64, Option<i64>), Decode
     Ok((index, time))
 }
 
-/// A request in a snapshot transfer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum SnapshotCall {
     /// Announces the file with its length, its footer checksum and its header.

@@ -21,8 +21,7 @@ impl SharedLog {
 }
 
 impl GroupView {
-    /// Returns the first unarchived index, or `None` if the group is not archived. The entry may be purged, or may not
-    /// exist yet.
+    /// `None` if the group is not archived. The entry may be purged, or may not exist yet.
     pub fn first_unarchived(&self) -> Option<LogIndex> {
         let hold = self.log.archive_hold.read().clone()?;
         hold(ShardId(self.group().id))
@@ -39,8 +38,7 @@ impl GroupView {
         Ok(read.or_else(|| self.purged().filter(|purged| purged.index == index.0)))
     }
 
-    /// Reads applied entries from `first` to `last` inclusive, up to about `bytes_max`. Returns no entries if `first`
-    /// is not in the log. Blocking.
+    /// Reads `first..=last`, up to about `bytes_max`. Returns no entries if `first` is not in the log. Blocking.
     pub fn read_applied(&self, first: LogIndex, last: LogIndex, bytes_max: u64) -> io::Result<Vec<Entry>> {
         let (runs, cached) = {
             let inner = self.group().inner.lock();

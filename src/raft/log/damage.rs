@@ -43,7 +43,6 @@ const READ_BYTES: usize = 1024 * 1024;
 /// The smallest unit that a disk loses.
 const PAGE_BYTES: usize = 4096;
 
-/// What a group may have lost in a hole.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct PossibleLoss {
     /// Entries or truncations after the last readable entry may be missing.
@@ -76,8 +75,7 @@ impl GroupInner {
             && (last.leader_id == id.leader_id || self.committed == Some(last) || self.purged == Some(last))
     }
 
-    /// Restarts the log after the snapshot `contained`, if that covers all entries before `index`. Returns whether it
-    /// did.
+    /// Restarts the log after the snapshot `contained` if that covers all entries before `index`; else returns false.
     fn follow(&mut self, contained: Option<LogId>, index: u64) -> bool {
         let Some(contained) = contained.filter(|contained| index <= contained.index + 1) else { return false };
         self.truncate_after(Some(contained));
@@ -148,8 +146,7 @@ fn read_part(file: &dyn LogFile, part: &mut [u8], at: usize) -> io::Result<usize
     }
 }
 
-/// Renames a corrupt segment that is no longer needed, to keep it for diagnosis. Deletes the oldest such files beyond
-/// `LOG_DAMAGED_KEPT`.
+/// Keeps an unneeded corrupt segment for diagnosis. Deletes the oldest such files beyond `LOG_DAMAGED_KEPT`.
 pub(super) fn quarantine_segment(shared: &Shared, number: u64) -> io::Result<()> {
     let mut kept = segment::list_damaged(&shared.dir)?;
     while kept.len() >= LOG_DAMAGED_KEPT {
@@ -162,7 +159,6 @@ pub(super) fn quarantine_segment(shared: &Shared, number: u64) -> io::Result<()>
     Ok(())
 }
 
-/// Logs the holes that were found, and the groups that they affect.
 pub(super) fn report(shared: &Shared, holes: &[LogError]) {
     let Some(first) = holes.first() else { return };
     let (mut entries, mut votes) = (Vec::new(), Vec::new());
@@ -188,7 +184,6 @@ pub(super) fn report(shared: &Shared, holes: &[LogError]) {
     );
 }
 
-/// Warns that a corrupt segment keeps the log from shrinking.
 pub(super) fn report_kept(shared: &Shared) {
     let mut groups: Vec<_> =
         shared.groups.read().values().filter(|group| group.is_in_doubt()).map(|group| group.id).collect();
@@ -201,7 +196,6 @@ pub(super) fn report_kept(shared: &Shared) {
 }
 
 impl GroupState {
-    /// Returns whether the group may have lost data that has not been recovered yet.
     fn is_in_doubt(&self) -> bool {
         let inner = self.inner.lock();
         inner.doubt.is_any() || (self.is_untrusted.load(Acquire) && inner.last().is_some())
@@ -209,7 +203,6 @@ impl GroupState {
 }
 
 impl Shared {
-    /// Returns whether any group may have lost data that has not been recovered yet.
     pub(super) fn has_unrecovered_groups(&self) -> bool {
         self.groups.read().values().any(|group| group.is_in_doubt())
     }
@@ -247,13 +240,11 @@ impl GroupView {
 }
 
 impl GroupLog {
-    /// Returns the error for a group that cannot run because corruption may have destroyed its data.
     pub fn damage(&self) -> LogError {
         LogError::Damaged { dir: self.log().shared.dir.clone(), group: self.shard().0 }
     }
 
-    /// Durably ends the group's log at its last readable entry. The group is untrusted until it has caught up with a
-    /// leader.
+    /// Durably ends the log at its last readable entry. The group is untrusted until it catches up with a leader.
     pub async fn settle(&self) -> io::Result<()> {
         self.write_synced(|group, inner, bytes| {
             inner.doubt.entries = false;
@@ -303,7 +294,6 @@ impl GroupLog {
     }
 }
 
-/// The only voter of a group whose loss is accepted.
 #[derive(Clone, Debug)]
 pub struct OnlyVoter {
     pub node: NodeId,
@@ -313,7 +303,6 @@ pub struct OnlyVoter {
 }
 
 impl OnlyVoter {
-    /// Returns the initial membership entry with this voter, as raft would write it.
     fn founding_entry(&self) -> Entry {
         let nodes = [(self.node.0, PeerNode { bus_address: self.bus_address.clone() })].into_map();
         let membership = Membership::new(vec![[self.node.0].into()], nodes).expect("a voter with its address");

@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use rustix::io::Errno;
 
-/// An open segment.
 pub trait LogFile: Send + Sync {
     /// Writes at an offset. May write fewer bytes than given.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<usize>;
@@ -18,16 +17,13 @@ pub trait LogFile: Send + Sync {
     }
     /// Reads at an offset. May read fewer bytes than requested, and returns 0 at the end of the file.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
-    /// Truncates the file. Must succeed on a full disk.
     fn truncate(&self, length: u64) -> io::Result<()>;
     fn sync(&self) -> io::Result<()>;
 }
 
-/// The file system that holds the segments.
 pub trait LogFiles: Send + Sync {
     /// Creates an empty file, replacing any file with the same name.
     fn create(&self, path: &Path) -> io::Result<Arc<dyn LogFile>>;
-    /// Opens a file for reading and writing.
     fn open(&self, path: &Path) -> io::Result<Arc<dyn LogFile>>;
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     fn remove(&self, path: &Path) -> io::Result<()>;

@@ -7,7 +7,6 @@ use parking_lot::Mutex;
 
 use crate::limits::FLUSH_TIMES_KEPT;
 
-/// The last index and completion time of each append, oldest first.
 #[derive(Default)]
 pub(super) struct Flushes(Mutex<VecDeque<(u64, Instant)>>);
 

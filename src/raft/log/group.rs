@@ -22,8 +22,7 @@ use crate::types::compaction::SLAB_OBJECT_MAX_BYTES;
 
 /// The groups of a process share a cache budget of this many full-size caches.
 const FULL_CACHES_MAX: u64 = 16;
-/// The number of newest entries that are exempt from the shared budget, because they are still being replicated and
-/// applied.
+/// This many newest entries are exempt from the shared budget, because they are still being replicated and applied.
 const NEWEST_ENTRIES: usize = 8;
 
 static GROUPS: AtomicU64 = AtomicU64::new(0);
@@ -33,7 +32,6 @@ pub(super) struct GroupState {
     pub(super) inner: Mutex<GroupInner>,
     /// Acknowledged entries may be missing. Changed only while `inner` is locked.
     pub(super) is_untrusted: AtomicBool,
-    /// Whether the group's log currently has an owner (see `owner`).
     pub(super) is_owned: AtomicBool,
     /// The number of owners since the log was opened.
     pub(super) owners: AtomicU64,
@@ -100,7 +98,6 @@ pub(super) struct GroupInner {
     pub(super) life: u64,
     /// The group was reset, and no hole has made its later entries uncertain.
     pub(super) was_reset: bool,
-    /// What the group may have lost in a hole.
     pub(super) doubt: PossibleLoss,
     /// The highest index that was found to be unreadable in its segment.
     unreadable: Option<u64>,
@@ -213,7 +210,7 @@ impl GroupInner {
         self.next - self.cache.len() as u64
     }
 
-    /// Returns the last entry's ID, or the last purged ID if the log is empty.
+    /// Falls back to the last purged ID if the log is empty.
     pub(super) fn last(&self) -> Option<LogId> {
         if self.is_empty() { self.purged } else { self.last }
     }
@@ -446,8 +443,7 @@ impl GroupInner {
         behind.checked_sub(1).map_or(self.purged_bytes, |at| self.points[at].bytes_before.max(self.purged_bytes))
     }
 
-    /// Returns the end index that limits a non-empty `range` to about `bytes_max` bytes. At least one entry is always
-    /// included.
+    /// Returns the end index that limits a non-empty `range` to about `bytes_max`, but to at least one entry.
     pub(super) fn limit(&self, range: Range<u64>, bytes_max: u64) -> u64 {
         let end = range.end.min(self.next);
         let before = range.start.checked_sub(1).map_or(0, |index| self.bytes_upto(index));
@@ -463,8 +459,7 @@ impl GroupInner {
         low
     }
 
-    /// Returns whether the group may still need a segment whose last entry was `top`, written when the reset count was
-    /// `life`.
+    /// Whether the group may still need a segment whose last entry was `top`, written at the reset count `life`.
     pub(super) fn needs(&self, top: u64, life: u64) -> bool {
         self.life == life && !self.is_empty() && self.first <= top
     }
@@ -474,8 +469,7 @@ impl GroupInner {
         self.points.iter().find(|point| point.at.segment >= segment).map_or(self.written, |point| point.index)
     }
 
-    /// Splits a range into runs to read from segments, and clones of the cached entries. Indexes that are not in the
-    /// log are omitted.
+    /// Splits a range into runs to read from segments, and cached entries. Omits indexes that are not in the log.
     pub(super) fn entries(&self, range: Range<u64>) -> io::Result<(Vec<Run>, Vec<Entry>)> {
         let start = range.start.max(self.first);
         let end = range.end.min(self.next);
@@ -516,7 +510,6 @@ impl Unplaced {
     }
 }
 
-/// Returns whether an entry at `at` needs a new index point.
 fn point_is_due(last: &Point, at: Position) -> bool {
     at.segment != last.at.segment || at.offset - last.at.offset >= LOG_INDEX_STRIDE_BYTES
 }

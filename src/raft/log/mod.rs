@@ -196,7 +196,6 @@ pub enum LogError {
     GroupInUse { group: u32 },
     #[error("the log in {dir} is in use by another process")]
     Locked { dir: PathBuf },
-    /// The log has stopped because of an earlier error.
     #[error("{0}")]
     Failed(String),
 }
@@ -230,21 +229,16 @@ impl From<LogError> for io::Error {
     }
 }
 
-/// Log statistics. Event counts start when the log is opened.
+/// Event counts start when the log is opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogStats {
-    /// The total size of all segments.
     pub bytes: u64,
-    /// The size of the active segment.
     pub current_bytes: u64,
     pub segments: u64,
-    /// The total size of the spare files.
     pub spare_bytes: u64,
     /// The number of segments that reused a spare file.
     pub reused: u64,
-    /// The number of entries written.
     pub appends: u64,
-    /// The number of batches written.
     pub writes: u64,
     pub fsyncs: u64,
     pub last_fsync_us: u64,
@@ -272,7 +266,6 @@ struct Segment {
     header: Header,
 }
 
-/// The state that the log's handles and threads share.
 struct Shared {
     dir: PathBuf,
     open_dir: std::fs::File,
@@ -359,8 +352,7 @@ impl Shared {
             if !self.task_may_sync() {
                 break;
             }
-            // Pairs with the fence below: either this task sees the lock free, or the holder sees our records after
-            // unlocking.
+            // Pairs with the fence below: either this task sees the lock free, or the holder sees our records.
             fence(SeqCst);
             let Some(mut writer) = self.writer.try_lock() else { return };
             let progress =
@@ -399,8 +391,7 @@ pub struct SharedLog {
 }
 
 impl SharedLog {
-    /// Opens and recovers the log in `dir`, creating the directory and the log if necessary. On an error, corrupt files
-    /// are left unchanged. Blocking.
+    /// Recovers the log in `dir`, or creates both. On an error, corrupt files are left unchanged. Blocking.
     pub fn open(dir: &Path, options: LogOptions) -> Result<Arc<Self>, LogError> {
         let shared = Arc::new(recovery::open(dir, options)?);
         let threads = if shared.has_threads { threads::start(&shared) } else { Ok(Vec::new()) };
@@ -413,13 +404,11 @@ impl SharedLog {
         }))
     }
 
-    /// Returns those of `groups` for which the log in `dir` has neither entries nor a purge record. Does not change any
-    /// segment. Blocking.
+    /// Returns the `groups` that have neither entries nor a purge record in `dir`. Changes no segment. Blocking.
     pub fn without_log(dir: &Path, options: &LogOptions, groups: &[ShardId]) -> Result<Vec<ShardId>, LogError> {
         recovery::without_log(dir, options, groups)
     }
 
-    /// Returns the size of the group's unpurged entries, which is what a snapshot would free.
     pub fn bytes_since_purge(&self, shard: ShardId) -> u64 {
         self.shared.group(shard.0).inner.lock().live_bytes()
     }
@@ -430,13 +419,11 @@ impl SharedLog {
         self.shared.with_writer(|writer| writer.bytes_before(oldest.unwrap_or(u64::MAX)))
     }
 
-    /// Returns the reason why the log cannot write at the moment, if any. Appends wait, and the log retries ten times a
-    /// second.
+    /// Why the log cannot write at the moment. Appends wait, and the log retries ten times a second.
     pub fn is_stalled(&self) -> Option<StallReason> {
         StallReason::from_code(self.shared.stall.load(Acquire))
     }
 
-    /// Returns the fatal error that stopped the log, if any.
     pub fn failure(&self) -> Option<String> {
         self.shared.failed.get().cloned()
     }
@@ -480,10 +467,7 @@ impl SharedLog {
     /// fail, and the directory may be opened again. Blocking.
     ///
     /// If the disk is full, pending appends fail. In that case, close the log before shutting down its groups, because
-    /// a group that is waiting for the log cannot stop.
-    ///
-    /// # Errors
-    /// Fails if anything could not be written, including because of a full disk.
+    /// a group that is waiting for the log cannot stop. Closing fails too if anything could not be written.
     pub fn close(&self) -> Result<(), LogError> {
         self.shared.order(|orders| orders.close = Some(threads::Close::Flush));
         self.join();

@@ -37,10 +37,7 @@ impl Drop for Claim {
 }
 
 impl SharedLog {
-    /// Takes ownership of a group's log, which is empty for a new group.
-    ///
-    /// # Errors
-    /// [`LogError::GroupInUse`] if it already has an owner.
+    /// Takes ownership of a group's log, which is empty for a new group, or fails with [`LogError::GroupInUse`].
     pub fn group(self: &Arc<Self>, shard: ShardId) -> Result<GroupLog, LogError> {
         let group = self.shared.group(shard.0);
         let claim = Claim::on(&group).ok_or(LogError::GroupInUse { group: shard.0 })?;
@@ -55,7 +52,6 @@ impl SharedLog {
             loop {
                 let released = state.released.notified();
                 tokio::pin!(released);
-                // Register before checking, so that no notification is missed.
                 released.as_mut().enable();
                 if let Ok(group) = self.group(shard) {
                     return group;
@@ -67,13 +63,11 @@ impl SharedLog {
         tokio::time::timeout(timeout, free).await.map_err(|_| LogError::GroupInUse { group: shard.0 })
     }
 
-    /// Returns a view of a group's log, whether or not it has an owner.
     pub fn view(self: &Arc<Self>, shard: ShardId) -> GroupView {
         GroupView { log: Arc::clone(self), group: self.shared.group(shard.0) }
     }
 }
 
-/// A view of a group's log that does not require ownership.
 #[derive(Clone)]
 pub struct GroupView {
     pub(super) log: Arc<SharedLog>,
@@ -85,7 +79,6 @@ impl GroupView {
         &self.group
     }
 
-    /// Returns the ID of the last purged entry.
     pub fn purged(&self) -> Option<LogId> {
         self.group.inner.lock().purged
     }
@@ -115,8 +108,7 @@ impl GroupView {
         self.group.inner.lock().last().map(|id| id.leader_id)
     }
 
-    /// Returns the latest vote, which may not be on disk yet. Returns `None` if there is none, or if a later vote may
-    /// have been lost.
+    /// The latest vote, which may not be on disk yet. `None` also if a later vote may have been lost.
     pub fn vote(&self) -> Option<Vote> {
         let inner = self.group.inner.lock();
         inner.vote.filter(|_| inner.doubt.votes == 0)
@@ -162,8 +154,7 @@ impl GroupView {
         }
     }
 
-    /// Writes the commit index now instead of with the next entry, so that a restart without a quorum can still apply
-    /// the log up to it.
+    /// Writes the commit index without waiting for an entry, so that a restart without a quorum can apply up to it.
     pub fn write_committed(&self) {
         let shared = &self.log.shared;
         {
@@ -177,7 +168,6 @@ impl GroupView {
         shared.kick();
     }
 
-    /// Returns whether acknowledged entries may be missing.
     pub fn is_untrusted(&self) -> bool {
         self.group.is_untrusted.load(Acquire)
     }

@@ -17,8 +17,7 @@ const SHORT_MAX_BYTES: usize = APPLY_PREFETCH_MAX_BYTES / 1024;
 pub(super) struct Prefetched(Arc<AtomicUsize>);
 
 impl Prefetched {
-    /// Counts an entry's payload, or empties it if the limit is reached. The state machine reads an emptied payload
-    /// from the log again.
+    /// Counts a payload, or empties it at the limit. The state machine rereads an emptied payload from the log.
     pub(super) fn admit(&self, mut entry: Entry) -> Entry {
         if let EntryPayload::Normal(payload) = &mut entry.payload
             && payload.0.len() > SHORT_MAX_BYTES

@@ -55,7 +55,6 @@ pub(super) struct Batch {
     pub(super) closed: bool,
 }
 
-/// Fails if the log has failed or is closed.
 pub(super) fn check_open(shared: &Shared, queue: &Batch) -> io::Result<()> {
     match shared.failure() {
         Some(error) => Err(error),
@@ -65,7 +64,6 @@ pub(super) fn check_open(shared: &Shared, queue: &Batch) -> io::Result<()> {
 }
 
 impl Batch {
-    /// Returns the total size of the records, including the large payloads.
     pub(super) fn len(&self) -> usize {
         self.bytes.len() + self.payload_bytes
     }

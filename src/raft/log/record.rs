@@ -56,7 +56,6 @@ pub(super) const SYNCED_BYTES: usize = HEAD_BYTES + BODY_MIN_BYTES + 16;
 /// The group number of node-level records.
 pub(super) const NODE_GROUP: u32 = u32::MAX;
 
-/// The name used in decoding errors.
 const RECORD: &str = "log record";
 
 const KIND_BLANK: u8 = 1;
@@ -72,7 +71,6 @@ const KIND_RESET: u8 = 10;
 const KIND_UNTRUSTED: u8 = 11;
 const KIND_EARLY: u8 = 12;
 
-/// Identifies one boot of the operating system.
 pub(super) type BootId = [u8; 16];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -115,8 +113,7 @@ impl EntryBody<'_> {
     }
 }
 
-/// Appends a record. `write` produces the body after the group and kind. The checksums stay zero until the record is
-/// sealed.
+/// Appends a record. `write` produces the body after the group and kind. The checksums stay zero until sealing.
 fn frame(out: &mut Vec<u8>, group: u32, kind: u8, write: impl FnOnce(&mut Vec<u8>)) {
     let start = out.len();
     out.extend_from_slice(&[0; HEAD_BYTES]);
@@ -234,13 +231,11 @@ impl Framer {
         hasher.finalize()
     }
 
-    /// Fills in the checksums of consecutive records.
     pub(super) fn seal(&self, records: &mut [u8]) {
         self.seal_around(records, &[]);
     }
 
-    /// Like `seal`, where some payloads are stored separately. Each comes with the offset in `records` at which it
-    /// belongs.
+    /// Like `seal`, with some payloads stored separately, each with the offset in `records` at which it belongs.
     pub(super) fn seal_around(&self, records: &mut [u8], payloads: &[(usize, Bytes)]) {
         let (total, mut rest, mut payloads) = (records.len(), records, payloads.iter().peekable());
         while let Some(length) = rest.first_chunk().map(|length| u32::from_le_bytes(*length) as usize) {
@@ -282,8 +277,7 @@ impl Framer {
         Ok((group, body, length))
     }
 
-    /// Returns the offset at which to resume after the invalid record at `at`, and the maximum number of votes in the
-    /// skipped bytes.
+    /// Returns where to resume after the invalid record at `at`, and how many votes the skipped bytes could hold.
     pub(super) fn resume(&self, bytes: &[u8], at: usize) -> (usize, u64) {
         if let Ok(length) = self.record_length(&bytes[at..]) {
             let next = at + length;
@@ -305,7 +299,6 @@ impl Framer {
     }
 }
 
-/// Returns the maximum number of vote records that fit in `bytes`.
 pub(super) fn votes_in(bytes: u64) -> u64 {
     bytes / VOTE_BYTES as u64
 }

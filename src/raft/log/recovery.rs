@@ -141,7 +141,6 @@ fn distrust_groups(shared: &Shared, knows_synced_group: bool) {
     shared.queue.lock().must_sync = true;
 }
 
-/// The result of reading all segments.
 struct Found {
     scan: Scan,
     log_id: Option<u64>,
@@ -257,7 +256,6 @@ impl Found {
     }
 }
 
-/// Returns the log's random ID, from the first segment with a valid header.
 fn known_log_id(options: &LogOptions, dir: &Path, numbers: &[u64]) -> Option<u64> {
     numbers.iter().find_map(|&number| {
         let mut bytes = [0; HEADER_BYTES];
@@ -381,7 +379,6 @@ struct Note {
     synced: Option<(Position, u64)>,
 }
 
-/// The length of an encoded note, without its checksum.
 const NOTE_BYTES: usize = 50;
 
 impl Note {
@@ -422,7 +419,6 @@ impl Shared {
     }
 }
 
-/// Returns those of `groups` that have neither entries nor a purge record. Does not change any segment.
 pub(super) fn without_log(dir: &Path, options: &LogOptions, groups: &[ShardId]) -> Result<Vec<ShardId>, LogError> {
     let lock = lock(dir)?;
     let Found { mut scan, .. } = read_segments(dir, options, &Note::read(&lock), &boot_id())?;
@@ -437,7 +433,7 @@ fn lock(dir: &Path) -> Result<LockedFile, LogError> {
     locked.ok_or_else(|| LogError::Locked { dir: dir.to_owned() })
 }
 
-/// Returns the operating system's boot ID, or zeros if it is unavailable.
+/// Zeros if the boot ID is unavailable.
 fn boot_id() -> BootId {
     let parse = |text: String| -> Option<BootId> {
         let digits: String = text.chars().filter(char::is_ascii_hexdigit).collect();

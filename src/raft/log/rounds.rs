@@ -17,7 +17,6 @@ const ROUND_MAX: Duration = Duration::from_millis(5);
 #[derive(Default)]
 struct Round {
     number: u64,
-    /// The number of entries in flight.
     entries: usize,
     /// The only group in the round, as long as no other group has entered or is waiting.
     sole: Option<ShardId>,

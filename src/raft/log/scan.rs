@@ -17,12 +17,10 @@ use crate::types::ShardId;
 /// The boot ID used if the operating system provides none.
 pub(super) const UNKNOWN_BOOT: BootId = [0; 16];
 
-/// The state of a scan over the segments, oldest first.
 pub(super) struct Scan {
     pub(super) groups: HashMap<u32, Arc<GroupState>>,
     cache_bytes: u64,
     snapshots: Contained,
-    /// See [`super::LogOptions::machine_went_down`].
     pub(super) machine_went_down: bool,
     /// The boot in which the latest records were written.
     pub(super) boot: BootId,
@@ -145,8 +143,7 @@ impl Scan {
         at as u64
     }
 
-    /// Records a hole if a `synced` record shows that the end of the previous segment is missing. Returns whether it
-    /// did.
+    /// Records a hole, and returns true, if a `synced` record shows that the previous segment's end is missing.
     fn note_cut(&mut self, path: &Path, body: &Body<'_>, at: Position) -> bool {
         let Body::Synced(upto) = body else { return false };
         let is_cut = !self.is_previous_truncated && upto.segment == self.before.segment && *upto > self.before;
@@ -278,10 +275,8 @@ impl Scan {
     }
 }
 
-/// Scans arbitrary bytes as the last segment of a log, and returns the end of its valid records. For tests and fuzzing.
-///
-/// # Errors
-/// The offset and reason of the first corruption.
+/// Scans arbitrary bytes as the last segment of a log, for tests and fuzzing. Returns the end of its valid records, or
+/// the offset and reason of the first corruption.
 pub fn check_segment(bytes: &[u8]) -> Result<u64, (u64, String)> {
     let header = Header::decode(bytes).map_err(|reason| (0, reason.to_owned()))?;
     let mut scan = Scan::new(1 << 16, Arc::new(|_| None));

@@ -34,7 +34,6 @@ use crate::ordered::ColdSort;
 
 pub(super) const HEADER_BYTES: usize = 32;
 const MAGIC: &[u8; 8] = b"kvorumWL";
-/// The format version of new segments.
 const VERSION: u32 = 3;
 const SUFFIX: &str = ".log";
 const DAMAGED_SUFFIX: &str = ".damaged";
@@ -72,7 +71,6 @@ impl Header {
         bytes
     }
 
-    /// Returns whether the header is valid and has a newer format version.
     pub(super) fn is_of_newer_version(bytes: &[u8]) -> bool {
         let word = |at: usize| bytes.get(at..at + 4).and_then(|word| word.try_into().ok()).map(u32::from_le_bytes);
         let check = bytes.get(..HEADER_BYTES).map(|header| crc32fast::hash(&[&header[8..12], &header[16..]].concat()));
@@ -111,18 +109,15 @@ pub(super) fn path(dir: &Path, segment: u64) -> PathBuf {
     dir.join(format!("{segment:016x}{SUFFIX}"))
 }
 
-/// Returns the path of a segment that is still being created.
 pub(super) fn temporary_path(dir: &Path, segment: u64) -> PathBuf {
     dir.join(format!("{segment:016x}.tmp"))
 }
 
-/// Returns the path of a spare file. `segment` is the number that the file had as a segment, or 0 for a zero-filled
-/// file.
+/// `segment` is the number that the file had as a segment, or 0 for a zero-filled file.
 pub(super) fn spare_path(dir: &Path, segment: u64) -> PathBuf {
     dir.join(format!("{segment:016x}.spare.tmp"))
 }
 
-/// Returns the path under which a corrupt segment is kept for diagnosis.
 pub(super) fn damaged_path(dir: &Path, segment: u64) -> PathBuf {
     dir.join(format!("{segment:016x}{DAMAGED_SUFFIX}"))
 }

@@ -1,5 +1,4 @@
-//! Keeps the node usable on a full disk: the log owns the node's [`Reserve`], and frees the space that it does not
-//! need.
+//! Keeps the node usable on a full disk: the log owns the node's [`Reserve`], and frees the space it can spare.
 
 use std::io;
 
@@ -19,8 +18,7 @@ impl SharedLog {
         &self.shared.reserve
     }
 
-    /// Returns whether ordinary writes must be rejected, because the log is stalled or the reserve is low. An in-memory
-    /// log ignores a low reserve.
+    /// Whether ordinary writes must be rejected: the log is stalled, or it is on disk and the reserve is low.
     #[inline]
     pub fn is_disk_full(&self) -> bool {
         self.is_stalled().is_some() || (self.reserve().is_low() && self.policy() != FsyncPolicy::Memory)
@@ -53,7 +51,7 @@ impl SharedLog {
         }
     }
 
-    /// Deletes the spare files. Blocking.
+    /// Blocking.
     pub fn drop_spares(&self) {
         if self.stats().spare_bytes > 0 {
             self.shared.with_writer(|writer| writer.spares.clear(&self.shared));

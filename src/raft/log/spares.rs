@@ -100,7 +100,6 @@ impl Spares {
     }
 }
 
-/// Maps a `NotFound` error to `Ok(None)`, for operations on a file that may already be deleted.
 pub(super) fn ignore_not_found(done: io::Result<()>) -> io::Result<Option<()>> {
     match done {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),

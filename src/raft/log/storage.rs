@@ -56,8 +56,7 @@ impl GroupLog {
         Self { resumes_term: true, ..self }
     }
 
-    /// Records a commit in a group without other members. An in-memory log drops the entry at once, unless backups need
-    /// it.
+    /// Records a commit in a one-member group. An in-memory log drops the entry at once, unless backups need it.
     pub(in crate::raft) fn commit_alone(&self, id: LogId) {
         let is_needed = self.shared().policy() != FsyncPolicy::Memory || self.log.archive_hold.read().is_some();
         let mut inner = self.group.inner.lock();
@@ -79,14 +78,11 @@ impl GroupLog {
         &self.log.shared
     }
 
-    /// Returns the ID of the last purged entry.
     pub fn purged(&self) -> Option<LogId> {
         self.group.inner.lock().purged
     }
 
-    /// Aligns the log with a snapshot that ends at `contained`, by purging any gap or conflicting tail.
-    ///
-    /// # Errors
+    /// Aligns the log with a snapshot that ends at `contained`, by purging any gap or conflicting tail. Fails with
     /// [`LogError::MissingEntries`] if entries between the snapshot and the log are missing.
     pub fn follow_snapshot(&self, contained: Option<LogId>) -> Result<(), LogError> {
         let (first, last) = {
@@ -94,8 +90,7 @@ impl GroupLog {
             (inner.first_after_gap(), inner.last())
         };
         let io_error = |error| LogError::io(&self.shared().dir, error);
-        // The log ends with an earlier leader's entries, which the snapshot has superseded. The truncation record may
-        // have been lost.
+        // The snapshot supersedes an earlier leader's tail, whose truncation record may have been lost.
         let is_other = |id: LogId| last.is_some_and(|last| last.index >= id.index && last.leader_id < id.leader_id);
         if let Some(id) = contained.filter(|id| is_other(*id)) {
             return self.purge_now(id).map_err(io_error);
@@ -155,7 +150,6 @@ impl GroupLog {
         while is_full() {
             let room = shared.room.notified();
             tokio::pin!(room);
-            // Register before checking, so that no notification is missed.
             room.as_mut().enable();
             if !is_full() {
                 return;
@@ -339,8 +333,7 @@ impl RaftLogReader<TypeConfig> for GroupLog {
             for run in &runs {
                 let before = entries.len() as u64;
                 read_run(&shared, group.id, run, &mut entries).inspect_err(|error| {
-                    // This error stops the raft core. When the group is reopened, its snapshot must cover the
-                    // unreadable entry.
+                    // This error stops the core. On reopening, the group's snapshot must cover the unreadable entry.
                     if is_damage(error) {
                         group.inner.lock().note_unreadable(run.range.start + entries.len() as u64 - before);
                     }

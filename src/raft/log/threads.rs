@@ -19,19 +19,14 @@ use crate::limits::LOG_UNSYNCED_MAX_BYTES;
 
 /// The retry interval on a full disk.
 const STALL_RETRY: Duration = Duration::from_millis(100);
-/// The period of `appendfsync everysec`.
 const SYNC_PERIOD: Duration = Duration::from_secs(1);
 
-/// How the threads shut down.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Close {
-    /// Write and sync all pending records.
     Flush,
-    /// Discard the pending records.
     Abandon,
 }
 
-/// The pending requests to the threads.
 #[derive(Default)]
 pub(super) struct Orders {
     /// The queue has records for the writer thread.
@@ -68,7 +63,6 @@ impl Shared {
         self.orders.lock().close.is_some()
     }
 
-    /// Asks the sync thread to create a spare file of this size.
     pub(super) fn order_spare(&self, bytes: u64) {
         self.orders.lock().spare = Some(bytes);
         self.syncer_wake.notify_one();
@@ -173,8 +167,7 @@ fn collect(shared: &Shared) -> io::Result<bool> {
     if count == 0 {
         return Ok(true);
     }
-    // A purge takes effect in memory as soon as it is queued. Its record must be durable before the segments are
-    // released.
+    // A purge takes effect in memory once queued, but must be durable before segments are released.
     match sync_queued(shared) {
         Err(error) if error.kind() == io::ErrorKind::StorageFull => return Ok(false),
         synced => synced?,
@@ -281,12 +274,8 @@ fn sync_upto(shared: &Shared, file: &dyn LogFile, upto: Position) -> io::Result<
 }
 
 impl SharedLog {
-    /// Makes all earlier appends durable, whatever the policy, except for entries that [`FsyncPolicy::Memory`] keeps in
-    /// memory. Blocking.
-    ///
-    /// # Errors
-    /// [`io::ErrorKind::StorageFull`] while the log is stalled, which is transient. Any other error means that the log
-    /// has failed.
+    /// Makes all earlier appends durable under any policy, except for entries that [`FsyncPolicy::Memory`] keeps in
+    /// memory. Blocking. [`io::ErrorKind::StorageFull`] is transient; any other error means that the log has failed.
     pub fn sync(&self) -> io::Result<()> {
         sync_queued(&self.shared)
     }

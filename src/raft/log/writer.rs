@@ -59,8 +59,7 @@ impl Closed {
         Self { segment, bytes, tops, is_damaged: false, precedes_gap: false }
     }
 
-    /// Returns whether the segment can be released. A hole must stay visible to every start until all groups have
-    /// recovered from it.
+    /// A hole must stay visible to every start until all groups have recovered from it.
     fn is_unneeded(&self, shared: &Shared, has_unrecovered_groups: bool) -> bool {
         !(has_unrecovered_groups && (self.is_damaged || self.precedes_gap)) && self.tops.are_unneeded(shared)
     }
@@ -92,7 +91,6 @@ impl LastEntries {
     }
 }
 
-/// The append state of the log.
 pub(super) struct Writer {
     pub(super) file: Arc<dyn LogFile>,
     pub(super) framer: Framer,
@@ -124,16 +122,13 @@ pub(super) struct Writer {
     pub(super) batch: Batch,
 }
 
-/// The context that runs [`Writer::flush`].
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Caller {
     /// A runtime task, which must not block for long.
     Task,
-    /// A thread that may block.
     Thread,
 }
 
-/// The result of [`Writer::flush`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Progress {
     /// Everything that was queued before the call is written.
@@ -239,7 +234,6 @@ impl Writer {
         self.offset >= self.allocated && self.offset >= LOG_GROW_MAX_BYTES.min(shared.segment_bytes / 4)
     }
 
-    /// Truncates the file after the last record.
     pub(super) fn trim(&mut self) -> io::Result<()> {
         if self.allocated > self.offset {
             self.file.truncate(self.offset)?;
@@ -248,7 +242,6 @@ impl Writer {
         Ok(())
     }
 
-    /// Fails all pending and queued records with `error`.
     pub(super) fn abandon(&mut self, shared: &Shared, error: &io::Error) {
         self.fail_batch(error);
         let queue = std::mem::take(&mut *shared.queue.lock());
@@ -396,8 +389,7 @@ impl Writer {
         Ok(count)
     }
 
-    /// Releases up to `count` of the oldest segments, as spare files or by deleting them. The caller must sync the
-    /// directory.
+    /// Turns up to `count` of the oldest segments into spares, or deletes them. The caller must sync the directory.
     pub(super) fn give_up(&mut self, shared: &Shared, count: usize) -> io::Result<()> {
         self.spares.are_unsynced = true;
         let given_up =
@@ -516,7 +508,6 @@ pub(super) fn sync_written(shared: &Shared, file: &dyn LogFile) -> io::Result<()
     shared.failure().map_or(Ok(()), Err)
 }
 
-/// Syncs a file and updates the statistics.
 fn timed_sync(shared: &Shared, file: &dyn LogFile) -> io::Result<()> {
     let start = Instant::now();
     let result = file.sync();

@@ -112,8 +112,7 @@ impl<'a, S: Stream<Item = wire::Append> + Unpin> Appends<'a, S> {
 
     fn poll_send(&mut self, context: &mut Context<'_>) {
         let peer = self.peer;
-        // Poll the input even if the window is full. Its unfinished log read would block a purge, and with it the raft
-        // core.
+        // Poll the input even if the window is full: its unfinished log read would block a purge, and so the core.
         while let Poll::Ready(request) = self.poll_request(context) {
             let Some(request) = request else {
                 self.input = None;
@@ -148,7 +147,6 @@ impl<'a, S: Stream<Item = wire::Append> + Unpin> Appends<'a, S> {
         }
     }
 
-    /// Stops sending and discards the requests in flight.
     fn end(&mut self) {
         (self.input, self.next, self.failed) = (None, None, None);
         self.in_flight.clear();

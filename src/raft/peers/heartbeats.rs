@@ -35,7 +35,6 @@ struct Heartbeat {
     index: u64,
 }
 
-/// An idle group that this node leads.
 struct Idle {
     gate: Arc<Gate>,
     last: LogId,
@@ -81,7 +80,6 @@ impl Member {
     }
 }
 
-/// Handles a peer's coalesced heartbeat.
 pub(super) fn answer(registry: &Registry, incoming: &Incoming) -> Answer {
     let heartbeats: Vec<Heartbeat> = codec::decode(&incoming.payload).map_err(|error| error.to_string())?;
     let now = Instant::now();
@@ -91,7 +89,6 @@ pub(super) fn answer(registry: &Registry, incoming: &Incoming) -> Answer {
     codec::encode(&accepted).map(Into::into).map_err(|error| error.to_string())
 }
 
-/// Sends this node's coalesced heartbeats until the registry is dropped.
 pub(super) async fn send_forever(registry: Weak<Registry>) {
     let period = Duration::from_millis(Timing::default().heartbeat_ms);
     let mut rounds = tokio::time::interval(period);

@@ -1,5 +1,4 @@
-//! Log files whose syncs are almost instant, unless a test blocks them. On a busy machine, a real sync can outlast an
-//! election timeout.
+//! Log files whose syncs are almost instant unless a test blocks them. A real sync can outlast an election timeout.
 
 use std::io;
 use std::path::Path;

@@ -148,7 +148,6 @@ impl SnapshotJob for Numbers {
 /// How a proxy treats connections.
 #[derive(Clone, Copy, PartialEq)]
 enum Wire {
-    /// Forwards bytes.
     Open,
     /// Closes existing and new connections.
     Cut,
@@ -258,7 +257,6 @@ const USUAL: NodeOptions = NodeOptions {
     log_tail_entries: LOG_TAIL_KEPT_ENTRIES,
 };
 
-/// A cluster with nodes numbered from 1.
 struct Cluster {
     dir: tempfile::TempDir,
     nodes: BTreeMap<u64, Node>,
@@ -358,7 +356,6 @@ impl Cluster {
         &self.nodes[&node].group
     }
 
-    /// Sets the state of both directions between two nodes.
     fn between(&self, a: u64, b: u64, wire: Wire) {
         self.proxies[&(a, b)].wire.send_replace(wire);
         self.proxies[&(b, a)].wire.send_replace(wire);
@@ -369,7 +366,6 @@ impl Cluster {
         self.proxies[&(from, to)].held.send_replace(Held { requests, answers });
     }
 
-    /// Sets the state of all links of a node.
     fn around(&self, node: u64, wire: Wire) {
         for ((from, to), proxy) in &self.proxies {
             if *from == node || *to == node {

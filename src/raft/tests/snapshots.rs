@@ -50,7 +50,6 @@ async fn a_snapshot_that_took_long_does_not_take_the_place_of_a_newer_one() {
     cluster.around(follower, Wire::Open);
     eventually("the newer one is installed", || machine.seen.lock().restored == Some(newer.0)).await;
     eventually("the follower's log is cut", || cluster.group(follower).status().purged_index == Some(newer.0)).await;
-    // Now let its own snapshot finish.
     drop(release);
     assert_eq!(own.await.expect("runs").expect("it has one"), newer);
     let status = cluster.group(follower).status();
@@ -76,8 +75,7 @@ async fn entries_follow_a_copy_that_was_sent_while_replication_backed_off() {
             numbers.clone()
         };
         cluster.agree_on(&write(&cluster).await).await;
-        // Purge now: a stream in backoff delays the next purge, and the follower could then catch up without a
-        // snapshot.
+        // Purge now: a stream in backoff delays the next purge, so the follower could catch up without a snapshot.
         cluster.group(leader).snapshot().await.expect("written");
         eventually("the log is cut", || cluster.group(leader).status().purged_index.is_some()).await;
         cluster.stop(follower).await;

@@ -123,8 +123,7 @@ async fn distrust_outlives_a_restart_and_can_be_lifted_by_hand() {
     eventually("the third has caught up", || !cluster.group(3).status().untrusted).await;
 }
 
-/// Returns a stopped cluster after a simulated power loss. `left` gives the count of numbers that survive in each
-/// node's log.
+/// Returns a stopped cluster after a power loss. `left` counts the numbers that survive in each node's log.
 async fn all_have_lost_power(left: &[u64]) -> Cluster {
     let count = left.len() as u64;
     let mut cluster = Cluster::of_voters(count, USUAL).await;

@@ -17,7 +17,7 @@ pub(super) fn seed(seed: u64) {
     STATE.set(Some(Rng::new(seed)));
 }
 
-/// Returns this thread's next random number, or `None` if the thread is not seeded.
+/// `None` if the thread is not seeded.
 pub(super) fn draw() -> Option<u64> {
     let mut state = STATE.get()?;
     let drawn = state.next_u64();
@@ -25,12 +25,11 @@ pub(super) fn draw() -> Option<u64> {
     Some(drawn)
 }
 
-/// Returns a random number in `low..high`.
+/// `high` is exclusive.
 pub(super) fn between(low: u64, high: u64) -> u64 {
     low + draw().expect("only simulations ask") % (high - low)
 }
 
-/// Returns true with a probability of 1 in `odds`.
 pub(super) fn one_in(odds: u64) -> bool {
     between(0, odds) == 0
 }

@@ -12,7 +12,6 @@ use crate::types::NodeId;
 /// The maximum extra latency, on top of the distance, while the network is healthy.
 pub(super) const USUAL_LATENCY: Duration = Duration::from_millis(4);
 
-/// How a fault ends.
 #[derive(Clone, Copy)]
 enum End {
     Start(u64),
@@ -139,7 +138,6 @@ impl Faults {
         }
     }
 
-    /// Ends all faults.
     pub(super) fn end(&mut self, sim: &mut Sim<'_>) {
         for (_, end) in std::mem::take(&mut self.ends) {
             self.finish(sim, end);

@@ -24,7 +24,6 @@ struct Proposal {
     outcome: Outcome,
 }
 
-/// A completed read.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Read {
     pub(super) node: u64,
@@ -80,7 +79,6 @@ impl History {
         self.trace
     }
 
-    /// Returns the number of acknowledged proposals and the number of reads.
     pub(super) fn counts(&self) -> (usize, usize) {
         let acknowledged =
             self.proposals.iter().filter(|proposal| matches!(proposal.outcome, Outcome::Acknowledged(_)));

@@ -50,9 +50,7 @@ const STORM: Duration = Duration::from_secs(20);
 const RECOVERY: Duration = Duration::from_secs(60);
 /// How long distant nodes may take to elect a leader after the last fault, and how long they must then keep it.
 const CALM: Duration = Duration::from_secs(5);
-/// The default number of simulations with fixed members.
 const SIMULATIONS: u64 = 8;
-/// The default number of simulations with changing members.
 const CHANGING_SIMULATIONS: u64 = 3;
 /// The nodes' lists are compared every this many steps. A step is one millisecond.
 const COMPARED_EVERY: u64 = 50;
@@ -66,7 +64,6 @@ pub(in crate::raft) fn elapsed() -> Option<Duration> {
     turmoil::sim_elapsed().or_else(|| OUTSIDE.get())
 }
 
-/// Whether the membership changes during a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Members {
     Fixed,

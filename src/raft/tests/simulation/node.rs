@@ -22,7 +22,6 @@ const TAIL_ENTRIES: u64 = 20;
 /// The clients' request timeout.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Runs a node from its start until it crashes.
 pub(super) async fn live(world: Arc<World>, id: u64) -> turmoil::Result {
     let listener = turmoil::net::TcpListener::bind(("0.0.0.0", PORT)).await?;
     let bus = Bus::start(BusOptions {

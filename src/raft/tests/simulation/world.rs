@@ -38,7 +38,6 @@ pub(super) struct World {
     pub(super) disks: BTreeMap<u64, Disk>,
     pub(super) live: Mutex<BTreeMap<u64, Live>>,
     pub(super) members: Members,
-    /// The desired voters.
     pub(super) wanted: Mutex<BTreeSet<u64>>,
     /// The nodes that have a replica, open or not.
     pub(super) replicas: Mutex<BTreeSet<u64>>,
@@ -52,7 +51,6 @@ pub(super) struct World {
     /// The nodes that may lack acknowledged entries.
     pub(super) cut: Mutex<BTreeSet<u64>>,
     pub(super) writing: AtomicBool,
-    /// Clients write in bursts.
     pub(super) has_lulls: bool,
     pub(super) history: Mutex<History>,
 }
@@ -123,7 +121,6 @@ impl World {
         self.live.lock().remove(&id);
     }
 
-    /// Applies a power loss to a crashed node.
     pub(super) fn lose_power(&self, id: u64) {
         self.disks[&id].crash().expect("the files can be cut");
         self.lost.lock().insert(id);
@@ -135,8 +132,7 @@ impl World {
         self.can_lose_entries() || self.policy == FsyncPolicy::Always
     }
 
-    /// Returns whether one more node may lose entries. Every majority must keep a node with all its acknowledged
-    /// entries.
+    /// Whether one more node may lose entries. Every majority must keep a node with all its acknowledged entries.
     pub(super) fn can_lose_entries(&self) -> bool {
         let mut cut = self.cut.lock();
         cut.retain(|id| {
@@ -152,7 +148,6 @@ impl World {
         }
     }
 
-    /// Returns a node's replica, if it is open.
     pub(super) fn group(&self, id: u64) -> Option<Arc<Group>> {
         self.live.lock().get(&id).map(|node| Arc::clone(&node.group))
     }
@@ -206,7 +201,6 @@ impl World {
         (all && live.values().all(|node| node.machine.numbers() == first)).then_some(first)
     }
 
-    /// Returns each node's status, for failure messages.
     pub(super) fn describe(&self) -> Vec<String> {
         let live = self.live.lock();
         live.iter().map(|(id, node)| format!("{id}: {:?}", node.group.status())).collect()
