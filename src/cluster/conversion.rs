@@ -30,7 +30,6 @@ use crate::ordered::{IntoTree, VecMap};
 use crate::runtime::{block_in_place, join_all};
 use crate::shard::Shard;
 
-/// The parts of a standalone server that the new cluster takes over.
 pub struct Standalone<'a> {
     pub data_dir: &'a DataDir,
     pub metadata: Arc<Metadata>,
@@ -43,7 +42,6 @@ impl ClusterNode {
     /// Converts the server's data directory to that of a one-node cluster, and returns the node. The shards run
     /// unchanged until [`ClusterNode::adopt_shards`]. `record` holds the node's addresses.
     ///
-    /// # Errors
     /// On error, the server keeps running standalone.
     pub async fn convert(
         options: ClusterNodeOptions,
@@ -111,7 +109,6 @@ impl ClusterNode {
         Ok(changes)
     }
 
-    /// Returns the changes that make the metadata's cluster-wide settings match this server's.
     fn changed_settings(&self, metadata: &Metadata) -> Changes {
         let (state, own) = (metadata.state(), self.factory.settings.changed_cluster_wide());
         let own: VecMap<&str, String> = own.into_iter().map(|(setting, value)| (setting.spec().name, value)).collect();
@@ -138,7 +135,6 @@ impl ClusterNode {
     /// Turns the shards of a converted server into replicated groups. Reads may then need this `ClusterNode`, so it
     /// must be registered with the server first.
     ///
-    /// # Errors
     /// Fails if a shard has stopped. The next start opens that shard as a replica.
     pub async fn adopt_shards(&self) -> anyhow::Result<()> {
         let state = self.state().context("the metadata contains no cluster")?;

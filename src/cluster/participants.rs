@@ -37,7 +37,6 @@ const QUICK_CALL_MAX_BYTES: usize = 16 * 1024;
 /// The error with which a leader rejects writes during CLIENT PAUSE. The driver waits and retries.
 pub const PAUSED: &str = "TRYAGAIN CLIENT PAUSE is in force; the command was not executed";
 
-/// The deadlines of a call.
 #[derive(Clone, Copy, Debug)]
 pub struct Patience {
     /// The deadline for finding a leader. At least one attempt is always made.
@@ -85,7 +84,6 @@ async fn is_ready(node: &ClusterNode, target: &Target, replica: &Replica) -> boo
 }
 
 impl<'a> Participants<'a> {
-    /// Looks up a shard in the routing table, or else in the newest metadata.
     pub fn target(self, shard: ShardId) -> Option<Cow<'a, Target>> {
         self.router.find(shard).map(Cow::Borrowed).or_else(|| self.node?.newest_target(shard).map(Cow::Owned))
     }
@@ -111,8 +109,7 @@ impl<'a> Participants<'a> {
         self.call_with_policy(shard, call, patience, ReadPolicy::Lease).await
     }
 
-    /// Like `call_leader`, but applies a read policy. Used when a client's reply depends on the response and no log
-    /// entry is written.
+    /// Like `call_leader`, with a read policy. For when a client's reply depends on the response and nothing is logged.
     pub(crate) async fn call_with_policy(
         self,
         shard: ShardId,
@@ -224,7 +221,6 @@ async fn send(node: &ClusterNode, target: &Target, to: NodeId, class: Class, pay
     }
 }
 
-/// Registers the bus service that executes calls from other nodes.
 pub(super) fn serve(node: &Arc<ClusterNode>) {
     let handler = node.frame_handler(|node, incoming| async move {
         let Some(shard) = node.shard(ShardId(incoming.group)) else { return respond(Response::NotLeader(None)) };
@@ -262,8 +258,7 @@ async fn execute(
         if let Some(refusal) = refusal {
             return respond(Response::Refused(refusal.to_owned()));
         }
-        // The call may have sat in the socket of a stopped process for so long that its driver has already reported an
-        // unknown outcome.
+        // The call may have sat in a stopped process's socket until its driver reported an unknown outcome.
         if shard.is_leader() && (!shard.read_barrier().await || *has_ended.borrow()) {
             return respond(Response::NotLeader(None));
         }
@@ -281,8 +276,7 @@ fn decode(payload: &[u8]) -> Result<Call, String> {
     codec::decode_large(payload).map_err(|error| error.to_string())
 }
 
-/// Returns whether a call may run on the connection's reader. It must not wait for a disk, or take time proportional to the size
-/// of a value.
+/// Whether a call may run on the connection's reader: it neither waits for a disk nor scales with a value's size.
 fn is_quick(shard: &Shard, call: &Call) -> bool {
     let (Call::Try(Try { actions, .. }) | Call::Observe { actions, .. }) = call else { return true };
     let is_short = |action: &Action| match action {

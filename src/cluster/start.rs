@@ -28,9 +28,7 @@ use crate::runtime::{self, spawn_on};
 use crate::types::NodeId;
 
 pub struct ClusterNodeOptions {
-    /// The listener for connections from other nodes.
     pub listener: TcpListener,
-    /// The port for clients.
     pub port: u16,
     /// The TLS configuration and secrets that authenticate other nodes.
     pub access: Access,

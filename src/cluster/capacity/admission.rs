@@ -22,11 +22,9 @@ const PARTS_MEMORY_BYTES: u64 = 1 << 20;
 const STEP_DIVISOR: u64 = 32;
 /// How long a released reservation waits for the local replica to apply the migration's parts.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
-/// Delays the end of a reservation, to cover a concurrent request that measured the free space just before the parts
-/// were applied.
+/// Delays the end of a reservation, in case a concurrent request measured free space before the parts were applied.
 const RELEASE_DELAY: Duration = Duration::from_millis(150);
 
-/// A request from a migration's source.
 #[derive(Clone, Copy, Debug, Encode, Decode)]
 pub(in crate::cluster) enum Question {
     Reserve(Request),

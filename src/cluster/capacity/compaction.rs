@@ -22,7 +22,6 @@ const GAIN_DIVISOR: u64 = 4;
 const GAIN_MIN_BYTES: u64 = 256 << 10;
 /// After a compaction that freed little, pause for this multiple of its duration.
 const PAUSE_FACTOR: u32 = 20;
-/// How often to check whether the LSM trees have finished compacting.
 const POLL: Duration = Duration::from_millis(100);
 /// The longest wait for the LSM trees. Clients that keep deleting could keep them compacting forever.
 const RECLAIM_WAIT_MAX: Duration = Duration::from_secs(60);
@@ -72,8 +71,7 @@ impl Plan {
         });
         let mut snapshots = Vec::from_iter(sized);
         let log = node.log.stats();
-        // A log segment is deleted only when every group has a snapshot past it, and the new snapshots may be larger
-        // than the old ones.
+        // A segment is deleted only when every group has a snapshot past it, and new snapshots may be larger.
         let log_gain_bytes = log.bytes.saturating_sub(snapshots.iter().map(|(_, cost)| cost.growth()).sum());
         snapshots.retain(|(_, cost)| log_gain_bytes > 0 || cost.shrinkage() > 0);
         let is_due = node.capacity.has_migrated.load(Relaxed) && !node.log.reserve().has_plenty();

@@ -82,7 +82,6 @@ fn migrations(state: &ClusterState, sizes: &Sizes) -> VecMap<ShardId, (Space, Sp
     flows
 }
 
-/// Fills in the nodes' free space and the shards' sizes.
 pub(in crate::cluster) fn add_capacity(view: &mut View, state: &ClusterState, reports: &Reports) {
     let nodes = resources(state, reports);
     let sizes = data_sizes(&nodes);

@@ -20,14 +20,12 @@ pub(in crate::cluster) struct Request {
     pub(in crate::cluster) least: Space,
     /// The space needed for all slots.
     pub(in crate::cluster) most: Space,
-    /// The space that replicas moving to the node still need. The source supplies it because the node does not know
-    /// their sizes.
+    /// The space that replicas moving to the node still need. Only the source knows their sizes.
     pub(in crate::cluster) moving_in: Space,
     /// Whether a cache may evict keys to make space. Set when a job is waiting for the migration.
     pub(in crate::cluster) may_evict: bool,
 }
 
-/// A node's response to a request for space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(in crate::cluster) enum Admission {
     /// The migration may use `space` out of `spare`.
@@ -88,7 +86,6 @@ impl Ledger {
         own.map(|(ticket, reservation)| (*ticket, reservation.target)).collect()
     }
 
-    /// Returns the sources that hold a reservation for a target.
     pub(super) fn sources_of(&self, target: ShardId) -> Vec<ShardId> {
         self.0.values().filter(|it| it.target == target).map(|it| it.source).collect()
     }
@@ -97,8 +94,7 @@ impl Ledger {
         self.0.remove(&ticket);
     }
 
-    /// Drops abandoned reservations. `is_arriving(source, target)` returns whether the target is still receiving slots
-    /// from the source.
+    /// Drops abandoned reservations. `is_arriving(source, target)` says whether the target is still receiving slots.
     pub(super) fn expire(&mut self, now: Instant, is_arriving: impl Fn(ShardId, ShardId) -> bool) {
         self.0.retain(|_, it| now < it.since + LIFETIME || is_arriving(it.source, it.target));
     }

@@ -19,9 +19,7 @@ pub(super) struct Resources {
     pub(super) free: Space,
     /// The part of `free` that is reserved for migrations.
     pub(super) reserved: Space,
-    /// See [`Room::cache_intake_bytes`].
     pub(super) cache_intake_bytes: u64,
-    /// See [`Room::overdraft_bytes`].
     pub(super) overdraft_bytes: u64,
     pub(super) replicas: VecMap<ShardId, DataSize>,
 }
@@ -35,8 +33,7 @@ impl Resources {
             limit: Space { memory_bytes: memory.0, disk_bytes: disk.0 },
             free: Space { memory_bytes: memory.1, disk_bytes: disk.1 },
             reserved: health.reserved,
-            // Keys are evicted only after the data has arrived. Leave half of the machine's free memory to other
-            // processes.
+            // Keys are evicted only after the data arrives. Leave half of the free memory to other processes.
             cache_intake_bytes: cache.map_or(0, |memory| memory.available_bytes.unwrap_or(u64::MAX) / 2),
             overdraft_bytes: 0,
             replicas: health.replicas.iter().map(|(id, replica)| (*id, data_size(replica))).collect(),

@@ -4,7 +4,6 @@ use std::cmp::Reverse;
 
 use crate::ordered::ColdSort;
 
-/// The effect of one replica's snapshot on disk usage.
 #[derive(Clone, Copy)]
 pub(crate) struct Cost {
     pub(super) new_bytes: u64,
@@ -29,9 +28,8 @@ impl Cost {
     }
 }
 
-/// Orders snapshots: first those that are smaller than their predecessors, then those of the replicas with the oldest
-/// log, as long as they free more space than they take. The rest are sorted by growth, which preserves free space for
-/// as long as possible.
+/// Orders snapshots: first those smaller than their predecessors, then those of the replicas with the oldest log, while
+/// they free more space than they take. The rest are sorted by growth, to preserve free space the longest.
 pub(super) fn sort<T>(snapshots: &mut [(T, Cost)], mut room_bytes: u64) {
     snapshots.cold_sort_by_key(|(_, cost)| (Reverse(cost.shrinkage()), cost.log_before_bytes, cost.growth()));
     let deletable = |taken: usize| snapshots[taken..].iter().map(|(_, cost)| cost.log_before_bytes).min();

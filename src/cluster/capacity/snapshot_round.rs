@@ -1,5 +1,4 @@
-//! Takes snapshots and purges the log up to them, within limited disk space. Used for migrations, full disks and idle
-//! nodes.
+//! Takes snapshots and purges the log up to them, within limited disk space: for migrations, full disks and idle nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,14 +14,12 @@ use crate::types::LogIndex;
 /// The log deletes its segments within this time after a purge.
 const PURGE_DELAY: Duration = Duration::from_millis(100);
 
-/// The raft groups of a server, and the log that they share.
 pub(crate) struct SnapshotRound<'a> {
     pub(crate) log: &'a SharedLog,
     pub(crate) shards: Vec<Arc<Shard>>,
     pub(crate) metadata: Option<&'a Arc<Metadata>>,
 }
 
-/// Selects the snapshots that a round takes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Choice {
     /// Every snapshot that fits when its turn comes. The size estimates may be far too high.

@@ -11,7 +11,6 @@ use crate::clock;
 use crate::cluster::plan::Space;
 use crate::shard::Shard;
 
-/// When the next compaction may begin.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Schedule {
     #[default]
@@ -33,8 +32,7 @@ impl CapacityState {
         *self.compaction.lock() == Schedule::Running
     }
 
-    /// Returns the total space reserved for migrations, after dropping expired reservations. `shards` are the node's
-    /// open replicas.
+    /// Drops expired reservations, and returns the total of the rest. `shards` are the node's open replicas.
     pub(in crate::cluster) fn reserved(&self, shards: &[Arc<Shard>]) -> Space {
         let mut ledger = self.ledger.lock();
         ledger.expire(clock::instant(), |source, target| {

@@ -8,7 +8,6 @@ use crate::cluster::restore::{NoSource, RecoverError};
 use crate::raft::{GroupError, MembershipError};
 use crate::shard::ShardError;
 
-/// Why a replica of a shard or of the metadata cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ReplicaError {
     #[error("its files are partly deleted, and no other node has an intact replica now")]
@@ -50,7 +49,6 @@ fn describe_silent(voters: &[String]) -> String {
     }
 }
 
-/// Why a request from another node's controller failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ServiceError {
     #[error("this node cannot provide a copy of the metadata")]

@@ -18,7 +18,6 @@ use crate::raft::MembershipError;
 use crate::runtime;
 use crate::types::ShardId;
 
-/// The timeout for recording founded shards in the metadata.
 const RECORD_FOUNDED_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Bootstraps the new groups whose first replica is on this node. Returns the errors.
@@ -41,7 +40,6 @@ pub(super) async fn found_groups(node: &ClusterNode, state: &ClusterState) -> Ve
     troubles
 }
 
-/// Records in the metadata that the shards which this node leads were founded.
 pub(super) fn record_founded(node: &Arc<ClusterNode>, state: &ClusterState) {
     let leads = |id: &ShardId| node.shard(*id).is_some_and(|shard| shard.leads());
     let new: BTreeSet<ShardId> =

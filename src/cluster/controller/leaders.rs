@@ -79,8 +79,7 @@ pub(in crate::cluster) fn spread(node: &Arc<ClusterNode>, state: &ClusterState, 
     // A new leader would restart the copy of a slot migration.
     let shards = shards.into_iter().filter(|shard| !may_lead || !shard.slots.is_copying());
     let due = shards.filter_map(|shard| Some((candidates_of(shard.group())?, shard)));
-    // Unless this node must stop leading, transfer one shard per round, because each transfer briefly leaves a shard
-    // without a leader.
+    // Unless this node must stop leading, transfer one shard per round: a transfer leaves a shard briefly leaderless.
     for (candidates, shard) in due.take(if may_lead { 1 } else { usize::MAX }) {
         let (node, count) = (Arc::clone(node), shard.search.built_count());
         runtime::spawn(async move {
@@ -96,7 +95,6 @@ pub(in crate::cluster) fn spread(node: &Arc<ClusterNode>, state: &ClusterState, 
     }
 }
 
-/// Returns whether a member lags this leader's log by at most `SUCCESSOR_LAG_MAX_ENTRIES`.
 pub(super) fn is_caught_up(status: &GroupStatus, member: NodeId) -> bool {
     let matched = status.matched.get(&member).copied().flatten();
     matched.is_some_and(|matched| matched + SUCCESSOR_LAG_MAX_ENTRIES >= status.last_log_index.unwrap_or(0))
@@ -120,7 +118,6 @@ async fn keeps_up(group: &Group, member: NodeId) -> bool {
     true
 }
 
-/// Transfers leadership to the first candidate that accepts.
 pub(in crate::cluster) async fn hand_over(group: &Group, candidates: Vec<NodeId>) {
     let id = group.id().0;
     for to in candidates {

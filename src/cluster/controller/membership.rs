@@ -24,9 +24,7 @@ use crate::runtime::{self, join_all};
 use crate::shard::Shard;
 use crate::types::{LogIndex, NodeId, ShardId};
 
-/// The interval between checks of members that are not healthy yet.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The delay after a failed step.
 const RETRY: Duration = Duration::from_millis(500);
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout for a membership change. The next step discovers the outcome.
@@ -34,8 +32,7 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The most entries by which a new voter's log may lag. Commits may have to wait until it has caught up.
 const NEW_VOTER_LAG_MAX_ENTRIES: u64 = 256;
 
-/// Starts a task for each group that this node leads and whose membership differs from the metadata or has a move in
-/// progress.
+/// Starts a task for each group led by this node that has a move, or other members than the metadata lists.
 pub(in crate::cluster) fn follow(node: &Arc<ClusterNode>, state: &ClusterState) {
     node.controller
         .finished
@@ -59,8 +56,7 @@ pub(in crate::cluster) fn follow(node: &Arc<ClusterNode>, state: &ClusterState) 
     }
 }
 
-/// Returns a group's desired voters, with those allowed to lead first, and the nodes that must be members even if they
-/// do not vote.
+/// Returns the desired voters, those allowed to lead first, and the nodes that must be members, voting or not.
 fn wanted_members(state: &ClusterState, id: ShardId, voters: &BTreeSet<NodeId>) -> (Vec<NodeId>, BTreeSet<NodeId>) {
     let mut wanted = match (state.shards.get(&id), state.moves.get(&id)) {
         (Some(shard), None) => shard.replicas.clone(),
@@ -72,8 +68,7 @@ fn wanted_members(state: &ClusterState, id: ShardId, voters: &BTreeSet<NodeId>) 
     (wanted, if id == METADATA_GROUP { state.nodes.keys().copied().into_set() } else { BTreeSet::new() })
 }
 
-/// Takes steps until the membership is as desired or this node loses leadership. `shard` is `None` for the metadata
-/// group.
+/// Takes steps until the membership is as desired or leadership is lost. `shard` is `None` for the metadata group.
 async fn change_members(node: &ClusterNode, group: &Group, shard: Option<&Shard>) {
     while group.leadership().borrow().role == Role::Leader && !node.is_ending() {
         match take_step(node, group, shard).await {
@@ -97,8 +92,7 @@ async fn take_step(node: &ClusterNode, group: &Group, shard: Option<&Shard>) -> 
     let healthy = healthy(node, group, concerned.into_set()).await;
     let step = match state.moves.get(&group.id()).filter(|record| has_lost_newcomer(record, &members, &healthy)) {
         None => next_step(node.number, &members, (&wanted, &followers), &healthy),
-        // Keep the old replica as a learner until the new one recovers. If the move is aborted, the old replica becomes
-        // a voter again.
+        // Keep the old replica as a learner until the new one recovers: an abort makes it a voter again.
         Some(record) if !record.is_aborted => Step::Wait,
         Some(_) => next_step(node.number, &members, (&state.shards[&group.id()].replicas, &followers), &healthy),
     };
@@ -143,8 +137,7 @@ async fn take_step(node: &ClusterNode, group: &Group, shard: Option<&Shard>) -> 
     Ok(step)
 }
 
-/// Returns whether a move's new replica failed after becoming a voter, while the old replica is still a healthy
-/// learner.
+/// Whether a move's new replica failed after becoming a voter, while the old replica is still a healthy learner.
 fn has_lost_newcomer(record: &MoveRecord, members: &Members, healthy: &BTreeSet<NodeId>) -> bool {
     !members.is_joint
         && record.planned.to.is_some_and(|to| members.voters.contains(&to) && !healthy.contains(&to))

@@ -92,7 +92,6 @@ pub(super) async fn follow(server: Weak<dyn Subscriber>, node: Arc<ClusterNode>)
     }
 }
 
-/// Records the current problems, and logs the new ones.
 fn note(node: &ClusterNode, troubles: Vec<String>) {
     let mut known = node.controller.troubles.lock();
     for trouble in troubles.iter().filter(|trouble| !known.contains(trouble)) {
@@ -139,7 +138,6 @@ async fn record_identity(node: &ClusterNode, state: &ClusterState) {
     }
 }
 
-/// Saves the nodes' addresses in the `cluster-id` file if they have changed.
 async fn save_peer_addresses(node: &ClusterNode, state: &ClusterState) -> Result<(), NodeError> {
     let peers: Vec<_> = state.nodes.iter().map(|(number, record)| (*number, record.bus_address())).collect();
     let cluster = node.bus.cluster();

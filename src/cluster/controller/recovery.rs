@@ -28,7 +28,6 @@ use crate::raft::rebuild::{self, Promise, UNHEARD_TERMS};
 use crate::runtime::join_all;
 use crate::types::{NodeId, ShardId};
 
-/// The timeout for a request to another node.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the other voters may take to receive the entries that only the leader and this node have.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -44,10 +43,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 impl ClusterNode {
     /// Accepts the loss of acknowledged writes for a limited time. Elections and vote recovery proceed without
     /// unreachable nodes, and log corruption is tolerated in shards that have no other replica. Waits for the metadata,
-    /// which lists this node's replicas.
-    ///
-    /// # Errors
-    /// Fails if the metadata is not available by `deadline`, or the log cannot be written.
+    /// which lists this node's replicas, until `deadline`.
     pub async fn accept_losses(&self, deadline: Instant) -> anyhow::Result<()> {
         *self.controller.losses_accepted_until.lock() = Some(clock::instant() + LOSSES_ACCEPTED_FOR);
         if let Some(metadata) = self.metadata() {
@@ -75,9 +71,8 @@ impl ClusterNode {
         Ok(())
     }
 
-    /// Returns whether this node has the only copy of a shard's data. A move's target counts as a copy once it is a
-    /// voter. Returns `None` while the metadata or the target cannot say, unless the target is down and an operator has
-    /// accepted the loss.
+    /// Whether this node has the only copy of a shard's data. A move's target counts once it is a voter. `None` while
+    /// the metadata or the target cannot say, unless the target is down and an operator has accepted the loss.
     pub(super) async fn has_only_copy(&self, shard: ShardId) -> Option<bool> {
         let is_alone =
             |state: &ClusterState| state.shards.get(&shard).is_some_and(|record| record.replicas == [self.number]);
@@ -175,13 +170,11 @@ impl ClusterNode {
     }
 
     /// Returns the other of two voters, if its replica is intact. Neither can lead alone, and each has every committed
-    /// entry. The other node's list of voters is decisive, because no membership change can have begun without that
-    /// node.
+    /// entry. The other node's list of voters is decisive: no membership change can have begun without that node.
     async fn other_of_two(&self, group: ShardId, voters: &BTreeSet<NodeId>) -> Option<NodeId> {
         let other = *voters.iter().find(|node| **node != self.number)?;
         let replicas = self.ask_all(&[other], &ask::Question::Replicas).await.remove(&other)?;
-        // The other node may have missed the end of a joint-consensus change, after which this node committed entries
-        // alone.
+        // The other node may have missed the end of joint consensus, after which this node committed entries alone.
         let may_be_joint = self.bus.newest_level_of(other)? >= Level::MEMBERSHIP;
         if may_be_joint && !self.call::<_, Report>(other, services::REPORT, &()).await.ok()?.uniform.contains(&group) {
             return None;
@@ -305,8 +298,7 @@ impl ClusterNode {
                 "recovered this node's lost votes from the other voters"
             );
             if is_voter && self.controller.is_adopted.load(Relaxed) {
-                // Skip ahead in terms, so that the lost nodes' logs cannot win against new writes if those nodes
-                // return.
+                // Skip ahead in terms, so that the lost nodes' logs cannot win against new writes if they return.
                 greatest = Promise { term: greatest.term.saturating_add(UNHEARD_TERMS), node: self.number.0 };
             }
         } else if self.controller.accepts_losses()

@@ -24,7 +24,6 @@ pub(in crate::cluster) fn start(node: &Arc<ClusterNode>) {
     runtime::spawn(follow_forever(Arc::downgrade(node)));
 }
 
-/// Returns a copy of the metadata as soon as it is newer than `epoch`, or `None` after `LONG_POLL`.
 async fn copy_if_newer(node: Arc<ClusterNode>, _: NodeId, epoch: u64) -> Result<Option<Map>, ServiceError> {
     let metadata = node.metadata().filter(|_| Level::INTEGRITY.is_in_force() && !node.is_removed());
     let metadata = metadata.ok_or(ServiceError::NoCopies)?;

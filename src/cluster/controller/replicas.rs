@@ -116,7 +116,6 @@ async fn close(node: Arc<ClusterNode>, shard: Arc<Shard>) {
     }
 }
 
-/// A replica that this node should open.
 struct Wanted {
     id: ShardId,
     /// The shard's initial keyspace rules and slots.
@@ -137,9 +136,8 @@ impl Wanted {
         node.factory.open_replica(node.number, self.id, self.first.clone(), self.count, node.raft_options()).await
     }
 
-    /// Returns whether the shard has had a leader, according to the *current* metadata. A node that lost its metadata
-    /// replays it entry by entry. With such a stale copy it would mistake an old shard for a new one and vote, or query
-    /// former replicas.
+    /// Whether the shard has had a leader, according to the *current* metadata. A node that is replaying lost metadata
+    /// would otherwise mistake an old shard for a new one and vote, or query former replicas.
     async fn is_founded(&mut self, node: &ClusterNode) -> Result<bool, ReplicaError> {
         let deadline = clock::instant() + ELECTION_WAIT;
         let state = loop {

@@ -20,7 +20,6 @@ pub(in crate::cluster) struct ControllerState {
     pub(super) changing: Mutex<BTreeSet<ShardId>>,
     /// The moves that this node completed as leader. Each is kept until the metadata records its end.
     pub(super) finished: Mutex<Finished>,
-    /// Whether a task is recording founded shards in the metadata.
     pub(super) is_recording_founded: AtomicBool,
     /// Whether this node has taken over the identity of a lost node.
     pub(super) is_adopted: AtomicBool,
@@ -35,12 +34,10 @@ impl ControllerState {
         self.is_adopted.store(is_adopted, Ordering::Relaxed);
     }
 
-    /// Returns whether an operator has recently accepted data loss.
     pub(in crate::cluster) fn accepts_losses(&self) -> bool {
         self.losses_accepted_until.lock().is_some_and(|until| clock::instant() < until)
     }
 
-    /// Returns the moves that this node has completed as leader and that the metadata still lists.
     pub(in crate::cluster) fn finished_moves(&self) -> Finished {
         self.finished.lock().clone()
     }

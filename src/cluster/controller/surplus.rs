@@ -1,8 +1,7 @@
 //! Deletes the replicas that are no longer assigned to this node.
 //!
-//! The local metadata may be stale, and a replica that moved away may have moved back. So the node deletes a replica
-//! only after the shard's leader confirms that it is not needed. A retired shard needs no confirmation, because it
-//! never comes back.
+//! The local metadata may be stale, and a replica that moved away may have moved back. So the shard's leader must first
+//! confirm that the replica is not needed, unless the shard is retired and so never comes back.
 
 use std::io;
 use std::sync::Arc;

@@ -27,10 +27,8 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The timeout for a node to determine the `Standing` of one shard.
 const SHARD_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The responses collected in one round.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Census {
-    /// The core counts of the nodes that responded.
     pub(in crate::cluster) cores: VecMap<NodeId, usize>,
     /// The retired shards to which no other shard has an open hand-over.
     pub(super) droppable: BTreeSet<ShardId>,
@@ -69,8 +67,7 @@ impl Census {
         Self { cores: answers.into_iter().flatten().collect(), ..Self::default() }
     }
 
-    /// Returns the nodes that determine the number of shards. A lost node counts until it is removed, so a failure
-    /// migrates no slots.
+    /// The nodes that determine the number of shards. A lost node counts until removed, so a failure migrates no slots.
     pub(super) fn capacities<'s>(&self, state: &'s ClusterState) -> Vec<Capacity<'s>> {
         let counted = state.nodes.iter().filter(|(id, _)| !state.is_leaving(**id) && !state.details(**id).is_cordoned);
         counted.map(|(id, record)| Capacity { machine: record.machine(), cores: self.cores.get(id).copied() }).collect()
@@ -100,8 +97,7 @@ async fn retire_emptied(node: &ClusterNode, state: &ClusterState) -> BTreeSet<Sh
     unawaited(state, emptied, &afterwards)
 }
 
-/// Returns the `retired` shards to which no other shard has an open hand-over. A shard that did not respond may have
-/// one to any of them.
+/// Returns the `retired` shards to which no shard has an open hand-over. A silent shard may have one to any of them.
 fn unawaited(state: &ClusterState, mut retired: BTreeSet<ShardId>, standings: &Standings) -> BTreeSet<ShardId> {
     let others: Vec<ShardId> = state.shards_in_use().filter(|id| !retired.contains(id)).collect();
     retired.retain(|id| others.iter().all(|other| standings.get(other).is_some_and(|it| !it.waits_for.contains(id))));
@@ -150,7 +146,6 @@ async fn standing(node: &ClusterNode, shard: Arc<Shard>, is_to_retire: bool) -> 
     })
 }
 
-/// Registers the bus services that the coordinator's census calls.
 pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
     node.bus.serve(services::CORES, node.handler(|node, _, ()| async move { Ok(cores(&node)) }));
     let retire = |node: Arc<ClusterNode>, _, retiring| async move { Ok(standings(&node, &retiring).await) };

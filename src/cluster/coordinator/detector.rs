@@ -136,8 +136,7 @@ impl NodeHistory {
     }
 }
 
-/// Returns whether most reporting nodes cannot reach a node. Otherwise a silent node is just busy, or cut off only from
-/// the coordinator.
+/// Whether most reporting nodes cannot reach a node. If not, a silent node is busy, or cut off from the coordinator.
 fn is_unreachable_for_most(survey: &Survey, node: NodeId) -> bool {
     let reports = &survey.reports.nodes;
     reports.values().filter(|report| report.away.contains(&node)).count() * 2 > reports.len()

@@ -13,7 +13,6 @@ use crate::level::Level;
 use crate::limits::SHARDS_MAX;
 use crate::raft::MembershipError;
 
-/// Why a cluster could not be created or a node could not join.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
     /// This node is not empty, or is not allowed to replace a wiped node.
@@ -79,7 +78,6 @@ pub enum JoinError {
     Io(#[from] io::Error),
 }
 
-/// Why an operator's order was rejected or has an unknown outcome.
 #[derive(Debug, thiserror::Error)]
 pub enum OrderError {
     #[error("the last node of a cluster cannot be removed")]
@@ -138,7 +136,6 @@ pub enum OrderError {
     Io(#[from] io::Error),
 }
 
-/// Why a load report or a balancing request failed.
 #[derive(Debug, thiserror::Error)]
 pub enum BalanceError {
     #[error("the coordinator has changed; try again")]

@@ -41,25 +41,21 @@ const RETRY: Duration = Duration::from_millis(100);
 /// The default number of shards if some node's build cannot migrate slots.
 const SHARDS_BEFORE_SLOTS: usize = 8;
 
-/// A request to join a cluster.
 #[derive(Clone, Debug, Encode, Decode)]
 struct Invitation {
     cluster: u128,
-    /// The invited node's name.
     name: String,
 }
 
-/// The specification of a new cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
     pub nodes: Vec<NodeRecord>,
-    /// The number of shards, or `None` to choose it automatically.
+    /// `None` chooses the number automatically.
     pub shards: Option<usize>,
     /// The number of replicas per shard.
     pub replicas: usize,
 }
 
-/// Registers the bus services through which other nodes identify this node and invite it.
 pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
     let identify = |node: Arc<ClusterNode>, _, ()| async move {
         let is_willing = node.state().is_none() && node.replaces_wiped_nodes();
@@ -162,9 +158,7 @@ impl ClusterNode {
     }
 
     /// Creates a cluster of the nodes in `plan`, which must include this one. Returns once every shard has a leader.
-    ///
-    /// # Errors
-    /// Fails if the plan is invalid or a step fails. A retry resumes the creation.
+    /// After an error, a retry resumes the creation.
     pub async fn create(&self, plan: Plan) -> Result<Arc<ClusterState>, JoinError> {
         if !plan.nodes.iter().any(|record| record.name == self.name) {
             return Err(JoinError::NotListed(self.name.clone()));
@@ -250,8 +244,7 @@ impl ClusterNode {
         Ok(common)
     }
 
-    /// Returns the ideal number of shards for a layout's nodes, or `None` if one of them runs a build that cannot
-    /// reshard.
+    /// The ideal number of shards for a layout's nodes, or `None` if one of them runs a build that cannot reshard.
     async fn ideal_for(&self, mut layout: ClusterState, deadline: Instant) -> Result<Option<usize>, JoinError> {
         layout.set_shard_count(ShardCount::Automatic);
         loop {

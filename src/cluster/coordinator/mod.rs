@@ -117,8 +117,7 @@ async fn commit(metadata: &Metadata, before: &ClusterState, next: &ClusterState)
     Ok(())
 }
 
-/// Replaces each suspect node at whose address an empty node now responds, which means that the suspect's disk was
-/// wiped.
+/// Replaces each suspect node whose disk was wiped, that is, at whose address an empty node now responds.
 async fn replace_wiped(node: Arc<ClusterNode>, state: ClusterState) {
     if state.is_paused {
         return;

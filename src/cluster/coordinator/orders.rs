@@ -27,7 +27,6 @@ const RETRY: Duration = Duration::from_millis(100);
 /// The minimum length of a name prefix that identifies a node.
 const NAME_DIGITS_MIN: usize = 4;
 
-/// An operator's request. A member is identified by its client address or by a prefix of its name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Order {
     /// Adds nodes, and moves their share of the replicas to them.
@@ -46,9 +45,7 @@ pub enum Order {
     Drain(String),
     /// Changes the rule for the number of shards.
     Reshard(ShardCount),
-    /// Cancels the job with this number.
     Cancel(u64),
-    /// Stops new moves from starting.
     Pause,
     Resume,
 }
@@ -256,10 +253,8 @@ fn cancel(state: &mut ClusterState, number: u64) -> Result<(), OrderError> {
 }
 
 impl ClusterNode {
-    /// Commits an order to the metadata, and returns its job numbers.
-    ///
-    /// # Errors
-    /// Fails if the order is rejected. After [`OrderError::OutcomeUnknown`] it may still have been committed.
+    /// Commits an order to the metadata, and returns its job numbers. After [`OrderError::OutcomeUnknown`] the order
+    /// may still have been committed.
     pub async fn order(&self, order: &Order) -> Result<Vec<u64>, OrderError> {
         let deadline = Instant::now() + TIMEOUT;
         if let Order::Add(records) = order
@@ -328,8 +323,7 @@ impl ClusterNode {
         let moved = records.iter().filter_map(|record| {
             let (node, differs) = match &state {
                 Some(state) => state.node_by_name(&record.name).map(|(node, known)| (node, known != record))?,
-                // Without metadata, accept any known node: a restored node opens its metadata only after it has reached
-                // the others.
+                // Without metadata, accept any known node: a restored node must reach the others to open its own.
                 None => node_number(&record.name).filter(|node| self.bus.address(*node).is_some()).zip(Some(true))?,
             };
             let has_moved = node != self.number && !dialled.contains_key(&node) && differs;

@@ -16,8 +16,7 @@ use crate::limits::NODE_MOVES_MAX;
 use crate::ordered::VecMap;
 use crate::types::{NodeId, SLOT_COUNT, ShardId, human};
 
-/// The estimated time that a move takes in addition to its copy: a few rounds of the coordinator and of the shard's
-/// leader.
+/// The estimated time of a move besides its copy: a few rounds of the coordinator and of the shard's leader.
 const MOVE_SECONDS: f64 = 1.5;
 
 pub(super) fn describe_move(state: &ClusterState, planned: &Move) -> String {
@@ -85,7 +84,6 @@ fn bytes_left(survey: &Survey, planned: &Move) -> u64 {
     copy.map_or(survey.reports.bytes(planned.shard), |copy| copy.total_bytes.saturating_sub(copy.sent_bytes))
 }
 
-/// The work that remains for a set of moves.
 struct Work {
     moves: u64,
     bytes: u64,
@@ -112,7 +110,6 @@ impl Work {
     }
 }
 
-/// A job with its remaining work.
 pub(super) struct JobProgress {
     number: u64,
     pub(super) job: Job,
@@ -125,14 +122,12 @@ pub(super) struct JobProgress {
     subject: String,
     /// Why the job is making no progress.
     obstacle: Option<String>,
-    /// A description of the chosen number of shards. Set only on the latest job that added or removed a node, once it
-    /// is done.
+    /// Describes the chosen number of shards. Set only on the latest job that added or removed a node, once done.
     choice: Option<String>,
 }
 
 impl JobProgress {
-    /// Returns all jobs, oldest first. `plan` holds the moves that have not started, and `delays` describes the delayed
-    /// migrations.
+    /// Oldest first. `plan` holds the moves that have not started, and `delays` describes the delayed migrations.
     pub(super) fn all(state: &ClusterState, survey: &Survey, plan: &[Move], delays: &[String]) -> Vec<Self> {
         let mut moves = VecMap::<u64, Vec<Move>>::new();
         for planned in state.moves.values().filter(|record| !record.is_aborted).map(|it| &it.planned).chain(plan) {
@@ -274,8 +269,7 @@ fn obstacle(state: &ClusterState, survey: &Survey, job: &Job, moves: &[Move], la
     if state.is_paused && !moves.is_empty() {
         return Some("waiting for 'kvorum cluster resume'".to_owned());
     }
-    // Count responding voters instead of looking for a leader, because a shard also has none during a leadership
-    // transfer.
+    // Count responding voters instead of looking for a leader: a shard also has none during a leadership transfer.
     let lacks_majority = |planned: &&Move| {
         let voters = &state.shards[&planned.shard].replicas;
         voters.iter().filter(|node| survey.reports.has(**node)).count() * 2 <= voters.len()

@@ -89,7 +89,6 @@ fn reset_ring_to_owners(state: &mut ClusterState) {
     state.sharding.going.retain(|id| state.ring.weight(*id).is_none());
 }
 
-/// Returns the number of shards that the cluster should have.
 pub(super) fn wanted(state: &ClusterState, census: &Census) -> usize {
     match state.sharding.count {
         ShardCount::AsCreated => state.staying_shards(),

@@ -11,8 +11,7 @@ use crate::stats::crossing::Requests;
 
 /// Memory up to this multiple of the data size is attributed to the data.
 const DATA_FACTOR: f64 = 1.2;
-/// A looser multiple, which allows for indexes and similar overhead. No split can relieve a node whose memory use
-/// exceeds it.
+/// A looser multiple, which allows for indexes and similar overhead. No split can relieve a node that exceeds it.
 const LASTING_DATA_FACTOR: f64 = 20.0;
 
 /// Returns the fraction of its memory or disk that a node uses, whichever is larger. Space used by other programs is
@@ -88,8 +87,7 @@ pub(super) fn adopt(state: &mut ClusterState) {
     }
 }
 
-/// Returns whether an `add-node` job is waiting for the chosen number of shards. It keeps waiting even if there is no
-/// space for them.
+/// Whether an `add-node` job is waiting for the chosen number of shards, even if there is no space for them.
 pub(super) fn is_awaited(state: &ClusterState) -> bool {
     let runs = |is_kind: fn(JobKind) -> bool| state.running_jobs().any(|(_, job)| is_kind(job.kind));
     state.sharding.count.choice().is_some_and(|choice| choice.shards > state.staying_shards())

@@ -57,8 +57,7 @@ impl Survey {
         silent.len() * 2 > answering.len()
     }
 
-    /// Returns a node that rejects writes for lack of space while the `added` node holds less than a quarter as much
-    /// data.
+    /// Returns a node that is too full for writes while the `added` node holds less than a quarter as much data.
     pub(super) fn unrelieved_by(&self, state: &ClusterState, added: NodeId) -> Option<NodeId> {
         let bytes_of = |node| state.held_by(node).map(|shard| self.reports.bytes(shard)).sum::<u64>();
         let mut nodes = self.reports.nodes.iter().filter(|(node, _)| !state.is_leaving(**node));

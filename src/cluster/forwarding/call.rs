@@ -30,8 +30,7 @@ pub(super) async fn call(
                 "the leader in time: too many requests are waiting for the connection".to_owned(),
             ));
         }
-        // No timeout: a command may take any time while the leader is alive, and the bus fails the call if the leader
-        // goes silent.
+        // No timeout: a command may take any time, and the bus fails the call if the leader goes silent.
         bus.start_call(&peer, Class::Forward, service, target.id().0, payload.into(), Urgency::Now)?.await
     };
     let Some(shard) = target.local() else { return asked.await };

@@ -108,7 +108,6 @@ pub async fn reroute(
 /// Executes a batch on an eligible replica of one shard and returns its replies. If the mailbox says that the batch [is
 /// lost](Mailbox::is_lost), the caller has already submitted it and holds its lane.
 ///
-/// # Errors
 /// Returns `Moved`, with nothing executed, if the shard does not own all slots of the batch. Also if the shard has no
 /// leader, and the metadata shows it as deleted or assigns one of the slots elsewhere.
 pub async fn execute_at(
@@ -124,8 +123,7 @@ pub async fn execute_at(
     let mut delivery =
         Delivery { node, target, batch, mailbox, options, has_texts: false, was_lost: false, is_cancelled: false };
     let mut executed = mailbox.take_lost().map_or(Executed::NotLeader(None), Executed::Lost);
-    // Try the local replica only once: a follower may keep refusing for a long time if it lags or is waiting to be
-    // rebuilt.
+    // Try the local replica only once: a follower may keep refusing if it lags or is waiting to be rebuilt.
     if let Some(shard) =
         target.local().filter(|_| delivery.batch.is_read_only() && target.may_read_here(options.policy))
     {
@@ -182,7 +180,6 @@ pub async fn execute_at(
     }
 }
 
-/// The state of a batch across its attempts on one shard.
 struct Delivery<'a> {
     node: &'a ClusterNode,
     target: &'a Target,

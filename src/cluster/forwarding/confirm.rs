@@ -1,5 +1,4 @@
-//! Applies a read policy to requests whose messages carry no policy, and which a leader would otherwise serve under its
-//! lease.
+//! Applies a read policy to requests whose messages carry none, and which a leader would serve under its lease.
 
 use super::call::call;
 use super::wire::{Answered, read_logged_answer, request};
@@ -12,10 +11,7 @@ use crate::types::{NodeId, ReadPolicy};
 
 /// Under `ReadIndex`, makes a replica pass a read barrier, so that its next response reflects all writes acknowledged
 /// before this call. A no-op under other policies. A remote replica is sent an empty batch of reads, which every
-/// release understands.
-///
-/// # Errors
-/// Fails if the replica is not the leader. The error holds the leader, if known.
+/// release understands. If the replica is not the leader, the error holds the leader, if known.
 pub(crate) async fn confirm(
     node: Option<&ClusterNode>,
     target: &Target,

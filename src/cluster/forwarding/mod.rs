@@ -30,7 +30,6 @@ pub use state::ForwardingState;
 use super::node::ClusterNode;
 use crate::runtime::spawn_on;
 
-/// Registers the forwarding services, and starts the stall detector.
 pub(super) fn serve(node: &Arc<ClusterNode>) {
     server::serve(node);
     recovery::serve(node);

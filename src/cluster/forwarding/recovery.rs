@@ -78,8 +78,7 @@ pub async fn kept_replies(node: &ClusterNode, target: &Target, attempt: Attempt,
     replies
 }
 
-/// Fences an attempt and returns its outcome. Returns `None` if no leader responded in time, so the attempt may still
-/// be logged.
+/// Fences an attempt and returns its outcome. `None` if no leader responded in time, so it may still be logged.
 async fn resolve(node: &ClusterNode, target: &Target, attempt: Attempt, mut until: Instant) -> Option<Fate> {
     let ask = |replica| async move {
         let resolution = match replica {

@@ -88,10 +88,8 @@ impl Drop for Claimant<'_> {
     }
 }
 
-/// Sends a probe to the presumed leader of a shard. A lost response counts as [`Probed::NotLeader`].
-///
-/// # Errors
-/// Returns the error text for the client if the probe is too large for the bus.
+/// Sends a probe to the presumed leader of a shard. A lost response counts as [`Probed::NotLeader`]. If the probe is
+/// too large for the bus, returns the error text for the client.
 pub(crate) async fn ask(
     node: &ClusterNode,
     (target, leader): (&Target, NodeId),

@@ -43,7 +43,6 @@ use crate::types::{LogIndex, NodeId, ShardId};
 /// How long a remote client waits here before its node must repeat the request.
 pub const REMOTE_WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// The leader's response.
 pub(crate) enum Answer {
     Over(Blocked),
     Failed(String),
@@ -70,7 +69,6 @@ const CANCEL_RETRY: Duration = Duration::from_millis(100);
 /// How long the response may take after the wait has ended.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Registers the bus services that start and cancel remote waits.
 pub(super) fn serve(node: &Arc<ClusterNode>) {
     let remote_waits = Arc::<RemoteWaits>::default();
     let waiting_here = Arc::clone(&remote_waits);
@@ -107,7 +105,6 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
 }
 
 impl RemoteWaits {
-    /// Cancels the wait whose ticket is in `payload`.
     fn call_off(&self, payload: &[u8]) {
         if let Some(ticket) = payload.first_chunk::<16>()
             && let Some(call_off) = self.0.lock().get(&u128::from_le_bytes(*ticket))
@@ -174,8 +171,7 @@ async fn wait_here(
         Err(_) => return Ok(not_leader(shard.leader(), &[])),
     };
     let left = (left_ms > 0).then(|| Duration::from_millis(left_ms));
-    // Return a resolved `$` to the client's node at once. Otherwise a new leader would resolve it again and skip
-    // entries.
+    // Return a resolved `$` to the client's node at once, or a new leader would resolve it again and skip entries.
     let has_last_id = || batch.single().is_some_and(|step| step.args.iter().any(|arg| arg == b"$"));
     let is_unresolved = place == 0 && batch.is_read_only() && Level::FAILOVER.is_in_force() && has_last_id();
     // A client that could not be registered also gets just one check of its keys, without waiting.
@@ -186,8 +182,7 @@ async fn wait_here(
     let outcome = tokio::select! {
         outcome = shard.execute_blocking(&mut batch, options, Some(deadline), &mut order, &call_off, max_bytes) => outcome,
         () = async {
-            // Cancel when the connection ends: the client's node would not receive the reply, and may resend the
-            // request at once.
+            // Cancel when the connection ends: the client's node would miss the reply, and may resend at once.
             let _ = has_ended.subscribe().wait_for(|has_ended| *has_ended).await;
             call_off.call_off();
             std::future::pending().await

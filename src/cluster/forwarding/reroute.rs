@@ -23,8 +23,7 @@ use crate::shard::{CommandBatch, Moved, Needs, Replies, Request, Step};
 use crate::types::slot::slot_of;
 use crate::types::{ShardId, Slot, SlotSet};
 
-/// The number of rounds without backoff: one for the migration's target, and one for a shard to which that target
-/// passed the slot.
+/// The rounds without backoff: one for the migration's target, and one for a shard to which it passed the slot.
 const ROUNDS_WITHOUT_PAUSE: u32 = 2;
 /// Once in this many rounds, the hints are discarded and routing follows the metadata.
 const ROUNDS_BY_HINTS: u32 = 8;
@@ -40,7 +39,6 @@ pub struct Hints {
 }
 
 impl Hints {
-    /// Records the hints in a shard's response.
     pub fn learn(&mut self, moved: &Moved) {
         if moved.slots.is_empty() {
             self.sent_to.retain(|_, shard| *shard != moved.shard);
@@ -53,8 +51,7 @@ impl Hints {
         }
     }
 
-    /// Returns the shard to try next for a slot. Ignores a hint whose shard is deleted or not in the local metadata
-    /// yet.
+    /// The shard to try next for a slot. Ignores a hint whose shard is deleted or not in the local metadata yet.
     pub fn shard_of(&self, state: &ClusterState, slot: Slot) -> Option<ShardId> {
         let hint = self.sent_to.get(&slot).copied().filter(|shard| state.shards.contains_key(shard));
         hint.or_else(|| state.owners.of(slot))
@@ -246,7 +243,6 @@ impl Rerouting {
         shares
     }
 
-    /// Records the replies to a share.
     pub(in crate::cluster) fn answer(&mut self, share: &Share, replies: Replies) {
         let (bytes, mut start) = (replies.bytes.into_vec(), 0);
         for ((index, keys), end) in share.origins.iter().zip(replies.ends) {

@@ -1,5 +1,4 @@
-//! Detects that this process was suspended, for example by a signal or a paused virtual machine. Clients may have timed
-//! out meanwhile.
+//! Detects that this process was suspended, as by a signal or a paused virtual machine. Clients may have timed out.
 
 use std::sync::Weak;
 use std::time::Duration;

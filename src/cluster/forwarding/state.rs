@@ -26,12 +26,10 @@ pub struct ForwardingState {
 }
 
 impl ForwardingState {
-    /// Sets the size limit for the replies to one forwarded batch.
     pub fn set_replies_max_bytes(&self, bytes: usize) {
         self.replies_max_bytes.store(bytes, Relaxed);
     }
 
-    /// Returns the number of batches sent to other nodes.
     pub fn forwarded_batches(&self) -> u64 {
         self.forwarded.load(Relaxed)
     }
@@ -51,7 +49,6 @@ impl ForwardingState {
         self.requests[usize::from(is_redirected)].sum()
     }
 
-    /// Returns whether this process has just been suspended.
     #[inline]
     pub(crate) fn has_stalled(&self, now_us: i64) -> bool {
         (1..now_us).contains(&self.tick_due_us.load(Relaxed))

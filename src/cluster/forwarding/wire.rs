@@ -61,7 +61,6 @@ const MOVED: u8 = 5;
 const LOGGED: u8 = 6;
 pub(super) const OUTDATED: u8 = 7;
 pub(super) const LOST: u8 = 8;
-/// The offset of the flags in a request.
 const FLAGS_AT: usize = 2;
 const FLAG_TOUCH: u8 = 1;
 const FLAG_COUNT: u8 = 2;
@@ -70,7 +69,6 @@ const FLAG_LOGS: u8 = 8;
 const FLAG_ATTEMPT: u8 = 16;
 const FLAG_SCOPE: u8 = 32;
 const FLAG_TEXTS: u8 = 64;
-/// The offset of the script sources in a request.
 const TEXTS_AT: usize = 4;
 const FLAG_TRACKER: u8 = 128;
 
@@ -100,7 +98,6 @@ pub(super) fn request(batch: &CommandBatch, options: ExecuteOptions) -> Vec<u8> 
     out
 }
 
-/// Like `request`, but includes the sources of the batch's scripts.
 pub(super) fn request_with_texts(batch: &CommandBatch, options: ExecuteOptions) -> Vec<u8> {
     let mut out = request(batch, options);
     let commands = out.split_off(TEXTS_AT);
@@ -144,12 +141,10 @@ pub(super) fn read_request(bytes: &[u8]) -> Result<(CommandBatch, ExecuteOptions
     Ok((batch, ExecuteOptions { protocol, touch, policy, count }))
 }
 
-/// Returns whether a request carries script sources. The request must have passed [`read_request`].
 pub(super) fn has_texts(request: &[u8]) -> bool {
     request[FLAGS_AT] & FLAG_TEXTS != 0
 }
 
-/// Returns whether the sender understands a response that reports the execution time.
 pub(super) fn wants_work(request: &[u8]) -> bool {
     request[FLAGS_AT] & FLAG_WORK != 0
 }
@@ -159,12 +154,10 @@ pub(super) fn wants_logs(request: &[u8]) -> bool {
     request[FLAGS_AT] & FLAG_LOGS != 0
 }
 
-/// Returns the response that asks the sender to resend the batch with its script sources.
 pub(super) fn answer_lacks_text() -> Body {
     vec![VERSION, LACKS_TEXT].into()
 }
 
-/// Returns the response to an attempt that was not admitted.
 pub(super) fn answer_outdated(position: Position) -> Body {
     [&[VERSION], &outdated(position)[..]].concat().into()
 }
@@ -268,7 +261,6 @@ fn take_bytes(pieces: &mut VecDeque<Bytes>, mut count: usize, mut take: impl FnM
     }
 }
 
-/// A decoded response.
 pub(super) enum Answered {
     /// The replies, and their execution time if it was long.
     Done(Replies, Duration),

@@ -33,7 +33,6 @@ struct Notices {
     has_new_node: Notify,
 }
 
-/// Registers the handler for the message, and starts the task that sends it while this node is full.
 pub(in crate::cluster) fn start(node: &Arc<ClusterNode>) {
     let notices = Arc::new(Notices::default());
     let heard = Arc::clone(&notices);

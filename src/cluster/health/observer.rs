@@ -22,7 +22,6 @@ use crate::runtime::join_all;
 use crate::shard::outcomes::Position;
 use crate::types::{LogIndex, NodeId, ShardId};
 
-/// The interval for polling the nodes and checking the leaders.
 const ROUND: Duration = Duration::from_secs(1);
 /// How long a node must be silent before it is logged as unreachable.
 const AWAY: Duration = Duration::from_millis(1500);
@@ -69,8 +68,7 @@ fn led_by(node: &ClusterNode, with_indexes: bool) -> Vec<u8> {
     led
 }
 
-/// Decodes the output of [`led_by`] into each shard's ID, its log position, and whether its leader is over its memory
-/// limit.
+/// Decodes [`led_by`] into each shard's ID, its log position, and whether its leader is over its memory limit.
 fn read_led(bytes: &[u8], with_indexes: bool) -> impl Iterator<Item = (ShardId, Position, bool)> {
     let (is_over, entries) = bytes.split_first().map_or((false, bytes), |(flag, entries)| (*flag != 0, entries));
     entries.chunks_exact(size_of::<u32>() + size_of::<u64>() * (1 + usize::from(with_indexes))).filter_map(

@@ -30,7 +30,6 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 const LOW_DISK_BYTES: u64 = 16 << 20;
 const LOW_DISK_DIVISOR: u64 = 64;
 
-/// A probe or its response.
 #[derive(Encode, Decode)]
 struct Probe {
     /// The sender's client port.
@@ -56,7 +55,6 @@ impl Probe {
     }
 }
 
-/// Registers the probe handler, and starts the task that sends probes.
 pub(in crate::cluster) fn start(node: &Arc<ClusterNode>) {
     let handler = node.frame_handler(|node, incoming| async move {
         let probe: Probe = codec::decode(&incoming.payload).map_err(|error| error.to_string())?;
@@ -105,8 +103,7 @@ async fn probe(node: Arc<ClusterNode>, peer: NodeId) {
     let answer = node.bus.call(&peer.into(), Class::Raft, services::PROBE, 0, payload, TIMEOUT).await;
     // An error response counts as success: a starting node accepts connections before it has registered its services.
     let has_succeeded = matches!(answer, Ok(_) | Err(BusError::Unserved(_) | BusError::Refused(_)));
-    // Also require a working connection for log entries. Heartbeats alone would keep a leader in place that cannot
-    // replicate.
+    // Also require a connection for entries: heartbeats alone would keep a leader that cannot replicate.
     let has_succeeded = has_succeeded && !node.bus.is_losing_requests(peer, Class::Append);
     node.reachability.lock().note_probe(peer, has_succeeded, clock::instant());
     if let Some(answer) = answer.ok().and_then(|bytes| codec::decode::<Probe>(&bytes).ok()) {

@@ -14,13 +14,10 @@ use super::records::Map;
 use crate::storage::{EngineKind, KeyspaceRule, KeyspaceRules};
 use crate::types::Db;
 
-/// The name prefix of the first list's entries.
 const FIRST: &str = "keyspace/";
 const DEFAULT: &str = "default";
-/// The name of the list that shards should apply.
 const WANTED: &str = "keyspaces";
 
-/// Returns the metadata entries that store the first list.
 pub fn first_values(rules: &KeyspaceRules) -> Vec<(String, Vec<u8>)> {
     let value = |name: &str, engine: EngineKind| (format!("{FIRST}{name}"), engine.name().as_bytes().to_vec());
     let named = rules.rules().iter().map(|rule| {
@@ -30,7 +27,6 @@ pub fn first_values(rules: &KeyspaceRules) -> Vec<(String, Vec<u8>)> {
     std::iter::once(value(DEFAULT, rules.default_engine())).chain(named).collect()
 }
 
-/// Returns the metadata entry that stores the list that shards should apply.
 pub fn wanted_value(rules: &KeyspaceRules) -> (String, Vec<u8>) {
     let mut list = Vec::new();
     rules.encode(&mut list);

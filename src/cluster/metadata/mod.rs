@@ -40,7 +40,7 @@ use crate::types::{LogIndex, NodeId, ShardId};
 
 const SINGLE_VERSION: u8 = 1;
 const TRANSACTION_VERSION: u8 = 2;
-/// The raft group of the metadata; shards are numbered from 1.
+/// Shards are numbered from 1.
 pub const METADATA_GROUP: ShardId = ShardId(0);
 /// The name under which the map stores its own epoch.
 const EPOCH: &str = "epoch";
@@ -83,7 +83,6 @@ pub struct Transaction {
 }
 
 impl Transaction {
-    /// Creates a transaction that applies only at `epoch`, or at any epoch if that is `None`.
     pub fn new(epoch: Option<u64>, changes: Vec<(String, Option<Vec<u8>>)>) -> Self {
         Self { epoch, changes, ticket: 0 }
     }
@@ -95,7 +94,6 @@ pub struct Metadata {
     group: Group,
 }
 
-/// The state shared between the state machine and the `Metadata` handle.
 struct Inner {
     map: RwLock<Map>,
     /// The names changed by recent transactions, keyed by the epoch before each. Accessed only under the map's lock.
@@ -146,7 +144,6 @@ impl Inner {
         true
     }
 
-    /// Decodes the map and sends the new state to the watchers.
     fn publish(&self) -> io::Result<()> {
         let state = {
             let map = self.map.read();
@@ -158,8 +155,7 @@ impl Inner {
 }
 
 impl Metadata {
-    /// Opens a standalone server's group in `dir`, and waits until it is ready. See [`open_group`](Self::open_group)
-    /// for `seed`.
+    /// Opens a standalone server's group and waits until it is ready. For `seed`, see [`Self::open_group`].
     pub async fn open(dir: PathBuf, node: NodeId, log: Arc<SharedLog>, seed: u64) -> Result<Self, MetadataError> {
         let metadata =
             Self::open_group(GroupOptions { id: METADATA_GROUP, node, dir, log, cluster: None }, seed).await?;
@@ -180,7 +176,6 @@ impl Metadata {
         &self.group
     }
 
-    /// Subscribes to the cluster state.
     pub fn watch(&self) -> watch::Receiver<Arc<ClusterState>> {
         self.inner.state.subscribe()
     }
@@ -199,8 +194,7 @@ impl Metadata {
         self.inner.state.borrow().epoch
     }
 
-    /// Calls `make` with the rest of the name and the value of each entry whose name starts with `prefix`, and collects
-    /// the results.
+    /// Maps each entry whose name starts with `prefix`. `make` receives the rest of the name, and the value.
     pub fn map_prefixed<T>(&self, prefix: &str, make: impl Fn(&str, &[u8]) -> T) -> Vec<T> {
         let map = self.inner.map.read();
         map.range(prefix.to_owned()..)
@@ -221,8 +215,7 @@ impl Metadata {
         self.inner.map.read().clone()
     }
 
-    /// Replaces the map with a member's newer copy, and stops applying the log until the process exits. Only for a
-    /// removed node.
+    /// For a removed node: replaces the map with a member's newer copy, and stops applying the log until exit.
     pub(super) fn adopt(&self, copy: Map) -> io::Result<()> {
         let mut map = self.inner.map.write();
         if Inner::epoch(&copy) > Inner::epoch(&map) {
@@ -235,18 +228,13 @@ impl Metadata {
         Ok(())
     }
 
-    /// Sets a value on all nodes.
-    ///
-    /// # Errors
-    /// Fails if this node does not lead the group, or the outcome is unknown.
+    /// Sets a value on all nodes, at any epoch. Fails like [`Self::transact`].
     pub async fn set(&self, name: &str, value: &[u8]) -> Result<(), MetadataError> {
         self.transact(Transaction::new(None, vec![(name.to_owned(), Some(value.to_vec()))])).await
     }
 
-    /// Commits a transaction, and returns once this node has applied it.
-    ///
-    /// # Errors
-    /// Fails if this node does not lead the group, the epoch does not match, or the outcome is unknown.
+    /// Commits a transaction, and returns once this node has applied it. Fails if this node does not lead the group,
+    /// the epoch does not match, or the outcome is unknown.
     pub async fn transact(&self, mut transaction: Transaction) -> Result<(), MetadataError> {
         transaction.ticket = self.inner.tickets.fetch_add(1, Relaxed);
         let ticket = transaction.ticket;
@@ -271,8 +259,7 @@ impl Metadata {
         }
     }
 
-    /// Like [`transact`](Self::transact), but with a timeout. Without one, a leader that has lost its quorum would wait
-    /// until it regains it.
+    /// Like [`Self::transact`], which has no timeout and so waits as long as the leader lacks a quorum.
     pub(super) async fn transact_with_timeout(&self, transaction: Transaction) -> Result<(), MetadataError> {
         const TIMEOUT: Duration = Duration::from_secs(2);
         let late = || raft_error(&"no majority of the voters answered in time; the outcome is unknown");
@@ -314,7 +301,6 @@ impl Metadata {
         self.get(SHARDS).is_some_and(|count| count == b"1")
     }
 
-    /// Takes a snapshot, and trims the log that it covers.
     pub async fn snapshot(&self) -> Result<(), MetadataError> {
         self.group.snapshot().await.map(|_index| ()).map_err(|error| raft_error(&error))
     }
@@ -336,7 +322,6 @@ fn damaged() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, "damaged metadata entry")
 }
 
-/// Decodes a payload of either version.
 fn read_payload(payload: &[u8]) -> io::Result<Transaction> {
     match payload {
         [SINGLE_VERSION, low, high, rest @ ..] => {

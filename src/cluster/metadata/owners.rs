@@ -53,7 +53,6 @@ impl Owners {
         self.claim(slot).map(|claim| claim.owner)
     }
 
-    /// Iterates over all slots and their newest claims, in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = (Slot, Claim)> + '_ {
         self.0.iter().zip(0..).map(|(claim, slot)| (Slot(slot), *claim))
     }

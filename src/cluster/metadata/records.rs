@@ -9,7 +9,6 @@ use crate::types::{NodeId, ShardId};
 /// The number of digits of a node's name that are displayed.
 const SHORT_NAME: usize = 8;
 
-/// The contents of the metadata group.
 pub type Map = BTreeMap<String, Vec<u8>>;
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -24,12 +23,10 @@ pub struct NodeRecord {
 }
 
 impl NodeRecord {
-    /// Returns the bus address as `host:port`.
     pub fn bus_address(&self) -> String {
         address(&self.host, self.bus_port)
     }
 
-    /// Returns the client address as `host:port`.
     pub fn client_address(&self) -> String {
         address(&self.host, self.port)
     }
@@ -96,7 +93,6 @@ pub enum ShardCount {
 }
 
 impl ShardCount {
-    /// Returns whether the cluster chooses the number itself.
     pub fn is_automatic(self) -> bool {
         matches!(self, Self::Automatic | Self::OnDemand(_) | Self::Chosen(_))
     }
@@ -158,7 +154,6 @@ impl SplitCause {
     }
 }
 
-/// The state of resharding.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Sharding {
     pub count: ShardCount,
@@ -195,8 +190,7 @@ impl Endpoint {
         self.tls_port == Some(self.port) || [self.tls_port, self.announced_tls_port].contains(&Some(port))
     }
 
-    /// Returns the node's plain or TLS client port, if it has one. `recorded` is the port in its record, which may be
-    /// of either kind.
+    /// The node's plain or TLS client port, if any. `recorded` is the port in its record, which may be of either kind.
     pub fn client_port(&self, recorded: u16, is_tls: bool) -> Option<u16> {
         match (is_tls, self.is_for_tls(recorded)) {
             (true, true) | (false, false) => Some(recorded),
@@ -343,7 +337,6 @@ impl JobKind {
         }
     }
 
-    /// Returns whether the job removes its node from the cluster.
     pub fn is_departure(self) -> bool {
         matches!(self, Self::RemoveNode | Self::Replace(_))
     }

@@ -80,7 +80,6 @@ const REMOVED: &str = "removed/";
 const SETTING: &str = "setting/";
 const SHARD: &str = "shard/";
 
-/// The cluster metadata at one epoch.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterState {
     /// The cluster ID; `None` before the cluster is created.
@@ -91,19 +90,15 @@ pub struct ClusterState {
     pub level: Level,
     /// Whether the cluster has had member ports since its creation, so that firewalls can be expected to allow them.
     pub began_with_member_ports: bool,
-    /// Whether RDB files have covered all of the cluster's keys since its creation, so that no program expects one
-    /// node's keys only.
+    /// Whether RDB files have covered the whole cluster since its creation, so that no program expects one node's keys.
     pub began_with_cluster_scope: bool,
     pub nodes: BTreeMap<NodeId, NodeRecord>,
-    /// What the coordinator has recorded about each node. [`ClusterState::details`] supplies a default for missing
-    /// entries.
+    /// The coordinator's record of each node. [`ClusterState::details`] supplies a default for missing entries.
     pub details: BTreeMap<NodeId, NodeDetails>,
-    /// Nodes that were removed permanently.
     pub removed: BTreeSet<NodeId>,
     /// The number of replicas that each shard should have, if there are enough nodes.
     pub replication_factor: usize,
     pub moves: BTreeMap<ShardId, MoveRecord>,
-    /// The running and recently ended jobs, by number.
     pub jobs: BTreeMap<u64, Job>,
     /// Whether an operator has stopped new moves from starting.
     pub is_paused: bool,
@@ -113,8 +108,7 @@ pub struct ClusterState {
     pub restore: Option<RestoreRecord>,
     pub shards: BTreeMap<ShardId, ShardRecord>,
     pub sharding: Sharding,
-    /// The shards that have had a leader. An empty replica of such a shard has lost its data, and must not bootstrap
-    /// the group again.
+    /// The shards that have had a leader. An empty replica of one has lost its data, and must not bootstrap again.
     pub founded: BTreeSet<ShardId>,
     /// Which shard should own which slot.
     pub ring: Ring,
@@ -124,7 +118,6 @@ pub struct ClusterState {
     pub claims: BTreeMap<ShardId, Claims>,
     /// Which shard owns which slot, derived from the first ring and the claims.
     pub owners: Owners,
-    /// The cluster-wide settings, by name.
     pub settings: BTreeMap<String, String>,
     /// The shards' initial keyspace rules, and the rules that they should apply now.
     pub keyspaces: Option<(Arc<KeyspaceRules>, Arc<KeyspaceRules>)>,
@@ -232,8 +225,7 @@ impl ClusterState {
         self.details.get(&node).unwrap_or(&NOTHING)
     }
 
-    /// Returns the nodes that hold a replica of a shard, including the target of a move. This covers every member of
-    /// the shard's group.
+    /// The nodes that hold a replica of a shard, including a move's target. Covers every member of the shard's group.
     pub fn holders(&self, shard: ShardId) -> Vec<NodeId> {
         let replicas = self.shards.get(&shard).into_iter().flat_map(|record| record.replicas.iter().copied());
         replicas.chain(self.moves.get(&shard).and_then(|record| record.planned.to)).collect()
@@ -250,13 +242,11 @@ impl ClusterState {
         self.shards.keys().copied().filter(|id| !self.sharding.coming.contains(id))
     }
 
-    /// Returns the number of shards that are not being retired.
     pub fn staying_shards(&self) -> usize {
         self.shards.len() - self.sharding.going.len()
     }
 
-    /// Returns whether a shard was deleted permanently. Stale metadata may miss a deletion, but never reports a false
-    /// one.
+    /// Whether a shard was deleted permanently. Stale metadata may miss a deletion, but never reports a false one.
     pub fn is_retired(&self, shard: ShardId) -> bool {
         (1..=self.sharding.last).contains(&shard.0) && !self.shards.contains_key(&shard)
     }
@@ -266,7 +256,6 @@ impl ClusterState {
         self.sharding.last = self.shards.keys().map(|id| id.0).fold(self.sharding.last, u32::max);
     }
 
-    /// Returns the number of the running resharding job, if any.
     pub fn resharding_job(&self) -> Option<u64> {
         self.running_job(None, |kind| kind == JobKind::Reshard)
     }
@@ -276,8 +265,7 @@ impl ClusterState {
         self.resharding_job().is_some()
     }
 
-    /// Returns whether more shards would leave each node with less data. Such a split may briefly take a node over
-    /// `maxmemory`.
+    /// Whether more shards would leave each node with less data. Such a split may briefly exceed `maxmemory`.
     pub fn split_frees_memory(&self) -> bool {
         let staying = self.nodes.keys().filter(|&&node| !self.is_leaving(node) && !self.details(node).is_lost);
         self.level >= Level::GROWTH && self.sharding.going.is_empty() && staying.count() > self.replication_factor
@@ -290,7 +278,6 @@ impl ClusterState {
             && (kind == JobKind::Reshard || (follows_nodes && matches!(kind, JobKind::AddNode | JobKind::RemoveNode)))
     }
 
-    /// Returns the running jobs with their numbers.
     pub fn running_jobs(&self) -> impl Iterator<Item = (u64, &Job)> {
         self.jobs.iter().filter(|(_, job)| job.state == JobState::Running).map(|(number, job)| (*number, job))
     }
@@ -300,7 +287,6 @@ impl ClusterState {
         self.running_jobs().find(|(_, job)| job.node == node && is_kind(job.kind)).map(|(number, _)| number)
     }
 
-    /// Adds a job, and returns its number.
     pub fn begin_job(&mut self, kind: JobKind, node: Option<NodeId>) -> u64 {
         let number = self.jobs.last_key_value().map_or(1, |(last, _)| last + 1);
         let address = node.map(|node| self.address(node)).unwrap_or_default();
@@ -377,7 +363,6 @@ impl ClusterState {
         self.details(node).endpoint.as_ref()?.client_port(self.nodes.get(&node)?.port, is_tls)
     }
 
-    /// Like `client_port`, but returns `host:port`.
     pub fn client_address(&self, node: NodeId, is_tls: bool) -> Option<String> {
         Some(super::records::address(&self.nodes.get(&node)?.host, self.client_port(node, is_tls)?))
     }
@@ -404,7 +389,6 @@ impl ClusterState {
     }
 }
 
-/// Returns the metadata entry that stores the active feature level.
 pub fn level_value(level: Level) -> (String, Vec<u8>) {
     (LEVEL.to_owned(), vec![level.0])
 }
@@ -471,12 +455,10 @@ fn changed_records<K: Key, V: Encode + PartialEq>(
     gone.chain(changed.map(|(key, value)| Ok((key.name(prefix), Some(crate::codec::encode(value)?))))).collect()
 }
 
-/// Returns the metadata name that marks a shard as founded.
 pub fn founded_name(shard: ShardId) -> String {
     shard.name(FOUNDED)
 }
 
-/// Returns the metadata name of a setting.
 pub fn setting_name(setting: &str) -> String {
     format!("{SETTING}{setting}")
 }

@@ -21,8 +21,7 @@ const UNWANTED_SILENCE_MAX: Duration = Duration::from_secs(2);
 /// When each incoming migration was first seen with its current number of parts.
 type Seen = VecMap<(MigrationId, u64), Instant>;
 
-/// Declines incoming migrations whose source has gone silent. A source that is merely slow sees the refusal and starts
-/// over.
+/// Declines incoming migrations whose source has gone silent. A merely slow source sees the refusal and starts over.
 pub(super) async fn decline_forever(leader: &Leader) {
     let mut seen = Seen::new();
     let mut rounds = Rounds::new(leader, "rejection of an incoming migration");
@@ -49,8 +48,7 @@ async fn decline(leader: &Leader, state: &ClusterState, seen: &mut Seen) -> Resu
     Ok(seen.is_empty())
 }
 
-/// Deletes the keys of leftover slots. After each step it pauses for as long as the step took, to leave time for
-/// clients.
+/// Deletes the keys of leftover slots. Pauses after each step for as long as it took, to leave time for clients.
 pub(super) async fn clear_forever(leader: &Leader) {
     let mut rounds = Rounds::new(leader, "cleanup of leftover slots");
     loop {

@@ -27,7 +27,6 @@ use crate::types::{ShardId, SlotSet, human};
 
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A source's report on a delayed migration.
 #[derive(Encode, Decode)]
 struct Delay {
     source: ShardId,
@@ -37,14 +36,12 @@ struct Delay {
 }
 
 impl Leader {
-    /// Records a failed attempt to migrate slots to a target, or to settle a migration.
     pub(super) fn note_failure(&self, target: ShardId, why: &impl Display) {
         let (mut failures, pair) = (self.node.migration.failures.lock(), (self.shard.id(), target));
         let since = failures.get(&pair).map_or_else(clock::instant, |(since, _)| *since);
         failures.insert(pair, (since, why.to_string()));
     }
 
-    /// Resets the failure streak for a target.
     pub(super) fn clear_failure(&self, target: ShardId) {
         self.node.migration.failures.lock().remove(&(self.shard.id(), target));
     }
@@ -58,8 +55,7 @@ impl Leader {
             .retain(|&(source, target), _| source != self.shard.id() || is_pending(target));
     }
 
-    /// Reassigns slots to this shard in the ring if their migration has kept failing for too long. A no-op during
-    /// resharding.
+    /// Gives slots back to this shard in the ring if their migration has failed for too long. A no-op in resharding.
     pub(super) async fn withdraw_overdue(&self) -> Result<(), MigrationError> {
         let (node, source) = (&self.node, self.shard.id());
         let Some(state) = node.state().filter(|state| !state.is_resharding()) else { return Ok(()) };
@@ -67,8 +63,7 @@ impl Leader {
         let overdue = node.migration.failures.lock().iter().find_map(|(&(from, target), (since, why))| {
             let is_overdue = from == source && since.elapsed() / WITHDRAWAL_AGE >= half_life;
             let slots = is_overdue.then(|| self.wanted_at(&state, target)).filter(|slots| !slots.is_empty())?;
-            // The ring refuses to take a shard's last slots. The migration then stays pending, and the status keeps
-            // reporting it.
+            // The ring refuses to take a shard's last slots. The migration then stays pending, as the status shows.
             let mut ring = state.ring.clone();
             ring.assign(&slots, source).ok()?;
             Some((target, slots, ring, why.clone()))
@@ -84,7 +79,6 @@ impl Leader {
         Ok(())
     }
 
-    /// Returns the slots that this shard owns and that the ring assigns to `target`.
     pub(super) fn wanted_at(&self, state: &ClusterState, target: ShardId) -> SlotSet {
         self.shard.slots.owned().iter().filter(|slot| state.ring.owner(*slot) == Some(target)).collect()
     }
@@ -101,7 +95,6 @@ fn delays(node: &ClusterNode) -> Vec<Delay> {
     delays.collect()
 }
 
-/// Serves this node's delays to the node that builds a status.
 pub(super) fn serve(node: &Arc<ClusterNode>) {
     node.bus.serve(services::DELAYS, node.handler(|node, _, ()| async move { Ok(delays(&node)) }));
 }

@@ -18,7 +18,6 @@ use crate::shard::Shard;
 use crate::shard::slots::Answer;
 use crate::types::NodeId;
 
-/// The polling interval for the group's status.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Returns once every entry that this leader has applied is durable on a majority.

@@ -10,7 +10,6 @@ use crate::codec::DecodeError;
 use crate::level::Level;
 use crate::storage::StorageError;
 
-/// Why slots could not be assigned to a shard.
 #[derive(Debug, thiserror::Error)]
 pub enum AssignError {
     #[error("slot migration needs feature level {0}")]
@@ -25,7 +24,6 @@ pub enum AssignError {
     Io(#[from] io::Error),
 }
 
-/// Why a migration step failed, on the source or the target.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::cluster) enum MigrationError {
     #[error("the metadata leader has changed")]

@@ -22,7 +22,6 @@ pub(super) struct Leader {
 }
 
 impl Leader {
-    /// Proposes a step to the shard, and waits for its result.
     pub(super) async fn take_step(&self, step: Step) -> Result<Answer, MigrationError> {
         let answer = self.shard.take_step(self.term, &step, &[]).await;
         answer.ok_or(MigrationError::StepOutcomeUnknown)

@@ -34,8 +34,7 @@ const RELAYS_MAX: usize = 2;
 /// A request. Times are Unix times in milliseconds.
 #[derive(Clone, Debug, Encode, Decode)]
 pub(super) enum Message {
-    /// To the target's leader: apply this step with the request's data, once the target's time has reached
-    /// `not_before_ms`.
+    /// To the target's leader: apply this step with the request's data, once its time has reached `not_before_ms`.
     Step { step: Step, not_before_ms: i64 },
     /// To the target's leader: the hand-over is starting, and the source's time is `now_ms`.
     Announce { id: MigrationId, now_ms: i64 },
@@ -45,20 +44,17 @@ pub(super) enum Message {
     Sync { index: u64 },
     /// To the metadata leader: record that the shard owns these slots.
     Claim(Claims),
-    /// To any node: forward the request in the data to this node, which the sender cannot reach. Requires feature level
-    /// 5.
+    /// To any node: forward the request in the data to this node, which the sender cannot reach. Since level 5.
     Relay(NodeId),
     /// To a replica of the target: a request about space. Requires feature level 5.
     Room(Question),
 }
 
 impl Message {
-    /// Wraps a step that has no time constraint.
     pub(super) fn step(step: Step) -> Self {
         Self::Step { step, not_before_ms: i64::MIN }
     }
 
-    /// Decodes a request into its message and data.
     pub(super) fn read(request: &[u8]) -> Result<(Self, &[u8]), MigrationError> {
         let mut reader = Reader::new(request, "migration message");
         let message = reader.sized()?;
@@ -99,7 +95,6 @@ pub(super) async fn send(
     Ok(Reply::NotLeader(None))
 }
 
-/// Forwards the request in a [`Message::Relay`].
 pub(super) async fn relay(node: &ClusterNode, to: (NodeId, ShardId), request: &[u8]) -> Result<Reply, MigrationError> {
     call(node, to, Class::Forward, Vec::new(), Bytes::copy_from_slice(request)).await
 }

@@ -18,19 +18,15 @@ const PERIOD: Duration = Duration::from_secs(1);
 const GOOD_GAIN_PERCENT: usize = 20;
 /// Below this percentage, a period counts as making almost no progress.
 const LEAST_GAIN_PERCENT: usize = 5;
-/// Parts grow by doubling, but shrink only to this percentage of their size, so that few periods use parts that are too
-/// small.
+/// Parts grow by doubling, but shrink only to this percentage, so that few periods use parts that are too small.
 const SMALLER_PART_PERCENT: usize = 88;
 const STALLS_MAX: u32 = 20;
 
-/// What to do after a part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Progress {
     /// Start the hand-over.
     CaughtUp,
-    /// Send another part.
     Behind,
-    /// Abort the attempt.
     Abort,
 }
 
@@ -56,15 +52,13 @@ impl Pace {
         Self { part_args, part_args_min: part_args, period: None, lowest_lag_bytes: usize::MAX, stalls: 0 }
     }
 
-    /// Returns the number of arguments at which the next part is closed.
     pub(super) fn part_args(&self) -> usize {
         self.part_args
     }
 
     /// Records a part of `bytes` that is about to be sent, and the lag that remains after it.
     pub(super) fn note_part(&mut self, bytes: usize, lag_bytes: usize, now: Instant) -> Progress {
-        // Accept a small initial lag at once. If a slot is written as fast as a shard can execute, the lag will only
-        // grow.
+        // Accept a small initial lag at once. If a slot is written as fast as a shard can execute, the lag only grows.
         if lag_bytes == 0 || (self.period.is_none() && lag_bytes <= HANDOVER_LAG_BYTES) {
             return Progress::CaughtUp;
         }

@@ -29,7 +29,6 @@ const CHECK_MAX_BYTES: u64 = 16 << 20;
 /// The timeout for a node that has missed its last poll.
 const AWAY_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Why a migration cannot start or continue.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum NoRoom {
     #[error("waiting for other migrations to release their reserved space")]
@@ -199,8 +198,7 @@ fn address(node: &ClusterNode, holder: NodeId) -> String {
     node.state().map(|state| state.address(holder)).unwrap_or_default()
 }
 
-/// Returns the granted space and the node's spare space. Returns `None` if the node is down, which must not delay
-/// migrations.
+/// Returns the granted space and the node's spare space. `None` if the node is down, which must not delay migrations.
 async fn ask(
     node: &Arc<ClusterNode>,
     (holder, target): (NodeId, ShardId),

@@ -61,8 +61,7 @@ pub(super) async fn settle_with(
 }
 
 /// Closes a migration that the target says it did not take. After an accepted loss of its log, the target may have
-/// forgotten that it took the slots and passed some on. Those stay with their new owner, which has acknowledged writes
-/// to them.
+/// forgotten taking the slots and passing some on. These stay with their new owner, which has acknowledged writes.
 async fn take_back(leader: &Leader, target: ShardId, migration: &Migration) -> Result<(), MigrationError> {
     let id = migration.id;
     let mut step = Step::Close { target, id, is_taken: false };
@@ -91,7 +90,6 @@ async fn take_back(leader: &Leader, target: ShardId, migration: &Migration) -> R
     leader.take_step(step).await.map(drop)
 }
 
-/// Returns whether the metadata records that the slots were taken.
 fn is_claimed(state: &ClusterState, migration: &Migration) -> bool {
     migration.slots.iter().all(|slot| state.owners.claim(slot).is_some_and(|it| it.generation >= migration.generation))
 }

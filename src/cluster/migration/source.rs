@@ -43,7 +43,6 @@ pub(super) async fn migrate_forever(leader: &Leader) {
 
 struct Driver<'a> {
     leader: &'a Leader,
-    /// The most slots in the next migration.
     slots_max: usize,
     /// The factor by which to multiply the slots' estimated size. The estimate can be too low, because compressed rows
     /// take more space in the target's log.
@@ -205,8 +204,7 @@ async fn migrate(
 /// Opens a migration by sending `Expect` to the target.
 async fn open(leader: &Leader, target: ShardId, slots: SlotSet, keyspaces: &[u8]) -> Result<Migration, MigrationError> {
     let Leader { node, shard, .. } = leader;
-    // Skip one generation. An earlier source that takes the slots back uses the skipped one, so that its claim loses to
-    // this one.
+    // Skip a generation. An earlier source that takes the slots back uses that one, so its claim loses to this one.
     let skipped = u64::from(Level::INTEGRITY.is_in_force());
     let (source, generation) = (shard.id(), shard.slots.holdings().next_generation(&slots) + skipped);
     let expect = Message::step(Step::Expect { source, slots: slots.clone(), generation });
@@ -216,7 +214,6 @@ async fn open(leader: &Leader, target: ShardId, slots: SlotSet, keyspaces: &[u8]
     }
 }
 
-/// Closes a migration whose slots the target has taken.
 async fn finish(leader: &Leader, target: ShardId, migration: &Migration) -> Result<(), MigrationError> {
     FailPoint::TakenKnown.reach();
     tracing::info!(

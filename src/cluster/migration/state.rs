@@ -8,8 +8,7 @@ use parking_lot::Mutex;
 use crate::ordered::VecMap;
 use crate::types::ShardId;
 
-/// The migrations whose last attempt failed, by source and target: the time of the first consecutive failure, and the
-/// latest error.
+/// For each failing migration, by source and target: the time of the first consecutive failure, and the latest error.
 type Failures = VecMap<(ShardId, ShardId), (Instant, String)>;
 
 #[derive(Default)]

@@ -10,7 +10,6 @@ use crate::settings::{Setting, Settings, cluster_secret};
 /// The file in the data directory that holds the secret if no setting provides one.
 const SECRET_FILE: &str = "cluster-secret";
 
-/// The credentials for the bus.
 pub struct Access {
     /// `None` if the bus is not encrypted.
     pub tls: Option<Tls>,
@@ -19,10 +18,8 @@ pub struct Access {
 }
 
 impl Access {
-    /// Loads the credentials from the settings and the files that they name.
-    ///
-    /// # Errors
-    /// Fails if a file is unusable, or if other machines could use the bus without authentication.
+    /// Loads the credentials from the settings and the files that they name. Fails if a file is unusable, or if other
+    /// machines could use the bus without authentication.
     pub fn load(settings: &Settings) -> anyhow::Result<Self> {
         let access = Self { tls: load_tls(settings)?, secrets: load_secrets(settings)? };
         if settings.bool(Setting::ClusterEnabled) {
@@ -32,11 +29,8 @@ impl Access {
     }
 
     /// Reloads the secrets for a standalone server that becomes a node. `tls` is the configuration that it loaded at
-    /// startup.
-    ///
-    /// # Errors
-    /// Fails if a file is unusable, or if an unauthenticated bus would be reachable from other machines or bypass the
-    /// clients' passwords.
+    /// startup. Fails if a file is unusable, or if an unauthenticated bus would be reachable from other machines or
+    /// bypass the clients' passwords.
     pub fn load_for_conversion(settings: &Settings, tls: Option<Tls>, has_users: bool) -> anyhow::Result<Self> {
         let access = Self { tls, secrets: load_secrets(settings)? };
         anyhow::ensure!(
@@ -77,7 +71,6 @@ fn unauthenticated_bus_error(host: &str) -> String {
     )
 }
 
-/// Returns the host on which the bus listens: the first `bind` address.
 pub fn bus_host(settings: &Settings) -> String {
     settings.bind_addresses().into_iter().next().map_or_else(|| "0.0.0.0".to_owned(), |address| address.host)
 }

@@ -23,7 +23,6 @@ use crate::types::NodeId;
 /// The interval between announcements, and the timeout for each.
 const ROUND: Duration = Duration::from_secs(1);
 
-/// The response to an announcement.
 #[derive(Encode, Decode)]
 struct Directory {
     /// Whether the announcing node was removed from the cluster.
@@ -65,7 +64,6 @@ fn own_ip(node: &ClusterNode) -> Option<IpAddr> {
     socket.local_addr().ok().map(|address| address.ip().to_canonical())
 }
 
-/// Serves the announcements of other nodes.
 pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
     let answer = |node: Arc<ClusterNode>, other: NodeId, endpoint: Endpoint| async move {
         let state = node.state().filter(|_| !node.is_removed()).ok_or(NodeError::NoMetadata)?;
@@ -111,7 +109,6 @@ pub(in crate::cluster) async fn announce_forever(node: Weak<ClusterNode>) {
     }
 }
 
-/// Announces this node to a peer. Returns the peer if it responded.
 async fn announce(node: &ClusterNode, peer: NodeId, own: &Endpoint) -> Option<NodeId> {
     let asked = tokio::time::timeout(ROUND, node.call(peer, services::ANNOUNCE, own));
     let Directory { is_removed, addresses } = asked.await.ok()?.ok()?;

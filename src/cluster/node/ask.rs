@@ -62,7 +62,6 @@ pub(in crate::cluster) fn replicas(node: &ClusterNode) -> BTreeMap<u32, ReplicaS
 }
 
 impl ClusterNode {
-    /// Sends a request to a node, which may be this one.
     pub async fn ask(&self, node: NodeId, question: &Question) -> Result<Reply, NodeError> {
         if node == self.number {
             return answer(self, question.clone()).await;
@@ -184,7 +183,6 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
     node.bus.serve(services::ASK, node.try_handler(|node, _, question| async move { answer(&node, question).await }));
 }
 
-/// Executes a request locally.
 async fn answer(node: &ClusterNode, question: Question) -> Result<Reply, NodeError> {
     let number = match &question {
         Question::Replicas => return Ok(Reply::Replicas(replicas(node))),

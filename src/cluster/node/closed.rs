@@ -1,5 +1,4 @@
-//! Tracks the attempts to open, close and delete this node's replicas, with the reason for each failure and the next
-//! retry.
+//! Tracks the attempts to open, close and delete this node's replicas, with each failure's reason and the next retry.
 
 use std::time::{Duration, Instant};
 
@@ -14,14 +13,12 @@ use crate::types::ShardId;
 
 /// The delay before the first retry. It doubles with each failure.
 const RETRY_MIN: Duration = Duration::from_secs(1);
-/// The longest delay between retries.
 const RETRY_MAX: Duration = Duration::from_secs(60);
 /// How long a replica must stay open before its failure counts are reset.
 const STABLE_AFTER: Duration = Duration::from_secs(60);
 /// The delay before rechecking a replica that should close, but that the others still need.
 const RECHECK_DELAY: Duration = Duration::from_secs(3);
-/// A replica is rebuilt from its leader after stopping this many times soon after opening, with errors whose remedy is
-/// a rebuild.
+/// A replica is rebuilt after this many stops soon after opening, with errors whose remedy is a rebuild.
 const STOPS_MAX: u32 = 2;
 
 /// The retry state of every replica that may have files on this node.
@@ -33,7 +30,6 @@ pub(in crate::cluster) struct Closed {
     pub(in crate::cluster) changed: Notify,
 }
 
-/// The retry state of one replica.
 struct Attempts {
     is_busy: bool,
     failures: u32,
@@ -67,8 +63,7 @@ impl Default for Closed {
 }
 
 impl Closed {
-    /// Starts an attempt to open, close or delete a replica. Returns `false` if one is in progress or the next is not
-    /// due yet.
+    /// Starts an attempt to open, close or delete a replica. Returns `false` if one is running or none is due yet.
     pub(in crate::cluster) fn begin(&self, id: ShardId) -> bool {
         let mut replicas = self.replicas.lock();
         let attempts = replicas.entry(id).or_default();
@@ -76,7 +71,6 @@ impl Closed {
         !attempts.is_busy && attempts.at <= now && !std::mem::replace(&mut attempts.is_busy, true)
     }
 
-    /// Records that a replica has files on this node.
     pub(in crate::cluster) fn note(&self, id: ShardId) {
         self.replicas.lock().entry(id).or_default();
     }
@@ -86,13 +80,11 @@ impl Closed {
         self.replicas.lock().keys().copied().collect()
     }
 
-    /// Records that a replica was deleted.
     pub(in crate::cluster) fn forget(&self, id: ShardId) {
         self.replicas.lock().remove(&id);
         self.changed.notify_one();
     }
 
-    /// Records that a replica was opened.
     pub(in crate::cluster) fn opened(&self, id: ShardId) {
         if let Some(attempts) = self.replicas.lock().get_mut(&id) {
             (attempts.is_busy, attempts.at, attempts.why) = (false, clock::instant(), None);

@@ -29,7 +29,6 @@ pub(crate) enum ErrorKind {
     ExecutedInPart,
     /// The command was executed, and the error replaces its reply.
     ReplyTooLong,
-    /// Any other `ERR`.
     Generic,
     OtherCode,
 }

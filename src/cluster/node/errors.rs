@@ -11,7 +11,6 @@ use crate::level::UnknownLevel;
 use crate::raft::MembershipError;
 use crate::storage::StorageError;
 
-/// Why this node could not read or change the metadata, or why an RPC failed.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
     #[error("this node has no metadata yet")]
@@ -54,23 +53,17 @@ pub enum NodeError {
     Storage(#[from] StorageError),
 }
 
-/// The error when a shard has no leader for too long.
 pub const NO_LEADER: &str = "CLUSTERDOWN The shard has no leader now; the command was not executed";
-/// The error when a slot has no owner for too long.
 pub const STILL_MIGRATING: &str = "TRYAGAIN The slot is being migrated; the command was not executed";
-/// The error for commands that are too large for a bus frame.
 pub const TOO_LARGE: &str = "ERR the commands are too large to be sent to the shard's leader; they were not executed";
-/// The error for slow reads whose leader was lost.
 pub(in crate::cluster) const LOST_READ: &str = "CLUSTERDOWN The shard's leader was lost after the read had taken more than a second; it is not sent to \
     another";
 /// The error for reads that panicked on the leader. They are not retried, because another leader would panic too.
 pub(in crate::cluster) const PANICKED: &str =
     "ERR the command failed with an internal error; see the log of the shard's leader";
-/// The error that replaces a reply too large for a frame.
 pub const REPLY_TOO_LONG: &str = "ERR the command was executed, but its reply is too long to be sent by the shard's leader \
     to the node that you are connected to; ask for less, or ask the leader";
-/// The error when the replies to a transaction, a multi-shard read or forwarded commands exceed the client's output
-/// buffer limit.
+/// The error when the replies to a transaction, multi-shard read or forwarded batch exceed the output buffer limit.
 pub const REPLIES_OVER_LIMIT: &str =
     "ERR the replies are longer than client-output-buffer-limit allows; the commands were executed all the same";
 

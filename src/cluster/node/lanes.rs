@@ -13,8 +13,7 @@ use crate::shard::outcomes::{Attempt, Position};
 /// This node's lanes for one shard. A lane is a random ID that is used for one request at a time.
 #[derive(Default)]
 pub struct Lanes {
-    /// The last ID of each idle lane. The most recently used lane is reused first, so that replicas can drop the
-    /// others.
+    /// The last ID of each idle lane. The most recent lane is reused first, so that replicas can drop the others.
     free: Mutex<Vec<RequestId>>,
     /// The leader's last reported term and applied index.
     position: Mutex<Position>,
@@ -24,8 +23,7 @@ pub struct Lanes {
     pub(in crate::cluster) fencing: tokio::sync::RwLock<()>,
 }
 
-/// A lane in use. Replicas keep the outcome of its last attempt at least until the lane is dropped or the outcome
-/// expires.
+/// A lane in use. Replicas keep its last attempt's outcome at least until the lane is dropped or the outcome expires.
 pub struct Lane {
     lanes: Arc<Lanes>,
     last: RequestId,

@@ -15,22 +15,18 @@ use crate::types::NodeId;
 
 /// The initial backoff. A leadership transfer takes a few of these.
 const FIRST_RETRY: Duration = Duration::from_millis(1);
-/// The backoff doubles up to [`FORWARD_RETRY`]. Later it grows to the total backoff so far divided by this, up to
-/// `PAUSE_MAX`.
+/// The backoff doubles up to [`FORWARD_RETRY`], then grows to the total so far divided by this, up to `PAUSE_MAX`.
 const PAUSE_DIVISOR: u32 = 32;
 const PAUSE_MAX: Duration = Duration::from_millis(100);
-/// An attempt that took longer than this, which exceeds a quorum round, was probably waiting in a queue, for a lock or
-/// for an index.
+/// An attempt longer than this, which exceeds a quorum round, probably waited in a queue, for a lock or for an index.
 const LEADERLESS_ANSWER_MAX: Duration = Duration::from_millis(2500);
 
-/// The location of a shard's replica.
 #[derive(Clone)]
 pub enum Replica {
     Here(Arc<Shard>),
     At(NodeId),
 }
 
-/// Why a search ended without a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NoLeader {
     TimedOut,
@@ -38,7 +34,6 @@ pub enum NoLeader {
     Moved,
 }
 
-/// The state of one request's search for a leader.
 pub struct LeaderSearch<'a> {
     /// `None` on a standalone server.
     node: Option<&'a ClusterNode>,
@@ -55,16 +50,14 @@ pub struct LeaderSearch<'a> {
 }
 
 impl<'a> LeaderSearch<'a> {
-    /// Starts a search. It finds no leader while an abandoned write of this node could still take effect after the
-    /// request.
+    /// The search finds no leader while an abandoned write of this node could still take effect after the request.
     pub fn new(node: Option<&'a ClusterNode>, target: &'a Target, until: Instant) -> Self {
         let target = Cow::Borrowed(target);
         Self { node, target, until, waits_for_fences: true, missed: (None, None), paused: None, asked_at: None }
     }
 
-    /// Starts a search with [`FORWARD_TIMEOUT`], for a request that may run or wait for a long time on a replica. If
-    /// such a slow attempt fails, the timeout restarts, but only once: a leader without a quorum can also hold a read
-    /// that long.
+    /// Starts a search with [`FORWARD_TIMEOUT`], for a request that may run or wait long on a replica. If such an
+    /// attempt fails, the timeout restarts, but only once: a leader without a quorum can also hold a read that long.
     pub(crate) fn for_client(node: Option<&'a ClusterNode>, target: &'a Target) -> Self {
         let now = clock::instant();
         Self { asked_at: Some(now), ..Self::new(node, target, now + FORWARD_TIMEOUT) }

@@ -11,7 +11,6 @@ pub struct Lifecycle {
 }
 
 impl Lifecycle {
-    /// Records whether clients get LOADING errors.
     pub fn set_loading(&self, is_loading: bool) {
         self.is_loading.store(is_loading, Relaxed);
     }

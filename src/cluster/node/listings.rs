@@ -29,7 +29,6 @@ impl MemberPorts {
     }
 }
 
-/// The information that one node advertises.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Listing {
     /// `cluster-announce-hostname`; may be empty.
@@ -55,8 +54,7 @@ impl Listings {
         self.nodes.read().get(&node).map(|listing| listing.member_ports)
     }
 
-    /// Returns whether a node's listing is missing and the wait for it has not timed out. The first such call starts
-    /// the wait.
+    /// Whether a node's listing is missing and the wait for it has not timed out. The first such call starts the wait.
     pub fn is_awaited(&self, node: NodeId) -> bool {
         self.member_ports(node).is_none()
             && self.awaited_since.lock().entry(node).or_insert_with(clock::instant).elapsed() < AWAITED_MAX

@@ -11,7 +11,6 @@ use crate::resp::{Protocol, Reply, ReplyReader};
 pub enum Merge {
     /// Every part is `+OK`.
     Ok,
-    /// Sums integers.
     Sum,
     /// Each part has the values of some keys. They are put in the order of the request's keys.
     Values,
@@ -21,9 +20,7 @@ pub enum Merge {
     Range {
         /// The most keys in the result.
         limit: usize,
-        /// Whether to sort in descending order.
         reverse: bool,
-        /// Whether each key is followed by its value.
         with_values: bool,
     },
 }
@@ -137,7 +134,6 @@ fn cause(error: &str) -> &str {
     error.split(';').next().unwrap_or_default()
 }
 
-/// Returns a reader positioned at the first element of an array.
 fn elements(array: &[u8]) -> ReplyReader<'_> {
     let mut reader = ReplyReader::new(array);
     reader.array();

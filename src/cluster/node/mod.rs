@@ -69,7 +69,6 @@ use crate::types::{NodeId, ShardId, Slot};
 /// A node whose connections are still open counts as down after being silent for this long.
 const DOWN_AFTER_MS: i64 = 3000;
 
-/// This process's cluster node. Holds the state of each part of `cluster`.
 pub struct ClusterNode {
     /// 40 hexadecimal digits.
     pub name: String,
@@ -77,7 +76,6 @@ pub struct ClusterNode {
     pub number: NodeId,
     /// A random number that differs on each start.
     pub(super) process: u64,
-    /// The client port.
     pub port: u16,
     pub bus_port: u16,
     pub bus: Arc<Bus>,
@@ -91,13 +89,11 @@ pub struct ClusterNode {
     /// Notified when the metadata has been opened.
     pub(super) joined: Notify,
     pub lifecycle: Lifecycle,
-    /// The open replicas.
     pub shards: OpenReplicas,
     /// The replicas that should be open but are not.
     pub(super) closed: Closed,
     pub(super) peers: Peers,
     slow_peers: SlowPeers,
-    /// The host names and member ports of all nodes.
     pub listings: Listings,
     pub(super) reachability: Mutex<Reachability>,
     pub forwarding: ForwardingState,
@@ -122,7 +118,6 @@ impl OptionalNode {
         self.0.get_or_init(|| Some(node));
     }
 
-    /// Returns another handle to the same node.
     pub fn share(&self) -> Self {
         Self(Arc::clone(&self.0))
     }
@@ -205,7 +200,6 @@ impl ClusterNode {
         }
     }
 
-    /// Returns the metadata replica, or `None` until it is open.
     pub fn metadata(&self) -> Option<&Arc<Metadata>> {
         self.metadata.get()
     }
@@ -223,7 +217,6 @@ impl ClusterNode {
         Ok(metadata.state())
     }
 
-    /// Returns whether this node was removed from its cluster.
     pub(super) fn is_removed(&self) -> bool {
         self.lifecycle.is_removal_reported() || self.state().is_some_and(|state| state.removed.contains(&self.number))
     }
@@ -233,32 +226,27 @@ impl ClusterNode {
         state.holders(shard).contains(&self.number) && !self.lifecycle.is_removal_reported()
     }
 
-    /// Returns whether a stored replica has yet to be opened or to replay its log. Replicas that have failed do not
-    /// count.
+    /// Whether a stored replica has yet to be opened or to replay its log. Replicas that have failed do not count.
     pub fn is_starting(&self) -> bool {
         let (state, failed) = (self.state(), self.closed.reasons());
         let is_due = |id| !failed.contains_key(&id) && state.as_ref().is_none_or(|state| self.keeps(state, id));
         self.closed.known().into_iter().any(|id| self.shard(id).map_or_else(|| is_due(id), |it| !it.has_replayed()))
     }
 
-    /// Returns the local replica of a shard, if it is open.
     pub fn shard(&self, shard: ShardId) -> Option<Arc<Shard>> {
         self.shards.get(shard)
     }
 
-    /// Returns the routing target for a shard.
     pub fn target(&self, state: &ClusterState, shard: ShardId) -> Target {
         Target::replicated(shard, self.shard(shard), state.holders(shard), self.heard_of(shard))
     }
 
-    /// Returns a shard's routing target from the local metadata, even if no routing table has it yet. `None` if there
-    /// is no such shard.
+    /// A shard's target from the local metadata, even if no routing table has it yet. `None` for an unknown shard.
     pub fn newest_target(&self, id: ShardId) -> Option<Target> {
         let state = self.state().filter(|state| state.shards.contains_key(&id))?;
         Some(self.target(&state, id))
     }
 
-    /// Returns whether a previously known shard has been deleted from the metadata.
     pub fn is_deleted(&self, id: ShardId) -> bool {
         self.state().is_some_and(|state| !state.shards.contains_key(&id))
     }
@@ -270,7 +258,6 @@ impl ClusterNode {
         self.shards.find(has_slot)
     }
 
-    /// Returns this node's cached information about a shard's leader.
     pub(super) fn heard_of(&self, shard: ShardId) -> Arc<Heard> {
         self.peers.heard_of(shard)
     }
@@ -323,7 +310,6 @@ impl ClusterNode {
         node == self.number || self.bus.is_connected(node)
     }
 
-    /// Returns whether a node is reported to clients as failed.
     pub fn is_down(&self, node: NodeId) -> bool {
         let is_silent = || self.last_heard_ms(node).is_none_or(|at| crate::clock::now().0 - at >= DOWN_AFTER_MS);
         node != self.number && self.peers.is_away(node) && (is_silent() || !self.bus.is_connected(node))

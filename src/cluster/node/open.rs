@@ -12,12 +12,11 @@ use crate::types::ShardId;
 pub struct OpenReplicas(RwLock<VecMap<ShardId, Arc<Shard>>>);
 
 impl OpenReplicas {
-    /// Returns all open replicas, in shard order.
+    /// In shard order.
     pub fn all(&self) -> Vec<Arc<Shard>> {
         self.0.read().values().cloned().collect()
     }
 
-    /// Returns all open replicas, keyed by shard.
     pub(in crate::cluster) fn by_id(&self) -> VecMap<ShardId, Arc<Shard>> {
         self.0.read().clone()
     }

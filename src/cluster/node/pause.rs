@@ -45,7 +45,6 @@ pub(in crate::cluster) struct Pauses {
 }
 
 impl Pauses {
-    /// Creates an order with a higher timestamp than all known ones.
     pub(in crate::cluster) fn order(&self, pause: Option<ClientPause>) -> PauseOrder {
         let orders = self.orders.lock();
         let newest_ms = orders.pauses.iter().map(|it| it.0).fold(orders.ended_ms, i64::max);

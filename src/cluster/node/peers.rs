@@ -9,7 +9,6 @@ use super::router::Heard;
 use crate::ordered::VecMap;
 use crate::types::{NodeId, ShardId};
 
-/// The other nodes' addresses and liveness, and each shard's last known leader.
 #[derive(Default)]
 pub(in crate::cluster) struct Peers {
     saved: Mutex<Vec<(NodeId, String)>>,
@@ -52,7 +51,6 @@ impl Peers {
         self.away.lock().contains(&node)
     }
 
-    /// Records that a node has just responded or called.
     pub(in crate::cluster) fn note_heard(&self, node: NodeId) {
         self.heard_ms.lock().insert(node, crate::clock::now().0);
     }
@@ -66,7 +64,6 @@ impl Peers {
         Arc::clone(self.leaders.lock().entry(shard).or_default())
     }
 
-    /// Returns the cached leader information for all shards.
     pub(in crate::cluster) fn leaders(&self) -> VecMap<ShardId, Arc<Heard>> {
         self.leaders.lock().clone()
     }

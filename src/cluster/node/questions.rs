@@ -10,7 +10,6 @@ use crate::raft::{GroupStatus, Role};
 use crate::shard::SentTo;
 use crate::types::SlotSet;
 
-/// A request to a node.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Question {
     /// Returns the status of the node's replicas.

@@ -1,5 +1,4 @@
-//! Each node's report on its own state. The coordinator bases its decisions on the reports, and the status displays
-//! them.
+//! Each node's report on its own state, on which the coordinator bases its decisions and which the status displays.
 
 mod health;
 #[cfg(test)]
@@ -35,15 +34,12 @@ pub(in crate::cluster) struct Report {
     pub(in crate::cluster) process: u64,
     pub(in crate::cluster) zone: String,
     pub(in crate::cluster) endpoint: Endpoint,
-    /// The node's replicas, by group.
     pub(in crate::cluster) replicas: BTreeMap<u32, ReplicaStatus>,
-    /// The size of each shard replica.
     pub(in crate::cluster) bytes: VecMap<ShardId, u64>,
     /// Whether the node has files of any replica, open or not.
     pub(in crate::cluster) has_files: bool,
     /// The open groups whose latest local membership is not a joint one.
     pub(in crate::cluster) uniform: BTreeSet<ShardId>,
-    /// The groups that the node leads.
     pub(in crate::cluster) led: VecMap<ShardId, LedGroup>,
     /// The moves that the node has completed as leader, with the voters after each.
     pub(in crate::cluster) finished: VecMap<ShardId, (MoveRecord, BTreeSet<NodeId>)>,
@@ -109,7 +105,6 @@ impl Report {
         }
     }
 
-    /// Returns the problems that the node has detected about itself.
     pub(in crate::cluster) fn problems(&self) -> impl Iterator<Item = Problem> {
         self.troubles.iter().map(|text| Code::Unclassified.with(text)).chain(self.health.problems.iter().cloned())
     }
@@ -132,7 +127,6 @@ impl Report {
     }
 }
 
-/// The reports of all nodes that responded to one poll.
 #[derive(Clone, Debug, Default)]
 pub(in crate::cluster) struct Reports {
     pub(in crate::cluster) nodes: VecMap<NodeId, Report>,
@@ -169,7 +163,6 @@ impl Reports {
         Self { nodes, leaders, bytes }
     }
 
-    /// Collects the reports of all nodes that respond within `TIMEOUT`.
     pub(in crate::cluster) async fn gather(node: &ClusterNode, state: &ClusterState) -> Self {
         Self::gather_within(node, state, TIMEOUT).await
     }

@@ -21,7 +21,6 @@ pub struct Placement {
 }
 
 pub struct Roles {
-    /// The shards that own slots.
     pub shards: BTreeMap<ShardId, Placement>,
     /// For each primary, the other nodes that hold all its shards.
     pub copies: BTreeMap<NodeId, BTreeSet<NodeId>>,

@@ -25,11 +25,9 @@ use crate::shard::Shard;
 use crate::types::slot::slot_of;
 use crate::types::{NodeId, ReadPolicy, SLOT_COUNT, ShardId, Slot, SlotSet};
 
-/// A shard, with the information needed to route commands to it.
 #[derive(Clone)]
 pub struct Target {
     id: ShardId,
-    /// The replica in this process, if there is one.
     local: Option<Arc<Shard>>,
     /// The nodes that hold replicas. Empty on a standalone server.
     replicas: Vec<NodeId>,
@@ -49,8 +47,7 @@ pub struct Heard {
     failed_attempts: AtomicUsize,
     /// Whether the leader is over its memory limit.
     is_over_memory: AtomicBool,
-    /// Whether the local replica is being moved to or from this node. It may then be empty, and may not know the
-    /// leader.
+    /// Whether the local replica is being moved to or from this node. It may then be empty, and not know the leader.
     is_in_transit: AtomicBool,
     /// When a request last lost its response or found no leader, in `clock::steady_us` time.
     failed_us: AtomicI64,
@@ -79,7 +76,6 @@ impl Heard {
         self.is_in_transit.store(is_in_transit, Ordering::Relaxed);
     }
 
-    /// Returns whether the local replica is being moved to or from this node.
     pub fn is_in_transit(&self) -> bool {
         self.is_in_transit.load(Ordering::Relaxed)
     }
@@ -100,12 +96,10 @@ impl Heard {
 }
 
 impl Target {
-    /// Creates the target for a standalone server's shard.
     pub fn single(shard: Arc<Shard>) -> Self {
         Self { id: shard.id(), local: Some(shard), replicas: Vec::new(), heard: Arc::default() }
     }
 
-    /// Creates the target for a replicated shard, with or without a local replica.
     pub fn replicated(id: ShardId, local: Option<Arc<Shard>>, replicas: Vec<NodeId>, heard: Arc<Heard>) -> Self {
         Self { id, local, replicas, heard }
     }
@@ -125,8 +119,7 @@ impl Target {
         self.local.as_ref().filter(|shard| self.replicas.is_empty() || (shard.leads() && self.heard.lanes.are_fenced()))
     }
 
-    /// Takes a lane for a write's attempts. Returns `None` on a standalone server, or if the feature level does not
-    /// keep outcomes.
+    /// Takes a lane for a write's attempts. `None` on a standalone server, or at a level that keeps no outcomes.
     #[inline]
     pub fn lane(&self) -> Option<Lane> {
         (!self.replicas.is_empty() && Level::FAILOVER.is_in_force()).then(|| self.heard.lanes.take())
@@ -145,13 +138,11 @@ impl Target {
             && (policy == ReadPolicy::Stale || (self.heard.lanes.are_fenced() && can_catch_up()))
     }
 
-    /// Returns the leader, as far as this node knows.
     pub fn known_leader(&self) -> Option<NodeId> {
         self.leader_by_raft().unwrap_or_else(|| self.heard.leader())
     }
 
-    /// Returns the leader according to the local replica. The outer `None` means that there is no open replica with
-    /// current information.
+    /// The leader according to the local replica. The outer `None` means no open replica with current information.
     fn leader_by_raft(&self) -> Option<Option<NodeId>> {
         let shard = self.local.as_ref()?;
         let now = *shard.leadership().borrow();
@@ -163,8 +154,7 @@ impl Target {
         (now.role == Role::Leader || (now.role != Role::Stopped && is_informed)).then_some(now.leader)
     }
 
-    /// Returns whether the leader is on another node and over its memory limit, so that it rejects commands that may
-    /// allocate.
+    /// Whether the leader is on another node and over its memory limit, so that it rejects commands that may allocate.
     pub fn is_over_memory_elsewhere(&self) -> bool {
         self.heard.is_over_memory.load(Ordering::Relaxed) && self.local.as_ref().is_none_or(|shard| !shard.is_leader())
     }
@@ -200,7 +190,6 @@ pub struct Router {
     is_undivided: bool,
 }
 
-/// Where a command is executed.
 pub enum Route<'a> {
     /// On the shard at this position.
     One(usize),
@@ -212,7 +201,6 @@ pub enum Route<'a> {
     NoShards,
 }
 
-/// A command that is split across shards.
 pub struct Split<'a> {
     /// Each part's shard position and arguments.
     pub parts: Parts<'a, usize>,
@@ -266,10 +254,8 @@ impl Router {
         }
     }
 
-    /// Creates a table. `slots` maps each slot to a position in `targets`.
-    ///
-    /// # Panics
-    /// If a slot has no shard, a shard has no slot, or the shards are not ordered by first slot.
+    /// `slots` maps each slot to a position in `targets`. Panics if a slot has no shard, a shard has no slot, or the
+    /// shards are not ordered by first slot.
     pub fn new(epoch: u64, targets: Vec<Target>, slots: Box<[u16]>) -> Self {
         assert_eq!(slots.len(), usize::from(SLOT_COUNT), "every slot has a shard");
         let mut extents = vec![None; targets.len()];
@@ -306,7 +292,6 @@ impl Router {
         self.targets.len()
     }
 
-    /// Returns whether there are no shards, because the node is not in a cluster yet.
     pub fn is_empty(&self) -> bool {
         self.targets.is_empty()
     }
@@ -325,17 +310,14 @@ impl Router {
         self.targets.iter().find(|target| target.id == id)
     }
 
-    /// Returns the local replicas.
     pub fn shards(&self) -> impl Iterator<Item = &Arc<Shard>> {
         self.targets.iter().filter_map(Target::local)
     }
 
-    /// Returns the first slot and the number of slots of the shard at a position.
     pub fn extent(&self, position: usize) -> (Slot, usize) {
         self.extents[position]
     }
 
-    /// Returns the position of a slot's shard.
     #[inline]
     pub fn position_of(&self, slot: Slot) -> usize {
         usize::from(self.slots[usize::from(slot.0)])
@@ -351,13 +333,11 @@ impl Router {
         all[position].clone()
     }
 
-    /// Returns the position of a key's shard.
     #[inline]
     pub fn position_of_key(&self, key: &[u8]) -> usize {
         if self.targets.len() == 1 { 0 } else { self.position_of(slot_of(key)) }
     }
 
-    /// Returns the local replica of a key's shard, if any.
     pub fn shard_of_key(&self, key: &[u8]) -> Option<&Arc<Shard>> {
         if self.is_empty() { None } else { self.target(self.position_of_key(key)).local() }
     }
@@ -432,7 +412,6 @@ impl Router {
     }
 }
 
-/// The error for a command on a node that is not in a cluster yet.
 pub const NO_SHARDS: &str = "CLUSTERDOWN Hash slot not served";
 
 #[cfg(test)]

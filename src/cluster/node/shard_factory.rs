@@ -18,17 +18,14 @@ use crate::storage::KeyspaceRules;
 use crate::storage::rows::RowOptions;
 use crate::types::{Db, NodeId, ShardId, SlotSet};
 
-/// The most shards that are opened concurrently.
 pub const OPENING_MAX: usize = 8;
 /// The address space for the memory maps of all B+ tree engines together: half of a process's address space.
 const BTREE_MAPS_MAX_BYTES: u64 = 1 << 46;
 const LSM_WRITE_BUFFER_MIN_BYTES: usize = 64 * 1024;
 
-/// The resources that all shards of the process share.
 #[derive(Clone)]
 pub struct ShardFactory {
     pub settings: Arc<Settings>,
-    /// The node's data directory.
     pub dir: PathBuf,
     pub log: Arc<SharedLog>,
     /// The keyspaces in this node's configuration.
@@ -71,9 +68,8 @@ impl ShardFactory {
         Ok(opened)
     }
 
-    /// Opens this node's replica of a shard, given the shard's initial keyspace rules and slots. File descriptors and
-    /// address space are divided by `count`, the expected number of replicas on the node. On error, nothing is left
-    /// open.
+    /// Opens this node's replica of a shard, given its initial keyspace rules and slots. File descriptors and address
+    /// space are divided by `count`, the node's expected number of replicas. On error, nothing is left open.
     pub async fn open_replica(
         &self,
         node: NodeId,
@@ -152,7 +148,6 @@ pub fn check_databases(settings: &Settings, shards: &[Arc<Shard>]) -> anyhow::Re
     }
 }
 
-/// Returns the settings that command handlers use.
 pub fn shared(settings: &Settings) -> Shared {
     Shared {
         events: EventFilter::parse(&settings.string(Setting::NotifyKeyspaceEvents)),

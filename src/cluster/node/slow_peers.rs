@@ -53,7 +53,6 @@ impl SlowPeers {
         }
     }
 
-    /// Sends a ping, unless one is in flight.
     fn ping(&self, bus: &Arc<Bus>, peer: NodeId, limit: Duration) {
         let (all, sent_at) = (&self.0, clock::instant());
         match &mut all.lock().entry(peer).or_default().sent_at {

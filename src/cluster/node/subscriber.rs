@@ -49,7 +49,6 @@ pub struct Redirected {
 
 /// The server, as the cluster layer sees it.
 pub trait Subscriber: Send + Sync + 'static {
-    /// Returns the problems that the server has detected in itself.
     fn problems(&self) -> Vec<Problem>;
     /// Returns the users in force, in the format of an ACL file.
     fn users_text(&self) -> Vec<u8> {
@@ -61,10 +60,8 @@ pub trait Subscriber: Send + Sync + 'static {
     fn know_keyspaces(&self, lists: &[Arc<KeyspaceRules>]);
     /// Blocks clients' access to the data if the metadata shows a restore in progress.
     fn obey_restore(&self);
-    /// Starts a pause, or ends it if `pause` is `None`. The future waits for the writes in flight, and returns whether
-    /// they finished.
+    /// Starts a pause, or ends it on `None`. The future waits for writes in flight, and returns whether they finished.
     fn apply_pause(self: Arc<Self>, pause: Option<ClientPause>) -> BoxFuture<'static, bool>;
-    /// Handles a request from another node.
     fn answer(self: Arc<Self>, node: NodeId, question: ClientQuestion) -> BoxFuture<'static, Vec<Vec<u8>>>;
     /// Applies a cluster-wide setting. Fails if this node does not know the setting or cannot apply it.
     fn obey(&self, setting: &str, value: &str) -> Result<(), SettingError>;

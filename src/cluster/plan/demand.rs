@@ -1,8 +1,7 @@
 //! Decides whether one node should lead its shards because most requests enter there. In a cluster with sites, one node
 //! stands for each site.
 //!
-//! A change takes effect only after every round has called for it for some time, and the thresholds for undoing it are
-//! lower.
+//! A change takes effect only after every round has called for it for some time. Undoing it has lower thresholds.
 
 #[cfg(test)]
 mod tests;
@@ -40,7 +39,6 @@ pub(in crate::cluster) struct NodeDemand {
     pub(in crate::cluster) leads: bool,
 }
 
-/// The measurements of one round.
 #[derive(Clone, Debug, Default)]
 pub(in crate::cluster) struct Demand {
     /// The round's length, in half-lives of the load average.
@@ -63,7 +61,6 @@ impl<T: PartialEq> Persistence<T> {
     }
 }
 
-/// The state kept between rounds.
 #[derive(Default)]
 pub(in crate::cluster) struct DemandPlanner {
     /// The desired client node, and whether the cluster is idle.

@@ -27,7 +27,6 @@ pub(in crate::cluster) struct LoadReport {
     pub(in crate::cluster) free_bytes: u64,
 }
 
-/// One of the busiest keys of a cluster.
 #[derive(Clone, Debug, Encode, Decode)]
 pub struct BusyKey {
     /// The key, truncated to [`crate::limits::HOT_KEY_MAX_BYTES`].

@@ -10,7 +10,6 @@ use crate::ordered::IntoTree;
 use crate::raft::Members;
 use crate::types::NodeId;
 
-/// A step that a group's leader takes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     AddLearner(NodeId),
@@ -21,7 +20,6 @@ pub enum Step {
     RemoveLearner(NodeId),
     /// Nothing can be done until more members are healthy.
     Wait,
-    /// The membership is as desired.
     Done,
 }
 

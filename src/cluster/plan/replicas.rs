@@ -66,9 +66,7 @@ struct Layout<'a> {
     shards: Vec<&'a ShardView>,
     /// For each node, the first node of its zone, which serves as the zone's ID.
     zones: Vec<usize>,
-    /// For each shard, its nodes.
     replicas: Vec<Vec<usize>>,
-    /// For each node, its shards.
     held: Vec<BTreeSet<usize>>,
     /// For each node, the total size of its shards, in `UNIT_BYTES`.
     sizes: Vec<u64>,
@@ -76,7 +74,6 @@ struct Layout<'a> {
     incoming: Vec<Space>,
     /// The nodes that accept replicas, emptiest first, as `(replica count, size, node)`.
     takers: BTreeSet<(usize, u64, usize)>,
-    /// The planned moves of each shard.
     planned: Vec<Vec<Planned>>,
     /// The number of moves planned or redirected so far.
     steps: usize,
@@ -168,9 +165,8 @@ impl<'a> Layout<'a> {
         needed.fits_in(self.nodes[node].room.spare_by_evicting(Purpose::Required))
     }
 
-    /// Returns whether a node replaces or mirrors one of the shard's nodes, and would have at least as much free memory
-    /// as that node has now. It then needs no margin. Otherwise a nearly full node could never be replaced by one of
-    /// the same size.
+    /// Whether a node replaces or mirrors one of the shard's nodes, and would keep at least as much free memory as that
+    /// node has now. It then needs no margin, or a nearly full node could never be replaced by one of its size.
     fn matches_a_peer(&self, shard: usize, node: usize) -> bool {
         let peers = || self.replicas[shard].iter().copied();
         let is_successor = peers().any(|peer| self.nodes[peer].successor == Some(self.ids[node]));

@@ -45,8 +45,7 @@ pub fn fewest_shards(nodes: usize, replicas: usize) -> usize {
     if nodes <= replicas { 1 } else { nodes.min(SHARDS_MAX) }
 }
 
-/// Returns the number of shards that the cores call for, in a cluster that has `now`. The number never shrinks while a
-/// node is silent.
+/// The number of shards that the cores call for, in a cluster that has `now`. Never shrinks while a node is silent.
 pub fn wanted_shards(now: usize, nodes: &[Capacity<'_>]) -> usize {
     let ideal = ideal_shards(nodes);
     let are_too_few = now < nodes.len().min(ideal) || now * 3 < ideal * 2;
@@ -97,8 +96,7 @@ fn place(mut view: View, new: &[ShardId], may_evict: bool) -> Option<BTreeMap<Sh
         .values()
         .filter_map(|shard| shard.replicas.first())
         .for_each(|node| *led.entry(*node).or_default() += 1);
-    // All new shards have the same size, so express each node's space as a number of shards. The planner treats them as
-    // empty.
+    // New shards are of equal size, so express each node's space in shards. The planner treats them as empty.
     let (each, rooms) = room_for_new_shards(&view, new.len(), may_evict);
     for (node, room) in view.nodes.values_mut().zip(rooms.into_values()) {
         if may_evict && node.room.overdraft_bytes > 0 {

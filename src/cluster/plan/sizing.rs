@@ -27,7 +27,6 @@ const MERGE_AGE: u32 = 10;
 /// A change that lasts this many half-lives, two weeks by default, is not considered part of a cycle.
 const CYCLE_MAX: u32 = 14 * 24 * 60;
 
-/// The balancer's measurements.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::cluster) struct Load {
     pub(in crate::cluster) machines: usize,
@@ -43,7 +42,6 @@ pub(in crate::cluster) struct Load {
     pub(in crate::cluster) cpu: f64,
 }
 
-/// The inputs of a sizing decision.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::cluster) struct Facts {
     pub(in crate::cluster) nodes: usize,
@@ -63,7 +61,6 @@ pub(in crate::cluster) struct Facts {
     pub(in crate::cluster) size: f64,
     /// `None` unless the balancer is running.
     pub(in crate::cluster) load: Option<Load>,
-    /// The cluster's time.
     pub(in crate::cluster) now_ms: i64,
     pub(in crate::cluster) half_life_ms: i64,
 }
@@ -180,7 +177,6 @@ impl Facts {
     }
 }
 
-/// The change that one round's facts call for.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 enum DesiredChange {
     #[default]

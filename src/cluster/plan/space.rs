@@ -30,7 +30,6 @@ impl Space {
         Self { memory_bytes: 0, disk_bytes }
     }
 
-    /// Returns whether neither resource exceeds that of `room`.
     pub fn fits_in(self, room: Self) -> bool {
         self.memory_bytes <= room.memory_bytes && self.disk_bytes <= room.disk_bytes
     }
@@ -43,18 +42,15 @@ impl Space {
         }
     }
 
-    /// Multiplies this amount by a fraction.
     pub fn scaled(self, numerator: u64, denominator: u64) -> Self {
         self.zip(self, |bytes, _| scale(bytes, numerator, denominator))
     }
 
-    /// Describes what a node with only `room` lacks for this amount, and the remedy. The text is meant to follow the
-    /// node's name.
+    /// Describes what a node with only `room` lacks for this amount, and the remedy, to follow the node's name.
     pub fn describe_lack(self, room: Self) -> String {
         self.describe_lack_or(room, "add a node")
     }
 
-    /// Like `describe_lack`, with a different final remedy.
     pub fn describe_lack_or(self, room: Self, last_resort: &str) -> String {
         let (what, needed, spare, remedy) = if self.memory_bytes > room.memory_bytes {
             ("memory", self.memory_bytes, room.memory_bytes, "raise maxmemory or add memory")
@@ -95,11 +91,8 @@ impl Sum for Space {
 /// The size of a replica's data, by engine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DataSize {
-    /// The hash engine's memory.
     pub hash_bytes: u64,
-    /// The size of the LSM engine's files.
     pub lsm_bytes: u64,
-    /// The size of the B+ tree engine's file.
     pub btree_bytes: u64,
     /// The bytes that compression saves in the files. A copy of the replica is not compressed.
     pub compression_saved_bytes: u64,
@@ -110,14 +103,12 @@ impl DataSize {
         self.lsm_bytes + self.btree_bytes
     }
 
-    /// Returns whether most of the data is in the LSM engine, which frees a slot's disk space once the slot has
-    /// migrated away.
+    /// The LSM engine frees a slot's disk space once the slot has migrated away.
     pub(in crate::cluster) fn is_mostly_lsm(self) -> bool {
         self.lsm_bytes > self.hash_bytes + self.btree_bytes
     }
 
-    /// Returns the space that the data occupies in the long run. Hash data needs disk space for a snapshot, and as much
-    /// again for the log.
+    /// The space taken in the long run. Hash data needs disk space for a snapshot, and as much again for the log.
     pub fn occupied(self) -> Space {
         Space { memory_bytes: self.hash_bytes, disk_bytes: 2 * self.hash_bytes + self.row_bytes() }
     }
@@ -127,8 +118,7 @@ impl DataSize {
         Self { btree_bytes: 0, ..self }.occupied()
     }
 
-    /// Returns the space that a node needs to receive a replica. Rows are on its disk twice: in the incoming copy and
-    /// in the engine.
+    /// The space needed to receive a replica. Rows are on disk twice: in the incoming copy and in the engine.
     pub fn to_copy(self) -> Space {
         Space {
             memory_bytes: EMPTY_REPLICA_MEMORY_BYTES + memory_to_load(self.hash_bytes, self.row_bytes()),
@@ -186,7 +176,6 @@ impl Room {
         Self { free, limit: Space::default(), growth: Space::default(), cache_intake_bytes: 0, overdraft_bytes: 0 }
     }
 
-    /// Returns the space that must stay free.
     pub fn margin(&self, purpose: Purpose) -> Space {
         let percent = match purpose {
             Purpose::Temporary => Space { memory_bytes: 2, disk_bytes: 5 },
@@ -208,7 +197,6 @@ impl Room {
         Space { memory_bytes: spare.memory_bytes.max(self.cache_intake_bytes), ..spare }
     }
 
-    /// Returns the space that may be used for `purpose`.
     pub fn spare(&self, purpose: Purpose) -> Space {
         let spare = self.free - self.margin(purpose);
         if purpose == Purpose::Optional { spare - self.growth } else { spare }

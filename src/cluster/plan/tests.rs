@@ -85,8 +85,7 @@ fn a_leaver_costs_its_own_replicas() {
             let mut view = cluster(nodes, shards, 0);
             let share = held(&view, leaver);
             evacuate(&mut view, leaver, Reason::Leaving);
-            // A node that is short of replicas and already holds the leaving node's shards needs extra moves from other
-            // nodes.
+            // A node that is short of replicas and already holds the leaving node's shards needs extra moves.
             let at_most = |node| {
                 let is_of_either = |id: &NodeId| [node, leaver].contains(&id.0);
                 view.shards.values().filter(|shard| shard.replicas.iter().any(is_of_either)).count()

@@ -11,7 +11,6 @@ pub struct View {
     pub nodes: BTreeMap<NodeId, NodeView>,
     /// Every replica is on one of `nodes`.
     pub shards: BTreeMap<ShardId, ShardView>,
-    /// The number of replicas that each shard should have.
     pub replication_factor: usize,
 }
 
@@ -19,10 +18,8 @@ pub struct View {
 pub struct NodeView {
     /// If empty, the node shares a zone with no other.
     pub zone: String,
-    /// Whether the node may receive replicas.
     pub takes_replicas: bool,
-    /// Whether the node lacks memory or disk space. It then receives no replicas, and gives some to nodes that have
-    /// fewer.
+    /// The node lacks memory or disk space. It then receives no replicas, and gives some to nodes that have fewer.
     pub is_full: bool,
     pub may_lead: bool,
     /// Whether most requests enter at this node or its site, so that it should lead all its shards.
@@ -31,7 +28,6 @@ pub struct NodeView {
     pub evacuated: Option<Reason>,
     /// Whether the node is lost, regardless of whether it is also leaving.
     pub is_lost: bool,
-    /// The node that replaces this one.
     pub successor: Option<NodeId>,
     pub room: Room,
 }
@@ -61,13 +57,11 @@ impl ShardView {
     }
 }
 
-/// Returns the purpose that determines a move's margin.
 pub(super) fn purpose_of(reason: Reason) -> Purpose {
     if reason <= Reason::Zone { Purpose::Required } else { Purpose::Optional }
 }
 
 impl View {
-    /// Returns the number of nodes that are not leaving.
     pub fn staying(&self) -> usize {
         self.nodes.values().filter(|node| node.evacuated != Some(Reason::Leaving)).count()
     }

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use super::view::{NodeView, View};
 use crate::types::NodeId;
 
-/// The most voters in the metadata group. The other nodes are learners.
 pub const METADATA_VOTERS_MAX: usize = 5;
 /// A voter that should be evacuated is kept if fewer than this many would remain, because it may come back.
 const VOTERS_KEPT: usize = 3;

@@ -36,10 +36,8 @@ const ROUND_TRIP_MAX: Duration = Duration::from_millis(270);
 /// A link is slow after this many consecutive slow probes.
 const SLOW_PROBES_MIN: u32 = 4;
 
-/// The time limits derived from `node-timeout` and the number of nodes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Timing {
-    /// The interval between probes of a peer.
     pub(super) interval: Duration,
     /// A peer is unreachable if its last probe failed and none has succeeded for this long.
     unreachable_after: Duration,
@@ -78,7 +76,6 @@ pub(super) struct Condition {
     pub(super) is_low_on_disk: bool,
 }
 
-/// The content of a probe or its response.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(super) struct Gossip {
     pub(super) own: Condition,
@@ -107,7 +104,6 @@ pub(super) enum Evidence {
     Recent,
 }
 
-/// The results that go into the node's report.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(super) struct Findings {
     /// The `(from, to)` pairs of running nodes where `from` cannot connect to `to`.
@@ -149,8 +145,7 @@ struct BrokenLink {
     confirmed_at: Option<Instant>,
 }
 
-/// The observations from probes. The `note_*` methods record them, and [`update`](Self::update) derives the
-/// conclusions.
+/// The `note_*` methods record the observations from probes, and [`Self::update`] derives the conclusions.
 #[derive(Default)]
 pub(super) struct Reachability {
     timing: Timing,
@@ -168,7 +163,6 @@ pub(super) struct Reachability {
 }
 
 impl Reachability {
-    /// Records the outcome of this node's probe of a peer.
     pub(super) fn note_probe(&mut self, peer: NodeId, has_succeeded: bool, now: Instant) {
         let peer = self.peers.entry(peer).or_default();
         peer.has_failed = !has_succeeded;
@@ -205,7 +199,6 @@ impl Reachability {
         self.processes.entry((peer, SocketAddr::new(ip.to_canonical(), port))).or_insert(Span::at(now)).last = now;
     }
 
-    /// Returns the gossip to send to a peer.
     pub(super) fn gossip_for(&self, receiver: NodeId, now: Instant) -> Gossip {
         // Only first-hand conditions are relayed, so none can circulate after its node has died.
         let direct = self.peers.iter().filter_map(|(node, peer)| Some((*node, self.fresh(&peer.direct, now)?)));

@@ -10,7 +10,6 @@ use crate::codec;
 use crate::runtime::join_all;
 use crate::types::NodeId;
 
-/// The timeout of [`ask`].
 pub const TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>, server: Weak<dyn Subscriber>) {
@@ -26,7 +25,6 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>, server: Weak<dyn Subscr
     node.bus.serve(services::CLIENTS, handler);
 }
 
-/// Returns the other nodes that are not down.
 pub fn live_peers(node: &ClusterNode) -> Vec<NodeId> {
     let state = node.state().unwrap_or_default();
     state.nodes.keys().copied().filter(|&peer| peer != node.number && !node.is_down(peer)).collect()
@@ -37,7 +35,6 @@ pub async fn ask(node: &ClusterNode, peer: NodeId, question: &ClientQuestion) ->
     ask_within(node, peer, question, Class::Publish, TIMEOUT).await
 }
 
-/// Like `ask`, with a given connection class and timeout.
 pub async fn ask_within(
     node: &ClusterNode,
     peer: NodeId,

@@ -38,8 +38,7 @@ use crate::{clock, codec};
 const STEP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay after a round that freed nothing.
 const RETRY: Duration = Duration::from_millis(5);
-/// A round evicts at most the evictable bytes divided by this, because several nodes may evict the same excess
-/// concurrently.
+/// A round evicts at most the evictable bytes divided by this, because several nodes may evict the same excess.
 const ROUND_DIVISOR: u64 = 16;
 /// A follower asks the leaders to hold back writes when it exceeds its limit by the limit divided by this.
 const BEHIND_DIVISOR: u64 = 8;
@@ -77,7 +76,6 @@ fn fingerprint(budget: &Budget) -> u64 {
     XxHash3_64::oneshot(&codec::encode(&(keyspaces, budget.policies())).expect("lists of numbers can be encoded"))
 }
 
-/// Serves the requests of other nodes' evictors.
 pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
     node.bus.serve(
         services::EVICTION,

@@ -16,8 +16,7 @@ const ROUND: Duration = Duration::from_millis(500);
 const CUT_OFF_ROUNDS: u32 = 20;
 
 impl ClusterNode {
-    /// Makes all nodes disconnect the subscribers that may have missed a message or keyspace notification from a failed
-    /// leader.
+    /// Makes all nodes disconnect the subscribers that may have missed a message or notification from a failed leader.
     pub fn report_unsent(&self, channels: &Channels) {
         let (pubsub, gap) = (&self.factory.pubsub, Gap::until_now(Missed::Events));
         if !channels.0.is_empty() {
@@ -34,7 +33,6 @@ impl ClusterNode {
     }
 }
 
-/// Closes the subscribers that this node can no longer serve.
 pub(super) async fn watch(node: Arc<ClusterNode>) {
     let close = |missed, why| node.factory.pubsub.close_subscribers(Gap::until_now(missed), why);
     let (mut cut_off_rounds, mut was_primary) = (0, false);

@@ -32,7 +32,6 @@ use crate::types::{NodeId, ShardId};
 
 /// A poll is answered after this time even if no key has changed.
 const HEARTBEAT: Duration = Duration::from_millis(250);
-/// The delay after a failed poll.
 const RETRY: Duration = Duration::from_millis(100);
 /// A feed is dropped after this time without a poll, and polling stops after this time without a tracking client.
 const LINGER: Duration = Duration::from_secs(10);
@@ -44,7 +43,6 @@ struct Feed {
     asked_at: Instant,
 }
 
-/// The feeds that this node fills.
 struct Feeds {
     by_node: VecMap<NodeId, Feed>,
     /// Starts at a random value, so that feed numbers differ after a restart.
@@ -52,8 +50,7 @@ struct Feeds {
 }
 
 impl Feeds {
-    /// Returns a peer's feed. Creates a new one unless the peer names its current feed and that feed has dropped
-    /// nothing.
+    /// Returns a peer's feed: a new one, unless the peer names its current feed and that feed has dropped nothing.
     fn open(&mut self, tracking: &Tracking, peer: NodeId, number: u64) -> (u64, Arc<PeerQueue>) {
         let asked_at = clock::instant();
         match self.by_node.get_mut(&peer).filter(|feed| feed.number == number && !feed.queue.take_dropped()) {
@@ -75,7 +72,6 @@ impl Feeds {
     }
 }
 
-/// Serves feeds to other nodes, and polls theirs while this node has tracking clients.
 pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
     let feeds = Arc::new(Mutex::new(Feeds { by_node: VecMap::new(), last_number: node.process / 2 }));
     let served = Arc::clone(&feeds);

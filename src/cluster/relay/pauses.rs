@@ -120,7 +120,6 @@ pub fn pause_cluster(
     })
 }
 
-/// Returns whether a cluster-wide pause is active.
 pub fn is_cluster_paused(node: &ClusterNode) -> bool {
     node.pauses.lasted_ms().is_some()
 }

@@ -27,7 +27,6 @@ use crate::pubsub::{Peer, PubSub};
 use crate::runtime::{self, join_all, spawn_on};
 use crate::types::NodeId;
 
-/// The delay before a chunk is resent.
 const RETRY: Duration = Duration::from_millis(50);
 /// The heartbeat interval of a node that has subscribers.
 const HEARTBEAT: Duration = Duration::from_secs(1);
@@ -41,7 +40,6 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// For each sender, the process and number of the last delivered chunk.
 type Delivered = Mutex<BTreeMap<NodeId, (u64, u64)>>;
 
-/// Registers the handlers for other nodes' messages, and starts the tasks that send this node's.
 pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
     let delivered = Delivered::default();
     let handler = node.frame_handler(move |node, incoming| {

@@ -36,7 +36,6 @@ type Replicas = BTreeMap<u32, ReplicaStatus>;
 /// For each shard, a log index that covers all writes acknowledged at some moment.
 pub type Marks = BTreeMap<ShardId, u64>;
 
-/// Why the hold of an import could not be started or ended.
 #[derive(Debug, thiserror::Error)]
 pub enum ImportError {
     #[error("node {0} is running an import")]
@@ -50,10 +49,8 @@ pub enum ImportError {
 }
 
 impl ClusterNode {
-    /// Starts or ends the hold of an import on all nodes. An unreachable node learns of it from the metadata.
-    ///
-    /// # Errors
-    /// Fails if another node is running an import, or the metadata cannot be changed.
+    /// Starts or ends the hold of an import on all nodes. An unreachable node learns of it from the metadata. Fails if
+    /// another node is running an import, or the metadata cannot be changed.
     pub async fn set_import(&self, record: Option<ImportRecord>) -> Result<(), ImportError> {
         let deadline = Instant::now() + COMMIT_TIMEOUT;
         let value = record.as_ref().map(crate::codec::encode).transpose()?;
@@ -88,8 +85,7 @@ impl ClusterNode {
         let counts = state.shards_in_use().map(|shard| {
             let replicas = || answers.iter().filter_map(|replicas| replicas.get(&shard.0)).filter(|it| it.is_sound());
             let Some(leader) = replicas().find(|replica| replica.leads) else { return (0, 0) };
-            // Use the last log index, because raft may report an entry as applied only after its clients have been
-            // answered.
+            // Use the last log index: raft may report an entry as applied only after its clients got replies.
             let mark = leader.last_log.min(*marks.entry(shard).or_insert(leader.last_log));
             let followers = replicas().filter(|replica| !replica.leads && replica.applied >= mark).count();
             (usize::from(leader.applied >= mark), followers)

@@ -5,7 +5,6 @@ use std::io;
 use crate::cluster::node::errors::NodeError;
 use crate::level::Level;
 
-/// Why a request to compare histories was rejected.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ClaimError {
     #[error("feature level {0} is not active")]
@@ -14,7 +13,6 @@ pub(super) enum ClaimError {
     MayRunTwice,
 }
 
-/// Why a replica cannot be rebuilt from the others now.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::cluster) enum NoSource {
     #[error("other nodes have joined since the copy was made")]
@@ -31,7 +29,6 @@ pub(in crate::cluster) enum NoSource {
     Io(#[from] io::Error),
 }
 
-/// Why the other replicas still need this one.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 pub(in crate::cluster) enum StillNeeded {
     #[error("no other replica is the leader, so none is known to be up to date")]

@@ -51,7 +51,6 @@ pub(super) struct History {
 }
 
 impl History {
-    /// Returns the newest position.
     pub(super) fn position(&self) -> Option<Position> {
         self.runs.last().map(|run| Position { era: self.era, counter: run.counter, token: run.token })
     }
@@ -86,7 +85,6 @@ pub(super) struct Record {
     pub(super) peers: VecMap<NodeId, Position>,
 }
 
-/// The result of loading the file.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Found {
     /// No file: the directory is new, or predates the feature level.
@@ -95,7 +93,6 @@ pub(super) enum Found {
     Original(Record),
     /// A copy of the file that the node wrote.
     Copy(Record),
-    /// The file is corrupt.
     Damaged,
 }
 

@@ -78,8 +78,7 @@ pub(super) async fn check_at_start(node: &Arc<ClusterNode>) -> anyhow::Result<bo
     if Level::newest() >= Level::INTEGRITY {
         exchange::serve(node);
         let deadline = Instant::now() + wait;
-        // The first node to connect may be new and have no record of this one, so only evidence of a restore ends the
-        // wait early.
+        // The first node to connect may have no record of this one, so only evidence of a restore ends the wait.
         let is_decided = || !node.bus.known_nodes().is_empty() && node.verifier.has_evidence();
         while is_alone && !groups.is_empty() && !is_decided() && Instant::now() < deadline {
             tokio::time::sleep(ALONE_POLL).await;
@@ -123,7 +122,6 @@ fn mark_replicas(node: &ClusterNode, groups: &[ShardId], evidence: &Evidence) ->
     Ok(datadir::note_restored(&node.factory.dir, false)?)
 }
 
-/// Serves peers' requests, and starts the tasks that compare and save histories.
 pub(super) fn serve(node: &Arc<ClusterNode>) {
     if Level::newest() >= Level::INTEGRITY {
         exchange::serve(node);
@@ -138,7 +136,6 @@ impl ClusterNode {
         exchange::stop(self, Stop::Adopted);
     }
 
-    /// Returns why this process must stop running as this node, if it must.
     pub fn must_stop(&self) -> Option<Stop> {
         self.verifier.stop_reason()
     }

@@ -14,7 +14,6 @@ use crate::raft::restored::{self, LogEnd};
 use crate::runtime::join_all;
 use crate::types::{NodeId, ShardId};
 
-/// Why a restored replica stays closed.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::cluster) enum RecoverError {
     #[error(
@@ -37,7 +36,6 @@ pub(in crate::cluster) enum RecoverError {
     Unreadable(io::Error),
 }
 
-/// The other nodes' reports on a group.
 struct Answers {
     replicas: VecMap<NodeId, PeerReplica>,
     greatest_vote: Promise,
@@ -84,8 +82,7 @@ impl Answers {
     }
 }
 
-/// Returns whether `trusted` replicas can provide a group's data without the restored one. With two voters, either has
-/// all data.
+/// Whether `trusted` replicas have a group's data without the restored one. With two voters, either has all data.
 fn have_enough_trusted(trusted: usize, voters: usize) -> bool {
     trusted * 2 > voters || (voters, trusted) == (2, 1)
 }

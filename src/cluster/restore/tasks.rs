@@ -17,7 +17,6 @@ use crate::types::NodeId;
 
 /// The interval between comparisons with a peer, and between new positions while the log grows.
 const ROUND: Duration = Duration::from_secs(1);
-/// The delay before retrying a peer that did not respond.
 const RETRY: Duration = Duration::from_millis(250);
 /// This many first comparisons with a peer are only `RETRY` apart, because meeting a peer creates a new position that
 /// the peer has to learn.

@@ -12,7 +12,6 @@ use crate::types::NodeId;
 /// How long a process counts as running after its last call.
 const CALLER_ALIVE_FOR: Duration = Duration::from_millis(2500);
 
-/// Why a data directory is considered an older copy.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Evidence {
     #[error("it is marked as restored")]
@@ -25,7 +24,6 @@ pub(super) enum Evidence {
     Peer(NodeId),
 }
 
-/// Why this process must stop.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Stop {
     #[error(
@@ -98,7 +96,6 @@ impl Verifier {
         (state.record, state.phase) = (record, Phase::Starting(evidence));
     }
 
-    /// Returns whether the startup check has found evidence so far.
     pub(super) fn has_evidence(&self) -> bool {
         matches!(self.state.lock().phase, Phase::Starting(Some(_)))
     }
@@ -122,7 +119,6 @@ impl Verifier {
         evidence
     }
 
-    /// Returns whether the replicas were opened unchanged.
     pub(super) fn is_trusted(&self) -> bool {
         self.state.lock().phase == Phase::Trusted
     }
@@ -139,12 +135,10 @@ impl Verifier {
         (state.record.own.clone(), state.record.peers.get(&peer).copied())
     }
 
-    /// Returns whether `process` was verified to be the peer's only one.
     pub(super) fn knows(&self, peer: NodeId, process: u64) -> bool {
         self.state.lock().processes.get(&peer) == Some(&process)
     }
 
-    /// Records an accepted call from a peer whose bus is at `address`.
     pub(super) fn note_call(&self, peer: NodeId, address: &str, now: Instant) {
         self.state.lock().calls.insert(peer, (address.to_owned(), now));
     }

@@ -24,7 +24,6 @@ const GROWTH_MAX: u64 = 16;
 /// A replica that takes longer than this to apply the entry is left out of the comparison.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The result of comparing the digests of one range.
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
     Equal,

@@ -19,7 +19,6 @@ const DIGEST_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Clone, Debug, Encode, Decode)]
 pub(super) enum Request {
-    /// Starts a pass.
     Start,
     /// Returns the state of the digest with this ID.
     Digest(ShardId, u64),

@@ -31,17 +31,14 @@ pub(super) use messages::serve;
 pub use messages::start_everywhere;
 use snapshots::{DamagedSnapshots, Owner};
 
-/// How often the scrub checks for work.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How often the scrub tries to replace corrupt snapshots.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(1);
 /// The first pass starts no later than this after startup, so that a server that restarts often is still scrubbed.
 const FIRST_PASS_AFTER: Duration = Duration::from_secs(3600);
 /// The delay before replicas with a conflict are compared again.
 const CONFLICT_RETRY: Duration = Duration::from_secs(10);
 
-/// Returns the read rate at which a pass takes a day, capped to leave disk bandwidth for clients. A pass reads the data
-/// up to three times.
+/// The read rate at which a pass takes a day, capped to leave bandwidth for clients. A pass reads data up to 3 times.
 fn rate_for(data_bytes: u64) -> u64 {
     const MAX_BYTES_PER_SECOND: u64 = 64 << 20;
     (data_bytes / (86_400 / 3)).min(MAX_BYTES_PER_SECOND)
@@ -58,7 +55,6 @@ pub struct Scrubber {
 }
 
 impl Scrubber {
-    /// Creates a scrubber for the replicas of `server`. `alone` is the metadata of a standalone server.
     pub fn new(
         (settings, counters): (Arc<Settings>, Arc<Counters>),
         cluster: OptionalNode,

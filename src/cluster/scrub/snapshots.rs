@@ -29,7 +29,6 @@ enum ReplaceError {
     Metadata(#[from] MetadataError),
 }
 
-/// A raft group that has snapshots.
 #[derive(Clone)]
 pub(super) enum Owner {
     Shard(Arc<Shard>),
@@ -88,7 +87,6 @@ impl Owner {
 pub(super) struct DamagedSnapshots(Mutex<VecMap<ShardId, u64>>);
 
 impl DamagedSnapshots {
-    /// Verifies a group's newest snapshot, at the scrub's rate limit.
     pub(super) async fn verify(&self, owner: &Owner, counters: &Arc<Counters>) {
         let Some(index) = owner.snapshot_index() else { return };
         let (read, paced) = (owner.clone(), Arc::clone(counters));

@@ -19,8 +19,7 @@ use crate::runtime::join_all;
 const SPREAD_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_millis(20);
 
-/// Serves requests to catch up. Responds once this node has all committed metadata, and has applied its feature level
-/// and settings.
+/// Responds once this node has all committed metadata, and has applied its feature level and settings.
 pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>, server: Weak<dyn Subscriber>) {
     let weak = Arc::downgrade(node);
     let handler: Handler = Arc::new(move |_| {
@@ -40,16 +39,13 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>, server: Weak<dyn Subscr
 }
 
 impl ClusterNode {
-    /// Waits until this node has every change committed before the call, and returns the epoch. Fails if no metadata
-    /// leader is reachable.
+    /// Waits for every change committed before the call, and returns the epoch. Fails without a metadata leader.
     pub async fn current_epoch(&self) -> Result<u64, NodeError> {
         Ok(self.current_state().await?.epoch)
     }
 
     /// Commits a transaction, and waits until all responding nodes have applied it. Returns `false` after a conflict.
-    ///
-    /// # Errors
-    /// Fails if the deadline passes. The outcome is then unknown.
+    /// Fails at the deadline, and the outcome is then unknown.
     pub async fn commit_everywhere(&self, transaction: Transaction, deadline: Instant) -> Result<bool, NodeError> {
         if !self.commit(transaction, deadline).await? {
             return Ok(false);

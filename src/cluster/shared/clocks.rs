@@ -22,12 +22,10 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a node waits for responses before it falls back to its own clock.
 const SILENCE: Duration = Duration::from_secs(3);
 
-/// Starts the task that polls the clocks.
 pub(in crate::cluster) fn follow(node: &Arc<ClusterNode>) {
     runtime::spawn(ask_forever(Arc::downgrade(node)));
 }
 
-/// The result of one poll.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verdict {
     Agreed,
@@ -99,8 +97,7 @@ async fn ask_one(node: &ClusterNode, other: NodeId) -> Option<(i64, Option<i64>)
 }
 
 /// Converts a response to offsets, given when the request was sent and answered on this machine's monotonic clock.
-/// Returns `None` if it took too long: a process that was suspended meanwhile can see the response before its timeout
-/// fires.
+/// `None` if it took too long: a process that was suspended can see the response before its timeout fires.
 fn reading(asked_us: i64, answered_us: i64, (day, clock): (i64, Option<i64>)) -> Option<(i64, Option<i64>)> {
     let is_in_time = (0..=TIMEOUT.as_micros() as i64).contains(&(answered_us - asked_us));
     // The peer read its clocks at some point between the two times. Keep the known offset if it is consistent with

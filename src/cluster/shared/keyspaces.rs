@@ -54,7 +54,6 @@ pub(in crate::cluster) async fn follow(server: &dyn Subscriber, node: &Arc<Clust
     }
 }
 
-/// Returns whether the current metadata confirms that `list` is the cluster's list.
 async fn is_current(node: &ClusterNode, list: &KeyspaceRules) -> bool {
     let Ok(Ok(state)) = tokio::time::timeout(TIMEOUT, node.current_state()).await else { return false };
     state.keyspaces.as_ref().is_some_and(|(_, wanted)| wanted.places_as(list))
@@ -71,12 +70,10 @@ async fn ask_all(node: &ClusterNode, state: &ClusterState) -> VecMap<NodeId, Opt
     join_all(asking).await.into_iter().collect()
 }
 
-/// Decodes the list in a node's configuration.
 fn list_of(status: Option<&ask::KeyspaceStatus>) -> Option<KeyspaceRules> {
     KeyspaceRules::decode(&status?.configured).ok()
 }
 
-/// The keyspace information for the cluster status.
 pub(in crate::cluster) struct Summary {
     /// The nodes whose configured list differs from the cluster's.
     pub(in crate::cluster) differing: Vec<NodeId>,
@@ -86,7 +83,6 @@ pub(in crate::cluster) struct Summary {
     pub(in crate::cluster) trouble: Option<String>,
 }
 
-/// Builds the summary by querying all nodes.
 pub(in crate::cluster) async fn summary(node: &ClusterNode) -> Summary {
     let mut summary = Summary { differing: Vec::new(), moved: None, trouble: None };
     let Some(state) = node.state() else { return summary };

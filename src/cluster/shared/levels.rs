@@ -29,8 +29,7 @@ impl ClusterNode {
         common.filter(|&common| common > state.level)
     }
 
-    /// Returns the nodes that keep this build's highest level from becoming active, each with the highest level that it
-    /// supports.
+    /// The nodes that keep this build's highest level from becoming active, each with the highest that it supports.
     pub fn held_back_by(&self, state: &ClusterState) -> Vec<(NodeId, Option<Level>)> {
         if state.level >= Level::newest() {
             return Vec::new();
@@ -40,7 +39,6 @@ impl ClusterNode {
     }
 }
 
-/// Activates the metadata's feature level on this node.
 pub(in crate::cluster) async fn follow(node: &ClusterNode, state: &ClusterState) -> Result<(), SharedError> {
     if !state.level.is_in_force() {
         // Record the level here too, in case this node joined later or has lost its directory since.
@@ -50,7 +48,6 @@ pub(in crate::cluster) async fn follow(node: &ClusterNode, state: &ClusterState)
     Ok(())
 }
 
-/// On the metadata leader, raises the level if all nodes support a higher one.
 pub(in crate::cluster) async fn raise(node: &ClusterNode, state: &ClusterState) -> Result<(), SharedError> {
     let leading = node.metadata().filter(|metadata| metadata.group().read_gate());
     let Some((metadata, level)) = leading.zip(node.next_level(state)) else { return Ok(()) };

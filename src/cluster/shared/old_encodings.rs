@@ -39,7 +39,6 @@ fn values_of(encoding: &EncodingSettings) -> Values {
     encoding.all().map(|(_, value)| value)
 }
 
-/// A node's encoding settings.
 #[derive(Encode, Decode)]
 struct Report {
     /// From the node's configuration file and flags.

@@ -27,16 +27,12 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const CONFIRM_RETRY: Duration = Duration::from_millis(50);
 /// The settings that can be shared below [`Level::PROGRAMS`].
 const BEFORE_PROGRAMS: [Setting; 3] = [Setting::ClusterRouting, Setting::ReadPolicy, Setting::SnapshotBytesPerSecond];
-/// The settings that need [`Level::SLOTS`].
 const WITH_SLOTS: [Setting; 3] =
     [Setting::ClusterBalance, Setting::ClusterBalanceHalfLife, Setting::ClusterBalanceMinLoad];
-/// The settings that need [`Level::REDIS_8`].
 const WITH_REDIS_8: [Setting; 3] =
     [Setting::ClusterPreferredEndpointType, Setting::ClusterUseMemberPorts, Setting::SentinelMasterName];
-/// The settings that need [`Level::TRANSACTIONS`].
 const WITH_TRANSACTIONS: [Setting; 4] =
     [Setting::CrossShardTransactions, Setting::MultiKeyCommands, Setting::CrossShardMaxMs, Setting::CrossShardMaxBytes];
-/// The settings that need [`Level::DEMAND`].
 const WITH_DEMAND: [Setting; 4] =
     [Setting::ClusterDataScope, Setting::ClusterShardMaxBytes, Setting::OrderedPipelines, Setting::ClusterIdentity];
 /// The highest `cross-shard-max-ms` that nodes of level 5 accept.
@@ -90,8 +86,7 @@ impl ClusterNode {
     /// applied the new values locally. If the cluster ends up with no value for a setting, the configured one is
     /// restored.
     ///
-    /// # Errors
-    /// Fails if the commit fails or this node rejects a value. It is then unknown whether the change was made.
+    /// If the commit fails or this node rejects a value, it is unknown whether the change was made.
     pub async fn set_cluster_wide(
         &self,
         server: &dyn Subscriber,

@@ -16,7 +16,6 @@ pub(in crate::cluster) struct SharedState {
 }
 
 impl SharedState {
-    /// Returns whether the node has applied the cluster's current settings since it started.
     pub(in crate::cluster) fn has_current_settings(&self) -> bool {
         self.has_current_settings.load(Acquire)
     }

@@ -31,9 +31,7 @@ use crate::runtime::{self, join_all};
 use crate::settings::{Setting, replace_file};
 use crate::{clock, codec};
 
-/// The name of the list in the metadata.
 const USERS: &str = "acl/users";
-/// The file name of the copy in the data directory.
 const COPY: &str = "cluster-users";
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a change waits for the other nodes to apply it.
@@ -47,8 +45,7 @@ const RETRY: Duration = Duration::from_millis(20);
 struct List {
     /// Incremented by each change.
     version: u64,
-    /// A random ID for each recent change, so that a node that lost the leader's response can tell whether its change
-    /// was committed.
+    /// A random ID for each recent change, so that a node that lost the leader's response can tell if it was committed.
     changes: Vec<u64>,
     /// The users, in ACL file format.
     text: Vec<u8>,
@@ -60,8 +57,7 @@ impl List {
     }
 }
 
-/// A callback that applies users. The flag means that the node is catching up, so the users may not be new to the
-/// cluster.
+/// Applies users. The flag means that the node is catching up, so the users may not be new to the cluster.
 pub type Obey = Box<dyn Fn(Users, bool) + Send + Sync>;
 
 /// Keeps this node's users in sync with the cluster's list.
@@ -77,8 +73,7 @@ pub struct SharedUsers {
 }
 
 impl SharedUsers {
-    /// Applies the copy in the data directory, and starts following the metadata. Fails if the copy exists but cannot
-    /// be read.
+    /// Applies the copy in the data directory, and starts following the metadata. Fails if the copy is unreadable.
     pub fn start(node: &Arc<ClusterNode>, obey: Obey) -> Result<Arc<Self>, SharedError> {
         let path = copy_path(node);
         let list = match std::fs::read(&path).and_then(|bytes| codec::decode::<List>(&bytes)) {
@@ -142,7 +137,6 @@ impl SharedUsers {
         self.is_newcomer && !self.is_confirmed()
     }
 
-    /// Returns whether the node is in a cluster, so that a change affects all nodes.
     pub fn is_member(&self) -> bool {
         self.node.bus.cluster() != 0
     }
@@ -179,14 +173,12 @@ impl SharedUsers {
         Ok(epoch)
     }
 
-    /// Returns the list in this node's metadata.
     fn list(&self) -> Result<Option<List>, SharedError> {
         let value = self.node.metadata().and_then(|metadata| metadata.get(USERS));
         value.map(|value| codec::decode(&value)).transpose().map_err(SharedError::UndecodableUsers)
     }
 
-    /// Applies the list in this node's metadata. Unless `is_current` is set, does so only if it is newer than the
-    /// applied list.
+    /// Applies the list in this node's metadata, if it is newer than the applied list or `is_current` is set.
     async fn follow(&self, is_current: bool) -> Result<(), SharedError> {
         let mut last_applied = self.last_applied.lock().await;
         let is_new = |list: &List| list.version > last_applied.version || (is_current && *list != *last_applied);
@@ -208,7 +200,6 @@ impl SharedUsers {
     /// Changes the users on all nodes, and returns once the reachable ones have applied the change. `edit` may be
     /// called several times, and starts from `own` if the cluster has no list yet.
     ///
-    /// # Errors
     /// The inner error comes from `edit`. On any error nothing has changed, except possibly after
     /// [`SharedError::OutcomeUnknown`].
     pub async fn change<T, E>(
@@ -268,8 +259,7 @@ impl SharedUsers {
         Ok(Ok(answer))
     }
 
-    /// Waits until the other nodes have applied the change, so that a client can use a new user on any node
-    /// immediately.
+    /// Waits until the other nodes have applied the change, so that a new user works on any node at once.
     async fn spread(&self) {
         let node = &self.node;
         let Some(state) = node.state() else { return };

@@ -70,7 +70,6 @@ fn representative(state: &ClusterState, node: NodeId) -> NodeId {
     candidates.find(|other| state.details(*other).zone == state.details(node).zone).unwrap_or(node)
 }
 
-/// The state that the coordinator keeps between rounds.
 #[derive(Default)]
 pub(super) struct DemandRounds {
     last: VecMap<NodeId, Requests>,
@@ -169,8 +168,7 @@ impl DemandRounds {
         };
         let mut writes = VecMap::<ShardId, (f64, f64)>::new();
         for ((_, claim), load) in state.owners.iter().zip(evidence.balancer.loads()) {
-            // Estimate the write load. A follower's load consists of the writes plus any reads that it serves in place
-            // of the leader.
+            // Estimate the write load. A follower's load is the writes plus any reads that it serves.
             let (load, (sum, most)) = (load.follower.min(load.leader), writes.entry(claim.owner).or_default());
             (*sum, *most) = (*sum + load, most.max(load));
         }

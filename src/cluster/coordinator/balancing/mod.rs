@@ -46,7 +46,6 @@ const BUDGET_SECONDS: u64 = 60;
 /// The number of slot sizes to read per acquisition of the store's lock.
 const SLOTS_PER_HOLD: usize = 256;
 
-/// A request to the coordinator.
 #[derive(Clone, Copy, Encode, Decode)]
 enum Question {
     BusyKeys,
@@ -92,7 +91,6 @@ fn coordinated(node: &ClusterNode) -> Option<Arc<ClusterState>> {
     node.state().filter(|state| state.level >= Level::SLOTS)
 }
 
-/// Registers the bus services for load reports and for requests to the coordinator.
 pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
     demand::serve(node);
     node.bus.serve(services::LOAD, node.handler(|node, _, ()| async move { Ok(report(&node)) }));
@@ -249,8 +247,7 @@ async fn balance(node: &ClusterNode, urge: Trigger) -> Result<String, BalanceErr
         let evidence = node.coordinator.evidence.lock();
         let evidence = evidence.as_ref().filter(|evidence| evidence.balancer.observed_ms() > 0);
         let evidence = evidence.ok_or(BalanceError::LoadUnknown)?;
-        // Data exists twice until a transfer completes. Limit the transfers so that balancing never causes writes to be
-        // rejected.
+        // Data exists twice until a transfer completes. Limit transfers so that balancing never gets writes rejected.
         let policy = Policy { budget_bytes: policy.budget_bytes.min(evidence.free_bytes / 2), ..policy };
         let plan = match urge {
             Trigger::Due => evidence.balancer.plan_due(&view, &owners, &policy),
@@ -278,7 +275,6 @@ async fn balance(node: &ClusterNode, urge: Trigger) -> Result<String, BalanceErr
     Ok(description)
 }
 
-/// Returns a copy of the metadata with a plan's decisions applied.
 fn decided(state: &ClusterState, plan: &Plan) -> Result<ClusterState, BalanceError> {
     let (mut next, mut targets) = (state.clone(), VecMap::<ShardId, Vec<u16>>::new());
     for Decision { action, .. } in &plan.decisions {
@@ -348,8 +344,7 @@ impl ClusterNode {
         }
     }
 
-    /// Returns the cluster's busiest keys, busiest first. Fails if load is not measured or the coordinator does not
-    /// respond.
+    /// Busiest first. Fails if load is not measured or the coordinator does not respond.
     pub async fn busy_keys(&self) -> Result<Vec<BusyKey>, BalanceError> {
         match self.ask_coordinator(Question::BusyKeys).await? {
             Answer::Keys(keys) => Ok(keys),
@@ -369,10 +364,7 @@ impl ClusterNode {
     }
 
     /// Describes the load and a plan to balance it. Unless this is a dry run, also executes the plan, however briefly
-    /// the load has been observed.
-    ///
-    /// # Errors
-    /// Fails if load is not measured, or the coordinator refuses or does not respond.
+    /// the load has been observed. Fails if load is not measured, or the coordinator refuses or is silent.
     pub async fn balance(&self, is_dry_run: bool) -> Result<String, BalanceError> {
         match self.ask_coordinator(Question::Balance { is_dry_run }).await? {
             Answer::Text(description) => Ok(description),

@@ -13,10 +13,8 @@ use crate::types::{NodeId, ShardId, Slot};
 
 /// The most slot ranges listed for one decision.
 const RANGES_MAX: usize = 4;
-/// The number of busiest slots shown.
 const SLOTS_MAX: usize = 5;
 
-/// Totals over a set of slots.
 #[derive(Clone, Copy, Default)]
 struct Sums {
     slots: u64,

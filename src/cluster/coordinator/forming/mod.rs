@@ -38,17 +38,14 @@ use crate::runtime::{self, join_all};
 use crate::settings::Setting;
 use crate::types::text::one_line;
 
-/// The delay between attempts.
 const ROUND: Duration = Duration::from_millis(250);
-/// With fewer peers than replicas, there may be unlisted members. The creator waits this many rounds for one to
-/// connect.
+/// With fewer peers than replicas, there may be unlisted members. The creator waits this many rounds for one to call.
 const LISTEN_ROUNDS: usize = 12;
 /// How long a connection attempt by an unlisted member of an existing cluster blocks the creation of a new one.
 const MISSED_FOR: Duration = Duration::from_secs(30);
 /// The reason for waiting is logged at most this often.
 const LOG_PAUSE: Duration = Duration::from_secs(10);
 
-/// Why a node with `cluster-peers` is not ready yet.
 #[derive(Debug, thiserror::Error)]
 enum Waiting {
     #[error("a node with a password or users needs cluster-secret or tls-cluster to use cluster-peers")]
@@ -130,8 +127,7 @@ pub(in crate::cluster) fn start(node: &Arc<ClusterNode>) {
 
 impl ClusterNode {
     /// With `cluster-peers`, returns why this node does not yet count towards its shards' quorums. Once it has caught
-    /// up after starting, only its removal is reported, so that the failure of one shard does not make all nodes
-    /// unready.
+    /// up, only its removal is reported, so that the failure of one shard does not make all nodes unready.
     pub fn why_not_caught_up(&self) -> Option<String> {
         if self.is_removed() && !self.factory.settings.string(Setting::ClusterPeers).is_empty() {
             return Some("this node was removed from its cluster; empty its data directory to add it again".to_owned());
@@ -192,8 +188,7 @@ async fn take_step(node: &ClusterNode, round: usize) -> Result<(), Waiting> {
     let position = list.own_position(node).await;
     // Read this node's stage before querying the peers, so that a peer that has invited it is not seen as empty.
     let own = Standing::of(node, &list);
-    // A bus accepts only a few connections from non-members, so a node that cannot be the creator queries one peer per
-    // round.
+    // A bus accepts few connections from non-members, so a node that cannot be the creator asks one peer per round.
     let may_create = position == Some(0) || (position.is_some() && own.stage != Stage::Empty);
     let in_turn = round.wrapping_add(node.number.0 as usize) % list.len();
     let asking = (0..list.len()).map(|at| {

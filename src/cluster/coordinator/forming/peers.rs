@@ -12,7 +12,6 @@ use crate::codec::{Decode, Encode};
 use crate::runtime::join_all;
 use crate::settings::{Setting, peers};
 
-/// The bus addresses of the listed nodes, in order.
 pub(super) struct PeerList(Vec<(String, u16)>);
 
 impl PeerList {
@@ -54,8 +53,7 @@ impl PeerList {
         Sha256::digest(addresses.join(" ")).into()
     }
 
-    /// Returns the position of the address that this node announces, or else of the first entry that resolves to its
-    /// bus.
+    /// The position of the address that this node announces, or else of the first entry that resolves to its bus.
     pub(super) async fn own_position(&self, node: &ClusterNode) -> Option<usize> {
         let own = Introduction::of(node);
         let is_announced = |(host, port): &(String, u16)| {
@@ -82,13 +80,11 @@ impl PeerList {
     }
 }
 
-/// Returns whether this node's bus listens on `ip`.
 fn is_local(node: &ClusterNode, ip: IpAddr) -> bool {
     let bound = node.bus.local_address().ip();
     if bound.is_unspecified() { UdpSocket::bind((ip, 0)).is_ok() } else { ip == bound }
 }
 
-/// A node's description of itself.
 #[derive(Clone, Debug, Encode, Decode)]
 pub(super) struct Introduction {
     pub(super) name: String,

@@ -10,7 +10,6 @@ use crate::cluster::plan::{Purpose, View, room_for_new_shards, unmet_moves};
 /// The most moves that the status lists as problems, and the most that it lists as notes.
 const SHOWN_MAX: usize = 4;
 
-/// A move that is waiting for space.
 pub(super) struct Shortfall {
     pub(super) planned: Move,
     /// Describes the move, the node that lacks space, and the remedy.
@@ -18,8 +17,7 @@ pub(super) struct Shortfall {
 }
 
 impl Shortfall {
-    /// Returns the moves omitted from `plan` for lack of space, and the moves in `plan` whose sender lacks the space to
-    /// send a copy.
+    /// Returns the moves omitted from `plan` for lack of space, and those in `plan` whose sender has no room to copy.
     pub(super) fn all(state: &ClusterState, survey: &Survey, plan: &[Move]) -> Vec<Self> {
         let view = survey.view(state);
         let unmet =

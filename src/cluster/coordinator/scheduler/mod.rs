@@ -18,7 +18,6 @@ use crate::types::NodeId;
 #[cfg(test)]
 mod tests;
 
-/// Updates `state` with this round's decisions.
 pub(super) fn schedule(state: &mut ClusterState, survey: &Survey) {
     end_moves(state, survey);
     abort_moves(state, survey);
@@ -83,8 +82,7 @@ fn abort_moves(state: &mut ClusterState, survey: &Survey) {
     }
 }
 
-/// Starts the planned moves, in order, whose shard has no other move and whose sender and receiver are below their
-/// limits.
+/// Starts the planned moves, in order, whose shard has no other move and whose sender and receiver are below limits.
 fn begin_moves(state: &mut ClusterState, survey: &Survey, view: &View, plan: &[Move]) {
     let reports = &survey.reports;
     let (mut sending, mut receiving) = (VecMap::<NodeId, usize>::new(), VecMap::<NodeId, usize>::new());

@@ -54,16 +54,13 @@ pub(super) struct Facts {
     pub(super) backup: Option<BackupStatus>,
     /// The nodes whose users or settings differ from those of most others.
     pub(super) differences: Vec<Problem>,
-    /// The number of slots of each shard.
     pub(super) slots: VecMap<ShardId, u16>,
     /// The voters of each group, including the metadata group.
     pub(super) voters: VecMap<ShardId, BTreeSet<NodeId>>,
     busy_keys: Vec<BusyKey>,
-    /// Descriptions of the delayed migrations.
     delays: Vec<String>,
     /// The planned moves that have not started.
     pub(super) plan: Vec<Move>,
-    /// The node that collected these facts.
     pub(super) asked: NodeId,
     pub(super) unowned: Option<Unowned>,
     /// Maps a node to a different node that responds at its address.
@@ -77,7 +74,7 @@ pub(super) struct Facts {
 }
 
 impl Facts {
-    /// Queries all nodes. Returns `None` if this node is not a cluster member or has no metadata.
+    /// `None` if this node is not a cluster member or has no metadata.
     pub(super) async fn gather(node: &ClusterNode) -> Option<Self> {
         let _ = tokio::time::timeout(METADATA_TIMEOUT, node.current_state()).await;
         let state = node.state().filter(|_| !node.is_removed())?;
@@ -145,7 +142,6 @@ impl Facts {
         self.voters.iter().filter(|(group, _)| !self.state.sharding.coming.contains(group))
     }
 
-    /// Returns the number of slots that the ring assigns to a shard other than their owner.
     pub(super) fn slots_to_migrate(&self) -> usize {
         self.state.owners.misplaced(&self.state.ring).len()
     }
@@ -240,8 +236,7 @@ impl Facts {
             && plan_voters(&state.view(), voters).into_set() == *voters
     }
 
-    /// Returns how many entries of the leader's log a replica has yet to apply. `None` if the replica is closed or has
-    /// not reported.
+    /// How many of the leader's entries a replica has yet to apply. `None` if it is closed or has not reported.
     pub(super) fn lag(&self, shard: ShardId, node: NodeId) -> Option<u64> {
         let last = self.reports().leading_replica(shard).map_or(0, |leader| leader.last_log);
         let open = self.reports().replica(shard, node).filter(|replica| !replica.stopped);

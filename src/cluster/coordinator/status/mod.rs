@@ -19,7 +19,6 @@ use crate::types::text::one_line;
 use facts::Facts;
 pub use problems::restoring;
 
-/// Returns the cluster status, collected from all nodes that respond.
 pub async fn status(node: &ClusterNode, as_json: bool) -> String {
     match Facts::gather(node).await {
         Some(facts) if as_json => format!("{}\n", json::status(&facts, node)),
@@ -28,7 +27,6 @@ pub async fn status(node: &ClusterNode, as_json: bool) -> String {
     }
 }
 
-/// Lists the running and recently ended jobs.
 pub async fn jobs(node: &ClusterNode, as_json: bool) -> String {
     match Facts::gather(node).await {
         Some(facts) if as_json => {
@@ -39,12 +37,10 @@ pub async fn jobs(node: &ClusterNode, as_json: bool) -> String {
     }
 }
 
-/// Returns the problems that the status would show.
 pub async fn problems(node: &ClusterNode) -> Problems {
     Facts::gather(node).await.map_or_else(|| problems_outside(node), |facts| problems::of(&facts))
 }
 
-/// Returns the status of a node that is not a cluster member or has no metadata.
 fn outside(node: &ClusterNode, as_json: bool) -> String {
     let problems = problems_outside(node);
     if as_json {

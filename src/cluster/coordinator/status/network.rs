@@ -29,8 +29,7 @@ impl BrokenLinks {
         self.0.contains(&(from, to))
     }
 
-    /// Returns one line for each node that is cut off from all others in one direction, and one for each remaining
-    /// pair.
+    /// Returns one line per node that is cut off from all others in one direction, and one per remaining pair.
     pub(super) fn describe(&self, state: &ClusterState, reports: &Reports) -> Vec<String> {
         let ends = self.0.iter().flat_map(|(from, to)| [*from, *to]);
         let running: BTreeSet<NodeId> = reports.nodes.keys().copied().chain(ends).into_set();
@@ -77,8 +76,7 @@ impl BrokenLinks {
     }
 }
 
-/// Returns one line for each node that runs in more than one process, and for each node whose metadata lacks some of
-/// its peers.
+/// Returns one line per node that runs in more than one process, and per node whose metadata lacks some peers.
 pub(super) fn describe_identities(state: &ClusterState, reports: &Reports) -> Vec<String> {
     let mut lines = Vec::new();
     let mut duplicates = VecMap::<NodeId, Vec<String>>::new();

@@ -65,14 +65,12 @@ pub(super) fn of(facts: &Facts) -> Problems {
     all.into_iter().chain(facts.backup.iter().flat_map(|backup| backup.coded_problems())).collect()
 }
 
-/// Returns the problem that is reported while a backup is being restored.
 pub fn restoring(source: &str) -> Problem {
     Code::Restoring.with(format_args!(
         "clients get LOADING while {source} is restored; if that was interrupted, repeat 'kvorum restore' or add --abort"
     ))
 }
 
-/// Reports a group that has no leader, or several.
 fn leadership(facts: &Facts, links: &BrokenLinks, group: ShardId) -> Option<Problem> {
     let (voters, name) = (&facts.voters[&group], name(group));
     let is_followed = |leader: &NodeId| {
@@ -153,7 +151,6 @@ fn stuck_locks(facts: &Facts, shard: ShardId, stuck: &StuckLocks) -> String {
     format!("{} has slots that stuck transactions have locked for {age} ({slots}): {cause}", name(shard))
 }
 
-/// Returns the problems in a node's own report.
 fn of_node(facts: &Facts, node: NodeId, report: &Report) -> Vec<Problem> {
     let (label, mut lines) = (facts.state.label(node), Vec::new());
     let refusing = report.health.replicas.iter().filter(|(_, replica)| replica.refusal.is_some());
@@ -226,8 +223,7 @@ fn earlier_node_remedy(state: &ClusterState, member: NodeId, replaces_wiped_node
     }
 }
 
-/// Describes the groups that have fewer voters than the metadata lists, or than the replication factor and node count
-/// allow.
+/// Describes groups with fewer voters than the metadata lists, or than the replication factor and node count allow.
 fn missing_voters(facts: &Facts) -> Vec<String> {
     let state = &facts.state;
     let possible = state.replication_factor.min(state.nodes.keys().filter(|node| !state.is_leaving(**node)).count());

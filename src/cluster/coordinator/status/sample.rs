@@ -17,7 +17,6 @@ use crate::types::{NodeId, SLOT_COUNT, ShardId};
 
 /// How long to keep polling.
 const HAND_OVER_MAX: Duration = Duration::from_millis(400);
-/// The delay between polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The timeout for a busy or distant node's report. The HTTP port waits three seconds for a status.
 const REPORT_WAIT_MAX: Duration = Duration::from_secs(2);
@@ -46,8 +45,7 @@ impl Unowned {
         (unowned.slots > 0).then_some(unowned)
     }
 
-    /// Returns `later` if the same cause persists in it: one of the same hand-overs is still open, or neither sample
-    /// has any.
+    /// Returns `later` if the cause persists: one of the same hand-overs is still open, or neither sample has any.
     fn and(self, mut later: Self) -> Option<Self> {
         let were_lost = self.hand_overs.is_empty() && later.hand_overs.is_empty();
         later.hand_overs.retain(|hand_over| self.hand_overs.contains(hand_over));

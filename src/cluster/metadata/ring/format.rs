@@ -81,7 +81,6 @@ fn count(number: usize) -> u16 {
     super::narrow(number as u64)
 }
 
-/// The unread input.
 struct Input<'a>(&'a [u8]);
 
 impl Input<'_> {

@@ -30,10 +30,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::ordered::IntoTree;
 use crate::types::{SLOT_COUNT, ShardId, Slot, SlotSet};
 
-/// The default number of virtual nodes for an added shard of average weight.
-///
-/// With fewer, a new shard cannot take a little from each of many shards. With more, the reply to `CLUSTER SLOTS`
-/// grows.
+/// The default number of virtual nodes for an added shard of average weight. With fewer, a new shard cannot take a
+/// little from each of many shards. With more, the reply to `CLUSTER SLOTS` grows.
 pub const DEFAULT_VIRTUAL_NODES: u16 = 64;
 
 /// The default weight of a shard. It is large enough to allow smaller weights.
@@ -86,7 +84,6 @@ impl SlotMove {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Share {
     pub shard: ShardId,
-    /// The number of slots that the shard owns.
     pub slots: u16,
     pub tokens: u16,
     /// The number of slots that its weight entitles it to.
@@ -118,7 +115,6 @@ type Members = BTreeMap<ShardId, Member>;
 /// The number of slots per shard, as `u64` so that products with weights cannot overflow.
 type Slots = BTreeMap<ShardId, u64>;
 
-/// The assignment of slots to shards.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Ring {
     members: Members,
@@ -143,10 +139,7 @@ impl Ring {
     }
 
     /// Creates the ring of a new cluster: shards of equal weight with one virtual node each, whose shares differ by at
-    /// most one slot.
-    ///
-    /// # Panics
-    /// If there are more shards than slots.
+    /// most one slot. Panics if there are more shards than slots.
     pub fn even(shards: &BTreeSet<ShardId>) -> Self {
         let members = shards.iter().map(|shard| (*shard, Member { weight: DEFAULT_WEIGHT, virtual_nodes: 1 }));
         let token =
@@ -155,10 +148,7 @@ impl Ring {
     }
 
     /// Creates the ring of a standalone server: like [`Ring::even`], but with boundaries rounded up to match its
-    /// router.
-    ///
-    /// # Panics
-    /// If there are more shards than slots.
+    /// router. Panics if there are more shards than slots.
     pub fn of_standalone(shards: &BTreeSet<ShardId>) -> Self {
         let Self { members, mut tokens, .. } = Self::even(shards);
         for (index, token) in (0u64..).zip(&mut tokens) {
@@ -189,10 +179,7 @@ impl Ring {
     }
 
     /// Assigns slots to a shard. Each of their ranges becomes a virtual node, and adjacent arcs of the same shard are
-    /// merged.
-    ///
-    /// # Errors
-    /// Fails if the shard is not a member, or another shard would have no slot left.
+    /// merged. Fails if the shard is not a member, or another shard would have no slot left.
     pub fn assign(&mut self, slots: &SlotSet, shard: ShardId) -> Result<(), RingError> {
         if !self.members.contains_key(&shard) {
             return Err(RingError::NotMember(shard));
@@ -220,12 +207,11 @@ impl Ring {
         arcs(&self.tokens).filter(|arc| arc.shard == shard).flat_map(|arc| arc.start..arc.end).map(Slot).collect()
     }
 
-    /// Returns the owner of a slot, or `None` if the ring is empty.
     pub fn owner(&self, slot: Slot) -> Option<ShardId> {
         self.owners.get(usize::from(slot.0)).copied()
     }
 
-    /// Returns the shards in ascending order.
+    /// In ascending order.
     pub fn shards(&self) -> impl Iterator<Item = ShardId> + '_ {
         self.members.keys().copied()
     }
@@ -234,7 +220,7 @@ impl Ring {
         self.members.get(&shard).map(|member| member.weight)
     }
 
-    /// Returns the total number of tokens, an upper bound on the number of [`Ring::ranges`].
+    /// An upper bound on the number of [`Ring::ranges`].
     pub fn token_count(&self) -> usize {
         self.tokens.len()
     }
@@ -251,7 +237,6 @@ impl Ring {
         ranges
     }
 
-    /// Returns each shard's share, in shard order.
     pub fn shares(&self) -> Vec<Share> {
         let slots = slots_of(&self.members, &self.tokens);
         let total_weight = total_weight(&self.members);

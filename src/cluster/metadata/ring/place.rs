@@ -19,15 +19,13 @@ use super::{Arc, Members, Slots, Token, arcs, narrow, slots_of, total_weight};
 use crate::ordered::ColdSort;
 use crate::types::{SLOT_COUNT, ShardId};
 
-/// The number of candidate slots for each virtual node.
 const CANDIDATES: u32 = 32;
 
 /// A donor may end up below its share by the share divided by this. Otherwise the new shard would fall short when there
 /// are more donors than tokens.
 const DONOR_SLACK_DIVISOR: i64 = 32;
 
-/// Returns `tokens` plus new ones for `shard`, which must be a member without tokens. Returns `None` if no slot can be
-/// spared.
+/// Returns `tokens` plus new ones for `shard`, which must be a member without any. `None` if no slot can be spared.
 pub(super) fn place(members: &Members, tokens: &[Token], shard: ShardId) -> Option<Vec<Token>> {
     let mut placing = Placing {
         members,
@@ -62,7 +60,6 @@ const EXTRA_LACK_DIVISOR: i64 = 32;
 /// candidate in the longest arc wins, which keeps the arcs even.
 const CLOSENESS: u64 = 8;
 
-/// A ring to which a shard is being added.
 struct Placing<'a> {
     members: &'a Members,
     total_weight: u64,
@@ -114,7 +111,6 @@ impl Placing<'_> {
         }
     }
 
-    /// Returns the number of tokens for the new shard.
     fn node_count(&self) -> u32 {
         let member = &self.members[&self.shard];
         let by_weight = u64::from(member.virtual_nodes) * u64::from(member.weight) * self.members.len() as u64;
@@ -154,8 +150,7 @@ impl Placing<'_> {
         donors
     }
 
-    /// Gives the new shard a token that takes about `piece` slots from the donor. Returns `false` if the donor has none
-    /// to spare.
+    /// Gives the new shard a token that takes about `piece` slots from the donor. `false` if it can spare none.
     fn take(&mut self, donor: ShardId, node: u32, piece: i64) -> bool {
         let arcs: Vec<Arc> = arcs(&self.tokens).filter(|arc| arc.shard == donor).collect();
         // Take over a whole arc if the donor has more tokens than its share of slots, or no arc long enough to cut.

@@ -14,7 +14,6 @@ fn moved_slots(old: &Ring, new: &Ring) -> u32 {
     moves(old, new).iter().map(|moved| u32::from(moved.slots())).sum()
 }
 
-/// Checks the invariants of a ring.
 fn check(ring: &Ring) {
     let shares = ring.shares();
     let owned: u32 = shares.iter().map(|share| u32::from(share.slots)).sum();
@@ -158,7 +157,6 @@ fn damaged_rings_are_refused() {
     assert_eq!(Ring::decode(&longer), Err(RingError::Damaged("trailing bytes")));
 }
 
-/// A change to a ring. The number in `Remove` selects one of the existing shards.
 #[derive(Clone, Debug)]
 enum Change {
     Add { weight: u32, virtual_nodes: u16 },
@@ -172,8 +170,7 @@ fn change() -> impl Strategy<Value = Change> {
     ]
 }
 
-// Large rings are slow to build in debug mode. `tokens_are_these` pins the algorithm; if you change it, run these tests
-// in release mode.
+// Large rings are slow in debug mode. If you change the algorithm (`tokens_are_these`), test in release mode.
 const CASES: u32 = if cfg!(debug_assertions) { 8 } else { 64 };
 
 proptest! {

@@ -1,5 +1,4 @@
-//! Deliberately faulty hand-overs, with which tests prove that they detect such bugs. Reachable only through `DEBUG
-//! PLANT`.
+//! Deliberately faulty hand-overs, with which tests prove that they detect such bugs. Only `DEBUG PLANT` enables them.
 
 use std::time::Duration;
 
@@ -16,7 +15,6 @@ use crate::types::{ShardId, SlotSet, UnixMs};
 /// The length of the window in which a planted bug can do harm.
 const BUG_WINDOW: Duration = Duration::from_millis(300);
 
-/// Returns the bug that a test has planted, if any.
 pub(super) fn mistake(leader: &Leader) -> Option<Bug> {
     let planted = &leader.node.factory.counters.planted;
     [Bug::TakeEarly, Bug::TakeBackOnTimeout, Bug::TakeBackOnNo].into_iter().find(|bug| planted.has(*bug))

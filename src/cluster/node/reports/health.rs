@@ -27,15 +27,13 @@ use crate::types::{ShardId, Slot};
 pub(in crate::cluster) struct Health {
     pub(in crate::cluster) memory: Option<Memory>,
     pub(in crate::cluster) disk: Option<Disk>,
-    /// The open shard replicas.
     pub(in crate::cluster) replicas: VecMap<ShardId, ReplicaHealth>,
     /// The part of the free memory and disk that is reserved for migrations.
     pub(in crate::cluster) reserved: Space,
     pub(in crate::cluster) network: Findings,
     /// The slots of the shards that the node leads.
     pub(in crate::cluster) slots: VecMap<ShardId, Slots>,
-    /// The names of the bugs planted with `DEBUG PLANT`. This and the following fields are encoded only from level 6
-    /// on.
+    /// The bugs planted with `DEBUG PLANT`. This and the following fields are encoded only from level 6 on.
     pub(in crate::cluster) planted_bugs: String,
     /// `total_error_replies`, from level 6 on.
     pub(in crate::cluster) error_replies: Option<u64>,
@@ -50,7 +48,6 @@ pub(in crate::cluster) struct Health {
 /// A shard's slots, according to its log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(in crate::cluster) struct Slots {
-    /// The number of slots that the shard serves.
     pub(in crate::cluster) owned: usize,
     /// The shard's open hand-overs, with their targets.
     pub(in crate::cluster) given: Vec<(ShardId, MigrationId)>,
@@ -112,7 +109,6 @@ pub(in crate::cluster) struct Disk {
     pub(in crate::cluster) total_bytes: u64,
 }
 
-/// The size of a replica, and whether it accepts writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(in crate::cluster) struct ReplicaHealth {
     /// The memory of the replica's engines, including their buffers and caches.
@@ -130,7 +126,6 @@ pub(in crate::cluster) struct ReplicaHealth {
     pub(in crate::cluster) refusal: Option<WriteRefusal>,
 }
 
-/// Why a replica rejects writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(in crate::cluster) enum WriteRefusal {
     /// The node's log cannot grow.

@@ -1,5 +1,4 @@
-//! Exchanges leaders or replicas between two nodes. The counts stay even, so the count-based planners have nothing to
-//! undo.
+//! Exchanges leaders or replicas between two nodes. The counts stay even, so the other planners have nothing to undo.
 
 use super::layout::{Layout, SLACK_BYTES};
 use super::model::{Action, Decision, Why};

@@ -1,5 +1,4 @@
-//! The nodes and shards with their loads, after all decisions so far. Both are identified by their positions in the
-//! view.
+//! The nodes and shards with their loads, after all decisions so far. Both are identified by position in the view.
 
 use std::collections::BTreeSet;
 
@@ -135,8 +134,7 @@ impl<'a> Layout<'a> {
         self.nodes[node].held.iter().copied().filter(move |&shard| self.shards[shard].is_led_by(node))
     }
 
-    /// Returns the lowest load that a node can be expected to reach: the mean, or the load of its busiest slot if that
-    /// is higher.
+    /// The lowest load that a node can be expected to reach: the mean, or its busiest slot's load if that is higher.
     fn fair_load(&self, node: usize) -> f64 {
         let held = self.nodes[node].held.iter().map(|&shard| &self.shards[shard]);
         held.filter_map(|shard| Some(shard.share(self.loads[shard.busiest_slot?], node))).fold(self.mean, f64::max)
@@ -156,8 +154,7 @@ impl<'a> Layout<'a> {
         self.coolest_first().filter(move |&node| self.nodes[node].load > limit(node)).map(|node| self.nodes[node].id)
     }
 
-    /// Repeatedly calls `relieve` for the busiest node above `AIM`. A node is skipped once `relieve` has returned
-    /// `false` for it.
+    /// Calls `relieve` for the busiest node above `AIM`, repeatedly. Skips a node once `relieve` returns `false`.
     pub(super) fn relieve_all(&mut self, mut relieve: impl FnMut(&mut Self, usize) -> bool) {
         let mut is_done = vec![false; self.nodes.len()];
         loop {

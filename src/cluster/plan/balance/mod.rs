@@ -82,12 +82,10 @@ impl Default for Balancer {
 }
 
 impl Balancer {
-    /// Returns the average load of each slot.
     pub fn loads(&self) -> &[SlotLoad] {
         &self.loads
     }
 
-    /// Returns the total observed time.
     pub fn observed_ms(&self) -> u64 {
         self.now_ms
     }
@@ -129,7 +127,6 @@ impl Balancer {
             || Layout::new(view, owners, (&self.loads, &self.sizes), policy).has_oversized_shard()
     }
 
-    /// Plans for the overloads that have lasted long enough.
     pub fn plan_due(&self, view: &View, owners: &[ShardId], policy: &Policy) -> Plan {
         let overloaded_for = |half_lives: u64| {
             let is_old = |since_ms: u64| self.now_ms - since_ms >= half_lives * policy.half_life_ms;

@@ -13,7 +13,6 @@ pub const AIM: f64 = 1.05;
 /// A key or slot is hot if it causes this fraction of the mean node load.
 pub const HOT: f64 = 0.25;
 
-/// The load of a slot, or of several.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct SlotLoad {
     /// Commands per second.
@@ -44,7 +43,6 @@ impl Mul<f64> for SlotLoad {
     }
 }
 
-/// The size of a slot in one replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SlotSize {
     pub keys: u64,
@@ -62,7 +60,6 @@ pub struct Policy {
     pub budget_bytes: u64,
 }
 
-/// A change to the layout.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Makes another replica the shard's preferred leader.
@@ -88,7 +85,6 @@ pub enum Why {
     Size,
 }
 
-/// An action with its reason and cost.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Decision {
     pub action: Action,
@@ -97,7 +93,6 @@ pub struct Decision {
     pub bytes: u64,
 }
 
-/// A list of decisions and their effect on the load.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Plan {
     /// The decisions, in the order in which they are applied to the layout.

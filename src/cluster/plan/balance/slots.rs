@@ -12,8 +12,7 @@ use crate::ordered::{ColdSort, VecMap};
 
 /// The approximate number of blocks in a shard with the mean number of slots.
 const BLOCKS_PER_SHARD: usize = 32;
-/// A slot is a piece by itself if its load exceeds both this multiple of the mean slot load and `BUSY_PART_OF_NODE` of
-/// a node's load.
+/// A slot is its own piece if its load exceeds this multiple of the mean slot's, and `BUSY_PART_OF_NODE` of a node's.
 const BUSY_AMONG_SLOTS: f64 = 3.0;
 const BUSY_PART_OF_NODE: f64 = 0.001;
 /// Added to each piece's size, to account for the fixed cost of a migration.
@@ -27,7 +26,6 @@ const GROWTH_MAX: f64 = 1.25;
 /// A shard with more than this multiple of the mean size is oversized.
 const OVERSIZE: f64 = 1.5;
 
-/// Consecutive slots of one shard.
 #[derive(Clone)]
 struct Piece {
     source: usize,
@@ -85,8 +83,7 @@ impl Layout<'_> {
         pieces
     }
 
-    /// Returns the bytes that migrations would copy to take `load` off a node, or `None` if its movable slots have less
-    /// load.
+    /// The bytes that migrations would copy to take `load` off a node, or `None` if its movable slots have less load.
     pub(super) fn bytes_to_shed(&self, node: usize, load: f64, is_free: &dyn Fn(usize) -> bool) -> Option<u64> {
         let (mut left, mut bytes) = (load, 0);
         self.densest_first(node, is_free).into_iter().find_map(|piece| {

@@ -1,5 +1,4 @@
-//! Tests adding and retiring shards. A simulated shard is founded, migrates its slots or retires only when the test
-//! says so.
+//! Tests adding and retiring shards. A simulated shard is founded, migrates or retires only when the test says so.
 
 use super::*;
 use crate::cluster::metadata::records::ShardCount;
