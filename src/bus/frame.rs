@@ -31,7 +31,6 @@ pub(super) const LENGTH_BYTES: usize = 4;
 pub(super) enum Kind {
     /// Part of the handshake.
     Hello = 0,
-    /// Expects a response.
     Request = 1,
     /// A successful response.
     Answer = 2,
@@ -39,7 +38,6 @@ pub(super) enum Kind {
     Refusal = 3,
     /// A request without a response.
     OneWay = 4,
-    /// A liveness check, which expects a `Pong`.
     Ping = 5,
     /// The response to a `Ping`. Also sent unsolicited to show that the node is alive.
     Pong = 6,
@@ -89,7 +87,6 @@ impl Header {
         out
     }
 
-    /// Decodes the part of the header after the length field.
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes, "bus frame");
         if reader.u8()? != VERSION {
@@ -104,7 +101,6 @@ impl Header {
     }
 }
 
-/// An outgoing frame: its header and the pieces of its payload.
 #[derive(Debug)]
 pub(super) struct OutFrame {
     pub(super) head: [u8; HEADER_BYTES],

@@ -52,7 +52,6 @@ pub(super) const GREETING_MAX_BYTES: usize = 1024;
 /// The TLS channel binding: bytes known only to the two ends of a session. Zeros without TLS.
 pub(super) type Binding = [u8; 32];
 
-/// This node's inputs to a handshake.
 pub(super) struct Own<'a> {
     /// 0 if the node is not in a cluster yet.
     pub(super) cluster: u128,
@@ -61,7 +60,6 @@ pub(super) struct Own<'a> {
     pub(super) binding: Binding,
 }
 
-/// The peer, as identified by the handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Peer {
     pub(super) node: NodeId,
@@ -232,7 +230,6 @@ fn check_cluster(own: &Own<'_>, cluster: u128, node: NodeId) -> Result<bool, Gre
     }
 }
 
-/// Runs the dialling side of the handshake.
 pub(super) async fn greet<R, W>(
     reader: &mut FrameReader<R>,
     writer: &mut W,
@@ -323,8 +320,7 @@ async fn send(writer: &mut (impl AsyncWrite + Unpin), kind: Kind, payload: Vec<u
     write_frames(writer, &[frame].into(), || {}).await.map(|_bytes| ())
 }
 
-/// Reads the next handshake payload, on either side. Only the listener may send a refusal, because the dialling side is
-/// not trusted yet.
+/// Reads the next handshake payload. Only the listener may send a refusal: the dialling side is not trusted yet.
 async fn receive(reader: &mut FrameReader<impl AsyncRead + Unpin>, own: Side) -> Result<Bytes, GreetingError> {
     match reader.next(|_| {}, |_| true).await {
         Ok(Some((Header { kind: Kind::Hello, .. }, Some(payload)))) => Ok(payload),

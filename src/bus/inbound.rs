@@ -36,7 +36,6 @@ use crate::ordered::IntoTree;
 use crate::runtime::{spawn_on, spawn_queued};
 use crate::types::NodeId;
 
-/// The pause after a failed `accept`, for example for lack of file descriptors.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 /// The interval of unsolicited pongs. They are sent while the peer's pings cannot be read: behind a backlog of data, or
@@ -55,8 +54,7 @@ pub(super) struct Inbound {
     heard_ms: AtomicU64,
     /// When the current backlog of input began, in ms after `since`. `u64::MAX` while the reader is waiting for input.
     behind_since_ms: AtomicU64,
-    /// The number of silence checks since data last arrived. Unlike elapsed time, this does not advance while this
-    /// process is paused.
+    /// Silence checks since data last arrived. Unlike elapsed time, this does not advance while the process is paused.
     silent_checks: AtomicU32,
     outbox: Outbox,
     /// Set if the connection runs on the workers. Weak, so that requests in flight do not keep the socket open.
@@ -176,7 +174,6 @@ struct ConnectionLimits {
     members: Semaphore,
 }
 
-/// Accepts connections until the bus is closed.
 pub(super) async fn accept(shared: Arc<Shared>, listener: Listener) {
     let doors = Arc::new(ConnectionLimits {
         greetings: Lobby::new(BUS_GREETINGS_MAX, BUS_GREETING_MAX),

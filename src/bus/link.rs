@@ -35,7 +35,6 @@ use crate::types::NodeId;
 /// The initial backoff after a failure. It doubles with each consecutive failure.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
-/// How often a link checks for a silent peer.
 const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 /// How long the peer may stay silent after a request before the connection is closed, even if the caller has timed out.
 /// A ping is sent after half of this time.
@@ -70,8 +69,7 @@ struct State {
     last_request: u64,
     is_running: bool,
     connected: Option<(Instant, Peer)>,
-    /// The start of the peer's current silence while a response is due. A caller that cancels its request does not
-    /// reset this.
+    /// The start of the peer's current silence while a response is due. Cancelling a request does not reset this.
     silent_since: Option<Instant>,
     /// When the running write last made progress.
     writing: Option<Instant>,
@@ -177,7 +175,6 @@ impl Link {
         Ok(state)
     }
 
-    /// Returns `Ready` when the outbox is below its size limit.
     pub(super) fn poll_room(&self, context: &mut Context<'_>) -> Poll<()> {
         self.outbox.poll_room(context)
     }
@@ -257,8 +254,7 @@ impl Link {
             state.is_running = false;
             state.failures = if was_connected { 1 } else { state.failures.saturating_add(1) };
             let backoff = BACKOFF_MIN.saturating_mul(1 << state.failures.min(10).saturating_sub(1)).min(BACKOFF_MAX);
-            // Count a failed dial's backoff from its start: after a timeout it has waited long enough, and a stall may
-            // end at any time.
+            // Count a failed dial's backoff from its start: a timeout is wait enough, and a stall may end at any time.
             state.retry_at = Some(if was_connected { Instant::now() } else { dialled } + backoff);
             state.silent_since = None;
             state.writing = None;
@@ -271,7 +267,6 @@ impl Link {
         };
         tracing::debug!(target = %self.target, class = ?self.class, error = %outcome, "bus connection ended");
         for sender in pending.into_values() {
-            // The caller may have been cancelled.
             drop(sender.send(Err(outcome.clone())));
         }
     }
@@ -300,15 +295,13 @@ impl Link {
                 let mut state = self.state.lock();
                 state.writing = None;
                 if begun.elapsed() > WATCH_INTERVAL {
-                    // The peer accepted data throughout the long write, and could not respond to requests that it had
-                    // not received.
+                    // The peer accepted data throughout the write, and could not answer requests it had not received.
                     state.note_sign_of_life();
                 }
             }
             io::ErrorKind::NotConnected.into()
         };
-        // Run these on one task, so that anything that delays the reader also delays the watchdog, which then does not
-        // blame the peer.
+        // Share one task, so that whatever delays the reader delays the watchdog, which then does not blame the peer.
         let error = tokio::select! {
             error = self.read(shared, reader) => error,
             error = writing => error,
@@ -401,7 +394,6 @@ impl Link {
                 waiting
             };
             if let Some(sender) = waiting {
-                // The caller may have been cancelled.
                 drop(sender.send(reply));
             }
         }

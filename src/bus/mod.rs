@@ -145,7 +145,6 @@ impl Class {
         }
     }
 
-    /// Returns the name shown in INFO.
     pub fn name(self) -> &'static str {
         match self {
             Class::Raft | Class::Append => "raft",
@@ -156,7 +155,6 @@ impl Class {
     }
 }
 
-/// The destination of a call.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Target {
     /// A node, at the address given to [`Bus::set_address`]. The call fails if a different node is at that address.
@@ -180,7 +178,6 @@ impl From<NodeId> for Target {
     }
 }
 
-/// A request, as passed to a service's handler.
 #[derive(Clone, Debug)]
 pub struct Incoming {
     /// The node ID that the sender claimed in the handshake.
@@ -221,7 +218,6 @@ pub struct BusOptions {
     pub secrets: Secrets,
 }
 
-/// The identity that this node presents in handshakes.
 #[derive(Clone, Copy)]
 struct Identity {
     cluster: u128,
@@ -254,7 +250,6 @@ impl Shared {
         self.closed.load(Relaxed)
     }
 
-    /// Returns the runtime for a connection of `class`.
     fn runtime_for(&self, class: Class) -> &Handle {
         self.forward_runtime.get().filter(|_| class == Class::Forward).unwrap_or(&self.runtime)
     }
@@ -395,7 +390,6 @@ impl Bus {
         *self.shared.missed_at.lock()
     }
 
-    /// Returns the cluster ID, or 0 if this node is not in a cluster.
     pub fn cluster(&self) -> u128 {
         self.shared.identity.read().cluster
     }
@@ -415,15 +409,13 @@ impl Bus {
         }
     }
 
-    /// Like `set_address`, but only if no address is known. A group's membership may be older than the cluster's
-    /// metadata.
+    /// Like `set_address`, but only if none is known. A group's membership may be older than the cluster's metadata.
     pub(super) fn suggest_address(&self, node: NodeId, address: &str) {
         if !address.is_empty() {
             self.shared.addresses.write().entry(node).or_insert_with(|| address.to_owned());
         }
     }
 
-    /// Clears the backoff for a peer, so that the next call dials at once instead of returning the last error.
     pub fn dial_again(&self, target: &Target) {
         self.shared.dial_again(target);
     }
@@ -513,10 +505,8 @@ impl Bus {
         Arc::clone(links.entry(key).or_insert_with(|| Link::new(target.clone(), class)))
     }
 
-    /// Sends a request and waits for the response. Also waits while the queue to the peer is full.
-    ///
-    /// # Errors
-    /// The request may have been handled despite an error; see `BusError::is_unsent`.
+    /// Sends a request and waits for the response. Also waits while the queue to the peer is full. The request may have
+    /// been handled despite an error; see `BusError::is_unsent`.
     pub async fn call(
         &self,
         target: &Target,
@@ -535,8 +525,6 @@ impl Bus {
 
     /// Queues a request and returns a future for its response, so that many calls can be in flight. The future has no
     /// timeout, but fails if the connection breaks. The queue's size limit is not enforced; see [`Bus::poll_room`].
-    ///
-    /// # Errors
     /// Fails at once if the link is in backoff, the request is too large or the bus is closed.
     pub fn start_call(
         &self,
@@ -574,7 +562,6 @@ impl Bus {
         self.shared.links.read().get(&(node.into(), class)).is_some_and(|link| link.is_losing_requests())
     }
 
-    /// Returns `Ready` when the queue to a peer is below its size limit.
     pub fn poll_room(&self, target: &Target, class: Class, context: &mut Context<'_>) -> Poll<()> {
         self.link(target, class).poll_room(context)
     }
@@ -601,7 +588,6 @@ impl Bus {
         self.snapshot_bytes.fetch_add(bytes, Relaxed);
     }
 
-    /// Returns the total bytes of snapshots that this node has sent.
     pub fn snapshot_bytes(&self) -> u64 {
         self.snapshot_bytes.load(Relaxed)
     }

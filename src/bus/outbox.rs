@@ -35,7 +35,6 @@ struct Inner {
     waiting: Vec<Waker>,
 }
 
-/// Outgoing frames, in order.
 pub(super) struct Outbox {
     /// The soft limit on queued bytes.
     max_bytes: usize,
@@ -54,8 +53,7 @@ impl Outbox {
         Self { max_bytes, inner: Mutex::default(), work: Notify::new() }
     }
 
-    /// Queues a frame, even above the size limit. Callers that can wait use `poll_room` first. Returns false if the
-    /// outbox is closed.
+    /// Queues a frame even above the size limit; callers that can wait use `poll_room` first. False if closed.
     pub(super) fn push(&self, frame: OutFrame, urgency: Urgency) -> bool {
         let mut inner = self.inner.lock();
         if inner.closed {
@@ -141,8 +139,7 @@ impl Inner {
     }
 }
 
-/// Writes frames with as few system calls as possible, and returns the bytes written. Calls `go_on` after each partial
-/// write.
+/// Writes frames in as few system calls as possible, and returns the bytes. Calls `go_on` after each partial write.
 pub(super) async fn write_frames(
     stream: &mut (impl AsyncWrite + Unpin),
     frames: &VecDeque<OutFrame>,

@@ -8,7 +8,6 @@ use tokio::time::Instant;
 use super::Shared;
 use crate::limits::BUS_STRANGERS_LOGGED_MAX;
 
-/// The addresses and reasons that have been logged since `since`.
 pub(super) struct RejectionLog {
     since: Instant,
     named: HashSet<(String, String)>,

@@ -10,8 +10,7 @@ pub(super) const NONCE_BYTES: usize = 32;
 pub(super) type Proof = [u8; PROOF_BYTES];
 pub(super) type Nonce = [u8; NONCE_BYTES];
 
-/// A node's secrets: one, or two during a rotation. Two nodes can connect if they have a secret in common, or if
-/// neither has any.
+/// One secret, or two during a rotation. Two nodes can connect if they share a secret, or if neither has any.
 #[derive(Clone, Debug, Default)]
 pub struct Secrets(Vec<hmac::Key>);
 
@@ -24,7 +23,6 @@ impl Secrets {
         self.0.is_empty()
     }
 
-    /// Returns a proof over `said` for each secret.
     pub(super) fn prove(&self, said: &[u8]) -> Vec<Proof> {
         self.0.iter().map(|key| proof(key, said)).collect()
     }

@@ -64,7 +64,6 @@ impl Socket {
         }
     }
 
-    /// Connects to `host:port`.
     pub(super) async fn connect(address: &str) -> io::Result<Self> {
         #[cfg(test)]
         if turmoil::in_simulation() {

@@ -1,7 +1,7 @@
-//! Speaks for the incoming connections that run on the workers, while a slow command holds those up. The peer would
-//! otherwise take the node for dead, and lose the requests in flight.
+//! Sends pongs for the incoming connections that run on the workers, while a slow command blocks the workers. The peer
+//! would otherwise consider the node dead, and lose the requests in flight.
 //!
-//! Such a connection may be in the middle of a frame, so its pongs take the peer's raft connection instead.
+//! Such a connection may be in the middle of a frame, so its pongs use the peer's raft connection instead.
 
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -15,14 +15,14 @@ use super::inbound::{Inbound, KEEPALIVE_INTERVAL};
 use super::{Class, Shared};
 use crate::runtime::spawn_on;
 
-/// A pong on behalf of the forwarding connections. Nodes below level 8 take it for an ordinary one.
+/// A pong on behalf of the forwarding connections. Nodes below level 8 treat it as an ordinary pong.
 pub(super) const PONG: Header = Header { kind: Kind::Pong, service: 1, group: 0, request: 0 };
 
-/// What the bus's thread can see of a connection on the workers.
+/// The state of a connection on the workers that the bus's thread can read.
 pub(super) struct Watched {
     /// A second descriptor of the socket.
     socket: OwnedFd,
-    /// The reader waits for the peer, or for requests in flight, and not for a thread.
+    /// The reader is blocked by the peer or by the limit on requests in flight, not by a busy thread.
     pub(super) is_reader_full: AtomicBool,
     pub(super) is_writing: AtomicBool,
     /// The number of frames that had been sent at the last check.

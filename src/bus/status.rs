@@ -9,8 +9,7 @@ use crate::level::Level;
 use crate::ordered::IntoTree;
 use crate::types::NodeId;
 
-/// The statistics of one connection, for INFO and CLUSTER LINKS. The counters of an outgoing connection accumulate
-/// across reconnects.
+/// For INFO and CLUSTER LINKS. The counters of an outgoing connection accumulate across reconnects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerStats {
     /// The peer. `None` for a link to a plain address that is not connected.
@@ -82,8 +81,7 @@ impl Bus {
     pub fn newest_level_of(&self, node: NodeId) -> Option<Level> {
         let links = self.shared.links.read();
         let of_node = links.iter().filter(|((target, _), _)| *target == Target::Node(node));
-        // Use the newest connection. The node may have restarted with another build while an old connection still seems
-        // open.
+        // Use the newest connection: the node may have restarted with another build while an old one seems open.
         let newest = of_node.filter_map(|(_, link)| link.connected()).min_by_key(|&(age, _)| age);
         newest.map(|(_, peer)| peer.newest_level)
     }

@@ -30,7 +30,6 @@ pub(super) enum BusStream {
 }
 
 impl BusStream {
-    /// Sets up the dialling side of a connection, including the TLS handshake.
     pub(super) async fn dialled(socket: Socket, tls: Option<&Tls>) -> io::Result<Self> {
         match socket {
             Socket::Os(stream) => {
@@ -47,15 +46,13 @@ impl BusStream {
         }
     }
 
-    /// Sets up the listening side of a connection, including the TLS handshake.
     pub(super) async fn accepted(socket: Socket, tls: Option<&Tls>) -> io::Result<Self> {
         match socket {
             Socket::Os(stream) => {
                 tune(&stream)?;
                 let Some(tls) = tls else { return Ok(BusStream::Plain(stream)) };
                 let mut accepting = pin!(tls.acceptor().accept(stream));
-                // The handshake costs a signature, and an unauthenticated peer can request many. They must not delay
-                // heartbeats.
+                // The handshake costs a signature, and any peer can request many. They must not delay heartbeats.
                 let stream = poll_fn(|context| block_in_place(|| accepting.as_mut().poll(context))).await;
                 Ok(BusStream::Tls(Box::new(stream.map_err(Failure::explain)?.into())))
             }
@@ -161,7 +158,6 @@ impl AsyncWrite for BusStream {
     }
 }
 
-/// Splits a byte stream into frames.
 pub(super) struct FrameReader<R> {
     stream: R,
     buffer: BytesMut,
@@ -169,7 +165,6 @@ pub(super) struct FrameReader<R> {
 }
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
-    /// Creates a reader that rejects payloads longer than `limit`.
     pub(super) fn new(stream: R, limit: usize) -> Self {
         Self { stream, buffer: BytesMut::new(), limit }
     }
@@ -179,7 +174,6 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         Self { stream, buffer, limit }
     }
 
-    /// Returns the bytes that were read and not yet returned.
     pub(super) fn into_buffer(self) -> BytesMut {
         self.buffer
     }

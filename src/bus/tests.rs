@@ -368,7 +368,6 @@ async fn waiting_requests_leave_room_for_others() {
     assert_eq!(answers.iter().filter(|answer| answer.is_err()).count(), 0);
 }
 
-/// A CA, stored in files.
 struct Authority {
     key: rcgen::KeyPair,
     dir: tempfile::TempDir,
@@ -420,8 +419,7 @@ async fn with_tls_only_certificates_of_the_authority_are_let_in() {
     assert!(answer == Ok(large), "a member is let in");
     let why = |answer: Result<Bytes, BusError>| answer.expect_err("refused").to_string();
     let small = Bytes::from_static(b"x");
-    // Each of these must fail: no TLS, a certificate from an unknown CA, and a dialler that does not trust the
-    // listener's CA.
+    // Each must fail: no TLS, a certificate from an unknown CA, and a dialler that does not trust the listener's CA.
     let plain = why(ask_from(None, small.clone()).await);
     let unknown_ca = why(ask_from(Some(other.sign(&ours).expect("usable")), small.clone()).await);
     let untrusted = why(ask_from(Some(ours.sign(&other).expect("usable")), small).await);

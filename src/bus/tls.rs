@@ -16,7 +16,6 @@ use crate::certificates::{Authorities, FileError, Identity, Names, Source};
 
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// A file cannot be read, or has invalid content.
     #[error(transparent)]
     File(#[from] FileError),
     #[error("tls-cert-file, tls-key-file and tls-ca-cert-file cannot be used together")]
@@ -42,10 +41,8 @@ impl Tls {
         *self.0.write() = new;
     }
 
-    /// Loads this node's certificate chain, its private key and the CA certificates from PEM files.
-    ///
-    /// # Errors
-    /// Fails if a file cannot be read, or the key does not match the certificate.
+    /// Loads this node's certificate chain, its private key and the CA certificates from PEM files. Fails if a file
+    /// cannot be read, or the key does not match the certificate.
     pub fn load(certificate: &Path, key: &Path, authority: &Path) -> Result<Self, TlsError> {
         let Identity { chain, key } =
             Identity::read(Source("tls-cert-file", certificate), Source("tls-key-file", key))?;
