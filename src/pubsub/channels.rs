@@ -27,11 +27,9 @@ use crate::types::NodeId;
 use crate::types::glob::Pattern;
 use crate::types::slot::slot_of;
 
-/// The subscriptions of all clients of the process.
 #[derive(Default)]
 pub struct PubSub {
     state: Mutex<State>,
-    /// Client-side caching.
     pub tracking: Tracking,
     /// The slots of this node's channels, and the leases on them that other nodes hold.
     pub slot_leases: GrantedLeases,
@@ -39,7 +37,6 @@ pub struct PubSub {
     pub remote_counts: RemoteCounts,
 }
 
-/// Another node as a receiver of messages.
 #[derive(Default)]
 pub struct Peer {
     /// The records that wait to be sent to the node.
@@ -70,7 +67,6 @@ struct State {
     encoded: Vec<u8>,
 }
 
-/// A channel or a pattern that has subscribers.
 struct Topic {
     pattern: Option<Box<Pattern>>,
     subscribers: BTreeMap<u64, Arc<Inbox>>,
@@ -144,9 +140,7 @@ impl PubSub {
     }
 
     /// Processes the records from another node's process. Returns whether all that node's subscriber counts are known.
-    ///
-    /// # Errors
-    /// If a record is corrupt. The records before it have been processed.
+    /// Fails at a corrupt record, after processing the records before it.
     pub fn receive(&self, sender: (NodeId, u64), records: &[u8]) -> Result<bool, DecodeError> {
         let mut reader = Reader::new(records, "published messages");
         while reader.remaining() > 0 {
@@ -175,7 +169,6 @@ impl PubSub {
         Ok(self.state.lock().remote.hear(sender).is_complete)
     }
 
-    /// Closes the connections of this node's subscribers that a gap affects.
     pub fn close_subscribers(&self, gap: Gap, why: &str) {
         self.state.lock().close_subscribers(gap, why);
     }
@@ -196,8 +189,7 @@ impl PubSub {
         state.close_subscribers_of(channels);
     }
 
-    /// Asks the other nodes, which may still reach `node`, to notify it of the messages that this node has not
-    /// delivered to it.
+    /// Asks the other nodes, which may still reach `node`, to notify it of the messages that this node did not deliver.
     pub fn delegate_gap(&self, node: NodeId) {
         let state = self.state.lock();
         let gap = state.peers.get(&node).and_then(|peer| peer.queue.undelivered());
@@ -298,17 +290,14 @@ impl PubSub {
         }
     }
 
-    /// Returns the number of channels or patterns that have subscribers.
     pub fn count(&self, kind: Subscription) -> usize {
         self.state.lock().topics[kind as usize].len()
     }
 
-    /// Returns whether any client of this node has a subscription.
     pub fn has_subscribers(&self) -> bool {
         self.state.lock().topics.iter().any(|topics| !topics.is_empty())
     }
 
-    /// Counts this node's subscribers.
     pub fn subscribers(&self, kind: Subscription, selection: &Selection) -> SubscriberCounts {
         let count = |(name, topic): (&Vec<u8>, &Topic)| (name.clone(), topic.subscribers.len());
         match selection {

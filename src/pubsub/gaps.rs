@@ -28,7 +28,6 @@ pub enum Missed {
     Messages = 2,
 }
 
-/// A loss of messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Gap {
     pub(super) missed: Missed,
@@ -37,7 +36,6 @@ pub struct Gap {
 }
 
 impl Gap {
-    /// Creates a gap that affects all current subscribers.
     pub fn until_now(missed: Missed) -> Self {
         Self { missed, until: Instant::now() }
     }

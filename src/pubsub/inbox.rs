@@ -18,11 +18,8 @@ const FIRST_ROOM_BYTES: usize = 1024;
 /// The kinds of subscription. Each has its own namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Subscription {
-    /// `SUBSCRIBE`
     Channel,
-    /// `PSUBSCRIBE`
     Pattern,
-    /// `SSUBSCRIBE`
     ShardChannel,
 }
 
@@ -81,7 +78,6 @@ impl Inbox {
         })
     }
 
-    /// Sets the RESP version of future pushes.
     pub fn set_protocol(&self, protocol: Protocol) {
         self.state.lock().protocol = protocol;
     }
@@ -101,10 +97,7 @@ impl Inbox {
         self.has_pushes.load(Relaxed)
     }
 
-    /// Takes all pushes.
-    ///
-    /// # Errors
-    /// If pushes were lost.
+    /// Takes all pushes. Fails if any were lost.
     pub fn take(&self) -> Result<Vec<u8>, Overflow> {
         let mut state = self.state.lock();
         self.has_pushes.store(false, Relaxed);
@@ -188,7 +181,6 @@ impl Inbox {
         self.names_bytes.load(Relaxed) + self.state.lock().bytes.len()
     }
 
-    /// Adds a name to the client's own list of subscriptions.
     pub(super) fn add(&self, kind: Subscription, name: &[u8]) {
         if self.names.lock()[kind as usize].insert(name.to_vec()) {
             self.names_bytes.fetch_add(name.len(), Relaxed);
@@ -198,7 +190,6 @@ impl Inbox {
         }
     }
 
-    /// Removes a name from the client's own list of subscriptions.
     pub(super) fn remove(&self, kind: Subscription, name: &[u8]) {
         let mut names = self.names.lock();
         if names[kind as usize].remove(name) {

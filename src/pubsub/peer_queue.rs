@@ -174,12 +174,10 @@ impl PeerQueue {
         self.state.lock().undelivered()
     }
 
-    /// Records a gap that must be reported to the node.
     pub fn note_gap(&self, gap: Gap) {
         self.state.lock().note_gap(gap);
     }
 
-    /// Takes the gap that must be reported to the node.
     pub fn take_gap(&self) -> Option<Gap> {
         self.state.lock().gap.take()
     }

@@ -64,7 +64,7 @@ pub(super) fn is_routed(code: u8) -> bool {
     code == SHARD_MESSAGE || Level::ROUTED_MESSAGES.is_in_force()
 }
 
-/// Copies records, except the routed messages of channels that `is_wanted` rejects. Returns `None` if there are no such.
+/// Copies records, except the routed messages of channels that `is_wanted` rejects. `None` if nothing would be omitted.
 pub(super) fn without_unwanted(records: &[u8], is_wanted: impl Fn(&[u8]) -> bool) -> Option<Vec<u8>> {
     let (mut reader, mut kept) = (Reader::new(records, "queued records"), None);
     while reader.remaining() > 0 {

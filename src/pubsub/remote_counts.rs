@@ -11,7 +11,6 @@ use crate::limits::{REMOTE_COUNT_CHANNEL_MAX_BYTES, REMOTE_COUNT_LIFETIME, REMOT
 pub struct RemoteCounts(Mutex<HashMap<Vec<u8>, (usize, Instant)>>);
 
 impl RemoteCounts {
-    /// Returns a channel's count, unless it has expired.
     pub fn get(&self, channel: &[u8], now: Instant) -> Option<usize> {
         self.0.lock().get(channel).filter(|(_, end)| now < *end).map(|(count, _)| *count)
     }

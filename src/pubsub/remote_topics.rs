@@ -25,7 +25,6 @@ pub enum Unannounced {
     ShardChannels,
 }
 
-/// The counts that one process of a node has reported.
 pub(super) struct NodeCounts {
     process: u64,
     heard_at: Instant,
@@ -66,13 +65,11 @@ impl NodeCounts {
     }
 }
 
-/// The counts of all other nodes.
 #[derive(Default)]
 pub(super) struct RemoteTopics(pub(super) VecMap<NodeId, NodeCounts>);
 
 impl RemoteTopics {
-    /// Records contact with a node's process, and returns its counts. They are reset if they had expired or the node
-    /// has restarted.
+    /// Records contact with a node's process, and returns its counts, reset if they had expired or it has restarted.
     pub(super) fn hear(&mut self, (node, process): (NodeId, u64)) -> &mut NodeCounts {
         let known = self.0.entry(node).or_insert_with(|| NodeCounts::new(process, false));
         if known.process != process || !known.is_current() {

@@ -74,7 +74,6 @@ impl GrantedLeases {
         }
     }
 
-    /// Records the number of patterns that have subscribers.
     pub(super) fn set_patterns(&self, count: usize) {
         let Granted { patterns, current, outdated, .. } = &mut *self.state.lock();
         if std::mem::replace(patterns, count) == 0 && count > 0 {
@@ -106,7 +105,6 @@ impl GrantedLeases {
         }
     }
 
-    /// Grants a node a lease, and returns its slots.
     pub fn grant(&self, holder: NodeId) -> SlotBits {
         let mut state = self.state.lock();
         state.current.insert(holder, Instant::now() + SLOT_LEASE);
@@ -155,7 +153,6 @@ struct Held {
 }
 
 impl HeldLease {
-    /// Returns whether the peer may have a subscriber in a slot.
     pub(super) fn may_want(&self, slot: Slot, now: Instant) -> bool {
         let mut held = self.0.lock();
         held.is_needed = held.end.is_none_or(|end| end <= now);

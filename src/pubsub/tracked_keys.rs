@@ -41,7 +41,6 @@ impl TrackedKeys {
         self.key_bytes
     }
 
-    /// Returns the number of (key, reader) pairs.
     pub(super) fn readers(&self) -> usize {
         self.readers
     }
@@ -72,7 +71,6 @@ impl TrackedKeys {
         self.readers += readers.len();
     }
 
-    /// Removes the readers of a key for which `stays` is false.
     pub(super) fn retain(&mut self, key: &[u8], mut stays: impl FnMut(KeyReader) -> bool) {
         let Ok(mut entry) = self.table.find_entry(self.hasher.hash_one(key), |other| *other.key == *key) else {
             return;
@@ -87,7 +85,6 @@ impl TrackedKeys {
         }
     }
 
-    /// Removes a random key.
     pub(super) fn remove_any(&mut self) -> Option<TrackedKey> {
         if self.table.is_empty() {
             return None;

@@ -32,7 +32,6 @@ pub enum TrackingMode {
     Broadcast,
 }
 
-/// The options of `CLIENT TRACKING ON`.
 #[derive(Clone, Default)]
 pub struct TrackingOptions {
     pub mode: TrackingMode,
@@ -46,7 +45,6 @@ pub struct TrackingOptions {
     pub prefixes: Vec<Vec<u8>>,
 }
 
-/// A client's tracking state, from `CLIENT TRACKING ON` to `OFF`.
 pub struct Tracker {
     pub id: TrackerId,
     pub(super) inbox: Arc<Inbox>,

@@ -29,7 +29,6 @@ use crate::codec::{DecodeError, Reader, VARINT_MAX_BYTES, push_sized, push_varin
 use crate::limits::TRACKED_KEYS_MAX_BYTES;
 use crate::types::prefixes::prefixes_of;
 
-/// The trackers of the process and their keys.
 #[derive(Default)]
 pub struct Tracking {
     state: Mutex<State>,
@@ -50,15 +49,11 @@ struct State {
     feeds: Vec<Arc<PeerQueue>>,
 }
 
-/// The tracking statistics for INFO.
 pub struct TrackingCounts {
-    /// Clients with tracking on.
     pub clients: usize,
-    /// Tracked keys.
     pub keys: usize,
     /// (Key, client) pairs.
     pub items: usize,
-    /// Distinct prefixes.
     pub prefixes: usize,
 }
 
@@ -98,7 +93,6 @@ impl Tracking {
         drop(state);
     }
 
-    /// Replaces the feeds of the other nodes.
     pub fn set_feeds(&self, feeds: Vec<Arc<PeerQueue>>) {
         let mut state = self.state.lock();
         state.feeds = feeds;
@@ -109,14 +103,12 @@ impl Tracking {
         self.is_wanted.store(!state.trackers.is_empty() || !state.feeds.is_empty(), Relaxed);
     }
 
-    /// Applies `tracking-table-max-keys`.
     pub fn set_keys_max(&self, keys_max: usize) {
         let mut state = self.state.lock();
         state.keys_max = keys_max;
         state.evict();
     }
 
-    /// Records keys that a client is about to read.
     pub fn note_read<'k>(&self, tracker: &Tracker, keys: impl Iterator<Item = &'k [u8]>) {
         let reader = KeyReader { tracker: tracker.id, writes: tracker.writes.load(Relaxed) };
         for key in keys {
@@ -148,7 +140,6 @@ impl Tracking {
         !state.feeds.is_empty() || state.keys.contains(key) || state.prefixes_matching(key).next().is_some()
     }
 
-    /// Notifies the trackers of all nodes that keys have changed.
     pub fn invalidate(&self, writer: TrackerId, keys: &[&[u8]]) {
         let mut state = self.state.lock();
         PeerQueue::push_to_all(state.feeds.iter().map(Arc::as_ref), || {
@@ -172,7 +163,6 @@ impl Tracking {
         self.invalidate_all_here();
     }
 
-    /// Like `invalidate_all`, for this node's trackers only.
     pub fn invalidate_all_here(&self) {
         let mut state = self.state.lock();
         let _freed_without_the_lock = std::mem::take(&mut state.keys);
@@ -182,10 +172,7 @@ impl Tracking {
         drop(state);
     }
 
-    /// Applies the records that another node has sent through its feed for this node.
-    ///
-    /// # Errors
-    /// If a record is corrupt.
+    /// Applies the records that another node has sent through its feed for this node. Fails if a record is corrupt.
     pub fn receive(&self, records: &[u8]) -> Result<(), DecodeError> {
         let mut reader = Reader::new(records, "invalidations");
         while reader.remaining() > 0 {
@@ -225,7 +212,6 @@ impl State {
         is_here
     }
 
-    /// Returns the tracked prefixes that a key starts with.
     fn prefixes_matching<'s>(&'s self, key: &[u8]) -> impl Iterator<Item = &'s [u8]> {
         let matching = prefixes_of(key, move |bound| {
             let floor = self.prefixes.range::<[u8], _>((Unbounded, Included(bound))).next_back();
@@ -234,9 +220,8 @@ impl State {
         matching.map(|(prefix, ())| prefix)
     }
 
-    /// Sends the invalidations for changed keys. `is_local` means that this node executed the write. Only then is it
-    /// certain that the writer's later reads see it, because a forwarded write with an unknown outcome may be executed
-    /// late.
+    /// Sends the invalidations for changed keys. `is_local` means that this node executed the write. Only then are the
+    /// writer's later reads certain to see it: a forwarded write with an unknown outcome may be executed late.
     fn invalidate(&mut self, writer: TrackerId, keys: &[&[u8]], is_local: bool) {
         let is_deaf = |tracker: &Tracker| tracker.id == writer && tracker.options.lock().no_loop;
         for &key in keys {
