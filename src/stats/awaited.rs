@@ -22,7 +22,6 @@ const RENEWAL_MS: i64 = 4_000;
 pub struct KeyHash(u16);
 
 impl KeyHash {
-    /// Hashes the whole key, ignoring hash tags.
     pub fn of(key: &[u8]) -> Self {
         Self(crc16(key))
     }
@@ -40,7 +39,6 @@ impl KeyHash {
     }
 }
 
-/// The time until which each key counts as awaited.
 #[derive(Default)]
 pub struct AwaitedKeys {
     latest_ms: AtomicI64,
@@ -64,7 +62,6 @@ impl AwaitedKeys {
         !self.has(key, UnixMs(now.0 + LIFETIME_MS - RENEWAL_MS))
     }
 
-    /// Records that a client waits for a key.
     pub fn note(&self, key: KeyHash, now: UnixMs) {
         let all = self.until_ms.get_or_init(|| (0..=u16::MAX).map(|_| AtomicI64::new(0)).collect());
         all[usize::from(key.0)].store(now.0 + LIFETIME_MS, Relaxed);

@@ -51,7 +51,6 @@ struct Scope {
     is_shrinking: bool,
     /// The keys that no policy may evict exceed the limit by themselves.
     is_exhausted: bool,
-    /// The size of the scope's data.
     bytes: u64,
     evictable_bytes: u64,
     /// The data exceeded the limit at the last evaluation.
@@ -117,7 +116,6 @@ pub struct Budget {
     pub evicted_keys: AtomicU64,
 }
 
-/// Returns the size of a scope's data.
 pub fn bytes_in(usage: &Usage, scope: usize) -> u64 {
     usage[keyspaces_in(usage, scope)].iter().flatten().map(|amount| amount.bytes).sum()
 }
@@ -126,7 +124,6 @@ fn keyspaces_in(usage: &Usage, scope: usize) -> std::ops::RangeInclusive<usize> 
     if scope + 1 == usage.len() { 0..=scope } else { scope..=scope }
 }
 
-/// Returns the part of a keyspace that a policy may evict.
 pub fn evictable(amounts: [Amount; 2], policy: Policy) -> Amount {
     [false, true].into_iter().filter(|&it| policy.evicts(it)).map(|it| amounts[usize::from(it)]).sum()
 }
@@ -205,12 +202,10 @@ impl Budget {
         }
     }
 
-    /// Returns the keyspaces that are metered separately.
     pub fn keyspaces(&self) -> &[MeteredKeyspace] {
         &self.keyspaces
     }
 
-    /// Returns the number of a key's keyspace.
     pub fn keyspace_of(&self, db: Db, key: &[u8]) -> usize {
         self.index.longest(db, key).unwrap_or(self.keyspaces.len())
     }
@@ -313,7 +308,6 @@ impl Budget {
         self.judge(state, 0..node);
     }
 
-    /// Records changes in a replica's data.
     pub fn note_changes(&self, changes: &[Change]) {
         let state = &mut *self.state.lock();
         changes.iter().for_each(|change| state.apply(change));

@@ -18,7 +18,6 @@ pub const ENTRY_ARG_BYTES_MAX: usize = 128;
 /// Maximum number of entries that are returned to another node with one batch.
 const RELAYED_MAX: usize = 1024;
 
-/// The client that sent a command.
 #[derive(Clone, Debug, Default)]
 pub struct Origin {
     pub address: String,
@@ -37,7 +36,6 @@ pub enum LogKind {
     LargeReply,
 }
 
-/// An entry that is sent to the client's node.
 #[derive(Debug, Encode, Decode)]
 pub struct Relayed {
     pub kind: LogKind,

@@ -22,7 +22,6 @@ use crate::types::{ReadPolicy, UnixMs};
 /// Delay before a failed snapshot is retried.
 const SNAPSHOT_RETRY_MS: i64 = 5_000;
 
-/// The statistics of one command.
 #[derive(Default)]
 pub struct CommandStats {
     /// Calls that were rejected before execution.
@@ -142,11 +141,8 @@ pub struct Counters {
 pub struct ReplicaUsage {
     /// The memory of all engines, including buffers and caches.
     pub memory_bytes: u64,
-    /// The memory of the hash engine.
     pub hash_bytes: u64,
-    /// The size of the LSM engine's files.
     pub lsm_bytes: u64,
-    /// The size of the B+ tree engine's file.
     pub btree_bytes: u64,
     /// An estimate of how much larger the files would be without compression.
     pub compression_saved_bytes: u64,
@@ -253,12 +249,10 @@ impl Counters {
         })
     }
 
-    /// Returns the durations of the waits with one cause.
     pub fn waits_for(&self, wait: Wait) -> &CommandStats {
         &self.waits[wait as usize]
     }
 
-    /// Returns the number of reads executed under a policy.
     pub fn reads_of(&self, policy: ReadPolicy) -> &StripedCounter {
         &self.reads[policy as usize]
     }
@@ -342,12 +336,10 @@ impl ShardStats {
         self.snapshot_bytes.load(Ordering::Relaxed)
     }
 
-    /// Returns when the last successful snapshot finished.
     pub fn snapshot_last(&self) -> Option<UnixMs> {
         Some(self.snapshot_last_ms.load(Ordering::Relaxed)).filter(|&at| at != 0).map(UnixMs)
     }
 
-    /// Returns false if the last snapshot attempt failed.
     pub fn snapshot_ok(&self) -> bool {
         self.snapshot_failed_ms.load(Ordering::Relaxed) == i64::MIN
     }
@@ -437,7 +429,6 @@ impl Tally {
         (self.calls, self.nanos, self.failed) = (0, 0, 0);
     }
 
-    /// Adds the accumulated counts to the shared counters.
     pub fn flush(&mut self, stats: &Counters) {
         self.flush_command(stats);
         let lease_reads = stats.reads_of(ReadPolicy::Lease);

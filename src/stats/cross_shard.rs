@@ -42,7 +42,6 @@ pub struct CrossShard {
     pub unknown_outcomes: AtomicU64,
     /// `cross-shard-max-ms`, for the shards.
     pub max_ms: AtomicU64,
-    /// The prefixes that the keys of cross-slot requests have in common.
     pub prefixes: Mutex<CommonPrefixes>,
 }
 
@@ -104,8 +103,7 @@ impl CrossShard {
         if Level::LONG_TRANSACTIONS.is_in_force() { twice.min(DRIVER_SILENCE_MAX) } else { twice }
     }
 
-    /// Returns the time without progress after which a lock holder is stuck: overdue, plus time to settle despite an
-    /// election.
+    /// The time without progress after which a lock holder is stuck: overdue, plus time to settle despite an election.
     pub fn stuck_after(&self) -> Duration {
         const SETTLING: Duration = Duration::from_secs(2);
         self.overdue_after().saturating_add(SETTLING)

@@ -33,7 +33,6 @@ pub struct HotKeysOptions {
     pub slots: BTreeSet<u16>,
 }
 
-/// One tracking session, running or stopped.
 pub struct HotKeys {
     pub options: HotKeysOptions,
     /// In ms since the Unix epoch.
@@ -70,7 +69,6 @@ impl HotKeys {
         self.stopped.is_none()
     }
 
-    /// Stops tracking, and keeps the results.
     pub fn stop(&mut self) {
         self.stopped = Some(self.elapsed_ms());
     }
@@ -90,7 +88,6 @@ impl HotKeys {
         })
     }
 
-    /// Counts a cost for each key of a command.
     pub(super) fn note<'k>(&mut self, keys: impl Iterator<Item = &'k [u8]>, cost: Cost) {
         if !self.is_active() {
             return;

@@ -4,7 +4,6 @@ use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 
 use crate::types::UnixMs;
 
-/// The error for a client's write during an import.
 pub const IMPORTING: &str = "READONLY You can't write against a read only replica.";
 
 const NOT_HELD: i64 = i64::MAX;

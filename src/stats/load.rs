@@ -40,7 +40,6 @@ thread_local! {
     static COUNTDOWN: Cell<u32> = const { Cell::new(0) };
 }
 
-/// The estimated work of a slot in a window.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Work {
     /// A command with several keys counts once for each.

@@ -1,5 +1,4 @@
-//! Deliberate bugs that tests enable with `DEBUG PLANT`, to show that they would detect them. INFO and `cluster status`
-//! list them.
+//! Deliberate bugs, enabled by `DEBUG PLANT`, that tests must be able to detect. INFO and `cluster status` list them.
 
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
@@ -54,7 +53,6 @@ bugs! {
 }
 
 impl Bug {
-    /// Looks up a bug by name, ignoring case.
     pub fn named(name: &[u8]) -> Option<Self> {
         NAMES.iter().find(|(_, known)| name.eq_ignore_ascii_case(known.as_bytes())).map(|(bug, _)| *bug)
     }

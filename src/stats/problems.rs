@@ -22,7 +22,6 @@ pub enum Severity {
 }
 
 impl Severity {
-    /// Returns the name used in JSON, INFO and the metrics.
     pub fn name(self) -> &'static str {
         match self {
             Self::Critical => "critical",
@@ -44,7 +43,6 @@ macro_rules! codes {
         impl Code {
             pub const ALL: &[Self] = &[$(Self::$code),*];
 
-            /// Returns the stable name.
             pub fn name(self) -> &'static str {
                 match self { $(Self::$code => $name,)* }
             }
@@ -114,7 +112,6 @@ impl Code {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Problem {
     pub code: Code,
-    /// See [`Code::with`].
     pub text: String,
 }
 
@@ -127,7 +124,6 @@ impl Problem {
         }
     }
 
-    /// Returns whether the problem makes the verdict DEGRADED.
     pub fn is_critical(&self) -> bool {
         self.severity() == Severity::Critical
     }
@@ -139,7 +135,6 @@ impl Problem {
     }
 }
 
-/// The problems of a server or a cluster, the critical ones first.
 #[derive(Clone, Debug, Default)]
 pub struct Problems(Vec<Problem>);
 
@@ -160,12 +155,10 @@ impl Problems {
         !self.0.iter().any(Problem::is_critical)
     }
 
-    /// Returns the first word of a status.
     pub fn verdict(&self) -> &'static str {
         if self.is_healthy() { "healthy" } else { "DEGRADED" }
     }
 
-    /// Returns every code with its number of problems.
     pub fn counts(&self) -> impl Iterator<Item = (Code, usize)> {
         Code::ALL.iter().map(|&code| (code, self.0.iter().filter(|it| it.code == code).count()))
     }
@@ -175,7 +168,6 @@ impl Problems {
         self.0.iter().find(|it| it.code == code).map_or(code.severity(), Problem::severity)
     }
 
-    /// Formats one line for each problem.
     pub fn lines(&self) -> impl Iterator<Item = String> {
         self.0.iter().map(|it| format!("{} [{}: {}]", it.text, it.severity().name(), it.code.name()))
     }

@@ -51,7 +51,6 @@ pub enum Kill {
     Done,
 }
 
-/// The long-running scripts of all shards.
 #[derive(Default)]
 pub struct RunningScripts {
     count: AtomicUsize,

@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 /// Threads beyond this number share stripes.
 pub(super) const STRIPES: usize = 16;
 
-/// Returns the stripe of the calling thread.
 #[inline]
 pub(super) fn own_stripe() -> usize {
     static THREADS: AtomicUsize = AtomicUsize::new(0);

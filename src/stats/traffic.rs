@@ -111,7 +111,6 @@ impl Traffic {
     }
 }
 
-/// Returns the length of a request encoded as an array of bulk strings.
 fn request_bytes(args: &[&[u8]]) -> u64 {
     let head = |count: usize| u64::from(count.checked_ilog10().unwrap_or(0)) + "$0\r\n".len() as u64;
     head(args.len()) + args.iter().map(|arg| head(arg.len()) + (arg.len() + "\r\n".len()) as u64).sum::<u64>()

@@ -5,7 +5,6 @@
 use std::ops::{Index, IndexMut};
 use std::time::Duration;
 
-/// The cause of a wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wait {
     /// Other commands held the store's lock.
