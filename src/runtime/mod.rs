@@ -30,7 +30,6 @@ pub use tasks::{spawn, spawn_blocking};
 /// The name of the threads that run the bus and the raft groups.
 pub const RAFT_THREADS: &str = "kvorum-raft";
 
-/// Starts a runtime with `threads` workers named `name`.
 pub fn start_threads(name: &str, threads: usize) -> io::Result<Runtime> {
     Builder::new_multi_thread()
         .worker_threads(threads)
@@ -80,8 +79,7 @@ pub(crate) fn purge_allocator() {
     }
 }
 
-/// Yields to the tasks that are already ready. Unlike tokio's `yield_now`, this does not poll the operating system for
-/// events.
+/// Yields to the tasks that are already ready. Unlike tokio's `yield_now`, does not poll the OS for events.
 pub async fn yield_to_ready() {
     let mut is_back = false;
     std::future::poll_fn(|context| {
@@ -94,10 +92,8 @@ pub async fn yield_to_ready() {
     .await;
 }
 
-/// Runs blocking work, while the thread's other tasks continue on another thread.
-///
-/// Unlike tokio's `block_in_place`, this also releases the run queue's tasks, and does not panic on a current-thread
-/// runtime.
+/// Runs blocking work, while the thread's other tasks continue on another thread. Unlike tokio's `block_in_place`, this
+/// also releases the run queue's tasks, and does not panic on a current-thread runtime.
 pub fn block_in_place<T>(work: impl FnOnce() -> T) -> T {
     run_queue::release_others();
     match Handle::try_current() {

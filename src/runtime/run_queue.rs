@@ -24,8 +24,7 @@ use tokio::io::{Interest, unix::AsyncFd};
 use tokio::runtime::Handle;
 use tokio::task::coop::has_budget_remaining;
 
-/// A runner splits its queue if it has more tasks than this, or if their last polls took more than `UNSHARED_MAX_US` in
-/// total.
+/// A runner splits its queue above this many tasks, or if their last polls took more than `UNSHARED_MAX_US` in total.
 const UNSHARED_TASKS_MAX: usize = 8;
 const UNSHARED_MAX_US: u32 = 250;
 /// After this long, tasks that keep waking each other must wait until the sockets have been polled.
@@ -44,7 +43,6 @@ thread_local! {
     static CURRENT: RefCell<Option<Runner>> = const { RefCell::new(None) };
 }
 
-/// A run queue on one tokio runtime.
 pub struct RunQueue {
     runtime: Handle,
     has_several_threads: bool,
@@ -220,8 +218,7 @@ impl Runner {
         loop {
             while self.queue.has_several_threads && self.has_much_to_do() {
                 self.queue.start_runner(self.tasks.split_off(self.tasks.len() / 2));
-                // Other threads cannot steal the most recently spawned task. Yield, so that they can steal this runner
-                // instead.
+                // Other threads cannot steal the newest task. Yield, so that they can steal this runner instead.
                 super::yield_to_ready().await;
             }
             let Some(task) = self.tasks.pop_front() else { return Some(self) };
