@@ -8,7 +8,6 @@ use std::path::Path;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
-/// Holds the lock until it is dropped, or the process ends.
 #[derive(Debug)]
 pub(crate) struct LockedFile(File);
 
@@ -33,8 +32,7 @@ impl Deref for LockedFile {
 }
 
 impl Drop for LockedFile {
-    /// Unlocks explicitly. Closing is not enough, because a child process shares the descriptor and its lock between
-    /// fork and exec.
+    /// Closing is not enough: between fork and exec, a child process shares the descriptor and its lock.
     fn drop(&mut self) {
         let _ = flock(&self.0, FlockOperation::Unlock);
     }

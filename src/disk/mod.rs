@@ -37,10 +37,8 @@ pub struct Space {
     pub total_bytes: u64,
 }
 
-/// Returns the space of the file system that contains `path`. Ignores quotas.
-///
-/// # Errors
-/// Fails if the path does not exist, or the file system reports no capacity, as some FUSE file systems do.
+/// Returns the space of the file system that contains `path`. Ignores quotas. Fails if the path does not exist, or the
+/// file system reports no capacity, as some FUSE file systems do.
 pub fn space(path: &Path) -> io::Result<Space> {
     let stats = rustix::fs::statvfs(path)?;
     if stats.f_blocks == 0 {
@@ -52,12 +50,10 @@ pub fn space(path: &Path) -> io::Result<Space> {
     })
 }
 
-/// Returns the free bytes from [`space`], or `None` if they are unknown.
 pub fn free_bytes(path: &Path) -> Option<u64> {
     space(path).ok().map(|space| space.free_bytes)
 }
 
-/// Makes a directory's entries durable.
 pub fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
@@ -71,8 +67,7 @@ pub fn create_dir_all(dir: &Path) -> io::Result<()> {
     fs::create_dir_all(&dir)?;
     for parent in dir.ancestors().skip(1).take(missing.max(1)) {
         match sync_dir(parent) {
-            // The parent of an existing directory may be unreadable, or on a read-only image that does not support
-            // syncing.
+            // An existing directory's parent may be unreadable, or on a read-only image that cannot be synced.
             Err(error)
                 if missing == 0
                     && matches!(

@@ -22,8 +22,7 @@ struct Pool {
 static POOL: Mutex<Pool> = Mutex::new(Pool { jobs: VecDeque::new(), threads: 0, idle: 0 });
 static HAS_JOBS: Condvar = Condvar::new();
 
-/// Runs a job that reads from disk on a pool thread. The job is dropped if the pool has no thread and none can be
-/// started.
+/// Runs a job on a pool thread. The job is dropped if the pool has no thread and none can be started.
 pub fn read_in_background(job: impl FnOnce() + Send + 'static) {
     let mut pool = POOL.lock();
     pool.jobs.push_back(Box::new(job));

@@ -196,8 +196,7 @@ impl Reserve {
         self.held_bytes() < held
     }
 
-    /// Releases all the space that `purpose` may use, until the next refresh. Returns the resulting free space.
-    /// Blocking.
+    /// Releases all space that `purpose` may use, until the next refresh. Returns the resulting free space. Blocking.
     pub fn lend(&self, purpose: Purpose) -> u64 {
         let mut file = self.file.lock();
         let kept = self.kept_bytes(purpose);

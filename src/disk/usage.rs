@@ -1,7 +1,6 @@
 //! Detects whether a thread's reads went to a device or were served from the page cache.
 //!
-//! `/proc/thread-self/io` has the same count, but reading it takes three system calls, and this check runs on hot
-//! paths.
+//! `/proc/thread-self/io` has the same count, but reading it takes three system calls, and this check is on hot paths.
 
 use std::cell::Cell;
 

@@ -33,8 +33,7 @@ impl Growth {
         self.lsm_bytes = bytes;
     }
 
-    /// Returns the bytes to hold in addition to `base_bytes`. `available_bytes` is the free space plus the reserve.
-    /// Blocking.
+    /// The bytes to hold in addition to `base_bytes`. `available_bytes` is the free space plus the reserve. Blocking.
     pub(super) fn update(&mut self, base_bytes: u64, available_bytes: u64, total_bytes: u64) -> u64 {
         let max_bytes = (total_bytes / DISK_FRACTION).min(MAX_BYTES).saturating_sub(base_bytes);
         let affordable = available_bytes.saturating_sub(base_bytes) / FREE_FRACTION;
