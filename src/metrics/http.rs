@@ -1,5 +1,4 @@
-//! Serves `/metrics`, `/healthz`, `/readyz` and additional [`Pages`]. Each connection carries one request and has a
-//! time limit.
+//! Serves `/metrics`, `/healthz`, `/readyz` and further [`Pages`]. Each connection has one request and a time limit.
 
 use std::convert::Infallible;
 use std::io;
@@ -25,7 +24,6 @@ use crate::limits::{HTTP_CONNECTIONS_MAX, HTTP_REQUEST_MAX_BYTES, HTTP_TIMEOUT};
 use crate::runtime::{self, spawn_on};
 use crate::stats::problems::Problems;
 
-/// The pause after a failed `accept`.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 /// Supplies the port's data. No method may wait for long.
@@ -41,9 +39,7 @@ pub trait Source: Send + Sync + 'static {
 
 /// Additional paths on the port. Their futures run on the port's thread, so they must not block.
 pub trait Pages: Send + Sync + 'static {
-    /// Returns whether a request is for one of these paths.
     fn serves(&self, request: &Request<Incoming>) -> bool;
-    /// Handles a request for which `serves` returned true.
     fn answer(self: Arc<Self>, peer: IpAddr, request: Request<Incoming>) -> BoxFuture<'static, Response<String>>;
     /// Runs background work for as long as the port is open.
     fn run(self: Arc<Self>) -> BoxFuture<'static, ()>;
