@@ -1,5 +1,4 @@
-//! The server's side of converting a standalone server to a cluster ([`crate::cluster::conversion`]). Client
-//! connections stay open.
+//! The server's side of [conversion](crate::cluster::conversion) to a cluster. Client connections stay open.
 
 use std::sync::{Arc, OnceLock};
 
@@ -22,8 +21,7 @@ use crate::settings::{Setting, Settings};
 
 const NEEDS_RESTART: &str = "the server was converted to a cluster node; restart it to complete the conversion";
 
-/// Returns the runtime for raft and the bus, starting it on the first call: a standalone server has none. It lives as
-/// long as the process.
+/// Returns the process-wide runtime for raft and the bus. The first call starts it: a standalone server has none.
 fn raft_threads(settings: &Settings) -> std::io::Result<Handle> {
     static THREADS: OnceLock<Runtime> = OnceLock::new();
     if let Some(threads) = THREADS.get() {
@@ -34,8 +32,7 @@ fn raft_threads(settings: &Settings) -> std::io::Result<Handle> {
 }
 
 impl Server {
-    /// Makes this server the only node of a new cluster. A no-op if it already is the node named in `record`. Not
-    /// cancel-safe.
+    /// Makes this server the only node of a new cluster, unless it already is the node in `record`. Not cancel-safe.
     pub(super) async fn convert(self: &Arc<Self>, record: NodeRecord, replicas: usize) -> anyhow::Result<()> {
         // The lock serializes conversions, and keeps the users from changing while the cluster takes them over.
         let _users_turn = self.acl.changing.lock().await;

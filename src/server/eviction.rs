@@ -14,7 +14,6 @@ use crate::types::eviction::{Order, Policy};
 /// All in-memory raft logs together get `maxmemory` divided by this.
 const MEMORY_LOG_DIVISOR: u64 = 256;
 
-/// Returns the bytes of a client that count towards `maxmemory-clients`.
 fn evictable_bytes(client: &Client) -> usize {
     let is_exempt = client.no_evict.load(Relaxed) || client.is_killed();
     if is_exempt { 0 } else { client.memory_bytes().saturating_sub(CLIENT_UNCOUNTED_BYTES) }
@@ -46,8 +45,7 @@ impl Server {
         self.evict_clients();
     }
 
-    /// Divides the memory for in-memory logs among the replicas. The housekeeper calls this periodically, because the
-    /// set of replicas changes.
+    /// Divides the memory for in-memory logs among the replicas. Called periodically, because replicas come and go.
     pub(super) fn limit_memory_logs(&self) {
         let replicas = self.replicas();
         let share_bytes = match self.limits.memory_max_bytes.load(Relaxed) {

@@ -14,7 +14,6 @@ use crate::command::{CommandSpec, split_keys};
 use crate::storage::{EngineKind, KeyspaceLists, KeyspaceRules};
 use crate::types::Db;
 
-/// All lists of keyspace rules that may be in effect on some shard.
 pub struct KnownKeyspaces {
     lists: RwLock<Arc<KeyspaceLists>>,
     several_engines: AtomicBool,
@@ -55,8 +54,7 @@ impl Server {
             && split_keys(args).is_ok_and(|(keys, _)| keys.is_empty() || keys.iter().any(is_on_disk))
     }
 
-    /// On a standalone server, rebuilds the known lists. That drops the old list once all keys have moved to their new
-    /// engines.
+    /// On a standalone server, rebuilds the known lists, dropping the old one once all keys are in their new engines.
     pub fn forget_keyspaces(&self) {
         if self.cluster.is_none() && self.keyspaces.lists.read().iter().count() > 1 {
             self.know_keyspaces(&[]);

@@ -38,7 +38,6 @@ const FLUSHED: &str = "lua/flushed";
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_millis(20);
 
-/// The compiled scripts and libraries.
 #[derive(Default)]
 pub(super) struct Known {
     pub(super) scripts: Catalog,
@@ -206,8 +205,7 @@ impl Server {
         .await
     }
 
-    /// Changes the libraries on all nodes. `edit` receives the libraries that `select` returns, and is called again
-    /// after a conflict.
+    /// Changes the libraries on all nodes. `edit` gets the result of `select`, and is called again after a conflict.
     pub(super) async fn change_libraries(
         &self,
         select: impl Fn(&Libraries) -> Libraries,
@@ -245,8 +243,7 @@ impl Server {
                         tokio::time::sleep(RETRY).await;
                     }
                 }
-                // If the response was lost, the resent transaction conflicts with its own first attempt. That counts as
-                // success.
+                // After a lost response, the resent transaction conflicts with its first attempt. That is a success.
                 if !proposed.is_empty() && proposed.iter().all(|(name, value)| metadata.get(name) == *value) {
                     return Ok(());
                 }

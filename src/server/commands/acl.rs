@@ -21,7 +21,6 @@ use crate::server::connection::clients::Client;
 use crate::server::replies::{LateReply, lossy};
 use crate::settings::{Setting, replace_file};
 
-/// The number of entries that ACL LOG returns when no count is given.
 const LOG_DEFAULT_ENTRIES: i64 = 10;
 const GENPASS_DEFAULT_BITS: i64 = 256;
 const GENPASS_MAX_BITS: i64 = 4096;

@@ -1,5 +1,4 @@
-//! Makes CLIENT LIST, KILL and UNBLOCK, MONITOR and the script cache cover all nodes, for clients that see the cluster
-//! as one server.
+//! Extends CLIENT LIST, KILL and UNBLOCK, MONITOR and the script cache to all nodes, for non-cluster clients.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -41,8 +40,7 @@ fn remote_client() -> Arc<Client> {
     client
 }
 
-/// Executes a CLIENT subcommand on this node and, if the client sees the cluster as one server, on all other nodes.
-/// Merges the replies.
+/// Executes a CLIENT subcommand here and, if [`whole_cluster`] applies, on all other nodes. Merges the replies.
 pub(super) fn everywhere(call: &mut Call<'_>, execute: fn(&mut Call<'_>) -> Executed) -> Executed {
     let Some(node) = call.server.whole_cluster(call.session) else { return execute(call) };
     let mut own = ReplyBuffer::default();
@@ -78,13 +76,11 @@ impl Server {
         self.cluster.as_ref().filter(|_| !self.redirects(session) && Level::ALL_CLIENTS.is_in_force()).cloned()
     }
 
-    /// Returns whether this server presents itself to the client as a cluster node.
     pub(super) fn presents_as_cluster(&self, session: &Session) -> bool {
         self.cluster.is_some() && (self.redirects(session) || self.settings.word(Setting::ClusterIdentity) == "cluster")
     }
 
-    /// Sets whether the client receives events from other nodes. A client that follows redirects does not, unless it
-    /// reads from replicas.
+    /// A client that follows redirects gets no events from other nodes, unless it reads from replicas.
     pub(super) fn update_event_scope(&self, session: &Session) {
         let is_local = self.redirects(session) && !session.read_policy.is_some_and(ReadPolicy::any_replica);
         session.client.inbox.is_local.store(is_local, Relaxed);

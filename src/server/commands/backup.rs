@@ -8,7 +8,6 @@ use crate::command::CommandError;
 use crate::resp::Reply;
 use crate::types::text::one_line;
 
-/// Maximum length of a mark's name.
 const NAME_MAX_BYTES: usize = 128;
 const BAD_NAME: CommandError =
     CommandError::Static("ERR a mark's name must be 1 to 128 bytes of UTF-8 text without control characters");

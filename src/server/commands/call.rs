@@ -69,7 +69,6 @@ impl<'a> Call<'a> {
         if self.session.client.peer.ip().to_canonical().is_loopback() { Origin::Local } else { Origin::Remote }
     }
 
-    /// Returns the error for an unknown subcommand or a wrong number of arguments.
     pub(super) fn wrong_subcommand(&self) -> CommandError {
         wrong_subcommand(self.args)
     }
@@ -79,10 +78,8 @@ pub(super) fn late_error(protocol: Protocol, text: &str) -> LateReply {
     LateReply::error(text, protocol)
 }
 
-/// Builds a deferred `+OK`.
 pub(super) fn late_ok() -> LateReply {
     b"+OK\r\n".to_vec().into()
 }
 
-/// The error when this node cannot currently read its store.
 pub(super) const CANNOT_READ: CommandError = CommandError::Static(CANNOT_SERVE_TEXT);

@@ -71,7 +71,6 @@ fn check_length(text: &[u8]) -> Result<(), CommandError> {
     Err(CommandError::Text(format!("ERR client and library names are limited to {CLIENT_LABEL_MAX_BYTES} bytes")))
 }
 
-/// Validates a connection name.
 pub(super) fn checked_name(name: &[u8]) -> Result<&str, CommandError> {
     check_length(name)?;
     std::str::from_utf8(name)
@@ -129,7 +128,6 @@ fn capa(call: &mut Call<'_>) -> Executed {
     call.ok()
 }
 
-/// Parses `ON` or `OFF`.
 fn is_on(call: &Call<'_>) -> Result<bool, CommandError> {
     Some(call.is_word(2, "on")).filter(|&on| on || call.is_word(2, "off")).ok_or(SYNTAX)
 }

@@ -16,8 +16,7 @@ use crate::server::replies::lossy;
 use crate::types::number::parse_i64;
 use crate::types::text::one_line;
 
-/// The size of Redis's fixed reply buffer. Output up to this size is reported in `obl`, larger output in `oll` and
-/// `omem`.
+/// Redis's fixed reply buffer. Output that fits is reported in `obl`, larger output in `oll` and `omem`.
 const FIXED_OUTPUT_BYTES: usize = 16 * 1024;
 
 const INVALID_ID: CommandError = CommandError::Static("ERR Invalid client ID");
@@ -78,8 +77,7 @@ fn note_own_request(call: &Call<'_>) {
     client.argument_bytes.store(arguments, Relaxed);
 }
 
-/// Appends the client's `CLIENT LIST` line. `is_executing` means that its last command is still running and is left out
-/// of `tot-cmds`.
+/// Appends a `CLIENT LIST` line. With `is_executing`, `tot-cmds` omits the client's last command, which still runs.
 pub(super) fn describe(text: &mut String, client: &Client, now_ms: i64, is_executing: bool) {
     let (flags, redirect) = (client.flags(), client.redirect());
     let commands = client.commands.load(Relaxed).saturating_sub((is_executing || client.waits.load(Relaxed)).into());

@@ -1,5 +1,4 @@
-//! `CLUSTER` and the other commands of Redis Cluster clients. [`cluster_topology`] has the subcommands that describe
-//! the nodes.
+//! `CLUSTER` and the other commands of Redis Cluster clients. [`cluster_topology`] describes the nodes.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -24,7 +23,6 @@ use crate::types::number::parse_i64;
 use crate::types::slot::slot_of;
 use crate::types::{NodeId, ReadPolicy, ShardId, Slot};
 
-/// Timeout of CLUSTER FAILOVER.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout of CLUSTER FAILOVER TAKEOVER, which may first have to open replicas and elect leaders.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(30);

@@ -71,8 +71,7 @@ pub(super) fn convert(call: &mut Call<'_>) -> Executed {
     })))
 }
 
-/// Handles the subcommands that submit an `Order`. Replies with the IDs of the resulting jobs or, with DRY-RUN, with
-/// the plan as text.
+/// Submits an `Order`. Replies with the IDs of the resulting jobs or, with DRY-RUN, with the plan as text.
 pub(super) fn order(call: &mut Call<'_>, node: Arc<ClusterNode>) -> Executed {
     let subcommand = call.subcommand();
     let (mut is_dry_run, mut are_dead, mut is_forced, mut zones) = (false, false, false, Vec::new());
@@ -160,7 +159,6 @@ pub(super) fn unset(call: &mut Call<'_>, node: Arc<ClusterNode>) -> Executed {
     ok_after(call, async move { node.unset_cluster_wide(&*server, setting).await })
 }
 
-/// Replies `OK` or the error when `work` completes.
 pub(super) fn ok_after<T, E: Display>(
     call: &Call<'_>,
     work: impl Future<Output = Result<T, E>> + Send + 'static,

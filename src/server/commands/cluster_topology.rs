@@ -137,8 +137,7 @@ impl View {
         groups.collect()
     }
 
-    /// Returns each master with its replicas. Every node is in exactly one group, because clients index the groups by
-    /// master.
+    /// Returns each master with its replicas. A node is in exactly one group, because clients index groups by master.
     fn groups(&self) -> Vec<Group> {
         let ranges = self.ranges();
         let address = |node: NodeId| Some((node, self.topology.address(node)?));
@@ -294,8 +293,7 @@ pub(super) fn info(call: &mut Call<'_>, node: &ClusterNode) -> Executed {
         (assigned, led, view.topology.state.nodes.len(), view.roles.shards.len(), view.topology.state.epoch)
     });
     let state = if assigned == u32::from(SLOT_COUNT) && led == assigned { "ok" } else { "fail" };
-    // A client that is scanning a node restarts if `cluster_my_epoch` changes, so it must change when the node gains a
-    // shard.
+    // `cluster_my_epoch` must change when the node gains a shard, so that a client scanning the node restarts.
     let terms: u64 = node.shards.all().iter().map(|shard| shard.leadership().borrow().term).sum();
     let uses_member_ports = view.is_some_and(|view| view.topology.uses_member_ports);
     let peers = node.bus.peers();

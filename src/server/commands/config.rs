@@ -94,8 +94,7 @@ pub(super) fn set(call: &mut Call<'_>, args: &[&[u8]]) -> Executed {
         tracing::warn!("CONFIG SET stored settings that have no effect in this server: {}", ignored.join(", "));
     }
     let sets_encoding = changed.iter().any(|it| it.spec().cluster_wide && it.spec().group == Group::Encodings);
-    // Setting an already empty `requirepass` to empty must not remove a password that ACL SETUSER or another node has
-    // set.
+    // Clearing an already empty `requirepass` must not remove a password set by ACL SETUSER or another node.
     let sets_password = changed.contains(&Setting::Requirepass)
         || (named().any(|setting| setting == Setting::Requirepass)
             && !server.settings.string(Setting::Requirepass).is_empty());
@@ -128,7 +127,6 @@ fn rewrite(call: &mut Call<'_>) -> Executed {
     Ok(Some(Box::pin(async move { rewrite_config_reply(server, protocol).await })))
 }
 
-/// Rewrites the configuration file on a blocking thread, and returns the reply.
 pub(super) async fn rewrite_config_reply(server: Arc<Server>, protocol: crate::resp::Protocol) -> LateReply {
     if let Err(problem) = server.store_users_in_settings() {
         return late_error(protocol, &format!("ERR Rewriting config file: {problem}"));
@@ -148,8 +146,7 @@ pub(super) async fn rewrite_config_reply(server: Arc<Server>, protocol: crate::r
 }
 
 impl Server {
-    /// Reloads the certificates if any TLS setting is named, even with an unchanged value: the file's contents may have
-    /// changed.
+    /// Reloads the certificates if any TLS setting is named, even with the same value: the file may have changed.
     fn reload_tls(&self, pairs: &[(&str, &str)]) -> Result<(), (Setting, String)> {
         let mut named = pairs.iter().filter_map(|(name, _)| Setting::named(name));
         let Some(setting) = named.find(|setting| setting.spec().name.starts_with("tls-")) else { return Ok(()) };
@@ -196,8 +193,7 @@ impl Server {
         self.pubsub.tracking.set_keys_max(size(settings.unsigned(Setting::TrackingTableMaxKeys)));
         let replies_max_bytes = match output.normal.hard_bytes {
             0 => memory::allowed_total() / 2,
-            // As in Redis, always allow a reply that fits in the first buffer. Otherwise a tiny limit could not even be
-            // diagnosed.
+            // As in Redis, allow a reply that fits in the first buffer, or a tiny limit could not be diagnosed.
             bytes => bytes.max(OUTPUT_CHUNK_BYTES as u64),
         };
         limits.replies_max_bytes.store(size(replies_max_bytes), Ordering::Relaxed);

@@ -40,7 +40,6 @@ fn refuse<T>(text: &'static str) -> Result<T, CommandError> {
     Err(CommandError::Static(text))
 }
 
-/// Parses the argument as an integer from 1 to `max`.
 fn positive(call: &Call<'_>, index: usize, max: i64, error: &'static str) -> Result<usize, CommandError> {
     let number = call.integer_at(index).ok().filter(|number| (1..=max).contains(number));
     number.map(|number| number as usize).ok_or(CommandError::Static(error))

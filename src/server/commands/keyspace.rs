@@ -22,7 +22,6 @@ use crate::types::Db;
 /// Keys counted per acquisition of the store's lock.
 const COUNT_STEP_KEYS: usize = 1000;
 
-/// A configured keyspace, or a database's default keyspace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Keyspace {
     name: String,
@@ -32,8 +31,7 @@ struct Keyspace {
     configured: bool,
 }
 
-/// Returns the configured keyspaces sorted by name, then the default keyspace of each database that no rule covers
-/// entirely.
+/// Returns the configured keyspaces by name, then the default one of each database that no rule covers entirely.
 fn keyspaces(rules: &KeyspaceRules, databases: u16) -> Vec<Keyspace> {
     let mut all: Vec<Keyspace> = rules
         .rules()
@@ -155,7 +153,6 @@ fn settings_of(engine: EngineKind) -> &'static [Setting] {
     }
 }
 
-/// Counts the keyspace's keys in all local shards.
 fn count(server: &Server, keyspace: &Keyspace) -> Result<Figures, CommandError> {
     let mut all = Figures::default();
     let rules = server.keyspace_rules();

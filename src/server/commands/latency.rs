@@ -100,8 +100,7 @@ fn graph(event: &str, series: &Series) -> String {
     text
 }
 
-/// `LATENCY HISTOGRAM [command …]`. A container command selects all its subcommands. Wait events are shown only if
-/// named.
+/// `LATENCY HISTOGRAM [command …]`. A container selects all its subcommands. Wait events appear only if named.
 fn histogram(call: &mut Call<'_>) -> Executed {
     let names: Vec<String> = call.args[2..].iter().map(|name| lossy(name).to_ascii_lowercase()).collect();
     let wanted = |name: &str| {
@@ -136,8 +135,7 @@ fn histogram(call: &mut Call<'_>) -> Executed {
     DONE
 }
 
-/// Returns the cumulative histogram as pairs of an upper bound in microseconds (at least 1) and a count. Empty buckets
-/// are omitted.
+/// Returns an upper bound in microseconds (at least 1) and a cumulative count for each non-empty bucket.
 fn cumulative(histogram: &[u64; BUCKETS]) -> Vec<(u64, u64)> {
     let mut points: Vec<(u64, u64)> = Vec::new();
     let mut sum = 0;

@@ -82,7 +82,6 @@ fn usage(call: &mut Call<'_>) -> Executed {
     })))
 }
 
-/// A value of `MEMORY STATS`.
 enum Figure {
     Count(i64),
     Ratio(f64),

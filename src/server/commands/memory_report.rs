@@ -32,7 +32,6 @@ pub(super) struct MemoryReport {
     /// Only the databases that have keys.
     pub(super) databases: Vec<DatabaseReport>,
     pub(super) keys: u64,
-    /// The memory usage that each engine reports.
     pub(super) engines: Vec<(EngineKind, u64)>,
 }
 
@@ -81,7 +80,6 @@ impl MemoryReport {
         self.net().checked_div(self.keys).unwrap_or(0)
     }
 
-    /// Returns `dataset` as a percentage of the net memory.
     pub(super) fn dataset_percent(&self) -> f64 {
         100.0 * ratio(self.dataset, self.net())
     }

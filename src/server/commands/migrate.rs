@@ -30,7 +30,6 @@ use crate::types::{Db, ReadPolicy, ShardId};
 
 /// Maximum number of attempts when the keys keep changing.
 const ATTEMPTS_MAX: usize = 5;
-/// Used if the timeout argument is not positive.
 const TIMEOUT_DEFAULT_MS: u64 = 1000;
 
 const KEY_AND_KEYS: &str = "ERR When using MIGRATE KEYS option, the key argument must be set to the empty string";
@@ -43,7 +42,6 @@ const CANNOT_CONNECT: CommandError = CommandError::Static("IOERR error or timeou
 const CANNOT_WRITE: CommandError = CommandError::Static("IOERR error or timeout writing to target instance");
 const CANNOT_READ: CommandError = CommandError::Static("IOERR error or timeout reading to target instance");
 
-/// A MIGRATE in progress.
 struct Migration {
     server: Arc<Server>,
     mailbox: Arc<Mailbox>,

@@ -63,8 +63,7 @@ pub(super) fn bgrewriteaof(call: &mut Call<'_>) -> Executed {
     )
 }
 
-/// Starts a snapshot, optionally with an RDB file. Replies only after it has started, so that a following INFO reports
-/// it.
+/// Starts a snapshot, optionally with an RDB file. Replies after the start, so that the next INFO reports it.
 fn in_background(call: &mut Call<'_>, with_file: bool, started: &'static str, in_progress: &'static str) -> Executed {
     let is_in_progress = if with_file { call.server.is_saving() } else { call.server.is_rewriting() };
     if is_in_progress {

@@ -11,7 +11,6 @@ use crate::resp::Reply;
 use crate::server::Server;
 use crate::server::connection::session::ReplyMode;
 
-/// `SUBSCRIBE`, `PSUBSCRIBE` and `SSUBSCRIBE`
 pub(super) fn subscribe(call: &mut Call<'_>, kind: Subscription) -> Executed {
     let (server, args, inbox) = (call.server, call.args, Arc::clone(&call.session.client.inbox));
     server.update_event_scope(call.session);
@@ -23,7 +22,6 @@ pub(super) fn subscribe(call: &mut Call<'_>, kind: Subscription) -> Executed {
     announce(call, kind, Unannounced::ShardChannels)
 }
 
-/// `UNSUBSCRIBE`, `PUNSUBSCRIBE` and `SUNSUBSCRIBE`
 pub(super) fn unsubscribe(call: &mut Call<'_>, kind: Subscription) -> Executed {
     let inbox = Arc::clone(&call.session.client.inbox);
     let names = match &call.args[1..] {
@@ -106,8 +104,7 @@ impl Server {
     }
 }
 
-/// `SPUBLISH shardchannel message`. Counts the subscribers on all nodes, because in Redis Cluster they would all be on
-/// this one.
+/// `SPUBLISH shardchannel message`. Counts all nodes' subscribers: in Redis Cluster they would all be on this node.
 pub(super) fn spublish(call: &mut Call<'_>) -> Executed {
     let (server, channel, protocol) = (call.server, call.args[1], call.session.protocol);
     let here = server.pubsub.publish_to(true, channel, call.args[2]);

@@ -24,8 +24,7 @@ use crate::{clock, runtime};
 
 /// Maximum interval between two messages of a relay.
 const HEARTBEAT: Duration = Duration::from_secs(1);
-/// After this long without a message, the tracking connection has certainly been closed, so it cannot refill the
-/// target's cache.
+/// After this long without a message, the tracking connection is closed and cannot refill the target's cache.
 const LEASE: Duration = HEARTBEAT.saturating_mul(2).saturating_add(TIMEOUT);
 
 /// Returns the client ID after REDIRECT in a CLIENT TRACKING command.
@@ -41,8 +40,7 @@ pub(in crate::server) fn named_target(args: &[&[u8]]) -> Option<u64> {
     None
 }
 
-/// Finds the node of the target client and starts the lease there. Called before the command that names the target is
-/// executed.
+/// Finds the target client's node and starts the lease there. Runs before the command that names the target.
 pub(in crate::server) async fn locate_target(node: Arc<ClusterNode>, client: Arc<Client>, target: u64) {
     let (node, relay) = (&node, clock::entropy());
     let question = &ClientQuestion::Redirected(Redirected { target, relay, pushes: Vec::new(), is_last: false });
@@ -89,8 +87,7 @@ impl Relay {
         }
     }
 
-    /// Relays pushes until the stand-in is dropped or the target disconnects. Returns `None` if an invalidation may
-    /// have been lost.
+    /// Relays until the stand-in is dropped or the target disconnects. `None` if an invalidation may have been lost.
     async fn send_all(&self, relay: u64) -> Option<()> {
         loop {
             let (is_last, pushes) = (!self.is_in_use(), self.inbox.take().ok()?);
@@ -111,8 +108,7 @@ impl Relay {
     }
 }
 
-/// Delivers a relayed message to its target, and renews or ends the lease. Returns `None` if the target has
-/// disconnected.
+/// Delivers a relayed message, and renews or ends the lease. Returns `None` if the target has disconnected.
 pub(super) fn deliver(server: &Server, Redirected { target, relay, pushes, is_last }: Redirected) -> Option<()> {
     let (client, mut pushes) = (server.clients.get(target)?, ReplyReader::new(&pushes));
     while !pushes.rest().is_empty() {

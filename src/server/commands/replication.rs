@@ -22,8 +22,7 @@ use crate::server::replies::lossy;
 /// Bounds of the exponential backoff between two counts of replicas.
 const COUNT_PAUSE_MIN: Duration = Duration::from_millis(1);
 const COUNT_PAUSE_MAX: Duration = Duration::from_millis(200);
-/// Timeout for a node's response in the first count. It doubles with each count, so that a node with a slow disk is
-/// eventually counted.
+/// A node's timeout in the first count. It doubles with each count, so a node with a slow disk is eventually counted.
 const ANSWER_TIMEOUT_MIN: Duration = Duration::from_millis(100);
 const ANSWER_TIMEOUT_MAX: Duration = Duration::from_secs(30);
 

@@ -12,7 +12,6 @@ use crate::server::persistence::restoring::RestoringError;
 use crate::server::replies::{LateReply, lossy};
 use crate::types::text;
 
-/// Maximum length of the backup description.
 const SOURCE_MAX_BYTES: usize = 1024;
 
 pub(super) fn restoring(call: &mut Call<'_>) -> Executed {

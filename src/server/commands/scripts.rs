@@ -98,7 +98,6 @@ fn change(call: &mut Call<'_>, like: &[u8]) -> Executed {
     })))
 }
 
-/// FUNCTION LOAD, RESTORE, DELETE or FLUSH.
 pub(in crate::server) enum LibraryChange {
     Load { library: Arc<Library>, replaces: bool },
     Restore { libraries: Vec<Arc<Library>>, replaces: bool, flushes: bool },
@@ -187,7 +186,6 @@ impl LibraryChange {
     }
 }
 
-/// `SCRIPT KILL` and `FUNCTION KILL`
 fn kill(call: &mut Call<'_>, is_function: bool) -> Executed {
     let conclude = move |outcome| match outcome {
         Kill::NotBusy => Err(CommandError::Static("NOTBUSY No scripts in execution right now.")),

@@ -40,7 +40,6 @@ enum Choice {
     Order { metric: usize, limit: usize, ascends: bool },
 }
 
-/// Parses the argument as a slot number.
 pub(super) fn slot_at(call: &Call<'_>, index: usize) -> Result<Slot, CommandError> {
     let number = parse_i64(call.args[index]).ok_or(INVALID_SLOT)?;
     u16::try_from(number).ok().filter(|&slot| slot < SLOT_COUNT).map(Slot).ok_or(INVALID_SLOT)
@@ -64,8 +63,7 @@ pub(super) fn slot_stats(call: &mut Call<'_>) -> Executed {
         WAITING.try_acquire().or(Err(CommandError::Static("TRYAGAIN too many SLOT-STATS commands are in progress")))?;
     Ok(Some(Box::pin(async move {
         let _place = place;
-        // Any user may run this command. Many concurrent scans would occupy the threads that snapshots and file I/O
-        // need.
+        // Any user may run this command, and concurrent scans would take the threads that snapshots and file I/O need.
         static ONE_AT_A_TIME: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
         let _turn = ONE_AT_A_TIME.lock().await;
         let walking = Arc::clone(&server);
@@ -155,8 +153,7 @@ fn rows(server: &Server, db: Db, choice: &Choice) -> StorageResult<Vec<Row>> {
     Ok(rows)
 }
 
-/// Counts the keys of a run of consecutive slots. Slots that the shard does not own at some point of the scan are added
-/// to `gone`.
+/// Counts the keys of consecutive slots. Adds to `gone` the slots that the shard lacks at any point of the scan.
 fn count_keys(shard: &Shard, db: Db, run: &mut [Row], gone: &mut SlotSet) -> StorageResult<()> {
     let (first, last) = (run[0].0, run[run.len() - 1].0);
     let slots = SlotSet::range(Slot(first), Slot(last));

@@ -6,7 +6,6 @@ use crate::stats::command_log::CommandLog;
 use crate::stats::waits::Wait;
 use crate::types::number::parse_i64;
 
-/// The number of entries that GET returns when no count is given.
 const ENTRIES_DEFAULT: i64 = 10;
 
 pub(super) fn slowlog(call: &mut Call<'_>) -> Executed {

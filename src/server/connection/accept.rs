@@ -18,7 +18,6 @@ use crate::server::network::loading::LoadingGate;
 use crate::server::network::tls::Tls;
 use crate::settings::Setting;
 
-/// Delay after a failed `accept`.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 pub(in crate::server) const TOO_MANY_CLIENTS: &str = "ERR max number of clients reached";
@@ -28,7 +27,6 @@ const PROTECTED: &str = "DENIED kvorum is running in protected mode because prot
     machines, set a password with the setting requirepass, or turn protected mode off with 'CONFIG SET \
     protected-mode no' sent from the same machine, or start the server with '--protected-mode no'.";
 
-/// Accepts connections until the process ends.
 pub(in crate::server) async fn accept_forever(entrance: LoadingGate, listener: TcpListener, tls: Option<Arc<Tls>>) {
     loop {
         match listener.accept().await {
@@ -41,8 +39,7 @@ pub(in crate::server) async fn accept_forever(entrance: LoadingGate, listener: T
                             enter(&entrance, stream, peer);
                         }
                     });
-                    // Each handshake costs a signature. Yield, so that a burst waits in the listen backlog and does not
-                    // starve connected clients.
+                    // A handshake costs a signature. Yield, so a burst waits in the backlog and starves no client.
                     tokio::task::yield_now().await;
                 }
             },
@@ -51,7 +48,6 @@ pub(in crate::server) async fn accept_forever(entrance: LoadingGate, listener: T
     }
 }
 
-/// Accepts connections to the Unix socket until the process ends.
 pub(in crate::server) async fn accept_unix_forever(entrance: LoadingGate, listener: UnixListener) {
     loop {
         match listener.accept().await.and_then(|(stream, _)| Stream::try_from(stream)) {
@@ -99,8 +95,7 @@ pub(in crate::server) fn welcome(server: &Arc<Server>, mut stream: Stream, peer:
         (Peer::Tcp(peer), local)
     };
     let fd = std::os::fd::AsRawFd::as_raw_fd(stream.tcp());
-    // In a cluster, each process counts IDs from its own random number. A 46-bit ID survives conversion to a double and
-    // Lua's `tostring`.
+    // In a cluster, each process starts at a random ID. 46 bits survive conversion to a double and Lua's `tostring`.
     static FIRST_ID: std::sync::LazyLock<u64> = std::sync::LazyLock::new(|| clock::entropy() >> (u64::BITS - 46));
     let first_id = if server.cluster.is_some() { *FIRST_ID } else { 0 };
     let client = Client::new(first_id + server.clients.next_id(), peer, local, fd, clock::now().0, !password_required);

@@ -20,7 +20,6 @@ use crate::server::dispatch::renames;
 
 /// Timeout for the first command, so that silent clients do not occupy the reserved connections.
 const TIMEOUT: Duration = Duration::from_secs(1);
-/// How often the connection is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The first request must fit into this many bytes.
 const FIRST_BYTES: usize = 4096;
@@ -54,7 +53,6 @@ pub(super) async fn serve(server: Arc<Server>, mut stream: Stream, client: Arc<C
     }
 }
 
-/// Waits until the client is killed, for example to make room for another.
 async fn until_killed(client: &Client) {
     std::future::poll_fn(|context| {
         while client.mailbox.poll_poked(context).is_ready() {

@@ -72,7 +72,6 @@ pub struct Client {
     pub waits: AtomicBool,
     /// The handle that cancels the blocking command.
     pub waiter: Mutex<Option<Arc<Waiter>>>,
-    /// The client has run `MONITOR`.
     pub monitor: AtomicBool,
     /// MONITOR lines that the connection has not taken yet.
     pub feed: Mutex<Vec<u8>>,
@@ -84,7 +83,6 @@ pub struct Client {
     pub(in crate::server) remote_targets: Mutex<BTreeMap<u64, (NodeId, u64)>>,
     /// The relays that bring this client invalidations from other nodes, each with the end of its lease.
     pub(in crate::server) relays: Mutex<BTreeMap<u64, Instant>>,
-    /// Replication progress, after SYNC or PSYNC.
     pub replica: OnceLock<RedisReplica>,
     /// The client is loading a backup (`RESTORING BEGIN`), and is never redirected.
     pub restores: AtomicBool,
@@ -106,7 +104,6 @@ pub struct Login {
     pub is_changing_users: bool,
 }
 
-/// The names that a client reports for itself.
 #[derive(Clone, Debug, Default)]
 pub struct Labels {
     /// `CLIENT SETNAME`
@@ -190,12 +187,10 @@ impl Client {
             + (self.watched_keys.load(Ordering::Relaxed) + subscriptions + prefixes) * NAME_BYTES
     }
 
-    /// Returns the server's address, as CLIENT LIST shows it.
     pub fn local_address(&self) -> String {
         if self.peer.is_unix() { self.peer.to_string() } else { self.local.to_string() }
     }
 
-    /// Returns the `flags` field of CLIENT LIST.
     pub fn flags(&self) -> String {
         let tracking = self.tracker.lock().as_ref().map(|tracker| tracker.options());
         let flags = [
@@ -216,7 +211,6 @@ impl Client {
         if letters.is_empty() { "N".to_owned() } else { letters }
     }
 
-    /// Returns the `capa` field of CLIENT LIST.
     pub fn capabilities(&self) -> &'static str {
         if self.follows_redirects.load(Ordering::Relaxed) { "r" } else { "" }
     }

@@ -10,7 +10,6 @@ use crate::clock;
 const DRAIN_MAX: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(5);
 
-/// The progress of the shutdown.
 #[derive(Default)]
 pub(in crate::server) struct Drain {
     has_begun: AtomicBool,

@@ -19,7 +19,6 @@ use crate::server::dispatch::request::Request;
 use crate::server::dispatch::transaction::{Block, Exec, Queued};
 use crate::shard::{ExecuteOptions, Replies};
 
-/// Whether the replies of a transaction are still sent.
 struct ReplyState {
     /// The connection has ended. The transaction continues, because EXEC executes all commands or none.
     gone: Option<End>,
@@ -27,7 +26,6 @@ struct ReplyState {
     is_silent: bool,
 }
 
-/// The replies of a block, consumed one at a time.
 #[derive(Default)]
 struct BlockReplies {
     /// An array, or the error that is the reply to each command.
@@ -190,7 +188,6 @@ impl Connection {
         replies
     }
 
-    /// Executes a command about the session or the process.
     async fn serve_queued(&mut self, queued: &Queued, command: ServerCommand, audience: &mut ReplyState) {
         let (server, router) = (Arc::clone(&self.server), Arc::clone(&self.router));
         if let (ServerCommand::Publish | ServerCommand::Spublish, Some(node)) = (command, server.cluster.as_deref()) {

@@ -17,12 +17,10 @@ use crate::script::{Invocation, Source};
 use crate::server::access::redact::redacted;
 use crate::types::{Db, NodeId};
 
-/// Size limit of a monitor's feed.
 const FEED_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Limit on the argument bytes in one line, so that a monitor that reads its feed can keep up with any request.
 const SHOWN_BYTES_MAX: usize = 1024 * 1024;
 
-/// The clients that have run MONITOR.
 #[derive(Default)]
 pub struct Monitors {
     count: AtomicUsize,
@@ -39,7 +37,6 @@ impl Monitors {
         self.count.load(Ordering::Relaxed) > 0
     }
 
-    /// Adds a client, unless it is already a monitor.
     pub fn add(&self, client: &Arc<Client>) {
         let mut clients = self.clients.lock();
         if !client.monitor.swap(true, Ordering::Relaxed) {
@@ -48,7 +45,6 @@ impl Monitors {
         }
     }
 
-    /// Removes a client, if it is a monitor.
     pub fn remove(&self, client: &Client) {
         let mut clients = self.clients.lock();
         if client.monitor.swap(false, Ordering::Relaxed) {
@@ -150,7 +146,6 @@ fn line(peer: &str, db: Db, args: &[&[u8]]) -> String {
     line
 }
 
-/// Appends bytes, escaping those that are not printable.
 fn escape(line: &mut String, arg: &[u8]) {
     for &byte in arg {
         match byte {

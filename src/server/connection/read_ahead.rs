@@ -23,7 +23,6 @@ pub(super) struct ReadAhead {
 }
 
 impl ReadAhead {
-    /// Returns whether all requests have been dispatched.
     pub(super) fn is_empty(&self) -> bool {
         self.taken == self.ends.len()
     }

@@ -9,7 +9,6 @@ use crate::shard::Feed;
 #[doc(hidden)]
 pub use ReplicaOptions as Wishes;
 
-/// The options set by REPLCONF, SYNC and PSYNC.
 #[derive(Clone, Copy, Default)]
 pub struct ReplicaOptions {
     /// The port on which the replica serves its own clients.
@@ -26,7 +25,6 @@ pub struct ReplicaOptions {
     pub is_psync: bool,
 }
 
-/// The progress of a live export.
 pub struct RedisReplica {
     port: u16,
     feed: Weak<Feed>,

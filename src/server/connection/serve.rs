@@ -27,7 +27,6 @@ use crate::server::dispatch::pending::{How, PendingBatches};
 use crate::server::dispatch::transaction::Exec;
 use crate::server::replies::Pending;
 
-/// The connection's next action.
 enum Step {
     /// All complete requests have been processed.
     Drained,
@@ -35,19 +34,16 @@ enum Step {
     Submit,
     /// Wait for a command that is in progress.
     Wait(Pending),
-    /// Execute a transaction.
     Exec(Box<Exec>),
     /// Wait for the end of a client pause, or for a backup mark.
     Paused,
     /// Wait for the prerequisite of the next command.
     Await(Prerequisite),
-    /// Let other tasks run.
     Yield,
     /// Send the remaining replies and close.
     Close,
 }
 
-/// An owned copy of a request that is dispatched later.
 type OwnedRequest = Vec<Vec<u8>>;
 
 pub(super) struct Connection {
@@ -123,7 +119,6 @@ impl Drop for Connection {
     }
 }
 
-/// The last reply of a connection whose command panicked.
 const PANICKED: &str = "ERR internal error: closing this connection; see the server log for details";
 
 impl Connection {
@@ -386,7 +381,6 @@ impl Connection {
         None
     }
 
-    /// Replies to a protocol error, and closes the connection.
     #[cold]
     fn refuse_input(&mut self, error: ProtocolError) -> Step {
         let text = format!("ERR Protocol error: {error}");
@@ -398,10 +392,8 @@ impl Connection {
         Step::Close
     }
 
-    /// Submits the batches and waits for their replies.
     async fn finish_batches(&mut self) -> Result<(), End> {
-        // Finished replies can be sent while the batches are in flight, but a transaction's OK and QUEUED are not worth
-        // a system call.
+        // Send finished replies while the batches are in flight, but OK and QUEUED are not worth a system call.
         let sends_early =
             !self.batches.begin_with_transaction() || self.socket.output.unsent() > HELD_REPLIES_MAX_BYTES;
         if sends_early && self.socket.output.unsent() > 0 {

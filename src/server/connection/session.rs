@@ -28,7 +28,6 @@ pub enum ReplyMode {
     SkipNext,
 }
 
-/// The state of the backup mark that precedes a flush.
 #[derive(Clone, Copy)]
 pub enum FlushMark {
     None,
@@ -54,7 +53,6 @@ pub struct Session {
     /// a long reply, and all replies of a batch are built before any is sent. Or it may run long, which blocks the
     /// shard.
     pub batch_heavy_max: usize,
-    /// The read policy, if the client has chosen one.
     pub read_policy: Option<ReadPolicy>,
     /// `CLIENT ORDERED`, if the client has set it.
     pub is_ordered: Option<bool>,
@@ -72,12 +70,9 @@ pub struct Session {
     pub tracker: Option<Arc<Tracker>>,
     /// `CLIENT CACHING` has opted the next command in or out.
     pub has_opted: bool,
-    /// The open transaction, after MULTI.
     pub transaction: Option<Box<Transaction>>,
     pub(in crate::server) watches: Watches,
-    /// Whether the client is cluster-aware.
     pub(in crate::server) kind: ClientKind,
-    /// The client's options as a Redis replica.
     pub wishes: ReplicaOptions,
     pub client: Arc<Client>,
 }
@@ -111,7 +106,6 @@ impl Session {
         }
     }
 
-    /// Adapts `batch_heavy_max` to the cost of a finished batch.
     pub fn note_batch(&mut self, heavy: usize, reply_bytes: usize, work_ns: u64) {
         // The factor by which the batch exceeded its target size or time.
         let excess = (reply_bytes as u64 / OUTPUT_TURN_BYTES as u64).max(work_ns / BATCH_WORK_MAX_NS);

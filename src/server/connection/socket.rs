@@ -22,7 +22,6 @@ use crate::server::Server;
 /// The minimum and maximum capacity that is reserved for the replies of a turn.
 const REPLIES_RESERVE_BYTES: (usize, usize) = (256, 8 * 1024);
 
-/// Why a connection ends.
 pub(super) enum End {
     /// The client closed the connection, the socket failed, or the client exceeded a limit.
     Gone,
@@ -30,7 +29,6 @@ pub(super) enum End {
     Closed,
 }
 
-/// A socket with its unsent replies.
 pub(super) struct Socket {
     pub(super) stream: Stream,
     pub(super) output: ReplyBuffer,
@@ -108,7 +106,6 @@ impl Socket {
         Ok(())
     }
 
-    /// Writes several chunks with one system call.
     #[cold]
     fn write_chunks(&mut self) -> io::Result<usize> {
         let mut slices = [IoSlice::new(&[]); OUTPUT_CHUNKS_PER_WRITE];
@@ -187,13 +184,11 @@ impl Socket {
         (done, sent)
     }
 
-    /// Resets the client's idle time.
     pub(super) fn note_activity(&self) {
         self.client.active_ms.store(clock::now().0, Ordering::Relaxed);
     }
 
-    /// Sends the last replies, for as long as the client keeps reading. `expects_input` means that the client has sent
-    /// requests that got no reply.
+    /// Sends the last replies while the client keeps reading. `expects_input` means that some requests got no reply.
     pub(super) async fn finish(&mut self, mut expects_input: bool) {
         let mut unsent = usize::MAX;
         let mut deadline = Instant::now();

@@ -56,8 +56,7 @@ impl Session {
         }
     }
 
-    /// Ends the effect of `CLIENT CACHING` after a command. The effect survives other CLIENT commands, and covers a
-    /// whole transaction.
+    /// Ends the effect of `CLIENT CACHING`, which survives other CLIENT commands and covers a whole transaction.
     pub(in crate::server) fn consume_caching_flag(&mut self, name: &[u8]) {
         self.has_opted &= self.transaction.is_some() || name.eq_ignore_ascii_case(b"client");
     }

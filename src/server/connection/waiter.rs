@@ -4,10 +4,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::shard::CallOff;
 
-/// The state of a blocking command that CLIENT UNBLOCK can cancel.
 #[derive(Default)]
 pub struct Waiter {
-    /// The blocking command and its arguments.
     pub(in crate::server) request: Vec<Vec<u8>>,
     pub(in crate::server) call_off: CallOff,
     /// A cancelled wait returns an error instead of nil.
@@ -21,7 +19,6 @@ impl Waiter {
         self.call_off.call_off();
     }
 
-    /// Returns whether the wait has been cancelled.
     pub fn has_ended(&self) -> bool {
         self.call_off.is_off()
     }

@@ -44,8 +44,7 @@ impl Connection {
                     runtime::spawn(pending);
                     return Err(end);
                 };
-                // A client that has only closed its sending side can still read, so deliver an element that was already
-                // popped for it.
+                // A half-closed client can still read, so deliver an element that was already popped for it.
                 waiter.end(false);
                 let reply = pending.await;
                 if !waiter.is_served() {

@@ -1,5 +1,4 @@
-//! Decides which peers the console serves. The HTTP port is often open to more machines than the client port, and has
-//! no TLS.
+//! Decides which peers the console serves. The HTTP port has no TLS, and is often more exposed than the client port.
 
 use std::net::IpAddr;
 use std::sync::atomic::Ordering::Relaxed;

@@ -20,7 +20,6 @@ const WORK_MAX: Duration = Duration::from_secs(4);
 /// The latest result as JSON, and when it was computed.
 type Last = Option<(Instant, Arc<str>)>;
 
-/// The cached result of one panel.
 pub(super) struct Cache {
     workers: Handle,
     last: Arc<Mutex<Last>>,
@@ -31,8 +30,7 @@ impl Cache {
         Self { workers, last: Arc::default() }
     }
 
-    /// Returns the cached result if it is fresh, and otherwise runs `work`. On a timeout, returns an object with an
-    /// `error` field.
+    /// Returns the cached result if fresh, or else runs `work`. A timeout gives an object with an `error` field.
     pub(super) async fn get(&self, work: impl Future<Output = Value> + Send + 'static) -> Arc<str> {
         let result = async {
             let mut last = Arc::clone(&self.last).lock_owned().await;
@@ -54,7 +52,6 @@ impl Cache {
     }
 }
 
-/// Returns a panel that shows only an error.
 pub(super) fn error(why: impl ToString) -> Value {
     json!({ "error": why.to_string() })
 }

@@ -13,7 +13,6 @@ use crate::stats::waits::Wait;
 
 type Histogram = [u64; BUCKETS];
 
-/// A snapshot of the counters.
 pub(super) struct Totals {
     taken: Instant,
     time_ms: i64,
@@ -41,8 +40,7 @@ fn sum<'s>(all: impl Iterator<Item = &'s CommandStats>) -> Histogram {
 struct Point {
     time_ms: i64,
     commands_per_second: f64,
-    /// The median and 99th percentile of execution times, and the 99th percentile of wait times. `None` if there were
-    /// no samples.
+    /// The p50 and p99 of execution times, and the p99 of wait times. `None` if there were no samples.
     nanos: [Option<u64>; 3],
 }
 

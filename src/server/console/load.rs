@@ -82,7 +82,6 @@ impl Sampling {
         })
     }
 
-    /// Returns the hot keys, busiest first.
     pub(super) async fn hot_keys(&self, server: &Server) -> Value {
         let keys = match server.cluster.as_ref() {
             Some(node) => match node.busy_keys().await {

@@ -54,8 +54,7 @@ impl Tokens {
         }
     }
 
-    /// Returns the user that an `Authorization` header identifies. Without a token that is the default user, if it
-    /// needs no password.
+    /// Returns the user of an `Authorization` header. No token means the default user, if it needs no password.
     pub(super) fn user_of(&self, server: &Server, authorization: &str) -> Result<Arc<User>, Refusal> {
         let users = server.acl.users();
         let user = match authorization.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer")) {

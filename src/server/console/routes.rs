@@ -34,8 +34,7 @@ pub(super) fn header<'r>(request: &'r Request<Incoming>, name: &HeaderName) -> &
     request.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
 }
 
-/// Returns whether the console handles this request. `/` redirects to it only for browsers, so that a health check with
-/// a wrong path still fails.
+/// `/` redirects to the console only for browsers, so that a health check with a wrong path still fails.
 pub(super) fn serves(request: &Request<Incoming>) -> bool {
     match request.uri().path() {
         "/" => request.method() == Method::GET && header(request, &header::ACCEPT).contains("text/html"),

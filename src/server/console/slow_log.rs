@@ -12,7 +12,6 @@ use crate::settings::Setting;
 use crate::stats::command_log::{ENTRY_ARG_BYTES_MAX, ENTRY_ARGS_MAX};
 use crate::types::text::one_line;
 
-/// Client names are truncated to this length.
 const CLIENT_NAME_MAX_BYTES: usize = 128;
 
 pub(super) fn of(server: &Server, permissions: &Permissions) -> Value {

@@ -33,10 +33,8 @@ const UNLOCKED_CALLS_MAX: usize = 64;
 /// A run that has used more than this many unlocked slots ends at once, and the next one locks all slots.
 const UNLOCKED_SLOTS_MAX: usize = 2048;
 
-/// Why a run stops.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Stop {
-    /// The run needs locks that it does not have.
     NeedsLocks,
     /// The run is void, and must be retried.
     Retry,
@@ -46,7 +44,6 @@ pub(super) enum Stop {
     Failed(Refusal),
 }
 
-/// The slots that a run has used.
 #[derive(Default)]
 pub(super) struct Usage {
     /// The slots that a trial has used without their locks.
@@ -79,7 +76,6 @@ struct Trial {
     replicas: VecMap<ShardId, (Replica, u32)>,
 }
 
-/// Access to the keys of all shards, for one run.
 pub(super) struct Access {
     routes: Routes,
     /// `None` for reads without locks.
@@ -93,9 +89,7 @@ pub(super) struct Access {
     mirrors: Mirrors,
     /// The client of the deferred calls, which are not sent yet.
     deferring_client: Client,
-    /// Number of calls made by the current request.
     calls: usize,
-    /// Why the run is void.
     failure: Option<Failure>,
     client: Client,
     time: UnixMs,
@@ -301,7 +295,6 @@ impl Access {
         Ok(())
     }
 
-    /// Takes the reason why the run is void, if it is.
     pub(super) fn take_failure(&mut self) -> Option<Failure> {
         self.failure.take()
     }
@@ -315,8 +308,7 @@ impl Access {
         self.routes.shard_of(slot)
     }
 
-    /// Records the use of a slot. `act` does so for each action's own slot, but not for further keys or for writes that
-    /// have not been tried.
+    /// `act` records each action's own slot. Call this for further keys, and for writes that have not been tried.
     pub(super) fn note_slot(&mut self, slot: Slot) {
         if self.trial.as_ref().is_some_and(|trial| !trial.locked.contains(slot)) {
             self.usage.unlocked.insert(slot);

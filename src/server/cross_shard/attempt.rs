@@ -25,7 +25,6 @@ use crate::types::{LogIndex, NodeId, ShardId, Slot, SlotSet, UnixMs};
 /// How long the next attempt waits for this one's locks to be released.
 const ABORT_WAIT_MAX: Duration = Duration::from_millis(100);
 
-/// The locks on one shard.
 #[derive(Default)]
 struct Held {
     slots: Vec<Slot>,

@@ -27,7 +27,6 @@ pub(super) fn is_divisible(spec: &CommandSpec, arg_count: usize, key_count: usiz
     }
 }
 
-/// The locations of one command's parts.
 struct Divided {
     /// The shard of each part, and its position among that shard's operations.
     parts: Vec<(ShardId, usize)>,
@@ -39,7 +38,6 @@ struct Divided {
     is_always_ok: bool,
 }
 
-/// The information needed to assemble one request's reply.
 pub(super) struct Assembly {
     commands: Vec<Divided>,
     is_transaction: bool,
@@ -103,7 +101,6 @@ impl Division {
 }
 
 impl Assembly {
-    /// Returns whether the reply depends on the shards' replies.
     pub(super) fn needs_replies(&self) -> bool {
         !self.commands.iter().all(|command| command.is_always_ok || command.parts.is_empty())
     }

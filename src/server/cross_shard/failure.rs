@@ -50,8 +50,7 @@ pub(super) enum Failure {
     Claimed(Vec<Probe>),
     /// The client of a member has disconnected while its request was delayed.
     ClientLeft,
-    /// Plain pipelines have to wait for a shard. A member may have been executed, unless its [stall](super::stalls)
-    /// ends with `Ok`.
+    /// Plain pipelines wait for a shard. A member may have run, unless its [stall](super::stalls) ends with `Ok`.
     Stalled,
     /// The transaction may be committed, now or later.
     Unknown,

@@ -16,7 +16,6 @@ const WAIT_MAX: Duration = Duration::from_millis(20);
 /// With fewer concurrent requests, waiting for each other costs more than sharing saves.
 const CONCURRENT_MIN: usize = 4;
 
-/// The requests that wait for the gathering in flight.
 pub(super) struct Gathering<T> {
     waiting: Mutex<Vec<T>>,
     in_flight: Mutex<Arc<tokio::sync::Mutex<()>>>,

@@ -10,7 +10,6 @@ use super::places::{Claim, Places, WIDTH_MAX};
 use crate::clock;
 use crate::shard::locks::{LockName, LockNames};
 
-/// Size limits of a group.
 const REQUESTS_MAX: usize = 1024;
 const BYTES_MAX: usize = 1024 * 1024;
 
@@ -118,8 +117,7 @@ impl<T> Groups<T> {
         Some(self.begin(vec![item], names, 1))
     }
 
-    /// Queues several items, and returns the groups that can start now. Items that need not wait are combined into
-    /// groups.
+    /// Queues several items, and returns the groups that can start now, which combine the items that need not wait.
     pub(super) fn enter_all(&mut self, items: impl IntoIterator<Item = (Vec<LockName>, Size, T)>) -> Vec<Group<T>> {
         let since = clock::instant();
         items.into_iter().for_each(|(names, size, item)| self.wait(Waiter { item, names, size, since }));

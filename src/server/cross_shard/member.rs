@@ -39,7 +39,6 @@ pub(super) fn error_reply(text: &str) -> Vec<u8> {
     bytes
 }
 
-/// A member's reply, and how long its trial took.
 pub(super) struct Answered {
     pub(super) reply: Vec<u8>,
     pub(super) took: Duration,
@@ -282,7 +281,6 @@ pub(super) fn stalls_of(members: &[Member]) -> Option<u8> {
     members.iter().try_fold(0, |most, member| member.is_plain.then_some(member.stalls.max(most)))
 }
 
-/// Returns the members' earliest deadline.
 pub(super) fn deadline_of(members: &[Member]) -> Instant {
     members.iter().map(|member| member.deadline).min().unwrap_or_else(clock::instant)
 }

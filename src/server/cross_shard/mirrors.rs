@@ -22,7 +22,6 @@ const BYTES_MAX: u64 = 64 << 20;
 const BYTES_PER_WRONG_CALL: u64 = 64 << 10;
 const REPLY_MAX_BYTES: usize = 1 << 20;
 
-/// The mirrors of one run.
 #[derive(Default)]
 pub(super) struct Mirrors {
     /// The store is `None` if the key is too large or its copy is stale.

@@ -80,12 +80,10 @@ use renewing::Renewals;
 const FINISH_MAX: Duration = Duration::from_secs(1);
 const FINISH_POLL: Duration = Duration::from_millis(5);
 
-/// A client's watch at one shard.
 #[derive(Clone)]
 pub(in crate::server) struct Watched {
     pub(in crate::server) shard: ShardId,
     pub(in crate::server) watch: WatchId,
-    /// The slots of the watched keys.
     pub(in crate::server) slots: Vec<Slot>,
 }
 
@@ -102,14 +100,12 @@ pub(in crate::server) struct Job {
     pub caller: Option<Arc<super::search::Caller>>,
 }
 
-/// A process's state for the transactions that it drives.
 pub(in crate::server) struct Driver {
     random: u64,
     attempts: ids::AttemptNumbers,
     groups: Mutex<Groups<Vec<Member>>>,
     /// The last lock epoch that each shard has reported.
     epochs: Mutex<VecMap<ShardId, u64>>,
-    /// Gathers pipelines.
     gathering: gathering::Gathering<Vec<Member>>,
     /// Gathers the other jobs that lock keys.
     short_jobs: gathering::Gathering<Vec<Member>>,

@@ -25,7 +25,6 @@ pub(super) fn patience(width: usize) -> Duration {
     PATIENCE_MIN.max(PATIENCE_PER_WIDTH * width.min(WIDTH_MAX) as u32)
 }
 
-/// Identifies the places of one group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Claim(u64);
 

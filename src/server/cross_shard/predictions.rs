@@ -24,8 +24,7 @@ const FIRST_BATCH: usize = 64;
 const GROWTH: usize = 8;
 const BATCH_MAX_CALLS: usize = 1 << 16;
 const BATCH_MAX_BYTES: usize = 8 << 20;
-/// A wrong guess can make a loop endless. So a void run may make only this many calls for each call that has been
-/// predicted correctly.
+/// A wrong guess can make a loop endless, so a void run gets only this many calls per correctly predicted call.
 const VOID_CALLS_PER_RIGHT_CALL: usize = 32;
 /// A run is suspected of looping after this many consecutive calls that it has made before.
 const LOOP_SUSPECT_CALLS: usize = 32;
@@ -45,14 +44,12 @@ pub(super) struct Tag {
     exact: (u64, u32),
     /// The hashes of the command name with and without the argument after the key.
     similar: [u64; 2],
-    /// The hash of the key.
     key: u64,
     is_mirrored: bool,
     /// The call's position in the run.
     number: usize,
 }
 
-/// The state of one run.
 #[derive(Default)]
 struct Run {
     counts: HashMap<u64, u32>,
@@ -153,7 +150,6 @@ impl Predictions {
         self.run.first_wrong.is_some_and(|right| self.run.calls > calls_max(right))
     }
 
-    /// Returns the number of calls to other nodes in this run.
     pub(super) fn calls(&self) -> usize {
         self.run.calls
     }
@@ -171,7 +167,6 @@ impl Predictions {
         self.wrong_calls.get(&key_of(action))?.filter(|&calls| calls >= MIRRORED_WRONG_CALLS_MIN)
     }
 
-    /// Returns the tag for the run's next call.
     pub(super) fn tag(&mut self, action: &Action) -> Tag {
         let (hash, similar) = match action {
             Action::Command { db, args } => {

@@ -17,7 +17,6 @@ pub(super) type Scope = Option<BTreeSet<ShardId>>;
 /// The scope of each transaction, and the time of its start or last renewal.
 type Running = Arc<Mutex<BTreeMap<TransactionId, (Scope, Instant)>>>;
 
-/// The transactions that this process is driving.
 #[derive(Default)]
 pub(super) struct Renewals(Running);
 

@@ -44,8 +44,7 @@ pub(super) fn until(deadline: Instant) -> Patience {
     Patience { search_until: deadline, answer_by: deadline }
 }
 
-/// Returns timeouts that tolerate a slow or busy leader. The call still ends if that leader is replaced or its
-/// connection is lost.
+/// Returns timeouts that tolerate a slow leader. The call still ends if that leader is replaced or disconnected.
 pub(super) fn patient(search_until: Instant) -> Patience {
     Patience { search_until, answer_by: search_until.max(clock::instant()) + BUSY_MAX }
 }
@@ -100,7 +99,6 @@ impl Routes {
         self.only_shard().map_or_else(|| self.server.cross_shard_limits(), |_| ONLY_SHARD_LIMITS)
     }
 
-    /// Groups slots by shard.
     pub(super) fn divide(&self, slots: impl IntoIterator<Item = Slot>) -> VecMap<ShardId, Vec<Slot>> {
         let mut shards = VecMap::<ShardId, Vec<Slot>>::new();
         for slot in slots {
@@ -109,7 +107,6 @@ impl Routes {
         shards
     }
 
-    /// Converts an unexpected response into a failure.
     pub(super) fn failure(&self, shard: ShardId, response: Response) -> Failure {
         Failure::of(shard, response, self.limits().1)
     }

@@ -231,8 +231,7 @@ pub(super) fn is_overloaded(server: &Server) -> bool {
     replicas.iter().any(|it| it.locks.has_recent_commit()) && !replicas.iter().any(|it| it.locks.has_stuck_lock())
 }
 
-/// Unblocks waiters that are held up only by the places of stuck groups, or by the locks that other clients in their
-/// gathering need.
+/// Unblocks waiters held up only by the places of stuck groups, or by the locks of other clients in their gathering.
 pub(super) fn unblock_waiters(server: &Arc<Server>) {
     let is_overloaded = is_overloaded(server);
     server.driver.groups.lock().reclaim_places(is_overloaded);
@@ -253,7 +252,6 @@ pub(super) fn take_batch(pending: &mut VecDeque<Member>, count_max: usize) -> Ve
     pending.drain(..size.requests).collect()
 }
 
-/// Puts members that were not executed back at the front of the queue.
 pub(super) fn put_back(pending: &mut VecDeque<Member>, batch: Vec<Member>) {
     for member in batch.into_iter().rev() {
         pending.push_front(member);
@@ -268,8 +266,7 @@ pub(super) fn renew_deadlines(pending: &mut VecDeque<Member>) {
     }
 }
 
-/// Waits out a cluster-wide pause. A pause and its end reach the nodes at different times, so a leader can be paused
-/// while this node is not.
+/// Waits out a cluster-wide pause. Nodes learn of it at different times, so a leader may be paused but not this node.
 async fn wait_for_pause_end(server: &Server) {
     tokio::time::sleep(PAUSE_RETRY).await;
     while server.cluster.as_deref().is_some_and(is_cluster_paused) && !server.driver.is_ending.load(Relaxed) {

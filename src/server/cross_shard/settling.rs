@@ -23,7 +23,6 @@ use crate::shard::Shard;
 use crate::shard::locks::{Answer, Basis, Call, OpenTransaction, Phase, Response, Step, TransactionId, settle};
 use crate::types::ShardId;
 
-/// How often the leaders check for overdue transactions.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// A driver gets at least this long for a step, however small `cross-shard-max-ms` is.
 const OVERDUE_MIN: Duration = Duration::from_millis(500);
@@ -35,7 +34,6 @@ const ALONE_AFTER: Duration = Duration::from_secs(8);
 /// How long to search for another shard's leader before evaluating the other votes.
 const SEARCH: Duration = Duration::from_millis(500);
 
-/// Returns the answer to the first step of a call.
 pub(super) fn first_answer(response: &Response) -> Option<Answer> {
     if let Response::Stepped { answers, .. } = response { answers.first().copied() } else { None }
 }

@@ -24,9 +24,8 @@ use crate::types::ReadPolicy;
 
 /// A request with more keys is large enough on its own.
 const KEYS_MAX: usize = 64;
-/// The most requests in one shared read.
 const REQUESTS_MAX: usize = 256;
-/// A shared read that takes longer is waiting for something that concerns only some of its requests.
+/// A slower shared read is probably blocked by a lock or a shard that only some of its requests need.
 const TIMEOUT: Duration = Duration::from_millis(250);
 /// How long reads are not shared after a timeout.
 const PAUSE_AFTER_TIMEOUT: Duration = Duration::from_secs(5);

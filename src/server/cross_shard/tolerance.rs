@@ -11,9 +11,9 @@ use crate::clock;
 
 /// The last transaction in a line waits about twice as long as the mean, and may use half of a limit for that.
 const FACTOR: u32 = 4;
-/// A wait in a line ends after a second anyway, so more would only delay the requests beside a lost shard.
+/// A wait in a lock queue ends after a second anyway, so more would only delay requests when a shard is lost.
 const EXTRA_MAX: Duration = Duration::from_millis(1500);
-/// An older mean says nothing about the present.
+/// An older mean is stale.
 const MEAN_LASTS: Duration = Duration::from_secs(2);
 
 /// The moving mean duration of successful attempts without a trial, and the time of the last.
@@ -26,7 +26,6 @@ impl Tolerance {
         *last = Some(((3 * mean_at(*last, now) + took.min(EXTRA_MAX / 2)) / 4, now));
     }
 
-    /// Returns the time to add to a limit.
     pub(super) fn extra(&self) -> Duration {
         (FACTOR * mean_at(*self.0.lock(), clock::instant())).min(EXTRA_MAX)
     }

@@ -16,7 +16,6 @@ use crate::types::Slot;
 /// No further member starts after 1/`TIME_SHARE` of the time in which a transaction becomes overdue.
 const TIME_SHARE: u32 = 8;
 
-/// The result of a completed run.
 pub(super) struct Ran {
     /// The replies of the leading members, at least one. The remaining members have not run.
     pub(super) answers: Vec<Answered>,

@@ -36,7 +36,6 @@ const OUTRANKED_MAX: u32 = 8;
 /// The minimum time left after the first lost response. Covers a reconnect and an election.
 const RETRY_TIME_MIN: Duration = Duration::from_secs(3);
 
-/// What a batch needs before `Prepare`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Need {
     Nothing,
@@ -72,7 +71,6 @@ impl Need {
     }
 }
 
-/// The state that persists across the attempts of a batch.
 struct Transaction<'a> {
     server: &'a Arc<Server>,
     batch: &'a mut Vec<Member>,

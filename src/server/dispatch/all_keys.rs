@@ -33,7 +33,6 @@ const NO_SWAPDB: &str = "ERR SWAPDB is not allowed in a cluster with multiple sh
 const UNLOCKED_READS_MAX: usize = 3;
 
 impl Server {
-    /// Returns whether slots may migrate between shards.
     pub(in crate::server) fn may_migrate_slots(&self) -> bool {
         // A replica can get the feature level from its log before the node gets it from the metadata.
         self.cluster.is_some()
@@ -93,7 +92,6 @@ impl Server {
     }
 }
 
-/// A running command on all keys.
 pub(in crate::server) struct AllKeys {
     pub(super) server: Arc<Server>,
     mailbox: Arc<Mailbox>,
@@ -184,7 +182,6 @@ impl AllKeys {
         self.locked(spec, args, ExecuteOptions { count: spec.is_write(), ..self.options }).await
     }
 
-    /// Drops the search indexes after a successful flush.
     pub(super) async fn drop_indexes(&self, reply: LateReply) -> LateReply {
         let dropped = if reply.is_error { Ok(()) } else { self.server.drop_all_indexes().await };
         dropped.map_or_else(|error| LateReply::error(&error.to_string(), self.options.protocol), |()| reply)

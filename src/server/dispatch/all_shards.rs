@@ -26,7 +26,6 @@ const SNAPSHOT_STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyCount {
     pub keys: u64,
-    /// Keys with a TTL.
     pub expires: u64,
 }
 
@@ -47,7 +46,6 @@ impl Server {
         }
     }
 
-    /// Waits until every shard has a known leader.
     pub async fn knows_leaders(&self) {
         let is_known = |router: &Router| {
             !router.is_empty() && router.targets().iter().all(|target| target.known_leader().is_some())
@@ -57,7 +55,6 @@ impl Server {
         }
     }
 
-    /// Returns the settings that command handlers use.
     pub fn shared(&self) -> Shared {
         crate::cluster::node::shard_factory::shared(&self.settings)
     }
@@ -68,9 +65,6 @@ impl Server {
 
     /// Sends a request to a shard's leader, on whichever node it is. The reply is `Moved` if the shard has been
     /// deleted.
-    ///
-    /// # Errors
-    /// If no leader is found in time, or the leader fails.
     pub(in crate::server) async fn ask_leader(
         &self,
         target: &Target,
@@ -106,10 +100,7 @@ impl Server {
         }
     }
 
-    /// Counts the keys of a database in this process's replicas.
-    ///
-    /// # Errors
-    /// If a standalone server's shard cannot be read.
+    /// Counts the keys of a database in this process's replicas. Fails if a standalone server's shard cannot be read.
     pub fn count_keys(&self, db: Db) -> Result<KeyCount, CannotRead> {
         let mut count = KeyCount::default();
         for shard in self.router().shards() {
@@ -161,11 +152,8 @@ impl Server {
         self.is_saving() || self.is_rewriting() || self.replicas().iter().any(|shard| shard.snapshots.is_running())
     }
 
-    /// Takes a snapshot of every shard, one after the other. On a starting node, first waits for the replicas to replay
-    /// their logs.
-    ///
-    /// # Errors
-    /// If such a snapshot is already in progress, or a file cannot be written.
+    /// Snapshots the shards one after the other. On a starting node, first waits for the replicas to replay their logs.
+    /// Fails if such a snapshot is already in progress.
     pub async fn snapshot(&self) -> Result<(), SnapshotError> {
         let _rewriting = self.snapshot_flags.begin_rewriting()?;
         let deadline = clock::instant() + SNAPSHOT_STARTUP_TIMEOUT;
@@ -192,10 +180,7 @@ impl Server {
         self.snapshot_flags.is_rewriting()
     }
 
-    /// Marks an RDB save as in progress until the returned guard is dropped. Snapshots may run concurrently.
-    ///
-    /// # Errors
-    /// If a save is already in progress.
+    /// Marks an RDB save as in progress until the guard is dropped, unless one already is. Snapshots may run meanwhile.
     pub(in crate::server) fn begin_saving(&self) -> Result<Saving<'_>, SnapshotError> {
         self.snapshot_flags.begin_saving()
     }
@@ -215,9 +200,6 @@ impl Server {
     }
 
     /// Returns a digest of all data. It does not depend on how the keys are distributed over shards.
-    ///
-    /// # Errors
-    /// If an engine or a shard cannot be read.
     pub async fn digest(&self) -> Result<[u8; 20], CannotRead> {
         let mut answers = Vec::new();
         if self.may_migrate_slots() && !self.router().is_empty() {
@@ -245,7 +227,6 @@ impl Server {
         Ok(all)
     }
 
-    /// Shuts down all shards concurrently.
     pub async fn shut_down_shards(&self) {
         let ends: Vec<_> =
             self.replicas().into_iter().map(|shard| runtime::spawn(async move { shard.shutdown().await })).collect();

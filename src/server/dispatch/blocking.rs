@@ -126,7 +126,6 @@ impl Dispatcher<'_> {
     }
 }
 
-/// A blocking request and its client.
 struct Blocking {
     server: Arc<Server>,
     client: Arc<Client>,

@@ -58,7 +58,6 @@ pub enum Outcome {
     Yield,
     /// The command is in progress. Await its reply.
     Wait(Pending),
-    /// Execute this transaction on the connection's task.
     Exec(Box<Exec>),
 }
 
@@ -120,8 +119,7 @@ impl<'s> Dispatcher<'s> {
         }
     }
 
-    /// If the first request is a read or a script, prefetches the requests' keys, and the fields or members that they
-    /// name, into the CPU caches.
+    /// If the first request is a read or a script, prefetches all requests' keys, fields and members (CPU caches).
     pub fn prefetch<'k>(
         &mut self,
         db: Db,
@@ -279,15 +277,13 @@ impl<'s> Dispatcher<'s> {
         }
     }
 
-    /// Dispatches a command about the transaction, the session or the process.
     #[inline(never)]
     fn dispatch_to_server(&mut self, request: &mut Request<'_>, command: ServerCommand) -> Outcome {
         use ServerCommand::{Discard, Echo, Exec, Multi, Ping, Publish, Select, Spublish, Unwatch, Watch};
         match command {
             Multi | Exec | Discard | Watch | Unwatch => self.transact(request, command),
             Echo | Ping | Select if !request.batches.is_empty() => self.serve_and_hold(request, command),
-            // Defer the message only if keyspace notifications are off, because those of a later write would overtake
-            // it.
+            // Defer the message only without keyspace notifications: those of a later write would overtake it.
             Publish | Spublish if !request.batches.is_empty() && self.server.shared().events == EventFilter::OFF => {
                 self.defer_message(request)
             }
@@ -308,8 +304,7 @@ impl<'s> Dispatcher<'s> {
         }
     }
 
-    /// Executes a command that neither waits nor depends on the pending batches. Its reply is held until theirs are
-    /// ready.
+    /// Executes a command that neither waits nor depends on the pending batches, and holds its reply behind theirs.
     fn serve_and_hold(&mut self, request: &mut Request<'_>, command: ServerCommand) -> Outcome {
         let (Request { session, batches, spec, args, .. }, mut out) = (request, ReplyBuffer::default());
         self.serve(&mut Request { session, batches, spec, args, out: &mut out }, command);
@@ -354,8 +349,7 @@ impl<'s> Dispatcher<'s> {
         outcome
     }
 
-    /// Checks the feature level, arity, authentication and subscriber mode. A new check also belongs in
-    /// [`is_ordinary`].
+    /// Checks the feature level, arity, authentication and subscriber mode. Add new checks to [`is_ordinary`] too.
     #[inline]
     fn checked(
         &self,
@@ -433,7 +427,6 @@ impl<'s> Dispatcher<'s> {
         }
     }
 
-    /// Executes a command about the session or the process.
     pub(in crate::server) fn serve(&mut self, request: &mut Request<'_>, command: ServerCommand) -> Outcome {
         let Request { spec, args, .. } = *request;
         self.begin_unlocked(request);
@@ -531,13 +524,11 @@ impl<'s> Dispatcher<'s> {
         out.unsent() >= OUTPUT_TURN_BYTES || self.busy_ns >= TURN_MAX_NS
     }
 
-    /// Releases the store's lock.
     pub(super) fn release(&mut self) {
         self.store = None;
         self.last_read_ended = None;
     }
 
-    /// Decides at random whether this turn is sampled.
     #[inline]
     pub(in crate::server) fn draw_sample(&mut self) {
         self.sample = Sample::draw(&self.server.counters.crossing, self.rng.next_u64() as u32);
@@ -605,7 +596,6 @@ impl Timed<'_> {
     }
 }
 
-/// The error for a command that requires authentication.
 pub const NO_AUTH: CommandError = CommandError::Static("NOAUTH Authentication required.");
 
 pub(super) fn full(batches: &PendingBatches) -> Outcome {

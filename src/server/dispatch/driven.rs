@@ -25,8 +25,7 @@ impl From<Replies> for LateReply {
     }
 }
 
-/// Returns whether the end offsets in `ends` cover all of `replies`. Only then does a missing offset mean that a
-/// request was not executed.
+/// Returns whether `ends` covers all of `replies`. Only then does a missing offset mean an unexecuted request.
 #[inline]
 pub(in crate::server) fn is_whole(replies: &ReplyBuffer, ends: &[usize]) -> bool {
     !replies.is_cut() && replies.len() == ends.last().copied().unwrap_or(0)
@@ -46,7 +45,6 @@ pub(in crate::server) struct Single {
 }
 
 impl Single {
-    /// Creates a request without watches.
     pub(in crate::server) fn of(server: &Server, session: &Session, batch: CommandBatch, may_search: bool) -> Self {
         let (mailbox, options) = (session.client.mailbox.sibling(), session.options());
         let caller = may_search.then(|| Caller::of(session));
@@ -64,7 +62,6 @@ impl Single {
         as_one_reply(replies, self.options)
     }
 
-    /// Executes the request as a transaction across shards.
     pub(in crate::server) async fn at_driver(self, server: &Arc<Server>) -> Replies {
         // Keep `batch` until the end: it holds the sources of its scripts.
         let Self { batch, watches, mailbox, options, is_redirected, caller } = self;

@@ -11,7 +11,6 @@ use crate::server::Server;
 use crate::server::access::audit;
 use crate::server::connection::session::{FlushMark, Session};
 
-/// Maximum length of the user name in a mark's label.
 const USER_MAX_CHARS: usize = 128;
 
 impl Dispatcher<'_> {

@@ -36,7 +36,6 @@ use messages::{Message, with_receivers};
 use part::{ShardBatch, State, submit};
 pub use publisher::LastPublisher;
 
-/// The context in which batches are executed.
 pub struct How<'a> {
     pub server: &'a Arc<Server>,
     /// Requests with several slots may go to the driver if their slots have migrated.
@@ -53,7 +52,6 @@ pub struct How<'a> {
     pub counters: &'a Counters,
 }
 
-/// The source of a reply.
 enum Item {
     /// The part with this index.
     ShardBatch(usize),
@@ -84,7 +82,6 @@ pub struct PendingBatches {
     commands: usize,
     /// Bytes by which the commands may grow the data, beyond their own size.
     growth_bytes: u64,
-    /// Restricts which further requests may be added.
     pub barrier: Barrier,
     were_many_driven: bool,
     pub(super) pushes: Option<Box<Pushes>>,
@@ -251,7 +248,6 @@ impl PendingBatches {
         result
     }
 
-    /// Starts to record the source of each reply.
     fn begin_order(&mut self) {
         if self.order.is_empty()
             && let Some(part) = self.parts[..self.active].first()
@@ -371,7 +367,6 @@ impl PendingBatches {
         }
     }
 
-    /// Executes a range of parts concurrently.
     async fn execute_parts(&mut self, how: &How<'_>, range: std::ops::Range<usize>) {
         let parts = &mut self.parts[range.clone()];
         for (part, index) in parts.iter_mut().zip(range.clone()) {

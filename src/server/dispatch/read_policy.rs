@@ -11,7 +11,6 @@ use crate::server::connection::tracking::is_tracked_script;
 use crate::types::{Db, ReadPolicy};
 
 impl Dispatcher<'_> {
-    /// Returns the policy under which a command is executed.
     #[inline(always)]
     pub(super) fn policy(&self, session: &Session, command @ (spec, _, args): Command<'_>) -> ReadPolicy {
         if self.server.cluster.is_none() {
@@ -23,8 +22,7 @@ impl Dispatcher<'_> {
         if needs_leader { policy.stricter(ReadPolicy::Lease) } else { policy }
     }
 
-    /// Returns the policy that decides which node serves the client: the connection's, else the strictest of the keys'
-    /// keyspaces, else the node's.
+    /// Returns the policy that picks the serving node: the connection's, the keyspaces' strictest, or the node's.
     #[inline(always)]
     pub(super) fn chosen_policy(&self, session: &Session, command @ (spec, ..): Command<'_>) -> ReadPolicy {
         let policy = match session.read_policy {
@@ -36,8 +34,7 @@ impl Dispatcher<'_> {
         if spec.is_write() {
             return policy.stricter(ReadPolicy::Lease);
         }
-        // No stale reads here: EXEC relies on the reads after WATCH, and a stale value in a client's cache would never
-        // be invalidated.
+        // No stale reads: EXEC relies on the reads after WATCH, and a stale cached value would never be invalidated.
         let is_watching = session.client.watched_keys.load(Relaxed) > 0;
         if is_watching || session.tracker.is_some() { policy.stricter(ReadPolicy::Follower) } else { policy }
     }
@@ -49,7 +46,6 @@ impl Dispatcher<'_> {
 }
 
 impl Server {
-    /// Returns the read policy for a client's request on `keys`.
     pub(in crate::server) fn policy_for<'k>(
         &self,
         session: &Session,

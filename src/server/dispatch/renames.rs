@@ -14,10 +14,7 @@ pub fn enforce(renames: Renames) {
     }
 }
 
-/// Installs renames that are given as pairs of a command and its new name.
-///
-/// # Errors
-/// The command that cannot be renamed, and the reason.
+/// Installs pairs of a command and its new name. The error names the command that cannot be renamed.
 pub fn enforce_pairs(pairs: &[(String, String)]) -> Result<(), (&str, RenameError)> {
     let mut renames = Renames::default();
     for (from, to) in pairs {

@@ -6,7 +6,6 @@ use crate::resp::ReplyBuffer;
 use crate::server::connection::session::Session;
 use crate::types::Db;
 
-/// A command that is being dispatched, and the state of its connection.
 pub(in crate::server) struct Request<'a> {
     pub(in crate::server) session: &'a mut Session,
     /// The connection's earlier commands that have no reply yet.

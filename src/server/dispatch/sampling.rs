@@ -8,7 +8,6 @@ use crate::stats::crossing::{CrossingStats, Requests};
 use crate::types::Slot;
 use crate::types::slot::slot_of;
 
-/// The slots that a set of keys covers.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Span {
     #[default]
@@ -36,7 +35,6 @@ impl Span {
     }
 }
 
-/// The counts for one sampled turn.
 #[derive(Default)]
 pub(super) struct Sample {
     weight: u64,

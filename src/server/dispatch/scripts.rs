@@ -52,7 +52,6 @@ impl Prepared {
     }
 }
 
-/// The effect of a long-running script on another command.
 enum Busy {
     Waits,
     Refused(CommandError),
@@ -147,7 +146,6 @@ impl Server {
         }
     }
 
-    /// Returns whether a command is a script that may run a search.
     pub(super) fn may_search(&self, spec: &CommandSpec, args: &[&[u8]]) -> bool {
         spec.flags.has(Flags::SCRIPT)
             && self.program(Kind::of(spec), args[1]).is_ok_and(|it| it.source.usage().may_search(&args[3..]))
@@ -364,8 +362,7 @@ impl Server {
     }
 }
 
-/// Returns [`Invocation::user`] for a script that may flush, so that the node that runs it can tell the audit trail who
-/// has sent it.
+/// Returns [`Invocation::user`] for a script that may flush, so that the executing node can audit its sender.
 #[cold]
 fn audited_caller(session: &Session) -> Vec<u8> {
     let address = Level::AUDITED_SCRIPTS.is_in_force().then(|| format!(" {}", session.client.peer));

@@ -26,7 +26,6 @@ impl Server {
         self.routing.has_transactions.load(Relaxed) && Level::TRANSACTIONS.is_in_force()
     }
 
-    /// Returns the planner's inputs for a client's requests.
     #[inline]
     pub(in crate::server) fn mode<'r>(&self, router: &'r Router, session: &Session) -> Mode<'r> {
         Mode {

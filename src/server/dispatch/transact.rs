@@ -72,7 +72,6 @@ impl Dispatcher<'_> {
         full(request.batches)
     }
 
-    /// Queues a command between MULTI and EXEC.
     pub(super) fn queue(&mut self, request: &mut Request<'_>) -> Outcome {
         let Request { spec, args, .. } = *request;
         if let Some(outcome) = self.await_prerequisite(request) {
@@ -106,7 +105,6 @@ impl Dispatcher<'_> {
         Self::answer(request, |reply| reply.simple("QUEUED"))
     }
 
-    /// Returns the error for a command that cannot be queued in the transaction.
     fn refusal_in_transaction(&self, request: &Request<'_>) -> Option<CommandError> {
         let Request { spec, args, .. } = *request;
         let subcommand = args.get(1).and_then(|name| find_subcommand(spec, name));
@@ -141,7 +139,6 @@ impl Dispatcher<'_> {
         refusal_in_block(&self.mode(request.session), spec, args)
     }
 
-    /// Executes MULTI, EXEC, DISCARD, WATCH or UNWATCH.
     pub(super) fn transact(&mut self, request: &mut Request<'_>, command: ServerCommand) -> Outcome {
         let Request { spec, args, .. } = *request;
         let is_open = request.session.transaction.is_some();

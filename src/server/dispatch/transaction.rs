@@ -22,7 +22,6 @@ use crate::shard::{CommandBatch, WatchId};
 use crate::types::slot::slot_of;
 use crate::types::{Db, ReadPolicy, ShardId, Slot};
 
-/// A command queued for EXEC.
 pub(in crate::server) struct Queued {
     pub(in crate::server) spec: &'static CommandSpec,
     /// The selected database, taking earlier queued SELECTs into account.
@@ -58,7 +57,6 @@ impl Queued {
     }
 }
 
-/// The commands that were queued since MULTI.
 #[derive(Default)]
 pub struct Transaction {
     pub(super) commands: Vec<Queued>,
@@ -118,8 +116,7 @@ impl Transaction {
         }
     }
 
-    /// Makes read-only scripts part of the log entry if the block writes. Otherwise followers could not compute the
-    /// block's reply.
+    /// Logs read-only scripts too if the block writes. Otherwise followers could not compute the block's reply.
     pub(super) fn log_read_only_scripts(&mut self) {
         let is_unlogged = |queued: &Queued| queued.spec.flags.has(Flags::SCRIPT) && !queued.spec.is_write();
         if self.commands.iter().any(is_unlogged)
@@ -155,8 +152,7 @@ impl Transaction {
 
 /// The reads and writes of a transaction, which are executed atomically.
 pub(in crate::server) struct Block {
-    /// The shard that holds the block's watch, or else owns its slot according to the routing table. `None` for the
-    /// transaction driver.
+    /// The shard that holds the block's watch, or else its slot's owner in the routing table. `None` for the driver.
     pub(in crate::server) shard: Option<ShardId>,
     pub(in crate::server) batch: CommandBatch,
     /// The watches, for the driver.
@@ -165,9 +161,7 @@ pub(in crate::server) struct Block {
     pub(in crate::server) policy: ReadPolicy,
 }
 
-/// A transaction that is ready to be executed.
 pub struct Exec {
-    /// All commands, in order.
     pub(in crate::server) commands: Vec<Queued>,
     /// The reads and writes among the commands.
     pub(in crate::server) block: Option<Block>,
@@ -177,7 +171,6 @@ pub struct Exec {
     pub(in crate::server) has_messages: bool,
 }
 
-/// A session's watch at one shard.
 pub(super) struct ShardWatch {
     pub(super) shard: ShardId,
     /// The slot of the first key.
@@ -241,14 +234,12 @@ impl Session {
         self.note_transaction();
     }
 
-    /// Ends the transaction, and returns its queued commands.
     pub(in crate::server) fn take_transaction(&mut self) -> Option<Box<Transaction>> {
         let transaction = self.transaction.take();
         self.note_transaction();
         transaction
     }
 
-    /// Makes EXEC fail, because a command was rejected.
     pub(super) fn abort_transaction(&mut self) {
         if let Some(transaction) = &mut self.transaction {
             transaction.aborted = true;

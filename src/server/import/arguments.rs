@@ -90,8 +90,7 @@ pub(in crate::server) fn adapt_valkey(args: &mut Vec<Vec<u8>>) -> Result<(), &'s
     }
 }
 
-/// Returns the extra commands to run after a Valkey command. In Valkey, replacing the root of a JSON document removes
-/// the key's TTL.
+/// Returns the commands to run after a Valkey command. In Valkey, replacing a JSON root removes the key's TTL.
 pub(in crate::server) fn valkey_follow_ups(args: &[Vec<u8>]) -> Vec<Vec<Vec<u8>>> {
     if !matches!(&args[0][..], b"JSON.SET" | b"JSON.MSET") {
         return Vec::new();

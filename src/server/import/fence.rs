@@ -9,7 +9,6 @@ use crate::cluster::node::router::Target;
 use crate::server::Server;
 use crate::shard::WatchId;
 
-/// The watch that one batch is conditional on.
 pub(super) struct FencingToken<'t> {
     server: &'t Server,
     target: &'t Target,

@@ -26,7 +26,6 @@ pub(super) struct Link<'a> {
     pub(super) server: &'a Server,
     pub(super) source: &'a Source,
     pub(super) master: &'a Master,
-    /// The master's index in the list of masters.
     pub(super) number: usize,
     pub(super) chunks: &'a mpsc::Sender<Chunk>,
     /// The position up to which the sink has applied the stream.
@@ -53,8 +52,7 @@ impl Link<'_> {
         let mut remote = self.source.connect(&self.master.address).await?;
         let port = self.server.port.to_string();
         ask(&mut remote, &["REPLCONF", "listening-port", &port, "capa", "eof", "capa", "psync2"]).await?;
-        // Valkey sends hashes with field expiry only to a replica that announces this version. Redis rejects the
-        // option.
+        // Valkey sends field expiry only to a replica that announces this version. Redis rejects the option.
         let is_valkey = remote.call(&["REPLCONF", "version", "9.0.0"]).await?.is_ok();
         let (history, next) = match decoder {
             Some(decoder) => (decoder.position.history.clone(), (decoder.position.offset + 1).to_string()),

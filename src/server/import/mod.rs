@@ -110,8 +110,7 @@ impl Server {
         if let Some(running) = running.take() {
             running.abandon().await;
         }
-        // Reset the status first: if setting the hold has an unknown outcome, the status of an earlier, complete import
-        // must not remain.
+        // Reset first: if setting the hold has an unknown outcome, an earlier import must not still appear complete.
         let problem = "the import has not started".to_owned();
         *self.import.status.lock() = Status { host: host.clone(), port, problem, ..Status::default() };
         self.hold_for_import(Some((&host, port))).await?;
@@ -160,8 +159,7 @@ impl Server {
         loop {
             tokio::time::sleep(LOOK).await;
             let mut status = self.import.status.lock();
-            // The survey clears `switchover_requested_at` when it accepts the switchover. After that the timeout no longer
-            // applies.
+            // The survey clears `switchover_requested_at` when it accepts the switchover, which ends the timeout.
             let is_overdue = asked.elapsed() > timeout && status.switchover_requested_at.is_some();
             if is_overdue || !status.phase.has_copy() {
                 status.switchover_requested_at = None;
@@ -256,8 +254,7 @@ async fn round(server: &Arc<Server>, source: &mut Source, abandoned: &mut watch:
     applied.and(received)
 }
 
-/// Keeps advancing the shards' time to the point that the import has caught up to. Returns when another node releases
-/// the hold.
+/// Keeps the shards' time at the point that the import has reached. Returns when another node releases the hold.
 async fn advance_shard_time(server: &Server) {
     while server.counters.import.is_held() {
         let caught_up_ms = server.import.status.lock().caught_up_ms;

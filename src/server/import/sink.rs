@@ -202,8 +202,7 @@ impl<'s> Sink<'s> {
         changing.await.map_err(|error| refused(args, &error.to_string()))
     }
 
-    /// Executes the parts concurrently, and empties them. A part that was not executed is routed again, because its
-    /// slots may have migrated.
+    /// Executes the parts concurrently, and empties them. Reroutes an unexecuted part, whose slots may have migrated.
     async fn submit(&self, router: &Arc<Router>, parts: &mut [Part<'_>], is_copy: bool) -> Result<(), Fault> {
         let (mut router, mut parts) = (Arc::clone(router), parts.iter_mut().map(std::mem::take).collect::<Vec<_>>());
         for _ in 0..ATTEMPTS_MAX {

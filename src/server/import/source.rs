@@ -38,7 +38,6 @@ impl From<io::Error> for Fault {
     }
 }
 
-/// A position in a master's replication stream.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Position {
     /// The replication ID. Empty until the full sync is complete.
@@ -46,7 +45,6 @@ pub(super) struct Position {
     pub(super) offset: u64,
 }
 
-/// A command with its database.
 pub(super) type Write = (Db, Vec<Vec<u8>>);
 
 /// Commands from one master. A transaction is never split across chunks.
@@ -100,7 +98,6 @@ pub(super) fn refusal(command: &str, error: &str) -> Fault {
     }
 }
 
-/// Returns the value of a field in an INFO reply.
 pub(super) fn field<'i>(info: &'i str, name: &str) -> Option<&'i str> {
     info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
 }

@@ -14,7 +14,6 @@ pub(in crate::server) struct Import {
     pub(super) survey_now: Notify,
 }
 
-/// A handle to the running import task.
 pub(in crate::server) struct Running {
     /// Dropping this stops the task.
     pub(super) cancel_on_drop: watch::Sender<()>,

@@ -15,7 +15,6 @@ const LIMITS: ParseLimits =
 const ARGUMENT_BYTES: usize = 64;
 const TOO_LARGE: &str = "a command or transaction is too large";
 
-/// Decodes the stream of one master.
 #[derive(Default)]
 pub(super) struct Decoder {
     /// The end of the last command outside a transaction. A new connection resumes from here.

@@ -15,7 +15,6 @@ use crate::runtime::join_all;
 use crate::server::Server;
 use crate::server::network::remote::Remote;
 
-/// The poll interval.
 const INTERVAL: Duration = Duration::from_millis(200);
 /// An import that lags less than this is in `Phase::Level`.
 const CAUGHT_UP_LAG_MS: i64 = 1000;
@@ -35,8 +34,7 @@ impl Goal {
     }
 }
 
-/// Keeps the status up to date. Returns once a switchover was requested and the import has caught up with a poll made
-/// after that request.
+/// Keeps the status up to date. Returns once the import has caught up with a poll made after a switchover request.
 pub(super) async fn until_switch(
     server: &Server,
     source: &Source,

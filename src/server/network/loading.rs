@@ -23,9 +23,7 @@ use crate::server::connection::stream::Stream;
 use crate::server::dispatch::renames;
 use crate::server::replies::LOADING;
 
-/// The reply to INFO while loading.
 const INFO: &str = "# Persistence\r\nloading:1\r\n";
-/// Timeout for sending a reply.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Holds connections until the server is ready.
@@ -89,7 +87,6 @@ impl LoadingGate {
     }
 }
 
-/// How a connection's further requests are handled.
 #[derive(Debug, PartialEq, Eq)]
 enum Next {
     Answer,

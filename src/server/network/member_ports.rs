@@ -22,7 +22,6 @@ use crate::settings::{Setting, Settings};
 
 /// The default distance of a member port from its client port.
 const OFFSET: u16 = 20_000;
-/// How often the settings and the metadata are polled.
 const ROUND: Duration = Duration::from_millis(200);
 
 const COUNTS_ARE_WRONG: &str = "cluster clients use the main ports, and so count and scan each key once per node";

@@ -11,7 +11,6 @@ use crate::settings::{Setting, Settings};
 /// The default offset of the bus port from the client port, as in Redis Cluster.
 const BUS_PORT_OFFSET: i64 = 10_000;
 
-/// Returns the bus port of a node whose client port is `port`.
 pub(in crate::server) fn bus_port(settings: &Settings, port: u16) -> anyhow::Result<u16> {
     anyhow::ensure!(port != 0, "a cluster node needs a TCP port: set port or tls-port");
     let bus_port = match settings.int(Setting::ClusterPort) {

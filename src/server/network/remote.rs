@@ -18,14 +18,12 @@ use crate::server::replies::lossy;
 const MAX_BYTES: u64 = REMOTE_REPLY_MAX_BYTES as u64;
 const LIMITS: ReplyLimits = ReplyLimits { line_max_bytes: MAX_BYTES, bulk_max_bytes: MAX_BYTES, depth_max: 0 };
 
-/// An error reply from the other server.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(in crate::server) struct ErrorReply(pub(in crate::server) String);
 
 type Answer = Result<String, ErrorReply>;
 
-/// A connection, with or without TLS.
 pub(in crate::server) trait Transport: AsyncRead + AsyncWrite + Unpin + Send + Sync {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin + Send + Sync> Transport for T {}
@@ -51,7 +49,6 @@ impl Remote {
         Ok(Self { stream: BufReader::new(Box::new(stream)), timeout })
     }
 
-    /// Performs a TLS handshake on a new connection.
     pub(in crate::server) async fn secure(self, host: &str, connector: &TlsConnector) -> io::Result<Self> {
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
         let stream = within(self.timeout, connector.connect(name, self.stream.into_inner())).await;

@@ -16,7 +16,6 @@ use crate::server::Server;
 use crate::settings::Setting;
 use crate::types::NodeId;
 
-/// How often the master is polled.
 const ROUND: Duration = Duration::from_millis(100);
 
 /// Returns the master, or `None` if this node is cut off from the majority of its group.

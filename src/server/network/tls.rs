@@ -47,7 +47,6 @@ const RELOAD_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The certificate in a file that expires first.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Expiry {
-    /// The end of the validity period.
     pub unix_seconds: i64,
     /// The serial number in hexadecimal.
     pub serial: String,
@@ -89,7 +88,6 @@ pub struct Tls {
 }
 
 impl Tls {
-    /// Reads the files that the settings name.
     pub(in crate::server) fn open(settings: &Arc<Settings>, access: &Access) -> anyhow::Result<Arc<Self>> {
         let tls = Self {
             settings: Arc::clone(settings),
@@ -113,12 +111,10 @@ impl Tls {
         self.bus.clone()
     }
 
-    /// Returns `tls-port`, if it is set.
     pub fn port(&self) -> Option<u16> {
         self.settings.port(Setting::TlsPort)
     }
 
-    /// Returns whether a connection's local address is on `tls-port`.
     pub fn serves(&self, local: SocketAddr) -> bool {
         self.port() == Some(local.port())
     }
@@ -147,8 +143,7 @@ impl Tls {
         Some(code.with(format_args!("{cause}; {RENEW}")))
     }
 
-    /// Returns whether a client that connects to `host` accepts the name in the certificate of `tls-port`, if there is
-    /// one.
+    /// Returns whether the certificate of `tls-port`, if there is one, is valid for the name `host`.
     pub(in crate::server) fn is_valid_for(&self, host: &str) -> Option<bool> {
         let loaded = self.loaded.read();
         let certificate = ParsedCertificate::try_from(loaded.presented.as_ref()?).ok()?;

@@ -20,7 +20,6 @@ impl Server {
         ClientKind::new(plain == port || tls == port)
     }
 
-    /// Returns whether a client is connected to a TLS port.
     pub(in crate::server) fn is_tls_client(&self, client: &Client) -> bool {
         self.tls.serves(client.local) || self.bound_member_ports().tls == Some(client.local.port())
     }
@@ -57,7 +56,6 @@ pub(in crate::server) enum EndpointType {
     Unknown,
 }
 
-/// How a client reaches one node.
 #[derive(Clone, Default)]
 pub(in crate::server) struct Address {
     /// The node's name in the cluster.

@@ -23,20 +23,17 @@ use crate::shard::{Shard, disk_demand, reclaim_deleted};
 /// How often free space is measured while it is ample. Otherwise `REFRESH` applies.
 const SLOW_REFRESH: Duration = Duration::from_secs(1);
 const REFRESH: Duration = Duration::from_millis(100);
-/// The pause between two compactions is at least this long, and at least `PAUSE_FACTOR` times the duration of the last
-/// one.
+/// The pause between two compactions is at least this, and at least `PAUSE_FACTOR` times the last one's duration.
 const PAUSE: Duration = Duration::from_millis(500);
 const PAUSE_FACTOR: u32 = 4;
 /// Replaces `PAUSE` if no entry was applied since the last compaction, or an engine is still reclaiming space.
 const RETRY: Duration = Duration::from_secs(5);
 /// How often the engines are asked to release dead space.
 const DEAD_SPACE_PERIOD: Duration = Duration::from_secs(2);
-/// The log and the snapshots count as outdated once they reach this multiple of the data size, plus
-/// `OUTDATED_MIN_BYTES`.
+/// The log and the snapshots are outdated at this multiple of the data size, plus `OUTDATED_MIN_BYTES`.
 const OUTDATED_FACTOR: u64 = 4;
 const OUTDATED_MIN_BYTES: u64 = 16 << 20;
-/// A node is nearly idle if, in this period, it appends at most one entry per `IDLE_BYTES_PER_ENTRY` of log and
-/// snapshots.
+/// A node is nearly idle if it appends at most one entry per `IDLE_BYTES_PER_ENTRY` of log and snapshots in this time.
 const IDLE_PERIOD: Duration = Duration::from_secs(10);
 const IDLE_BYTES_PER_ENTRY: u64 = 256 << 10;
 /// The pause after a round that left the log and the snapshots outdated.

@@ -10,11 +10,9 @@ use crate::settings::Setting;
 use crate::settings::descriptors::Descriptors;
 use crate::shard::Shard;
 
-/// The log is kept for an absent voter up to the shard's size divided by this. A voter that has missed more gets a
-/// snapshot instead.
+/// An absent voter's log is kept up to the shard's size divided by this. Beyond that, the voter gets a snapshot.
 const ABSENCE_FRACTION: u64 = 4;
-/// Each segment is an open file. Segments kept for absent voters may use at most the file descriptor limit divided by
-/// this.
+/// Segments kept for absent voters are open files, and may use at most the file descriptor limit divided by this.
 const DESCRIPTOR_FRACTION: u64 = 8;
 
 /// After any group's snapshot, trims the logs of the others too. A group that rarely writes would otherwise prevent the

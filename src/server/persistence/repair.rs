@@ -31,7 +31,6 @@ Use --new-identity on a copy that is to run beside its original, before you star
 a cluster the same name. They become a cluster of their own, which writes neither to the original's nodes nor to its \
 backup archive.";
 
-/// Defines the command line of `kvorum repair`.
 pub fn repair_command() -> Command {
     let dir = Arg::new("dir")
         .long("dir")
@@ -73,7 +72,6 @@ impl From<&ArgMatches> for RepairOptions {
     }
 }
 
-/// Returns the options for the log in a data directory.
 pub fn log_options(dir: &Path, policy: FsyncPolicy) -> LogOptions {
     let dir = dir.to_owned();
     let snapshots = move |group: ShardId| {
@@ -102,10 +100,7 @@ pub fn open_log(dir: &Path, options: LogOptions) -> anyhow::Result<Arc<SharedLog
     })
 }
 
-/// Runs `kvorum repair`, and returns the text to print.
-///
-/// # Errors
-/// If the directory is in use, cannot be written, or is of the wrong kind for the requested repair.
+/// Runs `kvorum repair`, and returns the text to print. Fails if the directory is in use or of the wrong kind.
 pub fn repair(options: &RepairOptions) -> anyhow::Result<String> {
     let found = datadir::data_directories(&options.dir);
     let dir = match &found[..] {

@@ -58,7 +58,6 @@ pub(in crate::server) enum RestoringError {
 }
 
 impl Server {
-    /// Returns the restore in progress, according to this node's metadata.
     pub(in crate::server) fn restore_record(&self) -> Option<RestoreRecord> {
         self.metadata()?.state().restore.clone()
     }
@@ -81,8 +80,7 @@ impl Server {
         }
     }
 
-    /// If a restore is in progress, makes all sessions check for it. Disconnects blocked clients, which would otherwise
-    /// pop the restored elements.
+    /// During a restore, makes all sessions check for it. Disconnects blocked clients, which would pop restored data.
     pub(in crate::server) fn obey_restore(&self) {
         if self.restore_record().is_none() {
             return;
@@ -95,8 +93,7 @@ impl Server {
         }
     }
 
-    /// Estimates the data capacity in bytes, if all keys are in memory and `maxmemory` is set. Assumes that all nodes
-    /// have the same limit.
+    /// Estimates the capacity if all keys are in memory and `maxmemory` is set, assuming the same limit on all nodes.
     pub(in crate::server) fn capacity_bytes(&self) -> Option<u64> {
         let (rules, limit) = (self.keyspace_rules(), self.settings.unsigned(Setting::Maxmemory));
         let state = self.cluster.as_ref().and_then(|node| node.state());
@@ -105,8 +102,7 @@ impl Server {
         (is_in_memory && limit > 0).then(|| limit.saturating_mul(nodes as u64) / copies.min(nodes).max(1) as u64)
     }
 
-    /// Closes the data to all clients but this one. Unless `replaces` is set, the target must be empty or hold an
-    /// unfinished restore.
+    /// Closes the data to other clients. Without `replaces`, the target must be empty or hold an unfinished restore.
     pub(in crate::server) async fn begin_restore(
         self: &Arc<Self>,
         client: &Client,

@@ -51,12 +51,10 @@ impl Server {
         self.sum(|shard| shard.stats.dirty.load(Relaxed)) + self.remote_counts.changes()
     }
 
-    /// Returns the number of changes since the last RDB file.
     pub fn unsaved_changes(&self) -> u64 {
         self.saves.unsaved(self.changes())
     }
 
-    /// Starts a background save if a save point is due.
     pub(in crate::server) fn save_if_due(self: &Arc<Self>) {
         let points = self.settings.save_points();
         if points.is_empty() || self.snapshot_running() {
@@ -82,10 +80,7 @@ impl Server {
         save || (!no_save && !self.settings.save_points().is_empty())
     }
 
-    /// Writes the RDB file, and then takes a snapshot of every replica.
-    ///
-    /// # Errors
-    /// If a save is already in progress, or the file cannot be written.
+    /// Writes the RDB file, and then takes a snapshot of every replica. Fails if a save is already in progress.
     pub async fn save(self: &Arc<Self>, occasion: Occasion) -> Result<(), SaveError> {
         let saving = self.begin_saving()?;
         self.saves.begin(clock::now().0);
@@ -158,9 +153,6 @@ impl Server {
 
     /// Saves whatever the local replicas have, even if it is incomplete: a node without a majority may hold the only
     /// copy. Returns the file's name, which starts with `incomplete-` so that it is not mistaken for a backup.
-    ///
-    /// # Errors
-    /// If a save is already in progress, or the file cannot be written.
     pub(in crate::server) async fn save_incomplete(self: &Arc<Self>) -> Result<String, SaveError> {
         let _saving = self.begin_saving()?;
         // Each process uses its own file name, because after a restart the replicas may have applied fewer entries.

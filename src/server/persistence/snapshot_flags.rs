@@ -7,7 +7,6 @@ use crate::raft::SnapshotError;
 
 #[derive(Default)]
 pub(in crate::server) struct SnapshotFlags {
-    /// An RDB file is being written.
     saving: AtomicBool,
     /// A snapshot of all shards is being taken.
     rewriting: AtomicBool,
@@ -31,7 +30,6 @@ impl SnapshotFlags {
     }
 }
 
-/// A guard that clears its flag on drop.
 pub(in crate::server) struct Saving<'a>(&'a AtomicBool);
 
 impl Drop for Saving<'_> {

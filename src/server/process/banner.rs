@@ -7,7 +7,6 @@ use crate::cluster::node::ClusterNode;
 use crate::settings::{Setting, Settings};
 use crate::types::text::one_line;
 
-/// The banner's inputs that are not in the settings.
 pub struct BannerFacts<'a> {
     pub addresses: &'a [SocketAddr],
     /// See [`DataDir::node_id`](crate::datadir::DataDir::node_id).

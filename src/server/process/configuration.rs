@@ -24,10 +24,7 @@ const BUILT_IN_MODULES: [(&str, &str); 3] = [
     ),
 ];
 
-/// `kvorum server --check`: validates the configuration and returns the report. Creates no file and opens no port.
-///
-/// # Errors
-/// The error with which a start would fail.
+/// `kvorum server --check`: returns the report, or the error of a real start. Creates no file and opens no port.
 pub fn check(settings: Settings) -> anyhow::Result<String> {
     let settings = Arc::new(settings);
     let renames = renames(&settings)?;

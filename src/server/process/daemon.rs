@@ -22,7 +22,6 @@ pub(in crate::server) const RESTARTED_DAEMON: &str = "_KVORUM_DAEMON_PID";
 const STARTED: &[u8] = b"\0";
 
 static IS_DAEMON: AtomicBool = AtomicBool::new(false);
-/// The socket to the waiting parent.
 static PARENT: Mutex<Option<UnixStream>> = Mutex::new(None);
 
 #[derive(Debug, thiserror::Error)]
@@ -35,7 +34,6 @@ pub(in crate::server) enum DaemonError {
     Ended,
 }
 
-/// The role of the calling process after [`detach`].
 #[derive(PartialEq, Eq)]
 pub(in crate::server) enum Role {
     Server,
@@ -62,8 +60,7 @@ pub(in crate::server) fn detach(settings: &Settings) -> Result<Role, DaemonError
     let null = OpenOptions::new().read(true).write(true).open("/dev/null")?;
     let (to_child, to_parent) = UnixStream::pair()?;
     io::stdout().flush()?;
-    // jemalloc's background threads would not survive the fork, so the child starts its own. If that fails, memory is
-    // only released later.
+    // jemalloc's threads would not survive the fork, so the child starts its own. A failure only delays freeing memory.
     let has_threads = background_thread::read().unwrap_or(false);
     let _ = background_thread::write(false);
     if !system::fork()? {
@@ -91,7 +88,6 @@ fn wait_for(mut child: UnixStream) -> Result<(), DaemonError> {
     }
 }
 
-/// Returns whether this process has detached from its terminal.
 pub(in crate::server) fn is_daemon() -> bool {
     IS_DAEMON.load(Relaxed)
 }

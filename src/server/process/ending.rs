@@ -21,7 +21,6 @@ const POLL: Duration = Duration::from_millis(10);
 /// How long to wait for the writes that were in flight when writes were paused.
 const SETTLE_MAX: Duration = Duration::from_secs(1);
 
-/// Whether a shutdown requires its final RDB file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::server) enum SaveRequirement {
     /// The process exits only if the file was written (`SHUTDOWN SAVE`).
@@ -36,16 +35,13 @@ pub(in crate::server) enum SaveRequirement {
 #[derive(Default)]
 pub(in crate::server) struct Shutdown {
     ends: Mutex<ShutdownState>,
-    /// Notified when a shutdown is requested.
     asked: Notify,
 }
 
-/// The shutdowns in progress.
 #[derive(Debug, Default)]
 struct ShutdownState {
     /// The number of aborts so far. A save that began before the latest abort is ignored.
     aborts: u64,
-    /// The number of final saves in progress.
     saving: usize,
     /// A final file has been written, so writes must stay paused for it to remain complete.
     saved: bool,
@@ -110,7 +106,6 @@ impl<'a> FinalSave<'a> {
         self.server.shutdown.ends.lock().aborts == self.begun
     }
 
-    /// Returns whether the process should now exit.
     fn end(&mut self, written: bool, force: bool) -> bool {
         self.is_over = true;
         self.server.update_shutdown_state(|ends| ends.end_file(self.begun, written, force))
@@ -163,18 +158,14 @@ impl Server {
 
     /// Writes the final RDB file, and then requests the exit. `need` decides whether a failed save prevents the exit.
     ///
-    /// Writes of this node's clients are paused from now on, and resume if an error is returned. Clients of other nodes
-    /// keep writing.
-    ///
-    /// # Errors
-    /// If a required file cannot be written, or the shutdown was aborted.
+    /// Writes of this node's clients are paused from now on, and resume after an error, which includes an aborted
+    /// shutdown. Clients of other nodes keep writing.
     pub(in crate::server) async fn save_and_shut_down(
         self: &Arc<Self>,
         need: SaveRequirement,
         occasion: Occasion,
     ) -> Result<(), SaveError> {
-        // Do not report STOPPING yet: systemd would kill a server that keeps running after a failed save or SHUTDOWN
-        // ABORT.
+        // No STOPPING yet: systemd would kill a server that keeps running after a failed save or SHUTDOWN ABORT.
         let saved = supervisor::during(State::Saving, self.write_final_rdb(need, occasion)).await;
         saved.inspect_err(|_| supervisor::notify(State::Ready))
     }

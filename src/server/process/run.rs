@@ -60,11 +60,7 @@ const SHUTDOWN_STEP_MAX: Duration = Duration::from_secs(20);
 /// How long a node that rejoins its cluster waits to learn the shards' leaders before it admits clients.
 const LEADERS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Starts the server and runs it until shutdown. `raft` is the runtime for the bus and the raft groups of a cluster.
-///
-/// # Errors
-/// If the data directory is in use or damaged, an address cannot be bound, the server can no longer serve its data, or
-/// the log cannot be closed.
+/// Runs the server until shutdown or a fatal error. `raft` is the runtime for a cluster's bus and raft groups.
 pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     let mut signals = Signals::catch()?;
     let program_pages = memory::ProgramPages::find();
@@ -155,8 +151,7 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
         node.lifecycle.set_loading(true);
         node.serve(Arc::downgrade(&subscriber));
         if node.metadata().is_some() {
-            // A client admitted earlier would be told that its slot is not served, or be redirected to a node that is
-            // not the leader.
+            // A client admitted earlier would be told that its slot is not served, or be redirected to a non-leader.
             let informed = async { tokio::join!(server.knows_leaders(), server.acl.confirmed()) };
             let _ = tokio::time::timeout(LEADERS_TIMEOUT, informed).await;
         }
@@ -205,7 +200,6 @@ fn raise_standalone_level(data_dir: &DataDir, level: Level) -> Result<(), datadi
     datadir::require_level(data_dir.path(), level).map(|()| level.enforce())
 }
 
-/// The inputs of `load` other than the settings.
 struct Loading {
     data_dir: DataDir,
     port: u16,

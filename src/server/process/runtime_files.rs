@@ -32,8 +32,7 @@ enum Created {
     Socket(PathBuf, File),
 }
 
-/// Makes all files and directories that the program or a storage engine creates from now on accessible only to their
-/// owner.
+/// Makes all files and directories created from now on, even by a storage engine, accessible only to their owner.
 pub fn restrict_umask() {
     INHERITED_UMASK.get_or_init(|| umask(OWNER_ONLY));
 }

@@ -15,7 +15,6 @@ use crate::server::monitoring::logging;
 use crate::server::persistence::save::state::Occasion;
 use crate::settings::Setting;
 
-/// The signals that request a shutdown.
 pub(in crate::server) struct Signals {
     terminate: Signal,
     interrupt: Signal,
@@ -54,8 +53,7 @@ impl Signals {
         }
     }
 
-    /// Waits for a shutdown request. On a signal it also starts the final save, if one is configured. SHUTDOWN does its
-    /// own save.
+    /// Waits for a shutdown request. A signal also starts the final save, if configured. SHUTDOWN does its own save.
     pub(in crate::server) async fn wait_for_shutdown(&mut self, server: &Arc<Server>) {
         loop {
             let (name, setting) = tokio::select! {
@@ -69,8 +67,7 @@ impl Signals {
             if !server.saves_on_shutdown(has("save"), has("nosave")) {
                 server.ask_shutdown();
             } else {
-                // Save in a separate task, so that a client or another signal can still request a shutdown without a
-                // save.
+                // Use a separate task, so that a client or another signal can still request a shutdown without a save.
                 let server = Arc::clone(server);
                 let need = if has("force") { SaveRequirement::Never } else { SaveRequirement::IfComplete };
                 runtime::spawn(async move {

@@ -4,7 +4,6 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
 
-/// How often a timeout extension is repeated.
 const REPEAT: Duration = Duration::from_secs(10);
 
 /// The state of the service. All states but `Ready` extend systemd's timeout by 30 seconds.

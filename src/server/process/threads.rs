@@ -18,9 +18,6 @@ const LAST_WAIT: Duration = Duration::from_secs(5);
 /// started.
 ///
 /// This function is not `async`, so that its code is generated once in this crate instead of again in each binary.
-///
-/// # Errors
-/// If the server cannot start, or stops because of a fatal error.
 pub fn serve(settings: Settings) -> anyhow::Result<()> {
     Level(u8::try_from(settings.int(Setting::MaxFeatureLevel)).expect("the table bounds it")).hold();
     logging::start(&settings)?;
@@ -40,8 +37,7 @@ fn run_on_threads(settings: Settings) -> anyhow::Result<()> {
         tracing::warn!("this server was converted to a cluster node and starts as one; set 'cluster-enabled yes'");
         settings.enable_cluster();
     }
-    // Raft gets its own threads, so that a slow command cannot delay a leader's heartbeats. A standalone server does
-    // not need them.
+    // In a cluster, raft gets its own threads, so that a slow command cannot delay a leader's heartbeats.
     let clustered = settings.bool(Setting::ClusterEnabled);
     let raft = clustered.then(|| crate::raft::start_runtime(settings.raft_threads())).transpose()?;
     let of_raft = raft.as_ref().unwrap_or(&workers).handle().clone();

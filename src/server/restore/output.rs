@@ -13,12 +13,9 @@ use crate::types::{Db, UnixMs};
 
 const KEYS_PER_REPORT: u64 = 4096;
 
-/// The keys to restore.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Selection {
-    /// Only keys of this database.
     pub db: Option<Db>,
-    /// Only keys with this prefix.
     pub prefix: Option<Vec<u8>>,
 }
 
@@ -28,7 +25,6 @@ impl Selection {
     }
 }
 
-/// How expiry times are translated.
 #[derive(Clone, Copy)]
 pub(super) struct Expiries {
     /// The mark's `expiry_time`. Keys that had expired by then are left out, even if they were not deleted yet.

@@ -18,8 +18,7 @@ pub struct RdbOptions {
     /// An existing directory for temporary files.
     pub work_dir: PathBuf,
     pub selection: Selection,
-    /// Keys that had expired by this time are left out. It is the mark's time, by the clock that expired keys on the
-    /// source.
+    /// The mark's time, by the clock that expired keys on the source. Keys that had expired by then are left out.
     pub expiry_time: UnixMs,
     /// Added to the expiry times of keys and hash fields.
     pub shift_expiry_ms: i64,
@@ -43,10 +42,7 @@ pub struct Written {
     pub portability_warning: Option<String>,
 }
 
-/// Writes the keys that were live at the plan's mark. The replay blocks the calling task.
-///
-/// # Errors
-/// If an object is missing, corrupt or too new, or a local file cannot be written. No output file is left in that case.
+/// Writes the keys that were live at the plan's mark. Blocks the calling task. An error leaves no output file.
 pub async fn write_rdb(
     archive: &Archive,
     plan: &Plan,

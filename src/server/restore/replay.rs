@@ -15,7 +15,6 @@ use crate::shard::offline::{OfflineShard, Origin};
 use crate::types::ShardId;
 use crate::types::tag_prefixes::TagPrefixes;
 
-/// The current step of restoring a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
     /// Downloading its image. Progress is in bytes.
@@ -28,7 +27,6 @@ pub enum Stage {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
-    /// The shard being replayed.
     pub shard: ShardId,
     pub shards_done: usize,
     pub shards: usize,
@@ -109,7 +107,6 @@ impl<'r> Replayer<'r> {
         self.work.path().join(format!("shard-{}.snapshot", shard.0))
     }
 
-    /// Downloads an image and opens it.
     pub(super) async fn load(&mut self, image: ImageRef) -> Result<Opened, RestoreError> {
         let (shard, body) = (image.shard, self.body_of(image.shard));
         let report = |done, total| self.report(shard, Stage::Image, done, total);
@@ -141,8 +138,7 @@ impl<'r> Replayer<'r> {
         Ok(Opened { shard, header, files })
     }
 
-    /// Applies the log entries up to the end of the plan. The archive's reader validates their feature levels and log
-    /// IDs.
+    /// Applies the log up to the end of the plan. The archive's reader validates feature levels and log IDs.
     pub(super) async fn replay(&mut self, opened: &mut Opened, plan: &ShardPlan) -> Result<(), RestoreError> {
         let (id, from) = (opened.header.shard, opened.header.last);
         let done = |last: EntryId| last.index.0.saturating_sub(from.index.0);

@@ -10,21 +10,16 @@ use crate::shard::resolution::Standing;
 use crate::storage::digest::Digest;
 use crate::types::ShardId;
 
-/// The result of a verification.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replayed {
     /// The number of images that were compared with a replay from the previous image.
     pub compared: usize,
-    /// The number of log entries that were applied.
     pub entries: u64,
     pub warnings: Vec<String>,
 }
 
-/// Loads every image of the shards in full backups, and replays the log up to the next image or to its end. The replay
-/// blocks the calling task.
-///
-/// # Errors
-/// If a replay fails, or its keys, slots or transactions differ from those of the next image.
+/// Loads every image of the shards in full backups, and replays the log up to the next image or to its end. Fails if
+/// the resulting keys, slots or transactions differ from the next image's. Blocks the calling task.
 pub async fn verify_replay(
     archive: &Archive,
     work_dir: &Path,
@@ -52,8 +47,7 @@ pub async fn verify_replay(
     Ok(Replayed { compared, entries: replayer.entries, warnings: replayer.warnings.into_iter().collect() })
 }
 
-/// Returns the images from the oldest full backup on. An earlier image belongs to a kept mark, and the log after it has
-/// been deleted.
+/// Returns the images from the oldest full backup on. Earlier ones belong to kept marks, and their log is deleted.
 async fn images_with_log(archive: &Archive, chain: ChainId, shard: ShardId) -> Result<Vec<ImageRef>, ArchiveError> {
     let first = archive.manifests(chain).await?.first().and_then(|full| full.images.get(&shard).copied());
     Ok(archive.images(chain, shard).await?.into_iter().filter(|image| Some(image.index) >= first).collect())

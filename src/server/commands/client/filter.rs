@@ -19,7 +19,6 @@ const CAPABILITY_LETTERS: &[u8] = b"r";
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Class {
     Normal,
-    /// Has a subscription.
     Pubsub,
     /// Has sent SYNC or PSYNC.
     Replica,
@@ -49,7 +48,6 @@ impl Class {
     }
 }
 
-/// A condition on one client attribute.
 enum Test<'a> {
     Ids(BTreeSet<u64>),
     Class(Class),
@@ -92,11 +90,9 @@ impl Test<'_> {
     }
 }
 
-/// Selects the clients that pass all its tests.
 pub(in crate::server::commands) struct Filter<'a> {
     /// Keyed by option name, so that the last occurrence of an option wins. The flag is set for `NOT-` options.
     tests: VecMap<String, (Test<'a>, bool)>,
-    /// The ID of the calling client.
     own_id: u64,
     skips_own: bool,
 }

@@ -23,7 +23,6 @@ const LRU_CLOCK_MASK: i64 = (1 << 24) - 1;
 /// A subcommand that inspects keys on this node's replicas.
 type Inspector = fn(&Keys, &mut Reply<'_>) -> Result<(), CommandError>;
 
-/// The key arguments of a subcommand.
 pub(super) struct Keys {
     router: Arc<Router>,
     db: Db,
@@ -105,8 +104,7 @@ pub(super) fn digest(call: &mut Call<'_>) -> Executed {
     })))
 }
 
-/// `DEBUG DIGEST REPLICAS`: replies with the shard ID, applied index and digest of each replica on this node, even a
-/// stale one.
+/// `DEBUG DIGEST REPLICAS`: the shard ID, applied index and digest of each local replica, even a stale one.
 pub(super) fn replica_digests(call: &mut Call<'_>) -> Executed {
     let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
     Ok(Some(Box::pin(async move {

@@ -46,8 +46,7 @@ pub(super) fn holdings(call: &mut Call<'_>) -> Executed {
     call.text(&text)
 }
 
-/// `DEBUG MIGRATIONS DIGEST 0|1`: sets whether the source shards that this node leads compare digests at each
-/// hand-over.
+/// `DEBUG MIGRATIONS DIGEST 0|1`: sets whether the source shards led here compare digests at each hand-over.
 pub(super) fn compare_digests(call: &mut Call<'_>) -> Executed {
     call.server.counters.migrations.compares_digests.store(call.integer_at(3)? != 0, Relaxed);
     call.ok()

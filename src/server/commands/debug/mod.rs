@@ -25,7 +25,6 @@ use crate::types::glob;
 use crate::types::number::{parse_f64, parse_i64};
 
 const SLEEP_MAX_SECONDS: f64 = 1e9;
-/// Poll interval while waiting for a running snapshot to finish.
 const SNAPSHOT_POLL: Duration = Duration::from_millis(5);
 
 pub(super) fn debug(call: &mut Call<'_>) -> Executed {

@@ -86,7 +86,6 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// Submits the pending batches and waits for their replies.
     async fn submit(&mut self) -> Result<(), CommandError> {
         if self.batches.is_empty() {
             return Ok(());

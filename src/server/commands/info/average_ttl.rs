@@ -30,8 +30,7 @@ pub(super) fn average_ttl_ms(shard: &Shard, db: Db, shards: usize) -> u64 {
     (total_ms / keys.max(1) as f64) as u64
 }
 
-/// Returns the expiry times of a sample of about `count` keys. Falls back to the earliest expiry times if no sampled
-/// key has one.
+/// Samples the expiry times of about `count` keys. If no sampled key has a TTL, returns the earliest expiry times.
 fn sample(kind: EngineKind, engine: &dyn Engine, db: Db, count: usize) -> StorageResult<Vec<UnixMs>> {
     if engine.expires(db) <= count as u64 {
         return engine.first_expiries(db, count);

@@ -23,7 +23,6 @@ pub(super) struct Count {
 /// The counts of each non-empty database of one shard.
 pub(super) type Counts = Vec<(Db, Count)>;
 
-/// A node's report on one replica.
 #[derive(Encode, Decode)]
 pub(super) struct Report {
     pub(super) shard: ShardId,
@@ -49,8 +48,7 @@ impl RemoteCounts {
         let changes = match state.reports.get(&report.shard).filter(|(before, _)| *before == node) {
             // The counter can go backwards: responses can be reordered, and a replica can be reopened.
             Some((_, last)) => report.changes.checked_sub(last.changes).unwrap_or(1),
-            // The counters of different replicas are not comparable. Count all changes: an early save is better than a
-            // missed one.
+            // Counters of different replicas are not comparable. Count all changes: better an early save than none.
             None => report.changes,
         };
         state.changes += changes;
@@ -61,7 +59,6 @@ impl RemoteCounts {
         self.0.lock().reports.get(&shard).map(|(_, report)| report.counts.clone())
     }
 
-    /// Returns the total number of changes reported so far.
     pub(in crate::server) fn changes(&self) -> u64 {
         self.0.lock().changes
     }

@@ -1,5 +1,4 @@
-//! `INFO keyspace`. It can include the shards of other nodes, but must not fail or wait long when those are
-//! unresponsive.
+//! `INFO keyspace`. It can include other nodes' shards, but must not fail or wait long for an unresponsive node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -77,8 +76,7 @@ impl Server {
         Some(async move { drop(tokio::time::timeout(timeout, crate::runtime::spawn(fetching)).await) })
     }
 
-    /// Returns a future that fetches reports on the shards without a local replica, or `None` if there is nothing to
-    /// fetch.
+    /// Returns a future that fetches reports on the shards without a local replica, if there is anything to fetch.
     pub(in crate::server) fn fetch_counts(self: &Arc<Self>) -> Option<impl Future<Output = ()> + use<>> {
         let node = self.cluster.as_ref().filter(|_| self.covers_other_nodes())?;
         let mut by_peer = VecMap::<NodeId, Vec<ShardId>>::new();
@@ -100,7 +98,6 @@ impl Server {
         (!asking.is_empty()).then_some(async move { drop(join_all(asking).await) })
     }
 
-    /// Serves another node's `KeyCounts` request.
     pub(in crate::server) fn serve_key_counts(&self, shards: &[ShardId]) -> Vec<Vec<u8>> {
         let router = self.router();
         let targets = router.targets().iter().filter(|target| shards.contains(&target.id()) && self.keeps(target));

@@ -95,12 +95,10 @@ fn problems_of_cluster(call: &Call<'_>) -> Executed {
     })))
 }
 
-/// Builds the INFO text.
 #[derive(Default)]
 struct Writer {
     text: String,
-    /// The shards whose keys this node reports to a client that sums the key counts of all primaries. `None` for other
-    /// clients.
+    /// The shards to report to a client that sums the key counts of all primaries. `None` for other clients.
     own_shards: Option<Vec<ShardId>>,
     /// Whether to report TLS ports.
     is_tls: bool,

@@ -23,15 +23,13 @@ use crate::shard::locks::{
 use crate::types::{ShardId, Slot, UnixMs};
 use crate::{runtime, shard};
 
-/// The minimum time to search for a leader to settle a lost vote, and again to commit, even past the deadline. Covers
-/// an election.
+/// Minimum leader search to settle a lost vote, and again to commit, even past the deadline. Covers an election.
 const FINISH_MIN: Duration = Duration::from_secs(5);
 /// How long a `Prepare` waits for locks if all lower shards are locked. Otherwise `ranked_wait_ms` applies.
 const PREPARE_WAIT_MAX: Duration = Duration::from_millis(20);
 /// How long a `Commit` that no request waits for may be delayed to share its shard's next entry.
 const COMMIT_DELAY_MS: u64 = 5;
 
-/// The effects that a transaction is to commit.
 #[derive(Default)]
 pub(in crate::server::cross_shard) struct Proposal {
     pub(in crate::server::cross_shard) operations: VecMap<ShardId, Vec<Operation>>,
@@ -60,11 +58,9 @@ impl Proposal {
     }
 }
 
-/// The shards' responses to `Prepare` and `Settle`.
 #[derive(Default)]
 struct Votes {
     answers: VecMap<ShardId, Option<Answer>>,
-    /// Why a shard has refused.
     failure: Option<Failure>,
     /// The replies of the only shard, if it prepared and committed in one entry.
     committed: Option<Vec<Vec<u8>>>,
@@ -143,8 +139,7 @@ impl Attempt {
         Some(keys)
     }
 
-    /// Sends the `Commit` calls of a transaction that has replied early. Unless it `is_awaited`, they may wait to share
-    /// the shards' next entries.
+    /// Sends the `Commit` calls after an early reply. Unless `is_awaited`, they may wait to share the next entries.
     pub(in crate::server::cross_shard) async fn finish(mut self, is_awaited: bool) {
         let Some((mut calls, permit)) = self.deferred.take() else { return };
         for (shard, call) in &mut calls {
@@ -173,8 +168,7 @@ impl Attempt {
 
     async fn send_commits(&self, calls: Vec<(ShardId, Steps)>) -> ShardReplies {
         let calls = calls.into_iter().map(|(shard, call)| (shard, Call::Steps(call))).collect();
-        // A shard that does not respond keeps its locks until it has committed, so it is safe to report the commit
-        // anyway.
+        // An unresponsive shard keeps its locks until it commits, so it is safe to report the commit anyway.
         let patience = patient(self.finish_by());
         let responses = self.routes.call_all(calls, patience, Some(FailPoint::DriverFirstCommitted)).await;
         if may_forget(responses.iter().map(|(_, response)| first_answer(response))) {
@@ -305,8 +299,7 @@ impl Attempt {
                 Decision::Retry => return Err(votes.failure.unwrap_or(Failure::Void)),
                 Decision::Unknown => return Err(Failure::Unknown),
                 Decision::AskAgain if clock::instant() >= deadline => {
-                    // All shards may have prepared, so the driver must not abort. Only the leaders can finish the
-                    // transaction now.
+                    // All shards may have prepared, so the driver must not abort. Only the leaders can finish now.
                     self.abortable.clear();
                     return Err(Failure::Unknown);
                 }

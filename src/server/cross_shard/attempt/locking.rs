@@ -12,7 +12,6 @@ use crate::shard::WatchId;
 use crate::shard::locks::{Answer, Call, Response, Step, Steps, WatchedKeys};
 use crate::types::{ShardId, Slot, UnixMs};
 
-/// Lock and release calls that are made concurrently.
 #[derive(Debug, PartialEq, Eq)]
 struct Round {
     lock: Vec<ShardId>,

@@ -28,8 +28,7 @@ enum Call {
 pub(in crate::server::cross_shard) struct Calls(Vec<Call>);
 
 impl Calls {
-    /// Records an event. `nanos` is the duration of the last command. A denial goes to ACL LOG at once, even if the run
-    /// turns out void.
+    /// `nanos` is the duration of the last command. A denial goes to ACL LOG at once, even if the run turns out void.
     pub(super) fn note(&mut self, server: &Server, event: Event<'_>, nanos: u64) {
         match event {
             Event::Executed(spec, db, args, has_failed) => {

@@ -23,9 +23,7 @@ use crate::types::number::parse_u64;
 use crate::types::rng::Rng;
 use crate::types::{Db, SLOT_COUNT, Slot};
 
-/// Keys in one step of a flush.
 const FLUSH_STEP_KEYS: usize = 1024;
-/// Keys in one step of the search for a random key.
 const RANDOM_STEP_KEYS: usize = 32;
 
 fn position_of(place: Place) -> Position {

@@ -50,8 +50,7 @@ fn edits(db: Db, key: &[u8], kind: Kind, before: &Members, after: &Members) -> V
         added.extend((kind == Kind::Zset).then(|| format_f64(score).as_bytes().to_vec()));
         added.push(member.clone());
     }
-    // EXPIRE and PERSIST count as a change for WATCH and client tracking, as the original command does even if no
-    // member changes.
+    // EXPIRE and PERSIST count as a change for WATCH and tracking, as the command does even if no member changes.
     let mut parts = vec![Part::write(db, &[b"EXPIRE", key, b"1000000000"]), Part::write(db, &[b"PERSIST", key])];
     let names: [&[u8]; 2] = if kind == Kind::Set { [b"SREM", b"SADD"] } else { [b"ZREM", b"ZADD"] };
     for (name, args) in names.into_iter().zip([removed, added]) {

@@ -50,7 +50,6 @@ use plan::{Direct, Plan};
 use read_ahead::ReadAhead;
 
 type Key = (Db, Vec<u8>);
-/// A command with its database and arguments, including its name.
 type Command<'c> = (&'static CommandSpec, Db, &'c [&'c [u8]]);
 
 /// The effects of a run, which the commit applies.
@@ -69,7 +68,6 @@ pub(super) struct Results {
     /// The commit waits until the times that TIME has returned are in the past, so that the next script on these keys
     /// gets a later time.
     pub not_before: Option<Instant>,
-    /// The commands of scripts, for the statistics and MONITOR.
     pub calls: Calls,
     /// The requests that use a key after another request's push.
     pub overtaking: Overtaking,
@@ -101,8 +99,7 @@ pub(super) struct TrialExecutor {
     pub(super) has_replaced_databases: bool,
     /// Replacements and removals not yet sent to the shards. Each is sent before the next action on its key.
     noted: BTreeMap<Key, Action>,
-    /// The size of each replaced value. Fetches of these are not predicted: a loop that adds to one would need a run
-    /// for each iteration.
+    /// The size of each replaced value. Fetches are not predicted: a growing value would cost a run per iteration.
     replaced: BTreeMap<Key, usize>,
     overlay: Overlay,
     read_ahead: Option<ReadAhead>,
@@ -139,8 +136,7 @@ impl TrialExecutor {
         }
     }
 
-    /// Executes a request and returns its reply. Later requests see its writes. `position` is set if the run has
-    /// several requests.
+    /// Returns a request's reply. Later requests see its writes. `position` is set if the run has several requests.
     pub(super) async fn run(&mut self, member: &Member, position: Option<usize>) -> Result<Vec<u8>, Stop> {
         let (request, client) = (&member.request, member.client);
         (self.seeds, self.declared) = (Rng::new(member.seed), member.is_redirected.then(|| member.slots.clone()));

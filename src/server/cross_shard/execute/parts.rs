@@ -14,17 +14,14 @@ use crate::types::{Db, Slot};
 
 const UNEXPECTED: &str = "a shard gave an unexpected answer, which is a bug in kvorum";
 
-/// An action for one shard.
 pub(super) struct Part {
     slot: Slot,
     action: Action,
-    /// The keys that the action uses.
     keys: SmallVec<[Key; 1]>,
     /// The number of leading `keys` that the action may change.
     written: usize,
 }
 
-/// Why an action is sent.
 enum Purpose {
     Part,
     NotedWrite,

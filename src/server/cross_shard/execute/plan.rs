@@ -20,7 +20,6 @@ pub(super) enum Plan {
     MoveMember,
     /// A pop from the first of several keys that exists.
     PopFirst,
-    /// XREADGROUP.
     ReadGroup,
     /// JSON.MSET.
     SetDocuments,
@@ -29,7 +28,6 @@ pub(super) enum Plan {
     /// The handler rejects the arguments before reading a key.
     Malformed,
     AllKeys,
-    /// PUBLISH or SPUBLISH.
     Message,
 }
 
@@ -42,7 +40,6 @@ pub(super) struct Direct {
 /// How the replies of parts are combined. The first error among them is the whole reply.
 #[derive(Clone, Copy)]
 enum Join {
-    /// The command has one part.
     Single,
     Merged(Merge),
     Streams,

@@ -32,7 +32,6 @@ impl TrialExecutor {
         Ok(element)
     }
 
-    /// Executes SMOVE between two keys.
     pub(super) async fn move_member(&mut self, command: Command<'_>) -> Result<Vec<u8>, Stop> {
         let (_, db, args) = command;
         let (source, destination, member) = (args[1], args[2], args[3]);

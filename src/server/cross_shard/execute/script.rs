@@ -45,26 +45,22 @@ const STOPPED: &str = "ERR the run of the transaction was stopped";
 /// Permits for scripts that run without and with locks. They are separate because the former may wait for the latter.
 static THREADS: [Semaphore; 2] = [const { Semaphore::const_new(THREADS_MAX) }; 2];
 
-/// One call of a script.
 struct Run<'r> {
     executor: &'r mut TrialExecutor,
     runtime: Handle,
     invocation: Invocation<'r>,
     request: &'r [&'r [u8]],
     begun: Instant,
-    /// The duration of the last command.
     command_ns: u64,
     /// The time of the last review of the predictions, and the number of remote calls at that time.
     reviewed: (Instant, usize),
     has_written: bool,
     long: Option<Arc<LongScript>>,
-    /// Why the run is void.
     stop: Option<Stop>,
 }
 
 impl TrialExecutor {
-    /// Runs a request that ends with an [`Invocation`], and returns its reply. If the script raises an error, its
-    /// earlier writes remain.
+    /// Runs a request that ends with an [`Invocation`]. If the script raises an error, its earlier writes remain.
     pub(super) async fn script(&mut self, db: Db, args: &[&[u8]]) -> Result<Vec<u8>, Stop> {
         let begun = clock::instant();
         let _permit = THREADS[usize::from(self.access.may_write())].acquire().await;

@@ -19,8 +19,7 @@ use crate::types::slot::slot_of;
 
 /// A collection with at most this many elements is copied whole.
 const SMALL_MAX: usize = 128;
-/// A base up to this size is never filtered: it may have an ordered encoding, whose order is visible in an
-/// intersection.
+/// A base up to this size is never filtered: it may have an ordered encoding, whose order an intersection reveals.
 const COPIED_BASE_MAX: usize = 512;
 /// The target size of the pages in which a base is read.
 const PAGE_BYTES: usize = 256 << 10;
@@ -77,8 +76,7 @@ pub(super) fn collection(kind: Kind, members: BTreeMap<Vec<u8>, f64>) -> Object 
 }
 
 impl TrialExecutor {
-    /// Returns the sources of a command. If one has the wrong type, the inner error has stand-ins on which the command
-    /// fails the same way.
+    /// If a source has the wrong type, the inner error has stand-ins on which the command fails the same way.
     pub(super) async fn count_sources<'c>(
         &mut self,
         (spec, db, args): Command<'c>,
@@ -146,8 +144,7 @@ impl TrialExecutor {
         let (replies, filler) = (self.probe(probes).await?, self.seeds.next_u64());
         for (&(count, key, kind), reply) in sources.iter().zip(replies) {
             let mut kept = found(&members, &reply)?;
-            // Pad the stand-ins to keep the order of the sources' sizes. Scores are added in that order, which
-            // determines their rounding.
+            // Pad the stand-ins to keep the sources' order by size, which determines the rounding of summed scores.
             let size = count.min(SMALL_MAX.max(2 * members.len()) + 1 + sources.partition_point(|it| it.0 < count));
             kept.extend((kept.len()..size).map(|number| (format!("{filler:x} {number}").into_bytes(), 0.0)));
             values.insert((db, key.to_vec()), Some(value_of(&collection(kind, kept), None)));

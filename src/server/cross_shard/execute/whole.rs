@@ -21,22 +21,19 @@ use crate::types::slot::slot_of;
 
 /// Above this size of keys and values, a command runs in `block_in_place`.
 const QUICK_BYTES_MAX: usize = 16 << 10;
-/// RENAME migrates a slot instead of copying a larger key. The copy would block both shards for longer than a hand-over
-/// blocks one slot.
+/// RENAME of a larger key migrates a slot: a copy would block both shards longer than a hand-over blocks the slot.
 const RENAMED_COPY_MAX_BYTES: u64 = 8 << 20;
 
 /// The known values of a command's keys; `None` for a missing key.
 pub(super) type Values = BTreeMap<Key, Option<Value>>;
 
-/// The reply and the events of a command on a scratch store.
 pub(super) struct Ran {
     pub(super) reply: Vec<u8>,
     notifications: Vec<Notification>,
 }
 
 impl Ran {
-    /// Derives the changed keys from the events. The declared keys are not reliable: GEORADIUS may name a destination
-    /// that it ignores.
+    /// Uses the events, because the declared keys are unreliable: GEORADIUS may name a destination that it ignores.
     pub(super) fn changed_keys(&self) -> BTreeSet<Key> {
         let changes = self.notifications.iter().filter(|event| event.class != EventClass::KeyMiss);
         changes.map(|event| (event.db, event.key.clone())).into_set()
@@ -223,8 +220,7 @@ impl TrialExecutor {
         Ok(())
     }
 
-    /// Runs a command on a scratch store with `values`. The inner error lists the keys that it accessed and that
-    /// `values` lacks.
+    /// Runs a command on a scratch store with `values`. The inner error lists the accessed keys that `values` lacks.
     pub(super) fn run_on_values(
         &self,
         command: Command<'_>,

@@ -24,10 +24,8 @@ use crate::server::dispatch::driven::{as_one_reply, execute_limited};
 use crate::server::dispatch::plan::positions_of;
 use crate::shard::{self, CommandBatch, ExecuteOptions, Finding, Replies, Step};
 
-/// Maximum number of concurrent probes for one client.
 const PROBES_IN_FLIGHT_MAX: usize = 64;
 
-/// The results of probing a client's keys.
 #[derive(Default)]
 struct Survey {
     /// The keys to use in an attempt. A key is omitted if earlier clients will take all its elements.
@@ -38,7 +36,6 @@ struct Survey {
     has_resolved: bool,
 }
 
-/// The reply to an attempt.
 struct Attempt {
     bytes: Vec<u8>,
     /// A shard has already counted the command.
@@ -215,7 +212,6 @@ impl Blocking {
         Attempt { bytes: replies.bytes.into_vec(), is_counted: false, started }
     }
 
-    /// Ends the wait with the reply to an attempt.
     fn deliver(&self, Attempt { bytes, is_counted, started }: Attempt) -> End {
         if !is_counted {
             let outcome = Replies::outcome_of(&bytes);

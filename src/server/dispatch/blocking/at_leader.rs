@@ -30,7 +30,6 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 const LEADER_LOST: &str =
     "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)";
 
-/// Why a client has to be routed again.
 enum Reroute {
     /// The client keeps waiting, at the same queue position.
     KeepWaiting,

@@ -38,7 +38,6 @@ impl BlockingCommand {
         slot_of(&self.step.args[self.keys_at + position])
     }
 
-    /// Returns whether the command is XREADGROUP.
     pub(super) fn reads_in_group(&self) -> bool {
         self.kind == Kind::Stream && self.step.spec.is_write()
     }
@@ -76,7 +75,6 @@ impl BlockingCommand {
         is_changed
     }
 
-    /// Returns the topic of each key.
     pub(super) fn topics(&self) -> Vec<Arc<Topic>> {
         let Step { spec, db, args } = &self.step;
         let options = if self.kind == Kind::Stream { shared_options(&self.step.borrowed()) } else { Vec::new() };

@@ -18,7 +18,6 @@ use crate::types::{Db, UnixMs};
 
 /// If the same waiter is still first after this many interruptions, the pipeline is assumed to have nothing for it.
 const FUTILE_MAX: u8 = 3;
-/// Maximum number of pushed keys that a connection remembers.
 const KEYS_MAX: usize = 1024;
 
 type Key = (Db, Vec<u8>);
@@ -50,8 +49,7 @@ impl Pushes {
         self.keys.extend(pushed);
     }
 
-    /// Drops keys that are no longer awaited, so that an old push does not make the connection wait for a leader that
-    /// it no longer needs.
+    /// Keeps an old push from making the connection wait for a leader that it no longer needs.
     fn remove_unawaited(&mut self, awaited: &AwaitedKeys, now: UnixMs) {
         self.keys.retain(|(_, key)| awaited.has(KeyHash::of(key), now));
     }

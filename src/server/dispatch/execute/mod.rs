@@ -47,7 +47,6 @@ impl Dispatcher<'_> {
         }
     }
 
-    /// Looks up the facts that the planner needs about a command.
     #[inline]
     pub(super) fn footprint<'a>(&self, session: &Session, (spec, db, args): Command<'a>) -> Footprint<'a> {
         // Locks are logged. On a full disk, repeated KEYS would use up the disk's reserve, and a flush must work even

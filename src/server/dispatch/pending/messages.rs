@@ -49,8 +49,7 @@ impl PendingBatches {
         self.messages.push(Message { is_sharded, channel: channel.to_vec(), source, item, receivers: 0 });
     }
 
-    /// Returns whether the connection has messages to send after the batches. A script or block that publishes would
-    /// overtake them.
+    /// Returns whether messages wait for the batches. A script or block that publishes would overtake them.
     #[inline]
     pub(in crate::server::dispatch) fn has_unsent_messages(&self) -> bool {
         self.has_unsent_messages

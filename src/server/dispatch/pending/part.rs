@@ -19,7 +19,6 @@ use crate::shard::{
 };
 use crate::types::ReadPolicy;
 
-/// The result of submitting a part.
 #[derive(Clone, Copy, Default)]
 pub(super) enum State {
     /// Queued at the local replica.

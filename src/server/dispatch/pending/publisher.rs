@@ -7,7 +7,6 @@ use crate::shard::CommandBatch;
 /// shard's leader. So when a client switches between the two, its earlier messages must be delivered first.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub enum LastPublisher {
-    /// No message is in flight.
     #[default]
     Nobody,
     /// PUBLISH or SPUBLISH.

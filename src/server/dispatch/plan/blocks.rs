@@ -73,10 +73,8 @@ pub fn refusal_in_block(mode: &Mode<'_>, spec: &'static CommandSpec, args: &[&[u
     }
 }
 
-/// Plans the queued commands. `watched` lists each shard that has a watch, with the slot of its first watched key.
-///
-/// # Errors
-/// The reply to EXEC, if the mode does not allow the block.
+/// Plans the queued commands. `watched` lists each shard that has a watch, with the slot of its first watched key. The
+/// error is the reply to EXEC.
 pub fn block(
     mode: &Mode<'_>,
     queued: &[Footprint<'_>],

@@ -27,7 +27,6 @@ pub struct Footprint<'a> {
     pub may_meet_migration: bool,
 }
 
-/// How a command or a script is executed.
 pub enum Plan<'a> {
     /// Add it to the connection's batch for a shard. A read runs at once if this node can serve it.
     Shard(Routed),

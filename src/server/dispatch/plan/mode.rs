@@ -4,25 +4,20 @@ use crate::cluster::node::router::Router;
 use crate::level::Level;
 use crate::types::Slot;
 
-/// The executor of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Place {
     /// The shard at this position in the routing table.
     Shard(usize),
-    /// The driver of cross-shard transactions.
     Driver,
 }
 
-/// The shard to which a command is routed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Routed {
-    /// The shard's position in the routing table.
     pub position: usize,
     /// The slot of all the command's keys, if routing has computed it.
     pub slot: Option<Slot>,
 }
 
-/// The configuration under which a client's request is planned.
 #[derive(Clone, Copy)]
 pub struct Mode<'r> {
     pub router: &'r Router,

@@ -43,7 +43,6 @@ impl Places {
     }
 }
 
-/// A script in the pending batches.
 #[derive(Clone, Copy)]
 pub struct PendingScript {
     pub reach: Reach,
@@ -94,8 +93,7 @@ impl Barrier {
     }
 }
 
-/// Returns whether a command may be added while others are pending. At most `heavy_max` [heavy](is_heavy) commands
-/// share a round.
+/// Returns whether a command may join the pending ones. At most `heavy_max` [heavy](is_heavy) commands share a round.
 #[inline(always)]
 pub fn may_join(
     pending: &impl Pipeline,
@@ -124,7 +122,6 @@ pub fn may_join(
     }
 }
 
-/// How a connection's batches are executed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Schedule {
     Concurrent,

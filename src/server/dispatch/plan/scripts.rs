@@ -4,7 +4,6 @@ use super::mode::Mode;
 use crate::level::Level;
 use crate::script::{Habit, Program, ScriptFlags};
 
-/// The keys that a request may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reach {
     /// Only keys on the shards of its declared keys. Every command other than a script has this reach.
@@ -15,12 +14,9 @@ pub enum Reach {
     Indexes,
 }
 
-/// A call of a script or a function.
 pub struct ScriptCall<'a> {
     pub program: &'a Program,
-    /// The call declares keys.
     pub has_keys: bool,
-    /// The call is queued after MULTI.
     pub is_in_block: bool,
     /// The call may write, or its block does.
     pub is_logged: bool,

@@ -1,5 +1,4 @@
-//! The server state that a script may query. The client's node captures it before the script runs, and it is logged
-//! with the call.
+//! The server state that a script may query. The client's node captures it beforehand, and it is logged with the call.
 
 use std::sync::Arc;
 

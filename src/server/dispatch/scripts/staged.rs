@@ -14,7 +14,6 @@ use crate::server::commands::scripts::{LibraryChange, is_mode};
 use crate::server::dispatch::transaction::Queued;
 use crate::server::scripts::{check_library_bytes, load_timer};
 
-/// A transaction's changes to scripts and functions so far.
 pub(super) struct Staged<'s> {
     server: &'s Server,
     is_flushed: bool,

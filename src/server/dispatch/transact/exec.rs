@@ -84,7 +84,6 @@ impl Dispatcher<'_> {
         }
     }
 
-    /// Returns the block's plan, or the error for EXEC.
     fn plan_block(&self, session: &Session, transaction: &Transaction) -> Result<BlockPlan, CommandError> {
         if transaction.aborted {
             return Err(ABORTED);

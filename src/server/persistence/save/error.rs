@@ -17,7 +17,6 @@ pub enum SaveError {
     Aborted,
 }
 
-/// A failure to take images of the shards.
 #[derive(Debug, thiserror::Error)]
 pub enum ImageError {
     /// The local replica may lack acknowledged writes.

@@ -28,8 +28,7 @@ use crate::{clock, runtime};
 
 const NO_ROOM: &str = "the keys of all shards do not fit on this node's disk; use the member ports or `kvorum export`, or for SAVE set `cluster-data-scope node`";
 
-/// Another node that supplies shards for one export. Its session lasts as long as there is a reference to this value or
-/// to its feed.
+/// Another node that supplies shards for one export. Its session lasts while this value or its feed is referenced.
 pub(super) struct Source {
     node: Arc<ClusterNode>,
     peer: NodeId,
@@ -118,8 +117,7 @@ impl Source {
         drop(self.ask::<()>(Request::Close).await);
     }
 
-    /// Appends the node's keys to the file, except those in the `covered` slots. An error may wrap an [`ImageError`].
-    /// Blocking.
+    /// Appends the node's keys outside the `covered` slots to the file. An error may wrap an [`ImageError`]. Blocking.
     pub(super) fn copy_to(
         self: Arc<Self>,
         writer: &mut FileWriter<impl Write>,

@@ -23,13 +23,11 @@ const STOPPING_TIMEOUT: Duration = Duration::from_millis(200);
 /// How long to keep retrying while slots or replicas are moving.
 const MOVING_RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The shards that a file covers.
 pub(in crate::server) enum Scope {
     All,
     /// The shards of which this node should have a replica.
     Node,
-    /// Like `Node`, but without locks if possible. Nodes that stop together would lose their majorities while waiting
-    /// for each other.
+    /// Like `Node`, but without locks if possible: nodes that stop together would lose their majorities while waiting.
     StoppingNode,
     Only(Vec<ShardId>),
 }
@@ -44,8 +42,7 @@ pub(super) struct Images {
 }
 
 impl Server {
-    /// Returns whether RDB files and `INFO keyspace` include the shards of other nodes, for clients that are not
-    /// redirected.
+    /// Returns whether RDB files and `INFO keyspace` include other nodes' shards, for clients that are not redirected.
     pub(in crate::server) fn covers_other_nodes(&self) -> bool {
         let Some(state) = self.cluster.as_ref().and_then(|node| node.state()) else { return false };
         match self.settings.word(Setting::ClusterDataScope) {
@@ -115,8 +112,7 @@ impl Server {
         let targets = router.targets().iter().filter(|target| wanted.contains(&target.id()));
         let (own, others): (Vec<_>, Vec<_>) = targets.partition(|target| self.keeps(target));
         let own = Vec::from_iter(own.into_iter().map(Target::id));
-        // Check availability before locking: locks that wait for an unavailable shard would block the clients of all
-        // other shards.
+        // Check before locking: locks that wait for an unavailable shard would block the clients of all other shards.
         let (shards, sources) = try_join(self.complete_replicas(&own), Source::find(self, &others)).await?;
         if matches!(scope, Scope::StoppingNode)
             && let Ok(images) = self.images_between_commits(shards.clone(), STOPPING_TIMEOUT).await

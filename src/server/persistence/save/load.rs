@@ -32,7 +32,6 @@ use crate::storage::{Object, aof, rdb};
 use crate::types::slot::slot_of;
 use crate::types::{Db, ReadPolicy, text};
 
-/// Maximum number of keys that an error message names.
 const NAMED_MAX: usize = 20;
 const OPTIONS: ExecuteOptions =
     ExecuteOptions { protocol: Protocol::Resp2, touch: false, policy: ReadPolicy::Lease, count: false };
@@ -56,7 +55,6 @@ pub(in crate::server) enum LoadError {
     Store(String),
 }
 
-/// A list of keys for an error message.
 #[derive(Debug, Default)]
 pub(in crate::server) struct KeyList {
     named: Vec<String>,
@@ -184,8 +182,7 @@ async fn store(server: &Server, file: File, mut progress: Progress, last_message
     Ok(())
 }
 
-/// Sends the file's content until its end, or until the receiver is dropped. Skips expired keys, and returns their
-/// number.
+/// Sends the file's content until its end or the receiver's drop. Skips expired keys, and returns their number.
 fn read(mut reader: FileReader<BufReader<File>>, pieces: &mpsc::Sender<Piece>) -> Result<u64, LoadError> {
     let (mut restores, mut sent_offset, mut expired) = (Vec::new(), 0, 0);
     let (now, send) = (clock::now(), |piece| drop(pieces.blocking_send(piece)));

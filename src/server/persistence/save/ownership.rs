@@ -16,21 +16,17 @@ use crate::datadir::DataDir;
 use crate::settings::inherit_permissions;
 use crate::storage::rdb::file::{FileReader, Record};
 
-/// The auxiliary field with the directory's ID. It is empty in a file sent to a replica, because the replica stores
-/// that as its own file.
+/// The auxiliary field with the directory's ID. Empty in a file sent to a replica, which stores the file as its own.
 pub(super) const ID_FIELD: &[u8] = b"kvorum-dir";
 /// Marks a directory in which the server has never saved a file without an ID.
 pub(super) const IDS_MARKER: &str = "RDB-IDS";
 /// The auxiliary fields that kvorum writes are within this many bytes of the start of the file.
 const HEADER_MAX_BYTES: u64 = 4096;
-/// The leading digits of a node ID change when a standalone server becomes a cluster node, so the directory's ID omits
-/// them.
+/// The directory's ID omits these leading digits of the node ID, which change in a conversion to a cluster.
 const NODE_NUMBER_DIGITS: usize = 16;
 
-/// The program that wrote the file at a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Writer {
-    /// There is no file.
     Nobody,
     ThisServer,
     /// Another program or server, or the file is unreadable.
@@ -117,8 +113,7 @@ impl RdbFiles {
         names.find(|name| self.writer(name) == Writer::ThisServer)
     }
 
-    /// Renames a finished file to `name`, or to the fallback name if another program's file has that name. Returns the
-    /// name used.
+    /// Renames a finished file to `name`, or to the fallback if another program's file has it. Returns the name used.
     pub(super) fn install(&self, file: File, temporary: &Path, name: &str) -> io::Result<String> {
         let fallback = fallback_name(name);
         let used = if self.rename_unless_taken(&file, temporary, name)? {

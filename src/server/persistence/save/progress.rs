@@ -10,7 +10,6 @@ use super::replay::{Observer, ReplayError};
 use crate::clock;
 
 const LOG_INTERVAL: Duration = Duration::from_secs(2);
-/// Maximum number of replay warnings to log.
 const WARNINGS_MAX: u64 = 20;
 
 /// The start time in ms, the total size of the files, and the fraction done.

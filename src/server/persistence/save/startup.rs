@@ -27,7 +27,6 @@ use crate::settings::{Setting, Settings};
 
 const LOADING_MARKER: &str = "RDB-LOADING";
 
-/// A reason to refuse to start, given the files in the directory.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::server) enum StartError {
     #[error(

@@ -10,7 +10,6 @@ use crate::settings::SavePoint;
 /// The delay before a save point retries a failed save, as in Redis.
 const RETRY_MS: i64 = 5000;
 
-/// What triggered a save.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Occasion {
     /// A save point, or a client that is not redirected.
@@ -29,9 +28,7 @@ pub struct Saves {
     pub took_ms: AtomicI64,
     /// When the running save began; 0 if there is none.
     pub began_ms: AtomicI64,
-    /// The number of successful saves.
     pub count: AtomicU64,
-    /// Whether the last save failed.
     pub failed: AtomicBool,
     /// The name of the last file; empty before the first.
     pub last_name: parking_lot::Mutex<String>,
@@ -43,9 +40,7 @@ pub struct Saves {
     pub loaded_keys: AtomicU64,
     /// The number of keys in that file that were skipped as expired.
     pub expired_keys: AtomicU64,
-    /// When the process started.
     pub(super) started_ms: i64,
-    /// When the last save attempt began.
     tried_ms: AtomicI64,
     /// The change counter at the start of the last successful save.
     pub(super) changes: AtomicU64,

@@ -60,7 +60,6 @@ pub(super) struct Changes {
 
 type Pieces = Result<Piece, String>;
 
-/// The open exports, by ID.
 pub(super) type Supplies = Mutex<VecMap<String, Arc<Supply>>>;
 
 pub(super) struct Supply {

@@ -34,7 +34,6 @@ use crate::types::{Db, UnixMs};
 const FROZEN: UnixMs = UnixMs(0);
 /// The expiry of a parked key. Also the latest field expiry that a command accepts.
 const FAR_FUTURE: UnixMs = UnixMs((1 << 46) - 1);
-/// Keys per step of the final scan.
 const STEP_KEYS: usize = 1024;
 
 /// The reason why a command had no effect, or only a partial one.
@@ -66,7 +65,6 @@ pub(super) struct Dataset {
     rng: Rng,
     /// `databases` grows to include the highest database number seen.
     pub(super) shared: Shared,
-    /// The selected database.
     pub(super) db: Db,
     pub(super) lua: Lua,
 }
@@ -266,8 +264,7 @@ fn option(args: &[&[u8]], from: usize, words: &[&str]) -> Option<usize> {
     options.find(|&at| words.iter().any(|word| args[at].eq_ignore_ascii_case(word.as_bytes())))
 }
 
-/// Returns whether a command stores the current time, or uses a relative TTL. Redis logs relative TTLs only in old
-/// versions and in scripts.
+/// Returns whether a command stores the current time or uses a relative TTL (logged only by old Redis and by scripts).
 fn needs_clock(spec: &CommandSpec, args: &[&[u8]]) -> bool {
     let has_ttl = |from| option(args, from, &["EX", "PX"]).is_some() && option(args, from, &["EXAT", "PXAT"]).is_none();
     match spec.name {

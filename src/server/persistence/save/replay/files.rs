@@ -21,10 +21,7 @@ pub struct AofFiles {
 }
 
 impl AofFiles {
-    /// Finds the files in a directory, given `appenddirname` and `appendfilename`.
-    ///
-    /// # Errors
-    /// If there are files, but the set is incomplete. The error includes the path that it concerns.
+    /// Finds the files in a directory, given `appenddirname` and `appendfilename`. Fails if the set is incomplete.
     pub fn find(dir: &Path, dirname: &str, filename: &str) -> Result<Option<Self>, (PathBuf, ReplayError)> {
         let (folder, single, manifest_name) = (dir.join(dirname), dir.join(filename), format!("{filename}.manifest"));
         let manifest = folder.join(&manifest_name);
@@ -47,10 +44,7 @@ impl AofFiles {
         Self::measured(&path, parts).map(Some).map_err(|cause| (path, cause))
     }
 
-    /// Returns the files that a manifest lists.
-    ///
-    /// # Errors
-    /// If the manifest is invalid, or a file is missing.
+    /// Returns the files that a manifest lists. Fails if one is missing.
     pub fn of_manifest(path: &Path) -> Result<Self, ReplayError> {
         Self::measured(path, listed(path)?)
     }

@@ -100,8 +100,7 @@ impl Dataset {
             shared: self.shared,
             full_keyspaces: FullKeyspaces::NONE,
         };
-        // An error that the script returns is only a reply. An error that aborts it may be specific to kvorum, so it is
-        // propagated.
+        // A returned error is only a reply. An error that aborts the script may be specific to kvorum: propagate it.
         Ok(script::run(&request, environment, self, &mut Reply::new(&mut Vec::new(), Protocol::Resp2))?)
     }
 }

@@ -52,7 +52,6 @@ pub enum ReplayError {
     InFile { name: String, cause: Box<ReplayError> },
 }
 
-/// Receives the progress and warnings of a replay.
 pub trait Observer {
     /// Reports the bytes replayed from all files so far, and the current number of keys.
     fn progress(&mut self, bytes: u64, keys: u64);
@@ -65,10 +64,7 @@ pub trait Observer {
         self.warn(warning);
     }
 
-    /// Reports that a key or a command that Redis would load was skipped.
-    ///
-    /// # Errors
-    /// Return an error to abort the replay.
+    /// Reports that a key or a command that Redis would load was skipped. An error aborts the replay.
     fn lose(&mut self, what: String) -> Result<(), ReplayError>;
 }
 
@@ -88,7 +84,6 @@ pub struct Replay<'o> {
 }
 
 impl<'o> Replay<'o> {
-    /// Starts a replay with an empty dataset.
     pub fn new(
         encoding: &EncodingSettings,
         tolerates_truncation: bool,
@@ -105,7 +100,6 @@ impl<'o> Replay<'o> {
         })
     }
 
-    /// Replays all files in order.
     pub fn files(&mut self, files: &AofFiles) -> Result<(), ReplayError> {
         for (path, number) in files.parts.iter().zip(1..) {
             let file = File::open(path).map_err(ReplayError::from);
