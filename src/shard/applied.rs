@@ -6,7 +6,6 @@ use super::Shard;
 use crate::types::LogIndex;
 
 pub(super) struct Applied {
-    /// Index of the last applied entry.
     index: AtomicU64,
     log_end_at_start: LogIndex,
 }

@@ -11,7 +11,6 @@ use crate::storage::store::Store;
 use crate::types::UnixMs;
 
 pub struct ActiveExpiry {
-    /// A sweep is in flight.
     sweeping: AtomicBool,
     /// `DEBUG SET-ACTIVE-EXPIRE` can turn sweeping off.
     is_on: AtomicBool,
@@ -24,7 +23,6 @@ impl ActiveExpiry {
         Self { sweeping: AtomicBool::new(false), is_on: AtomicBool::new(true), paused_until: AtomicI64::new(0) }
     }
 
-    /// Turns the sweeping of expired keys on or off (`DEBUG SET-ACTIVE-EXPIRE`).
     pub fn set_enabled(&self, on: bool) {
         self.is_on.store(on, Ordering::Relaxed);
     }

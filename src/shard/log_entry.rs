@@ -56,7 +56,6 @@ pub(super) use labels::{Label, Subject};
 pub use markers::Marker;
 pub use records::{Guard, Record, Records};
 
-/// Name of the setting for the number of databases.
 pub const DATABASES: &[u8] = b"databases";
 /// Name of the setting that limits the length of strings built by commands.
 pub const BULK_MAX_BYTES: &[u8] = b"proto-max-bulk-len";
@@ -75,7 +74,6 @@ pub const WAITERS: &[u8] = b"waiters";
 pub const UNDOABLE: &[u8] = b"undoable";
 /// Pseudo-setting since level 7: the IDs of the requests. See `log_entry/labels.rs`.
 pub const LABELS: &[u8] = b"ids";
-/// The name of this format in decoding errors.
 const ENTRY: &str = "log entry";
 pub const HEADER_BYTES: usize = 33;
 
@@ -142,14 +140,12 @@ pub fn must_sync(entry: &[u8]) -> bool {
     entry.get(HEADER_BYTES - 1).is_some_and(|byte| byte & SYNC_MARK != 0)
 }
 
-/// Returns the term of the entry's fence, if it has one.
 pub fn fence_of(entry: &[u8]) -> Option<u64> {
     let (&tag, rest) = entry.get(HEADER_BYTES..)?.split_first()?;
     let term = rest.first_chunk::<8>().filter(|_| tag == FENCE)?;
     Some(u64::from_le_bytes(*term))
 }
 
-/// Changes the term of an entry's fence, if it has one.
 pub fn set_fence(entry: &mut [u8], term: u64) {
     if fence_of(entry).is_some() {
         entry[HEADER_BYTES + 1..][..8].copy_from_slice(&term.to_le_bytes());
@@ -201,7 +197,6 @@ pub fn remove_guards(entry: &mut Vec<u8>) {
     }
 }
 
-/// Calls `visit` with the name and value of each setting in an entry.
 pub fn settings_of(entry: &[u8], mut visit: impl FnMut(&[u8], &[u8])) -> StorageResult<()> {
     let mut rest = entry.get(HEADER_BYTES..).unwrap_or_default();
     while let Some((&tag, behind)) = rest.split_first() {

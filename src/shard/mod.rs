@@ -175,12 +175,10 @@ pub struct ShardOptions {
     pub cluster: Option<ClusterOptions>,
 }
 
-/// The reason why a batch cannot be submitted now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
     /// The queue is full; wait for [`Shard::room`] and retry.
     Full,
-    /// The log cannot be written because the disk is full.
     DiskFull,
     Stopped,
 }

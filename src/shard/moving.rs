@@ -64,7 +64,6 @@ pub struct Keyspaces {
     trouble: Mutex<Option<String>>,
 }
 
-/// The progress of a keyspace change.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Progress {
     /// The completed fraction, from 0 to 1.
@@ -123,7 +122,6 @@ impl Keyspaces {
         self.may_begin.store(may_begin, Ordering::Relaxed);
     }
 
-    /// Returns the target list, if one was set.
     pub fn wanted(&self) -> Option<Arc<KeyspaceRules>> {
         self.wanted.lock().clone()
     }
@@ -197,7 +195,6 @@ pub(super) fn start_if_due(shard: &Arc<Shard>) {
     });
 }
 
-/// The result of one step.
 enum Step {
     /// All keys are already in the right engine.
     Settled,
@@ -205,7 +202,6 @@ enum Step {
     Begun,
     /// The change advanced over a range of keys.
     Moved,
-    /// No step is possible now.
     NotNow,
 }
 
@@ -267,7 +263,6 @@ fn decide(keyspaces: &Keyspaces, store: &Store, encoder: &mut Encoder<'_>) -> St
     Ok(Step::Begun)
 }
 
-/// Checks that the values fit into one log entry.
 fn check_size(values: &[Moving]) -> StorageResult<()> {
     let bytes: usize = values.iter().map(|value| value.key.len() + value.object.len()).sum();
     let Some(largest) = values.iter().max_by_key(|value| value.object.len()) else { return Ok(()) };
@@ -291,7 +286,6 @@ fn engine(number: u8) -> StorageResult<EngineKind> {
 }
 
 impl Execution<'_, '_> {
-    /// Begins a change to the encoded list of keyspaces.
     pub(super) fn begin_change(&mut self, list: &[u8]) -> StorageResult<()> {
         let rules = KeyspaceRules::decode(list)?;
         self.shard.slots.end_copies(self.store, "the shard's keyspaces are changing");
@@ -312,7 +306,6 @@ impl Execution<'_, '_> {
         self.store.transfer(&Transfer { at, from: engine(engines.0)?, to: engine(engines.1)?, object, expires_at })
     }
 
-    /// Records that all keys below `position` have moved.
     pub(super) fn reach(&mut self, position: u64) {
         if self.store.reach(position) {
             // A restart must not reload the keys into their old engine: they may have been moved for lack of memory.
@@ -328,7 +321,6 @@ impl Execution<'_, '_> {
         }
     }
 
-    /// Returns whether a command would read one engine and change another.
     pub(super) fn spans_engines(&self, spec: &CommandSpec, db: Db, args: &[&[u8]]) -> bool {
         if !self.shard.keyspaces.are_several_engines() {
             return false;

@@ -44,16 +44,12 @@ pub struct Origin {
 pub struct OfflineShard {
     machine: Machine,
     shard: Arc<Shard>,
-    /// The term of the last entry.
     term: u64,
 }
 
 impl OfflineShard {
     /// Opens a shard in an empty directory from the body of a self-contained snapshot whose last entry is `(term,
     /// index)`.
-    ///
-    /// # Errors
-    /// If the body is corrupt or too new, or the directory is not writable.
     pub fn open(dir: &Path, origin: &Origin, (term, index): (u64, LogIndex), body: &Path) -> io::Result<Self> {
         let log = LogOptions { has_threads: false, ..LogOptions::new(FsyncPolicy::Memory) };
         let options = ShardOptions {
@@ -87,15 +83,11 @@ impl OfflineShard {
         Ok(Self { machine, shard, term })
     }
 
-    /// Returns the term and index of the last applied entry.
     pub fn last(&self) -> (u64, LogIndex) {
         (self.term, self.shard.applied_index())
     }
 
-    /// Applies the next entry. `payload` is `None` for raft's internal entries.
-    ///
-    /// # Errors
-    /// If the entry is corrupt or too new, or the engines' files cannot be written. The shard is then unusable.
+    /// Applies the next entry. `payload` is `None` for raft's internal entries. After an error the shard is unusable.
     pub fn apply(&mut self, term: u64, payload: Option<&Bytes>) -> io::Result<()> {
         let index = LogIndex(self.shard.applied_index().0 + 1);
         if let Some(payload) = payload {

@@ -19,7 +19,6 @@ use super::slots::Holdings;
 use crate::ordered::IntoTree;
 use crate::types::{ShardId, SlotSet, UnixMs};
 
-/// The state of one shard that `resolve` needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Standing {
     /// False for a standalone server's shards, each of which owns all slots but holds only its own keys.
@@ -30,7 +29,6 @@ pub struct Standing {
     votes: BTreeMap<TransactionId, Vote>,
 }
 
-/// A transaction that a shard has prepared or committed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Vote {
     is_committed: bool,
@@ -83,10 +81,7 @@ impl Standing {
     }
 }
 
-/// Computes every shard's share. In a cluster, each slot is in exactly one share.
-///
-/// # Errors
-/// If a slot has no source, or more than one.
+/// Computes every shard's share. In a cluster, fails unless each slot is in exactly one share.
 pub fn resolve(shards: &BTreeMap<ShardId, Standing>) -> Result<BTreeMap<ShardId, Share>, Unresolved> {
     let mut slots = sources(shards)?;
     let shares = shards.iter().map(|(id, standing)| {
@@ -173,7 +168,6 @@ mod tests {
             shares.into_values().collect()
         }
 
-        /// Returns the shard whose share contains slot 0.
         fn source(&self) -> usize {
             let shares = self.shares();
             assert_eq!(shares.iter().map(|share| share.slots.len()).sum::<usize>(), 16384);

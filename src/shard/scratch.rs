@@ -27,7 +27,6 @@ impl Scratch {
         Self { store: Store::scratch(encoding), now, shared }
     }
 
-    /// Creates or replaces a key.
     pub fn put(&mut self, at: Address<'_>, object: Object, expires_at: Option<UnixMs>) -> StorageResult<()> {
         self.store.hash_engine_mut().put_object(at, object, expires_at)
     }
@@ -46,10 +45,8 @@ impl Scratch {
         self.store.take_asked()
     }
 
-    /// Runs a read or a write that uses no randomness, and returns its keyspace notifications of all classes.
-    ///
-    /// # Errors
-    /// Only if the engine fails. Command errors are written to `reply`.
+    /// Runs a read or a write that uses no randomness, and returns its keyspace notifications of all classes. Command
+    /// errors are written to `reply`.
     pub fn run(
         &mut self,
         (spec, db, args): (&CommandSpec, Db, &[&[u8]]),

@@ -20,7 +20,6 @@ use crate::storage::hash::IgnoredAccesses;
 const TYPICAL_REPLY_BYTES: usize = 8;
 
 impl<'p> Execution<'_, 'p> {
-    /// Executes an entry whose clients wait on this node.
     pub(super) fn run_proposal(&mut self, proposal: &mut Proposal) -> StorageResult<()> {
         let Proposal { batches, ops, local, answers, notifications, messages, step, .. } = proposal;
         let mut local = Commands::new(Records::over(local), 0);

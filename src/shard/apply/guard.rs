@@ -62,8 +62,7 @@ pub struct Needs {
 }
 
 impl Needs {
-    /// Adds a command's slots. A command on all keys needs all slots if it writes, or if it is inside a transaction or
-    /// script (`is_inner`).
+    /// Adds a command's slots. A command on all keys needs all slots if it writes or `is_inner` (in a block or script).
     #[inline]
     pub fn add(&mut self, spec: &CommandSpec, args: &[&[u8]], is_inner: bool) {
         match slot_of_only_key(spec, args) {
@@ -152,7 +151,6 @@ impl CommandBatch {
         self.scope.is_none() && self.ops.iter().any(|op| matches!(op, Op::Write { spec } if spec.is_about_all_keys()))
     }
 
-    /// Returns whether the batch contains a command on all keys.
     pub(in crate::shard) fn is_about_all_keys(&self) -> bool {
         self.ops.iter().any(|op| matches!(op, Op::Write { spec } | Op::Read { spec, .. } if spec.is_about_all_keys()))
     }
@@ -252,8 +250,7 @@ pub(in crate::shard) fn refusal_in_script(
 }
 
 impl Shard {
-    /// Returns the batch's slots that the shard does not own, or `None` if there are none. Always `None` on a follower,
-    /// which may lag.
+    /// Returns the batch's slots that the shard does not own, if any. Always `None` on a follower, which may lag.
     pub fn moved(&self, batch: &CommandBatch) -> Option<Moved> {
         if batch.has_unscoped_write() && !self.knows_migrations() {
             return None;

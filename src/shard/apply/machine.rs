@@ -17,7 +17,6 @@ use crate::shard::space::stalls::wait_for_compactions;
 use crate::shard::{Shard, log_entry, snapshot};
 use crate::types::LogIndex;
 
-/// The shard's implementation of raft's `StateMachine`.
 pub(in crate::shard) struct Machine {
     shard: Arc<Shard>,
     /// When the execution of the last entry started and ended.

@@ -72,7 +72,6 @@ impl Drop for Wakers {
     }
 }
 
-/// A decoded entry with its execution context.
 struct Entry<'p> {
     index: LogIndex,
     term: u64,
@@ -259,7 +258,6 @@ fn skip(shard: &Shard, index: LogIndex, term: u64) -> io::Result<()> {
     shard.space.engine_result(store.commit(index.0)).map_err(io::Error::other)
 }
 
-/// The state of the entry being executed.
 pub(super) struct Execution<'a, 'p> {
     pub(super) shard: &'a Shard,
     pub(super) store: &'a mut Store,
@@ -290,7 +288,6 @@ pub(super) struct Execution<'a, 'p> {
     sweeps: u64,
     /// The part of the entry that is blamed for a panic outside a command handler.
     part: Part,
-    /// A panic injected by a test.
     planted: Option<PlantedPanic>,
     /// The start of the current command. It is also the end of the previous one, so the clock is read once per command.
     begun: Tick,

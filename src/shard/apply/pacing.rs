@@ -31,7 +31,6 @@ pub(super) fn is_long_entry(shard: &Shard, payload: &[u8]) -> bool {
 /// Timing state of an entry that runs on raft's thread.
 pub(super) struct Pacing {
     begun: Tick,
-    /// The number of calls to `aside` so far.
     asides: u64,
 }
 

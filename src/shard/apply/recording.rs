@@ -39,7 +39,6 @@ impl Labelled<'_> {
     }
 }
 
-/// A batch whose replies are being recorded.
 pub(super) struct Recording<'p> {
     id: RequestId,
     pub(super) protocol: Protocol,

@@ -26,7 +26,6 @@ use crate::storage::hash::IgnoredAccesses;
 use crate::storage::{Address, Kind, StorageError, StorageResult};
 use crate::types::Db;
 
-/// The command of a blocked client.
 #[derive(Clone)]
 struct Waiter<'p> {
     spec: &'static CommandSpec,
@@ -44,7 +43,6 @@ struct Awaited<'p> {
     is_changed: bool,
 }
 
-/// The blocked clients of an entry.
 #[derive(Default)]
 pub(super) struct Waiters<'p> {
     /// The ordinals of the writes after which the clients are checked, ascending.
@@ -88,7 +86,6 @@ impl<'p> Waiters<'p> {
         Ok(Some(Box::new(waiters)))
     }
 
-    /// Called at the start of the write with this ordinal.
     pub(super) fn begin_write(&mut self, ordinal: u64) {
         self.is_due = self.points.binary_search(&ordinal).is_ok();
     }

@@ -60,7 +60,6 @@ pub use request::{Blocked, CallOff, Unserved};
 enum Stage {
     /// Just registered; the command has not been tried yet.
     New,
-    /// Waiting.
     Idle,
     /// The client's command is in flight.
     Served,
@@ -244,7 +243,6 @@ impl BlockedClients {
         }
     }
 
-    /// Returns the number of keys that clients wait for.
     pub fn waited_keys(&self) -> usize {
         self.state.lock().keys.len()
     }

@@ -22,7 +22,6 @@ use crate::shard::locks::TransactionId;
 use crate::types::{Db, NodeId, ShardId, SlotSet};
 use joining::{Joining, Requests, bytes_of};
 
-/// Maximum number of skipped keys that a feed logs and counts.
 const SKIPPED_MAX_KEYS: usize = 1000;
 /// Maximum lag behind another node's writes at which a feed still counts as current.
 const CURRENT_WITHIN: Duration = Duration::from_secs(2);
@@ -63,7 +62,6 @@ struct State {
     shards: BTreeSet<ShardId>,
     /// The database of the stream's last SELECT.
     db: Option<Db>,
-    /// The reason why the feed ended, if it has.
     end: Option<String>,
     /// Descriptions of the keys that were not sent to the replica.
     skipped: BTreeSet<String>,
@@ -146,7 +144,6 @@ impl Feed {
         self.state.lock().shards.extend(shards);
     }
 
-    /// Returns whether `begin` has registered the shards.
     pub fn has_begun(&self) -> bool {
         !self.state.lock().shards.is_empty()
     }

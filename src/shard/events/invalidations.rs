@@ -16,7 +16,6 @@ use crate::storage::store::Store;
 use crate::storage::{Address, Kind};
 use crate::types::{Db, UnixMs};
 
-/// Collects changed keys until they are reported.
 pub(in crate::shard) struct Invalidations {
     pubsub: Arc<PubSub>,
     /// Whether the current entry's changes are reported. A client that enables tracking mid-entry can read only after

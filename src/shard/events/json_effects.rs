@@ -1,5 +1,4 @@
-//! Converts JSON edits into commands for Redis replicas, using only forms that the Redis and Valkey modules both
-//! execute as kvorum does.
+//! Converts JSON edits into commands for Redis replicas, in forms that Redis and Valkey both execute as kvorum does.
 
 use crate::command::effects::Effects;
 use crate::command::{CommandSpec, WriteContext};

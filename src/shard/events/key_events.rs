@@ -32,7 +32,6 @@ pub(in crate::shard) enum KeyEvent<'k> {
     StreamMetadata(Db, &'k [u8]),
     /// The key was removed because it had expired.
     Expired(Db, &'k [u8]),
-    /// The key was removed to free memory.
     Evicted(Db, &'k [u8]),
     /// The shard no longer owns these slots.
     Given(&'k SlotSet),
@@ -40,12 +39,10 @@ pub(in crate::shard) enum KeyEvent<'k> {
     Restored,
 }
 
-/// A component of the shard that receives key events.
 pub(in crate::shard) trait KeySubscriber {
     /// Returns whether any key is subscribed. Called for every write, so it must be just a relaxed atomic load.
     fn any(&self) -> bool;
 
-    /// Returns whether this key is subscribed.
     fn has(&self, db: Db, key: &[u8]) -> bool;
 
     /// Returns the subscribed keys in the selected databases. Used for commands such as FLUSHALL that name no keys.
@@ -55,7 +52,6 @@ pub(in crate::shard) trait KeySubscriber {
     fn hear(&self, event: KeyEvent<'_>);
 }
 
-/// The state of a key before a write that may change it.
 pub(in crate::shard) struct KeyBefore {
     was_there: bool,
     /// The length of a stream, if the write cannot add entries.
@@ -79,7 +75,6 @@ impl KeyBefore {
     }
 }
 
-/// A key that a write has changed.
 pub(in crate::shard) struct KeyChange {
     pub(in crate::shard) db: Db,
     pub(in crate::shard) key: Vec<u8>,
@@ -127,7 +122,6 @@ impl Events {
         [&self.watches, &self.blocked, &self.probes, &self.invalidations]
     }
 
-    /// Notifies the subscribers of an event.
     pub(in crate::shard) fn tell(&self, event: KeyEvent<'_>) {
         for subscriber in self.subscribers().iter().filter(|subscriber| subscriber.any()) {
             subscriber.hear(event);
@@ -203,7 +197,6 @@ pub(crate) enum ChangedKeys<'a> {
     Keys(SmallVec<[(Db, &'a [u8]); 4]>),
     /// Any key of these databases.
     Databases(SmallVec<[Db; 2]>),
-    /// Any key.
     All,
 }
 
@@ -257,7 +250,6 @@ impl<W: Default> KeyIndex<W> {
         }
     }
 
-    /// Returns the keys in the selected databases.
     pub(in crate::shard) fn keys_of(&self, wanted: &dyn Fn(Db) -> bool) -> Vec<(Db, Vec<u8>)> {
         let databases = self.0.iter().filter(|(db, _)| wanted(**db));
         databases.flat_map(|(&db, keys)| keys.keys().map(move |key| (db, key.clone()))).collect()

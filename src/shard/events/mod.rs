@@ -22,11 +22,8 @@ use watch::{WatchId, Watches};
 pub struct Events {
     watches: Watches,
     blocked: BlockedClients,
-    /// Probes for clients that wait for keys in several slots.
     probes: Probes,
-    /// Changed keys that clients may have cached.
     invalidations: Invalidations,
-    /// Effects queued for Redis replicas.
     feeds: Feeds,
     channels: Arc<PubSub>,
 }

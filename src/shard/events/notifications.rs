@@ -27,7 +27,6 @@ use crate::storage::store::Store;
 use crate::storage::{Address, Engine, KeyMeta, Kind};
 use crate::types::{Db, UnixMs};
 
-/// The state of a write's keys before the write.
 #[derive(Default)]
 pub(in crate::shard) struct PriorKeys<'k> {
     /// The absent keys that the write may create.
@@ -176,14 +175,12 @@ pub(in crate::shard) fn of_expired_hash(store: &Store, filter: EventFilter, at: 
 }
 
 impl Events {
-    /// Publishes an event if the filter enables its class.
     pub(in crate::shard) fn notify(&self, filter: EventFilter, class: EventClass, name: &str, db: Db, key: &[u8]) {
         if filter.has(class) {
             publish(&self.channels, filter, (name, db, key), &[]);
         }
     }
 
-    /// Publishes the events whose classes the filter enables.
     pub(in crate::shard) fn notify_all(&self, filter: EventFilter, events: &[Notification]) {
         for event in events.iter().filter(|event| filter.has(event.class)) {
             publish(&self.channels, filter, (event.name, event.db, &event.key), &event.fields);

@@ -145,7 +145,6 @@ fn has_portable_rdb_version(payload: &[u8]) -> bool {
     payload.last_chunk::<10>().is_some_and(|&[low, high, ..]| u16::from_le_bytes([low, high]) <= rdb::VERSION)
 }
 
-/// Propagates the current value of a string.
 fn string(effects: &mut Effects, context: &WriteContext<'_>, key: &[u8], keeps_expiry: bool) -> StorageResult<()> {
     let (db, expires_at) = (context.db, context.meta(key)?.and_then(|meta| meta.expires_at));
     match (context.string(key)?.map(StringValue::into_bytes), expires_at) {

@@ -38,7 +38,6 @@ use crate::limits::WATCH_MAX_BYTES;
 use crate::types::slot::slot_of;
 use crate::types::{Db, Slot, SlotSet};
 
-/// Identifies a watch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct WatchId {
     /// A random number that the leader chose when it opened the shard.
@@ -64,9 +63,7 @@ struct Watch {
     has_new_metadata: bool,
     /// The watched keys, and whether each existed at the time.
     keys: Vec<(Db, Vec<u8>, bool)>,
-    /// The memory used by `keys`.
     bytes: usize,
-    /// When the watch expires.
     until: Option<Instant>,
 }
 
@@ -163,7 +160,6 @@ impl Watches {
         }
     }
 
-    /// Marks the watches of a key as changed.
     fn touch(&self, db: Db, key: &[u8]) {
         let mut state = self.state.lock();
         let State { watches, keys, .. } = &mut *state;
@@ -210,7 +206,6 @@ impl Watches {
         })
     }
 
-    /// Returns the slots of a watch's keys.
     pub(in crate::shard) fn slots(&self, id: WatchId) -> Vec<Slot> {
         let state = self.state.lock();
         let keys = state.watches.get(&id.number).filter(|_| id.origin == self.origin).map(|watch| watch.keys.iter());

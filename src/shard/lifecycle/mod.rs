@@ -44,7 +44,6 @@ impl Lifecycle {
         self.stopped.load(Ordering::Relaxed)
     }
 
-    /// Returns whether the error that stopped the shard may be transient.
     pub(super) fn is_stop_transient(&self) -> bool {
         self.stopped_by_transient_error.load(Ordering::Acquire)
     }
@@ -54,7 +53,6 @@ impl Lifecycle {
         self.out_of_service.load(Ordering::Relaxed)
     }
 
-    /// Wakes the ticker if it is sleeping because the shard was idle.
     #[inline]
     pub(super) fn wake_ticker(&self) {
         self.alarm.ring();
@@ -76,7 +74,6 @@ impl Lifecycle {
 }
 
 impl Shard {
-    /// Returns whether there are, or may be, other replicas.
     #[inline]
     pub fn is_replicated(&self) -> bool {
         self.lifecycle.replicated.load(Ordering::Acquire)

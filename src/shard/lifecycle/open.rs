@@ -40,9 +40,6 @@ use crate::types::{LogIndex, SlotSet, UnixMs};
 impl Shard {
     /// Opens the store, restores the last snapshot, replays the log and starts the proposer. On a standalone server,
     /// the shard can serve as soon as this returns.
-    ///
-    /// # Errors
-    /// If a file is unreadable or corrupt. The error names the file.
     pub async fn open(options: ShardOptions) -> Result<Arc<Self>, ShardError> {
         let log_end = options.log.view(options.id).last_index().unwrap_or_default();
         let shard = Self::assemble(&options, SlowScripts::open(&options.dir, log_end)?, log_end)?;
@@ -140,11 +137,8 @@ impl Shard {
         self.lifecycle.tasks.lock().push((abort, watcher));
     }
 
-    /// Converts a standalone server's shard into a replicated one. It keeps only `first_slots`, which must contain all
-    /// its keys.
-    ///
-    /// # Errors
-    /// If the raft group has stopped or cannot read its directory.
+    /// Makes a standalone server's shard a replicated one. It keeps only `first_slots`, which must contain all its
+    /// keys.
     pub async fn join(self: &Arc<Self>, cluster: &ClusterOptions, first_slots: SlotSet) -> Result<(), GroupError> {
         self.group().join(&cluster.bus).await?;
         self.install_read_time_source(self.group());

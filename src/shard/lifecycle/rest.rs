@@ -21,7 +21,6 @@ const REST: Duration = Duration::from_millis(250);
 /// A shard is not idle if a key expires within this time, which is longer than `REST`.
 const EXPIRY_HORIZON_MS: i64 = 2 * REST.as_millis() as i64;
 
-/// Wakes the ticker of an idle shard.
 #[derive(Default)]
 pub(in crate::shard) struct Alarm {
     is_set: AtomicBool,

@@ -98,8 +98,7 @@ fn time_out_lost_quorum(shard: &Shard, cut_off_since: &mut Option<Instant>) {
     }
 }
 
-/// Fails all commands that wait for a stalled log. Proposed entries may still execute once there is space; queued
-/// batches never will.
+/// Fails all commands that wait for a stalled log. Proposed entries may still execute later; queued batches never will.
 fn fail_stalled_commands(shard: &Shard) {
     // Reads are still served on a full disk.
     shard.group().release_reads();

@@ -47,7 +47,6 @@ pub(super) struct Setting<'a> {
 }
 
 impl Setting<'_> {
-    /// Checks that the shard owns the slots of `keys`.
     fn check_owned(&self, keys: &[(Db, &[u8])]) -> Result<(), Response> {
         let lacking: Vec<_> = keys.iter().map(|(_, key)| slot_of(key)).filter(|&slot| !self.store.owns(slot)).collect();
         if lacking.is_empty() { Ok(()) } else { Err(self.shard.moved_slots(lacking)) }
@@ -100,7 +99,6 @@ fn level() -> Level {
     Level::in_force().max(Level::TRANSACTIONS)
 }
 
-/// The state of one run: its fork and the amount of data fetched.
 pub(super) struct Trial {
     /// Seeded identically for each run of a transaction, so that all runs pick the same members and keys.
     rng: Rng,
@@ -116,8 +114,7 @@ impl Trial {
         Self { rng: Rng::new(seed), fork: None, fetched_bytes: 0, reply_bytes: 0 }
     }
 
-    /// Runs the actions that have no outcome yet. Runs at least one, and stops after about `turn`. After an error the
-    /// trial must be discarded.
+    /// Runs pending actions for about `turn`, but at least one. After an error the trial must be discarded.
     pub(super) fn run(
         &mut self,
         setting: &Setting<'_>,
@@ -282,8 +279,7 @@ impl Trial {
         tally.hits += context.hits;
         tally.misses += context.misses;
         conclude(result, false, reply, 0).map_err(failed)?;
-        // Some changes do not count as `dirty`, as in Redis. Also, a key whose `expired` event is published must really
-        // be removed.
+        // As in Redis, some changes are not `dirty`. And a key whose `expired` event is published must be removed.
         let has_uncounted_change = context.store.may_have_changed()
             && (keys.iter().any(|&(db, key)| is_there(context.store, time, db, key))
                 || notifications.iter().any(|notification| notification.class == EventClass::Expired));

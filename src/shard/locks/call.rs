@@ -10,17 +10,14 @@ use crate::resp::Protocol;
 use crate::shard::{Probe, WatchId};
 use crate::types::{Db, LogIndex, NodeId, ShardId, Slot, UnixMs};
 
-/// Error for a command that timed out waiting for a lock.
 pub const SLOTS_LOCKED: &str =
     "TRYAGAIN a transaction across shards has locked the slots of these keys; the command was not executed";
 
-/// Error for a call whose replies exceed the client's output buffer limit.
 pub const REPLIES_TOO_LONG: &str =
     "ERR the replies are longer than client-output-buffer-limit allows; the commands were not executed";
 
 pub type WatchedKeys = Vec<(Db, Vec<u8>)>;
 
-/// A request to one shard.
 #[derive(Clone, Debug, PartialEq, Encode, Decode)]
 pub enum Call {
     /// Proposes steps at the leader. Returns [`Response::Stepped`].
@@ -124,8 +121,7 @@ pub struct Try {
 /// An operation that runs outside the log.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Action {
-    /// Runs a read, or a write that could be [prepared](Steps). Scripts are not allowed. For reads of all keys, see
-    /// `actions/all_keys.rs`.
+    /// A read, or a write that could be [prepared](Steps), but no script. See also `actions/all_keys.rs`.
     Command {
         db: Db,
         /// The command's declared name, followed by its arguments.
@@ -137,7 +133,6 @@ pub enum Action {
     Put { db: Db, key: Vec<u8>, expires_at: Option<UnixMs>, object: Vec<u8> },
 }
 
-/// The result of an [`Action`].
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Outcome {
     Replied {
@@ -157,7 +152,6 @@ pub enum Outcome {
     Stored,
 }
 
-/// A whole value with its expiry time.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Value {
     /// The encoded [`Object`](crate::storage::Object).
@@ -235,7 +229,6 @@ pub enum Response {
         /// One outcome for each action.
         outcomes: Vec<Outcome>,
     },
-    /// Whether the observation is still valid.
     Validated(bool),
     /// The `Forget` will be proposed, or the `Renew` was recorded.
     Queued,
@@ -258,7 +251,6 @@ pub enum Response {
     Occupied,
     /// Blocked clients are about to pop from some of the keys. The probes wait until they have.
     Claimed(Vec<Probe>),
-    /// The keys that have blocked clients.
     Awaited(Vec<(Db, Vec<u8>)>),
     /// If two of these responses are equal, the shard prepared only plain pipelines in between.
     Votes {

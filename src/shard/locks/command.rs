@@ -52,7 +52,6 @@ impl Work {
         written.any(|keys| keys.is_none_or(|keys| keys.iter().any(|(db, key)| *db == Db(0) && matters(key))))
     }
 
-    /// Returns whether the work contains a flush or a swap.
     pub(in crate::shard) fn replaces_databases(&self) -> bool {
         self.operations.iter().any(|operation| match operation {
             Operation::Command { args, .. } => {

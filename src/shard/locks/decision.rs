@@ -7,7 +7,6 @@ use super::state::Phase;
 use super::step::{Answer, Basis, Step, TransactionId};
 use crate::types::UnixMs;
 
-/// The driver's next action after it has sent `Prepare`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decision {
     /// Send `Commit` with this time to all shards.
@@ -50,14 +49,12 @@ pub fn confirmed_abort(id: TransactionId, basis: Basis) -> [Step; 2] {
     [Step::Settle { id, basis }, Step::Abort { id }]
 }
 
-/// Returns whether a pipeline's part was not executed and never will be, given the answer to the first step of
-/// [`confirmed_abort`].
+/// Given the first answer to [`confirmed_abort`], returns whether the part was not executed and never will be.
 pub fn is_aborted(answer: Option<Answer>) -> bool {
     matches!(answer, Some(Answer::Prepared { .. } | Answer::No))
 }
 
-/// Returns whether the driver may send `Forget`, given all shards' answers to `Commit`. Otherwise the leaders forget
-/// the transaction later.
+/// Given all answers to `Commit`, returns whether the driver may send `Forget`. If not, the leaders forget later.
 pub fn may_forget(answers: impl IntoIterator<Item = Option<Answer>>) -> bool {
     answers
         .into_iter()

@@ -14,8 +14,7 @@ pub struct Event {
     pub name: String,
     pub db: Db,
     pub key: Vec<u8>,
-    /// Since level 6: the affected hash fields. If there are any, the encoding starts with an empty name followed by
-    /// the fields.
+    /// Since level 6: the affected hash fields. If any, the encoding starts with an empty name, then the fields.
     fields: Vec<Vec<u8>>,
 }
 

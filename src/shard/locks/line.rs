@@ -117,7 +117,6 @@ struct State {
     locked: LockNames,
     /// The locks whose `Commit` or `Abort` is queued. A step that is queued later will find them free.
     releasing: LockNames,
-    /// The locks whose transactions are overdue.
     overdue: LockNames,
 }
 
@@ -249,7 +248,6 @@ impl Line {
         EarlyRelease { line: Arc::clone(self), names }
     }
 
-    /// Replaces the set of overdue locks.
     pub(super) fn set_overdue(&self, overdue: LockNames) {
         let mut state = self.state.lock();
         if overdue != state.overdue {

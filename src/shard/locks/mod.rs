@@ -71,7 +71,6 @@ use line::Line;
 use step::Rank;
 use trials::Trials;
 
-/// A replica's state for transactions across shards.
 #[derive(Default)]
 pub struct Locking {
     /// Changed by the state machine under the store's write lock. `renew` changes only the timestamps.
@@ -207,7 +206,6 @@ impl Locking {
         !self.known.read().locks.is_empty()
     }
 
-    /// Returns the time of the oldest lock.
     pub(super) fn oldest_lock(&self) -> Option<UnixMs> {
         self.known.read().locks.oldest()
     }
@@ -223,7 +221,6 @@ impl Locking {
         self.line.has_locks()
     }
 
-    /// Joins the waiting line.
     pub(super) fn take_ticket(&self, names: Vec<LockName>, mode: Mode) -> Ticket {
         let ticket = self.with_locks(|locks| {
             let holders = if mode == Mode::Exclusive { Rank::LOWEST } else { locks.rank_of_holders(&names) };
@@ -277,8 +274,7 @@ impl Shard {
         }
     }
 
-    /// Adds a `Forget` to the next entry, or proposes it separately after a short delay. Returns false if this replica does not
-    /// lead.
+    /// Adds a `Forget` to the next entry, or proposes it alone after a short delay. Returns false on a non-leader.
     pub fn forget_soon(&self, id: TransactionId, is_by_leader: bool) -> bool {
         let is_leader = self.is_leader();
         if is_leader && self.queue.knows_locks() {
@@ -372,7 +368,6 @@ impl Shard {
         }
     }
 
-    /// Publishes keyspace notifications of a transaction.
     pub(super) fn publish_events(&self, events: &[Event]) {
         for event in events {
             event.publish(&self.pubsub, self.shared().events);
@@ -383,7 +378,6 @@ impl Shard {
         Response::NotLeader(self.leader().filter(|_| !self.is_leader()))
     }
 
-    /// Builds the response to a call for slots that the shard does not own.
     fn moved_slots(&self, lacking: impl IntoIterator<Item = Slot>) -> Response {
         Response::Moved(lacking.into_iter().map(|slot| (slot, self.slots.sent_to(slot))).collect())
     }

@@ -32,7 +32,6 @@ use crate::types::{SLOT_COUNT, Slot, UnixMs};
 
 /// Larger work is validated and encoded in `block_in_place`.
 const QUICK_WORK_MAX_BYTES: usize = 64 * 1024;
-/// Upper limit on a call's `wait_ms`.
 const WAIT_MAX: Duration = Duration::from_secs(3600);
 /// How long a `Lock` waits for eviction. It proceeds after the timeout, because the transaction might not add any data.
 const LOCK_EVICTION_WAIT_MAX: Duration = Duration::from_millis(100);
@@ -40,7 +39,6 @@ const LOCK_EVICTION_WAIT_MAX: Duration = Duration::from_millis(100);
 const BELOW_LEVEL: &str =
     "TRYAGAIN transactions across shards need feature level 5, which is not in force on this node";
 
-/// The resources that a call's work needs.
 #[derive(Default)]
 struct Demand {
     adds_data: bool,
@@ -119,7 +117,6 @@ fn supplies_of(shard: &Shard, steps: &[Step]) -> Supplies {
     }
 }
 
-/// Wakes the proposer when it is dropped.
 struct Due<'a>(&'a Shard);
 
 impl Drop for Due<'_> {
@@ -390,7 +387,6 @@ impl StepAdmission<'_> {
         wanted
     }
 
-    /// Builds the response for steps that cannot get their locks now.
     fn busy(&self) -> Response {
         if !self.shard.is_leader() {
             return self.shard.not_leading();

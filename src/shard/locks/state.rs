@@ -29,7 +29,6 @@ use super::step::{Answer, Basis, Rank, Step, TransactionId, Work};
 use crate::codec::{Decode, DecodeValueError, Decoder, Encode, EncodeError, Encoder};
 use crate::types::{SLOT_COUNT, ShardId, Slot, SlotSet, UnixMs};
 
-/// The phase of a transaction on one shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub enum Phase {
     /// Holds locks, which it may lose at any time.
@@ -57,7 +56,6 @@ impl Phase {
     }
 }
 
-/// A shard's record of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
 pub struct Transaction {
     pub id: TransactionId,
@@ -74,7 +72,6 @@ pub struct Transaction {
     pub work: Work,
 }
 
-/// The result of applying a step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Applied {
     pub answer: Answer,
@@ -124,12 +121,10 @@ impl Locks {
         self.epoch
     }
 
-    /// Returns the time of the oldest lock.
     pub fn oldest(&self) -> Option<UnixMs> {
         self.by_age.first().map(|(since, _)| *since)
     }
 
-    /// Returns the total size of all prepared work.
     pub fn prepared_bytes(&self) -> usize {
         self.prepared_bytes
     }

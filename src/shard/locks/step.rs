@@ -48,7 +48,7 @@ pub(crate) struct Rank {
 
 impl Rank {
     pub(crate) const LOWEST: Self = Self { number: 0, origin: 0 };
-    /// Stands for a request that may wait for any transaction.
+    /// The rank of a request that may wait for any transaction.
     pub(crate) const UNRANKED: Self = Self { number: u64::MAX, origin: u64::MAX };
 }
 
@@ -61,7 +61,6 @@ pub struct Basis {
     pub is_locked: bool,
 }
 
-/// A part of a transaction's work on one shard.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
 pub enum Operation {
     /// A command whose keys are on this shard. It may be a read if [`Work::answers`] is set.
@@ -78,8 +77,7 @@ pub enum Operation {
     /// Since level 6: marks the end of a request that may have pushed elements, so that blocked clients are served at
     /// this point. Its reply is empty.
     EndRequest,
-    /// Since level 7: makes all replicas keep the work's replies, whether the driver or a leader commits it. This
-    /// operation has no reply.
+    /// Since level 7: all replicas keep the work's replies, whether the driver or a leader commits it. Has no reply.
     KeepReplies {
         /// The ID under which the driver can query the replies.
         id: RequestId,
@@ -143,8 +141,7 @@ pub enum Step {
         /// The earliest allowed commit time.
         not_before: UnixMs,
     },
-    /// Executes a prepared transaction's work and frees its locks. Answers `Done`, `Committed` if it was already
-    /// committed, or `Refused`.
+    /// Executes the prepared work and frees its locks. Answers `Done`, `Refused`, or `Committed` for a repeat.
     Commit {
         id: TransactionId,
         /// The transaction's time.
@@ -211,7 +208,6 @@ impl Step {
     }
 }
 
-/// The result of a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub enum Answer {
     /// The step has taken effect.
@@ -238,13 +234,11 @@ pub enum Answer {
     NotOwned,
     /// Some other precondition failed.
     Refused { epoch: u64 },
-    /// The shard has not prepared the transaction and never will. It has not committed it either, unless the driver has
-    /// sent `Forget`.
+    /// The shard has not prepared the transaction and never will, nor committed it, unless the driver sent `Forget`.
     No,
     /// Like `No`, but the shard may have committed the transaction and forgotten it without the driver's knowledge.
     Forgotten,
-    /// Since level 7: the shard has executed its part of a pipeline. Unlike `Committed`, this implies nothing about the
-    /// other votes.
+    /// Since level 7: the shard has executed its part of a pipeline. Unlike `Committed`, implies no other shard's vote.
     CommittedAlone {
         /// The time of the shard's vote.
         time: UnixMs,

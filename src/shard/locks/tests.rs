@@ -40,7 +40,6 @@ fn id(number: u64) -> TransactionId {
     TransactionId { origin: 7, number }
 }
 
-/// Returns the slot that these tests lock.
 fn slots() -> Vec<Slot> {
     vec![slot_of(b"k")]
 }

@@ -7,7 +7,6 @@ use super::{
 use crate::codec::{push_sized, push_varint};
 use crate::types::{Db, Slot, SlotSet, UnixMs};
 
-/// Appends records to a buffer.
 pub struct Encoder<'a>(pub &'a mut Vec<u8>);
 
 impl Encoder<'_> {
@@ -106,7 +105,6 @@ impl Encoder<'_> {
         self.0.extend_from_slice(&term.to_le_bytes());
     }
 
-    /// Appends a record that begins a change to a new list of keyspaces.
     pub fn keyspaces(&mut self, list: &[u8]) {
         self.0.push(KEYSPACES);
         push_sized(self.0, list);

@@ -35,7 +35,6 @@ pub(in crate::shard) struct Label<'a> {
     pub(in crate::shard) subject: Subject<'a>,
 }
 
-/// The part of the entry to which a label refers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::shard) enum Subject<'a> {
     Batch { before: u64, shape: &'a [u8], reads: &'a [u8] },

@@ -16,7 +16,6 @@ pub enum Record<'a> {
     Command {
         db: Db,
     },
-    /// Removes expired keys.
     Expire {
         /// Only keys that expire before this time are removed.
         until: UnixMs,
@@ -28,7 +27,6 @@ pub enum Record<'a> {
         db: Db,
         key: &'a [u8],
         expires_at: Option<UnixMs>,
-        /// The encoded object.
         object: &'a [u8],
     },
     Remove {
@@ -53,7 +51,6 @@ pub enum Record<'a> {
     },
     /// Begins a change to a new list of keyspaces.
     Keyspaces {
-        /// The encoded list.
         list: &'a [u8],
     },
     /// Moves a value to another engine.
@@ -63,23 +60,17 @@ pub enum Record<'a> {
         engines: (u8, u8),
         key: &'a [u8],
         expires_at: Option<UnixMs>,
-        /// The encoded object.
         object: &'a [u8],
     },
-    /// A step of a slot migration.
     Step {
-        /// The encoded step.
         step: &'a [u8],
-        /// The step's payload.
         data: &'a [u8],
     },
     /// All keys below this position are in the engines that the new list assigns.
     Reached {
         position: u64,
     },
-    /// Steps of a transaction across shards.
     LockSteps {
-        /// The encoded steps.
         steps: &'a [u8],
     },
     /// The following commands are executed only if the shard owns the guard's slots and no lock conflicts with them.
@@ -127,7 +118,6 @@ impl Guard<'_> {
     }
 }
 
-/// A reader over the records of an entry.
 #[derive(Clone)]
 pub struct Records<'a> {
     reader: Reader<'a>,

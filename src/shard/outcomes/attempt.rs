@@ -5,7 +5,6 @@ use crate::pubsub::Channels;
 use crate::shard::log_entry::RequestId;
 use crate::types::{LogIndex, NodeId};
 
-/// A point in a shard's history.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Position {
     pub term: u64,
@@ -13,7 +12,6 @@ pub struct Position {
     pub index: LogIndex,
 }
 
-/// One attempt to execute a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Attempt {
     pub id: RequestId,
@@ -38,7 +36,6 @@ pub enum Fate {
     Unknown,
 }
 
-/// The response to a query about an attempt.
 #[derive(Debug, Encode, Decode)]
 pub enum Resolution {
     /// The attempt can no longer be logged, so its outcome is final.

@@ -30,10 +30,8 @@ impl Position {
 }
 
 impl Attempt {
-    /// Admits a forwarded attempt. A later query about it cancels its wait through `call_off`.
-    ///
-    /// # Errors
-    /// If the attempt is stale or fenced, returns the position to use for a retry.
+    /// Admits a forwarded attempt. A later query about it cancels its wait through `call_off`. If the attempt is stale
+    /// or fenced, the error is the position to use for a retry.
     pub fn admit(self, shard: &Arc<Shard>, call_off: Option<Arc<CallOff>>) -> Result<Admitted, Position> {
         let now = Position::of(shard);
         let begin = || shard.outcomes.begin(self.id, self.sent_at.index, call_off);

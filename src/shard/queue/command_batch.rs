@@ -18,7 +18,6 @@ pub use steps::Request;
 pub(crate) use steps::Step;
 use writes::Writes;
 
-/// One command of a batch.
 #[derive(Clone, Copy)]
 pub(crate) enum Op {
     /// A write. Its arguments are in the next command record of the entry.
@@ -61,7 +60,6 @@ pub struct CommandBatch {
     pub(crate) ops: Vec<Op>,
     /// The slot of each operation, for the longest prefix of `ops` whose slots were [recorded](Self::note_slot).
     pub(in crate::shard) slots: Vec<Slot>,
-    /// The sources of the batch's scripts.
     pub(crate) sources: Sources,
     source_bytes: usize,
     /// The scripts that may access slots other than those of their keys, with their indexes in `ops`.
@@ -90,7 +88,6 @@ pub struct CommandBatch {
     pub(crate) attempt: Option<Attempt>,
 }
 
-/// A batch being submitted to a shard.
 pub enum Submission<'a> {
     /// The batch is copied, so its owner can use it again.
     Lent(&'a CommandBatch),
@@ -143,7 +140,6 @@ impl CommandBatch {
         self.heavy
     }
 
-    /// Returns whether the batch contains no writes.
     pub fn is_read_only(&self) -> bool {
         self.log.0.is_empty()
     }
@@ -260,8 +256,7 @@ impl CommandBatch {
         self.heavy += 1;
     }
 
-    /// Records that all keys of the last command are in `slot`. If this is done for every command, building the guard
-    /// needs no rehashing.
+    /// Records that all keys of the last command are in `slot`. If done for every command, the guard needs no hashing.
     #[inline]
     pub fn note_slot(&mut self, slot: Slot) {
         // A script may need more slots than those of its keys.
@@ -280,7 +275,6 @@ impl CommandBatch {
         }
     }
 
-    /// Returns whether the batch consists of exactly one MULTI block.
     pub(crate) fn is_transaction(&self) -> bool {
         self.len() == 1 && self.begins_with_transaction()
     }

@@ -58,22 +58,18 @@ pub(super) struct Deciding {
     conditional: VecDeque<Conditional>,
     cross_engine: VecDeque<CrossEngineWrite>,
     tasks: VecDeque<Task>,
-    /// The total size of all queued commands.
     bytes: usize,
 }
 
-/// The proposer's decision on a conditional transaction.
 pub(crate) enum Verdict {
     /// The transaction goes into this entry.
     Holds,
     /// The decision is deferred to the next entry.
     Later,
-    /// The transaction is not executed.
     Fails,
 }
 
 impl Queue {
-    /// Queues a transaction with watched keys.
     pub(crate) fn submit_conditional(
         &self,
         (batch, watch): (&CommandBatch, WatchId),
@@ -81,8 +77,7 @@ impl Queue {
         protocol: Protocol,
         touch: bool,
     ) -> Result<(), Refusal> {
-        // The shard's first lock may be logged ahead of this transaction, so whether it needs a guard is determined
-        // when it is decided.
+        // The shard's first lock may be logged first, so the need for a guard is determined only at the decision.
         let needs = self.guard_of(batch);
         self.submit_deciding(batch.bytes(), |deciding| {
             deciding.conditional.push_back(Conditional {

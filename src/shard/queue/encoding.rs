@@ -24,7 +24,6 @@ impl Queue {
     }
 }
 
-/// Returns the values that the replica's next entry would have.
 pub(crate) fn get(shard: &Shard) -> EncodingSettings {
     shard.queue.settings.lock().encoding.clone()
 }

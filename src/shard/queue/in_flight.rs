@@ -87,8 +87,7 @@ impl Queue {
         log
     }
 
-    /// Attaches events to the most recently closed entry, to be published when it is applied. Must be called before the
-    /// entry is proposed.
+    /// Attaches events to the last closed entry, to be published when it is applied. Call before proposing the entry.
     pub(crate) fn attach_notifications(&self, notifications: Vec<Notification>, messages: Vec<Step>) {
         if let Some(proposal) = self.proposals_in_flight.lock().back_mut() {
             (proposal.notifications, proposal.messages) = (notifications, messages);
@@ -105,7 +104,6 @@ impl Queue {
         self.in_flight.load(Ordering::Acquire)
     }
 
-    /// Records that an entry in flight was applied or abandoned.
     pub(crate) fn entry_done(&self) {
         self.in_flight.fetch_sub(1, Ordering::AcqRel);
         if !self.is_empty() {
@@ -113,7 +111,6 @@ impl Queue {
         }
     }
 
-    /// Returns whether this process proposed the entry.
     pub(crate) fn is_own(&self, header: &Header) -> bool {
         header.origin == self.origin
     }

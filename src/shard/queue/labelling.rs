@@ -9,7 +9,6 @@ use crate::pubsub::Channels;
 use crate::shard::log_entry::{Label, Records, Subject};
 use crate::shard::outcomes::Position;
 
-/// Buffer capacity reserved for each batch's label.
 const TYPICAL_LABEL_BYTES: usize = 40;
 
 impl Proposal {

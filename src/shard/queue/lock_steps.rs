@@ -13,7 +13,6 @@ use crate::types::UnixMs;
 /// How long a `Forget` waits to share another entry.
 const FORGET_DELAY: Duration = Duration::from_millis(100);
 
-/// The `Forget` steps that wait for an entry.
 #[derive(Default)]
 pub(super) struct Forgets {
     steps: Vec<Step>,
@@ -40,8 +39,7 @@ impl Queue {
         self.guards_name_keys.store(names_keys, Relaxed);
     }
 
-    /// Adds encoded steps to the entry being gathered, whose time will be at least `not_before`. The caller must wake
-    /// the proposer.
+    /// Adds steps to the entry being gathered, whose time will be at least `not_before`. The caller wakes the proposer.
     pub(in crate::shard) fn submit_lock_steps(
         &self,
         steps: &[u8],

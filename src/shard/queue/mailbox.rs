@@ -28,7 +28,6 @@ pub struct Mailbox {
     replies_max_bytes: AtomicUsize,
     /// The execution time of the last batch.
     worked_ns: AtomicU64,
-    /// The client's [`TrackerId`].
     tracker: AtomicU64,
     /// Set if the last batch was not executed, possibly because of a lock.
     met_lock: AtomicBool,
@@ -51,7 +50,6 @@ pub(crate) struct Turn(u64);
 #[derive(Default)]
 struct MailboxState {
     waker: Option<Waker>,
-    /// The replies of the finished batch.
     replies: ReplyBuffer,
     /// The end offset of each reply, if requested.
     ends: Vec<usize>,
@@ -169,12 +167,10 @@ impl Mailbox {
         TrackerId(self.tracker.load(Ordering::Relaxed))
     }
 
-    /// Sets the client's identity, for the slow log.
     pub fn set_origin(&self, origin: Origin) {
         *self.origin.lock() = origin;
     }
 
-    /// Returns the identity of the client that owns this mailbox.
     pub fn origin(&self) -> Origin {
         let relay = self.relay.as_ref().map(|relay| Arc::clone(relay.get_or_init(Relay::default)));
         Origin { relay, ..self.origin.lock().clone() }
@@ -233,7 +229,6 @@ impl Mailbox {
         self.met_lock.store(true, Ordering::Relaxed);
     }
 
-    /// Returns whether a lock was [recorded](Self::note_lock) since the last call.
     #[inline]
     pub(in crate::shard) fn take_met_lock(&self) -> bool {
         self.met_lock.load(Ordering::Relaxed) && self.met_lock.swap(false, Ordering::Relaxed)

@@ -126,7 +126,6 @@ pub(crate) struct Queue {
     /// Whether guards list lock names instead of slots, because single keys are or were recently locked. This costs a
     /// hash and six more bytes for each key.
     guards_name_keys: AtomicBool,
-    /// `Forget` steps to append to the next entry.
     forgets: Mutex<Forgets>,
     /// The settings written into new entries. Lock order: `waiting` first, then this.
     settings: Mutex<Settings>,
@@ -208,8 +207,7 @@ impl Queue {
         self.sweep_max_keys.load(Ordering::Relaxed) as usize
     }
 
-    /// Adapts the sweep size to the duration of the last sweep. Keys whose rows must be read from disk take far longer
-    /// to remove than others.
+    /// Adapts the sweep size to the last sweep's duration: keys whose rows are on disk take far longer to remove.
     pub(crate) fn note_sweep(&self, removed: usize, took: Duration) {
         let before = self.sweep_max_keys.load(Ordering::Relaxed);
         let after = if took > EXPIRE_SWEEP_MAX {
@@ -290,7 +288,6 @@ impl Queue {
         needs
     }
 
-    /// Adds a batch to the entry being gathered.
     pub(crate) fn submit<'b>(
         &self,
         batch: impl Into<Submission<'b>>,
@@ -370,7 +367,6 @@ impl Queue {
         self.submit_own(done, |waiting| self.tail(waiting).sweeps = true);
     }
 
-    /// Returns whether nothing is waiting to be proposed.
     pub(crate) fn is_empty(&self) -> bool {
         self.waiting.lock().is_empty() && !self.has_deciding()
     }
@@ -409,8 +405,7 @@ impl Queue {
         applied.await
     }
 
-    /// Logs an empty sweep as a barrier, and waits up to five seconds. Returns true if it was applied, and with it all
-    /// earlier entries.
+    /// Logs an empty sweep, and waits up to five seconds. Returns true if it and all earlier entries were applied.
     pub(crate) async fn await_log_barrier(&self) -> bool {
         let last = self.submit_and_wait(|encoder| encoder.expire(UnixMs(i64::MIN), 0));
         tokio::time::timeout(Duration::from_secs(5), last).await.unwrap_or(false)

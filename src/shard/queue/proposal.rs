@@ -50,12 +50,10 @@ pub(crate) struct Offer {
 }
 
 impl Proposal {
-    /// Returns whether any client or driver waits for the entry.
     pub(crate) fn has_clients(&self) -> bool {
         !(self.batches.is_empty() && self.answers.is_empty() && self.offers.is_empty() && self.calls.is_empty())
     }
 
-    /// Removes and returns all clients that wait for a reply.
     pub(crate) fn clients(&mut self) -> impl Iterator<Item = Submitted> {
         let answers = std::mem::take(&mut self.answers).into_iter().map(|(submitted, _)| submitted);
         let offers = std::mem::take(&mut self.offers).into_iter().map(|offer| offer.submitted);

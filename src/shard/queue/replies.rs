@@ -5,7 +5,6 @@ use crate::resp::{Protocol, ReplyBuffer, ReplyReader};
 
 #[derive(Debug, Default)]
 pub struct Replies {
-    /// The replies, encoded as they are sent to the client.
     pub bytes: ReplyBuffer,
     /// The end offset of each reply. Requests beyond the last reply were handed back without taking effect.
     pub ends: Vec<usize>,
@@ -14,12 +13,10 @@ pub struct Replies {
 }
 
 impl Replies {
-    /// Wraps the reply to a single command.
     pub(crate) fn single(bytes: ReplyBuffer, outcome: CommandOutcome) -> Self {
         Self { ends: vec![bytes.len()], bytes, outcome }
     }
 
-    /// Derives a command's outcome from its encoded reply.
     pub fn outcome_of(reply: &[u8]) -> CommandOutcome {
         let reader = ReplyReader::new(reply);
         match reader.error() {
@@ -29,7 +26,6 @@ impl Replies {
         }
     }
 
-    /// Builds the same error reply for each of `commands` commands.
     pub fn error(text: &str, commands: usize, protocol: Protocol) -> Self {
         let mut replies = Self { outcome: failed(text), ..Self::default() };
         for _ in 0..commands {

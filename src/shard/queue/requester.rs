@@ -32,7 +32,6 @@ tokio::task_local! {
     static CURRENT: Option<Arc<Requester>>;
 }
 
-/// Tracks whether one connection's client is still waiting for its requests.
 pub(crate) struct Requester {
     socket: Mutex<Option<RawFd>>,
     state: AtomicU8,
@@ -52,7 +51,6 @@ impl Requester {
         *self.socket.lock() = None;
     }
 
-    /// Resets the state for the connection's next requests.
     #[inline]
     pub(crate) fn begin(&self, now_us: i64) {
         self.began_us.store(now_us, Relaxed);
@@ -119,8 +117,7 @@ impl Requester {
         may_begin
     }
 
-    /// Returns whether the client has closed its sending side. Unlike a read, `POLLRDHUP` detects this even if unread
-    /// requests remain.
+    /// Returns whether the client has closed its sending side. Unlike a read, `POLLRDHUP` sees past unread requests.
     #[cold]
     pub(crate) fn has_hung_up(&self) -> bool {
         let socket = self.socket.lock();

@@ -22,7 +22,6 @@ pub(crate) struct Settings {
     pub(crate) encoding: EncodingSettings,
     /// The node whose state the entry declares authoritative. See `recovery/history.rs`.
     pub(crate) rows_of: Option<NodeId>,
-    /// The script sources included in the entry.
     pub(crate) sources: Vec<Arc<Source>>,
     /// The keyspaces that are at their limit on the leader. Only entries with scripts carry them.
     pub(crate) full_keyspaces: FullKeyspaces,
@@ -32,7 +31,6 @@ pub(crate) struct Settings {
     pub(crate) markers: Vec<u8>,
     /// The labels of the entry's requests, encoded.
     pub(crate) labels: Vec<u8>,
-    /// A panic injected by a test.
     pub(crate) planted: Option<PlantedPanic>,
 }
 

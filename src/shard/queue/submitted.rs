@@ -27,7 +27,6 @@ pub(crate) struct Submitted {
     pub(crate) wants_ends: bool,
     /// The number of the batch's operations in `Proposal::ops`.
     pub(crate) ops: usize,
-    /// The sources of the batch's scripts.
     pub(crate) sources: Vec<Arc<Source>>,
     /// Whether a guard precedes the batch's commands in the entry.
     pub(crate) is_guarded: bool,
@@ -35,7 +34,6 @@ pub(crate) struct Submitted {
     pub(crate) is_part: bool,
     /// The undoable requests, each with its index in the batch.
     pub(crate) markers: Vec<(usize, Marker)>,
-    /// The number of replies.
     pub(crate) replies: usize,
     /// The size of the batch's reads in `Proposal::local`.
     pub(super) read_bytes: usize,

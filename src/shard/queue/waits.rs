@@ -13,7 +13,6 @@ use std::time::{Duration, Instant};
 
 use crate::stats::waits::{Wait, Waited};
 
-/// The timestamps of an entry's stages.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Moments {
     pub(in crate::shard) opened: Option<Instant>,
@@ -23,8 +22,7 @@ pub(crate) struct Moments {
 }
 
 impl Moments {
-    /// Returns the waits of an entry that reaches the state machine at `now`. `busy` is the execution interval of the
-    /// previous entry.
+    /// Returns the waits of an entry that reaches the state machine at `now`. `busy` is when the previous entry ran.
     pub(in crate::shard) fn waited(&self, busy: Option<Range<Instant>>, now: Instant) -> Waited {
         let closed = self.closed.unwrap_or(now);
         let logged = self.logged.unwrap_or(now).max(closed).min(now);

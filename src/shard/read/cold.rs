@@ -54,7 +54,6 @@ impl ColdCommands {
     }
 }
 
-/// How a read is executed next.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Attempt {
     /// Under the lock, but interrupted if it needs the disk.
@@ -64,7 +63,6 @@ pub(super) enum Attempt {
     Last,
 }
 
-/// The store that a turn's reads use.
 pub(super) enum Source<'s> {
     Locked(RwLockReadGuard<'s, Store>),
     View(Box<Store>),

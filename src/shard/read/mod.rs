@@ -20,7 +20,6 @@ use crate::command::CommandOutcome;
 use crate::resp::ReplyBuffer;
 use crate::types::Db;
 
-/// State shared by a shard's readers.
 #[derive(Default)]
 pub struct Reads {
     /// Set when reads have found the store locked for a long time. See `store_lock.rs`.
@@ -46,8 +45,7 @@ impl Reads {
         }
     }
 
-    /// Releases waiting requests because this replica is *stuck*: its disk is stalled, and another replica leads and
-    /// can serve them.
+    /// Releases waiting requests because this replica is *stuck*: its disk is stalled, and another replica leads.
     pub(super) fn note_stuck(&self) {
         self.stuck.notify_waiters();
     }

@@ -92,7 +92,6 @@ impl Credit {
     }
 }
 
-/// Increments a counter until dropped.
 struct Counted<'a>(&'a AtomicU64);
 
 impl<'a> Counted<'a> {
@@ -184,8 +183,7 @@ impl Shard {
         }
     }
 
-    /// Like `prefetch_rows`, for an entry that another process proposed. Blocks the thread, before the state machine
-    /// locks the store.
+    /// Like `prefetch_rows`, for another process's entry. Blocks the thread, before the state machine locks the store.
     pub(in crate::shard) fn prefetch_entry(&self, payload: &[u8]) {
         let mut look_ups = LookUps::default();
         match Header::read(payload) {

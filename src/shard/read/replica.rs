@@ -40,7 +40,6 @@ use crate::types::{Db, LogIndex, NodeId, ReadPolicy, SlotSet, UnixMs};
 /// How long a batch of reads holds the store's lock at a time.
 const READ_TURN_MAX: Duration = Duration::from_nanos(TURN_MAX_NS);
 
-/// Reply buffer capacity reserved per read.
 const TYPICAL_REPLY_BYTES: usize = 128;
 
 #[derive(Clone, Copy, Debug)]
@@ -54,7 +53,6 @@ pub struct ExecuteOptions {
     pub count: bool,
 }
 
-/// The result of executing a batch.
 #[derive(Debug)]
 pub enum Executed {
     Done(Replies),
@@ -69,7 +67,6 @@ pub enum Executed {
     Lost(LogIndex),
 }
 
-/// Statistics of one engine of a replica.
 #[derive(Clone, Copy, Debug)]
 pub struct EngineReport {
     pub kind: EngineKind,
@@ -91,7 +88,6 @@ impl Shard {
         self.group().leadership().borrow().leader
     }
 
-    /// Returns a receiver that tracks leadership changes.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.group().leadership()
     }
@@ -112,8 +108,7 @@ impl Shard {
         self.store.try_read_for(READ_TIMEOUT).unwrap_or_else(|| block_in_place(|| self.store.read()))
     }
 
-    /// Like `replica`, but returns `None` if the store stays locked unusually long. After one caller times out, later
-    /// ones do not wait.
+    /// Like `replica`, but `None` if the store stays locked unusually long. After a timeout, later callers do not wait.
     pub fn replica_unless_busy(&self) -> Option<RwLockReadGuard<'_, Store>> {
         if !self.reads.busy.load(Ordering::Relaxed) {
             return self.try_lock_for_read();
@@ -128,8 +123,7 @@ impl Shard {
         self.read().map(|store| store.key_counts(db))
     }
 
-    /// Estimates a key's size in bytes from `samples` elements of a collection. Returns `None` if the shard does not
-    /// own its slot.
+    /// Estimates a key's bytes from `samples` elements of a collection. `None` if the shard does not own its slot.
     pub fn memory_usage(&self, at: Address<'_>, samples: usize) -> Option<StorageResult<Option<u64>>> {
         let store = Some(self.replica()).filter(|store| store.owns(at.slot))?;
         let bytes = store.engine(at.db, at.key).memory_usage(at, samples, self.time.of_read(clock::now()));
@@ -233,8 +227,7 @@ impl Shard {
         }
     }
 
-    /// Returns whether a batch is a single write or transaction that reads one engine and changes another, and so
-    /// cannot be logged as is.
+    /// Returns whether a batch is one write or transaction that spans engines, and so cannot be logged as is.
     pub fn executes_alone(&self, batch: &CommandBatch) -> bool {
         self.keyspaces.are_several_engines() && batch.alone().is_some_and(|steps| self.spans(&steps))
     }
@@ -361,8 +354,7 @@ impl Shard {
             return Executed::Refused(OUT_OF_MEMORY);
         }
         if self.keyspaces.are_several_engines() && batch.alone().is_none() && self.spans(&batch.in_transactions()) {
-            // If logged, the batch would be executed only in part. Its sender has an outdated view of which engines
-            // hold the keys.
+            // The sender's view of the keys' engines is outdated. If logged, the batch would run only in part.
             return Executed::Refused(KEYS_ARE_MOVING);
         }
         let mut steps =
@@ -494,8 +486,7 @@ impl Shard {
                     return Executed::Refused("ERR a forwarded command was damaged");
                 }
                 let scope = batch.scope.as_ref();
-                // A view does not hold the store's lock, so a commit may have unlocked the key since the view was
-                // taken.
+                // A view holds no lock on the store, so a commit may have unlocked the key since it was taken.
                 let is_free = || self.locks.serves(&store, spec, &args, true) && commits == Some(self.locks.commits());
                 let is_served = || serves_keys(&store, spec, &args, inner > 0) || is_free();
                 if !scope.map_or_else(is_served, |it| it.is_subset(store.owned())) {
@@ -558,12 +549,10 @@ impl Shard {
         Executed::Done(Replies { bytes: replies, ends, outcome })
     }
 
-    /// Returns whether a command reads one engine and changes another.
     pub fn spans_engines(&self, spec: &CommandSpec, db: Db, args: &[&[u8]]) -> bool {
         cross_engine::spans_engines(&self.keyspaces.lists(), self.shared().databases, spec, db, args)
     }
 
-    /// Returns the digest of all data (`DEBUG DIGEST`).
     pub fn digest(&self, now: UnixMs) -> Result<[u8; 20], StorageError> {
         let store = self.store.read();
         digest::digest_store(&store, self.time.of_read(now))

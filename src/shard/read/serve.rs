@@ -27,7 +27,6 @@ use crate::types::{Db, UnixMs};
 
 pub struct Read<'a> {
     pub spec: &'static CommandSpec,
-    /// The command's name, followed by its arguments.
     pub args: &'a [&'a [u8]],
     pub begun: Tick,
     /// Whether the read is counted in command statistics. False for a part of a split command.

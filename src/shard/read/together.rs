@@ -18,7 +18,6 @@ use crate::stats::counters::Tally;
 use crate::storage::store::Store;
 use crate::types::{Db, UnixMs};
 
-/// One shard's part of a read that is split by key.
 struct LockedPart<'a> {
     shard: &'a Shard,
     store: RwLockReadGuard<'a, Store>,
@@ -71,8 +70,7 @@ impl<'a> Together<'a> {
         parts.iter().all(is_current).then_some(Self { spec, db, parts })
     }
 
-    /// Appends the parts' replies, and returns the end offset of each. Returns `None` if a part fails or the replies
-    /// exceed the buffer's limit.
+    /// Appends the parts' replies, and returns their end offsets. `None` if a part fails or the buffer's limit is hit.
     pub fn read(
         &self,
         options: ExecuteOptions,

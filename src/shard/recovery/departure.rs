@@ -23,7 +23,6 @@ const FILE_NAME: &str = "last-departure";
 pub struct Departure {
     /// An image taken at or after this entry includes the whole difference.
     pub index: LogIndex,
-    /// A description for operators.
     pub reason: String,
 }
 
@@ -59,7 +58,6 @@ impl LastDeparture {
 }
 
 impl Recovery {
-    /// Returns the last departure recorded on this replica.
     pub fn last_departure(&self) -> Option<Departure> {
         self.history.departure.last.lock().clone()
     }

@@ -50,18 +50,14 @@ const RETRY: Duration = Duration::from_millis(500);
 const LOSS_ACCEPTED_FOR: Duration = Duration::from_secs(60);
 /// Maximum number of empty entries in flight.
 const EMPTY_ENTRIES_IN_FLIGHT: usize = 4096;
-/// Name of the marker file in a diverged replica's directory.
 const MARKER: &str = "OTHER-HISTORY";
 
-/// A replica's divergence and reconciliation state.
 pub(in crate::shard) struct History {
     marker: PathBuf,
-    /// Whether this replica's state has diverged from the log.
     pub(super) is_foreign: AtomicBool,
     /// The node whose state the log names as authoritative, or 0.
     owner: AtomicU64,
-    /// The log up to this index does not reproduce the local state, so it must not be sent to other replicas; 0 if
-    /// there is no such index.
+    /// The log up to this index does not reproduce the local state, and must not be sent to other replicas; 0 for none.
     withheld: AtomicU64,
     /// When the operator's acceptance of data loss expires.
     loss_accepted_until: Mutex<Option<Instant>>,
@@ -86,7 +82,6 @@ impl History {
         })
     }
 
-    /// Returns whether the replica's state has diverged from the log.
     pub(in crate::shard) fn is_foreign(&self) -> bool {
         self.is_foreign.load(Ordering::Relaxed)
     }
@@ -238,8 +233,7 @@ impl Shard {
 }
 
 impl Recovery {
-    /// Returns whether this replica must not send its state to others: it has diverged, and is either corrupt or not
-    /// accepted by an operator.
+    /// Returns whether this replica must not send its state: it has diverged, and is corrupt or not operator-accepted.
     pub(in crate::shard) fn withholds_state(&self) -> bool {
         self.history.is_foreign.load(Ordering::Acquire) && (!self.history.accepts_loss() || self.damage().is_some())
     }
@@ -249,8 +243,7 @@ impl Recovery {
         self.history.withheld.fetch_max(index.0, Ordering::Relaxed);
     }
 
-    /// Records that an operator temporarily accepts this replica's state as authoritative, unless a reachable replica
-    /// has a better one.
+    /// Records that an operator accepts this replica's state for a while, unless a reachable replica has a better one.
     pub(in crate::shard) fn accept_loss(&self) {
         *self.history.loss_accepted_until.lock() = Some(clock::instant() + LOSS_ACCEPTED_FOR);
     }
@@ -323,8 +316,7 @@ impl Reconciliation<'_> {
     async fn withhold_log(&self) -> Result<(), String> {
         let Self { shard, history } = *self;
         let upto = LogIndex(history.withheld.load(Ordering::Relaxed));
-        // Keep the log until it is archived. A standalone server has no other replica that could receive it meanwhile,
-        // or archive it later.
+        // Keep the log until it is archived. A standalone server has no replica to receive it, or to archive it later.
         if !shard.is_replicated() && shard.group().archive_lacks(upto) {
             return Ok(());
         }

@@ -139,12 +139,10 @@ impl Shard {
 }
 
 impl Recovery {
-    /// Returns the reason why this replica is damaged, if it is.
     pub fn damage(&self) -> Option<&str> {
         self.integrity.damage.get().map(String::as_str)
     }
 
-    /// Returns whether some rows of the B+ tree have no checksum yet.
     pub fn lacks_checksums(&self) -> bool {
         self.integrity.lacks_checksums.load(Relaxed)
     }

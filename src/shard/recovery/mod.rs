@@ -12,7 +12,6 @@ use history::History;
 use integrity::Integrity;
 use panics::Panics;
 
-/// Tracks a replica's divergence from the log, its corrupt files and the commands that panicked.
 pub struct Recovery {
     shard: ShardId,
     history: History,
@@ -25,7 +24,6 @@ impl Recovery {
         Self { shard, history, integrity, panics }
     }
 
-    /// Returns whether the replica's state has diverged from the log.
     pub(super) fn is_foreign(&self) -> bool {
         self.history.is_foreign()
     }

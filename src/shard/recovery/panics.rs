@@ -55,14 +55,12 @@ use crate::storage::StorageError;
 use crate::types::LogIndex;
 
 const FILE_NAME: &str = "panics";
-/// Name of the marker file that disables sweeps after one has panicked.
 const NO_SWEEPS: &str = "lasting-no-sweeps";
 /// Maximum number of bytes of a command's key that are logged.
 const SHOWN_BYTES: usize = 80;
 /// When the recorded count reaches this, a replica in a cluster skips the part if that is allowed.
 const TIMES_MAX: u32 = 3;
 
-/// A part of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::shard) enum Part {
     /// A client's command, counted from 1.
@@ -76,10 +74,8 @@ pub(in crate::shard) enum Part {
     Other,
 }
 
-/// The record of a part that has panicked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct PanicRecord {
-    /// The index of the entry.
     index: u64,
     part: Part,
     /// Whether the entry was in the log when the replica was opened, so the previous process may have executed it.
@@ -88,7 +84,6 @@ struct PanicRecord {
     name: String,
 }
 
-/// The panics recorded for one replica.
 pub(in crate::shard) struct Panics {
     path: PathBuf,
     replicated: bool,
@@ -102,11 +97,8 @@ pub(in crate::shard) struct Panics {
 }
 
 impl Panics {
-    /// Reads the `panics` file in a replica's directory. `log_end` is the last index of its log.
-    ///
-    /// # Errors
-    /// If the file cannot be read or written. Returns [`StorageError::Corrupt`] if a rebuild from another replica may
-    /// help.
+    /// Reads the `panics` file in a replica's directory. `log_end` is the last index of its log. The error is
+    /// [`StorageError::Corrupt`] if a rebuild from another replica may help.
     pub(in crate::shard) fn open(dir: &Path, replicated: bool, log_end: LogIndex) -> Result<Self, StorageError> {
         let path = dir.join(FILE_NAME);
         let text = match std::fs::read_to_string(&path) {
@@ -152,14 +144,12 @@ impl Panics {
         self.known.iter().any(|known| is_it(known) && known.may_be_skipped())
     }
 
-    /// Returns whether sweeps are disabled because one has panicked.
     #[inline]
     pub(in crate::shard) fn sweeps_are_disabled(&self) -> bool {
         self.sweeps_disabled
     }
 
-    /// Records a panic that may have left the store partly modified. Returns the end of the error message, which
-    /// explains what happens next.
+    /// Records a panic that may have left the store partly modified. Returns the error text on what happens next.
     fn note(&self, index: LogIndex, part: Part, spec: Option<&CommandSpec>) -> String {
         let mut noted = self.noted.lock();
         let position = noted.iter().position(|known| (known.index, known.part) == (index.0, part));
@@ -273,7 +263,6 @@ fn write(path: &Path, known: &[PanicRecord]) -> io::Result<()> {
     replace_file(path, &text)
 }
 
-/// Replaces a small file, atomically and durably.
 pub(in crate::shard) fn replace_file(path: &Path, text: &str) -> io::Result<()> {
     let temporary = path.with_extension("tmp");
     let mut file = File::create(&temporary)?;

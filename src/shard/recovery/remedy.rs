@@ -16,7 +16,6 @@ pub enum ShardError {
     Group(#[from] GroupError),
 }
 
-/// How to recover from an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Remedy {
     /// The replica's files are corrupt, missing or inconsistent, so it must be rebuilt from another replica.
@@ -37,8 +36,7 @@ impl ShardError {
 }
 
 impl Remedy {
-    /// Returns the remedy for a shard that has stopped on its own. Call this only after it is closed, because the cause
-    /// is recorded after the stop.
+    /// For a shard that has stopped on its own. Call only after it is closed: the cause is recorded after the stop.
     pub fn of(shard: &Shard) -> Self {
         let is_damage = shard.group().machine_failure(is_damage_of_machine);
         // A panic inside raft leaves no error, and a rebuild may remove its cause.

@@ -32,7 +32,6 @@ const SETTING: &[u8] = b"scrub";
 /// The number of bytes read between two checks of the rate limit.
 const STEP_BYTES: usize = 256 << 10;
 
-/// A replica's progress on a digest.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub enum DigestState {
     /// The replica has not applied the entry yet.
@@ -165,7 +164,6 @@ impl Shard {
 }
 
 impl Recovery {
-    /// Returns this replica's progress on digest `id`.
     pub fn digest_state(&self, id: u64) -> DigestState {
         let (latest, state) = *self.integrity.digests.0.lock();
         if latest == id { state } else { DigestState::Unknown }
@@ -183,7 +181,6 @@ impl Recovery {
         self.integrity.is_unverified.swap(false, Relaxed)
     }
 
-    /// Returns the directory of this replica's files.
     pub fn dir(&self) -> &std::path::Path {
         &self.integrity.dir
     }

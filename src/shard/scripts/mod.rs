@@ -12,7 +12,6 @@ use crate::level::Level;
 use script_texts::ScriptTexts;
 use slow_scripts::SlowScripts;
 
-/// A replica's script state that is not replicated.
 pub struct Scripts {
     /// Script sources received from other nodes.
     received_texts: Mutex<ScriptTexts>,

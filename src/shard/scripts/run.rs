@@ -37,8 +37,7 @@ const FOLLOWER_CPU_FACTOR: u32 = 2;
 /// Maximum number of arguments, and bytes of each, that FUNCTION STATS shows.
 const SHOWN_MAX: usize = 128;
 
-/// Once this many of a script's commands are pending, they are added to the statistics, even if the script is handed
-/// back later.
+/// This many pending commands are added to the statistics at once, even if the script is handed back later.
 const UNCOUNTED_MAX: usize = 1024;
 
 const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
@@ -46,15 +45,13 @@ const TOO_SLOW: &str = "ERR the script was stopped: it took far more time than s
 const OTHER_ENGINE: &str =
     "ERR Script attempted to access keys of several storage engines: pass a key of each engine in KEYS";
 
-/// Limits the number of interpreters that read batches use. A leader's local clients are instead delayed while a script
-/// runs long.
+/// Limits the interpreters of read batches. A leader's local clients are instead delayed while a script runs long.
 pub(in crate::shard) static READING_SCRIPTS: Semaphore = Semaphore::const_new(READING_SCRIPTS_MAX);
 
 /// A callback that executes a script's read, write, PUBLISH or SPUBLISH.
 pub(in crate::shard) type Execute<'e> =
     dyn FnMut(&'static CommandSpec, Db, &[&[u8]], &mut Reply<'_>) -> Result<CommandOutcome, Abort> + 'e;
 
-/// The reason why a script is run.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::shard) enum Occasion {
     Read,
@@ -74,7 +71,6 @@ impl Occasion {
     }
 }
 
-/// The result of a run.
 pub(in crate::shard) struct Ran {
     pub(in crate::shard) result: CommandResult,
     /// The error if a time limit or SCRIPT KILL stopped the script. Another run would stop at a different point.
@@ -88,13 +84,11 @@ struct Run<'r> {
     args: &'r [&'r [u8]],
     occasion: Occasion,
     execute: &'r mut Execute<'r>,
-    /// The duration of the script's last command.
     command_ns: u64,
     /// The start times of the first turn and of the current one.
     began: Option<(Instant, Instant)>,
     interruption: Option<&'static str>,
-    /// Set once the script is long: its entry in the list of long scripts, and the thread CPU time at which it counts
-    /// as escaped.
+    /// Set once the script is long: its entry among the long scripts, and the thread CPU time at which it has escaped.
     long: Option<(Arc<LongScript>, Duration)>,
     /// The executed commands, with their durations and whether they failed. Not counted if the script is handed back.
     executed: SmallVec<[(&'r CommandStats, u64, bool); 8]>,
@@ -215,7 +209,6 @@ impl OneEngine {
 }
 
 impl Run<'_> {
-    /// Adds the script's pending commands to the statistics.
     fn count(&mut self) {
         let counters = &self.shard.counters;
         for (stats, nanos, has_failed) in self.executed.drain(..) {

@@ -45,7 +45,6 @@ impl Size {
     }
 }
 
-/// The growth and work of one script run.
 pub(in crate::shard) struct ScriptGrowth<'s> {
     request: &'s [&'s [u8]],
     environment: &'s Environment<'s>,
@@ -76,7 +75,6 @@ impl<'s> ScriptGrowth<'s> {
         self.environment.level >= Level::INTEGRITY
     }
 
-    /// Measures the store before a command.
     pub(in crate::shard) fn before(&mut self, store: &Store, command: Command<'_>) -> Result<(), Abort> {
         self.measure_before(store, command).map_err(Abort::Storage)
     }

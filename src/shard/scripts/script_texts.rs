@@ -29,7 +29,6 @@ const _: () = assert!(GENERATION_MIN_ENTRIES > PROPOSALS_IN_FLIGHT_MAX as u64);
 const GENERATION_LIBRARY_BYTES: usize = 16 << 20;
 const _: () = assert!(GENERATION_LIBRARY_BYTES >= LIBRARIES_MAX_BYTES);
 
-/// Script sources by digest.
 pub(crate) type Sources = BTreeMap<SourceId, Arc<Source>>;
 
 #[derive(Default)]
@@ -114,8 +113,7 @@ mod tests {
         assert!(Source::find(&id).is_none());
     }
 
-    /// Calls each of `count` 1 MB libraries in two rounds, with a snapshot after each. Returns how many calls logged
-    /// their library.
+    /// Calls `count` 1 MB libraries in two rounds, with a snapshot after each. Returns how many calls logged a library.
     fn logged_calls(count: usize, level: Level) -> usize {
         let text = |number: usize| format!("#!lua name=l{number}\n{}", " ".repeat(1_000_000));
         let libraries: Vec<_> = (0..count).map(|number| Source::of(text(number).as_bytes())).collect();

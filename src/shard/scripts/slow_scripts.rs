@@ -34,8 +34,7 @@ const FILE_NAME: &str = "slow-scripts";
 /// Faster scripts are not recorded. A replay would have to be a hundred times slower to cut them off.
 const SLOW: Duration = Duration::from_millis(100);
 const _: () = assert!(SLOW.as_millis() * 100 <= ESCAPE_MIN.as_millis());
-/// Converts a slow script's run time into the amount of log that takes as long to replay, which counts towards the next
-/// snapshot.
+/// Converts a slow script's run time into log bytes that take as long to replay, and count towards the next snapshot.
 const REPLAYED_BYTES_PER_MS: u64 = 32 * 1024;
 
 const CUT_OFF: &str =
@@ -113,7 +112,6 @@ impl SlowScripts {
     }
 }
 
-/// A script and its position in the log.
 pub(in crate::shard) struct LoggedScript<'a> {
     pub(in crate::shard) shard: &'a Shard,
     pub(in crate::shard) place: Place,

@@ -9,7 +9,6 @@ use crate::clock;
 use crate::search::{Definition, Index, Result, Source};
 use crate::types::{SlotSet, UnixMs};
 
-/// Maximum number of keys indexed in one step.
 pub(super) const STEP_KEYS: usize = 512;
 /// How long a writer waits for running queries. Slower queries keep their version, and changed pages are copied.
 const READERS_WAIT_MAX: Duration = Duration::from_millis(5);
@@ -17,7 +16,6 @@ const READERS_POLL: Duration = Duration::from_micros(50);
 /// The weight of earlier keys in the average time per key.
 const REMEMBERED_KEYS: u32 = 16;
 
-/// The changes taken from a backlog.
 pub(super) struct Changes {
     pub(super) definition: Arc<Definition>,
     pub(super) dirty: BTreeSet<Box<[u8]>>,
@@ -62,7 +60,6 @@ impl Contents {
         self.pending.append(&mut keys);
     }
 
-    /// Indexes up to `count` pending keys.
     pub(super) fn step(&mut self, source: &dyn Source, count: usize) -> Result<()> {
         let (definition, mut pending, mut done) =
             (Arc::clone(&self.index.definition), std::mem::take(&mut self.pending), 0);
@@ -80,7 +77,6 @@ impl Contents {
         read
     }
 
-    /// Returns the estimated number of keys that can be indexed in `time`.
     pub(super) fn keys_in(&self, time: Duration) -> usize {
         (time.as_nanos() / self.time_per_key.as_nanos().max(1)).max(1) as usize
     }

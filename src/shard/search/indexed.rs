@@ -47,7 +47,6 @@ pub(super) struct Backlog {
     pub(super) next_expiry: Option<UnixMs>,
     pub(super) has_graph_work: bool,
     pub(super) deferred: usize,
-    /// The backlog size above which writes are delayed.
     pub(super) keys_max: usize,
     /// Whether the index awaits a walk, or did until recently.
     pub(super) is_building: bool,
@@ -65,7 +64,6 @@ pub(super) struct Indexed {
     pub(super) backlog: Mutex<Backlog>,
     /// Held by the query that brings the index up to date. Queries that wait for it can share its snapshot.
     pub(super) entrance: Mutex<()>,
-    /// Limits the number of threads for this index's queries.
     pub(super) threads: Arc<Semaphore>,
     /// An extra thread for a short attempt while slow queries occupy all of `threads`.
     pub(super) spare_thread: Arc<Semaphore>,
@@ -160,8 +158,7 @@ impl Indexed {
         }
     }
 
-    /// Copies the index's statistics into the backlog, for readers that do not lock the index. Must be called before
-    /// its write lock is released.
+    /// Copies the statistics into the backlog, for readers that do not lock the index. Call under its write lock.
     pub(super) fn publish(&self, contents @ Contents { index, pending, .. }: &Contents, space: &Space) {
         let (summary, backlog) = (index.summary(), &mut *self.backlog.lock());
         backlog.summary = Summary { backlog: pending.len() as u64, ..summary };
@@ -178,7 +175,6 @@ impl Indexed {
         backlog.report(space, backlog.summary.documents.saturating_sub(backlog.evicted));
     }
 
-    /// Removes the index from the memory budget.
     pub(super) fn retire(&self, space: &Space) {
         let mut backlog = self.backlog.lock();
         backlog.report(space, 0);

@@ -37,7 +37,6 @@ pub(super) fn is_out_of_memory(shard: &Shard, indexed: &Indexed) -> bool {
     shard.counters.budget.is_full() && indexed.backlog.lock().is_new
 }
 
-/// Returns whether an index that is allowed to grow needs a walk.
 fn may_walk(shard: &Shard, all: &[Arc<Indexed>]) -> bool {
     let watcher = &shard.search.watcher;
     let are_done = watcher.walks.lock().are_done();

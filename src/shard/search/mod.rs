@@ -114,8 +114,7 @@ impl Indexes {
         summaries.filter(|it| it.unread == 0.0 && it.unlinked <= UNLINKED_MAX.max(it.documents / 10)).count()
     }
 
-    /// Returns the most urgent build in progress. If the replica has not received the definitions yet, all of `catalog`
-    /// counts as pending.
+    /// Returns the most urgent build in progress. Until the replica has the definitions, all of `catalog` is pending.
     pub(crate) fn build(&self, catalog: &Catalog) -> Option<Build> {
         if self.shard.get().is_none() {
             return catalog.indexes().map(|definition| Build::of(definition, self.opened)).max();
@@ -143,15 +142,13 @@ impl Indexes {
         if db == Db(0) { bytes } else { 0 }
     }
 
-    /// Counts an evicted key's share of the indexes as freed immediately. Otherwise eviction would continue until the
-    /// indexes catch up.
+    /// Counts an evicted key's share of the indexes as freed now, or eviction would continue until they catch up.
     pub(super) fn credit_eviction(&self, space: &Space, at: Address<'_>) {
         if at.db == Db(0) {
             self.watcher.table.read().for_each_of(at.key, |indexed| indexed.credit_eviction(space));
         }
     }
 
-    /// Returns whether an index may have fallen behind the writes.
     #[inline]
     pub(crate) fn is_behind(&self) -> bool {
         self.watcher.is_behind.load(Relaxed)

@@ -17,7 +17,6 @@ use crate::shard::locks::SLOTS_LOCKED;
 use crate::types::{NodeId, ReadPolicy, ShardId, Slot, SlotSet};
 use crate::{clock, runtime};
 
-/// Maximum number of keys that [`Task::Keys`] returns.
 pub(crate) const KEYS_PER_ANSWER: usize = 10_000;
 /// After this many outdated snapshots, a query keeps the store locked.
 const UNLOCKED_ATTEMPTS_MAX: u32 = 2;

@@ -14,7 +14,6 @@ use crate::types::{SlotSet, UnixMs};
 /// Memory limit for the before-images of one snapshot.
 const IMAGES_MAX_BYTES: usize = 64 << 20;
 
-/// The before-images of the documents that have changed since a snapshot.
 #[derive(Default)]
 struct Images {
     by_key: HashMap<Box<[u8]>, Image>,

@@ -38,7 +38,6 @@ impl Build {
 
 #[derive(Default)]
 pub(super) struct Table {
-    /// The epoch of the installed catalog.
     epoch: u64,
     by_id: BTreeMap<u64, Arc<Indexed>>,
     by_prefix: BTreeMap<Vec<u8>, Vec<Arc<Indexed>>>,
@@ -183,7 +182,6 @@ impl Watcher {
         std::iter::from_fn(|| table.by_id.keys().next().copied().and_then(|id| table.remove(id))).collect()
     }
 
-    /// Runs one step of the current walk.
     pub(super) fn walk(&self, store: &Store) -> StorageResult<()> {
         let table = self.table.read();
         self.walks.lock().step(store, &mut |number, key| {

@@ -23,7 +23,6 @@ impl Uncommitted {
         Self { index: Index::new(Arc::clone(definition)), records: BTreeMap::new() }
     }
 
-    /// Returns the type of the index's documents.
     pub(crate) fn kind(&self) -> Kind {
         if self.index.definition.is_json { Kind::Extension(Document::IDENTITY.id) } else { Kind::Hash }
     }

@@ -85,7 +85,6 @@ pub(super) struct Exact<'e> {
     pub(super) snapshot: Arc<Snapshot>,
 }
 
-/// A query's requirements for its snapshot.
 #[derive(Clone, Copy)]
 pub(super) struct Demand<'d> {
     pub(super) shard: &'d Arc<Shard>,

@@ -47,7 +47,6 @@ const ITEM_ARGS: usize = 3;
 /// The number of elements from which the size of a collection is estimated.
 const SIZE_SAMPLES: usize = 16;
 
-/// The reason why a copy cannot be completed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CopyEnded {
     /// The captured writes have exceeded their size limit.
@@ -58,13 +57,11 @@ pub enum CopyEnded {
     Overtaken(&'static str),
 }
 
-/// A command that the state machine has executed.
 pub(in crate::shard) struct Write<'a> {
     pub(in crate::shard) spec: &'a CommandSpec,
     pub(in crate::shard) db: Db,
     pub(in crate::shard) args: &'a [&'a [u8]],
     pub(in crate::shard) seed: u64,
-    /// Whether the command returned an error.
     pub(in crate::shard) has_failed: bool,
     /// Whether the handler counted a change.
     pub(in crate::shard) is_dirty: bool,
@@ -74,15 +71,13 @@ pub(in crate::shard) struct Write<'a> {
     pub(in crate::shard) scope: Option<&'a SlotSet>,
 }
 
-/// A sequence of items that starts with a context. Fragments are joined only when a part is sent, because only then is
-/// its best size known.
+/// Items that start with a context. Fragments are joined only when a part is sent and its best size is known.
 #[derive(Default)]
 struct Fragment {
     data: Vec<u8>,
     args: usize,
 }
 
-/// The captured writes of one migration.
 pub(in crate::shard) struct Capture {
     slots: SlotSet,
     fragments: VecDeque<Fragment>,
@@ -163,8 +158,7 @@ impl Capture {
         }
     }
 
-    /// Returns whether a command changes a key inside the slots and depends on one outside, so that it cannot be
-    /// captured as a command.
+    /// Returns whether a command changes a key in the slots and depends on one outside, so the target cannot redo it.
     pub(super) fn is_straddled_by(&self, spec: &CommandSpec, args: &[&[u8]]) -> bool {
         let is_inside = |key: &[u8]| self.slots.contains(slot_of(key));
         let keys = keys_of(spec, args).unwrap_or_default();
@@ -310,7 +304,6 @@ impl Capture {
         Ok((fragments, self.bytes))
     }
 
-    /// Returns an error if the copy can no longer be completed.
     pub(super) fn check(&self) -> Result<(), CopyEnded> {
         self.end.map_or(Ok(()), Err)
     }

@@ -131,7 +131,6 @@ impl SlotCopy {
         Ok(chunk)
     }
 
-    /// Returns an error if the copy can no longer be completed.
     pub fn check(&self) -> Result<(), CopyEnded> {
         self.with_capture(|capture| capture.check())
     }

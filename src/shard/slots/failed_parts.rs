@@ -26,7 +26,6 @@ pub(in crate::shard) struct FailedParts {
 }
 
 impl FailedParts {
-    /// Reads a replica's file, if it exists.
     pub(in crate::shard) fn open(dir: &Path) -> StorageResult<Self> {
         let path = dir.join(FILE_NAME);
         let text = match std::fs::read_to_string(&path) {

@@ -42,7 +42,6 @@ pub struct Migration {
     pub generation: u64,
 }
 
-/// A migration step in a shard's log.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
 pub enum Step {
     /// The target starts an incoming migration, if the slots are free. This aborts any older one from the same source.
@@ -98,12 +97,9 @@ pub enum Step {
     },
 }
 
-/// The result of a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Encode, Decode)]
 pub enum Answer {
-    /// The step has taken effect.
     Done,
-    /// The step's precondition failed.
     Refused,
     /// The incoming migration has started, with this ID.
     Expected(MigrationId),
@@ -152,7 +148,6 @@ impl Holdings {
         self.arriving.iter().map(|(source, (migration, parts))| (*source, migration, *parts))
     }
 
-    /// Returns the slots whose keys await deletion.
     pub fn leftover(&self) -> &SlotSet {
         &self.leftover
     }
@@ -297,8 +292,7 @@ impl Holdings {
         let (gone, kept) = (slots.intersection(gone), slots.difference(gone));
         self.leftover.insert_all(&gone);
         self.note(&gone, Claim { generation, owner: target });
-        // Raise the generation, because a target that has lost its log may already have claimed these slots. Their keys
-        // are here.
+        // Raise the generation: the keys are here, but a target that lost its log may have claimed these slots.
         self.owned.insert_all(&kept);
         self.note(&kept, Claim { generation: generation + 1, owner: self.shard });
         true

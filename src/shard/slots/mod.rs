@@ -35,7 +35,6 @@ use crate::limits::TAKE_WAIT_MAX;
 use crate::storage::store::Store;
 use crate::types::{ShardId, Slot, SlotSet};
 
-/// A replica's slot ownership and migration state.
 pub struct Slots {
     /// Changed only under the store's write lock.
     holdings: RwLock<Holdings>,
@@ -78,7 +77,6 @@ impl Slots {
             && self.with_capture(|capture| capture.begin_entry(header, settings)) == Some(true)
     }
 
-    /// Runs `act` on the capture, if there is one.
     #[cold]
     pub(super) fn with_capture<T>(&self, act: impl FnOnce(&mut Capture) -> T) -> Option<T> {
         self.capture.lock().as_mut().map(act)
@@ -124,12 +122,10 @@ impl Slots {
         Answer::Done
     }
 
-    /// Returns whether the holdings are still the initial ones.
     pub fn has_first_holdings(&self) -> bool {
         *self.holdings.read() == *self.first.read()
     }
 
-    /// Returns the slots that the shard owned initially.
     pub(super) fn first_slots(&self) -> SlotSet {
         self.first.read().owned().clone()
     }
@@ -146,7 +142,6 @@ impl Slots {
         self.propagate_holdings(store);
     }
 
-    /// Returns a copy of the holdings in this replica's applied state.
     pub fn holdings(&self) -> Holdings {
         self.holdings.read().clone()
     }
@@ -156,7 +151,6 @@ impl Slots {
         self.holdings.read().owned().clone()
     }
 
-    /// Returns whether there are slots whose keys await deletion.
     pub fn has_leftover_slots(&self) -> bool {
         !self.holdings.read().leftover().is_empty()
     }
@@ -183,8 +177,7 @@ impl Slots {
         self.changed.subscribe()
     }
 
-    /// Waits, with a timeout, while any of `slots` is being handed over to this shard. Returns whether the shard then
-    /// owns all of them.
+    /// Waits, with a timeout, for any hand-over of `slots` to this shard. Returns whether it then owns them all.
     pub(super) async fn wait_for_take(&self, slots: &[Slot]) -> bool {
         let mut changed = self.holdings_changed();
         let taking =

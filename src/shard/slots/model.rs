@@ -20,7 +20,6 @@ use hashbrown::HashMap;
 use super::{Answer, Claim, Holdings, Migration, MigrationId, Step};
 use crate::types::{ShardId, Slot, SlotSet};
 
-/// The index of a shard.
 type Side = usize;
 const SIDES: [Side; 2] = [0, 1];
 
@@ -221,7 +220,6 @@ impl Event {
     }
 }
 
-/// Interns values: gives each distinct value a number.
 struct Numbered<T> {
     values: Vec<T>,
     numbers: HashMap<T, u32>,
@@ -336,7 +334,6 @@ impl Search {
         driver
     }
 
-    /// Executes and acknowledges a write.
     fn write(world: &mut World, side: Side, slot: u8) {
         // Choose an amount that no combination of earlier writes equals, even if they are duplicated.
         let amount = 2 * world.acknowledged[slot as usize] + 1;
@@ -543,7 +540,6 @@ impl Search {
     }
 }
 
-/// The summary of a search that found no violation.
 #[derive(Debug)]
 struct Explored {
     states: usize,

@@ -9,9 +9,7 @@ use crate::storage::store::Store;
 use crate::storage::{Address, ListEnd, StorageResult};
 use crate::types::UnixMs;
 
-/// The effect of a write on its keys inside the migrating slots.
 pub(super) enum Narrowed {
-    /// These keys have not changed.
     Nothing,
     Command(Vec<Vec<u8>>),
     /// No command describes the change, so the whole values must be captured.

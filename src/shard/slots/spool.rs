@@ -11,7 +11,6 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{FallocateFlags, fallocate};
 
-/// A queue of chunks.
 pub(super) struct Spool {
     file: File,
     dir: PathBuf,
@@ -40,13 +39,11 @@ impl Spool {
         }
     }
 
-    /// Returns whether a chunk may be pushed.
     pub(super) fn has_room(&self) -> bool {
         self.unwritten.is_none() && free_bytes(&self.dir) > self.reserved_bytes
     }
 
-    /// Appends a chunk, keeping it in memory if the write fails. A full disk must not abort a migration, which may be
-    /// what frees space on it.
+    /// Keeps the chunk in memory if the write fails: a full disk must not abort a migration that may free space.
     pub(super) fn push(&mut self, chunk: Vec<u8>) {
         debug_assert!(self.unwritten.is_none());
         if self.file.write_all_at(&chunk, self.end).is_ok() {
@@ -57,7 +54,6 @@ impl Spool {
         }
     }
 
-    /// Removes and returns the oldest chunk.
     pub(super) fn pop(&mut self) -> io::Result<Option<Vec<u8>>> {
         let Some((place, size)) = self.chunks.pop_front() else { return Ok(self.unwritten.take()) };
         let mut chunk = vec![0; size];

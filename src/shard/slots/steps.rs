@@ -35,7 +35,6 @@ pub(super) const CAPTURED: u8 = 1;
 /// Access clocks of the image's keys; since level 5.
 pub(super) const CLOCKS: u8 = 2;
 
-/// Returns whether a part's data is a chunk of the image.
 pub fn is_of_image(data: &[u8]) -> bool {
     data.first() == Some(&IMAGE)
 }

@@ -38,8 +38,7 @@ async fn step(shard: &Shard, step: Step, data: &[u8]) -> Option<Answer> {
     shard.take_step(shard.status().term, &step, data).await
 }
 
-/// Returns the parts of a copy, and the slot's digest. The image contains a list, and the captured write fails without
-/// that list.
+/// Returns the parts of a copy, and the slot's digest. The captured write fails without a list from the image.
 async fn copy(dir: &Path, engine: EngineKind) -> (Vec<Vec<u8>>, crate::storage::digest::Digest) {
     let source = open_with_slots(&dir.join("source"), engine, SlotSet::all()).await;
     assert_eq!(run(&source, &[b"RPUSH", b"{t}list", b"old"]).await, ":1\r\n");

@@ -70,14 +70,12 @@ const LONG_CHUNK: u32 = u32::MAX;
 /// Polling interval while a snapshot waits for the B+ tree's commit.
 const COMMIT_POLL: Duration = Duration::from_millis(2);
 
-/// A snapshot being written.
 pub(in crate::shard) struct Job {
     shard: Arc<Shard>,
     /// `None` with an in-memory log, where no keys are written.
     snapshot: Option<HashSnapshot>,
     now_ms: i64,
     engines: u8,
-    /// The encoded assignment of keys to engines.
     placement: Vec<u8>,
     texts: Option<Vec<u8>>,
     holdings: Option<Vec<u8>>,
@@ -276,8 +274,7 @@ pub(in crate::shard) fn depends_on_engine_files(body: &Path, body_offset: u64) -
     Ok(!header[0].is_multiple_of(2) && header[9] != 0)
 }
 
-/// Restores a snapshot. The row engines are replaced if the body includes their rows, and otherwise checked to have
-/// reached its index.
+/// Replaces the row engines if the body includes their rows, and otherwise checks that they have reached its index.
 pub(in crate::shard) fn restore(
     shard: &Shard,
     (index, term): (LogIndex, u64),

@@ -19,10 +19,7 @@ pub struct Frozen {
 }
 
 impl Frozen {
-    /// Freezes the state of this replica, which must be the leader.
-    ///
-    /// # Errors
-    /// If the replica is out of service, or an engine's files cannot be written or read.
+    /// Freezes the state of this replica, which must be the leader. Fails if it is out of service.
     pub async fn of(shard: &Arc<Shard>) -> io::Result<Self> {
         let departed = shard.recovery.last_departure().map_or(0, |departure| departure.index.0);
         let missing = departed.saturating_sub(shard.applied_index().0);

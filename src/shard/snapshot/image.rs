@@ -34,15 +34,11 @@ pub struct ShardImage {
     encoding: EncodingSettings,
     databases: u16,
     now: UnixMs,
-    /// The slots whose keys are included.
     slots: SlotSet,
 }
 
 impl ShardImage {
-    /// Takes an image of the current values. `feed` receives all later changes.
-    ///
-    /// # Errors
-    /// If an engine's files cannot be written or read, or the shard has stopped.
+    /// Takes an image of the current values. `feed` receives all later changes. Fails if the shard has stopped.
     pub fn of(shard: &Arc<Shard>, feed: Option<&Arc<Feed>>) -> StorageResult<Self> {
         let databases = shard.shared().databases;
         let mut store = shard.store.write();

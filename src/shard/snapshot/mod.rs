@@ -19,7 +19,6 @@ pub(super) use body::{begin, begin_whole, depends_on_engine_files, restore};
 /// The voters' snapshot thresholds are spread over this last fraction of the limits.
 const STAGGER: f64 = 1.0 / 3.0;
 
-/// Tracks log growth since the last snapshot, and the limits that trigger the next one.
 pub struct SnapshotSchedule {
     /// Bytes of payload applied since the last snapshot.
     applied_bytes: AtomicU64,
@@ -75,10 +74,7 @@ impl SnapshotSchedule {
 }
 
 impl Shard {
-    /// Takes a snapshot now and purges the log before it.
-    ///
-    /// # Errors
-    /// If a snapshot is already in progress, or its file cannot be written.
+    /// Takes a snapshot now and purges the log before it. Fails if a snapshot is already in progress.
     pub async fn snapshot(&self) -> Result<LogIndex, SnapshotError> {
         let guard = SingleFlightGuard::take(&self.snapshots.running).ok_or(SnapshotError::InProgress)?;
         self.stats.snapshot_begins(clock::now());

@@ -28,10 +28,8 @@ const STRING_COPIES: u64 = 2;
 /// Maximum wait for the store's lock to get a value's size.
 const STORE_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// A command with its database and its arguments.
 pub type Write<'w> = (&'w CommandSpec, Db, &'w [&'w [u8]]);
 
-/// The admission check of one node.
 #[derive(Clone, Copy)]
 pub struct Admission<'a> {
     /// The node's memory limits; `None` for writes that Redis exempts from `maxmemory`.

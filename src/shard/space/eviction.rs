@@ -30,7 +30,6 @@ use crate::types::eviction::{Amount, Order, Policy};
 use crate::types::rng::Rng;
 use crate::types::{Db, UnixMs};
 
-/// A request to a leader for eviction candidates.
 #[derive(Clone, Copy, Debug, crate::codec::Encode, crate::codec::Decode)]
 pub struct Inquiry {
     /// The scope that is full; see [`budget`](crate::stats::budget).
@@ -39,11 +38,9 @@ pub struct Inquiry {
     pub order: Order,
     /// One in `stride` keys is sampled.
     pub stride: u64,
-    /// Maximum number of candidates.
     pub keys_max: usize,
 }
 
-/// A key offered for eviction.
 #[derive(Debug, crate::codec::Encode, crate::codec::Decode)]
 pub struct Candidate {
     db: u16,
@@ -54,7 +51,6 @@ pub struct Candidate {
     pub rank: u64,
 }
 
-/// A leader's response to an [`Inquiry`].
 #[derive(Debug, crate::codec::Encode, crate::codec::Decode)]
 pub struct Offer {
     /// The shard's memory usage in the scope.
@@ -182,8 +178,7 @@ impl Shard {
 }
 
 impl Space {
-    /// Reports a search index's memory as data of the keyspace of `prefix`. Each pair holds the bytes for persistent
-    /// and for volatile keys.
+    /// Reports an index's memory as data of the keyspace of `prefix`. Each pair is persistent and volatile keys' bytes.
     pub(in crate::shard) fn report_index(&self, prefix: &[u8], before: [u64; 2], after: [u64; 2]) {
         let (budget, (usage, _)) = (&self.reported.counters.budget, &mut *self.reported.usage.lock());
         let keyspace = budget.keyspace_of(Db(0), prefix);

@@ -161,8 +161,7 @@ impl Space {
         self.admit_bytes(batch.log.len(), || self.takes_batch_from_reserve(batch))
     }
 
-    /// Like `admit_to_disk`, for transaction steps or the effects of a dry run. Records that add no data may use the
-    /// reserve, as deletions do.
+    /// Like `admit_to_disk`, for transaction steps or a dry run's effects. Without `adds_data`, may use the reserve.
     pub(in crate::shard) fn admit_steps_to_disk(&self, bytes: usize, adds_data: bool) -> bool {
         self.admit_bytes(bytes, || !adds_data && self.takes_deletions())
     }

@@ -45,7 +45,6 @@ pub(super) static MEMORY_BYTES: LazyLock<u64> = LazyLock::new(machine::allowed_t
 /// Each trial assumes that all free memory is available to it, so only one runs at a time.
 static TRIALS: Semaphore = Semaphore::const_new(1);
 
-/// Returns whether a batch must be checked with `refusal`.
 #[inline]
 pub(crate) fn needs_trial(shard: &Shard, batch: &CommandBatch) -> bool {
     let is_candidate =
@@ -55,8 +54,7 @@ pub(crate) fn needs_trial(shard: &Shard, batch: &CommandBatch) -> bool {
 
 fn may_outgrow_memory(shard: &Shard, batch: &CommandBatch) -> bool {
     let holds = |test: &dyn Fn(&Store) -> bool| shard.replica_unless_busy().is_none_or(|store| test(&store));
-    // After a command renames a large value or changes its consumer group, the store no longer shows what later
-    // commands will find.
+    // After a rename of a large value or a change to its consumer group, the store does not predict later commands.
     let (mut records, mut args, mut is_unforeseen) = (Records::over(&batch.log), Vec::new(), false);
     while let Some((spec, db)) = next_write(&mut records, &mut args) {
         let write = (spec, db, &args[..]);
@@ -75,8 +73,7 @@ fn may_outgrow_memory(shard: &Shard, batch: &CommandBatch) -> bool {
     false
 }
 
-/// Returns whether the command is a consumer group read with few entries to deliver. Consumers poll constantly, often
-/// without COUNT.
+/// Returns whether this is a consumer group read with few entries to deliver. Consumers often poll without COUNT.
 fn is_caught_up(store: &Store, (spec, db, args): Write<'_>) -> bool {
     if spec.multi_key != MultiKey::ReadStreams {
         return false;

@@ -20,7 +20,6 @@ use crate::storage::store::Store;
 use crate::types::ShardId;
 use eviction::Reported;
 
-/// A shard's reported memory usage and its disk space state.
 pub struct Space {
     shard: ShardId,
     log: Arc<SharedLog>,
@@ -52,7 +51,6 @@ impl Space {
         &self.stalls
     }
 
-    /// Reports the store's memory usage to the process's budget.
     #[inline]
     pub(super) fn report(&self, store: &Store) {
         self.reported.update(store);

@@ -15,10 +15,8 @@ use parking_lot::Mutex;
 
 use crate::types::UnixMs;
 
-/// Means that no entry is in flight.
 const NONE: i64 = i64::MAX;
 
-/// The times of a shard's entries in flight.
 pub(in crate::shard) struct EntryTimes {
     /// The time of the oldest entry in ms, or [`NONE`].
     oldest: AtomicI64,

@@ -14,7 +14,6 @@ use entry_times::EntryTimes;
 /// The interval at which expiry, snapshots and background sweeps are checked.
 pub(super) const TICK: Duration = Duration::from_millis(50);
 
-/// The times of the last applied entry and of the entries in flight.
 pub struct Time {
     /// The time of the last applied entry, in ms.
     applied_now: AtomicI64,
@@ -49,7 +48,6 @@ impl Time {
         self.not_before_applied(self.of_entry(now).min(self.entries.latest()))
     }
 
-    /// Returns the time for an entry that is closed at `now`.
     #[inline]
     pub fn of_entry(&self, now: UnixMs) -> UnixMs {
         let applied = self.applied();
@@ -57,7 +55,6 @@ impl Time {
         now.min(self.counters.import.latest()).max(applied)
     }
 
-    /// Returns the later of `now` and the time of the last applied entry.
     pub(super) fn not_before_applied(&self, now: UnixMs) -> UnixMs {
         now.max(self.applied())
     }

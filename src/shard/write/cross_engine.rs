@@ -61,7 +61,6 @@ const DRY_RUNS_MAX: usize = 16;
 const ALL_KEYS_IN_SCRIPT: CommandError =
     CommandError::Static("ERR This Redis command is not allowed from a script with keys in several storage engines");
 
-/// A change to log.
 enum Effect {
     Put { db: Db, key: Vec<u8>, expires_at: Option<UnixMs>, object: Vec<u8> },
     Remove { db: Db, key: Vec<u8> },
@@ -71,8 +70,7 @@ type Key = (Db, Vec<u8>);
 /// A value and its expiry time, or `None` if the key is absent.
 type Value = Option<(Object, Option<UnixMs>)>;
 
-/// The result of a dry run: the replies to a prefix of the waiting commands, and the effects to apply before they are
-/// delivered.
+/// A dry run's replies to a prefix of the waiting commands, and the effects to apply before they are delivered.
 #[derive(Default)]
 struct Plan {
     effects: Vec<Effect>,
@@ -82,11 +80,9 @@ struct Plan {
     messages: Vec<Step>,
 }
 
-/// The reason why a dry run did not finish.
 enum Stop {
     /// A command looked up keys that are not loaded into the scratch store.
     Asks(BTreeSet<Key>),
-    /// The run failed with this message.
     Fails(String),
     /// Nothing is executed, and the client gets this error.
     Refused(&'static str),
@@ -94,18 +90,15 @@ enum Stop {
     Left,
 }
 
-/// The values that a dry run works on.
 struct WorkingSet<'a> {
     store: &'a Store,
     now: UnixMs,
     scratch: Store,
     /// The original values of the loaded keys.
     before: BTreeMap<Key, Value>,
-    /// The keys that the commands have changed.
     changed: BTreeSet<Key>,
 }
 
-/// The changes that commands made on a scratch store.
 #[derive(Default)]
 pub(in crate::shard) struct Changes {
     count: u64,
@@ -142,7 +135,6 @@ pub(in crate::shard) struct Engines<'e> {
 }
 
 impl Engines<'_> {
-    /// Returns whether a command reads one engine and changes another.
     pub(in crate::shard) fn are_spanned(&self, databases: u16, spec: &CommandSpec, db: Db, args: &[&[u8]]) -> bool {
         // A command that can be split by key treats each key independently.
         if !matches!(spec.handler, Handler::Write(_)) || matches!(spec.shards, Shards::ByKey { .. }) {
@@ -190,8 +182,7 @@ impl DryRun<'_> {
         for run in 1..=DRY_RUNS_MAX {
             match self.run_once(waiting, &asked) {
                 Ok(plan) => return plan,
-                // Decide only the commands before the one that stopped. They must run again, because it may have
-                // changed the scratch store.
+                // The stopped command may have changed the scratch store, so rerun and decide only the earlier ones.
                 Err((position, _)) if position > 0 => waiting = &waiting[..position],
                 Err((_, Stop::Asks(more))) if run < DRY_RUNS_MAX || !may_leave => asked.extend(more),
                 Err((_, Stop::Refused(text))) => {
@@ -224,8 +215,7 @@ impl DryRun<'_> {
         let mut plan = Plan::default();
         let fails = |error: crate::storage::StorageError| Stop::Fails(error.to_string());
         for (position, CrossEngineWrite { steps, transaction, submitted, .. }) in waiting.iter().enumerate() {
-            // A script runs only in the first position, because later commands are retried after a stop, which would
-            // defeat SCRIPT KILL.
+            // A script runs only in first position: later commands are retried after a stop, defeating SCRIPT KILL.
             if position > 0 && steps.iter().any(|step| step.spec.flags.has(Flags::SCRIPT)) {
                 break;
             }
@@ -283,8 +273,7 @@ impl DryRun<'_> {
             if changes.has_left {
                 return Err(stops(Stop::Left));
             }
-            // RENAME and similar commands need no memory within one engine, so the dispatcher has not checked them
-            // against `maxmemory`.
+            // The dispatcher did not check RENAME and the like against `maxmemory`: within one engine they need none.
             if shard.counters.budget.is_full() && changes.keys.iter().any(|key| working_set.grows_in_memory(key)) {
                 return Err(stops(Stop::Refused(OUT_OF_MEMORY)));
             }
@@ -366,7 +355,6 @@ impl Proposer {
     }
 }
 
-/// One request that is executed on a scratch store.
 pub(in crate::shard) struct ScratchRun<'a> {
     shard: &'a Shard,
     scratch: &'a mut Store,
@@ -488,7 +476,6 @@ impl<'a> ScratchRun<'a> {
 }
 
 impl WorkingSet<'_> {
-    /// Copies a key's value into the scratch store, unless it is already loaded.
     fn load(&mut self, key: Key) -> StorageResult<()> {
         if self.before.contains_key(&key) {
             return Ok(());
@@ -537,8 +524,7 @@ impl WorkingSet<'_> {
     }
 }
 
-/// Returns the error for a cross-engine transaction that also has a command on all keys, which the scratch store cannot
-/// execute.
+/// Rejects a cross-engine transaction with a command on all keys, which the scratch store cannot execute.
 pub(in crate::shard) fn refusal(steps: &[Step]) -> Option<String> {
     let concerns_all = |step: &&Step| keys_of(step.spec, &step.borrowed()).is_ok_and(|keys| keys.is_empty());
     steps.iter().find(concerns_all).map(|step| {

@@ -56,7 +56,6 @@ impl Shard {
         let _ = tokio::time::timeout(std::time::Duration::from_millis(100), self.queue.room()).await;
     }
 
-    /// Returns the size of the queued entries.
     pub fn waiting_bytes(&self) -> usize {
         self.queue.waiting_bytes()
     }
@@ -75,7 +74,6 @@ impl Shard {
         }
     }
 
-    /// Returns whether this replica's log has shown that slots may migrate.
     pub fn knows_migrations(&self) -> bool {
         self.queue.knows_slots()
     }

@@ -12,7 +12,6 @@ const INTERVAL_MIN: Duration = Duration::from_millis(2);
 /// A full entry is not delayed while fewer than this many are in flight. Two keep the disk and the state machine busy.
 const FULL_IN_FLIGHT_MAX: usize = 2;
 
-/// When the next entry may be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Pace {
     Now,

@@ -33,7 +33,6 @@ const CLOCK_TIMEOUT: Duration = Duration::from_secs(4);
 pub(in crate::shard) const OUTCOME_UNKNOWN: &str =
     "ERR outcome unknown: leadership was lost while the command was in flight; it may or may not be executed";
 
-/// The task that decides what goes into the log next.
 pub(in crate::shard) struct Proposer {
     pub(in crate::shard) shard: Arc<Shard>,
     /// Selects the kind of waiting decision that goes first, so that the kinds take turns.
@@ -49,7 +48,6 @@ impl Proposer {
         Self { shard, turn: 0, holds_clients: false, proposed_at: clock::instant() }
     }
 
-    /// Turns what connections submit into log entries until the shard stops.
     pub(in crate::shard) async fn run(mut self) {
         let (shard, mut sequence, mut last_now) = (Arc::clone(&self.shard), 0u64, UnixMs(0));
         // The number of batches in the last entry, and so the number of connections expected to send again soon.
@@ -312,5 +310,4 @@ pub(in crate::shard) fn refuse_all(shard: &Shard) {
     }
 }
 
-/// Error for a write on a full disk.
 pub const DISK_FULL: &str = "MISCONF the disk is full; the write was not executed; writes resume once space is freed";

@@ -19,7 +19,6 @@ use crate::types::{Db, NodeId, UnixMs};
 /// How long a WATCH waits for a locked key. After that the watch starts anyway, and its EXEC may get nil.
 const WATCH_WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// The result of a WATCH.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Watched {
     Yes(WatchId),
@@ -91,7 +90,6 @@ impl Shard {
         self.events.watches().watch(to, term, lasts, keys).map_or(Watched::Gone, Watched::Yes)
     }
 
-    /// Returns whether no watched key has changed in the applied state.
     pub(in crate::shard) fn watch_holds(&self, watch: WatchId, store: &Store, now: UnixMs, term: u64) -> bool {
         let now = self.time.of_read(now);
         self.events.watches().holds(watch, term, |db, key| is_there(store, now, db, key))

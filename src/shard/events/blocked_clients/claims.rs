@@ -19,8 +19,7 @@ use crate::types::Db;
 /// Maximum time to wait for an earlier client while an element is available.
 pub const PATIENCE: Duration = Duration::from_secs(1);
 
-/// Returns the queue position of a client that arrives now. Positions from different nodes are comparable to the extent
-/// that their clocks agree.
+/// Returns the queue position of a client that arrives now. Comparable across nodes as far as their clocks agree.
 pub fn arrival_order() -> u64 {
     let micros = clock::now_micros().unsigned_abs();
     ((micros / 1000) << 20) | ((micros % 1000) << 10)
@@ -57,7 +56,6 @@ struct Claim {
     until: Instant,
 }
 
-/// The claims on each key.
 #[derive(Default)]
 pub(super) struct Claims(BTreeMap<(Db, Vec<u8>), Vec<Claim>>);
 
@@ -138,8 +136,7 @@ pub(super) fn claim(shard: &Arc<Shard>, (db, key, kind, group): Wanted<'_>, turn
     }
 }
 
-/// A claim whose probe has returned. It still blocks later clients, although no probe is waiting until its node renews
-/// it.
+/// A claim whose probe has returned. It still blocks later clients while it waits for its node to renew it.
 pub struct IdleClaim {
     shard: Arc<Shard>,
     at: (Db, Vec<u8>),

@@ -104,8 +104,7 @@ impl Supplies {
         supplies
     }
 
-    /// Adds a write's supply, and returns whether it may serve any client. `is_followed` means that more commands
-    /// follow in its batch.
+    /// Returns whether the write may serve any client. `is_followed` means that more commands follow in its batch.
     fn add_write(
         &mut self,
         state: &State,

@@ -31,7 +31,6 @@ use crate::storage::store::Store;
 use crate::types::slot::slot_of;
 use crate::types::{Db, NodeId, Slot};
 
-/// Maximum time that a probe waits.
 pub const PROBE_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Polling interval for a key that may become ready without a write.
 const RECHECK: Duration = Duration::from_millis(100);
@@ -48,7 +47,6 @@ pub struct Probe {
     pub wait_ms: u64,
 }
 
-/// The state of a key as seen by a blocking command.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Finding {
     Nothing,
@@ -56,7 +54,6 @@ pub enum Finding {
     NothingAfter(Vec<u8>),
     /// The number of elements, at least one. For a stream this is `usize::MAX`, even if reading it fails.
     Elements(usize),
-    /// The command would fail.
     Error,
     /// The response to a probe with a claim: the number of elements, and the queue position of the first competing
     /// client. The node may serve its clients that are before that position.
@@ -77,7 +74,6 @@ pub enum Probed {
     Locked,
 }
 
-/// The probes that are waiting at a shard.
 #[derive(Default)]
 pub(in crate::shard) struct Probes {
     count: AtomicUsize,
@@ -160,8 +156,7 @@ impl Probe {
         Self { db, args: vec![key.to_vec()], is_first: false, wait_ms: 0 }
     }
 
-    /// Returns the consumer group if the command reads only new entries. Reads of pending entries, including CLAIM,
-    /// differ by consumer.
+    /// Returns the consumer group of a read of only new entries. Pending entries, as with CLAIM, differ by consumer.
     pub fn group(&self) -> Option<Vec<u8>> {
         let (step, ..) =
             parse(self).filter(|(step, ..)| step.args.last().is_some_and(|id| id == b">") && !may_claim(step))?;

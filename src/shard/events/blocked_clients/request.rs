@@ -27,7 +27,6 @@ use crate::storage::{EncodingSettings, Kind};
 use crate::types::slot::slot_of;
 use crate::types::{Db, LogIndex, NodeId, ReadPolicy};
 
-/// The reason why a client stopped waiting without being served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unserved {
     TimedOut,
@@ -43,19 +42,16 @@ pub enum Unserved {
     },
 }
 
-/// The result of a blocking request.
 #[derive(Debug)]
 pub enum Blocked {
     /// The reply, possibly truncated at the output limit.
     Served(ReplyBuffer),
-    /// The request was rejected with this error.
     Refused(&'static str),
     Unserved(Unserved),
     /// See [`Executed::Lost`].
     Lost(LogIndex),
 }
 
-/// Cancels the wait of a blocked client.
 #[derive(Default)]
 pub struct CallOff {
     done: AtomicBool,
@@ -73,7 +69,6 @@ impl CallOff {
         self.done.load(Ordering::Acquire)
     }
 
-    /// Completes when the wait is cancelled.
     pub async fn wait(&self) {
         while !self.is_off() {
             self.changed.notified().await;
@@ -96,8 +91,7 @@ struct Place<'a> {
 }
 
 impl Place<'_> {
-    /// Makes a final attempt that ignores claims, so that a stale claim cannot make the client time out while an
-    /// element is available.
+    /// A final attempt that ignores claims, so that a stale claim cannot cause a timeout while an element is available.
     fn attempt_before_timeout(&self) {
         let blocked = &self.shard.events.blocked;
         if blocked.has_claims() {
@@ -159,7 +153,6 @@ impl Shard {
     }
 }
 
-/// The arguments of [`Shard::execute_blocking`].
 struct BlockingRequest<'a> {
     shard: &'a Arc<Shard>,
     batch: &'a mut CommandBatch,
@@ -237,7 +230,6 @@ impl<'a> BlockingRequest<'a> {
         blocked
     }
 
-    /// Redirects the client to the leader, if one is known.
     fn not_leader(&self) -> Blocked {
         Blocked::Unserved(Unserved::NotLeader(self.shard.leader().filter(|_| !self.shard.is_leader())))
     }
@@ -437,8 +429,7 @@ impl<'a> BlockingRequest<'a> {
             }
             replies = ReplyBuffer::default();
             if let Some(end) = end {
-                // The attempt found nothing. The client stays marked as being served until it is removed, so it is not
-                // served again.
+                // Nothing was found. The client stays marked as being served, so it is not served again.
                 return Some(Blocked::Unserved(end));
             }
             if !place.is_prepared {

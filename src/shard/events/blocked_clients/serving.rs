@@ -56,8 +56,7 @@ impl Shard {
         let now = self.time.of_read(clock::now());
         let mut state = self.events.blocked.state.lock();
         let State { clients, keys: waiting, busy, readers, claims, .. } = &mut *state;
-        // Caches whether each stream reader has data. That check covers all the reader's keys, several of which may be
-        // in `keys`.
+        // Caches whether each stream reader has data. One check covers all its keys, and several may be in `keys`.
         let mut news: BTreeMap<u64, bool> = BTreeMap::new();
         for (db, key) in keys {
             let Some(orders) = waiting.get(*db, key) else { continue };
@@ -95,8 +94,7 @@ impl Shard {
                 if is_idle && client.group.as_ref().is_some_and(|group| groups.contains(group)) {
                     continue;
                 }
-                // A new client also gets a reply if the value has the wrong type, and a group's reader if its stream
-                // was deleted.
+                // A new client also gets a reply for a wrong type, and a group's reader for a deleted stream.
                 let mut is_ready = || match &client.reads {
                     // A reader without a group keeps waiting if the stream was replaced by another type.
                     Some(step) => {

@@ -14,7 +14,6 @@ pub(super) type Requests = Vec<(Db, Vec<u8>)>;
 /// A transaction, and the number of its parts.
 type Whole = (TransactionId, usize);
 
-/// The held requests, by shard.
 #[derive(Default)]
 pub(super) struct Joining {
     queues: VecMap<ShardId, VecDeque<(Option<Whole>, Requests)>>,

@@ -284,7 +284,6 @@ impl Search {
     }
 }
 
-/// The summary of a search that found no violation.
 pub(super) struct Explored {
     pub(super) states: usize,
     /// Whether some state has every client succeeding on its last attempt.

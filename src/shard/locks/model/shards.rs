@@ -31,7 +31,6 @@ struct Shard {
     data: [Data; COUNT],
 }
 
-/// The properties of a shard state that the search inspects.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Facts {
     pub(super) data: [Data; COUNT],
@@ -53,7 +52,6 @@ pub(super) struct Shards {
     states: Numbered<Shard>,
     holdings: Numbered<Holdings>,
     pub(super) facts: Vec<Facts>,
-    /// The lock name of each key.
     names: [LockName; COUNT],
     steps: HashMap<(u32, Step, Vec<LockName>), (u32, Answer)>,
     hand_overs: HashMap<(u32, Migration, bool), u32>,
@@ -126,8 +124,7 @@ impl Shards {
         world.serial[0] = world.serial[0].with(PLAIN_WRITER);
     }
 
-    /// Advances the first slot's migration to its next stage. The migration model in `slots` covers the event orders
-    /// within a stage.
+    /// Advances the first slot's migration by one stage. The model in `slots` covers the event orders within a stage.
     pub(super) fn migrate(&mut self, world: &mut World, is_taken: bool) {
         let (source, target, id, stage) = (ShardId(0), ShardId(1), MIGRATION, world.migration);
         let (image, names) = (self.facts[world.shards[0] as usize].data, self.names);

@@ -9,7 +9,6 @@ use crate::types::UnixMs;
 
 /// The maximum number of shards, slots and clients.
 pub(super) const COUNT: usize = 3;
-/// The maximum number of attempts per client.
 pub(super) const ATTEMPTS: usize = 2;
 /// The writer ID of non-transactional writes. Each client uses its index.
 pub(super) const PLAIN_WRITER: usize = COUNT;
@@ -44,7 +43,6 @@ pub(super) enum Way {
     ValidatedRead,
 }
 
-/// A client's workload.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Plan {
     pub(super) way: Way,
@@ -152,7 +150,6 @@ impl Request {
     }
 }
 
-/// Identifies an attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Id {
     pub(super) client: usize,
@@ -198,11 +195,9 @@ pub(super) enum Stage {
     Unknown,
 }
 
-/// A client with its driver.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Client {
     pub(super) stage: Stage,
-    /// The index of the current attempt.
     pub(super) number: usize,
     pub(super) met_conflict: bool,
     /// The pipeline's slots for which an unknown outcome was reported.
@@ -258,7 +253,6 @@ pub(super) enum Event {
     Close { is_taken: bool },
 }
 
-/// Interns values: gives each distinct value a number.
 pub(super) struct Numbered<T> {
     pub(super) values: Vec<T>,
     numbers: HashMap<T, u32>,

@@ -6,7 +6,6 @@ use crate::shard::log_entry::{Record, Records};
 use crate::storage::Kind;
 use crate::types::Db;
 
-/// A command with its arguments.
 pub(crate) struct Step {
     pub(crate) spec: &'static CommandSpec,
     pub(crate) db: Db,
@@ -25,7 +24,6 @@ pub struct Request {
     pub(crate) is_transaction: bool,
 }
 
-/// A key to which a command adds elements.
 pub(in crate::shard) struct Push {
     pub(in crate::shard) db: Db,
     pub(in crate::shard) key: Vec<u8>,
@@ -59,7 +57,6 @@ impl CommandBatch {
         Some(steps)
     }
 
-    /// Decodes the batch into its requests.
     pub(crate) fn requests(&self) -> Vec<Request> {
         let (mut log, mut local) = (Records::over(&self.log), Records::over(&self.local));
         let (mut requests, mut args, mut left) = (Vec::with_capacity(self.len()), Vec::new(), 0u32);
@@ -96,7 +93,6 @@ impl CommandBatch {
         reads
     }
 
-    /// Returns the commands inside the batch's MULTI blocks.
     pub(crate) fn in_transactions(&self) -> Vec<Step> {
         let transactions = self.requests().into_iter().filter(|request| request.is_transaction);
         transactions.flat_map(|request| request.steps).collect()
