@@ -8,15 +8,13 @@ use super::redis::read_bounded;
 use super::spec::Value;
 use super::table::Setting;
 
-/// The caches that `maxmemory` does not count, each with the maximum percentage of the container's limit that it may
-/// use.
+/// The caches that `maxmemory` does not count, each with its maximum percentage of the container's limit.
 const CACHE_PERCENTS: [(Setting, u64); 2] = [(Setting::LsmBlockCacheBytes, 10), (Setting::LsmWriteBufferBytes, 5)];
 /// The minimum value of `lsm-write-buffer-bytes`.
 const CACHE_MIN_BYTES: u64 = 1 << 20;
 
 impl Loader {
-    /// Fits the caches to the container's memory limit, and applies `container-memory-percent`. Explicitly configured
-    /// settings keep their values.
+    /// Fits the caches to the container's memory, and applies `container-memory-percent`. Explicit settings are kept.
     pub(super) fn fit_memory(&mut self, limit_bytes: Option<u64>) {
         let percent = self.settings.unsigned(Setting::ContainerMemoryPercent);
         let is_off = percent == 0 && self.places.contains_key(&Setting::ContainerMemoryPercent);
@@ -32,8 +30,7 @@ impl Loader {
         }
     }
 
-    /// Applies `requirepass-file`. The password is stored as a default, so that CONFIG REWRITE does not copy it into
-    /// the configuration file.
+    /// Applies `requirepass-file` as a default, so that CONFIG REWRITE does not write the password to the config file.
     pub(super) fn read_password_file(&mut self) -> Result<(), LoadError> {
         let name = self.settings.string(Setting::RequirepassFile);
         // Only a non-empty `requirepass` overrides the file: an empty one must not disable the password.

@@ -30,21 +30,17 @@ const CLUSTER_SHARDS: u64 = 16;
 /// Stands for no limit.
 const UNLIMITED: u64 = 1 << 30;
 
-/// The budget of file descriptors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Descriptors {
-    /// The limit of the process.
     pub limit: u64,
     /// For the files of all LSM engines together.
     lsm: u64,
-    /// For TLS handshakes in progress.
     pub handshakes: usize,
     /// The remainder, for clients.
     clients: u64,
 }
 
 impl Descriptors {
-    /// Computes the budget from the process's limit.
     pub fn of(settings: &Settings) -> Self {
         Self::divide(limit(), settings)
     }
@@ -75,10 +71,7 @@ impl Descriptors {
         (self.lsm / engines.max(1) as u64).clamp(LSM_FILES_MIN, LSM_SPARE_FILES_MAX)
     }
 
-    /// Checks that there are enough descriptors for this many clients.
-    ///
-    /// # Errors
-    /// The maximum possible number of clients.
+    /// If there are too few descriptors for this many clients, the error is the maximum possible number.
     pub fn allow(&self, clients: u64) -> Result<(), u64> {
         if clients <= self.clients { Ok(()) } else { Err(self.clients) }
     }

@@ -9,7 +9,6 @@ use super::suggest;
 use super::table::SETTINGS;
 use crate::types::text::one_line;
 
-/// The placeholder for a sensitive value in error messages.
 pub(super) const SECRET: &str = "(secret)";
 
 /// The directives of a Redis configuration file that are not settings.
@@ -22,8 +21,7 @@ pub(super) fn excerpt(text: &str) -> String {
     format!("{}{}", one_line(shown), if shown.len() < text.len() { "…" } else { "" })
 }
 
-/// A failed `CONFIG SET`, which has changed nothing. The `Display` text is the complete error reply, worded as in
-/// Redis.
+/// A failed `CONFIG SET`, which has changed nothing. `Display` gives the whole error reply, worded as in Redis.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SettingError {
     #[error("ERR Unknown option or number of arguments for CONFIG SET - '{0}'")]
@@ -37,7 +35,6 @@ pub enum SettingError {
     },
 }
 
-/// The location at which a value was configured.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Place {
     File {
@@ -88,7 +85,6 @@ pub enum LoadError {
         path.display(), dir.display(), usual.display()
     )]
     OtherData {
-        /// The configuration file.
         path: PathBuf,
         /// The directory that the file names.
         dir: PathBuf,
@@ -102,7 +98,6 @@ pub enum LoadError {
         place: Place,
         message: &'static str,
     },
-    /// A keyspace definition is invalid.
     #[error("{place}: {message}")]
     Keyspace { place: Place, message: String },
 }

@@ -14,7 +14,6 @@ const NAME_MAX_BYTES: usize = 64;
 
 const KEYS: [&str; 7] = ["name", "database", "prefix", "engine", "read-policy", "maxmemory", "maxmemory-policy"];
 
-/// An error in a keyspace definition, with its position in the file.
 #[derive(Debug)]
 pub(super) struct Problem {
     pub(super) message: String,
@@ -22,7 +21,6 @@ pub(super) struct Problem {
 }
 
 impl KeyspaceRules {
-    /// Formats each keyspace as a TOML table.
     pub fn tables(&self) -> Vec<String> {
         self.rules().iter().map(table).collect()
     }

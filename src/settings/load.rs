@@ -13,7 +13,6 @@ use super::table::Setting;
 use super::toml::TomlFile;
 use crate::datadir::{DataDir, data_directories};
 
-/// The file name that errors use for stdin.
 const STANDARD_INPUT: &str = "standard input";
 
 /// A command-line flag. It means the same as a line with these words in a Redis configuration file.
@@ -25,8 +24,7 @@ pub struct Flag {
 }
 
 impl Flag {
-    /// Parses a flag that was passed in one argument with its values, as in `"--maxmemory 100mb"`. `line` excludes the
-    /// dashes.
+    /// Parses a flag and its values from one argument, as in `"--maxmemory 100mb"`. `line` excludes the dashes.
     pub fn from_line(line: &[u8]) -> Option<Self> {
         let mut words = syntax::words(line).ok()?.into_iter();
         Some(Self { name: String::from_utf8_lossy(&words.next()?).to_ascii_lowercase(), values: words.collect() })
@@ -36,8 +34,7 @@ impl Flag {
 /// The sources of the settings, from lowest to highest precedence.
 #[derive(Clone, Debug, Default)]
 pub struct Sources {
-    /// A TOML file that overrides the table's defaults. It may not define keyspaces, and CONFIG REWRITE does not change
-    /// it.
+    /// A TOML file that overrides the table's defaults. It may not define keyspaces, and is never rewritten.
     pub defaults: Option<PathBuf>,
     pub file: Option<PathBuf>,
     /// Whether `file` was given as a positional argument, as for redis-server, instead of with `--config`.
@@ -49,15 +46,13 @@ pub struct Sources {
     pub memory_limit_bytes: Option<u64>,
 }
 
-/// The parsed or raw content of a file or of stdin, by format.
 enum Text<'t> {
     Toml(Box<TomlFile>),
     Redis(&'t Path, &'t [u8]),
 }
 
 impl<'t> Text<'t> {
-    /// Detects the format from the extension and the content. A file with only comments counts as Redis's format if
-    /// `is_meant_for_redis`.
+    /// Detects the format by extension and content. `is_meant_for_redis` decides for a file with only comments.
     fn recognize(path: &'t Path, text: &'t [u8], is_meant_for_redis: bool) -> Result<Self, LoadError> {
         let is_named_toml = path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("toml"));
         let first = syntax::lines(text).map(<[u8]>::trim_ascii).find(|it| !it.is_empty() && !it.starts_with(b"#"));
@@ -201,8 +196,7 @@ impl Loader {
         for (setting, text) in redis::DEFAULTS {
             self.set_default(setting, setting.spec().parse("", text).expect("a test reads Redis's defaults"));
         }
-        // `Settings::default` has already resolved the default `dir` against the working directory, so that exists and
-        // is UTF-8.
+        // `Settings::default` has already resolved `dir` against the working directory, which thus exists and is UTF-8.
         let directory = std::env::current_dir().map_err(unreadable(file))?;
         self.set_default(Setting::Dir, Value::Text(directory.to_string_lossy().into_owned()));
         Ok(())

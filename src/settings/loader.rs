@@ -9,7 +9,6 @@ use super::store::Settings;
 use super::table::{SETTINGS, Setting};
 use crate::ordered::{IntoTree, VecMap};
 
-/// Settings that are still being loaded.
 #[derive(Default)]
 pub(super) struct Loader {
     pub(super) settings: Settings,
@@ -86,8 +85,7 @@ impl Loader {
         }
     }
 
-    /// Rejects configurations that kvorum cannot honor. Only the final values are checked, so that a flag can override
-    /// a line.
+    /// Rejects configurations that kvorum cannot honor. Checks only final values, so that a flag can override a line.
     pub(super) fn check(&mut self) -> Result<(), LoadError> {
         let settings = &self.settings;
         let place = |setting| self.places.get(&setting).cloned().unwrap_or(Place::CommandLine);

@@ -22,7 +22,6 @@ use super::table::{SETTINGS, Setting};
 use super::toml::text_of;
 
 impl Settings {
-    /// Rewrites the file that the settings were read from.
     pub fn rewrite_config_file(&self) -> Result<(), RewriteError> {
         self.rewrite(self.config_file().ok_or(RewriteError::NoFile)?)
     }
@@ -119,10 +118,7 @@ pub fn replace_file(path: &Path, content: &[u8]) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
 
-/// Gives a new file the owner, group and mode of the file that it will replace, if that exists.
-///
-/// # Errors
-/// If the mode cannot be set.
+/// Gives a new file the owner, group and mode of the file that it replaces, if any. Fails only on the mode.
 pub fn inherit_permissions(new: &File, old: &Path) -> io::Result<()> {
     const GROUP_BITS: u32 = 0o070;
     let Some(old) = fs::metadata(old).ok().filter(fs::Metadata::is_file) else { return Ok(()) };

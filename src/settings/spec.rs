@@ -4,7 +4,6 @@ use super::bytes;
 use super::table::Setting;
 use crate::level::Level;
 
-/// When a setting may change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum When {
     /// Only at startup, by the configuration file or the command line.
@@ -58,10 +57,8 @@ impl Group {
 /// error is the reason, in Redis's wording where Redis has one.
 pub type Canonical = fn(current: &str, asked: &str) -> Result<String, String>;
 
-/// The type of a setting's value.
 #[derive(Clone, Copy, Debug)]
 pub enum Kind {
-    /// `yes` or `no`.
     Bool,
     /// An integer within inclusive bounds.
     Int {
@@ -73,25 +70,21 @@ pub enum Kind {
         min: i64,
         max: i64,
     },
-    /// A number of bytes, or a percentage of `maxmemory` from `0%` to `100%`. A percentage is stored as a negative
-    /// number.
+    /// A number of bytes, or a percentage of `maxmemory` from `0%` to `100%`, which is stored as a negative number.
     BytesOrPercent,
     /// One of the listed words, stored as its index.
     Enum(&'static [&'static str]),
     String,
     /// Structured text with its own parser.
     Special {
-        /// Whether the value is a list of words, which may be given as separate arguments on the command line, or as a
-        /// TOML array.
+        /// The value is a list of words, which may be separate command-line arguments or a TOML array.
         several: bool,
-        /// Validates and normalizes the value.
         canonical: Canonical,
         /// A description of the allowed values, to follow "expected".
         allowed: &'static str,
     },
 }
 
-/// A stored value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Value {
     /// Booleans, numbers, and enumeration indexes.
@@ -100,7 +93,6 @@ pub(super) enum Value {
     Text(String),
 }
 
-/// One row of the settings table.
 #[derive(Clone, Copy, Debug)]
 pub struct SettingSpec {
     pub setting: Setting,

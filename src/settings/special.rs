@@ -9,7 +9,6 @@ use super::spec::parse_integer;
 /// Maximum number of `bind` addresses, as in Redis.
 const BIND_MAX: usize = 16;
 
-/// One address to listen on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BindAddress {
     /// An IP address or a host name. `*` is translated to `0.0.0.0`, and `::*` to `::`.
@@ -86,10 +85,7 @@ pub fn minute_of_day(text: &str) -> Option<u16> {
     Some(number(hour, 24)? * 60 + number(minute, 60)?)
 }
 
-/// Validates one or two cluster secrets, separated by white space.
-///
-/// # Errors
-/// The reason, which never quotes a secret.
+/// Validates one or two cluster secrets, separated by white space. The error never quotes a secret.
 pub fn cluster_secret(_current: &str, asked: &str) -> Result<String, String> {
     let words: Vec<&str> = asked.split_whitespace().collect();
     if words.len() > 2 {
@@ -101,8 +97,7 @@ pub fn cluster_secret(_current: &str, asked: &str) -> Result<String, String> {
     Ok(words.join(" "))
 }
 
-/// A rule of the `save` setting: save once `seconds` have passed since the last save, if there are at least `changes`
-/// changes.
+/// A rule of the `save` setting: save after at least `seconds` and `changes` since the last save.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SavePoint {
     pub seconds: u64,
@@ -134,7 +129,6 @@ pub struct OutputBufferLimit {
     pub soft_seconds: u64,
 }
 
-/// The limits of all client classes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OutputBufferLimits {
     pub normal: OutputBufferLimit,

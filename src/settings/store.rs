@@ -96,7 +96,6 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// Returns the value of an integer or size setting.
     #[inline]
     pub fn int(&self, setting: Setting) -> i64 {
         debug_assert!(
@@ -113,14 +112,12 @@ impl Settings {
         u64::try_from(self.int(setting)).expect("only settings with a lower bound of 0 are read as unsigned")
     }
 
-    /// Returns the value of a yes/no setting.
     #[inline]
     pub fn bool(&self, setting: Setting) -> bool {
         debug_assert!(matches!(setting.spec().kind, Kind::Bool), "{} is not yes or no", setting.spec().name);
         self.number(setting) != 0
     }
 
-    /// Returns the value of an enumeration setting.
     pub fn word(&self, setting: Setting) -> &'static str {
         let Kind::Enum(words) = setting.spec().kind else {
             panic!("{} is not one of some words", setting.spec().name);
@@ -188,8 +185,7 @@ impl Settings {
         some.into_iter().filter(is_ignored).map(|setting| setting.spec().name).collect()
     }
 
-    /// Returns the configured settings that have no effect. In Redis's format that includes ignored lines with the
-    /// default value.
+    /// Returns the configured settings that have no effect, in Redis's format even those with the default value.
     pub fn ignored_at_start(&self) -> Vec<&str> {
         let mut names: Vec<&str> = self.ignored.iter().map(String::as_str).collect();
         if !self.is_redis_format {
@@ -209,8 +205,7 @@ impl Settings {
         &self.renames
     }
 
-    /// Returns the location of the `user` line behind a line of the setting `users`, if there is one. `line` is
-    /// one-based.
+    /// Returns the location of the `user` line, if any, behind the one-based `line` of the setting `users`.
     pub fn user_place(&self, line: usize) -> Option<&Place> {
         self.user_places.get(&line)
     }
@@ -259,8 +254,7 @@ impl Settings {
 }
 
 impl Settings {
-    /// Returns the addresses of `bind`. An empty list means all addresses, or none if the configuration is in Redis's
-    /// format.
+    /// An empty list means all addresses, or none if the configuration is in Redis's format.
     pub fn bind_addresses(&self) -> Vec<BindAddress> {
         special::parse_bind(&self.string(Setting::Bind))
     }
@@ -452,7 +446,6 @@ impl Settings {
         }
     }
 
-    /// Records that this node's cluster was converted from a standalone server with one shard.
     pub fn note_one_shard(&self) {
         if !self.was_one_shard.swap(true, Ordering::Relaxed) {
             self.generation.fetch_add(1, Ordering::Release);

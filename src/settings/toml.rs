@@ -13,7 +13,6 @@ use super::spec::{Kind, SettingSpec};
 use super::store::Settings;
 use super::table::Setting;
 
-/// The name of the tables that define keyspaces.
 const KEYSPACE: &str = "keyspace";
 
 pub(super) struct TomlFile {

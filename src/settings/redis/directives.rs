@@ -36,7 +36,6 @@ const BUNDLED_MODULES: [(&str, &[&str]); 7] = [
 const MODULE_PREFIXES: [&str; 10] =
     ["search-", "ts-", "bf-", "cf-", "search.", "json.", "rejson.", "bf.", "lua.", "redisgears_2."];
 
-/// A `rename-command` line.
 #[derive(Clone, Debug)]
 pub struct Rename {
     pub place: Place,
@@ -45,7 +44,6 @@ pub struct Rename {
     pub to: Vec<u8>,
 }
 
-/// A `user` line.
 pub(in crate::settings) struct UserLine {
     pub(in crate::settings) place: Place,
     /// The user in the syntax of an ACL file.
@@ -61,8 +59,7 @@ pub(in crate::settings) struct Progress {
     directory: Option<PathBuf>,
     /// The save points accumulated from the `save` lines so far.
     pub(in crate::settings) save_points: Option<String>,
-    /// After an `include` line, each `save` line replaces the save points instead of adding to them, as in Redis and
-    /// Valkey.
+    /// After an `include`, each `save` line replaces the save points instead of adding to them, as in Redis and Valkey.
     replaces_save_points: bool,
     pub(in crate::settings) users: Vec<UserLine>,
     /// The settings that an included file sets.
@@ -72,7 +69,6 @@ pub(in crate::settings) struct Progress {
 }
 
 impl Loader {
-    /// Applies all lines of a file.
     pub(in crate::settings) fn read_lines(&mut self, path: &Path, text: &[u8]) -> Result<(), LoadError> {
         let path: Arc<Path> = path.into();
         for (line, text) in (1..).zip(syntax::lines(text)) {
@@ -226,8 +222,7 @@ fn wrong_count(place: &Place, name: &str, expected: &str) -> LoadError {
     refused(place, format!("wrong number of arguments: {name} takes {expected}"))
 }
 
-/// Converts a `user` line to a line of an ACL file. ACL files have no quoting, so passwords are replaced by their
-/// hashes.
+/// Converts a `user` line to a line of an ACL file, which has no quoting, so passwords are replaced by hashes.
 pub(super) fn user_line(values: &[Vec<u8>]) -> Result<String, &'static str> {
     let mut line = "user".to_owned();
     for (position, value) in values.iter().enumerate() {

@@ -12,7 +12,6 @@ use crate::types::glob;
 
 /// Maximum size of one configuration file, and of all included files together.
 const TEXT_MAX_BYTES: usize = 16 << 20;
-/// Maximum nesting depth of `include`.
 const DEPTH_MAX: usize = 16;
 /// Maximum number of included files. A file that is included twice counts twice.
 const FILES_MAX: usize = 4096;
