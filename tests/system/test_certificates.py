@@ -187,7 +187,7 @@ def test_an_expired_certificate_does_not_replace_that_of_the_client_port(server)
 def test_a_certificate_without_the_name_of_its_node_is_reported(cluster):
     made = cluster(start=False)
     certify("neighbour", "-addext subjectAltName=DNS:localhost")
-    certify("stranger", "-addext subjectAltName=DNS:db.example")
+    certify("unrelated", "-addext subjectAltName=DNS:db.example")
     certify("own", f"-addext subjectAltName=IP:{HOST}")
     node, neighbour, third = made.nodes
     node.settings |= tls("own.pem", "own.key")
@@ -199,7 +199,7 @@ def test_a_certificate_without_the_name_of_its_node_is_reported(cluster):
     def install(name):
         node.call("CONFIG", "SET", "tls-cert-file", Path(f"{name}.pem").resolve(), "tls-key-file", Path(f"{name}.key").resolve())
 
-    install("stranger")
+    install("unrelated")
     wait_for_problem(third, "certificate-name", node.address, f"does not name {HOST}")
     wait_healthy(third)
     install("neighbour")

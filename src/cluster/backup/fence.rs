@@ -64,7 +64,7 @@ impl Backups {
         self.edit_value(NAME, |stored: &mut Option<Succession>| edit(stored.get_or_insert_default())).await
     }
 
-    /// Obeys the fence of another cluster's take-over, if there is one.
+    /// Applies the fence of another cluster's take-over, if there is one.
     pub(super) async fn note_fence(&self, TakeOvers { last_fence, .. }: TakeOvers) -> Result<(), BackupError> {
         if !self.succession().is_fenced_by(last_fence) {
             return Ok(());

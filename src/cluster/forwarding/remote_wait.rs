@@ -250,14 +250,21 @@ impl Drop for PendingWait<'_> {
     }
 }
 
+/// What a client has left of an earlier wait.
+pub(crate) struct Remaining {
+    pub(crate) left: Option<Duration>,
+    /// The client's position in the wait queue.
+    pub(crate) place: Option<u64>,
+}
+
 /// Asks a leader to let a client wait there, and returns the leader's response.
 pub(crate) async fn ask(
     node: &Arc<ClusterNode>,
     shard: ShardId,
     leader: NodeId,
-    (batch, options): (&mut CommandBatch, ExecuteOptions),
-    left: Option<Duration>,
-    place: Option<u64>,
+    batch: &mut CommandBatch,
+    options: ExecuteOptions,
+    Remaining { left, place }: Remaining,
     call_off: &CallOff,
 ) -> Answer {
     let halves = (clock::entropy(), clock::entropy());

@@ -19,6 +19,14 @@ use crate::storage::hash::IgnoredAccesses;
 /// Reply buffer capacity reserved per command. Most write replies are shorter.
 const TYPICAL_REPLY_BYTES: usize = 8;
 
+/// A command whose client waits on this node.
+#[derive(Clone, Copy)]
+struct OwnOp {
+    op: Op,
+    /// The command's statistics are deferred until its request can no longer be undone.
+    counts_later: bool,
+}
+
 impl<'p> Execution<'_, 'p> {
     pub(super) fn run_proposal(&mut self, proposal: &mut Proposal) -> StorageResult<()> {
         let Proposal { batches, ops, local, answers, notifications, messages, step, .. } = proposal;
@@ -77,7 +85,7 @@ impl<'p> Execution<'_, 'p> {
                     commands -= 1;
                     let op = next.take().or_else(|| own.next());
                     if let (None, Some(op)) = (&failure, op) {
-                        let op = (*op, counts_later);
+                        let op = OwnOp { op: *op, counts_later };
                         match self.run_op(op, batch, &mut local, &mut args, &mut local_args, &mut replies) {
                             Ok(what) => (is_undone, outcome) = (is_undoable && what.has_left(), what),
                             Err(error) => failure = Some(error),
@@ -180,11 +188,9 @@ impl<'p> Execution<'_, 'p> {
         Ok(())
     }
 
-    /// Executes a command whose client waits on this node. With `counts_later`, its statistics are deferred until the
-    /// request can no longer be undone.
     fn run_op<'l>(
         &mut self,
-        (op, counts_later): (Op, bool),
+        OwnOp { op, counts_later }: OwnOp,
         batch: &Submitted,
         local: &mut Commands<'l>,
         args: &mut Vec<&'p [u8]>,

@@ -77,6 +77,13 @@ pub struct EngineReport {
     pub usage: EngineUsage,
 }
 
+struct ReadPoint {
+    term: u64,
+    asked_at: UnixMs,
+    /// The leader's time, which is used instead of `asked_at`.
+    told: Option<UnixMs>,
+}
+
 impl Shard {
     /// Returns whether this replica leads and may serve reads without a barrier.
     #[inline]
@@ -338,7 +345,7 @@ impl Shard {
                             None => return Executed::NotLeader(self.leader()),
                         }
                     }
-                    self.read_batch(batch, (term, asked_at, told), barrier_at, mailbox, options).await
+                    self.read_batch(batch, ReadPoint { term, asked_at, told }, barrier_at, mailbox, options).await
                 }
                 Err(ReadError::NotLeader { leader }) => Executed::NotLeader(leader),
                 Err(ReadError::Leader(_) | ReadError::NoQuorum | ReadError::Stopped) => Executed::NotLeader(None),
@@ -413,11 +420,11 @@ impl Shard {
         }
     }
 
-    /// Executes a batch of reads on the local store, at the time `told` by the leader, or else at `asked_at`.
+    /// Executes a batch of reads on the local store.
     async fn read_batch(
         self: &Arc<Self>,
         batch: &CommandBatch,
-        (term, asked_at, told): (u64, UnixMs, Option<UnixMs>),
+        ReadPoint { term, asked_at, told }: ReadPoint,
         mut barrier_at: Option<Instant>,
         mailbox: &Arc<Mailbox>,
         options: ExecuteOptions,

@@ -16,6 +16,7 @@ use super::record::{self, Payload, Record};
 use super::slot_map::SlotMap;
 use super::slot_table::{Large, SlotTable, field_due};
 use super::snapshot::Part;
+use crate::storage::Address;
 use crate::storage::hidden::Hidden;
 use crate::types::compaction::{Compaction, Step};
 use crate::types::eviction::Amount;
@@ -303,7 +304,8 @@ impl Database {
     /// Sets a key. `position` is its current position, or `None` if it does not exist.
     pub(super) fn put(
         &mut self,
-        (slot, hash, key): (Slot, u64, &[u8]),
+        at @ Address { slot, .. }: Address<'_>,
+        hash: u64,
         position: Option<usize>,
         expires_at: Option<UnixMs>,
         value: NewValue<'_>,
@@ -313,14 +315,15 @@ impl Database {
             self.before_put(slot, position, matches!(value, NewValue::Inline(_)));
         }
         match position {
-            Some(position) => self.replace((slot, hash, key), position, expires_at, value, clock),
-            None => self.insert((slot, hash, key), expires_at, value, clock),
+            Some(position) => self.replace(at, hash, position, expires_at, value, clock),
+            None => self.insert(at, hash, expires_at, value, clock),
         }
     }
 
     fn insert(
         &mut self,
-        (slot, hash, key): (Slot, u64, &[u8]),
+        Address { slot, key, .. }: Address<'_>,
+        hash: u64,
         expires_at: Option<UnixMs>,
         value: NewValue<'_>,
         clock: u32,
@@ -396,7 +399,8 @@ impl Database {
 
     fn replace(
         &mut self,
-        (slot, hash, key): (Slot, u64, &[u8]),
+        Address { slot, key, .. }: Address<'_>,
+        hash: u64,
         position: usize,
         expires_at: Option<UnixMs>,
         value: NewValue<'_>,

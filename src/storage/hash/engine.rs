@@ -208,7 +208,7 @@ impl HashEngine {
                 database.record(at.slot, position).expires_at().filter(|&time| now <= time)
             }
         };
-        database.put((at.slot, hash, at.key), position, expires_at, value, clock);
+        database.put(at, hash, position, expires_at, value, clock);
     }
 
     /// Edits a string. If `ranges` is given, `edit` changes no existing bytes outside them.
@@ -247,7 +247,7 @@ impl HashEngine {
         } else {
             NewValue::Large(Large::string(bytes))
         };
-        database.put((at.slot, hash, at.key), position, expires_at, value, clock);
+        database.put(at, hash, position, expires_at, value, clock);
         Ok(())
     }
 
@@ -441,7 +441,7 @@ impl Engine for HashEngine {
                 } else {
                     NewValue::Large(Large::string(bytes))
                 };
-                database.put((at.slot, hash, at.key), position, expires_at, value, clock);
+                database.put(at, hash, position, expires_at, value, clock);
             }
             Object::Hash(fields) => {
                 match position {
@@ -450,7 +450,7 @@ impl Engine for HashEngine {
                     Some(position) => {
                         compact::clear(&mut self.scratch);
                         let nothing = NewValue::Inline(Payload::Compact(&self.scratch));
-                        database.put((at.slot, hash, at.key), Some(position), None, nothing, clock);
+                        database.put(at, hash, Some(position), None, nothing, clock);
                     }
                     None => {}
                 }
@@ -470,7 +470,7 @@ impl Engine for HashEngine {
             Object::Stream(stream) => self.put_stream(at, &stream, expires_at)?,
             Object::Extension(object) => {
                 let value = NewValue::Large(Large::Extension(ExtensionValue::new(*object)));
-                database.put((at.slot, hash, at.key), position, expires_at, value, clock);
+                database.put(at, hash, position, expires_at, value, clock);
             }
         }
         Ok(())
@@ -548,7 +548,7 @@ impl Engine for HashEngine {
         let Payload::Int(old) = live.map_or(Payload::Int(0), Record::payload) else { return None };
         let (new, expires_at) = (old.checked_add(increment)?, live.and_then(Record::expires_at));
         self.clock = clock_of(now);
-        database.put((at.slot, hash, at.key), position, expires_at, NewValue::Inline(Payload::Int(new)), self.clock);
+        database.put(at, hash, position, expires_at, NewValue::Inline(Payload::Int(new)), self.clock);
         Some(new)
     }
 

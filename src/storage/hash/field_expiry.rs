@@ -52,7 +52,7 @@ impl FieldExpiryEngine for HashEngine {
                     large.make_small();
                     let key_expires_at = record.expires_at();
                     let value = NewValue::Large(Large::Hash(Box::new(large)));
-                    database.put((at.slot, hash, at.key), Some(position), key_expires_at, value, clock);
+                    database.put(at, hash, Some(position), key_expires_at, value, clock);
                 }
                 Ok(found)
             }
@@ -85,7 +85,7 @@ impl FieldExpiryEngine for HashEngine {
         let position = database.find(at.slot, hash, at.key);
         if large.len() > 0 {
             let value = NewValue::Large(Large::Hash(Box::new(large)));
-            database.put((at.slot, hash, at.key), position, expires_at, value, clock);
+            database.put(at, hash, position, expires_at, value, clock);
         } else if let Some(position) = position {
             database.remove(at.slot, hash, position);
         }

@@ -29,7 +29,7 @@ impl HashEngine {
         let (hash, clock) = (hash_of(at.key), found.blob().clock());
         let database = database_mut(&mut self.databases, at.db);
         let position = database.find(at.slot, hash, at.key);
-        database.put((at.slot, hash, at.key), position, found.record.expires_at(), value, clock);
+        database.put(at, hash, position, found.record.expires_at(), value, clock);
         if let Some(copy) = self.live(at, UnixMs(i64::MIN)) {
             copy.blob().set_clock(clock);
         }

@@ -59,13 +59,13 @@ pub(super) fn set(
             let mut large = LargeHash::from_compact(scratch);
             added += set_all(&mut large, &pairs[index..], expiry, now);
             let value = NewValue::Large(Large::Hash(Box::new(large)));
-            database.put((at.slot, hash, at.key), position, expires_at, value, clock);
+            database.put(at, hash, position, expires_at, value, clock);
             return Ok(added);
         }
         added += usize::from(compact::set(scratch, field, value));
     }
     let value = NewValue::Inline(Payload::Compact(scratch));
-    database.put((at.slot, hash, at.key), position, expires_at, value, clock);
+    database.put(at, hash, position, expires_at, value, clock);
     Ok(added)
 }
 
@@ -79,7 +79,7 @@ pub(super) fn make_table(engine: &mut HashEngine, at: Address<'_>, hash: u64, no
         Payload::Compact(bytes) => {
             let expires_at = record.expires_at();
             let value = NewValue::Large(Large::Hash(Box::new(LargeHash::from_compact(bytes))));
-            database.put((at.slot, hash, at.key), Some(position), expires_at, value, clock);
+            database.put(at, hash, Some(position), expires_at, value, clock);
         }
         Payload::Large(index) if is_hash(database, at, index) => {
             database.change_large_untouched(at.slot, position, index, |large, changes| match large {
@@ -120,7 +120,7 @@ pub(super) fn remove(
             if removed > 0 && left > 0 {
                 let expires_at = record.expires_at();
                 let value = NewValue::Inline(Payload::Compact(scratch));
-                database.put((at.slot, hash, at.key), Some(position), expires_at, value, clock);
+                database.put(at, hash, Some(position), expires_at, value, clock);
             }
         }
         Payload::Large(index) if is_hash(database, at, index) => {

@@ -98,14 +98,14 @@ impl HashEngine {
             }
             write_varint(&mut bytes[room - used..room], count);
             let value = NewValue::Inline(Payload::List(&bytes[room - used..]));
-            database.put((at.slot, place.hash, at.key), place.position, place.expires_at, value, clock);
+            database.put(at, place.hash, place.position, place.expires_at, value, clock);
             self.scratch = bytes;
         } else {
             let list = Box::new(Quicklist::of_packed(chunk.packed(), limits));
             self.keep_scratch(Found::Small(chunk));
             let database = database_mut(&mut self.databases, at.db);
             let value = NewValue::Large(Large::List(list));
-            database.put((at.slot, place.hash, at.key), place.position, place.expires_at, value, clock);
+            database.put(at, place.hash, place.position, place.expires_at, value, clock);
         }
     }
 
@@ -201,7 +201,7 @@ impl ListEngine for HashEngine {
         elements.iter().for_each(|element| list.push(ListEnd::Tail, element, limits));
         let value = NewValue::Large(Large::List(Box::new(list)));
         let clock = self.clock;
-        database_mut(&mut self.databases, at.db).put((at.slot, hash, at.key), position, expires_at, value, clock);
+        database_mut(&mut self.databases, at.db).put(at, hash, position, expires_at, value, clock);
         Ok(())
     }
 
@@ -237,7 +237,7 @@ impl ListEngine for HashEngine {
                 let len = push_all(&mut list, &elements[done..]);
                 let value = NewValue::Large(Large::List(Box::new(list)));
                 let database = database_mut(&mut self.databases, at.db);
-                database.put((at.slot, place.hash, at.key), place.position, place.expires_at, value, clock);
+                database.put(at, place.hash, place.position, place.expires_at, value, clock);
                 return Ok(len);
             }
             chunk.push(end, element, limits);

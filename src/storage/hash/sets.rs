@@ -79,7 +79,7 @@ impl SetEngine for HashEngine {
             Some(set) => NewValue::Large(Large::Set(Box::new(set))),
             None => NewValue::Inline(Payload::Set(scratch)),
         };
-        database.put((at.slot, hash, at.key), position, expires_at, value, clock);
+        database.put(at, hash, position, expires_at, value, clock);
         Ok(added)
     }
 
@@ -102,7 +102,7 @@ impl SetEngine for HashEngine {
                 if removed > 0 && left > 0 {
                     let expires_at = record.expires_at();
                     let value = NewValue::Inline(Payload::Set(scratch));
-                    database.put((at.slot, hash, at.key), Some(position), expires_at, value, clock);
+                    database.put(at, hash, Some(position), expires_at, value, clock);
                 }
             }
             Payload::Large(index) if is_set(database, at, index) => {
@@ -168,7 +168,7 @@ impl SetEngine for HashEngine {
             Some(set) => NewValue::Large(Large::Set(Box::new(set))),
             None => NewValue::Inline(Payload::Set(scratch)),
         };
-        database.put((at.slot, hash, at.key), position, expires_at, value, clock);
+        database.put(at, hash, position, expires_at, value, clock);
         Ok(())
     }
 }

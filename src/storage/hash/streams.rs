@@ -47,7 +47,7 @@ impl StreamEngine for HashEngine {
             let mut stream = MemoryStream::default();
             if edit(&mut stream.edit(encoding))? {
                 let value = NewValue::Large(Large::Stream(Box::new(stream)));
-                database_mut(databases, at.db).put((at.slot, hash, at.key), None, None, value, clock);
+                database_mut(databases, at.db).put(at, hash, None, None, value, clock);
             }
             return Ok(true);
         };
@@ -67,7 +67,7 @@ impl StreamEngine for HashEngine {
         let database = database_mut(&mut self.databases, at.db);
         let position = database.find(at.slot, hash, at.key);
         let value = NewValue::Large(Large::Stream(Box::new(MemoryStream::from_object(object))));
-        database.put((at.slot, hash, at.key), position, expires_at, value, clock);
+        database.put(at, hash, position, expires_at, value, clock);
         Ok(())
     }
 }

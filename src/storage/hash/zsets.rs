@@ -62,7 +62,7 @@ impl ZsetEngine for HashEngine {
                 let mut large = LargeZset::from_compact(scratch);
                 large.add(&members[index..], rule, &mut outcome);
                 let value = NewValue::Large(Large::Zset(Box::new(large)));
-                database.put((at.slot, hash, at.key), position, expires_at, value, clock);
+                database.put(at, hash, position, expires_at, value, clock);
                 return Ok(outcome);
             }
             if let Some(score) = outcome.note(old, rule.decide(old, given)) {
@@ -71,7 +71,7 @@ impl ZsetEngine for HashEngine {
         }
         if outcome.changed() > 0 {
             let value = NewValue::Inline(Payload::Zset(scratch));
-            database.put((at.slot, hash, at.key), position, expires_at, value, clock);
+            database.put(at, hash, position, expires_at, value, clock);
         }
         Ok(outcome)
     }
@@ -171,7 +171,7 @@ impl ZsetEngine for HashEngine {
             };
             NewValue::Large(Large::Zset(Box::new(zset)))
         };
-        database.put((at.slot, hash, at.key), position, expires_at, value, *clock);
+        database.put(at, hash, position, expires_at, value, *clock);
         Ok(())
     }
 }
@@ -203,7 +203,7 @@ impl HashEngine {
                 if removed > 0 && left > 0 {
                     let expires_at = record.expires_at();
                     let value = NewValue::Inline(Payload::Zset(scratch));
-                    database.put((at.slot, hash, at.key), Some(position), expires_at, value, clock);
+                    database.put(at, hash, Some(position), expires_at, value, clock);
                 }
             }
             Payload::Large(index) if is_zset(database, at, index) => {

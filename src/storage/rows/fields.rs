@@ -7,6 +7,14 @@ use super::known::Known;
 use crate::storage::{Address, Kind, StorageResult};
 use crate::types::UnixMs;
 
+#[derive(Clone, Copy)]
+struct FieldWrite<'a> {
+    pairs: &'a [(&'a [u8], &'a [u8])],
+    /// Existing fields keep their expiries.
+    keep: bool,
+    now: UnixMs,
+}
+
 impl RowEngine {
     pub(super) fn set_fields(
         &mut self,
@@ -24,7 +32,7 @@ impl RowEngine {
             return Ok(0);
         }
         let expires_at = live.and_then(|known| known.expires_at);
-        self.write_fields(at, (old, live), pairs, expires_at, (keep, now))
+        self.write_fields(at, old, live, FieldWrite { pairs, keep, now }, expires_at)
     }
 
     /// Creates a hash at a key that does not exist.
@@ -35,20 +43,19 @@ impl RowEngine {
         expires_at: Option<UnixMs>,
     ) -> StorageResult<()> {
         if !pairs.is_empty() {
-            self.write_fields(at, (None, None), pairs, expires_at, (false, UnixMs(0)))?;
+            self.write_fields(at, None, None, FieldWrite { pairs, keep: false, now: UnixMs(0) }, expires_at)?;
         }
         Ok(())
     }
 
-    /// Sets fields of the hash `live` or, if that is `None`, of a new hash that replaces `old`. With `keep`, existing
-    /// fields keep their expiries.
+    /// Sets fields of the hash `live` or, if that is `None`, of a new hash that replaces `old`.
     fn write_fields(
         &mut self,
         at: Address<'_>,
-        (old, live): (Option<Known>, Option<Known>),
-        pairs: &[(&[u8], &[u8])],
+        old: Option<Known>,
+        live: Option<Known>,
+        FieldWrite { pairs, keep, now }: FieldWrite<'_>,
         expires_at: Option<UnixMs>,
-        (keep, now): (bool, UnixMs),
     ) -> StorageResult<usize> {
         let mut times = live.and_then(|known| known.times);
         let expired = match &mut times {

@@ -167,7 +167,8 @@ impl Wait<'_> {
             }
             (Replica::At(leader), Some(node)) => {
                 let left = deadline.map(|at| at.saturating_duration_since(clock::instant()));
-                remote_wait::ask(node, target.id(), *leader, (batch, *options), left, self.order, call_off).await
+                let remaining = remote_wait::Remaining { left, place: self.order };
+                remote_wait::ask(node, target.id(), *leader, batch, *options, remaining, call_off).await
             }
             (Replica::At(_), None) => Answer::Failed(CANNOT_SERVE_TEXT.to_owned()),
         }

@@ -22,6 +22,13 @@ pub(in crate::storage::rows) fn scaled_bytes(bytes: usize, sampled: u64, items: 
     usize::try_from(scaled).unwrap_or(usize::MAX)
 }
 
+#[derive(Clone, Copy)]
+struct Subtree {
+    node: u64,
+    height: u8,
+    count: u64,
+}
+
 impl CountedBTree {
     /// Calls `read` on the item at `index`. Returns `None` if the index is out of range.
     pub(in crate::storage::rows) fn get<T>(
@@ -127,12 +134,13 @@ impl CountedBTree {
         let Some(below) = height.checked_sub(1) else {
             return rows.with_node(self, node, |bytes| walk_leaf(bytes, skip, reverse, visit));
         };
+        let subtree = |entry: &node::Entry<'_>| Subtree { node: entry.node, height: below, count: entry.count };
         let inner = rows.with_node(self, node, |bytes| Ok(bytes.to_vec()))?;
         let index = if reverse { count.saturating_sub(skip + 1) } else { skip };
         let Child { entry, bytes, before } = Child::by_index(&inner, self.order, count, index)?;
         let skip = if reverse { (before + entry.count).saturating_sub(index + 1) } else { index - before };
         // Most scans end in their first leaf, so decode the other entries only afterwards.
-        if !self.walk_node(rows, (entry.node, below, entry.count), skip, reverse, visit)? {
+        if !self.walk_node(rows, subtree(&entry), skip, reverse, visit)? {
             return Ok(false);
         }
         let rest = if reverse { &inner[..bytes.start] } else { &inner[bytes.end..] };
@@ -141,7 +149,7 @@ impl CountedBTree {
             others.reverse();
         }
         for entry in others {
-            if !self.walk_node(rows, (entry.node, below, entry.count), 0, reverse, visit)? {
+            if !self.walk_node(rows, subtree(&entry), 0, reverse, visit)? {
                 return Ok(false);
             }
         }
