@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use super::credentials::{Credentials, Transport};
-use crate::cluster::node::error_kind::ErrorKind;
 use crate::resp::client::{ReplyDecoder, ReplyLimits, Value, push_request};
+use crate::resp::error_kind::ErrorKind;
 use crate::types::text;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);

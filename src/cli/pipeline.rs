@@ -5,8 +5,8 @@ use std::time::Duration;
 use super::connection::REPLY_LIMITS;
 use super::credentials::Credentials;
 use super::{AdminError, Connection};
-use crate::cluster::node::error_kind::ErrorKind;
 use crate::resp::client::{ReplyLimits, Value, push_request};
+use crate::resp::error_kind::ErrorKind;
 
 /// Generous, because the reply for a huge value takes long to produce.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(120);

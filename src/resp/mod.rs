@@ -16,6 +16,7 @@
 
 mod buffer;
 pub mod client;
+pub(crate) mod error_kind;
 mod parser;
 mod reader;
 mod reply;

@@ -4,8 +4,8 @@ use crate::cli::keys::{Dumper, Peer, Scan, Shortfall, databases, primaries};
 use crate::cli::progress::StatusLine;
 use crate::cli::{AdminError, Node, terminal};
 use crate::clock;
-use crate::cluster::node::error_kind::ErrorKind;
 use crate::ordered::VecMap;
+use crate::resp::error_kind::ErrorKind;
 use crate::types::Db;
 
 /// If some key expires within this time, a drop in the key count is attributed to expiry.

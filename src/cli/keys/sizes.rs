@@ -3,8 +3,8 @@
 use super::peer::{Peer, REQUEST_BYTES, number};
 use crate::cli::AdminError;
 use crate::cli::pipeline::is_unavailable;
-use crate::cluster::node::error_kind::ErrorKind;
 use crate::resp::client::Value;
+use crate::resp::error_kind::ErrorKind;
 
 type Words = &'static [&'static [u8]];
 

@@ -5,9 +5,9 @@ use super::scan::Scan;
 use crate::cli::connection::split;
 use crate::cli::pipeline::{is_transient, is_unavailable};
 use crate::cli::{AdminError, Node};
-use crate::cluster::node::error_kind::ErrorKind;
 use crate::ordered::VecMap;
 use crate::resp::client::Value;
+use crate::resp::error_kind::ErrorKind;
 use crate::types::slot::client_slot_of;
 use crate::types::{Db, SLOT_COUNT, Slot, SlotSet};
 

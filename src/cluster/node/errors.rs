@@ -9,6 +9,8 @@ pub use crate::command::error::OUT_OF_MEMORY;
 use crate::datadir::DataDirError;
 use crate::level::UnknownLevel;
 use crate::raft::MembershipError;
+use crate::resp::error_kind::ErrorKind;
+pub use crate::resp::error_kind::{NO_LEADER, REPLIES_OVER_LIMIT, REPLY_TOO_LONG};
 use crate::storage::StorageError;
 
 #[derive(Debug, thiserror::Error)]
@@ -53,7 +55,6 @@ pub enum NodeError {
     Storage(#[from] StorageError),
 }
 
-pub const NO_LEADER: &str = "CLUSTERDOWN The shard has no leader now; the command was not executed";
 pub const STILL_MIGRATING: &str = "TRYAGAIN The slot is being migrated; the command was not executed";
 pub const TOO_LARGE: &str = "ERR the commands are too large to be sent to the shard's leader; they were not executed";
 pub(in crate::cluster) const LOST_READ: &str = "CLUSTERDOWN The shard's leader was lost after the read had taken more than a second; it is not sent to \
@@ -61,16 +62,10 @@ pub(in crate::cluster) const LOST_READ: &str = "CLUSTERDOWN The shard's leader w
 /// The error for reads that panicked on the leader. They are not retried, because another leader would panic too.
 pub(in crate::cluster) const PANICKED: &str =
     "ERR the command failed with an internal error; see the log of the shard's leader";
-pub const REPLY_TOO_LONG: &str = "ERR the command was executed, but its reply is too long to be sent by the shard's leader \
-    to the node that you are connected to; ask for less, or ask the leader";
-/// The error when the replies to a transaction, multi-shard read or forwarded batch exceed the output buffer limit.
-pub const REPLIES_OVER_LIMIT: &str =
-    "ERR the replies are longer than client-output-buffer-limit allows; the commands were executed all the same";
 
-/// Returns whether an error replaces the reply of a command that was executed. Released versions also match on these
-/// texts, so they must not change.
+/// Returns whether an error replaces the reply of a command that was executed.
 pub fn says_executed(error: &str) -> bool {
-    [REPLY_TOO_LONG, REPLIES_OVER_LIMIT].iter().any(|text| error.starts_with(text))
+    ErrorKind::of(error) == ErrorKind::ReplyTooLong
 }
 
 pub const UNKNOWN: &str =

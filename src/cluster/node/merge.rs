@@ -2,8 +2,8 @@
 
 use smallvec::SmallVec;
 
-use super::error_kind::{ErrorKind, IN_PART, OUTCOME_UNKNOWN};
 use crate::command::{Combine, KeyRangeOptions};
+use crate::resp::error_kind::{ErrorKind, IN_PART, OUTCOME_UNKNOWN};
 use crate::resp::{Protocol, Reply, ReplyReader};
 
 /// How to merge replies. If any part is an error, so is the result; for writes, see [`error_of_write`].

@@ -9,7 +9,6 @@ pub(super) mod addresses;
 pub(super) mod allocator;
 pub mod ask;
 pub(super) mod closed;
-pub(crate) mod error_kind;
 pub mod errors;
 pub mod lanes;
 pub mod leader;

@@ -12,7 +12,6 @@ use std::sync::Arc;
 
 use super::lua::Lua;
 use crate::clock;
-use crate::cluster::node::error_kind::ErrorKind;
 use crate::command::error::CommandResult;
 use crate::command::events::EventFilter;
 use crate::command::{
@@ -20,6 +19,7 @@ use crate::command::{
 };
 use crate::level::Level;
 use crate::limits::BULK_MAX_BYTES_MAX;
+use crate::resp::error_kind::ErrorKind;
 use crate::resp::{Protocol, Reply, ReplyReader};
 use crate::server::import::arguments::refusal;
 use crate::storage::rdb::file::{Entry, FileWriter};

@@ -1,14 +1,19 @@
 //! Classifies an error reply that has arrived from a shard, another node or another server.
 //!
 //! RESP carries an error only as text. This is the one place that parses it, by the codes and prefixes that
-//! `docs/reference/errors.md` promises to clients, and that released versions send.
+//! `docs/reference/errors.md` promises to clients, and that released versions send and match. They must not change.
 
-use super::errors::{NO_LEADER, says_executed};
-use crate::resp::ReplyReader;
+use super::ReplyReader;
 
+pub const NO_LEADER: &str = "CLUSTERDOWN The shard has no leader now; the command was not executed";
+pub const REPLY_TOO_LONG: &str = "ERR the command was executed, but its reply is too long to be sent by the shard's leader \
+    to the node that you are connected to; ask for less, or ask the leader";
+/// The error when the replies to a transaction, multi-shard read or forwarded batch exceed the output buffer limit.
+pub const REPLIES_OVER_LIMIT: &str =
+    "ERR the replies are longer than client-output-buffer-limit allows; the commands were executed all the same";
 /// The prefix of the error for a write that only some shards executed.
-pub(super) const IN_PART: &str = "ERR executed in part";
-pub(super) const OUTCOME_UNKNOWN: &str = "ERR outcome unknown";
+pub(crate) const IN_PART: &str = "ERR executed in part";
+pub(crate) const OUTCOME_UNKNOWN: &str = "ERR outcome unknown";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ErrorKind {
@@ -48,7 +53,7 @@ impl ErrorKind {
             "MISCONF" if error.contains("outcome") => Self::InterruptedByDisk,
             "ERR" if error.starts_with(OUTCOME_UNKNOWN) => Self::OutcomeUnknown,
             "ERR" if error.starts_with(IN_PART) => Self::ExecutedInPart,
-            "ERR" if says_executed(error) => Self::ReplyTooLong,
+            "ERR" if error.starts_with(REPLY_TOO_LONG) || error.starts_with(REPLIES_OVER_LIMIT) => Self::ReplyTooLong,
             "ERR" => Self::Generic,
             _ => Self::OtherCode,
         }
@@ -68,14 +73,13 @@ impl ErrorKind {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::node::errors::{REPLY_TOO_LONG, STILL_MIGRATING, UNKNOWN};
 
     #[test]
     fn only_the_code_and_the_documented_prefixes_count() {
         for (error, kind) in [
             (NO_LEADER, ErrorKind::NoLeader),
-            (STILL_MIGRATING, ErrorKind::Unavailable),
-            (UNKNOWN, ErrorKind::OutcomeUnknown),
+            ("TRYAGAIN later", ErrorKind::Unavailable),
+            ("ERR outcome unknown: the leader was lost", ErrorKind::OutcomeUnknown),
             (REPLY_TOO_LONG, ErrorKind::ReplyTooLong),
             ("ERR no such key 'outcome unknown'", ErrorKind::Generic),
             ("ASKING for trouble", ErrorKind::OtherCode),
