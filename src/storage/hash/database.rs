@@ -54,6 +54,13 @@ pub(super) struct Database {
     journal: Journal,
 }
 
+#[derive(Clone, Copy)]
+struct HashedKey<'k> {
+    slot: Slot,
+    hash: u64,
+    key: &'k [u8],
+}
+
 impl Database {
     pub(super) fn new(prefixes: Prefixes, hidden: Hidden, has_savepoint: bool) -> Self {
         Self {
@@ -304,7 +311,7 @@ impl Database {
     /// Sets a key. `position` is its current position, or `None` if it does not exist.
     pub(super) fn put(
         &mut self,
-        at @ Address { slot, .. }: Address<'_>,
+        Address { slot, key, .. }: Address<'_>,
         hash: u64,
         position: Option<usize>,
         expires_at: Option<UnixMs>,
@@ -315,15 +322,14 @@ impl Database {
             self.before_put(slot, position, matches!(value, NewValue::Inline(_)));
         }
         match position {
-            Some(position) => self.replace(at, hash, position, expires_at, value, clock),
-            None => self.insert(at, hash, expires_at, value, clock),
+            Some(position) => self.replace(HashedKey { slot, hash, key }, position, expires_at, value, clock),
+            None => self.insert(HashedKey { slot, hash, key }, expires_at, value, clock),
         }
     }
 
     fn insert(
         &mut self,
-        Address { slot, key, .. }: Address<'_>,
-        hash: u64,
+        HashedKey { slot, hash, key }: HashedKey<'_>,
         expires_at: Option<UnixMs>,
         value: NewValue<'_>,
         clock: u32,
@@ -399,8 +405,7 @@ impl Database {
 
     fn replace(
         &mut self,
-        Address { slot, key, .. }: Address<'_>,
-        hash: u64,
+        HashedKey { slot, hash, key }: HashedKey<'_>,
         position: usize,
         expires_at: Option<UnixMs>,
         value: NewValue<'_>,

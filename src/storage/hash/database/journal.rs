@@ -196,14 +196,14 @@ impl Database {
             Undo::Replaced(blob, large) => {
                 let displaced = self.detach(slot, position);
                 let record = Record::of(&blob);
-                let place = (slot, hash_of(record.key()), record.key());
+                let place = super::HashedKey { slot, hash: hash_of(record.key()), key: record.key() };
                 self.replace(place, position, record.expires_at(), value_of(record, large), blob.clock());
                 self.blob(slot, position).set_clock(blob.clock());
                 displaced
             }
             Undo::Removed(blob, large) => {
                 let record = Record::of(&blob);
-                let place = (slot, hash_of(record.key()), record.key());
+                let place = super::HashedKey { slot, hash: hash_of(record.key()), key: record.key() };
                 self.insert(place, record.expires_at(), value_of(record, large), blob.clock());
                 self.slot_to_reorder(slot, position).table.swap_with_last(position);
                 self.blob(slot, position).set_clock(blob.clock());

@@ -117,7 +117,13 @@ impl CountedBTree {
     ) -> StorageResult<()> {
         if from < self.len {
             let skip = if reverse { self.len - 1 - from } else { from };
-            self.walk_node(rows, (self.root, self.height, self.len), skip, reverse, visit)?;
+            self.walk_node(
+                rows,
+                Subtree { node: self.root, height: self.height, count: self.len },
+                skip,
+                reverse,
+                visit,
+            )?;
         }
         Ok(())
     }
@@ -126,7 +132,7 @@ impl CountedBTree {
     fn walk_node(
         &self,
         rows: &impl NodeRows,
-        (node, height, count): (u64, u8, u64),
+        Subtree { node, height, count }: Subtree,
         skip: u64,
         reverse: bool,
         visit: &mut VisitItem<'_>,
