@@ -101,7 +101,8 @@ impl Shard {
 
     /// Returns whether this replica's last known role is leader. [`Shard::leads`] also checks that it may serve reads.
     pub fn is_leader(&self) -> bool {
-        self.group().leadership().borrow().role == Role::Leader
+        // The log is replayed before the group exists.
+        self.group.get().is_some_and(|group| group.leadership().borrow().role == Role::Leader)
     }
 
     /// Accepts the loss of acknowledged entries. See [`crate::raft::Group::trust_log`].
