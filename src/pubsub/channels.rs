@@ -444,7 +444,9 @@ mod tests {
             pubsub.publish_to(true, b"new", b"3");
             pubsub.give_up_lease_of(NodeId(2));
             pubsub.publish_to(true, b"new", b"4");
-            assert_eq!(next_messages(&peer).await.concat(), if is_overtaken { &b"1a234"[..] } else { b"a4" });
+            for chunk in if is_overtaken { &["1a234"][..] } else { &["a", "4"] } {
+                assert_eq!(next_messages(&peer).await.concat(), chunk.as_bytes());
+            }
         }
     }
 }

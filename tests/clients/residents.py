@@ -166,6 +166,7 @@ class Ledger(PlainClient):
         """The keys hold the lap before these numbers. A batch that was never acknowledged may have been written too."""
         for prefix in self.PREFIXES:
             replies = client.pipeline([self.commands(prefix, number)[0] for number in numbers])
+            raise_errors(replies)
             for number, found in zip(numbers, replies):
                 allowed = [self.value(number - self.RING) if number >= self.RING else None]
                 allowed += [self.value(number)] * (number < self.written + self.BATCH)
