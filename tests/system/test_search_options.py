@@ -231,3 +231,15 @@ def test_a_held_level_refuses_what_older_nodes_cannot_run(server):
     for request in ["FT.CREATE j FILTER 1 SCHEMA n TAG", "FT.SEARCH i red SCORER BM25STD.NORM", "FT.HYBRID i SEARCH a VSIM @v $q"]:
         with pytest.raises(ReplyError, match="level 7"):
             node.call(*request.split())
+
+
+@pytest.mark.heavy
+def test_a_burst_of_abandoned_cursors_refuses_no_write(server):
+    with server().client() as client:
+        client.call("FT.CREATE", "i", "SCHEMA", "n", "NUMERIC")
+        client.pipeline([("HSET", number, "n", number, "text", "x" * 4000) for number in range(200)])
+        client.call("CONFIG", "SET", "maxmemory", int(info(client)["used_memory"]) + (12 << 20))
+        for _ in range(150):
+            assert client.call(*"FT.AGGREGATE i * LOAD * SORTBY 1 @n MAX 200 WITHCURSOR COUNT 1".split())[1]
+            assert client.call("SET", "key", 1) == "OK"
+        assert int(info(client, "everything")["search_cursors"]) < 20

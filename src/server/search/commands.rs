@@ -214,6 +214,7 @@ impl Command {
         let id = self.server.search.cursors.lock().admit(node, &cursor)?;
         let first = cursor.read(&self.server, self.cursor_request(fan_out.index, id)).await;
         self.server.search.cursors.lock().rewind(id);
+        self.server.drop_cursors_for_memory();
         // After an error the client does not learn the cursor's ID, so delete the cursor.
         first.inspect_err(|_| self.server.search.cursors.lock().remove(id))
     }

@@ -13,12 +13,13 @@ use crate::clock;
 use crate::resp::{Protocol, Reply};
 use crate::search::{Definition, Limits, Result, Results, SearchError, invalid};
 use crate::server::Server;
+use crate::server::monitoring::memory;
 use crate::types::{NodeId, ReadPolicy};
 
 /// A cursor ID is the low 16 bits of the node's ID, followed by this many random bits. It fits in a JavaScript number.
 const RANDOM_BITS: u32 = 36;
 const CURSORS_MAX: usize = 10_000;
-/// A cursor that has been idle for this long may be dropped for the sake of a new one, or of a write.
+/// A cursor that has been idle for this long may be dropped for the sake of a new one.
 const ABANDONED_AFTER: Duration = Duration::from_secs(1);
 /// Cursors may take `maxmemory` divided by this even if it is not free, because a cache is always full.
 const SHARE_DIVISOR: u64 = 16;
@@ -39,19 +40,23 @@ pub(super) fn snapshots_max_bytes(server: &Server) -> usize {
 }
 
 impl Server {
-    /// Drops the longest idle cursors if the last sample of the memory is near `maxmemory`, or above it.
+    /// Drops the longest idle cursors if the process is near `maxmemory`, or above it. Measures the memory itself, so that
+    /// it can act before a sample makes writes fail.
     pub(in crate::server) fn drop_cursors_for_memory(&self) {
-        let (budget, max_bytes) = (&self.counters.budget, self.limits.memory_max_bytes.load(Relaxed));
-        let share_bytes = (max_bytes / SHARE_DIVISOR) as usize;
-        let Some(lacking_bytes @ 1..) = share_bytes.checked_sub(budget.free_bytes() as usize) else { return };
-        let mut cursors = self.search.cursors.lock();
-        let (held_bytes, excess_bytes) = (cursors.bytes(), budget.used_bytes().saturating_sub(max_bytes) as usize);
-        if held_bytes > share_bytes {
-            let kept_bytes = held_bytes.saturating_sub(lacking_bytes + excess_bytes).max(share_bytes);
-            cursors.shrink_to(CURSORS_MAX, kept_bytes, Duration::ZERO);
-        } else if let Some(kept_bytes) = held_bytes.checked_sub(excess_bytes).filter(|_| budget.is_full()) {
-            cursors.shrink_to(CURSORS_MAX, kept_bytes, ABANDONED_AFTER);
+        let (mut cursors, max_bytes) = (self.search.cursors.lock(), self.limits.memory_max_bytes.load(Relaxed));
+        if max_bytes == 0 || cursors.0.is_empty() {
+            return;
         }
+        let (held_bytes, share_bytes) = (cursors.bytes() as u64, max_bytes / SHARE_DIVISOR);
+        let room_bytes = max_bytes.saturating_sub(memory::allocator().allocated.saturating_sub(held_bytes));
+        let evicts = self.counters.budget.policies().iter().any(|policy| policy.order().is_some());
+        // Without any room, writes fail whatever the cursors hold.
+        let least_bytes = if evicts || room_bytes == 0 { share_bytes } else { share_bytes.min(room_bytes / 2) };
+        cursors.shrink_to(
+            CURSORS_MAX,
+            room_bytes.saturating_sub(share_bytes).max(least_bytes) as usize,
+            Duration::ZERO,
+        );
     }
 }
 
