@@ -43,6 +43,9 @@ fn main() -> ExitCode {
         }
         Err(error) => error.exit(),
     };
+    let report = |error: &dyn std::fmt::Display| {
+        print_error(secrets::without_passwords(format_args!("kvorum: {error}\n"), &args));
+    };
     let with_code = |(text, is_complete)| Some((text, if is_complete { EXIT_OK } else { EXIT_ERROR }));
     let done: anyhow::Result<_> = match &invocation {
         Invocation::Cluster(options) => options.execute().map(Some).map_err(Into::into),
@@ -61,7 +64,7 @@ fn main() -> ExitCode {
             return ExitCode::from(code);
         }
         Err(error) => {
-            print_error(format_args!("kvorum: {error}\n"));
+            report(&error);
             return ExitCode::from(EXIT_ERROR);
         }
         Ok(None) => {}
@@ -70,13 +73,13 @@ fn main() -> ExitCode {
         Ok(settings) => settings,
         Err(error) => {
             let code = if error.is_usage() { EXIT_USAGE } else { EXIT_ERROR };
-            print_error(format_args!("kvorum: {:#}\n", anyhow::Error::from(error)));
+            report(&format_args!("{:#}", anyhow::Error::from(error)));
             return ExitCode::from(code);
         }
     };
     if matches!(invocation, Invocation::Server { only_checks: true, .. }) {
         let checked = kvorum::server::process::configuration::check(settings).map(print);
-        let checked = checked.map_err(|error| print_error(format_args!("kvorum: {error:#}\n")));
+        let checked = checked.map_err(|error| report(&format_args!("{error:#}")));
         return ExitCode::from(if checked.is_ok() { EXIT_OK } else { EXIT_ERROR });
     }
     let input = settings.standard_input().map(<[u8]>::to_vec);
@@ -85,7 +88,7 @@ fn main() -> ExitCode {
         Err(error) => {
             let error = restart::restart_if_needed(error, &args, input.as_deref());
             daemon::report_failure(&error);
-            print_error(format_args!("kvorum: {error:#}\n"));
+            report(&format_args!("{error:#}"));
             ExitCode::from(EXIT_ERROR)
         }
     }

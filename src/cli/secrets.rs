@@ -54,6 +54,27 @@ pub fn hide_from_process_list(args: &[OsString]) {
     }
 }
 
+/// Removes from an error the passwords that were written into any argument, which the error may quote as a file name
+/// or an address.
+pub fn without_passwords(error: impl std::fmt::Display, args: &[OsString]) -> String {
+    let mut text = error.to_string();
+    for arg in args.iter().map(|arg| arg.to_string_lossy()) {
+        let authority = arg.split_once("//").map_or(&arg[..], |(_, rest)| rest);
+        if let Some(password) =
+            authority.find(':').zip(authority.rfind('@')).and_then(|(at, end)| authority.get(at..=end))
+        {
+            text = text.replace(password, ":(redacted)@");
+        }
+        let lower_case = arg.to_ascii_lowercase();
+        for name in ["password=", "password =", "requirepass ", "masterauth "] {
+            if let Some(at) = lower_case.find(name).filter(|at| at + name.len() < arg.len()) {
+                text = text.replace(&arg[at..], &format!("{name}(redacted)"));
+            }
+        }
+    }
+    text
+}
+
 /// Renders a usage error, without quoting an argument that may be part of a secret.
 pub fn usage_error(error: &clap::Error, args: &[OsString]) -> String {
     let quotes_secret = match error.get(ContextKind::InvalidArg) {
@@ -64,7 +85,7 @@ pub fn usage_error(error: &clap::Error, args: &[OsString]) -> String {
         _ => false,
     };
     if !quotes_secret {
-        return error.render().to_string();
+        return without_passwords(error.render(), args);
     }
     "error: unexpected argument after a flag that takes a secret\n\n  \
      tip: write --FLAG=VALUE, and quote a value that contains spaces\n"
@@ -118,6 +139,20 @@ mod tests {
     fn secrets(line: &str) -> Vec<String> {
         let args: Vec<OsString> = line.split(' ').map(OsString::from).collect();
         find(&args).into_iter().map(|(index, offset)| args[index].to_string_lossy()[offset..].to_owned()).collect()
+    }
+
+    #[test]
+    fn an_error_quotes_no_password() {
+        for arg in [
+            "redis://u:a:secret@h",
+            "u:secret@h/0",
+            "redis:/:secret@h",
+            "h, Password = secret",
+            "x --requirepass secret",
+        ] {
+            let text = without_passwords(format!("cannot open {arg}: no such file"), &[arg.into()]);
+            assert!(!text.contains("secret") && text.ends_with(": no such file"), "{text}");
+        }
     }
 
     #[test]
