@@ -53,6 +53,10 @@ impl Owner {
         Self { id, writer: None, extension: None, newest: 0, listed: Vec::new() }
     }
 
+    pub(crate) fn can_be_fenced(&self) -> bool {
+        self.extension.is_some() || self.writer.is_none()
+    }
+
     pub(crate) fn take_overs(&self) -> TakeOvers {
         self.extension.map(|it| it.take_overs).unwrap_or_default()
     }

@@ -58,6 +58,7 @@ use std::path::{Path, PathBuf};
 use crate::disk::{self, LockedFile, own_files};
 use crate::level::{Level, UnknownLevel};
 use crate::types::NodeId;
+use crate::types::ShardId;
 
 const LOCK: &str = "LOCK";
 const VERSION: &str = "VERSION";
@@ -182,12 +183,21 @@ impl DataDir {
         path.join(NODE_ID).exists() && ["log", "metadata"].iter().any(|name| path.join(name).is_dir())
     }
 
-    /// Returns whether the path no longer leads to this node's identity, or to any log. Open files still accept writes
-    /// after they were deleted.
+    /// Returns whether the path no longer leads to the directory that was opened, or that directory has lost its identity
+    /// or its log. Open files still accept writes after they were deleted.
     pub(crate) fn has_lost_files(&self) -> bool {
         let is_gone = |error: io::Error| error.kind() == io::ErrorKind::NotFound;
-        let lacks_log = fs::read_dir(self.path.join("log")).map_or_else(is_gone, |mut files| files.next().is_none());
-        lacks_log || fs::metadata(self.path.join(NODE_ID)).is_err_and(is_gone)
+        let is_other =
+            |now: fs::Metadata| self.lock.metadata().is_ok_and(|it| (it.dev(), it.ino()) != (now.dev(), now.ino()));
+        fs::metadata(self.path.join(LOCK)).map_or_else(is_gone, is_other)
+            || fs::metadata(self.path.join(NODE_ID)).is_err_and(is_gone)
+            || fs::read_dir(self.path.join("log")).map_or_else(is_gone, |mut files| files.next().is_none())
+    }
+
+    /// Returns whether the directory of a shard, or for `None` that of the metadata, is missing.
+    pub(crate) fn lacks_folder_of(&self, shard: Option<ShardId>) -> bool {
+        let name = shard.map_or_else(|| "metadata".to_owned(), |shard| format!("shard-{}", shard.0));
+        matches!(self.path.join(name).try_exists(), Ok(false))
     }
 
     /// Locks a data directory, creating it if it is missing.

@@ -147,6 +147,8 @@ pub struct Server {
     pub(super) audit: Arc<super::access::audit::Audit>,
     /// Since when this node has reached the leader of no shard.
     pub(super) leaderless_since: parking_lot::Mutex<Option<std::time::Instant>>,
+    /// The restore that a client of this node began last has closed the data to the other clients.
+    pub(super) has_closed_for_restore: AtomicBool,
     pub(super) snapshot_flags: SnapshotFlags,
     /// The state of RDB saves.
     pub saves: Saves,
@@ -215,6 +217,7 @@ impl Server {
             compactor: Default::default(),
             audit: Arc::default(),
             leaderless_since: None.into(),
+            has_closed_for_restore: AtomicBool::new(false),
             wait_queues: Default::default(),
         };
         if let Some(node) = cluster {
@@ -231,7 +234,7 @@ impl Server {
         if self.counters.import.is_held() && spec.is_write() {
             return Some(CommandError::Static(crate::stats::import_hold::IMPORTING));
         }
-        if self.backups.get().is_some_and(|backups| backups.is_fenced()) && self.fences_out(spec) {
+        if self.is_fenced() && spec.is_write() && !self.is_restoring_here() {
             return Some(CommandError::Static(FENCED));
         }
         // Reject it here: the remote leader would reject the whole batch, including its deletions.
@@ -242,10 +245,9 @@ impl Server {
         Admission { budget: Some(&self.counters.budget), shard }.refusal(write).map(CommandError::Static)
     }
 
-    /// A restore may write to a fenced cluster, to bring it up to date. No other client has access meanwhile.
-    #[cold]
-    fn fences_out(&self, spec: &CommandSpec) -> bool {
-        spec.is_write() && self.restore_record().is_none()
+    #[inline]
+    pub(super) fn is_fenced(&self) -> bool {
+        self.backups.get().is_some_and(|backups| backups.is_fenced())
     }
 
     /// Like `write_refusal`, for a write whose keys are not known.

@@ -5,12 +5,13 @@ import re
 import subprocess
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 from backups import Archive, backup_status, kvorum, wait_for_full_backup
 from clusters import codes, identity, status, wait_for_problem, wait_healthy
-from harness import HOST, ROOT, Disconnected, ReplyError, kvorum_binary, require, wait_until
+from harness import HOST, ROOT, Disconnected, ReplyError, info, kvorum_binary, require, wait_until
 
 KEYS = 20_000
 
@@ -109,6 +110,7 @@ def test_a_fence_needs_neither_the_new_site_nor_the_archive_until_it_is_lifted(s
     with old[-1].client() as client:
         writes = ["EVAL return(redis.call('set','a',1)) 0", "BLPOP list 1", "FLUSHALL", "FT.CREATE index SCHEMA a TEXT", "MULTI", "DEL key", "EXEC"]
         replies = [str(reply).split()[0] for reply in client.pipeline([write.split() for write in writes])]
+        assert (info(client)["role"], client.call("ROLE")[0]) == ("slave", b"slave")
         assert replies == ["READONLY"] * 4 + ["OK", "READONLY", "EXECABORT"] and client.call("GET", "key") == b"old"
 
     hidden = archive.path.rename(archive.path.with_name("hidden"))
@@ -139,6 +141,30 @@ def test_a_take_over_stands_while_the_new_site_is_down_and_a_fence_outlasts_late
         wait_for_problem(node.start(), "cluster-replaced")
         assert answers(node, "SET", "key", 1) == reply
         assert (backup_status(node)["replaced"], backup_status(node)["fenced"]) == ("1", str(int(node is first)))
+
+
+@pytest.mark.heavy
+def test_no_other_client_can_write_to_a_fenced_cluster_during_a_restore(server, cluster, archive):
+    old = cluster(settings=archive.settings).nodes
+    archive.mark(old[0], "before")
+    replace(server, archive, "--fence")
+    wait_writes_get("READONLY", old)
+    with ThreadPoolExecutor() as pool:
+        restores = pool.submit(lambda: [archive.restore(node, "--replace") for node in old])
+
+        def accepted_writes(node):
+            with node.client() as client:
+                pipelines = iter(lambda: restores.done() or client.pipeline([("INCR", "count")] * 5), True)
+                return [reply for replies in pipelines for reply in replies if not isinstance(reply, ReplyError)]
+
+        assert list(pool.map(accepted_writes, old)) == [[]] * 3 and restores.result()
+
+
+def test_a_writer_that_would_ignore_the_fence_is_not_reported_as_fenced(server, archive):
+    archive.mark(server(archive.settings | {"max-feature-level": 7}), "before")
+    new = server(archive.settings)
+    wait_until("it finds the archive", lambda: backup_status(new)["storage_error"])
+    assert "would ignore a fence" in kvorum("backup", "take-over", "--fence", "--node", new.address, code=1)
 
 
 def test_renewals_of_the_lease_rewrite_no_object_and_do_not_pile_up(server, archive):

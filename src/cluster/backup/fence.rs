@@ -3,13 +3,11 @@
 //! A node fences itself as soon as it reads the take-over in the archive. It also records the fence in the metadata, for
 //! the nodes that cannot read the archive, and in a file, because the metadata may be outdated after a restart.
 
-use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use super::error::BackupError;
+use super::knowledge::{FENCE_FILE, POLL};
 use super::state::Backups;
-use super::storage::POLL;
 use crate::backup::TakeOvers;
 use crate::codec::{self, Decode, Encode};
 use crate::runtime;
@@ -17,7 +15,6 @@ use crate::settings::replace_file;
 
 /// The name of [`Succession`] in the metadata.
 const NAME: &str = "backup/succession";
-const FILE: &str = "kvorum-backup-fence";
 
 /// The numbers of the [take-overs](TakeOvers) that concern this cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -33,19 +30,6 @@ pub(super) struct Succession {
 impl Succession {
     fn is_fenced_by(self, fence: u64) -> bool {
         fence > self.lifted && fence != self.own
-    }
-}
-
-pub(super) struct Fence {
-    /// The last fence that this node has read.
-    seen: AtomicU64,
-    is_up: AtomicBool,
-}
-
-impl Fence {
-    pub(super) fn of(dir: &Path) -> Self {
-        let seen = std::fs::read_to_string(dir.join(FILE)).ok().and_then(|text| text.parse().ok()).unwrap_or(0);
-        Self { seen: seen.into(), is_up: (seen > 0).into() }
     }
 }
 
@@ -95,13 +79,13 @@ impl Backups {
             }
             None => tracing::warn!("accepting writes again: the fence was lifted"),
         }
-        let path = self.dir.join(FILE);
+        let path = self.dir.join(FENCE_FILE);
         let save = move || match fence {
             Some(fence) => replace_file(&path, fence.to_string().as_bytes()),
             None => std::fs::remove_file(&path),
         };
         if let Ok(Err(error)) = runtime::run_blocking(save).await {
-            tracing::warn!(%error, "cannot update the file {FILE}");
+            tracing::warn!(%error, "cannot update the file {FENCE_FILE}");
         }
     }
 

@@ -1,5 +1,7 @@
 //! A node's in-memory view of the storage (from `storage`) and of the other nodes (from `exchange`).
 
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -10,6 +12,9 @@ use crate::backup::ArchiveId;
 use crate::codec::{Decode, Encode};
 use crate::types::UnixMs;
 
+/// How often the task that checks the archive looks for changes.
+pub(super) const POLL: Duration = Duration::from_millis(200);
+pub(super) const FENCE_FILE: &str = "kvorum-backup-fence";
 /// How long uploads stay urgent after the last request.
 const URGENT: Duration = Duration::from_millis(400);
 
@@ -53,6 +58,19 @@ impl StorageState {
 
     pub(super) fn note(&self, error: Option<String>) {
         *self.call_error.lock() = error.map(|error| (error, Instant::now()));
+    }
+}
+
+pub(super) struct Fence {
+    /// The last fence that this node has read.
+    pub(super) seen: AtomicU64,
+    pub(super) is_up: AtomicBool,
+}
+
+impl Fence {
+    pub(super) fn of(dir: &Path) -> Self {
+        let seen = std::fs::read_to_string(dir.join(FENCE_FILE)).ok().and_then(|text| text.parse().ok()).unwrap_or(0);
+        Self { seen: seen.into(), is_up: (seen > 0).into() }
     }
 }
 

@@ -11,8 +11,7 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
 use super::error::BackupError;
-use super::fence::Fence;
-use super::knowledge::{ExchangeState, StorageState};
+use super::knowledge::{ExchangeState, Fence, StorageState};
 use super::marks::state::Marks;
 use super::options::Options;
 use super::progress::{ImageDone, Pending, Point, Progress};

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::error::BackupError;
-use super::knowledge::Found;
+use super::knowledge::{Found, POLL};
 use super::options::is_s3;
 use super::record::Record;
 use super::state::Backups;
@@ -22,7 +22,6 @@ use crate::{clock, datadir};
 const ERROR_DISPLAY_TIME: Duration = Duration::from_secs(60);
 /// A check that takes longer counts as failed, even if retries are left.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
-pub(super) const POLL: Duration = Duration::from_millis(200);
 
 impl Backups {
     /// Returns whether this node has found the cluster's archive, and can reach it.

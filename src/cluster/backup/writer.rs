@@ -263,6 +263,13 @@ impl Backups {
         require(if fences { Level::TAKE_OVERS } else { Level::ARCHIVE_WRITER })?;
         let (record, url) = (self.record().ok_or(BackupError::NoCoordinator)?, &self.options.url);
         let found = self.archive.read_owner(true).await?.unwrap_or_else(|| Owner::unclaimed(record.archive));
+        if fences && !found.can_be_fenced() {
+            return Err(BackupError::NotReady(format!(
+                "the archive's writer is below feature level {}, and would ignore a fence; keep its clients away by other \
+                 means, and take over without one",
+                Level::TAKE_OVERS
+            )));
+        }
         let earlier = found.take_overs();
         let last = (earlier.last.max(self.succession().own) + 1).max(clock::wall().0.unsigned_abs());
         self.edit_succession(|it| it.own = last).await?;

@@ -13,7 +13,7 @@ use crate::clock;
 use crate::cluster::metadata::state::ClusterState;
 use crate::cluster::node::{ClusterNode, services};
 use crate::level::Level;
-use crate::ordered::VecMap;
+use crate::ordered::{IntoTree, VecMap};
 use crate::runtime::join_all;
 use crate::settings::Setting;
 use crate::stats::problems::{Code, Problem};
@@ -23,9 +23,13 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 /// A change reaches the nodes at different moments, so a difference counts only if it is the same after this long.
 const RECHECK_DELAY: Duration = Duration::from_millis(300);
 const USERS: &str = "users";
+const RENAMES: &str = "rename-command";
 
 /// The settings that change whether a client gets in, or the reply to a request.
-const OBSERVABLE: [Setting; 19] = [
+const OBSERVABLE: [Setting; 22] = [
+    Setting::ProtectedMode,
+    Setting::TlsAuthClients,
+    Setting::Databases,
     Setting::TlsAuthClientsUser,
     Setting::AclPubsubDefault,
     Setting::ClusterRouting,
@@ -47,7 +51,7 @@ const OBSERVABLE: [Setting; 19] = [
     Setting::SearchMinPrefix,
 ];
 
-/// A digest for [`USERS`] and for each setting, by name, so that builds with other lists can be compared.
+/// A digest for [`USERS`], [`RENAMES`] and each setting, by name, so that builds with other lists can be compared.
 type Fingerprint = VecMap<String, u32>;
 
 /// Returns an empty fingerprint until the node serves clients.
@@ -58,7 +62,19 @@ fn fingerprint(node: &ClusterNode, salt: u64) -> Fingerprint {
         (name.to_owned(), u32::from_le_bytes([hash[0], hash[1], hash[2], hash[3]]))
     };
     let settings = OBSERVABLE.map(|it| (it.spec().name, node.factory.settings.get(it).into_bytes()));
-    [(USERS, server.users_text())].into_iter().chain(settings).map(digest).collect()
+    let renames = node.factory.settings.renames().iter().map(|it| [&it.from[..], b" ", &it.to, b"\n"].concat());
+    let renames = renames.map(|it| it.to_ascii_lowercase()).into_set().into_iter().flatten().collect();
+    [(USERS, with_sorted_passwords(&server.users_text())), (RENAMES, renames)]
+        .into_iter()
+        .chain(settings)
+        .map(digest)
+        .collect()
+}
+
+fn with_sorted_passwords(users: &[u8]) -> Vec<u8> {
+    let mut words = Vec::from_iter(users.split(|&byte| byte == b' '));
+    words.chunk_by_mut(|one, next| one.starts_with(b"#") && next.starts_with(b"#")).for_each(<[_]>::sort_unstable);
+    words.join(&b' ')
 }
 
 pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
@@ -87,7 +103,7 @@ fn outliers(all: &VecMap<NodeId, Fingerprint>) -> Outliers {
         let others = Vec::from_iter(digests.into_iter().filter(|(_, digest)| *digest != common));
         (!others.is_empty()).then(|| (name.to_owned(), (others, typical)))
     };
-    OBSERVABLE.iter().map(|it| it.spec().name).chain([USERS]).filter_map(of_name).collect()
+    OBSERVABLE.iter().map(|it| it.spec().name).chain([USERS, RENAMES]).filter_map(of_name).collect()
 }
 
 /// Returns a problem for the users, and for each setting, on which the responding nodes disagree.
@@ -121,6 +137,11 @@ pub(in crate::cluster) async fn differences(node: &ClusterNode, state: &ClusterS
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_order_of_passwords_makes_no_difference() {
+        assert_eq!(with_sorted_passwords(b"user a on #2 #1 -@all +get\n"), b"user a on #1 #2 -@all +get\n");
+    }
 
     #[test]
     fn the_minority_differs_and_a_node_without_a_digest_does_not() {

@@ -99,6 +99,7 @@ pub(super) fn hello(call: &mut Call<'_>) -> Executed {
     let id = client::id(call.session);
     let mode = if call.server.presents_as_cluster(call.session) { "cluster" } else { "standalone" };
     let version = if call.session.protocol == Protocol::Resp3 { 3 } else { 2 };
+    let role = if call.server.cut_off_for().is_some() { "replica" } else { "master" };
     let mut reply = call.reply();
     reply.map(7);
     for (field, value) in [("server", "redis"), ("version", REDIS_VERSION)] {
@@ -109,7 +110,7 @@ pub(super) fn hello(call: &mut Call<'_>) -> Executed {
     reply.integer(version);
     reply.bulk(b"id");
     reply.integer(id);
-    for (field, value) in [("mode", mode), ("role", "master")] {
+    for (field, value) in [("mode", mode), ("role", role)] {
         reply.bulk(field.as_bytes());
         reply.bulk(value.as_bytes());
     }

@@ -135,6 +135,15 @@ pub(super) fn role(call: &mut Call<'_>) -> Executed {
         reply.integer(status.offset.cast_signed());
         return DONE;
     }
+    if server.cut_off_for().is_some() {
+        reply.array(5);
+        reply.bulk(b"slave");
+        reply.bulk(b"?");
+        reply.integer(0);
+        reply.bulk(b"connect");
+        reply.integer(-1);
+        return DONE;
+    }
     let (followers, offset) = (connected_followers(server, is_tls), server.applied_total());
     reply.array(3);
     reply.bulk(b"master");

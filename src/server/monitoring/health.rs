@@ -88,6 +88,8 @@ impl Source for Health {
             "the server is shutting down"
         } else if let Some(why) = server.cluster.as_ref().and_then(|node| node.why_not_caught_up()) {
             return Some(why);
+        } else if server.is_fenced() {
+            "another cluster has replaced this one"
         } else if router.is_empty() {
             "this node is not in a cluster yet"
         } else if !router.targets().iter().any(|target| reaches_leader(server, target)) {
@@ -116,13 +118,15 @@ pub(in crate::server) fn why_broken(server: &Server) -> Option<String> {
 impl Server {
     pub(in crate::server) fn note_reachability(&self) {
         let mut since = self.leaderless_since.lock();
-        let can_serve = self.router().targets().iter().any(|target| reaches_leader(self, target));
-        *since = (self.cluster.is_some() && !can_serve).then(|| since.unwrap_or_else(clock::instant));
+        let is_cut_off = self.cluster.is_some() && !self.router().targets().iter().any(|it| reaches_leader(self, it));
+        *since = is_cut_off.then(|| since.unwrap_or_else(clock::instant));
     }
 
-    /// Returns for how long this node has reached no shard's leader, if that is longer than an election takes.
+    /// Returns `Some` if load balancers must not take this node for a master: it is fenced, or has reached no shard's
+    /// leader for the returned time, which is longer than an election takes.
     pub(in crate::server) fn cut_off_for(&self) -> Option<Duration> {
-        self.leaderless_since.lock().map(|since| since.elapsed()).filter(|&time| time >= CUT_OFF_AFTER)
+        let leaderless = self.leaderless_since.lock().map(|since| since.elapsed());
+        leaderless.filter(|&time| time >= CUT_OFF_AFTER).or(self.is_fenced().then_some(Duration::ZERO))
     }
 }
 

@@ -1,5 +1,6 @@
 //! Detects the [problems](crate::stats::problems) of this process.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::failures;
@@ -11,8 +12,8 @@ use crate::server::Server;
 use crate::server::dispatch::pause::PauseMode;
 use crate::server::import::status::{Phase, Status};
 use crate::settings::Setting;
-use crate::shard::disk_demand;
 use crate::shard::search::Build;
+use crate::shard::{Shard, disk_demand};
 use crate::stats::problems::{Code, FIRST_INDEX_BUILD, Problem, Problems};
 use crate::types::human;
 
@@ -162,12 +163,22 @@ impl Server {
         )))
     }
 
+    pub(in crate::server) fn has_lost_files(&self) -> bool {
+        let lacks_folder = |shard| self.data_dir.lacks_folder_of(shard);
+        // A replica is closed before its folder is deleted.
+        let is_open = |shard: &Arc<Shard>| self.replicas().iter().any(|it| Arc::ptr_eq(it, shard));
+        self.settings.is_durable()
+            && (self.data_dir.has_lost_files()
+                || (self.router().shards().next().is_some() && self.metadata().is_some() && lacks_folder(None))
+                || self.replicas().iter().any(|shard| lacks_folder(Some(shard.id())) && is_open(shard)))
+    }
+
     fn files_problem(&self) -> Option<Problem> {
         let next_step = match self.cluster.as_ref() {
             Some(_) => "replace this node with 'kvorum cluster replace'",
             None => "save the keys with 'kvorum export' before any restart",
         };
-        (self.settings.is_durable() && self.data_dir.has_lost_files()).then(|| {
+        self.has_lost_files().then(|| {
             Code::FilesMissing.with(format_args!(
                 "files in the data directory were deleted or replaced, so a restart would lose data; {next_step}"
             ))

@@ -62,6 +62,13 @@ impl Server {
         self.metadata()?.state().restore.clone()
     }
 
+    /// Returns whether only a restore can be writing through this node. A restore may bring a fenced cluster up to date.
+    #[cold]
+    pub(in crate::server) fn is_restoring_here(&self) -> bool {
+        self.restore_record().is_some_and(|record| record.owner.starts_with(&self.run_id))
+            && self.has_closed_for_restore.load(Relaxed)
+    }
+
     fn owner_name(&self, client: &Client) -> String {
         format!("{}/{}", self.run_id, client.id)
     }
@@ -117,12 +124,14 @@ impl Server {
             self.check_no_keys().await?;
         }
         let record = RestoreRecord { owner: self.owner_name(client), source };
+        self.has_closed_for_restore.store(false, Relaxed);
         self.change_restore_record(None, Some(&record)).await?;
         // Check again: clients could write until the record was set.
         if must_be_empty && let Err(error) = self.check_no_keys().await {
             return self.change_restore_record(Some(&record.owner), None).await.and(Err(error));
         }
         client.restores.store(true, Relaxed);
+        self.has_closed_for_restore.store(true, Relaxed);
         tracing::warn!(source = record.source, "restore started; other clients get LOADING until it is complete");
         self.sync_all_logs().await
     }

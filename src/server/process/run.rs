@@ -317,11 +317,11 @@ async fn run_housekeeping(server: Arc<Server>) {
         interval.tick().await;
         // The shards' tickers also do this, but less often when they are idle.
         clock::pull();
+        server.drop_cursors_for_memory();
         server.sample_memory();
         let bus = server.cluster.as_ref().map(|node| &node.bus);
         let backlog_age = bus.and_then(|it| it.forward_backlog_age()).max(server.driver.admission_wait());
         server.overload.sample(backlog_age);
-        server.drop_cursors_for_memory();
         server.note_reachability();
         server.compact_if_due();
         server.limit_memory_logs();
@@ -391,6 +391,10 @@ async fn shut_down(server: &Arc<Server>, alone: Option<&Metadata>) -> anyhow::Re
     };
     let marked = closed.and_then(|()| Ok(server.data_dir.write_clean_marker()?));
     marked.context("the log could not be closed cleanly; the next start will check it")?;
-    tracing::info!("everything is on disk; goodbye");
+    if server.has_lost_files() {
+        tracing::error!("files in the data directory were deleted or replaced, so the next start will lack data");
+    } else {
+        tracing::info!("everything is on disk; goodbye");
+    }
     Ok(())
 }
