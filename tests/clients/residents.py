@@ -167,7 +167,7 @@ class Ledger(PlainClient):
         for prefix in self.PREFIXES:
             replies = client.pipeline([self.commands(prefix, number)[0] for number in numbers])
             raise_errors(replies)
-            for number, found in zip(numbers, replies):
+            for number, found in zip(numbers, replies, strict=True):
                 allowed = [self.value(number - self.RING) if number >= self.RING else None]
                 allowed += [self.value(number)] * (number < self.written + self.BATCH)
                 assert found in allowed, f"{self.commands(prefix, number)[0]} has lost write {number - self.RING}: {found!r:.80}"
@@ -193,7 +193,7 @@ class Cacher(PlainClient):
             numbers = [random.getrandbits(48) for _ in range(10)]
             writes = [("SET", f"page:{it}", Ledger.value(it), *(("EX", 60) if it % 2 else ())) for it in numbers]
             raise_errors(client.pipeline(writes))
-            for number, found in zip(numbers, client.call("MGET", *(f"page:{it}" for it in numbers))):
+            for number, found in zip(numbers, client.call("MGET", *(f"page:{it}" for it in numbers)), strict=True):
                 assert found in (None, Ledger.value(number)), f"page:{number} has another value"
             self.progress += 1
 
