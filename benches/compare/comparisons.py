@@ -52,7 +52,7 @@ class Comparison(NamedTuple):
 
 PLAIN, DURABLE = (VALKEY, REDIS), (VALKEY_AOF, REDIS_AOF)
 NO_PERSISTENCE, REPLICATED = "Valkey or Redis without persistence", "Valkey with two replicas"
-# Those with targets. Each has a plot of this name, and a row in the README.
+# Those with targets. Each has a plot of this name, and a row on the performance page.
 HEADLINES = {
     "hash": Comparison("hash", HASH, PLAIN, "`hash`", NO_PERSISTENCE),
     "everysec": Comparison("hash", HASH, DURABLE, "`hash`", "Valkey or Redis with `appendfsync everysec`"),

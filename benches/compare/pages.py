@@ -16,6 +16,13 @@ from compare.targets import ELSEWHERE, targets
 FOLDER = "benches/compare"
 WORKLOAD = "redis-benchmark with 50 clients and 64-byte values, on the same machine as the servers"
 SUMMARIZED = (*HEADLINES.values(), COMPARISONS["sharded"])
+# The README's rows.
+IN_PLAIN_WORDS = {
+    "hash": "one server with its log on, against Redis or Valkey without persistence",
+    "lsm": "one server with its data on disk, against Kvrocks",
+    "plain": "three nodes, against Valkey with two asynchronous replicas",
+    "sharded": "the same with eight shards, where scripts and pipelines cross shards",
+}
 MEMORY_SECTIONS = ("memory", "memory-disk")
 SIGNIFICANCE = (
     '"Not significant" means that the 95 % confidence interval includes the target, or that there were fewer than the '
@@ -199,12 +206,22 @@ def performance_page(page: str, results: Results) -> str:
     return with_block(page, "memory", [figures_table(memory)] if memory else [])
 
 
+def headline_parts(results: Results) -> list[str]:
+    lines, machines = [], dict[str, None]()
+    for key, words in IN_PLAIN_WORDS.items():
+        if ratios := [row.rate.value for row in COMPARISONS[key].rows(results)]:
+            lines.append([words, f"{median(ratios):.1f}", f"{min(ratios):.1f}"])
+            machines[results[COMPARISONS[key].section].origin.machine] = None
+    text = f"Above 1, kvorum is faster. The load is {WORKLOAD}, with and without pipelines. Machine: {'; '.join(machines)}."
+    return [table(["kvorum's requests per second", "typical command", "worst command"], lines), paragraph(text)] if lines else []
+
+
 def readme(page: str, results: Results) -> str:
     memory = []
     if "memory" in results:
         ours, theirs = (results["memory"].table[name][RESIDENT] for name in (HASH, VALKEY))
         memory = [f"A million 64-byte strings take {ours:.0f} MB of resident memory; Valkey needs {theirs:.0f} MB."]
-    return with_block(with_block(page, "throughput", summary_parts(results)), "memory", memory)
+    return with_block(with_block(page, "throughput", headline_parts(results)), "memory", memory)
 
 
 def own_files(results: Results) -> dict[str, str]:
