@@ -113,6 +113,9 @@ def test_a_fence_needs_neither_the_new_site_nor_the_archive_until_it_is_lifted(s
         assert (info(client)["role"], client.call("ROLE")[0]) == ("slave", b"slave")
         assert replies == ["READONLY"] * 4 + ["OK", "READONLY", "EXECABORT"] and client.call("GET", "key") == b"old"
 
+    kvorum("import", f"redis://{old[0].address}", "--node", (rescue := server()).address)
+    assert rescue.call("GET", "key") == b"old"
+
     hidden = archive.path.rename(archive.path.with_name("hidden"))
     for node in old:
         node.kill()

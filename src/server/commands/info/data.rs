@@ -85,8 +85,11 @@ pub(super) fn replication(out: &mut Writer, server: &Server) {
             out.field("role", "slave");
             out.field("master_host", "?");
             out.field("master_port", 0);
-            out.field("master_link_status", "down");
-            out.field("master_link_down_since_seconds", time.as_secs());
+            // A fenced node has all its keys, so tools may copy from it.
+            out.field("master_link_status", if time.is_zero() { "up" } else { "down" });
+            if !time.is_zero() {
+                out.field("master_link_down_since_seconds", time.as_secs());
+            }
         }
         (None, None) => out.field("role", "master"),
     }
