@@ -79,7 +79,7 @@ impl Dumper {
 
     fn unreadable(&self, key: &[u8], error: &str) -> AdminError {
         let remedy =
-            if ErrorKind::of(&error) == ErrorKind::NoPermission { "; the user needs +@read and %R~*" } else { "" };
+            if ErrorKind::of(error) == ErrorKind::NoPermission { "; the user needs +@read and %R~*" } else { "" };
         self.peer.connection.refused(format!("cannot read key {}: {error}{remedy}", text::key(key)))
     }
 

@@ -64,7 +64,7 @@ impl Sizer {
             let replies = peer.ask_each(keys, question)?;
             if !replies.iter().all(|reply| matches!(reply, Value::Error(error) if is_unavailable(error))) {
                 let size = |reply: &Value| match reply {
-                    Value::Error(error) if ErrorKind::of(&error) == ErrorKind::Moved => Some(0),
+                    Value::Error(error) if ErrorKind::of(error) == ErrorKind::Moved => Some(0),
                     _ => number(reply),
                 };
                 return Ok(replies.iter().map(size).collect());

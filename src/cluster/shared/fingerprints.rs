@@ -91,10 +91,10 @@ async fn gather(node: &ClusterNode, state: &ClusterState, salt: u64) -> VecMap<N
     join_all(state.nodes.keys().map(|&other| of(other))).await.into_iter().flatten().collect()
 }
 
-/// For each name, the nodes that lack its most common digest, and a node that has it.
-type Outliers = VecMap<String, (Vec<(NodeId, u32)>, NodeId)>;
+/// The nodes that lack the most common digest, each with its own, and a node that has the common one.
+type Disagreement = (Vec<(NodeId, u32)>, NodeId);
 
-fn outliers(all: &VecMap<NodeId, Fingerprint>) -> Outliers {
+fn outliers(all: &VecMap<NodeId, Fingerprint>) -> VecMap<String, Disagreement> {
     let of_name = |name: &str| {
         let digests = Vec::from_iter(all.iter().filter_map(|(node, it)| Some((*node, *it.get(name)?))));
         let mut counts = VecMap::<u32, usize>::new();
@@ -118,7 +118,7 @@ pub(in crate::cluster) async fn differences(node: &ClusterNode, state: &ClusterS
     }
     tokio::time::sleep(RECHECK_DELAY).await;
     let second = outliers(&gather(node, state, salt).await);
-    let describe = |(name, (others, typical)): (&String, &(Vec<(NodeId, u32)>, NodeId))| {
+    let describe = |(name, (others, typical)): (&String, &Disagreement)| {
         let others = Vec::from_iter(others.iter().map(|(node, _)| state.address(*node))).join(", ");
         let typical = state.address(*typical);
         Code::NodesDiffer.with(match &name[..] {
