@@ -47,9 +47,10 @@
 //! `health`, [`restore`], `migration`, [`backup`], [`controller`], [`coordinator`], [`scrub`], [`start`] (starts all
 //! services and tasks), [`conversion`] (turns a standalone server into a cluster).
 //!
-//! Each folder keeps its state in one struct whose fields are private to the folder, and [`ClusterNode`] only holds
-//! those structs. The import order has two exceptions: `ClusterNode` names every such struct, and `metadata` uses
-//! `plan` to lay out a new cluster. `tests/tidy/folders.rs` checks both the order and the privacy.
+//! A folder's state is a struct whose fields are private to the folder. [`ClusterNode`] holds those structs, beside
+//! what all parts share, such as the node's identity, bus and log. The import order has two exceptions: `ClusterNode`
+//! names every such struct, and `metadata` uses `plan` to lay out a new cluster. `tests/tidy/folders.rs` checks both
+//! the order and the privacy.
 
 pub mod backup;
 mod capacity;

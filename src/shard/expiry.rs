@@ -42,7 +42,7 @@ impl Shard {
         until != 0 && clock::now().0 < until
     }
 
-    /// Returns whether a sweep would remove an expired key.
+    /// Returns whether a sweep would remove an expired key or hash field.
     pub fn has_due_keys(&self, store: &Store, now: UnixMs) -> bool {
         if self.expiry_is_paused() {
             return false;

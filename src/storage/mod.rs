@@ -212,7 +212,7 @@ pub trait Engine:
     /// amortised O(bytes appended).
     fn edit_string(&mut self, at: Address<'_>, now: UnixMs, edit: &mut dyn FnMut(&mut Vec<u8>)) -> StorageResult<()>;
     /// Like `edit_string`, for an edit that only appends or overwrites bytes within `ranges`, which may extend past the
-    /// end. A savepoint then journals only those bytes instead of the whole string.
+    /// end. An engine may then journal only those bytes for a savepoint; the hash engine does so for large strings.
     fn patch_string(
         &mut self,
         at: Address<'_>,

@@ -16,7 +16,7 @@ use crate::limits::{HANDOVER_LAG_BYTES, HANDOVER_LAG_MAX_BYTES, MIGRATION_PART_A
 const PERIOD: Duration = Duration::from_secs(1);
 /// A period makes good progress if the lag shrinks by at least this percentage of the bytes sent.
 const GOOD_GAIN_PERCENT: usize = 20;
-/// Below this percentage, a period counts as making almost no progress.
+/// A period makes almost no progress if the lag shrinks by less than this percentage of the bytes sent.
 const LEAST_GAIN_PERCENT: usize = 5;
 /// Parts grow by doubling, but shrink only to this percentage, so that few periods use parts that are too small.
 const SMALLER_PART_PERCENT: usize = 88;

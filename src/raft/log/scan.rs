@@ -253,8 +253,8 @@ impl Scan {
                 inner.truncate_after(purged);
                 inner.doubt.entries = true;
             }
-            // Committed entries are missing: they were only in memory, or in an oldest segment that was deleted. A sole
-            // voter commits only entries that it has written.
+            // The commit index is past the end of the log, so committed entries are missing: they were only in memory,
+            // or in an oldest segment that was deleted.
             if inner.committed > inner.last() || inner.committed.map(|id| id.index) > inner.last().map(|id| id.index) {
                 inner.doubt.entries = true;
             }

@@ -87,7 +87,8 @@ impl Relay {
         }
     }
 
-    /// Relays until the stand-in is dropped or the target disconnects. `None` if an invalidation may have been lost.
+    /// Forwards the invalidations in `inbox` to the target client's node, until nothing else holds `inbox` or the
+    /// target disconnects. Returns `None` if one may have been lost.
     async fn send_all(&self, relay: u64) -> Option<()> {
         loop {
             let (is_last, pushes) = (!self.is_in_use(), self.inbox.take().ok()?);

@@ -221,7 +221,7 @@ impl Client {
         self.mailbox.poke();
     }
 
-    /// Ends the client's own change of users, and closes the connection if the change has revoked its access.
+    /// Call when this client's edit of the ACL users has finished. Closes the connection if its access was revoked.
     pub(in crate::server) fn end_changing_users(&self) {
         let mut login = self.login.lock();
         login.is_changing_users = false;

@@ -83,7 +83,8 @@ impl ReadAhead {
         self.ranges.first().map(|range| &input[range.clone()])
     }
 
-    /// Returns the first key of every request that may have one, with the field or member it names, if any.
+    /// Guesses each request's first key, and its field or member, from their usual positions. Either may be some other
+    /// argument.
     pub(super) fn look_ups<'a>(&'a self, input: &'a [u8]) -> impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)> {
         (0..self.ends.len()).filter_map(move |request| {
             let start = if request == 0 { 0 } else { self.ends[request - 1] };

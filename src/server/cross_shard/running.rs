@@ -202,7 +202,8 @@ fn start(server: &Arc<Server>, group: Group<Vec<Member>>, stuck: &[LockName]) {
     let Ok(runtime) = Handle::try_current() else { return };
     let (server, Group { items, names, width, claim }) = (Arc::clone(server), group);
     let mut members: VecDeque<Member> = items.into_iter().flatten().collect();
-    // Plain pipelines get their own transaction, whose locks cannot get stuck.
+    // Put pipelines of single-slot requests first. `take_batch` never mixes them with other members, so they get their
+    // own transaction.
     members.make_contiguous().sort_by_key(|member| !member.is_plain);
     let (deadline, stuck) = (clock::instant() + LOCK_WAIT_MAX, (!stuck.is_empty()).then(|| LockNames::of(stuck)));
     for member in &mut members {

@@ -91,7 +91,8 @@ impl Server {
         Some(Code::WritesRefused.with(format_args!("writes get the error '{error}'")))
     }
 
-    /// Only a warning, unless the certificate is another node's: clients may use a name that the cluster does not know.
+    /// Reports a certificate that names neither this node's host nor an announced address. That is only a warning,
+    /// because clients may use another name, unless the certificate is another node's.
     fn certificate_name_problem(&self) -> Option<Problem> {
         let node = self.cluster.as_ref()?;
         let state = node.state()?;

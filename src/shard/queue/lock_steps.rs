@@ -27,7 +27,8 @@ impl Queue {
         self.knows_locks.load(Relaxed)
     }
 
-    /// Enables guards for all batches queued from now on.
+    /// Records that the shard may have transaction locks. From now on each batch is logged with a guard: a precondition
+    /// that no lock conflicts with it.
     pub(in crate::shard) fn note_locks(&self) {
         if !self.knows_locks() {
             self.guards.store(true, Relaxed);

@@ -32,7 +32,7 @@ pub(super) struct Backlog {
     pub(super) dirty: BTreeSet<Box<[u8]>>,
     /// The slots whose documents must all be read again.
     pub(super) stale: Option<SlotSet>,
-    /// The number of the last walk that the index needs.
+    /// The sequence number of the last key scan (see `Walks`) that must finish before the index is complete.
     pub(super) walk: u64,
     /// A change counter that starts at a random value. It is incremented when a transaction across shards writes to the
     /// index's keys, and when the shard's slots change.

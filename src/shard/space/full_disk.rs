@@ -144,7 +144,8 @@ impl Shard {
 }
 
 impl Space {
-    /// Returns whether a write is rejected for lack of disk space. As with `maxmemory`, writes that add no data pass.
+    /// Returns whether a write is rejected for lack of disk space. Writes that add no data, except scripts, pass while
+    /// the log's reserve can take them.
     #[inline]
     pub(super) fn lacks_disk_for(&self, spec: &CommandSpec) -> bool {
         self.refuses_growth() && !self.takes_from_reserve(spec)

@@ -177,7 +177,8 @@ impl ZsetEngine for HashEngine {
 }
 
 impl HashEngine {
-    /// Removes members with the closure for the set's form, and the key if none is left. Returns the closure's count.
+    /// Removes members by calling `compact` or `large`, depending on the set's encoding. Deletes the key if the set
+    /// becomes empty. Returns the number removed.
     fn shrink_zset(
         &mut self,
         at: Address<'_>,

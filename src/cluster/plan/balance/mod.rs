@@ -32,7 +32,7 @@ pub use model::{AIM, Action, Decision, HOT, OVERLOAD, Plan, Policy, SlotLoad, Sl
 pub const LEADERS_AGE: u64 = 2;
 /// The half-lives for which a node must be overloaded before data moves.
 pub const DATA_AGE: u64 = 5;
-/// The half-lives for which a migration must keep failing before its source withdraws it.
+/// How long a migration must keep failing before its source withdraws it, in `cluster-balance-half-life`s.
 pub const WITHDRAWAL_AGE: u32 = 5;
 /// The cooldown in half-lives after the balancer changes a shard's leader.
 const LEADERS_COOLDOWN: u64 = 5;

@@ -48,8 +48,9 @@ impl TrialExecutor {
         Ok(is_member)
     }
 
-    /// Runs a move on a scratch store. Of its two keys, those with the type of `stand_in` get that value. Also returns
-    /// the reply to `look`.
+    /// Dry-runs an LMOVE-like command or SMOVE on a scratch store. There, each existing key holds `stand_in` if the
+    /// real key has that type, and an empty string otherwise. Also returns the reply to `look`, a read of the real
+    /// source.
     async fn try_move(&mut self, command: Command<'_>, look: Part, stand_in: Object) -> Result<(Ran, Vec<u8>), Stop> {
         let (_, db, args) = command;
         let mut replies =
