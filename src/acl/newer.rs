@@ -1,5 +1,4 @@
-//! Command and category names that may occur in Redis and Valkey ACL files, but that builds before feature level 5
-//! reject.
+//! Command and category names that older builds reject. Most come from Redis and Valkey ACL files.
 //!
 //! A rule may use these names whether or not kvorum has them. A name that kvorum lacks matches nothing.
 
@@ -25,7 +24,7 @@ fn is_listed(list: &str, name: &str) -> bool {
     list.split(' ').any(|listed| listed == name)
 }
 
-/// Returns whether a lower-case name is one of the newer ones.
+/// Returns whether a lower-case name is a Redis or Valkey name that builds before feature level 5 reject.
 pub(super) fn is_newer(name: &[u8]) -> bool {
     let name = str::from_utf8(name).unwrap_or_default();
     let is_of_module = name.split_once('.').is_some_and(|(prefix, command)| {

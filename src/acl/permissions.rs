@@ -14,7 +14,7 @@ pub struct Permissions {
     /// The first is the root selector, with the rules outside parentheses.
     selectors: Vec<Selector>,
     rules: Vec<u8>,
-    /// The rules without the names introduced at feature level 5, if they contain any.
+    /// The rules without the names that need feature level 5 or later, if they contain any.
     older_rules: Option<Vec<u8>>,
     is_unrestricted: bool,
 }

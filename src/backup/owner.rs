@@ -15,7 +15,7 @@ use crate::level::Level;
 /// `id` is rewritten after this many renewals, which take 23 hours by default. That keeps a bucket's expiry rule from
 /// deleting it, and bounds a listing of renewals that could not be deleted.
 const RENEWALS_PER_ID_MAX: u64 = 8192;
-/// The most old renewals that one renewal deletes, so that a backlog cannot delay the next.
+/// A renewal deletes at most this many old ones, so that a backlog cannot delay the next renewal.
 const DELETIONS_MAX: usize = 100;
 
 /// The take-overs by operators. Each has a number: its time in ms, or more if that is needed to exceed the previous one.
@@ -26,7 +26,7 @@ pub(crate) struct TakeOvers {
     pub(crate) last_fence: u64,
 }
 
-/// Follows the writer in `id`, from feature level 8 on.
+/// Stored after the [`Writer`] in the `id` object, from feature level 8 on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(super) struct Extension {
     take_overs: TakeOvers,

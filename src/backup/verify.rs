@@ -49,7 +49,7 @@ struct Links {
     needed: BTreeSet<Name>,
     /// For each shard, the highest index that its log is known to have reached.
     reached: VecMap<ShardId, LogIndex>,
-    /// The last entry of each image. `previous` is that of the segment read last.
+    /// The last entry of each image. `previous` is the last entry of the most recently read segment.
     images: BTreeMap<ImageRef, EntryId>,
     previous: Option<(ShardId, EntryId)>,
 }

@@ -17,7 +17,7 @@ pub enum BusError {
     /// No response arrived in time. Whether the request was handled is unknown.
     #[error("the request timed out")]
     Timeout,
-    /// The peer's handler returned an error.
+    /// The peer's handler returned an error, or a response that is too large.
     #[error("refused: {0}")]
     Refused(String),
     /// The peer's handler panicked. Whether the request had any effect is unknown.

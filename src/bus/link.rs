@@ -230,7 +230,7 @@ impl Link {
         }
     }
 
-    /// Restarts the timers for silence and for a stalled write, because the peer has said why it does not read.
+    /// Restarts the timers for silence and for a stalled write, because the peer reports that its workers are busy.
     pub(super) fn excuse_silence(&self) {
         let mut state = self.state.lock();
         state.note_sign_of_life();
@@ -254,7 +254,7 @@ impl Link {
             state.is_running = false;
             state.failures = if was_connected { 1 } else { state.failures.saturating_add(1) };
             let backoff = BACKOFF_MIN.saturating_mul(1 << state.failures.min(10).saturating_sub(1)).min(BACKOFF_MAX);
-            // Count a failed dial's backoff from its start: a timeout is wait enough, and a stall may end at any time.
+            // Count the backoff from the start of a failed dial, so that a dial that timed out can be retried at once.
             state.retry_at = Some(if was_connected { Instant::now() } else { dialled } + backoff);
             state.silent_since = None;
             state.writing = None;

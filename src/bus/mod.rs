@@ -281,8 +281,8 @@ impl Shared {
         }
     }
 
-    /// Handles a dial that reached the node `found` at the address of `wanted`. Makes that the address of `found`,
-    /// unless there is already a connection to `found` or the address is an override.
+    /// Handles a dial that reached the node `found` at the address of `wanted`. Replaces any known address of `found`
+    /// with it, unless there is already a connection to `found` or the address is an override.
     fn note_found_instead(&self, found: NodeId, wanted: NodeId, address: &str) {
         let target = Target::Node(found);
         let is_reachable = self.links.read().iter().any(|((to, _), link)| *to == target && link.connected().is_some());
@@ -374,7 +374,7 @@ impl Bus {
     }
 
     /// Serves the connections of [`Class::Forward`] on the workers' runtime, so that their requests spread over its
-    /// threads, and neither a request nor its response wakes raft's. Only the first call has an effect.
+    /// threads, and neither a request nor its response wakes raft's threads. Only the first call has an effect.
     pub fn forward_on(&self, runtime: Handle) {
         if runtime.id() != self.runtime().id() && self.shared.forward_runtime.set(runtime.clone()).is_ok() {
             crate::runtime::spawn_on(self.runtime(), stand_in::watch(Arc::clone(&self.shared), runtime));

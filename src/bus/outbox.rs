@@ -139,7 +139,7 @@ impl Inner {
     }
 }
 
-/// Writes frames in as few system calls as possible, and returns the bytes. Calls `go_on` after each partial write.
+/// Writes frames with vectored writes, and returns the number of bytes. Calls `go_on` after each partial write.
 pub(super) async fn write_frames(
     stream: &mut (impl AsyncWrite + Unpin),
     frames: &VecDeque<OutFrame>,

@@ -20,12 +20,12 @@ impl Default for RejectionLog {
 }
 
 impl Shared {
-    /// Logs a rejected connection, once per address and reason. While the record of those is full, nothing is logged.
-    /// It is reset when it is full and at least an hour old.
+    /// Logs a rejected connection, once per address and reason. After `BUS_STRANGERS_LOGGED_MAX` such pairs, logs
+    /// nothing until an hour has passed since the last reset.
     pub(super) fn log_rejection(&self, address: &str, why: &str) {
         const HOUR: Duration = Duration::from_secs(3600);
         const WHY_MAX_CHARS: usize = 400;
-        // The peer may control part of the text: it must not add log lines, and reasons that differ only in numbers count as one.
+        // The peer may control part of the text, so remove line breaks, and ignore digits when comparing reasons.
         let why: String =
             why.chars().take(WHY_MAX_CHARS).map(|char| if char.is_control() { ' ' } else { char }).collect();
         let reason = why.replace(|char: char| char.is_ascii_digit(), "");

@@ -18,7 +18,7 @@ use crate::runtime::spawn_on;
 /// A pong on behalf of the forwarding connections. Nodes below level 8 treat it as an ordinary pong.
 pub(super) const PONG: Header = Header { kind: Kind::Pong, service: 1, group: 0, request: 0 };
 
-/// The state of a connection on the workers that the bus's thread can read.
+/// What the bus's thread can see of a connection that runs on the workers.
 pub(super) struct Watched {
     /// A second descriptor of the socket.
     socket: OwnedFd,
@@ -52,7 +52,7 @@ pub(super) async fn watch(shared: Arc<Shared>, workers: Handle) {
         for held_up in all.iter().filter(|it| it.watched.upgrade().is_some_and(|watched| watched.is_held_up(it))) {
             let beside = all.iter().filter(|it| it.node == held_up.node && it.class == Class::Raft);
             beside.for_each(|it| it.send(&PONG));
-            // While the worker that polled the sockets is busy, the others sleep until a task wakes one.
+            // Wake an idle worker to poll the sockets, because the worker that last polled them may be the busy one.
             spawn_on(&workers, async {});
         }
     }

@@ -12,7 +12,7 @@ use crate::types::NodeId;
 /// For INFO and CLUSTER LINKS. The counters of an outgoing connection accumulate across reconnects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerStats {
-    /// The peer. `None` for a link to a plain address that is not connected.
+    /// The peer. `None` for a disconnected link to a [`Target::Address`].
     pub node: Option<NodeId>,
     pub address: String,
     pub class: Class,

@@ -184,7 +184,7 @@ impl ClusterOptions {
         Ok((text, code))
     }
 
-    /// Waits until none of these jobs is running, and returns their final status lines.
+    /// Returns the jobs' status lines and the exit code. Unless `mode` is `NoWait`, waits until none is running.
     fn follow(&self, numbers: &[u64], mode: Mode) -> Result<(String, u8), AdminError> {
         let mut member: Option<String> = None;
         let (mut shown, mut next_at) = (String::new(), clock::instant());

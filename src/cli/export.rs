@@ -176,7 +176,7 @@ fn write(
     Ok((file, format!("exported {} keys, {bytes}, in {elapsed}\n{note}", export.keys), export.skipped == 0))
 }
 
-/// Returns a line that says which servers can load this RDB version. Empty if all can.
+/// Returns a line that says which servers can load this RDB version. Empty if Redis 7.0 can.
 fn version_note(version: u16) -> String {
     const NOT_VALKEY: &str = "Valkey cannot load it; for Valkey, use --format valkey";
     let (needed, advice) = match version {

@@ -5,9 +5,9 @@
 //! `import` and `export` are ordinary clients that speak the Redis protocol, with the same credentials and TLS options
 //! as redis-cli.
 //!
-//! `cluster` and most of `backup` only send a command to one node and print its progress. The nodes do the work, so it
-//! continues if the tool is interrupted. `backup list`, `backup verify` and `restore` read the archive directly, so
-//! they work without the cluster that wrote it (`docs/internals/backup.md`).
+//! Most subcommands of `cluster` and `backup` only send a command to a node and print its progress. The nodes do the
+//! work, so it continues if the tool is interrupted. `backup list`, `backup verify` and `restore` read the archive
+//! directly, so they work without the cluster that wrote it (`docs/internals/backup.md`).
 //!
 //! `import` and `export` move data themselves, over pipelined connections (`pipeline`). Both read a running server's
 //! keys through `keys/`. That server may be a Redis close to its `maxmemory`, or allow the user only a few commands, so
@@ -47,7 +47,7 @@ pub const EXIT_ERROR: u8 = 1;
 /// Exit code for an invalid command line.
 pub const EXIT_USAGE: u8 = 2;
 /// Exit code of `kvorum cluster status` and `recover` if the cluster is unhealthy, of `drain` if the node must stay up,
-/// and of `kvorum backup status` if backups are failing.
+/// and of `kvorum backup status` unless the state is `ok`.
 pub const EXIT_UNHEALTHY: u8 = 3;
 
 /// A node's address and credentials.

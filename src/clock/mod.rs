@@ -8,8 +8,8 @@
 //! # The expiry clock
 //! [`now`] advances with the monotonic clock, which counts from boot and includes suspension. It starts at the wall
 //! clock and is then slewed towards it: by a step of at most [`LEAP_MAX_MS`], and beyond that by a tenth of the elapsed
-//! time. So a TTL is accurate to one second plus 10%, whatever the wall clock does, and a small correction applies at
-//! once. After a jump of one hour, absolute times (EXAT) are accurate again ten hours later.
+//! time. So a TTL is accurate to one second plus 10% of its length, whatever the wall clock does, and a small
+//! correction applies at once. After a jump of one hour, absolute times (EXAT) are accurate again ten hours later.
 //!
 //! Expiry times are relative to this clock, so the next process on the same boot resumes it (`file`), including the
 //! time for which the process was down. The clock starts from the wall clock after a reboot, or if a new process finds
@@ -146,7 +146,7 @@ pub fn agreed_us() -> Option<i64> {
     Some(AGREED_US.load(Ordering::Relaxed)).filter(|&agreed| agreed != UNSET && agreed != DISPUTED)
 }
 
-/// Resumes the clock of the previous process. Call it before the time is first read.
+/// Resumes the previous process's clock, if within [`RESUME_MAX_MS`] of the wall clock. Call it before any [`now`].
 pub fn resume(offset_us: i64) {
     let gap_us = (time_of_day_us() - steady_us()).saturating_sub(offset_us);
     if gap_us.saturating_abs() <= RESUME_MAX_MS * 1_000 {

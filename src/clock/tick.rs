@@ -5,8 +5,7 @@
 //! counter directly if the kernel uses it as its clock source, because the kernel has then verified that it runs at one
 //! rate on all cores. Otherwise it uses the monotonic clock.
 //!
-//! It is used only for statistics and scheduling, such as the length of turns, and never for leases, timeouts or
-//! expiry.
+//! It is used only for statistics and scheduling, and never for leases, timeouts or expiry.
 
 use std::ops::Sub;
 use std::sync::LazyLock;

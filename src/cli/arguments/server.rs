@@ -26,7 +26,7 @@ pub(super) fn parse(args: &[OsString]) -> Result<Invocation, clap::Error> {
             b"-h" | b"--help" => return Err(printed(&["server".as_ref(), OsStr::from_bytes(arg)])),
             b"-v" | b"-V" | b"--version" => return Err(printed(&["--version".as_ref()])),
             b"--" => continue,
-            // A container's command, written for Redis's image, follows the arguments of the entry point.
+            // Skip a word such as `redis-server`, from a container command that was written for Redis's image.
             _ if sources.flags.is_empty() && sources.file.is_none() && is_server_program(arg) => continue,
             b"-" => Flag { name: "config".to_owned(), values: vec![arg.to_vec()] },
             b"-c" => Flag { name: "config".to_owned(), values: Vec::new() },

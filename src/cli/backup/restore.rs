@@ -36,7 +36,7 @@ pub(super) struct Restore {
     pub(super) ignores_keyspaces: bool,
     pub(super) destination: Destination,
     pub(super) work_dir: PathBuf,
-    /// Allows deleting the target's keys.
+    /// Allows deleting the target's keys. A partial restore only overwrites those of the same name.
     pub(super) replaces: bool,
     pub(super) keeps_users: bool,
     pub(super) keeps_settings: bool,

@@ -69,7 +69,7 @@ pub(super) fn copy(node: &Node, options: &ImportOptions) -> Result<(String, bool
     Ok((format!("{}\n{verdict}\n", tally.summary()), is_equal && has_definitions))
 }
 
-/// Copies function libraries and search indexes. Returns whether the target accepted all indexes.
+/// Copies function libraries and search indexes. Returns `false` if listing or creating an index failed.
 fn copy_definitions(source: &mut Pipeline, sender: &mut Sender<'_>, only: Option<u16>) -> Result<bool, AdminError> {
     match source.libraries() {
         Err(error @ AdminError::Refused { .. }) => {
@@ -97,7 +97,7 @@ fn copy_definitions(source: &mut Pipeline, sender: &mut Sender<'_>, only: Option
     Ok(is_complete)
 }
 
-/// Prints the key count or the shortfall of each part.
+/// Prints each part's shortfall, or else its key count if there are several parts and it has keys.
 fn report(parts: &[Part]) {
     for Part { address, db, keys, shortfall } in parts {
         match shortfall {

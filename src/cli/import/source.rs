@@ -51,7 +51,7 @@ impl<'n> Source<'n> {
         Ok(peer)
     }
 
-    /// Discovers the primaries and databases that currently hold keys.
+    /// Finds the primaries, and the databases to scan on each.
     pub(super) fn parts(&mut self) -> Result<Vec<Part>, AdminError> {
         let (mut seed, mut parts) = (self.connect(&self.node.address)?, Vec::new());
         seed.select(Db(self.only.unwrap_or(0)))?;

@@ -86,7 +86,7 @@ impl Tally {
         terminal::print(format_args!("skipped key {} in database {}: {reason}\n", text::key(key), db.0));
     }
 
-    /// Returns whether no key was skipped, other than expired ones.
+    /// Returns whether the input was a whole data set, and no unexpired key, library or command was skipped.
     pub(super) fn is_complete(&self) -> bool {
         self.existing + self.failed + self.unsupported + self.not_replayed == 0 && !self.is_aof_part
     }

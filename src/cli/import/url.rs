@@ -24,7 +24,7 @@ fn unquoted(text: &str) -> &str {
     ['"', '\''].iter().find_map(|&quote| text.strip_prefix(quote)?.strip_suffix(quote)).unwrap_or(text)
 }
 
-/// A source whose parts are still being read.
+/// A source while its URL or connection string is being parsed.
 struct Source {
     address: String,
     credentials: Credentials,
@@ -71,7 +71,7 @@ impl Source {
         Ok(source)
     }
 
-    /// Takes an option that says where or how to connect. The others only tune a client library.
+    /// Applies an option that says where or how to connect. Ignores the others, which only tune a client library.
     fn take_option(&mut self, name: &str, value: &str) -> Result<(), &'static str> {
         let (own, is) = (&mut self.credentials, |words: &[&str]| words.iter().any(|it| value.eq_ignore_ascii_case(it)));
         match name.to_ascii_lowercase().as_str() {
@@ -92,7 +92,7 @@ impl Source {
             "ssl_cert_reqs" => own.ignores_name |= is(&["none", "cert_none"]),
             "ssl_check_hostname" => own.ignores_name |= is(&["false", "0", "no"]),
             "servicename" | "sentinelmasterid" => return Err("name the master itself, not its Sentinels"),
-            // The `?` was part of a password, whose beginning would be taken for the host.
+            // An `@` means that the `?` was part of a password, whose beginning would be taken for the host.
             _ if name.contains('@') || value.contains('@') => return Err(FORM),
             _ => {}
         }
@@ -100,7 +100,7 @@ impl Source {
     }
 }
 
-/// Parses an operand into a server and a database. Its credentials override the `given` ones. Errors never quote it.
+/// Parses an operand into a server and a database. Its password overrides the `given` one. Errors never quote it.
 pub(in crate::cli) fn parse(text: &str, given: Credentials) -> Result<(Node, Option<u16>), &'static str> {
     let text = unquoted(text);
     let is_connection_string = !text.split(',').next().is_some_and(|first| first.contains("://"));
@@ -110,7 +110,7 @@ pub(in crate::cli) fn parse(text: &str, given: Credentials) -> Result<(Node, Opt
     if !uses_tls && (authority.is_some() || identity.is_some() || server_name.is_some()) {
         return Err("the TLS options of the source need a rediss:// URL");
     }
-    // The system's CAs sign for anyone, so only the name tells their certificates apart.
+    // Anyone can get a certificate from the system's CAs, so with those the name is always checked.
     credentials.ignores_name &= credentials.authority.is_some();
     // Omit the default user's name, because Redis 5 has no users.
     credentials.user.take_if(|name| name == "default");

@@ -15,8 +15,8 @@ use crate::types::{Db, UnixMs, text};
 
 /// The reply of PTTL and PEXPIRETIME for a key that does not exist.
 const MISSING: &[u8] = b"-2";
-/// The largest value to request from a server whose free memory is unknown. With less free memory than this, the
-/// connection itself would cause evictions.
+/// The largest value to request from a server that rejects INFO. With less free memory than this, the connection itself
+/// would cause evictions.
 const UNCHECKED_MAX_BYTES: u64 = 256 << 10;
 
 /// A key's DUMP payload, and its expiry.

@@ -25,7 +25,6 @@ pub enum BackupError {
     NotContinuous,
     #[error("the current chain has no full backup yet; see BACKUP STATUS")]
     NoBase,
-    /// The shards could not be stopped at one instant, or the upload failed.
     #[error("cannot take a mark: {0}")]
     Mark(String),
     /// A shard has no image in the archive yet, or the storage is slow.

@@ -20,7 +20,7 @@ use crate::types::UnixMs;
 /// The name of [`Tokens`] in the metadata.
 pub(super) const NAME: &str = "backup/writer";
 const TOKENS_MAX: usize = 2048;
-/// The renewals that prove another writer is live. One alone may be the last of this cluster's previous coordinator.
+/// This many renewals prove that another writer is live. A single one may be from this cluster's previous coordinator.
 const FOREIGN_RENEWALS: u32 = 2;
 
 /// The lease state in the metadata.

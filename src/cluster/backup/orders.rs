@@ -26,7 +26,7 @@ const POLL: Duration = Duration::from_millis(25);
 
 #[derive(Clone, Debug, Encode, Decode)]
 pub enum Order {
-    /// Starts a full backup, and returns its ID.
+    /// Requests a full backup, which may be the running one, and returns its ID.
     Full,
     /// Takes a named mark, and returns its time.
     Mark(String),

@@ -12,7 +12,7 @@ const LASTING_MS: i64 = 3_600_000;
 /// The state of backups that survives restarts and changes of the coordinator.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Record {
-    /// The content of the archive's `id` object. It stays the same when the URL changes.
+    /// The ID in the archive's `id` object. It stays the same when the URL changes.
     pub archive: ArchiveId,
     pub url: String,
     /// When that URL came into use.
@@ -25,7 +25,7 @@ pub struct Record {
     pub gap: Option<Gap>,
     /// The newest restorable point of the chains that broke.
     pub restorable_before_gap: Option<UnixMs>,
-    /// The number of consecutive chains that broke soon after they began.
+    /// The number of breaks in the current series; see `LASTING_MS`.
     pub breaks: u32,
     /// The ID of a full backup that an operator has requested and that has not started.
     pub requested: Option<UnixMs>,

@@ -163,7 +163,7 @@ impl Backups {
         *self.standalone.lock() = None;
     }
 
-    /// Waits for the next change of the record or the progress. An earlier change is missed, so use a timeout.
+    /// Waits for the next `wake`, as after a change of the record. An earlier one is missed, so use a timeout.
     pub async fn changed(&self) {
         self.changed.notified().await;
     }

@@ -36,7 +36,7 @@ pub struct BackupStatus {
     pub is_stale: bool,
     /// The size of the log that this node keeps only because it is not archived.
     pub held_log_bytes: u64,
-    /// Descriptions of everything that needs attention.
+    /// Why backups are failing. [`Self::coded_problems`] adds failed retention and a take-over by another cluster.
     pub problems: Vec<String>,
     /// Another server or cluster has become the archive's writer.
     is_replaced: bool,
@@ -237,7 +237,7 @@ impl BackupStatus {
         self.values().into_iter().chain([("problems", json!(self.problems))]).collect()
     }
 
-    /// Returns the entries for the list of all problems.
+    /// Returns all problems, each with its code.
     pub fn coded_problems(&self) -> Vec<Problem> {
         let retention = Some(&self.retention_error).filter(|error| !error.is_empty()).map(|error| {
             Code::RetentionFailing.with(format_args!(

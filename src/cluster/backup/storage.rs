@@ -81,7 +81,7 @@ pub(super) async fn check_forever(backups: Arc<Backups>) {
     while !backups.is_ending() {
         backups.update_fence().await;
         let record = backups.record().filter(|record| record.url == backups.options.url);
-        // Includes the level, which may be known later than the record: a check at a lower level announces no key.
+        // Check again when any of these changes. A check at too low a feature level does not announce the key.
         let version = record.as_ref().map(|record| {
             (record.since, record.is_claimed, backups.tokens().ok(), backups.key_use(record), Level::in_force())
         });

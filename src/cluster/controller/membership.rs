@@ -144,7 +144,7 @@ fn has_lost_newcomer(record: &MoveRecord, members: &Members, healthy: &BTreeSet<
         && record.planned.from.is_some_and(|from| members.learners.contains(&from) && healthy.contains(&from))
 }
 
-/// Returns this node, plus the `nodes` whose replica is open, trusted and nearly caught up.
+/// Returns this node, plus the `nodes` whose replica is open, has lost no entries and is nearly caught up.
 async fn healthy(node: &ClusterNode, group: &Group, nodes: BTreeSet<NodeId>) -> BTreeSet<NodeId> {
     let status = group.status();
     let applied = status.applied.unwrap_or(0);

@@ -151,8 +151,8 @@ async fn save_peer_addresses(node: &ClusterNode, state: &ClusterState) -> Result
     Ok(())
 }
 
-/// Flags the replicas that are being moved to or from this node. All routing tables share the flags, including old ones
-/// that connections still hold.
+/// Flags the shards that are moving to or from this node, or are not assigned to it. All routing tables share the
+/// flags, including old ones that connections still hold.
 fn note_transit(node: &ClusterNode, state: &ClusterState) {
     node.peers.forget_leaders(|id| state.is_retired(id));
     for id in state.shards.keys() {

@@ -71,7 +71,7 @@ pub(super) fn begin_job(state: &mut ClusterState) -> u64 {
 /// Cancels resharding: leaves the slots where they are, and pins the count at the number of shards that own any. A new
 /// job retires the empty shards.
 ///
-/// A hand-over that the claims do not show yet is reversed by a later migration.
+/// Slots whose new owner the metadata does not show yet will migrate back.
 pub(super) fn cancel(state: &mut ClusterState) {
     state.sharding.coming.clone().into_iter().for_each(|id| drop_shard(state, id));
     reset_ring_to_owners(state);

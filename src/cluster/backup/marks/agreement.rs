@@ -15,7 +15,7 @@ pub(super) type Positions = BTreeMap<ShardId, EntryId>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(in crate::cluster::backup) enum CutError {
-    /// No shard was held.
+    /// Detected before any shard is held.
     #[error("shard {} has no leader that answers", .0.0)]
     NoLeader(ShardId),
     /// The shard's leader was slow, or has changed.

@@ -64,7 +64,7 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
     node.bus.serve(services::REQUESTS, node.handler(|node, _, ()| async move { Ok(requests(&node)) }));
 }
 
-/// Returns the node that stands for a node's site: the current client node if it is there, or else the site's first.
+/// Returns the node that represents a node's zone: `state.client_node` if it is there, or else the zone's first node.
 fn representative(state: &ClusterState, node: NodeId) -> NodeId {
     let mut candidates = state.client_node.iter().chain(state.nodes.keys()).copied();
     candidates.find(|other| state.details(*other).zone == state.details(node).zone).unwrap_or(node)

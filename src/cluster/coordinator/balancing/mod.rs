@@ -36,7 +36,7 @@ use crate::types::{NodeId, ShardId, Slot, SlotSet};
 
 /// How often a node checks whether it is the coordinator.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// Load is collected this many times per half-life, and at least once per [`ROUND_MAX`].
+/// Load is collected this many times per `cluster-balance-half-life`, and at least once per [`ROUND_MAX`].
 const ROUNDS_PER_HALF_LIFE: u32 = 6;
 const ROUND_MAX: Duration = Duration::from_secs(10);
 /// The timeout for a node's report, and for committing a decision.
@@ -191,7 +191,7 @@ pub(in crate::cluster) async fn balance_forever(node: Weak<ClusterNode>) {
     }
 }
 
-/// Lets the balancer check whether its last plan was withdrawn.
+/// Lets the balancer pause slot migrations if one from its last plan was cancelled.
 fn note_withdrawal(node: &ClusterNode, policy: &Policy) {
     // Read the metadata under the lock, because an earlier copy may predate the last plan.
     let mut evidence = node.coordinator.evidence.lock();

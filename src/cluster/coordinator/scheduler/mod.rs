@@ -82,7 +82,7 @@ fn abort_moves(state: &mut ClusterState, survey: &Survey) {
     }
 }
 
-/// Starts the planned moves, in order, whose shard has no other move and whose sender and receiver are below limits.
+/// Starts the planned moves in order, with at most one per shard, and `NODE_MOVES_MAX` per sender and per receiver.
 fn begin_moves(state: &mut ClusterState, survey: &Survey, view: &View, plan: &[Move]) {
     let reports = &survey.reports;
     let (mut sending, mut receiving) = (VecMap::<NodeId, usize>::new(), VecMap::<NodeId, usize>::new());
@@ -94,7 +94,7 @@ fn begin_moves(state: &mut ClusterState, survey: &Survey, view: &View, plan: &[M
         }
     }
     let only_on_request = survey.too_many_are_silent(state);
-    // The two moves of an exchange must start together, so moves for size wait until every shard has a leader.
+    // Moves for size may swap two replicas and must then start together, so they wait until every shard has a leader.
     let all_are_led = state.shards.keys().all(|shard| reports.led(*shard).is_some());
     for planned in plan {
         let is_free = state.founded.contains(&planned.shard) && !state.moves.contains_key(&planned.shard);

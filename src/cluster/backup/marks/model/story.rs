@@ -33,7 +33,7 @@ pub(super) struct Story {
     pub(super) name: &'static str,
     /// For each shard, its records, each with the number of entries that the other shard must have applied first.
     logs: [Vec<(u8, Record)>; 2],
-    /// In serial order, each write's applied counts from which it takes effect, its slot and its writer.
+    /// The writes in serial order: the entry counts at which each takes effect, its slot and its writer.
     writes: Vec<(Counts, usize, u16)>,
 }
 
