@@ -44,7 +44,7 @@
 //! Each part may import only the parts before it in this list: [`metadata`], [`plan`], `reachability`, [`node`] (bus,
 //! open replicas, router and RPCs), `capacity`, [`forwarding`], [`participants`] (calls of cross-shard transactions),
 //! [`relay`] (pub/sub, invalidations, eviction), [`shared`] (settings, users, keyspaces, feature level, time),
-//! `health`, [`restore`], `migration`, [`backup`], [`controller`], [`coordinator`], [`scrub`], [`start`] (starts all
+//! `health`, [`restore`], `migration`, [`backup`], [`controller`], [`coordinator`], [`scrub`], [`start`] (starts the
 //! services and tasks), [`conversion`] (turns a standalone server into a cluster).
 //!
 //! A folder's state is a struct whose fields are private to the folder. [`ClusterNode`] holds those structs, beside

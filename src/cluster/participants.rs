@@ -1,9 +1,9 @@
 //! Sends the calls of a cross-shard transaction to a shard's leader or to one of its replicas, and serves such calls
-//! from other nodes.
+//! from other nodes. The *driver* is the task that runs the transaction, and a *trial* is its dry run.
 //!
 //! A call that was certainly not executed is retried on the next leader. After a lost response, only an idempotent call
-//! is retried: never a `Lock`, a `Prepare` or a part of a trial. A standalone server has no `ClusterNode`, and calls
-//! its shards directly.
+//! is retried: never a `Lock`, a `Prepare` or a `Try`. A standalone server has no `ClusterNode`, and calls its shards
+//! directly.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ pub const PAUSED: &str = "TRYAGAIN CLIENT PAUSE is in force; the command was not
 
 #[derive(Clone, Copy, Debug)]
 pub struct Patience {
-    /// The deadline for finding a leader. At least one attempt is always made.
+    /// The deadline for finding a leader. It does not apply to the first attempt.
     pub search_until: Instant,
     /// A response that has not arrived by this time counts as lost.
     pub answer_by: Instant,
@@ -176,7 +176,7 @@ impl<'a> Participants<'a> {
     }
 }
 
-/// Sends a call to a node. Stops waiting shortly after another leader is elected or the node is marked down.
+/// Sends a call to a node. Stops waiting shortly after the node is marked down or a local replica sees a new leader.
 async fn send(node: &ClusterNode, target: &Target, to: NodeId, class: Class, payload: Vec<u8>) -> Response {
     let (bus, peer) = (&node.bus, to.into());
     let asked = async {
@@ -276,7 +276,7 @@ fn decode(payload: &[u8]) -> Result<Call, String> {
     codec::decode_large(payload).map_err(|error| error.to_string())
 }
 
-/// Whether a call may run on the connection's reader: it neither waits for a disk nor scales with a value's size.
+/// Whether a call may run on the connection's reader: it neither blocks on a disk nor scales with a value's size.
 fn is_quick(shard: &Shard, call: &Call) -> bool {
     let (Call::Try(Try { actions, .. }) | Call::Observe { actions, .. }) = call else { return true };
     let is_short = |action: &Action| match action {

@@ -1,7 +1,7 @@
 //! Starts a cluster node in two phases: first the bus and the metadata, then, once the server is ready, the services
 //! and tasks.
 //!
-//! All bus services and long-running tasks start here. This file may therefore import every other module of `cluster`,
+//! Most bus services and long-running tasks start here. This file may therefore import every other module of `cluster`,
 //! and only `conversion` imports it.
 
 use std::sync::{Arc, Weak};

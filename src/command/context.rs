@@ -45,7 +45,7 @@ pub struct ReadContext<'a> {
     pub misses: Cell<u64>,
     /// Whether lookups update the access time that OBJECT IDLETIME reports. `CLIENT NO-TOUCH` turns this off.
     pub touch: bool,
-    /// Set by a blocking command that found nothing to read.
+    /// Set by a stream read or RANDOMKEY that found nothing.
     pub found_nothing: Cell<bool>,
     /// Restricts a command over all keys, such as SCAN, to these slots. The shard owns them, and may own others too.
     pub scope: Option<&'a SlotSet>,
@@ -186,7 +186,7 @@ pub struct WriteContext<'a> {
     pub dirty: u64,
     pub hits: u64,
     pub misses: u64,
-    /// Set by a blocking command that found nothing to pop or read.
+    /// Set by a blocking command, or one that shares its handler, if it found nothing to pop or read.
     pub found_nothing: bool,
     /// The keyspace events that the handler has recorded, not yet filtered by class. Empty while notifications are off.
     pub notifications: Vec<Notification>,

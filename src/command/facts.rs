@@ -136,7 +136,7 @@ impl CommandSpec {
     }
 
     /// Whether a write keeps an unbounded number of stored elements, or one change for each, in memory until it
-    /// finishes. Plain trims do not, because the disk engines delete the trimmed elements in the background.
+    /// finishes. A trim without DELREF or ACKED does not: the disk engines delete its elements in the background.
     pub(crate) fn holds_many_elements(&self, args: &[&[u8]]) -> bool {
         let position = |word: &str| args.iter().skip(2).position(|arg| arg.eq_ignore_ascii_case(word.as_bytes()));
         let has = |word| position(word).is_some();

@@ -13,8 +13,8 @@ use crate::types::NodeId;
 /// How long to wait for the former leader's reply once a new leader is known.
 const GRACE: Duration = Duration::from_millis(500);
 
-/// Sends a request to `leader`. Once another leader is elected, stops waiting: at once if `only_reads`, otherwise when
-/// the old leader stops responding.
+/// Sends a request to `leader`. Once the local replica, if any, sees another leader, stops waiting: at once if
+/// `only_reads`, otherwise when the old leader stops responding.
 pub(super) async fn call(
     bus: &Bus,
     target: &Target,

@@ -3,8 +3,8 @@
 //! # Retry rules
 //! - A batch that was certainly not executed (it was never sent, or the receiver is not the leader) is retried on the
 //!   next leader until the client's timeout.
-//! - A batch of reads is retried after any failure. If its cost depends on the data and it ran for a long time, it is
-//!   retried only once, because it may have caused the failure.
+//! - A batch of reads is retried if its response was lost, but not if it panicked. If its cost depends on the data and
+//!   it ran for a long time, it is retried only once, because it may have caused the failure.
 //! - A batch whose shard does not own its slots was not executed. [`reroute`] sends its commands to the owners.
 //! - A write whose reply was lost is retried only if [`recover`] confirms that it was not executed.
 //! - No attempt of a write starts after its client has given up.
@@ -37,8 +37,7 @@ const SHORT_READ: Duration = Duration::from_secs(1);
 
 /// Executes a batch on an eligible replica and returns its replies. Commands whose slots have migrated are rerouted.
 ///
-/// There are fewer replies than requests if a script was undone, or if `takes_back` is set and [`reroute`] hands some
-/// requests back.
+/// There are fewer replies than requests if a script was undone, or if [`reroute`] stops early.
 pub async fn execute(
     node: &ClusterNode,
     target: &Target,
@@ -55,8 +54,8 @@ pub async fn execute(
 
 /// Executes a batch that a shard rejected with `Moved`, on the current owners of its slots.
 ///
-/// If `takes_back` is set, stops before the first request with which the batch may come to use a second slot, and hands
-/// the rest back to the caller.
+/// If `takes_back` is set or the batch has an undoable script, stops before the first request that may use a second
+/// slot. The caller must execute the rest.
 pub async fn reroute(
     node: &ClusterNode,
     moved: &Moved,
@@ -271,7 +270,7 @@ impl Delivery<'_> {
         }
     }
 
-    /// Returns the replies to the last attempt, or `None` if it was not executed.
+    /// Returns the last attempt's replies, errors if its outcome is unknown, or `None` if it was not executed.
     async fn recover(&self, after: LogIndex) -> Option<Replies> {
         let Self { node, target, mailbox, options, .. } = *self;
         let kept = match recover(node, target, (self.batch.attempt, after), FORWARD_TIMEOUT).await {

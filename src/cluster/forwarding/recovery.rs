@@ -1,7 +1,7 @@
 //! Asks a shard's leader for the outcome of a write whose reply was lost; see [`outcomes`](crate::shard::outcomes).
 //!
 //! If no leader responds in time, the client gets an error. A background task then keeps asking, and until it has an
-//! answer this node sends the shard no other request. So the write cannot take effect after a later command, even one
+//! answer this node sends the shard no client request. So the write cannot take effect after a later command, even one
 //! on another connection.
 
 use std::sync::atomic::Ordering::Relaxed;

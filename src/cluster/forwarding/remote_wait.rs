@@ -250,7 +250,7 @@ impl Drop for PendingWait<'_> {
     }
 }
 
-/// What a client has left of an earlier wait.
+/// A client's remaining timeout and queue position.
 pub(crate) struct Remaining {
     pub(crate) left: Option<Duration>,
     /// The client's position in the wait queue.

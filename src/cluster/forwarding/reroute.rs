@@ -183,8 +183,8 @@ impl Rerouting {
         Self { requests: batch.requests().into_iter().map(Routed::new).collect(), first, is_part: batch.is_part() }
     }
 
-    /// Removes the first request with which the batch may come to use a second slot, and all later ones. Their order
-    /// could not be kept, because the batches for different shards run concurrently. Call this before the first round.
+    /// Removes the first request that may use a second slot of the batch, and all later ones. Their order could not be
+    /// kept, because the batches for different shards run concurrently. Call this before the first round.
     pub(super) fn hand_back(&mut self) {
         let mut needs = Needs::default();
         let first = self.requests.iter().position(|Routed { request, .. }| {

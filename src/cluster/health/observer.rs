@@ -1,4 +1,4 @@
-//! Polls every other node once a second to learn whether it is up and which shards it leads. This lets a node route
+//! Polls the other nodes once a second to learn which are up and which shards they lead. This lets a node route
 //! requests to the leaders of shards of which it has no replica.
 //!
 //! Also logs cluster events for operators: a node becomes unreachable or returns, and shards change or lose their

@@ -1,5 +1,5 @@
-//! Each node probes every other node one to four times a second, and the two exchange their `Condition` and `Listing`.
-//! The results go into `reachability` and `listings`. Requires feature level 5.
+//! Each node probes each peer one to four times a second, and the two exchange their `Condition` and `Listing`. The
+//! results go into `reachability` and `listings`. Requires feature level 5.
 //!
 //! Probes run on the bus's threads, so a long command does not make a node look unreachable.
 

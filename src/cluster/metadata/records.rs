@@ -114,7 +114,7 @@ pub struct Choice {
     pub nodes: usize,
     /// The time of the last automatic change in milliseconds, and whether it was a merge.
     pub last_change: Option<(i64, bool)>,
-    /// How many half-lives the condition for a merge must last, if that exceeds the default.
+    /// How long a merge must be called for, in units of `cluster-balance-half-life`, if longer than the default.
     pub merge_age: u32,
     /// Like `merge_age`, for spreading the data over spare nodes.
     pub spread_age: u32,
@@ -235,7 +235,7 @@ pub struct NodeDetails {
     pub suspect_since_ms: Option<i64>,
     /// Whether the node has been suspect for `replica-replacement-delay`. Its replicas are then rebuilt elsewhere.
     pub is_lost: bool,
-    /// The end of the probation after an outage or flapping. The node leads nothing until then.
+    /// The end of the probation after an outage or flapping. No leadership is transferred to the node until then.
     pub probation_until_ms: Option<i64>,
     /// The node's replicas that are closed or making no progress, and since when.
     pub broken_since_ms: BTreeMap<ShardId, i64>,

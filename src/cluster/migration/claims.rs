@@ -1,4 +1,4 @@
-//! Keeps a shard's holdings and its claims in the metadata in sync.
+//! Keeps a shard's own record of its slots (its *holdings*) and its claims in the metadata in sync.
 //!
 //! A shard claims a slot once its `Take` is durable on a majority, and the source keeps the slot's keys until it sees
 //! that claim. So a shard that has lost its log can recover its ownership from the metadata: it adopts the slots

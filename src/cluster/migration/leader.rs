@@ -37,7 +37,7 @@ impl Drop for Leader {
     }
 }
 
-/// Schedules the rounds of one job. A new round starts whenever the holdings or the metadata change.
+/// Schedules the rounds of one job. A new round starts when the shard's slots or the metadata change, or to retry.
 pub(super) struct Rounds<'a> {
     leader: &'a Leader,
     what: &'static str,

@@ -73,8 +73,8 @@ pub(super) enum Reply {
     Admission(Admission),
 }
 
-/// Sends a message to another node, through a third node if the link is broken. Without relaying, given slots would
-/// have no owner until the link is repaired, even though both shards have a quorum.
+/// Sends a message to another node, through a third node if the link is broken. Without relaying, slots in a hand-over
+/// would have no owner until the link is repaired, even though both shards have a quorum.
 pub(super) async fn send(
     node: &ClusterNode,
     (to, shard): (NodeId, ShardId),

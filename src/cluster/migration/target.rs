@@ -90,7 +90,7 @@ async fn take_step(node: &ClusterNode, shard: &Shard, step: &Step, data: &[u8]) 
         _ => return Err(MigrationError::NotTargetStep),
     };
     if !Level::SLOTS.is_in_force() {
-        // Below this level, the shard's log entries have no guards.
+        // Below this level, log entries do not check that the shard owns their slots.
         return Err(MigrationError::TargetLevelTooLow);
     }
     // A split that frees memory may exceed the limits, because its reservation bounds the excess.

@@ -125,8 +125,8 @@ impl ClusterNode {
         })
     }
 
-    /// Wraps a function as a bus service that starts on the connection's reader and receives the raw frame. The service does
-    /// not keep the node alive.
+    /// Wraps a function as a bus service that starts on the connection's reader and receives the raw frame. The service
+    /// does not keep the node alive.
     pub(in crate::cluster) fn frame_handler<F>(
         self: &Arc<Self>,
         answer: impl Fn(Arc<Self>, Incoming) -> F + Send + Sync + 'static,

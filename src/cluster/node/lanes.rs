@@ -29,7 +29,7 @@ pub struct Lane {
     last: RequestId,
 }
 
-/// A guard for an abandoned write. While it exists, this node sends the shard no client requests.
+/// Stands for an abandoned write until it is fenced. Meanwhile, this node sends the shard no client requests.
 pub(in crate::cluster) struct Unfenced(Arc<Lanes>);
 
 impl Lanes {

@@ -38,7 +38,7 @@ pub struct LeaderSearch<'a> {
     /// `None` on a standalone server.
     node: Option<&'a ClusterNode>,
     target: Cow<'a, Target>,
-    /// The deadline for retries. The first attempt is always made.
+    /// The deadline for retries. It does not apply to the first attempt.
     pub until: Instant,
     waits_for_fences: bool,
     /// The node whose attempt failed last, and the leader that it named.

@@ -89,7 +89,7 @@ pub struct ClusterNode {
     pub(super) joined: Notify,
     pub lifecycle: Lifecycle,
     pub shards: OpenReplicas,
-    /// The replicas that should be open but are not.
+    /// The retry state of each replica, and why it is closed if it has failed.
     pub(super) closed: Closed,
     pub(super) peers: Peers,
     slow_peers: SlowPeers,

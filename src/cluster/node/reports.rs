@@ -36,7 +36,7 @@ pub(in crate::cluster) struct Report {
     pub(in crate::cluster) endpoint: Endpoint,
     pub(in crate::cluster) replicas: BTreeMap<u32, ReplicaStatus>,
     pub(in crate::cluster) bytes: VecMap<ShardId, u64>,
-    /// Whether the node has files of any replica, open or not.
+    /// Whether the node may have files of any replica, open or not.
     pub(in crate::cluster) has_files: bool,
     /// The open groups whose latest local membership is not a joint one.
     pub(in crate::cluster) uniform: BTreeSet<ShardId>,
@@ -46,7 +46,7 @@ pub(in crate::cluster) struct Report {
     /// The nodes that missed its last liveness poll.
     pub(in crate::cluster) away: BTreeSet<NodeId>,
     pub(in crate::cluster) is_over_memory: bool,
-    /// Whether the log cannot grow, so that none of the node's replicas acknowledges entries.
+    /// Whether the log is out of space for ordinary writes. Followers may still log entries in the disk reserve.
     pub(in crate::cluster) is_disk_full: bool,
     /// How far the cluster's time is ahead of the node's wall clock.
     pub(in crate::cluster) clock_ahead_ms: i64,
@@ -109,7 +109,7 @@ impl Report {
         self.troubles.iter().map(|text| Code::Unclassified.with(text)).chain(self.health.problems.iter().cloned())
     }
 
-    /// Returns whether the node cannot log entries, because its disk is full or stalled.
+    /// Returns whether the node's disk is full or stalled.
     pub(in crate::cluster) fn cannot_log(&self) -> bool {
         self.is_disk_full || self.health.problems.iter().any(|problem| problem.code == Code::DiskStalled)
     }

@@ -31,7 +31,7 @@ pub struct Target {
     local: Option<Arc<Shard>>,
     /// The nodes that hold replicas. Empty on a standalone server.
     replicas: Vec<NodeId>,
-    /// The leader as reported by other nodes. Used when there is no informed local replica.
+    /// The leader as reported by other nodes. Used if the local replica is missing or out of date.
     heard: Arc<Heard>,
 }
 
@@ -164,7 +164,7 @@ impl Target {
     }
 
     /// Returns the node to send commands to, other than `own` and `avoid`. That is the leader if it is known.
-    /// Otherwise, if there is no informed local replica, it is another replica, which may know the leader.
+    /// Otherwise, if the local replica is missing or out of date, it is another replica, which may know the leader.
     pub fn leader(&self, own: NodeId, avoid: Option<NodeId>) -> Option<NodeId> {
         let possible = |node: &NodeId| *node != own && Some(*node) != avoid;
         if let Some(leader) = self.leader_by_raft() {

@@ -39,7 +39,7 @@ pub(in crate::cluster) const KILL_SCRIPT: u8 = SERVICE_FIRST_FREE + 12;
 pub(in crate::cluster) const USERS: u8 = SERVICE_FIRST_FREE + 13;
 /// Returns eviction candidates, or evicts keys; see `evictor`.
 pub(in crate::cluster) const EVICTION: u8 = SERVICE_FIRST_FREE + 15;
-/// Holds a node for an import, or syncs its log; see `replication`.
+/// Blocks a node's writes for an import, or syncs its log; see `replication`.
 pub(in crate::cluster) const REPLICATION: u8 = SERVICE_FIRST_FREE + 16;
 /// Returns a node's core count; see `census`.
 pub(in crate::cluster) const CORES: u8 = SERVICE_FIRST_FREE + 29;

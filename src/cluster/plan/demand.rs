@@ -1,7 +1,7 @@
 //! Decides whether one node should lead its shards because most requests enter there. In a cluster with sites, one node
 //! stands for each site.
 //!
-//! A change takes effect only after every round has called for it for some time. Undoing it has lower thresholds.
+//! A change takes effect only after every round has called for it for some time. The thresholds have hysteresis.
 
 #[cfg(test)]
 mod tests;
@@ -45,11 +45,11 @@ pub(in crate::cluster) struct Demand {
     pub(in crate::cluster) half_lives: f64,
     pub(in crate::cluster) nodes: VecMap<NodeId, NodeDemand>,
     pub(in crate::cluster) shards: usize,
-    /// Each of `nodes` is the sum of a site.
+    /// Whether each entry of `nodes` is the total of a site.
     pub(in crate::cluster) is_by_site: bool,
 }
 
-/// A value, and the number of half-lives for which it has not changed.
+/// A value, and how long it has not changed, in half-lives of the load average.
 #[derive(Default)]
 pub(super) struct Persistence<T>(T, f64);
 
@@ -74,8 +74,8 @@ impl Demand {
         self.nodes.values().map(of).sum()
     }
 
-    /// Adds up the requests of each site, under the node that `representative` returns for its members. A site's CPU usage
-    /// is that of its busiest node.
+    /// Adds up the requests of each site, under the node that `representative` returns for its members. A site's CPU
+    /// usage is that of its busiest node.
     pub(in crate::cluster) fn by_site(&self, representative: impl Fn(NodeId) -> NodeId) -> Self {
         let mut sites = VecMap::<NodeId, NodeDemand>::new();
         for (id, node) in &self.nodes {
@@ -92,7 +92,7 @@ impl Demand {
 impl DemandPlanner {
     /// Returns the node that should lead all shards that it holds. `now` is the current one.
     pub(in crate::cluster) fn client_node(&mut self, demand: &Demand, now: Option<NodeId>) -> Option<NodeId> {
-        /// The half-lives for which a change must be called for: normally, and while the cluster is idle.
+        /// How long a change must be called for, in half-lives of the load average: normally, and in an idle cluster.
         const AGE: f64 = 0.5;
         const IDLE_AGE: f64 = 10.0;
         let all = demand.total(|node| node.requests);

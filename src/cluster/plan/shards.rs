@@ -40,12 +40,12 @@ pub fn ideal_shards(nodes: &[Capacity<'_>]) -> usize {
     by_cores.max(1).next_multiple_of(nodes.len().max(1)).min(SHARDS_MAX)
 }
 
-/// Returns the fewest shards with which every node holds data.
+/// Returns the number of shards for spreading the data: 1 if that gives every node a replica, otherwise one per node.
 pub fn fewest_shards(nodes: usize, replicas: usize) -> usize {
     if nodes <= replicas { 1 } else { nodes.min(SHARDS_MAX) }
 }
 
-/// The number of shards that the cores call for, in a cluster that has `now`. Never shrinks while a node is silent.
+/// Returns [`ideal_shards`] if `now` shards are far too few or too many, else `now`. Never shrinks if a node is silent.
 pub fn wanted_shards(now: usize, nodes: &[Capacity<'_>]) -> usize {
     let ideal = ideal_shards(nodes);
     let are_too_few = now < nodes.len().min(ideal) || now * 3 < ideal * 2;

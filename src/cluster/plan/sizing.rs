@@ -24,7 +24,7 @@ const MERGED_FULLNESS_MAX: f64 = 0.9;
 const WRITES_MAX: f64 = 0.5;
 /// The default number of load-average half-lives for which the condition for a merge must last.
 const MERGE_AGE: u32 = 10;
-/// A change that lasts this many half-lives, two weeks by default, is not considered part of a cycle.
+/// A change that lasts this many load-average half-lives, two weeks by default, is not part of a cycle.
 const CYCLE_MAX: u32 = 14 * 24 * 60;
 
 #[derive(Clone, Copy, Debug, Default)]

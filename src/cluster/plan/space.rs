@@ -143,7 +143,7 @@ pub fn memory_to_load(hash_bytes: u64, row_bytes: u64) -> u64 {
 pub enum Purpose {
     /// A migration between two shards on the same node, which then regains the memory.
     Temporary,
-    /// A repair, or a change that an operator has ordered.
+    /// A repair, a move to spread replicas over zones, or a change that an operator has ordered.
     Required,
     /// Rebalancing. It must also leave space for pending slot migrations.
     Optional,

@@ -192,7 +192,8 @@ async fn answer_claim(node: &ClusterNode, peer: NodeId, address: &str, claim: &C
     Ok(Reply::Compared(own_claim(node, peer)))
 }
 
-/// Returns whether `peer` is a removed node whose process responds at the address of a silent member.
+/// Returns whether `peer` is a removed node whose process responds at the address of a silent member. Always false
+/// while the cluster is paused, or if wiped nodes are not replaced automatically.
 async fn has_displaced_successor(node: &ClusterNode, peer: NodeId, process: u64) -> bool {
     let Some(state) = node.state().filter(|state| state.removed.contains(&peer) && !state.is_paused) else {
         return false;

@@ -59,8 +59,8 @@ impl History {
         self.era
     }
 
-    /// Returns whether this directory has passed through a position. If not, it is an older copy or a fork of the
-    /// directory that has.
+    /// Returns whether this directory has passed through a position, or the position is too old to check. If neither,
+    /// this is an older copy or a fork of the directory that has.
     pub(super) fn covers(&self, position: Position) -> bool {
         if position.era != self.era {
             return position.era < self.era;

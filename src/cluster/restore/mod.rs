@@ -51,7 +51,7 @@ use verifier::Evidence;
 
 /// How long a node that knows no peers waits for one to connect. Peers redial at least once a second.
 const ALONE_WAIT: Duration = Duration::from_secs(2);
-/// Replaces `ALONE_WAIT` if the directory is known to be a copy.
+/// Replaces `ALONE_WAIT` if the directory is marked as restored, or its history is copied or damaged.
 const ALONE_WAIT_OF_COPY: Duration = Duration::from_secs(5);
 const ALONE_POLL: Duration = Duration::from_millis(20);
 

@@ -33,7 +33,7 @@ use snapshots::{DamagedSnapshots, Owner};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const REPAIR_INTERVAL: Duration = Duration::from_secs(1);
-/// The first pass starts no later than this after startup, so that a server that restarts often is still scrubbed.
+/// Caps `scrub-interval` before the first pass, so that a server that restarts often is still scrubbed.
 const FIRST_PASS_AFTER: Duration = Duration::from_secs(3600);
 /// The delay before replicas with a conflict are compared again.
 const CONFLICT_RETRY: Duration = Duration::from_secs(10);

@@ -98,8 +98,8 @@ pub(super) fn madd(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply
     Ok(())
 }
 
-/// `BF.INSERT key [CAPACITY capacity] [ERROR error] [EXPANSION expansion] [SEED seed] [TIGHTENING ratio] [NOCREATE] [NONSCALING]
-/// ITEMS item [item ...]`
+/// `BF.INSERT key [CAPACITY capacity] [ERROR error] [EXPANSION expansion] [SEED seed] [TIGHTENING ratio] [NOCREATE]
+/// [NONSCALING] ITEMS item [item ...]`
 pub(super) fn insert(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let (parameters, first_item) = options::of_insert(args, ctx.level)?;
     let added = add_all(ctx, args[1], parameters, &args[first_item..])?;

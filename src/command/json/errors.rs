@@ -1,4 +1,4 @@
-//! JSON error replies. The messages are Redis's, including those that lack an error code.
+//! JSON error replies. Most messages are Redis's, including those that lack an error code.
 
 use crate::command::error::{CommandError, arity_error};
 use crate::storage::StorageError;

@@ -128,7 +128,7 @@ pub(in crate::cluster) struct ReplicaHealth {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(in crate::cluster) enum WriteRefusal {
-    /// The node's log cannot grow.
+    /// The node's log is out of space for ordinary writes.
     LogFull,
     /// The log can grow, but there is no space for the replica's data.
     EngineFull,

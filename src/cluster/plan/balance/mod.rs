@@ -28,15 +28,15 @@ use crate::types::{NodeId, SLOT_COUNT, ShardId};
 use layout::Layout;
 pub use model::{AIM, Action, Decision, HOT, OVERLOAD, Plan, Policy, SlotLoad, SlotSize, Why};
 
-/// The half-lives for which a node must be overloaded before leaders change.
+/// How long a node must be overloaded before leaders change, in units of [`Policy::half_life_ms`].
 pub const LEADERS_AGE: u64 = 2;
-/// The half-lives for which a node must be overloaded before data moves.
+/// How long a node must be overloaded before data moves, in units of [`Policy::half_life_ms`].
 pub const DATA_AGE: u64 = 5;
-/// How long a migration must keep failing before its source withdraws it, in `cluster-balance-half-life`s.
+/// How long a migration must keep failing before its source withdraws it, in units of [`Policy::half_life_ms`].
 pub const WITHDRAWAL_AGE: u32 = 5;
-/// The cooldown in half-lives after the balancer changes a shard's leader.
+/// The cooldown after the balancer changes a shard's leader, in units of [`Policy::half_life_ms`].
 const LEADERS_COOLDOWN: u64 = 5;
-/// The cooldown in half-lives after replicas or slots move. After a withdrawal, it applies to all slots.
+/// Like `LEADERS_COOLDOWN`, after replicas or slots move. After a withdrawal, it applies to all slots.
 const DATA_COOLDOWN: u64 = 10;
 /// If the latest total load is below this fraction of the average, the burst is over and no node counts as overloaded.
 const BURST_OVER_FRACTION: f64 = 0.25;

@@ -6,7 +6,7 @@ use std::ops::{Add, Mul, RangeInclusive};
 use crate::cluster::metadata::records::Move;
 use crate::types::{NodeId, ShardId};
 
-/// A node with more than this multiple of the mean load is overloaded.
+/// A node is overloaded above this multiple of the mean load, or of its busiest slot's load if that is higher.
 pub const OVERLOAD: f64 = 1.10;
 /// A plan relieves nodes down to this multiple of the mean load. The gap to [`OVERLOAD`] is the hysteresis.
 pub const AIM: f64 = 1.05;

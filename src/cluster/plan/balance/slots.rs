@@ -21,9 +21,9 @@ const PIECE_OVERHEAD_BYTES: u64 = 1 << 20;
 const DENSITY_MIN: f64 = 0.1;
 /// The most shards that are tried as the target of a piece.
 const TARGETS: usize = 32;
-/// A target may grow to this multiple of the mean size of a shard.
+/// A target may grow to this multiple of the mean shard size, or to `SLACK_BYTES` above the mean if that is more.
 const GROWTH_MAX: f64 = 1.25;
-/// A shard with more than this multiple of the mean size is oversized.
+/// A shard is oversized if it exceeds this multiple of the mean size, and the mean by twice `SLACK_BYTES`.
 const OVERSIZE: f64 = 1.5;
 
 #[derive(Clone)]

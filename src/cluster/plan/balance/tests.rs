@@ -64,7 +64,7 @@ impl Cluster {
         }
     }
 
-    /// Runs for this many half-lives, and returns the decisions.
+    /// Runs this many rounds of `POLICY.half_life_ms` each, and returns the decisions.
     fn run(&mut self, half_lives: u64) -> Vec<Decision> {
         let mut decisions = Vec::new();
         for _ in 0..half_lives {

@@ -1,6 +1,6 @@
 use super::*;
 
-/// Returns a round in which the plain clients of three nodes send this many requests per second. The first node leads.
+/// Returns a round in which three nodes get this many requests per second, none redirected. The first node leads.
 fn demand(shards: usize, requests: [f64; 3]) -> Demand {
     let node = |(number, plain)| {
         (
