@@ -25,7 +25,7 @@ pub enum FailPoint {
     LeaverAsked,
     /// A replica's directory has been renamed for deletion, but the log still has its entries.
     ReplicaHalfDeleted,
-    /// A migration's source has frozen its image.
+    /// A migration's source has frozen the *image*: the data of the slots to send.
     ImageBegun,
     /// A chunk of the image has reached the target.
     LoadSent,
@@ -57,19 +57,19 @@ pub enum FailPoint {
     TakeCommitted,
     /// A target has settled a migration, but has not responded.
     Settled,
-    /// A shard is about to write its claims into the metadata.
+    /// A shard is about to record in the metadata which slots it owns.
     OwnerUnwritten,
-    /// The metadata has a shard's claims.
+    /// The metadata has recorded which slots a shard owns.
     OwnerCommitted,
     /// A standalone server has its cluster's metadata and its new ID, but is not a node yet.
     ConversionPrepared,
     /// The converting server's directory is now a node's, but its groups have no bus yet.
     ConversionDecided,
-    /// The first group of the converting server has elected its raft core.
+    /// The first group of the converting server has started a raft core, which is now the leader.
     ConversionElected,
     /// A leader has locked keys or slots, but has not responded.
     TransactionLocked,
-    /// A replica has run its part of a trial, but has not responded.
+    /// A replica has run its part of a transaction's trial (dry run), but has not responded.
     TransactionTried,
     /// A leader has prepared a transaction, but has not responded.
     TransactionPrepared,
@@ -181,7 +181,6 @@ pub fn hold_read(name: Option<&[u8]>) {
     READ_RELEASED.notify_all();
 }
 
-/// Returns whether a read is blocked.
 pub fn holds_read() -> bool {
     matches!(*HELD_READ.lock(), HeldRead::Held)
 }

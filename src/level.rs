@@ -29,17 +29,17 @@
 //!
 //! Level 4 adds:
 //!
-//! - Slot migration: steps and guards in the log, holdings in snapshots, and claims in the metadata.
+//! - Slot migration: steps and `Guard` records in the log, and slot ownership in snapshots and the metadata.
 //! - Adding and retiring shards, and balancing by load.
 //!
 //! Level 5 adds:
 //!
-//! - Scripts hash whole strings, reuse freed memory and are charged for measured work. Their entries list the full
-//!   keyspaces.
+//! - Scripts hash whole strings, reuse freed memory and are charged for measured work. Their entries list the keyspaces
+//!   that are full.
 //! - B+ tree rows have checksums. An entry can request a digest from all replicas, which the scrub compares.
 //! - Nodes compare their histories to detect a restored directory, probe each other, and report memory, disk and
 //!   problems.
-//! - Migrations reserve space, are relayed around a broken link, capture flushes and carry access clocks. The step
+//! - Migrations reserve space, are relayed around a broken link, capture flushes and carry LRU and LFU data. The step
 //!   `Reclaim`. A hand-over raises a slot's generation by two.
 //! - Commands reply as in Redis 8: the formatting of doubles, encodings, cursors, options and errors. RESTORE accepts
 //!   the payloads of Redis 8 and Valkey 9, and ACL rules accept their names. SENTINEL, FAILOVER and RESTORE-ASKING.
@@ -79,8 +79,8 @@
 //! - Vote requests name the leader that transfers its leadership.
 //! - Writes have IDs in requests, entries and prepared work. The service `RESOLVE`. Liveness responses carry applied
 //!   indexes.
-//! - Plain pipelines can withdraw their votes, or be committed by one shard alone. KEYS validates its read instead of
-//!   locking.
+//! - A cross-shard pipeline that needs no atomicity can withdraw its votes, or be committed by one shard alone. KEYS
+//!   validates its read instead of locking.
 //! - Nodes notify each other of gaps in published messages.
 //! - The rule `Chosen` for the number of shards. Reports count the requests that cross slots.
 //! - Reports have problems with codes. The service `WITHDRAW_PAUSES`. The metadata's `backup/keys` and
@@ -97,7 +97,7 @@
 //! - The garbage row for the trimmed entries of a stream. Long strings are stored in pages.
 //! - SCAN iterates over a prefix of the B+ tree in key order, with its own cursors. The journal of the B+ tree's slot
 //!   index.
-//! - Locks on keys, in steps, guards and snapshots. The response `Outranked`. Slot leases cover all channels, and a
+//! - Locks on keys, in the log and in snapshots. The response `Outranked`. Slot leases cover all channels, and a
 //!   stopping node returns them.
 //!
 //! `CONTRIBUTING.md` explains how to add a level.
@@ -135,7 +135,7 @@ impl Level {
     pub const PROGRAMS: Self = Self(3);
     /// Slots migrate between shards, and shards can be added and retired.
     pub const SLOTS: Self = Self(4);
-    /// Stored data is verified, and plans respect capacity.
+    /// Stored data is verified, and replica moves respect the nodes' free capacity.
     pub const INTEGRITY: Self = Self(5);
     /// Commands and scripts behave as in Redis 8, not as in Redis 7.0.
     pub const REDIS_8: Self = Self(5);
@@ -198,7 +198,8 @@ impl Level {
     pub const FAILOVER: Self = Self(7);
     /// The number of shards follows the traffic and the free capacity, and a split may relieve full nodes.
     pub const GROWTH: Self = Self(7);
-    /// Reports have problems with codes, a pause ends with its node, and the metadata records the keys and the retention of backups.
+    /// Reports have problems with codes, a node withdraws its CLIENT PAUSE when it stops or restarts, and the metadata
+    /// records backups' encryption key IDs and retention errors.
     pub const PROBLEMS: Self = Self(7);
     /// Searches take several rounds, and any replica with a built index can serve them. FT.HYBRID, FT.CONFIG and more
     /// options of FT.CREATE.
@@ -226,7 +227,7 @@ impl Level {
     /// An archive records its take-overs, which can fence the replaced writer, and each renewal of its lease is a new
     /// object.
     pub(crate) const TAKE_OVERS: Self = Self(8);
-    /// The status compares the nodes' users and settings.
+    /// CLUSTER STATUS compares the nodes' users and settings.
     pub(crate) const FINGERPRINTS: Self = Self(8);
 
     /// The newest level that this build implements. It may still change; all earlier levels are released.

@@ -1,4 +1,4 @@
-//! kvorum: a Redis-protocol distributed cache and store that loses no acknowledged write.
+//! kvorum: a Redis-compatible data store that runs as one server, or as a sharded cluster replicated with Raft.
 //!
 //! **These modules are not a stable API.** They are public for kvorum's own binary, tests and benchmarks, and can
 //! change in any release. The stable interfaces are the Redis protocol, the command line, the settings and the stored

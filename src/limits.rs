@@ -55,7 +55,7 @@ pub const TAKE_WAIT_MAX: Duration = Duration::from_millis(50);
 pub const LOCK_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Default of `cross-shard-max-ms`.
 pub const CROSS_SHARD_MAX_MS_DEFAULT: u64 = 3_600_000;
-/// How long locks are kept for a driver that neither advances its transaction nor renews them.
+/// How long locks are kept if the node that runs their transaction neither advances it nor renews them.
 pub const DRIVER_SILENCE_MAX: Duration = Duration::from_secs(2);
 /// How long a shard remembers a commit, so that the transaction's driver can still query the outcome.
 pub const FORGET_COMMIT_AFTER: Duration = Duration::from_secs(30);
@@ -80,7 +80,7 @@ pub const KEYSPACE_STEP_MAX_KEYS: usize = 4096;
 /// Maximum keys that one expiry sweep removes from each engine. Replicas must agree on this, so changing it needs a
 /// feature level.
 pub const EXPIRE_SWEEP_MAX_KEYS: u32 = 1000;
-/// If an expiry sweep holds the store for longer than this, later sweeps get fewer keys.
+/// If an expiry sweep holds the store for longer than this, later sweeps remove fewer keys from disk engines.
 pub const EXPIRE_SWEEP_MAX: std::time::Duration = std::time::Duration::from_millis(5);
 /// Maximum keys that one round of eviction removes.
 pub const EVICTION_ROUND_MAX_KEYS: usize = 2048;
@@ -115,8 +115,8 @@ pub const MEMORY_LOG_MAX_BYTES: u64 = 64 * 1024 * 1024;
 pub const MEMORY_LOG_MIN_BYTES: u64 = 128 * 1024;
 /// Size up to which an in-memory log may be retained, for example for a replica that is receiving a snapshot.
 pub const MEMORY_LOG_HELD_MAX_BYTES: u64 = 4 * MEMORY_LOG_MAX_BYTES;
-/// Memory limit for a value that a short command can expand to. RESTORE takes compressed strings, two-byte items, and
-/// names that many entries share. SORT stores a string once for each element that refers to it.
+/// Memory limit for a value that a short command can expand to. RESTORE expands a compact payload, and SORT stores a
+/// string once for each element that refers to it.
 pub const EXPANDED_VALUE_MAX_BYTES: usize = 4 << 30;
 /// Maximum `CLUSTER SLOT-STATS` requests that wait for their scan of the keys.
 pub const SLOT_STATS_WAITING_MAX: usize = 16;
@@ -130,9 +130,9 @@ pub const OUTPUT_CHUNK_BYTES: usize = 64 * 1024;
 pub const OUTPUT_CHUNKS_PER_WRITE: usize = 64;
 /// Size at which a command batch is submitted even if more commands could join it.
 pub const BATCH_TARGET_BYTES: usize = 256 * 1024;
-/// Batches whose buffers a connection keeps between two turns.
+/// Batches whose buffers a connection keeps for reuse.
 pub const BATCHES_KEPT_MAX: usize = 4;
-/// Capacity of the reply order list that a connection keeps between turns.
+/// Capacity that a connection keeps for reuse in the list that orders its replies.
 pub const REPLY_ORDER_KEPT_MAX: usize = 1024;
 /// Capacity of the argument list that a connection keeps between requests.
 pub const ARGUMENTS_KEPT_MAX: usize = 1024;
@@ -297,8 +297,8 @@ pub const APPEND_TARGET_BYTES: usize = 4 * 1024 * 1024;
 pub const SNAPSHOT_CHUNK_BYTES: usize = 256 * 1024;
 /// Maximum chunks of one snapshot in flight.
 pub const SNAPSHOT_CHUNKS_IN_FLIGHT_MAX: usize = 4;
-/// Where `maxmemory` may apply, a connection's batches are submitted once they may grow the data by this much, through
-/// offsets and copies.
+/// Where `maxmemory` may apply, a connection's batches are submitted once commands such as SETRANGE and COPY may add
+/// this much beyond the size of their arguments.
 pub const BATCH_GROWTH_MAX_BYTES: u64 = 128 * 1024 * 1024;
 
 /// A write that stores more than this may be slow, because the first access to a new memory page can be slow.
@@ -325,7 +325,7 @@ pub const CONSOLE_SLOW_COMMANDS_MAX: usize = 32;
 pub const CONSOLE_LOGIN_MS: i64 = 12 * 60 * 60 * 1000;
 /// Slots in a cell of the console's load map. Nodes exchange such cells, so a change needs a feature level.
 pub const LOAD_MAP_CELL_SLOTS: usize = 32;
-/// Maximum distinct error codes that are counted separately.
+/// Maximum distinct error codes that are counted separately. OOM is always counted.
 pub const ERROR_CODES_MAX: usize = 128;
 /// Keys that HOTKEYS tracks for each metric.
 pub const HOT_KEYS_TRACKED_MAX: usize = 4096;
@@ -430,7 +430,7 @@ pub const MIGRATION_SMALL_PART_ARGS: usize = 1 << 10;
 pub const MIGRATION_TAIL_MAX_BYTES: usize = 64 << 20;
 /// Replaces `MIGRATION_TAIL_MAX_BYTES` for a migration of a single slot.
 pub const MIGRATION_SLOT_TAIL_MAX_BYTES: usize = 512 << 20;
-/// Lag at which a hand-over may start right after the image, or after the first stall of the catch-up.
+/// Lag at which a hand-over may start right after the image, or when the lag first stops shrinking (a *stall*).
 pub const HANDOVER_LAG_BYTES: usize = 256 << 10;
 /// Lag at which a hand-over may start after many stalls.
 pub const HANDOVER_LAG_MAX_BYTES: usize = 8 << 20;

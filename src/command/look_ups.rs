@@ -29,7 +29,7 @@ pub fn for_each_look_up<'a>(spec: &CommandSpec, args: &[&'a [u8]], mut visit: im
     }
 }
 
-/// Returns the offset of the first byte accessed, for commands that access only part of a string.
+/// For a command that accesses part of a string, returns the first byte's offset, or `usize::MAX` for the end.
 #[inline]
 fn named_byte(spec: &CommandSpec, args: &[&[u8]]) -> Option<usize> {
     let offset = || usize::try_from(parse_i64(args.get(2)?)?).ok();

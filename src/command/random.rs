@@ -33,7 +33,7 @@ pub(super) struct Count {
 }
 
 impl Count {
-    /// Parses the `[count [word]]` that follows the key. `None` means that the reply is a single item, not an array.
+    /// Parses `[count [word]]`, where `word` is WITHVALUES or WITHSCORES. `None` without a count.
     pub(super) fn parse(args: &[&[u8]], word: Option<&str>) -> Result<Option<Self>, CommandError> {
         const RANGE: CommandError = CommandError::Static("ERR value is out of range");
         let Some((count, rest)) = args.split_first() else { return Ok(None) };

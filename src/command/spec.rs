@@ -122,7 +122,7 @@ pub enum Shards {
     All(Combine),
     /// The shards execute the command one after another, as its cursor indicates.
     InTurn,
-    /// One randomly chosen shard executes the command.
+    /// The command covers all keys, but runs in one place: RANDOMKEY on one shard, a search on the transaction driver.
     AnyOne,
 }
 
@@ -145,13 +145,9 @@ pub enum MultiKey {
     MoveElement,
     /// Moves a member between sets.
     MoveMember,
-    /// Returns or stores a union.
     Union,
-    /// Returns or stores an intersection.
     Intersection,
-    /// Counts the members of an intersection.
     IntersectionSize,
-    /// Returns or stores a difference.
     Difference,
     /// May store a range or a geographic area of a sorted set.
     StoreRange,
@@ -172,11 +168,9 @@ pub enum MultiKey {
 pub enum Combine {
     /// All replies are `+OK`.
     Ok,
-    /// The integer replies are summed.
     Sum,
     /// Each reply has the values of some of the keys. The values are reordered to match the request's keys.
     Values,
-    /// The arrays are concatenated.
     Concatenated,
     /// The arrays are sorted by key, and are merged in that order.
     Ordered,
@@ -189,7 +183,6 @@ pub type DatabasesOf = fn(Db, &[&[u8]]) -> SmallVec<[Db; 2]>;
 
 #[derive(Clone, Copy, Debug)]
 pub enum Databases {
-    /// Only the selected database.
     Selected,
     /// The destination key is in a database named by the arguments, as in COPY and MOVE.
     Destination(DestinationOf),
@@ -266,7 +259,7 @@ pub struct Deprecation {
 pub struct Subcommand {
     /// In upper case, without the container's name.
     pub name: &'static str,
-    /// The Redis version that introduced the subcommand.
+    /// Like [`CommandSpec::since`].
     pub since: &'static str,
     /// Counts the container and subcommand names too.
     pub arity: Arity,
@@ -482,8 +475,8 @@ pub enum Access {
     Note,
     /// `RW ACCESS INSERT`
     ReadInsert,
-    /// `RW ACCESS UPDATE VARIABLE_FLAGS`: the arguments decide. SET is [`Self::ReadWrite`] with GET and
-    /// [`Self::Overwrite`] without it. BITFIELD may be a plain read.
+    /// `RW ACCESS UPDATE VARIABLE_FLAGS`: the arguments decide. SET is [`Self::ReadWrite`] with GET or a comparison,
+    /// and otherwise [`Self::Overwrite`]. BITFIELD may be [`Self::Read`].
     Variable,
     /// `NOT_KEY`: a shard channel. Clients route by it, but [`keys_of`](super::keys_of) omits it.
     Channel,

@@ -158,7 +158,7 @@ pub fn all() -> impl Iterator<Item = &'static CommandSpec> {
     FAMILIES.iter().flat_map(|family| family.iter())
 }
 
-/// Returns a command's position in [`all`], which indexes the statistics tables. Panics if it is not in the table.
+/// Returns a command's position in [`all`], which indexes the statistics tables. Panics for an unknown name.
 #[inline]
 pub fn index_of(spec: &CommandSpec) -> usize {
     let address = std::ptr::from_ref(spec).addr();

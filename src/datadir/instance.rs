@@ -75,8 +75,8 @@ impl Instance {
         if let Some(path) = self.best_match()? {
             return DataDir::open(&path);
         }
-        // With kvorum's own configuration format, `dir` alone identifies the data, unless it has another instance's RDB
-        // file to load.
+        // In kvorum's own configuration format, `dir` is not meant to be shared, so other data in it is probably this
+        // server's. Refuse to start empty next to it.
         let is_alone =
             !self.is_redis_format && self.persistence != Persistence::None && !self.dir.join(&self.rdb_name).exists();
         for other in data_directories(&self.dir) {
@@ -164,8 +164,8 @@ impl Instance {
         let aof = record.lines().find(|it| it.starts_with("aof "));
         let position = record.lines().filter(|it| it.starts_with("rdb ")).position(|it| it == own_rdb);
         let is_same_aof = aof.zip(own_aof.as_deref()).map(|(recorded, own)| recorded == own);
-        // With kvorum's own configuration format, `dir` alone identifies the data, unless it has another instance's RDB
-        // file to load.
+        // In kvorum's own configuration format, data in `dir` itself is this server's even under other file names,
+        // unless the new `dbfilename` names an existing file.
         let owns_dir = is_dir_itself && !self.is_redis_format;
         match (position, is_same_aof) {
             (Some(_), Some(false)) => owns_dir.then_some(Match::Renamed),

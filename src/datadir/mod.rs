@@ -7,8 +7,8 @@
 //! presence of a `LOCK` file means nothing. `node-id` and `cluster-id` are the node's identity: with only these, it can
 //! find its cluster and recover everything else.
 //!
-//! `CLEAN` and `BOOT` tell a starting process whether unsynced writes may have been lost. No writes were lost if the
-//! last process shut down cleanly, or if the machine has not rebooted since.
+//! `CLEAN` and `BOOT` tell a starting process whether unsynced writes may have been lost. They count as safe if the
+//! last process shut down cleanly, or if the machine has not rebooted since. (`raft::log` also detects a remount.)
 //!
 //! | file | content |
 //! |---|---|
@@ -79,7 +79,7 @@ const NODE_ID_DIGITS: usize = 40;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Persistence {
-    /// Not at all: the server is a cache.
+    /// The server is a cache.
     None,
     /// Save points, with `appendonly no`.
     SavePoints,
@@ -154,7 +154,6 @@ pub enum DataDirError {
 }
 
 impl DataDirError {
-    /// Returns the kind of the underlying I/O error, if there is one.
     pub fn io_kind(&self) -> Option<io::ErrorKind> {
         if let Self::Io { source, .. } = self { Some(source.kind()) } else { None }
     }
@@ -178,7 +177,7 @@ pub struct DataDir {
 }
 
 impl DataDir {
-    /// Returns whether a server has stored data in `path`.
+    /// Returns whether `path` has a node ID, and a `log` or `metadata` folder.
     pub fn has_data(path: &Path) -> bool {
         path.join(NODE_ID).exists() && ["log", "metadata"].iter().any(|name| path.join(name).is_dir())
     }
@@ -289,8 +288,8 @@ impl DataDir {
         }
     }
 
-    /// Returns whether the machine crashed while the directory was in use, so that unsynced writes may be lost. `clean`
-    /// is whether the last process shut down cleanly.
+    /// Returns whether unsynced writes may be lost: the last process did not shut down cleanly (`clean`), and the boot
+    /// ID has changed or is unavailable.
     pub fn was_in_use_at_a_crash(&self, clean: bool) -> Result<bool, DataDirError> {
         let before = read_line(&self.path.join(BOOT))?;
         Ok(!clean && before.is_some_and(|before| Some(before) != boot_id()))
@@ -356,7 +355,6 @@ pub fn set_cluster_id(directory: &Path, cluster: u128, peers: &[(NodeId, String)
     write_file(directory, CLUSTER_ID, &text)
 }
 
-/// Returns whether a data directory is marked as an older copy.
 pub fn is_restored(directory: &Path) -> Result<bool, DataDirError> {
     Ok(read_line(&directory.join(RESTORED))?.is_some())
 }

@@ -1,8 +1,9 @@
 //! Preallocated disk space that lets a node delete data when the disk is full.
 //!
-//! The reserve is a zero-length file with blocks allocated beyond its end, so backups copy nothing and other programs
-//! cannot take the space. A node is *low on disk* from when the free space runs out until the reserve is fully
-//! restored, with some margin. During that time it rejects ordinary writes, and spends the reserve by priority:
+//! The reserve is a zero-length file with blocks allocated beyond its end, so backups copy nothing. Without
+//! `fallocate`, it is a file of zeros. A node is *low on disk* while compactions fail, and from when the free space
+//! runs out until the reserve is fully restored, with some margin. During that time it rejects ordinary writes, and
+//! spends the reserve by priority:
 //!
 //! | use | may reduce the reserve to |
 //! |---|---|

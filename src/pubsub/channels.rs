@@ -199,7 +199,7 @@ impl PubSub {
         }
     }
 
-    /// Returns false if a node is known to have no subscribers, or has stopped reporting.
+    /// Returns false if a node has reported no subscribers, or nothing recently. Always true below feature level 6.
     pub fn may_have_subscribers(&self, node: NodeId) -> bool {
         !Level::ALL_CLIENTS.is_in_force() || self.state.lock().remote.may_have_subscribers(node)
     }
@@ -217,8 +217,8 @@ impl PubSub {
 
     /// Gets a new lease on a peer's slots if a message has needed one. No chunk for the peer may be in flight.
     ///
-    /// The lease also applies to the queued messages. A subscriber that arrives after the grant would otherwise get
-    /// those, and miss the ones that are skipped until its revocation.
+    /// The lease also applies to the queued messages. A subscriber that arrives after the grant would otherwise get the
+    /// queued messages, and then miss those that the lease skips until it is revoked.
     pub(crate) async fn renew_slot_lease(&self, peer: &Peer, request: impl Future<Output = Option<SlotBits>>) {
         peer.slot_lease.renew(request).await;
         let _no_publishing = self.state.lock();

@@ -1,9 +1,8 @@
 //! Gaps: messages that subscribers may have missed.
 //!
 //! With a single Redis, a subscriber misses a message only if its connection ends, so programs reload their state only
-//! then. A gap therefore closes the connections of all clients that were subscribed at its time. Nodes exchange the
-//! gap's age, since their clocks differ. Network delay makes a gap seem more recent, which closes more connections,
-//! never fewer.
+//! then. A gap therefore closes the connections of all clients that it may affect. Nodes exchange the gap's age, since
+//! their clocks differ. Network delay makes a gap seem more recent, which closes more connections, never fewer.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;

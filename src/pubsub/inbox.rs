@@ -34,7 +34,7 @@ pub struct Overflow;
 /// The subscriptions of a client, and the pushes that its connection has not taken yet.
 pub struct Inbox {
     pub(super) id: u64,
-    /// The client subscribes on every node, so each node sends it only its own events.
+    /// The client subscribes on every node, so it gets only this node's keyspace notifications here.
     pub is_local: AtomicBool,
     state: Mutex<State>,
     /// Changed only while `state` is locked.

@@ -14,8 +14,8 @@
 //! - **A publisher never waits for a receiver.** Inboxes and peer queues are bounded: a slow client is disconnected,
 //!   and records for a slow node are dropped. Nothing here locks a store either, so the state machine may publish.
 //! - All subscribers of a node see messages in the same order.
-//! - Messages are not in the log, and a subscriber gets each at most once. A node that has missed messages is notified
-//!   of the [`Gap`], and disconnects the affected subscribers.
+//! - Messages are not in the log, and a subscription gets each at most once. A node that has missed messages is
+//!   notified of the [`Gap`], and disconnects the affected subscribers.
 
 mod channels;
 mod gaps;

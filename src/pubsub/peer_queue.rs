@@ -158,7 +158,7 @@ impl PeerQueue {
         Some(chunk)
     }
 
-    /// Replaces each chunk with the records that `keep` returns for it, if it returns any.
+    /// Replaces each chunk with the records that `keep` returns for it. `None` leaves the chunk unchanged.
     pub(super) fn shorten(&self, keep: impl Fn(&[u8]) -> Option<Vec<u8>>) {
         let mut state = self.state.lock();
         state.close_chunk();

@@ -129,7 +129,7 @@ impl Tracker {
     }
 }
 
-/// Appends an invalidation of some keys, or of all keys with `None`, in the receiver's protocol.
+/// Appends an invalidation of some keys, or of all with `None`. In RESP2, only a subscribed redirect target gets one.
 pub fn push_invalidation(receiver: &Inbox, is_redirected: bool, keys: Option<&[&[u8]]>) {
     receiver.push(|reply| {
         let head: &[&[u8]] = match reply.protocol() {

@@ -30,7 +30,7 @@ pub(super) struct Acknowledged {
 struct AckTimes {
     /// The term in which the requests were sent.
     term: u64,
-    /// For each voter, the send time (`boottime_ns`) of the latest request that it has acknowledged.
+    /// For each voter and learner, the send time (`boottime_ns`) of the latest request that it has acknowledged.
     sent: Vec<(u64, u64)>,
     /// The shortest recent round trip of each follower, in ascending order.
     round_trips: Vec<RoundTrip>,

@@ -23,7 +23,7 @@ impl Gate {
 
 impl Group {
     /// Stops passing entries to the state machine until [`resume`](Self::resume) is called or `limit` expires. An entry
-    /// that is being passed at this moment may still be applied, and so may a backlog of `APPLY_TURN_ENTRIES` or more.
+    /// that is being passed may still be applied, and so may the rest of its chunk of `APPLY_TURN_ENTRIES`.
     pub fn hold(&self, limit: Duration) {
         self.gate().hold.begin(limit);
     }
@@ -40,8 +40,8 @@ impl Group {
 }
 
 impl Group {
-    /// Lowers `kept`, the first index that a purge keeps, to the first unarchived index, unless disk space is low.
-    /// Writes take priority over the backup; the archiver then detects the gap.
+    /// Lowers `kept`, the first index that a purge keeps, to the first unarchived index, unless disk space (or memory,
+    /// for an in-memory log) is low. Writes take priority over the backup; the archiver then detects the gap.
     pub(super) async fn keep_for_archive(&self, kept: u64) -> Result<u64, SnapshotError> {
         let Some(needed) = self.log.first_unarchived().filter(|needed| needed.0 < kept) else {
             self.is_held_for_archive.store(false, Relaxed);

@@ -35,7 +35,7 @@ impl Member {
         }
     }
 
-    /// Enables elections, except in the quiet period or for the only voter of a possibly outdated membership.
+    /// Enables elections, except just after a restart (`votes`) or as the only voter of a possibly stale membership.
     pub(super) fn allow_elections(&self) {
         self.change_candidacy(|it| {
             it.is_allowed |= self.votes.silence().is_none() && (it.alone_at.is_none() || !self.may_lack_memberships());

@@ -56,7 +56,7 @@ impl Group {
         Ok(LogIndex(index))
     }
 
-    /// Allows the log to be purged up to `index`. The snapshot at that index must be on disk.
+    /// Allows the log to be purged up to `index`. Its snapshot must be durable, unless the log is in memory.
     async fn publish_snapshot(&self, index: u64) -> Result<(), SnapshotError> {
         if let Some(direct) = &self.direct {
             *direct.snapshot_index.lock() = Some(index);

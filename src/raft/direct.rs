@@ -1,7 +1,7 @@
 //! Runs a standalone group without a raft core.
 //!
 //! A group without a bus has one voter, so every logged entry is committed. The proposing task appends and applies the
-//! entry itself. A task is spawned only for an entry that must wait for the disk, an earlier entry or a hold.
+//! entry itself. A task is spawned only for an entry that must wait for the disk, an earlier entry or a pause (`hold`).
 //!
 //! The files are the same as a core would write, so a core can take over at any entry (see `joining`).
 

@@ -526,7 +526,7 @@ fn config(id: ShardId, timing: Timing, pre_vote: bool, may_elect: bool) -> Confi
         election_timeout_min: timing.election_min_ms,
         election_timeout_max: timing.election_max_ms,
         enable_elect: may_elect,
-        // Only `Group::snapshot` takes snapshots, so that openraft never sees a full disk.
+        // `Group::snapshot` takes the periodic snapshots, because a full disk would make openraft stop the group.
         snapshot_policy: SnapshotPolicy::Never,
         // Disables openraft's own purging. `Group::trim_log` decides which entries are still needed.
         max_in_snapshot_log_to_keep: u64::MAX,

@@ -243,8 +243,8 @@ impl Group {
         Ok(())
     }
 
-    /// Checks that a voter can become the leader. The voter refuses if its group is not open, it is in its quiet
-    /// period, it may lack entries, it is unfit, or it cannot reach a majority.
+    /// Checks that a voter can become the leader. The voter refuses if its group is not open, it has just restarted, it
+    /// may lack entries, its state has diverged, or it cannot reach a majority.
     async fn ask_to_lead(&self, member: &Member, to: NodeId) -> Result<(), MembershipError> {
         // A pre-vote for term 0 changes nothing. Only an error response matters, not whether the vote is granted.
         let leader_id = LeaderId { term: 0, node_id: member.node.0 };

@@ -126,8 +126,8 @@ use crate::types::LogIndex;
 
 /// The state that a group replicates.
 pub trait StateMachine: Send + 'static {
-    /// Applies one committed payload. Called in log order, and at most once per index in the life of a process. `term`
-    /// is the term of the leader that appended the entry. Return an error only for a local failure: it stops the group.
+    /// Applies one committed payload. Called in log order, and at most once per index for this instance. `term` is the
+    /// term of the leader that appended the entry. Return an error only for a local failure: it stops the group.
     fn apply(&mut self, index: LogIndex, term: u64, payload: &Bytes) -> io::Result<()>;
     /// Called instead of `apply` for an entry without a payload (a blank or membership entry).
     fn skip(&mut self, index: LogIndex, term: u64) -> io::Result<()>;

@@ -14,7 +14,7 @@
 //! ```
 //!
 //! All integers are little endian. A file is written under a temporary name, synced and then renamed, so a file with
-//! its final name was written completely.
+//! its final name was written completely. With an in-memory log, the final sync is skipped.
 //!
 //! **Later format versions must keep the first 20 bytes, and compute the header check over the version and the
 //! header.** Only that distinguishes a newer file from one with a corrupt version field.

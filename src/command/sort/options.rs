@@ -62,7 +62,7 @@ pub(super) enum By<'a> {
     Elements,
     /// The value that a pattern names for the element.
     Pattern(Pattern<'a>),
-    /// The elements keep their stored order.
+    /// A list or a sorted set keeps its order. A set is sorted by bytes.
     Nothing,
 }
 

@@ -124,7 +124,7 @@ pub(super) fn xdel(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply
     Ok(())
 }
 
-/// Replies with a number of changes, counts them and records their event.
+/// Replies with `count`, and records that many changes and their keyspace event.
 pub(super) fn reply_count(
     ctx: &mut WriteContext<'_>,
     count: u64,

@@ -51,7 +51,6 @@ pub(super) fn integer_or(arg: &[u8], error: &'static str) -> Result<i64, Command
     parse_i64(arg).ok_or(CommandError::Static(error))
 }
 
-/// Returns the error for a missing key or group.
 pub(super) fn no_group(key: &[u8], group: &[u8]) -> CommandError {
     let (key, group) = (String::from_utf8_lossy(key), String::from_utf8_lossy(group));
     CommandError::Text(format!("NOGROUP No such key '{key}' or consumer group '{group}'"))

@@ -2,8 +2,8 @@
 //! entries in claim order.
 //!
 //! An entry that was deleted from the stream stays pending, but the first write that skips it removes it from the claim
-//! index. Replicas may differ in which deleted entries their indexes omit. This does not affect which entries are
-//! claimed.
+//! index, unless its ID can be added again. Replicas may differ in which deleted entries their indexes omit. This does
+//! not affect which entries are claimed.
 
 use crate::storage::StorageResult;
 use crate::storage::streams::{GroupId, IdRange, Owner, Pending, StreamEdit, StreamView};
@@ -47,7 +47,7 @@ pub(super) fn claimable(
     is_there.map(|_| idle)
 }
 
-/// Returns whether [`claimable`] would encounter any entry, even a deleted one. Replicas may disagree.
+/// Returns whether the claim index has an idle entry up to the last ID, even a deleted one. Replicas may disagree.
 pub(super) fn has_idle(stream: &dyn StreamView, group: GroupId, min_idle_ms: i64, now: UnixMs) -> StorageResult<bool> {
     let (mut found, last) = (false, stream.head().last);
     stream.pending_by_rank(group, &mut |id, pending| {

@@ -76,7 +76,7 @@ impl Remover {
 pub(super) struct Trimmed {
     pub(super) removed: u64,
     left: u64,
-    /// The last removed ID. `None` if nothing was removed, and with KEEPREF, which leaves no earlier entries.
+    /// The last removed ID. `None` if nothing was removed, and with KEEPREF, whose effect needs only `left`.
     last: Option<StreamId>,
 }
 

@@ -47,8 +47,8 @@ pub fn stream_wait(ctx: &ReadContext<'_>, args: &[&[u8]]) -> Result<Option<Strea
     Ok(Some(StreamWait { args: resolved }))
 }
 
-/// Returns whether a blocked stream read should be executed: there are entries to read or claim, or its group no longer
-/// exists. As in Redis, XREAD stays blocked if its key changes to another type. Fails only if an engine cannot be read.
+/// Returns whether a blocked stream read should be executed: there are entries to read or claim, or it would reply with
+/// an error. As in Redis, XREAD stays blocked if its key changes type. Fails only if an engine cannot be read.
 pub fn has_news(ctx: &ReadContext<'_>, args: &[&[u8]]) -> Result<bool, CommandError> {
     match has_available_entries(ctx, args, Look::ForWakeUp) {
         Err(error) if error.is_deterministic() => Ok(true),

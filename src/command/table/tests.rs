@@ -53,7 +53,6 @@ fn every_name_is_found_in_any_case() {
 fn names_are_upper_case_and_unique() {
     let mut seen = BTreeSet::new();
     for spec in all() {
-        // The lookup by name assumes that names contain only these bytes.
         assert!(spec.name.bytes().all(|byte| byte.is_ascii_uppercase() || b"_-.".contains(&byte)), "{}", spec.name);
         assert!(seen.insert(spec.name.to_owned()), "{} is there twice", spec.name);
         for subcommand in spec.subcommands {

@@ -24,7 +24,6 @@ use add::{zadd, zincrby, zrem};
 use pop::{zpopmax, zpopmin};
 use read::{zcard, zcount, zlexcount, zmscore, zrandmember, zrank, zrevrank, zscan, zscore};
 
-/// The sorted set commands that are not in `range_table` or `algebra_table`.
 pub(super) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "ZADD",

@@ -134,7 +134,6 @@ impl StallReason {
         }
     }
 
-    /// Returns whether freeing disk space would help.
     pub(super) fn is_out_of_space(self) -> bool {
         self != StallReason::TooManyFiles
     }

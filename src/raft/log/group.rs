@@ -164,8 +164,8 @@ impl GroupInner {
         }
     }
 
-    /// Resets the commit index to the last purged entry. Used when entries may be missing here and on peers, so that
-    /// the group may lose committed entries that are not in a snapshot.
+    /// Resets the commit index to the last purged entry. Used when entries may be missing: if the peers lack them too,
+    /// the group loses committed entries that are not in a snapshot.
     pub(super) fn forget_commit_index(&mut self) {
         self.committed = self.purged;
         self.committed_moved = false;

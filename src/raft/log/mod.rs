@@ -17,8 +17,8 @@
 //! - Only the last segment can have a torn tail. An unreadable record in any other segment, or before the last known
 //!   sync, is corruption. If a group may have lost data and no other node has a replica, the log refuses to open.
 //!   Otherwise each affected group recovers separately (`damage`).
-//! - A segment is deleted or reused only when every group has purged its entries in it. Each segment starts with the
-//!   state of all groups, so no other records in older segments are needed.
+//! - A segment is deleted or reused only when no group needs its entries. Each segment starts with the state of all
+//!   groups, so no other records in older segments are needed.
 //!
 //! # Truncation after a crash
 //! If only the process died, the operating system still has every write, in order. An invalid record followed by a
@@ -345,8 +345,8 @@ impl Shared {
         result
     }
 
-    /// Ensures that the queued records get written: by this task if that does not block, otherwise by the current
-    /// holder of the writer or by the writer thread.
+    /// Ensures that the queued records get written: by this task if that is quick, otherwise by the current holder of
+    /// the writer or by the writer thread.
     fn kick(&self) {
         for _ in 0..COMBINE_ROUNDS_MAX {
             if !self.task_may_sync() {

@@ -53,7 +53,6 @@ const BODY_MIN_BYTES: usize = 5;
 pub(super) const ENTRY_OVERHEAD_BYTES: usize = HEAD_BYTES + 5 + 24;
 const VOTE_BYTES: usize = HEAD_BYTES + BODY_MIN_BYTES + 17;
 pub(super) const SYNCED_BYTES: usize = HEAD_BYTES + BODY_MIN_BYTES + 16;
-/// The group number of node-level records.
 pub(super) const NODE_GROUP: u32 = u32::MAX;
 
 const RECORD: &str = "log record";

@@ -9,7 +9,7 @@ use crate::disk::Reserve;
 /// The reserve's file. Like the log's other temporary files, it is deleted at every start, which frees the space needed
 /// to start on a full disk.
 pub(super) const RESERVE_FILE: &str = "reserve.tmp";
-/// A segment smaller than this is not worth sealing.
+/// `seal_segment` leaves a segment smaller than this open.
 const SEAL_MIN_BYTES: u64 = 64 << 10;
 
 impl SharedLog {
@@ -58,7 +58,7 @@ impl SharedLog {
         }
     }
 
-    /// Starts a new segment, so that the current one can be deleted once every group has a snapshot. Blocking.
+    /// Starts a new segment, unless the current one is small, so that snapshots can make it deletable. Blocking.
     pub fn seal_segment(&self) -> io::Result<()> {
         let shared = &self.shared;
         let progress = shared.with_writer(|writer| {

@@ -13,8 +13,8 @@
 //!
 //! A full disk is not reported as an error, because openraft would stop the group. The partial write is truncated and
 //! the batch is retried, first with space from the reserve and then until space is freed. A lack of file descriptors is
-//! retried too. Any other error is fatal. So is every sync error, even on a full disk: the kernel may have dropped the
-//! dirty pages, and the next sync would not report that.
+//! retried too. Any other error is fatal. So is every failed sync of a segment in use, even on a full disk: the kernel
+//! may have dropped the dirty pages, and the next sync would not report that.
 //!
 //! Under `everysec` and `no`, entries are acknowledged before they are on disk. The log records this in advance with an
 //! `early` record, and the first batch after such a policy change is always synced. So after a power loss, recovery can
@@ -36,7 +36,6 @@ use super::{FsyncPolicy, Segment, Shared, damage};
 use crate::disk::Purpose;
 use crate::limits::LOG_GROW_MAX_BYTES;
 
-/// A sync that takes longer than this counts as delayed.
 const DELAYED_SYNC: Duration = Duration::from_secs(1);
 /// The newest sync has a weight of 1/`FSYNC_SMOOTHING` in the moving average of sync durations.
 const FSYNC_SMOOTHING: u64 = 8;
@@ -131,7 +130,7 @@ pub(super) enum Caller {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Progress {
-    /// Everything that was queued before the call is written.
+    /// Everything that was queued before the call is written, or has failed.
     Idle,
     /// The writer thread must continue the work.
     NeedsThread,
@@ -222,7 +221,6 @@ impl Writer {
         shared.policy() != FsyncPolicy::Always && !self.is_closing
     }
 
-    /// Returns whether the next write must start a new segment.
     fn is_segment_over(&self, shared: &Shared) -> bool {
         self.is_over
             || self.offset >= shared.segment_bytes
