@@ -3,9 +3,9 @@
 //! An entry passes through about ten tasks. On a multi-threaded runtime, many of those hand-offs would wake an idle
 //! thread. So these tasks of a group share a runtime with one worker.
 //!
-//! Each message between the bus and a group on another thread wakes that thread too, which doubles the cost of an entry.
-//! So all groups run on the bus's runtime until it is busy. They then *spread* over further runtimes, and return when the
-//! load has passed.
+//! Each message between the bus and a group on another thread wakes that thread too, which doubles the cost of an
+//! entry. So all groups run on the bus's runtime until it is busy. They then *spread* over further runtimes, and return
+//! when the load has passed.
 
 use std::pin::Pin;
 use std::sync::OnceLock;
@@ -84,7 +84,7 @@ struct Seat {
 }
 
 impl Seat {
-    /// Assigns shards round-robin, starting with the bus's runtime. `None` for those that stay there, and the metadata.
+    /// Assigns shards to runtimes round-robin. `None` means the bus's runtime, which also has the metadata group.
     fn of(group: ShardId, bus: &Bus) -> Option<Self> {
         let others = OTHERS.get()?;
         let position = (group.0.saturating_sub(1) as usize % (others.len() + 1)).checked_sub(1)?;

@@ -12,8 +12,8 @@ use crate::limits::OUTPUT_CHUNK_BYTES;
 /// so a large buffer grows without copying its contents and without much spare capacity. Short replies that the client
 /// reads promptly need only the open chunk. A large string ends its chunk, which is sized to fit.
 ///
-/// A buffer can have a [limit](Self::limit). A string that would exceed it is dropped: the buffer is then *cut*, and
-/// its replies must not be sent.
+/// A buffer can have a [limit](Self::limit), which is checked when a string needs more capacity. A string that would
+/// exceed the limit is dropped: the buffer is then *cut*, and its replies must not be sent.
 #[derive(Debug, Default)]
 pub struct ReplyBuffer {
     closed: Closed,

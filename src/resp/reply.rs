@@ -74,7 +74,7 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// Reserves capacity. Returns false if the buffer is cut.
+    /// Reserves capacity. Returns false if the open chunk is too small and the buffer is, or becomes, cut.
     #[inline]
     fn has_room(&mut self, bytes: usize) -> bool {
         self.out.capacity() - self.out.len() >= bytes || self.make_room(bytes)

@@ -1,5 +1,5 @@
-//! Spawning and joining with little generated code. tokio's tasks and `join_all` are compiled again for each type of future, so
-//! these wrappers box the futures first.
+//! Spawning and joining with little generated code. tokio's tasks and `join_all` are compiled again for each type of
+//! future, so these wrappers box the futures first.
 
 use std::any::Any;
 use std::marker::PhantomData;

@@ -40,7 +40,7 @@ pub const NO_SEARCH: CommandError = CommandError::Static(
 const ALL_SHARDS: CommandError =
     CommandError::Static("ERR This Redis command is not allowed from script: it concerns all shards");
 
-/// Below feature level 5, scripts may not call these at all. Other commands are rejected only in a blocking form.
+/// Below feature level 5, scripts get `NOT_ALLOWED` for these, and another error for other commands that may block.
 const BLOCKING_POPS: [&str; 6] = ["BLMOVE", "BLPOP", "BRPOP", "BRPOPLPUSH", "BZPOPMAX", "BZPOPMIN"];
 /// Subcommands that are treated as unknown below a feature level.
 const NEW_SUBCOMMANDS: &[(&str, &str, Level)] = &[

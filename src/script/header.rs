@@ -51,7 +51,7 @@ pub(super) fn name_of(name: &[u8]) -> Option<String> {
     is_valid.then(|| String::from_utf8_lossy(name).into_owned())
 }
 
-/// Splits a source into its shebang line, without `#!`, and its code, which keeps the line break for line numbering.
+/// Returns the shebang line, without `#!` and quotes, and the code, which keeps the line break for line numbering.
 pub(super) fn split(text: &[u8]) -> Option<(String, &[u8])> {
     let text = text.strip_prefix(b"#!")?;
     let (line, code) = text.split_at(memchr::memchr(b'\n', text)?);

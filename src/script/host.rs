@@ -9,7 +9,7 @@ use crate::resp::Reply;
 use crate::storage::StorageError;
 use crate::types::{Db, UnixMs};
 
-/// The reason for aborting a script. The script cannot catch an abort. Its earlier writes persist, except after `Left`.
+/// Why a script is aborted. The script cannot catch an abort. On a shard, earlier writes persist except after `Left`.
 #[derive(Debug)]
 pub enum Abort {
     Steps,

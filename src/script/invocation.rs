@@ -75,7 +75,7 @@ pub struct Invocation<'a> {
     /// All keys are available, and the script may access any of them.
     pub may_cross_slots: bool,
     /// The script may access the slots of its declared keys. Unless `may_cross_slots` is set, accessing any other slot
-    /// aborts the script, and its request is undone and handed back.
+    /// aborts the script, and its request is undone and run again by the transaction driver.
     pub is_undoable: bool,
     /// Commands that add to a full keyspace are rejected, unless the script has already removed data.
     pub obeys_keyspace_limits: bool,

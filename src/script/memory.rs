@@ -1,4 +1,4 @@
-//! The shared memory limit for all running scripts of a process.
+//! Limits the total memory of running scripts. Shards share one pool, and the transaction driver has another.
 //!
 //! Each call has a small allowance, and claims any further memory from a shared pool. If the pool has too little left,
 //! the call waits until it has enough, or until the call can become the single *exclusive* call, which is limited only

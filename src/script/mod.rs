@@ -23,8 +23,7 @@
 //! - Budgets count steps, not time, so all replicas abort a script at the same point.
 //! - Step costs and the contents of an image therefore change only with a new feature level, and entries of earlier
 //!   levels keep the old behavior.
-//! - All running scripts share one memory limit (`memory`). A script may wait for memory, but that limit never aborts
-//!   it.
+//! - Running scripts share memory pools (`memory`). A full pool delays a script, but never aborts it.
 //!
 //! # Caveats
 //! Unlike a command, a script that fails keeps its earlier writes. The exception is a script that leaves the slots of

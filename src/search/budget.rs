@@ -27,7 +27,7 @@ impl Budget {
         Self { deadline, steps: Cell::new(0), bytes: Cell::new(0), max_bytes: Limits::current().memory_bytes }
     }
 
-    /// Charges work, and fails once the deadline has passed. A step is roughly one comparison or distance computation.
+    /// Charges work, and checks the deadline every `STEPS_PER_CHECK` steps. A step is roughly one comparison.
     #[inline]
     pub(crate) fn spend(&self, steps: usize) -> Result<()> {
         self.steps.set(self.steps.get() + steps);

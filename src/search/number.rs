@@ -48,7 +48,7 @@ impl Value {
         self.exact().unwrap_or(self)
     }
 
-    /// Rounds a number to a plain double, the only kind that nodes below feature level 8 support.
+    /// Rounds a number to a `Value::Number`, the only numeric variant that nodes below feature level 8 support.
     pub(super) fn rounded(self) -> Self {
         self.double().map_or(self, Self::Number)
     }

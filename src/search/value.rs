@@ -46,7 +46,7 @@ pub(super) fn ordinal(number: f64) -> u64 {
     if bits >> 63 == 0 { bits | 1 << 63 } else { !bits }
 }
 
-/// Formats integers in full, and other numbers like C's `%.12g`.
+/// Formats integers that fit in an `i64` in full, and other numbers like C's `%.12g`.
 pub(super) fn format_number(number: f64) -> String {
     if number as i64 as f64 == number {
         return (number as i64).to_string();

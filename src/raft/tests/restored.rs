@@ -1,4 +1,4 @@
-//! Tests of replicas restored from an older copy, and of the peer screen.
+//! Tests of replicas restored from an older copy, and of `Screen`, which blocks peers until they are admitted.
 
 use super::anew::founded;
 use super::crash_image::copy_dir;

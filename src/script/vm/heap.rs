@@ -28,8 +28,8 @@ const MERGE_MIN_BYTES: usize = 256 << 10;
 /// The maximum memory that stays resident between calls.
 const RESIDENT_MAX_BYTES: usize = 16 * UNIT_BYTES;
 
-// The limit keeps scripts below two limits of Lua: it counts a source's bytes in an `int` (CVE-2025-46819), and raises
-// an error for a table with 2^27 fields.
+// The memory limit keeps scripts clear of two problems in Lua, which counts a source's bytes in an `int`
+// (CVE-2025-46819), and raises an error for a table with 2^27 fields.
 const _: () = assert!(SCRIPT_MEMORY_MAX_BYTES < i32::MAX as usize);
 
 /// Called before the heap grows to the given size. It may block.

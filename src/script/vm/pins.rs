@@ -1,7 +1,7 @@
 //! Borrows the bytes of Lua strings without copying them.
 //!
-//! The collector frees a string that nothing references. So a borrow *pins* the stack up to the string's slot, and every
-//! operation that would pop, overwrite or move a pinned slot panics first. Lua code cannot touch a native's slots.
+//! The collector frees a string that nothing references. So a borrow *pins* the stack up to the string's slot, and
+//! any operation that would pop, overwrite or move a pinned slot panics first. Lua code cannot touch a native's slots.
 
 use mlua_sys as ffi;
 

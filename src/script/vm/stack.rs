@@ -1,7 +1,7 @@
 //! A wrapper for Lua's stack, restricted to operations that cannot raise a Lua error.
 //!
-//! As in Lua's C API, a function may push up to 20 values. To push more, it must call [`Lua::reserve`]. `pins` lends the
-//! bytes of strings.
+//! As in Lua's C API, a function may push up to 20 values. To push more, it must call [`Lua::reserve`]. `pins` lends
+//! the bytes of strings.
 
 use std::ffi::{CStr, c_char, c_void};
 
@@ -489,7 +489,7 @@ impl<'l> Lua<'l> {
         }
     }
 
-    /// Returns the chunk name and line of the nearest caller that is written in Lua. That caller keeps the name alive.
+    /// Returns the chunk name and line of the nearest Lua caller within three frames. That caller keeps the name alive.
     pub(crate) fn position(self) -> Option<(&'l [u8], i32)> {
         let frame = (1..4).filter_map(|level| self.frame(level)).find(|frame| frame.currentline > 0)?;
         Some((unsafe { CStr::from_ptr(frame.source) }.to_bytes(), frame.currentline))

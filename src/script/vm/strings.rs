@@ -110,7 +110,7 @@ unsafe extern "C-unwind" fn intern(state: *mut ffi::lua_State, bytes: *const u8,
     }
 }
 
-/// Moves all strings to a new array of buckets.
+/// Moves all strings to a new array of buckets, unless the collector is sweeping them.
 #[unsafe(export_name = "luaS_resize")]
 unsafe extern "C-unwind" fn rehash(state: *mut ffi::lua_State, bucket_count: c_int) {
     const BUCKET_BYTES: usize = size_of::<*mut Interned>();

@@ -175,7 +175,7 @@ impl Node {
     }
 }
 
-/// Arithmetic on a missing value yields null, and a missing value is neither less nor greater than any other.
+/// A missing value is neither less nor greater than another. Arithmetic on it gives null, or fails in an index filter.
 fn apply(operator: &str, left: &Value, right: &Value, rules: Rules) -> Result<Value> {
     let numbers = || Some((rules.round(left.exact()?), rules.round(right.exact()?)));
     let has_number = left.double().or(right.double()).is_some();

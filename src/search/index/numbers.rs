@@ -4,7 +4,7 @@ use super::pages::Sorted;
 use super::slab::Lists;
 use crate::search::value::ordinal;
 
-/// The estimated memory per entry, assuming that runs are two thirds full.
+/// The estimated memory per entry, assuming that the vectors inside `Sorted` are two thirds full.
 const ENTRY_BYTES: usize = 24;
 
 #[derive(Clone, Default)]

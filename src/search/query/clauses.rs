@@ -198,7 +198,7 @@ impl Scanner<'_> {
                 (_, Some(Node::Within(within))) => within.set(name, value)?,
                 ("SLOP", Some(Node::And(_, proximity))) => proximity.slop = slop(args)?,
                 ("INORDER", Some(Node::And(_, proximity))) => proximity.is_ordered = args.choice(name, TRUTHS)?,
-                // These have no effect on a single word.
+                // These affect only an intersection.
                 ("SLOP" | "INORDER", _) => {}
                 ("PHONETIC", _) if !args.choice(name, TRUTHS)? => {}
                 _ => return unsupported(format!("the attribute {name}")),

@@ -284,7 +284,7 @@ impl Parser<'_> {
         if is_suffix && !scanner.rest.first().is_some_and(|&byte| is_in_word(byte) || b"$\\".contains(&byte)) {
             return Ok(Some(Node::All));
         }
-        // A parameter is never dropped as a stop word, because that would widen the query.
+        // A parameter is never dropped entirely for being a stop word, because that would widen the query.
         let is_parameter = scanner.peek() == Some(b'$');
         let (text, is_prefix) =
             (lowercase(&scanner.word_or_parameter()?), marks.is_none() && scanner.accept_attached("*"));

@@ -82,7 +82,7 @@ impl Node {
         has_words
     }
 
-    /// Returns whether the node's matches can have different scores.
+    /// Returns whether the node contains a word or a `Counted` clause that contributes to the score.
     pub(in crate::search) fn has_scores(&self) -> bool {
         let mut has_scores = false;
         self.for_each(&mut |node| has_scores |= matches!(node, Self::Word(..) | Self::Counted(_)));

@@ -186,8 +186,8 @@ impl Request {
         self.pipeline.steps.iter().any(|step| matches!(step, Step::Filter(_)))
     }
 
-    /// Splits the steps into those that shards run on each row and the rest. With KNN, shards run none, because no
-    /// shard knows whether its nearest documents are the nearest overall.
+    /// Splits the steps into those that shards run on each row and the rest. With KNN or FT.HYBRID, shards run none,
+    /// because no shard knows whether its best documents are the best overall.
     fn split_steps(&self) -> (&[Step], &[Step]) {
         let steps = &self.pipeline.steps;
         steps.split_at(

@@ -29,7 +29,7 @@ impl Rows<'_> {
         self.request.query.nearest.as_ref().and_then(|it| it.alias.clone()).map(Origin::Distance)
     }
 
-    /// If a single column determines the order, drops the documents that come after the end of the page.
+    /// Drops the documents after the end of the page, if the first step is a LIMIT or a sort by a single column.
     pub(super) fn preselect(&self, documents: &mut Vec<u32>) -> Result<()> {
         let (distance, ([], [Step::Arrange(order, range), ..])) = (self.distance(), self.request.split_steps()) else {
             return Ok(());

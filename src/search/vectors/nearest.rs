@@ -157,7 +157,7 @@ impl Vectors {
         documents
     }
 
-    /// Repeats the graph search with more candidates until it has enough results, or `None` once a scan is cheaper.
+    /// Repeats the graph search with more candidates until it has enough results. `None` means that a scan is cheaper.
     fn walk_for(&self, target: &Target, filter: Option<&RoaringBitmap>, budget: &Budget) -> Option<Vec<Near>> {
         let matches = filter.map_or(usize::MAX, |filter| filter.len() as usize).min(self.len());
         let (is_range, mut steps_left) = (target.count == usize::MAX, matches);

@@ -5,7 +5,7 @@ use crate::settings::Setting;
 
 pub(super) const REDACTED: &[u8] = b"(redacted)";
 
-/// Returns the arguments with passwords, users, rules and sensitive settings replaced. `None` means there are none.
+/// Returns the arguments with passwords, users, rules and sensitive settings replaced. `None` means nothing is secret.
 pub(in crate::server) fn redacted<'a>(command: ServerCommand, args: &[&'a [u8]]) -> Option<Vec<&'a [u8]>> {
     let mut shown = args.to_vec();
     match command {

@@ -31,7 +31,7 @@ const MONITOR_ROUND: Duration = Duration::from_secs(1);
 /// MONITOR lines are collected for a peer until this long after its last request.
 const MONITOR_LEASE_MS: i64 = 5000;
 
-/// Creates a stand-in for a client of another node. It is not listed in CLIENT LIST, and it is local: its requests and
+/// Creates a `Client` that represents a client of another node. It is not listed in CLIENT LIST, and its requests and
 /// its MONITOR feed cover only this node.
 fn remote_client() -> Arc<Client> {
     let nowhere = std::net::SocketAddr::from(([0; 4], 0));
@@ -158,7 +158,7 @@ impl Server {
         }
     }
 
-    /// Returns the stand-in monitor that collects lines for `node`, creating it if necessary, and renews its lease.
+    /// Returns the `Client` that collects MONITOR lines for `node`, creating it if necessary, and renews its lease.
     fn monitor_for(self: &Arc<Self>, node: NodeId) -> Arc<Client> {
         let mut of_nodes = self.monitors.of_nodes.lock();
         let client = of_nodes.entry(node).or_insert_with(|| {

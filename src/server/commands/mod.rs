@@ -1,8 +1,8 @@
 //! The commands that concern the session or the process.
 //!
-//! There is one file per command family, and [`execute`] is the only entry point. A handler replies immediately, or
-//! returns a future if it must wait for a shard, a timer or the disk. The dispatcher has already checked the arity of
-//! the command and subcommand, so handlers index the required arguments directly.
+//! There is one file per command family, and [`execute`] selects the handler. A handler replies immediately, or returns
+//! a future if it must wait for a shard, a timer or the disk. The dispatcher has already checked the arity of the
+//! command and subcommand, so handlers index the required arguments directly.
 //!
 //! # Invariants
 //! - Slow work, such as a save or a scan of a whole database, runs in `run_blocking` or `block_in_place`, so that it

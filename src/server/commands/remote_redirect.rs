@@ -1,8 +1,8 @@
 //! `CLIENT TRACKING … REDIRECT` to a client of another node, as happens behind a load balancer.
 //!
-//! The tracker writes invalidations to a local stand-in for the target, and a task relays them to the target's node. If
-//! an invalidation may have been lost, the tracker's node closes the tracking connection. Soon afterwards the relay's
-//! lease expires on the target's node, which tells the target to flush its cache.
+//! The tracker writes invalidations to a local inbox that represents the target, and a task relays them to the target's
+//! node. If an invalidation may have been lost, the tracker's node closes the tracking connection. Soon afterwards the
+//! relay's lease expires on the target's node, which tells the target to flush its cache.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,7 +50,7 @@ pub(in crate::server) async fn locate_target(node: Arc<ClusterNode>, client: Arc
     client.remote_targets.lock().extend(found);
 }
 
-/// Returns a stand-in inbox for a target that was [located](locate_target). Its pushes are relayed until it is dropped.
+/// Returns a local inbox for a target that was [located](locate_target). Its pushes are relayed until it is dropped.
 pub(super) fn stand_in(call: &Call<'_>, target: u64) -> Option<Arc<Inbox>> {
     let (node, client) = (call.server.whole_cluster(call.session)?, Arc::clone(&call.session.client));
     let (peer, relay) = *client.remote_targets.lock().get(&target)?;
@@ -88,7 +88,7 @@ impl Relay {
     }
 
     /// Forwards the invalidations in `inbox` to the target client's node, until nothing else holds `inbox` or the
-    /// target disconnects. Returns `None` if one may have been lost.
+    /// target disconnects. Returns `None` if an invalidation may have been lost.
     async fn send_all(&self, relay: u64) -> Option<()> {
         loop {
             let (is_last, pushes) = (!self.is_in_use(), self.inbox.take().ok()?);
@@ -99,7 +99,7 @@ impl Relay {
                 self.inbox.close();
                 let tracker = self.client.tracker.lock().clone();
                 if let Some(tracker) = tracker.filter(|_| self.is_in_use() && (had_pushes || self.inbox.has_pushes())) {
-                    // This makes the tracker find the stand-in closed, and report the broken redirect to its client.
+                    // This makes the tracker find the inbox closed, and report the broken redirect to its client.
                     tracker.invalidate(None);
                 }
                 return Some(());

@@ -1,7 +1,7 @@
 //! `SENTINEL`: the subcommands that clients use to find their master. Every node acts as a sentinel, and
 //! [`crate::server::network::sentinel`] chooses the master.
 //!
-//! No replicas are listed, because clients verify a replica with ROLE, and every node replies `master`.
+//! No replicas are listed, because clients verify a replica with ROLE, and nodes normally reply `master`.
 
 use std::sync::atomic::Ordering::Relaxed;
 

@@ -70,7 +70,7 @@ fn enter(entrance: &LoadingGate, stream: Stream, peer: SocketAddr) {
     }
 }
 
-/// Serves a new connection, unless protected mode or `maxclients` rejects it.
+/// Serves a new connection, unless a shutdown, protected mode or `maxclients` rejects it.
 pub(in crate::server) fn welcome(server: &Arc<Server>, mut stream: Stream, peer: SocketAddr, input: Vec<u8>) {
     if server.drain.has_begun() {
         return;

@@ -1,8 +1,8 @@
 //! Admits administrators when `maxclients` is reached.
 //!
 //! A few loopback connections are accepted beyond the limit. Such a connection is rejected like any other unless its
-//! first command is administrative, and is closed if it later runs another kind of command. Otherwise the clients that
-//! have exhausted `maxclients` would take these connections too.
+//! first command is administrative, and is closed when a periodic check finds that its latest command is not. Otherwise
+//! the clients that have exhausted `maxclients` would take these connections too.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -24,7 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The first request must fit into this many bytes.
 const FIRST_BYTES: usize = 4096;
 
-/// Serves a connection beyond the limit for as long as it runs only administrative commands.
+/// Serves a connection beyond the limit, until a check finds that its latest command is not administrative.
 pub(super) async fn serve(server: Arc<Server>, mut stream: Stream, client: Arc<Client>) {
     let begins = tokio::select! {
         begins = tokio::time::timeout(TIMEOUT, begins_as_administrator(&mut stream)) => matches!(begins, Ok(true)),

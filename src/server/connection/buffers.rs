@@ -13,7 +13,7 @@ pub(super) fn fresh_buffer() -> Vec<u8> {
     BUFFERS.with_borrow_mut(Vec::pop).unwrap_or_else(|| Vec::with_capacity(READ_CHUNK_BYTES))
 }
 
-/// Returns a buffer to the pool, unless it is too small or too large to be useful.
+/// Returns a buffer to the pool, unless the pool is full, or the buffer is too small or too large to be useful.
 pub(super) fn recycle(mut buffer: Vec<u8>) {
     if !(READ_CHUNK_BYTES..=POOLED_BUFFER_MAX_BYTES).contains(&buffer.capacity()) {
         return;

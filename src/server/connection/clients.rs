@@ -46,7 +46,7 @@ pub struct Client {
     pub last_command: AtomicUsize,
     /// The address of the last command's spec, which saves the index lookup when a command is repeated.
     last_spec: AtomicUsize,
-    /// The last subcommand in lower case, if the last command has subcommands.
+    /// The last subcommand, in upper case. It may belong to a command before the last one.
     pub last_subcommand: Mutex<Option<&'static str>>,
     /// Bytes of requests that wait to be parsed or executed.
     pub query_bytes: AtomicUsize,
@@ -79,7 +79,7 @@ pub struct Client {
     pub inbox: Arc<Inbox>,
     /// `CLIENT TRACKING`, if it is on.
     pub tracker: Mutex<Option<Arc<Tracker>>>,
-    /// The remote clients that the current command or block names in REDIRECT, by ID, each with its node and relay.
+    /// The remote clients that the current command or transaction names in REDIRECT, by ID, with node and relay.
     pub(in crate::server) remote_targets: Mutex<BTreeMap<u64, (NodeId, u64)>>,
     /// The relays that bring this client invalidations from other nodes, each with the end of its lease.
     pub(in crate::server) relays: Mutex<BTreeMap<u64, Instant>>,
@@ -173,8 +173,7 @@ impl Client {
         })
     }
 
-    /// Returns the memory of the client's requests, replies, transaction, watches and subscriptions. Unused capacity is
-    /// not counted, because it takes no memory.
+    /// Returns the memory of requests, replies, the transaction, watches and subscriptions, without unused capacity.
     pub fn memory_bytes(&self) -> usize {
         let buffers = [&self.query_bytes, &self.output_bytes, &self.queued_bytes];
         let buffers: usize = buffers.iter().map(|bytes| bytes.load(Ordering::Relaxed)).sum();

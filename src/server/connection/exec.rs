@@ -1,4 +1,4 @@
-//! Executes a transaction that cannot be pipelined, on the connection's task.
+//! Executes a transaction that cannot be pipelined, on the connection's task. Its reads and writes form a [`Block`].
 
 use std::borrow::Cow;
 use std::future::Future;

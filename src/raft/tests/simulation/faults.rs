@@ -9,7 +9,7 @@ use super::world::{Order, World, name};
 use super::{Members, chance};
 use crate::types::NodeId;
 
-/// The maximum extra latency, on top of the distance, while the network is healthy.
+/// The maximum extra latency, on top of `Faults::distance`, while the network is healthy.
 pub(super) const USUAL_LATENCY: Duration = Duration::from_millis(4);
 
 #[derive(Clone, Copy)]
@@ -73,7 +73,7 @@ impl Faults {
         let due: Vec<End> = self.ends.iter().filter(|(at, _)| *at <= now).map(|(_, end)| *end).collect();
         self.ends.retain(|(at, _)| *at > now);
         due.into_iter().for_each(|end| self.finish(sim, end));
-        // During a lull, faults are rarer so that the group can quiesce. Once it has, a fault follows soon.
+        // While writes pause, faults are rarer so that the group can quiesce. Once it has, a fault follows soon.
         let slowness = if world.is_lull() { 4 } else { 1 };
         if now >= self.next || (world.is_quiescent() && chance::one_in(800)) {
             self.next = now + slowness * Duration::from_millis(chance::between(50, 1500));

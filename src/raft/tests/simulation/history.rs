@@ -1,9 +1,8 @@
 //! Records the operations of the simulated clients, and checks them for linearizability.
 //!
-//! The state is a list of unique numbers, so a read is identified by the length of the list that it saw. The history is
-//! linearizable if and only if every read saw a prefix of the final list which contains everything acknowledged before
-//! the read began, contains nothing proposed after it ended, and is at least as long as that of any earlier completed
-//! read.
+//! The state is a list of unique numbers, so a read is identified by the length of the list that it saw. Every read
+//! must have seen a prefix of the final list which contains everything acknowledged before the read began, contains
+//! nothing proposed after it ended, and is at least as long as that of any earlier completed read.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -106,8 +106,8 @@ impl World {
         self.writing.store(false, Ordering::Relaxed);
     }
 
-    /// Returns whether clients currently avoid operations that send raft messages. The first burst is longer, because
-    /// there may be no leader yet.
+    /// Returns whether clients are between two bursts of writes, and avoid operations that send raft messages. The
+    /// first burst is longer, because there may be no leader yet.
     pub(super) fn is_lull(&self) -> bool {
         self.has_lulls && now().as_millis().checked_sub(2500).is_some_and(|ms| ms % 6000 < 5000)
     }

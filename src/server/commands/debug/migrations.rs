@@ -28,7 +28,7 @@ pub(super) fn ring(call: &mut Call<'_>) -> Executed {
     })))
 }
 
-/// `DEBUG MIGRATIONS`: lists the holdings of each replica on this node.
+/// `DEBUG MIGRATIONS`: lists the slots that each local replica owns, is sending, is receiving or has left over.
 pub(super) fn holdings(call: &mut Call<'_>) -> Executed {
     let node = call.server.cluster.as_ref().ok_or(NO_CLUSTER)?;
     let shards = node.shards.all();
