@@ -11,9 +11,9 @@
 //! all its inputs are arguments. Commands about the session or the process, such as CONFIG and INFO, need no plan and
 //! are in [`commands`]. `search` runs `FT.*` queries on all shards (`docs/internals/search.md`).
 //!
-//! `cross_shard` drives transactions across shards (`docs/internals/cross-shard.md`). **A transaction is committed
-//! exactly when all its shards have prepared it.** The driver stores nothing durable, so the shards' leaders can finish
-//! without it.
+//! `cross_shard` drives transactions across shards (`docs/internals/cross-shard.md`). **An atomic transaction is
+//! committed exactly when all its shards have prepared it.** The driver stores nothing durable, so the shards' leaders
+//! can finish without it.
 //!
 //! # Moving data in and out
 //! [`persistence`] handles RDB files, backups, disk space and log repair. **It never overwrites another server's file.

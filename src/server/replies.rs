@@ -42,7 +42,6 @@ pub const NO_CLUSTER: CommandError = CommandError::Static(
     "CLUSTERDOWN this node is not in a cluster yet; use 'kvorum cluster create' or 'kvorum cluster add-node'",
 );
 
-/// Converts an argument to text for an error message.
 pub fn lossy(arg: &[u8]) -> Cow<'_, str> {
     String::from_utf8_lossy(arg)
 }

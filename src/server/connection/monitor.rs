@@ -53,7 +53,7 @@ impl Monitors {
         }
     }
 
-    /// Sends a command to the monitors, unless it is administrative.
+    /// Sends a command to the monitors, except for administrative commands and non-scripts flagged `SKIP_MONITOR`.
     #[cold]
     pub fn show(&self, from: &Client, db: Db, spec: &CommandSpec, args: &[&[u8]]) {
         let subcommand = args.get(1).and_then(|name| find_subcommand(spec, name));

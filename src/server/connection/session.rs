@@ -31,7 +31,7 @@ pub enum ReplyMode {
 #[derive(Clone, Copy)]
 pub enum FlushMark {
     None,
-    /// The suspended request waits for a mark because of this command.
+    /// The suspended request waits for a backup mark (restore point) before this flush or swap.
     Wanted(&'static CommandSpec),
     /// The mark has been attempted, so the request may proceed.
     Tried,

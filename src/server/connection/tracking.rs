@@ -24,7 +24,7 @@ pub(in crate::server) fn is_tracked_script(spec: &CommandSpec, args: &[&[u8]]) -
 }
 
 impl Session {
-    /// Records the start of a command, if tracking is on.
+    /// If tracking is on, records the keys that a command reads and whether it may write.
     pub(in crate::server) fn track(&self, server: &Server, spec: &'static CommandSpec, args: &[&[u8]]) {
         let Some(tracker) = &self.tracker else { return };
         tracker.holds_pushes.store(false, Relaxed);

@@ -111,7 +111,7 @@ impl Connection {
         Poll::Pending
     }
 
-    /// Waits until there is input or MONITOR output to process, and sends pending output meanwhile.
+    /// Waits for input, MONITOR output or a kill, and sends pending output meanwhile.
     pub(super) async fn wait(&mut self) -> Result<(), End> {
         loop {
             if self.server.drain.has_begun() {

@@ -70,7 +70,7 @@ impl Failure {
         }
     }
 
-    /// Returns whether another attempt may succeed.
+    /// Returns whether the same batch should simply get another attempt.
     pub(super) fn is_transient(&self) -> bool {
         !matches!(
             self,

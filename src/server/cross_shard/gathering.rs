@@ -35,7 +35,7 @@ impl<T> Gathering<T> {
     }
 
     /// Adds a request. Returns true for the first one, whose caller must then [`collect`](Self::collect) the gathering.
-    /// It does that on the run queue, so that the connections that are ready join first.
+    /// `collect` should start on the run queue, so that the connections that are ready join first.
     pub(super) fn join(&self, request: T) -> bool {
         let mut waiting = self.waiting.lock();
         waiting.push(request);

@@ -79,7 +79,7 @@ pub(super) struct Member {
     pub(super) seed: u64,
     /// The slots that have [migrated](super::colocation) for this request; `None` if no further migration is allowed.
     pub(super) migrated: Option<Vec<Slot>>,
-    /// The request has yet to let blocked clients go first. The same for all members of a job.
+    /// Clients that are blocked on the request's keys must pop first. The same for all members of a job.
     pub(super) yields: bool,
     /// How often the request may still be [deferred](super::overtaking) to a later transaction.
     pub(super) deferrals_left: u8,
@@ -181,7 +181,7 @@ impl Member {
             && !self.request.steps.iter().any(|step| step.spec.is_message())
     }
 
-    /// Returns whether the request can run without locks.
+    /// Returns whether the request can be tried without locks.
     pub(super) fn only_reads(&self) -> bool {
         self.watches.is_empty()
             && !self.request.steps.iter().any(|step| step.spec.is_write() || step.spec.is_about_all_keys())

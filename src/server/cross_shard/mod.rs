@@ -9,8 +9,9 @@
 //! | direct | commands that have one key or split by key | `Prepare` takes the locks; `Commit` yields the replies |
 //! | locked | everything else, and the above after a conflict | `Lock`, a trial if one is needed, `Prepare`, `Commit` |
 //!
-//! A client submits a *job*, and each of its requests becomes a *member*. A node has at most one transaction in flight
-//! for each key, so members that wait for the same keys form a *group* and share the next transaction (`groups.rs`).
+//! A client submits a *job*, and each of its requests becomes a *member*. A job of single-slot requests that need no
+//! trial is a *plain pipeline*: it needs order but no atomicity. A node has at most one transaction in flight for each
+//! declared key, so members that wait for the same keys form a *group* and share the next transaction (`groups.rs`).
 //! `places.rs` bounds the number of groups in flight, and `gathering.rs` merges the concurrent jobs of several clients.
 //! One task runs each group (`running.rs`), in *attempts* that each have their own transaction ID.
 //!
@@ -107,7 +108,7 @@ pub(in crate::server) struct Driver {
     /// The last lock epoch that each shard has reported.
     epochs: Mutex<VecMap<ShardId, u64>>,
     gathering: gathering::Gathering<Vec<Member>>,
-    /// Gathers the other jobs that lock keys.
+    /// Gathers jobs that lock only keys, except for the pipelines without a trial, which go to `gathering`.
     short_jobs: gathering::Gathering<Vec<Member>>,
     shared_reads: shared_reads::SharedReads,
     tolerance: tolerance::Tolerance,

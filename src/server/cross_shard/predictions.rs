@@ -71,8 +71,8 @@ struct Batch {
     guesses: usize,
 }
 
-/// A pause in guessing one kind of call for new keys. The chain of keys may have ended after it; if not, the next pause
-/// is [`GROWTH`] times as long.
+/// A pause in guessing one kind of call, while a script follows a chain of keys. If the chain outlasts the pause, the
+/// next pause is [`GROWTH`] times as long.
 #[derive(Default)]
 struct Link {
     calls: usize,
@@ -193,7 +193,7 @@ impl Predictions {
         let known = self.known.get(&tag.exact);
         if let Some(mirrored) = mirrored {
             tag.is_mirrored = true;
-            // Prefer the shard's earlier outcome, which alone shows whether a write without an event is prepared.
+            // Prefer the shard's earlier outcome: only the shard knows if a write without an event must be prepared.
             let confirmed = known.and_then(Option::as_ref).filter(|known| reply_of(known) == reply_of(&mirrored));
             return Some(confirmed.cloned().unwrap_or(mirrored));
         }

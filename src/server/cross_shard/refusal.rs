@@ -1,4 +1,4 @@
-//! The errors with which a request across shards fails for good. Nothing of the request is written.
+//! The errors with which a request across shards is refused. Nothing of the request is written.
 
 use std::time::Duration;
 

@@ -39,7 +39,7 @@ pub(super) fn brief(deadline: Instant) -> Patience {
     Patience { search_until: now + SHORT_SEARCH, answer_by: deadline.max(now) + ANSWER_GRACE }
 }
 
-/// Returns the timeouts for calls that wait for an election, but whose response does not matter.
+/// Returns timeouts that end both the leader search and the wait for a response at `deadline`.
 pub(super) fn until(deadline: Instant) -> Patience {
     Patience { search_until: deadline, answer_by: deadline }
 }
@@ -88,7 +88,7 @@ impl Routes {
         }
     }
 
-    /// Returns the only shard, if there is just one and the driver serves only to cross its engines.
+    /// Returns the only shard, if there is just one and the feature level allows transactions across its engines.
     fn only_shard(&self) -> Option<ShardId> {
         let is_undivided = self.router.is_undivided() && self.moved.is_empty();
         (is_undivided && Level::ENGINE_TRANSACTIONS.is_in_force()).then(|| self.shard_of(Slot(0)))

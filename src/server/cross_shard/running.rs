@@ -78,7 +78,7 @@ fn hasten_commits(server: &Server) {
     server.router().shards().for_each(|shard| shard.locks.hasten_commits());
 }
 
-/// Returns the jobs of a gathering. The next one is delayed until the last of them has its reply.
+/// Returns the jobs of a gathering. The next gathering is delayed until the last job has its reply.
 async fn collect(gathering: &Gathering<Vec<Member>>) -> Vec<Vec<Member>> {
     let (mut jobs, guard) = gathering.collect().await;
     if let Some(last) = jobs.iter_mut().flatten().last() {

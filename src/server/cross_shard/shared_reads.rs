@@ -92,7 +92,7 @@ async fn read_together(server: &Arc<Server>, waiters: Vec<Waiter>) {
                 server.counters.cross_shard.validated.fetch_add(answers.len() as u64, Relaxed);
                 return members.into_iter().zip(answers).for_each(|(member, answered)| member.answer(server, answered));
             }
-            // So if keys change all the time, at most a fifth of the time is wasted on shared reads.
+            // With this pause, failed shared reads waste at most a fifth of the time.
             Ok(Err(_)) => 4 * begun.elapsed(),
             Err(_) => PAUSE_AFTER_TIMEOUT,
         };

@@ -1,7 +1,7 @@
 //! Lengthens a driver's short time limits while its transactions are slow but succeed.
 //!
-//! Those limits split a group, or withdraw a pipeline, when a shard or a lock seems lost. If they expire in a line that is
-//! merely long, the many small transactions that result make it longer still.
+//! Those limits split a group, or withdraw a pipeline, when a shard or a lock seems lost. If they expire merely because
+//! a lock queue is long, the many small transactions that result make the queue longer still.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use crate::clock;
 
-/// The last transaction in a line waits about twice as long as the mean, and may use half of a limit for that.
+/// The last transaction in a lock queue waits about twice the mean duration, and may spend half of a limit waiting.
 const FACTOR: u32 = 4;
 /// A wait in a lock queue ends after a second anyway, so more would only delay requests when a shard is lost.
 const EXTRA_MAX: Duration = Duration::from_millis(1500);

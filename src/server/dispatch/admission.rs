@@ -58,7 +58,7 @@ impl Dispatcher<'_> {
         plan::may_join(&*request.batches, plan, (spec, args.len(), policy), heavy_max, keeps_order)
     }
 
-    /// Returns the error for a write that does not fit in memory or on disk, or that arrives during an import.
+    /// Returns the error for a write that lacks memory or disk space, or arrives during an import or on a fenced node.
     #[inline(always)]
     pub(super) fn write_refusal(&self, write: Command<'_>, place: Place) -> Option<CommandError> {
         match place {

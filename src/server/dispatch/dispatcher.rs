@@ -52,7 +52,7 @@ pub enum Outcome {
     FlushFirst,
     /// Dispatch the command again after the prerequisite.
     After(Prerequisite),
-    /// Dispatch the command again when the client pause ends.
+    /// Dispatch the command again after a wait, such as for a client pause, a long script or a backup mark.
     Paused,
     /// Send the replies so far, and let other connections run.
     Yield,

@@ -90,7 +90,7 @@ impl Single {
 
 /// Executes a batch at its shard, local or remote. An error is returned as the reply.
 ///
-/// Rerouting never hands a request back here. Only an undone script leaves the batch without a reply.
+/// A request whose slots have migrated is rerouted, not handed back. Only an undone script gets no reply.
 pub(in crate::server) async fn execute_batch(
     server: &Server,
     target: &Target,

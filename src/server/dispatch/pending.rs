@@ -1,6 +1,6 @@
 //! A connection's pending command batches, and the order of their replies.
 //!
-//! Each shard that a turn's requests write to gets one `CommandBatch`. When all batches have completed, their replies
+//! Each shard with pending requests gets one `CommandBatch`, a *part*. When all batches have completed, their replies
 //! are put into request order. If all replies come from one batch, no order is recorded and they are sent as they are.
 //!
 //! The [`Schedule`] makes the commands take effect in the order sent. If the client has waived that order, a read on a

@@ -1,7 +1,7 @@
 //! Redirects clients with MOVED, as Redis Cluster does. Used on member ports and with `cluster-routing redirect`.
 //!
 //! A slot is never partly migrated, so there is no ASK. Nodes learn of a hand-over at different times. So a node
-//! accepts a command if either its routing table or its own holdings say that it leads the slot, and forwards the
+//! accepts a command if either its routing table or its own replicas say that it leads the slot, and forwards the
 //! command if necessary. Otherwise the source's and the target's nodes could redirect a client back and forth.
 
 use std::sync::atomic::Ordering::Relaxed;

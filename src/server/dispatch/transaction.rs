@@ -209,7 +209,6 @@ impl WatchList {
         }
     }
 
-    /// Returns the watches in the form that the transaction driver takes.
     pub(in crate::server) fn for_driver(&self) -> Vec<Watched> {
         let watched =
             |of: &ShardWatch| Watched { shard: of.shard, watch: of.watch, slots: of.slots.iter().copied().collect() };

@@ -21,7 +21,7 @@ pub(super) const CLOCK_MARGIN_MS: i64 = 2_000;
 /// An import failure, classified by how to recover from it.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::server) enum Fault {
-    /// A master is temporarily unreachable.
+    /// A transient error, such as an unreachable master.
     #[error("{0}")]
     Link(String),
     /// The local keys may differ from the source's. A full sync fixes that.

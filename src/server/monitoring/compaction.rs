@@ -27,7 +27,7 @@ const PURGE_INTERVAL: Duration = Duration::from_millis(20);
 /// A pass starts when it could free more than the used memory divided by this, and more than [`GAIN_MIN_BYTES`].
 const GAIN_DIVISOR: u64 = 16;
 const GAIN_MIN_BYTES: u64 = 1 << 20;
-/// Data is being removed while the used memory falls by more than itself divided by this between two samples.
+/// Data counts as being removed if the used memory falls by more than 1/`FALL_DIVISOR` between two samples.
 const FALL_DIVISOR: u64 = 256;
 /// Bounds of the time for which the fragmentation left by a pass counts as unavoidable. The time doubles with each
 /// unproductive pass. It is finite because the cause may have been a snapshot that shared the data.

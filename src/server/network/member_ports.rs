@@ -1,8 +1,8 @@
 //! The member ports, to which CLUSTER SLOTS sends cluster clients.
 //!
-//! A plain client treats its node as the whole server, while a cluster client adds up the replies of all nodes. Their
-//! requests are the same, so only the port can tell them apart. The ports are open only while the cluster uses them, so
-//! an upgrade alone opens none.
+//! A non-cluster client treats its node as the whole server, while a cluster client adds up the replies of all nodes.
+//! Their requests are the same, so only the port can tell them apart. The ports are open only while the cluster uses
+//! them, so an upgrade alone opens none.
 
 use std::sync::Arc;
 use std::time::Duration;

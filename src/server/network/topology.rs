@@ -110,7 +110,7 @@ impl Topology {
         self.awaits_listings && self.state.nodes.keys().any(is_due)
     }
 
-    /// Returns a node's address for plain and Sentinel clients.
+    /// Returns a node's address for non-cluster clients, including Sentinel clients.
     pub(in crate::server) fn main_address(&self, node: NodeId) -> Option<Address> {
         let record = self.state.record_for(node, self.is_tls)?;
         let tls_port = self.state.client_port(node, true);

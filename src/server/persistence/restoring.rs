@@ -62,7 +62,7 @@ impl Server {
         self.metadata()?.state().restore.clone()
     }
 
-    /// Returns whether only a restore can be writing through this node. A restore may bring a fenced cluster up to date.
+    /// Returns whether only a restore can be writing through this node. Such writes pass even in a fenced cluster.
     #[cold]
     pub(in crate::server) fn is_restoring_here(&self) -> bool {
         self.restore_record().is_some_and(|record| record.owner.starts_with(&self.run_id))

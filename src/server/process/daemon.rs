@@ -1,7 +1,7 @@
 //! `daemonize`: the server continues in a child process, detached from the terminal.
 //!
-//! The parent waits until the server is ready or has failed, and reports that through its exit code and stderr. The
-//! child sends the result over a socket pair: a zero byte for success, or the error text.
+//! The parent waits up to `START_WAIT` for the server to start or fail, and reports that through its exit code and
+//! stderr. The child sends the result over a socket pair: a zero byte for success, or the error text.
 
 use std::fs::OpenOptions;
 use std::io::{self, ErrorKind, Read, Write};

@@ -25,8 +25,8 @@ const SETTLE_MAX: Duration = Duration::from_secs(1);
 pub(in crate::server) enum SaveRequirement {
     /// The process exits only if the file was written (`SHUTDOWN SAVE`).
     Always,
-    /// The file is not required if the replicas are not known to be complete. The cluster has the data, and the last
-    /// nodes to stop have no majority to confirm that.
+    /// The file is not required if the shards are incomplete, migrating or cannot be locked. The cluster has the data,
+    /// and the last nodes to stop have no majority to confirm that their replicas are complete.
     IfComplete,
     /// The process exits even if the save fails (`FORCE`).
     Never,
@@ -101,7 +101,6 @@ impl<'a> FinalSave<'a> {
         Self { server, begun: server.update_shutdown_state(ShutdownState::begin_file), is_over: false }
     }
 
-    /// Returns whether the shutdown has not been aborted.
     fn is_wanted(&self) -> bool {
         self.server.shutdown.ends.lock().aborts == self.begun
     }

@@ -42,7 +42,7 @@ pub struct Written {
     pub portability_warning: Option<String>,
 }
 
-/// Writes the keys that were live at the plan's mark. Blocks the calling task. An error leaves no output file.
+/// Writes the keys that were live at the plan's mark. Blocks the calling task. An error leaves no partial file.
 pub async fn write_rdb(
     archive: &Archive,
     plan: &Plan,

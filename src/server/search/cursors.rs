@@ -52,7 +52,7 @@ impl Server {
         let evicts = self.counters.budget.policies().iter().any(|policy| policy.order().is_some());
         // Without any room, writes fail whatever the cursors hold.
         let least_bytes = if evicts || room_bytes == 0 { share_bytes } else { share_bytes.min(room_bytes / 2) };
-        // The cursor that is being read stays as long as it fits.
+        // The most recently read cursor stays as long as it fits and is not abandoned.
         let newest =
             cursors.0.values().max_by_key(|(_, used)| used).filter(|(_, used)| used.elapsed() < ABANDONED_AFTER);
         let newest_bytes = newest.map(|(cursor, _)| cursor.bytes() as u64).filter(|&bytes| bytes < room_bytes);

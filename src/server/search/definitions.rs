@@ -13,7 +13,7 @@ use crate::server::Server;
 use crate::shard;
 use crate::types::Db;
 
-/// The poll interval, which bounds how soon a new replica gets its indexes.
+/// The poll interval, which bounds how long a new replica waits for its index definitions.
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(200);
 const METADATA_WAIT_MAX: Duration = Duration::from_secs(5);
 

@@ -47,7 +47,7 @@ impl FanOut<'_> {
         self.uncommitted.is_some() || (!self.server.router().is_undivided() && self.index.slots().len() > 1)
     }
 
-    /// Runs the task on all shards, so that each transaction is either fully visible or not at all.
+    /// Runs the task on all shards. No transaction is partly visible, unless reads are stale or commands are split.
     pub(super) async fn consistently(&self, task: Task) -> Result<Vec<Output>> {
         let (task, server) = (Arc::new(task), self.server);
         let checks = self.uncommitted.is_none()

@@ -1,9 +1,9 @@
 //! The server's side of search: any node serves `FT.*` commands for the whole cluster. See `docs/internals/search.md`.
 //!
 //! `commands` parses the commands and checks permissions. `definitions` keeps the catalog of indexes in the metadata. A
-//! query takes one or more `rounds`, and in each round `fan_out` asks all shards, so that each key counts once and no
-//! transaction is partly visible. `messages` and `service` carry these requests between nodes. `cursors` holds the
-//! aggregation rows that clients have yet to read.
+//! query takes one or more `rounds`, and in each round `fan_out` asks all shards, so that each key counts once and, by
+//! default, no transaction is partly visible. `messages` and `service` carry these requests between nodes. `cursors`
+//! holds the aggregation rows that clients have yet to read.
 
 mod caller;
 mod commands;

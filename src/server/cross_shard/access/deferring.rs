@@ -41,7 +41,7 @@ impl Access {
             }
         }
         let predictions = &mut self.hints.predictions;
-        // A mirror must see every action, including those that wait for their outcomes.
+        // The local copies of keys (mirrors) must see every action, even one whose outcome is not predicted.
         let mirrored = Vec::from_iter(remote.iter().map(|it| self.mirrors.run(&it.2, self.client.protocol())));
         let predicted: Option<Vec<Outcome>> = (remote.iter_mut().zip(mirrored))
             .map(|(call, mirrored)| may_predict.then(|| predictions.predict(&mut call.1, mirrored))?)
@@ -81,7 +81,7 @@ impl Access {
                 self.hints.predictions.check(&mut outcomes);
                 Ok(outcomes)
             }
-            // The cause may be a wrong guess, or the size of the batch.
+            // The failure may be due to a wrong prediction, or to the size of the batch.
             Err(Stop::Failed(_)) if has_predicted => {
                 self.hints.predictions.give_up();
                 Err(Stop::Retry)

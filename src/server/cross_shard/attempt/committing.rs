@@ -23,7 +23,7 @@ use crate::shard::locks::{
 use crate::types::{ShardId, Slot, UnixMs};
 use crate::{runtime, shard};
 
-/// Minimum leader search to settle a lost vote, and again to commit, even past the deadline. Covers an election.
+/// Time to find a leader after a lost vote, and again for `Commit`, even past the deadline. Covers an election.
 const FINISH_MIN: Duration = Duration::from_secs(5);
 /// How long a `Prepare` waits for locks if all lower shards are locked. Otherwise `ranked_wait_ms` applies.
 const PREPARE_WAIT_MAX: Duration = Duration::from_millis(20);
@@ -41,7 +41,7 @@ pub(in crate::server::cross_shard) struct Proposal {
     pub(in crate::server::cross_shard) client: Client,
     /// There was no trial, so the shards produce the replies.
     pub(in crate::server::cross_shard) answers: bool,
-    /// The clients' replies depend on those of the shards.
+    /// The clients' replies depend on the shards' replies to `Commit`.
     pub(in crate::server::cross_shard) needs_replies: bool,
     pub(in crate::server::cross_shard) is_admitted: bool,
     /// Blocked clients that are about to pop from the transaction's keys go first.
@@ -67,8 +67,8 @@ struct Votes {
 }
 
 impl Attempt {
-    /// Commits a proposal, and returns the replies received. Without operations, only confirms that the locks were
-    /// held. Call [`finish`](Self::finish) after replying to the clients.
+    /// Commits a proposal, and returns the replies received. Without operations, only releases the locks and publishes
+    /// the messages. Call [`finish`](Self::finish) after replying to the clients.
     pub(in crate::server::cross_shard) async fn commit(
         &mut self,
         mut proposal: Proposal,
@@ -143,7 +143,7 @@ impl Attempt {
     pub(in crate::server::cross_shard) async fn finish(mut self, is_awaited: bool) {
         let Some((mut calls, permit)) = self.deferred.take() else { return };
         for (shard, call) in &mut calls {
-            // Delay only at a local leader: no other can be notified when a request starts to wait in the groups.
+            // Delay only at a local leader: a remote one cannot be told when a request starts to wait for the locks.
             if !is_awaited && self.routes.participants().local(*shard).is_some_and(|replica| replica.is_leader()) {
                 call.wait_ms = COMMIT_DELAY_MS;
             }

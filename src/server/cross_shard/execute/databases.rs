@@ -132,7 +132,7 @@ impl TrialExecutor {
         Ok(())
     }
 
-    /// Returns the replies of all shards to a command without keys, always in the same order.
+    /// Sends a keyless command to all shards that the client sees, and returns their replies in a fixed order.
     async fn ask_all(&mut self, db: Db, args: &[&[u8]]) -> Result<Vec<Vec<u8>>, Stop> {
         let mut shards = self.access.shards();
         if self.declared.is_some() {

@@ -168,7 +168,7 @@ impl TrialExecutor {
             && keys.chunk_by(|one, next| one == next).count() == keys.into_set().len()
     }
 
-    /// Plans a command that reads some keys to write others. Nothing is copied if they share a shard and an engine.
+    /// Plans a command that reads some keys to write others. From level 6, keys of one shard and engine are not copied.
     fn plan_combination(&self, command @ (spec, db, args): Command<'_>, keys: &[&[u8]]) -> Plan {
         let shard_of = |key| self.access.shard_of(slot_of(key));
         let is_together =

@@ -1,7 +1,7 @@
 //! Multi-key commands that need only a few elements of their values.
 //!
-//! Probes find the keys' types. The command's own handler then runs on tiny stand-ins, so it reports errors in its
-//! usual order. If the command has an effect, single-key commands produce that effect and its events.
+//! Internal reads find the keys' types. The command's own handler then runs on *stand-ins*, tiny values of those types,
+//! so it reports errors in its usual order. Single-key commands then produce any effect and its events.
 
 use super::parts::{Part, kind_of};
 use super::plan::{Direct, key_positions};

@@ -76,7 +76,7 @@ pub(super) fn collection(kind: Kind, members: BTreeMap<Vec<u8>, f64>) -> Object 
 }
 
 impl TrialExecutor {
-    /// If a source has the wrong type, the inner error has stand-ins on which the command fails the same way.
+    /// If a source has the wrong type, the inner error has placeholder values on which the command fails the same way.
     pub(super) async fn count_sources<'c>(
         &mut self,
         (spec, db, args): Command<'c>,
@@ -102,8 +102,8 @@ impl TrialExecutor {
         Ok(Err(values))
     }
 
-    /// Returns stand-ins for the large sources. If the command only counts and the stand-ins lack members of the
-    /// result, the count is stored in `size`.
+    /// Returns small values (stand-ins) to replace the large sources. If the command only counts and the stand-ins lack
+    /// members of the result, the count is stored in `size`.
     pub(super) async fn narrow_sets(
         &mut self,
         command @ (spec, db, _): Command<'_>,

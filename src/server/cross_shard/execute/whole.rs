@@ -40,7 +40,7 @@ impl Ran {
     }
 }
 
-/// The result of a run that had all the values it accessed.
+/// The result of a command that had the values of all the keys it accessed.
 pub(super) struct Complete {
     pub(super) ran: Ran,
     pub(super) changes: Values,
@@ -132,7 +132,7 @@ impl TrialExecutor {
         }
     }
 
-    /// Recomputes the `type_changed` events from the real types, because the command has seen only stand-ins.
+    /// Recomputes the `type_changed` events from the real types, because the command saw only placeholder values.
     async fn correct_type_change(&mut self, events: &mut Vec<Notification>, changes: &Values) -> Result<(), Stop> {
         let overwritten = events.iter().filter(|event| event.class == EventClass::Overwritten);
         let keys = overwritten.map(|event| (event.db, event.key.clone())).into_set();

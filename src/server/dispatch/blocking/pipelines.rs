@@ -59,8 +59,8 @@ impl Pushes {
         known.is_none_or(|(&(first, times), since)| first < since && times < FUTILE_MAX)
     }
 
-    /// Returns whether a command may read or remove a pushed element. Plain pushes are exempt, or idle workers would
-    /// throttle their producer.
+    /// Returns whether a command may read or remove a pushed element. Commands that only push are exempt, or idle
+    /// workers would throttle their producer.
     fn are_seen_by(&self, (spec, db, args): Command<'_>) -> bool {
         let is_pushed = |&(at, _): &(usize, _)| self.keys.contains(&(db, args[at].to_vec()));
         let may_use_any_key = spec.flags.has(Flags::SCRIPT) || spec.is_about_all_keys();

@@ -57,7 +57,7 @@ impl Member {
 struct Queue {
     /// The members' arrival orders.
     members: BTreeSet<u64>,
-    /// The members that have slept or are deferred. New clients must not overtake them.
+    /// The members that have found their keys empty, or are deferred. New clients must not overtake them.
     waiters: BTreeSet<u64>,
     /// Notifies the poller that a member has left or is waiting again.
     settled: Arc<Notify>,
@@ -159,7 +159,7 @@ pub(super) struct QueueTicket<'a> {
 }
 
 impl QueueTicket<'_> {
-    /// Returns the number of earlier waiters for one of the client's keys, up to `most`.
+    /// Counts the earlier waiters for one of the client's keys that are not overdue, up to `most`; 0 for a read.
     pub(super) fn ahead(&self, position: usize, most: usize) -> usize {
         let (state, now) = (self.queues.0.lock(), clock::instant());
         let topic = &state.members[&self.order].topics[position];

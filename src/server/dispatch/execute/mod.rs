@@ -13,7 +13,7 @@ use crate::server::connection::session::Session;
 use crate::shard::Space;
 
 impl Dispatcher<'_> {
-    /// Executes a read or a write. The steps of GET and SET are always inlined.
+    /// Executes a read or a write. The fast path for single-key commands is always inlined.
     pub(super) fn execute(&mut self, request: &mut Request<'_>) -> Outcome {
         let Some(routed) = plan::one_key(self.router, request.spec, request.args) else {
             return self.plan_and_execute(request, Reach::Declared);

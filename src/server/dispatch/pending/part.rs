@@ -115,7 +115,7 @@ impl ShardBatch {
             (State::Submitted | State::Elsewhere, Some(cluster)) => {
                 let target = how.router.target(position);
                 let options = ExecuteOptions { policy: self.policy, ..how.options };
-                // A batch that its guard has rejected is rerouted directly, without another pass through the log.
+                // A batch that was rejected because its slots have moved is rerouted directly, not logged again.
                 let bounced_by =
                     target.local().filter(|_| matches!(self.state, State::Submitted) && !mailbox.is_lost());
                 let delivered = match bounced_by.and_then(|shard| shard.moved(&self.batch)) {
@@ -153,7 +153,7 @@ impl ShardBatch {
     }
 }
 
-/// Submits a batch to the shard's local replica, if that is the leader.
+/// Submits a batch to the shard's local replica, if that is the leader and the batch can go straight into its log.
 pub(super) async fn submit(
     (batch, lane): (&mut CommandBatch, &mut Option<Lane>),
     how: &How<'_>,

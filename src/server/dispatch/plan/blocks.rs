@@ -100,7 +100,7 @@ pub fn block(
         (!(is_wide && mode.may_transact() && mode.level >= Level::ENGINE_TRANSACTIONS)).then_some(0)
     } else {
         let is_wide = any(|it| it.spec.is_about_all_keys());
-        // The command was queued while transactions could still cross shards. In a cluster, the guard rejects it.
+        // The command was queued while transactions could still cross shards. In a cluster, the shard rejects it.
         if is_wide && !mode.is_cluster {
             return Err(CommandError::Static(CROSS_SLOT));
         }

@@ -31,7 +31,6 @@ pub struct Mode<'r> {
     pub splits_commands: bool,
     /// CLIENT ORDERED, or else `ordered-pipelines`.
     pub is_ordered: bool,
-    /// The keyspaces use more than one engine.
     pub has_several_engines: bool,
 }
 
