@@ -138,16 +138,16 @@ pub struct Server {
     pub startup_memory: u64,
     /// Bytes in use, sampled ten times a second.
     pub used_memory: AtomicU64,
-    /// The plain client port, or the TLS port if there is no plain one.
+    /// `port`, or `tls-port` if unencrypted TCP is disabled.
     pub port: u16,
     /// The certificates and the TLS port.
     pub tls: Arc<Tls>,
     pub(super) client_memory: ClientMemory,
     pub(super) compactor: super::monitoring::compaction::Compactor,
     pub(super) audit: Arc<super::access::audit::Audit>,
-    /// Since when this node has reached the leader of no shard.
+    /// When this node lost contact with the leaders of all shards; `None` while it reaches one.
     pub(super) leaderless_since: parking_lot::Mutex<Option<std::time::Instant>>,
-    /// The restore that a client of this node began last has closed the data to the other clients.
+    /// Whether the latest restore started on this node has locked out the other clients.
     pub(super) has_closed_for_restore: AtomicBool,
     pub(super) snapshot_flags: SnapshotFlags,
     /// The state of RDB saves.
@@ -301,7 +301,7 @@ impl Server {
     }
 
     /// Rate-limits log messages about unauthenticated clients to one a minute. Returns `None` to suppress the message,
-    /// otherwise the number of messages suppressed since the last one. Authenticated clients always get `Some(0)`.
+    /// otherwise the number of messages suppressed since the last one. A client that may run commands gets `Some(0)`.
     pub fn may_say(&self, client: &Client) -> Option<u64> {
         if self.admits(client) { Some(0) } else { self.stats.strangers.say(clock::now().0) }
     }

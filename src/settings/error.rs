@@ -120,7 +120,7 @@ impl LoadError {
         Self::Unknown { place, name, hint }
     }
 
-    /// Returns whether the error is in the command line rather than in a file.
+    /// Returns whether the error is in a single flag of the command line. Conflicts between settings do not count.
     pub fn is_usage(&self) -> bool {
         match self {
             Self::Unreadable { .. } | Self::OtherData { .. } | Self::Conflict { .. } => false,
@@ -132,7 +132,7 @@ impl LoadError {
     }
 }
 
-/// A failed `CONFIG REWRITE`, which has left the file unchanged.
+/// A failed `CONFIG REWRITE`. The file is unchanged, unless only the final sync of its directory failed.
 #[derive(Debug, thiserror::Error)]
 pub enum RewriteError {
     #[error("ERR The server is running without a config file")]

@@ -26,8 +26,8 @@ impl Settings {
         self.rewrite(self.config_file().ok_or(RewriteError::NoFile)?)
     }
 
-    /// Rewrites or creates a configuration file, so that a start with only that file gives the current values.
-    /// Start-only secrets other than `users` are not added.
+    /// Rewrites or creates a configuration file, so that it gives the current values over the same defaults. Start-only
+    /// secrets other than `users` are not added.
     pub fn rewrite(&self, path: &Path) -> Result<(), RewriteError> {
         static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
         let _turn = ONE_AT_A_TIME.lock();

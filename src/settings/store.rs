@@ -51,13 +51,13 @@ pub struct Settings {
     pub(super) had_save_points: bool,
     pub(super) keyspaces: Vec<KeyspaceRule>,
     pub(super) config_file: Option<PathBuf>,
-    /// Whether the configuration file or stdin was in Redis's format.
+    /// Whether the configuration file, or stdin if there is no file, was in Redis's format.
     pub(super) is_redis_format: bool,
     pub(super) standard_input: Option<Vec<u8>>,
     pub(super) renames: Vec<Rename>,
     /// The location of each `user` line, keyed by its line number in the setting `users`.
     pub(super) user_places: BTreeMap<usize, Place>,
-    /// The names of the configuration lines that have no effect, as they were written.
+    /// The names or aliases that the configuration lines without effect used.
     pub(super) ignored: BTreeSet<String>,
     /// The bundled modules that `loadmodule` names.
     pub(super) modules: BTreeSet<&'static str>,

@@ -1,19 +1,18 @@
 //! The table of all settings.
 //!
-//! Adding a setting is adding a row: the index [`Setting`], `CONFIG GET` and `CONFIG SET`, the
-//! configuration file, the command line and its help all read this table. Defaults are Redis
-//! unless the row says why not. The settings without effect are in `ignored.rs`.
+//! To add a setting, add a row: [`Setting`], `CONFIG GET` and `CONFIG SET`, the configuration file, the command line
+//! and its help all derive from this table. Most settings without effect are in `ignored.rs`.
 
 use super::ignored::with_ignored_settings;
 use super::spec::{Canonical, Group, Kind, SettingSpec, Traits, When};
 use super::special;
 use crate::limits::BULK_MAX_BYTES_MAX;
 
-/// Declares [`Setting`] and [`SETTINGS`] together, so that an index always fits the table.
+/// Declares [`Setting`] and [`SETTINGS`] together, so that each variant is the index of its row.
 macro_rules! settings {
     ($($group:ident { $($(#[doc = $doc:literal])+ $setting:ident: $name:literal $(| $alias:literal)*,
         $kind:expr, $default:literal, $traits:expr;)+ })+) => {
-        /// Index of a setting: what code names instead of text.
+        /// Identifies a setting by its index in the table.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum Setting {
             $($($(#[doc = $doc])+ $setting,)+)+
@@ -40,26 +39,24 @@ macro_rules! settings {
     };
 }
 
-/// Only before the start.
+/// Can be set only at startup.
 const START: Traits = Traits::new(When::StartOnly);
-/// Also by `CONFIG SET`.
+/// Can also be changed by `CONFIG SET`.
 const RUNTIME: Traits = Traits::new(When::Runtime);
-/// Also by `CONFIG SET`, which changes it on all nodes of a cluster.
+/// Like `RUNTIME`, but `CONFIG SET` changes it on all nodes of a cluster.
 const CLUSTER_WIDE: Traits = RUNTIME.cluster_wide();
-/// Stored and reported; changes at run time as in Redis.
+/// Has no effect. `CONFIG SET` accepts it, as in Redis.
 const COMPAT: Traits = RUNTIME.compat();
-/// Stored and reported; fixed at the start as in Redis.
+/// Has no effect, and can be set only at startup, as in Redis.
 const COMPAT_START: Traits = START.compat();
 
 const INT_MAX: i64 = i32::MAX as i64;
 
-/// A count from 0 up.
 const COUNT: Kind = Kind::Int { min: 0, max: i64::MAX };
 /// A count from 0 to the largest C `int`.
 const SMALL_COUNT: Kind = Kind::Int { min: 0, max: INT_MAX };
-/// A size from 0 up.
 const SIZE: Kind = Kind::Bytes { min: 0, max: i64::MAX };
-/// Who may use what is dangerous.
+/// Which clients may use a dangerous feature.
 const CONSENT: Kind = Kind::Enum(&["no", "yes", "local"]);
 
 /// A structured setting of one word.
@@ -559,20 +556,19 @@ with_ignored_settings! {
 }
 
 impl Setting {
-    /// The row of the table.
     #[inline]
     pub fn spec(self) -> &'static SettingSpec {
         &SETTINGS[self as usize]
     }
 
-    /// Looks a name or an older name up, in any case.
+    /// Looks up a name or an alias, ignoring case.
     pub fn named(name: &str) -> Option<Self> {
         SETTINGS.iter().find(|spec| spec.names().any(|known| known.eq_ignore_ascii_case(name))).map(|spec| spec.setting)
     }
 }
 
 impl SettingSpec {
-    /// The name and the older names.
+    /// Returns the name and the aliases.
     pub fn names(&self) -> impl Iterator<Item = &'static str> {
         std::iter::once(self.name).chain(self.aliases.iter().copied())
     }

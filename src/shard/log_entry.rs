@@ -81,11 +81,11 @@ pub const HEADER_BYTES: usize = 33;
 pub struct Header {
     /// The feature level at which the entry's commands are executed.
     pub level: Level,
-    /// The time at which all commands of the entry execute.
+    /// The time at which the entry's commands execute. A commit's work runs at its transaction's time instead.
     pub now: UnixMs,
     /// The random seed. Since level 6, its low 16 bits are also the initial microseconds for TIME in scripts.
     pub seed: u64,
-    /// Identifies the proposing process: a random number chosen at startup.
+    /// Identifies the proposing process: a random number chosen when it opened the shard.
     pub origin: u64,
     /// Sequence number among the proposals of that process.
     pub sequence: u64,

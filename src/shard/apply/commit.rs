@@ -56,7 +56,7 @@ impl Execution<'_, '_> {
             let id = step.id();
             let is_forget = matches!(step, Step::Forget { .. });
             let takes_effect = matches!(step, Step::Commit { .. } | Step::Release { .. });
-            // The phase check excludes plain pipelines, which need not be atomic.
+            // A plain pipeline, which need not be atomic, is in a phase other than `Prepared` by now.
             let is_atomic = matches!(step, Step::Commit { .. })
                 && self.shard.locks.with_locks(|locks| locks.get(id).is_some_and(|it| it.phase == Phase::Prepared));
             let (answer, committed) = self.shard.apply_lock_step(self.store, step, &keys, self.header.now);

@@ -25,7 +25,7 @@ use crate::storage::store::Store;
 use crate::types::slot::slot_of;
 use crate::types::{ShardId, Slot, SlotSet};
 
-/// Error for a script's command on another shard's keys.
+/// Error for a script's or a commit's command on another shard's keys.
 pub const NOT_OWNED: &str = "ERR Script attempted to access a non local key in a cluster node";
 
 /// Error for a script's command on an undeclared key in a locked slot.

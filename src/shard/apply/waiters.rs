@@ -53,7 +53,7 @@ pub(super) struct Waiters<'p> {
     positions: BTreeMap<(Db, &'p [u8]), usize>,
     /// Indexes into `keys` of the changed keys, ordered by first change.
     changed: VecDeque<usize>,
-    /// Whether the last write is in `points`.
+    /// Whether the clients are checked next: after a write in `points`, or after a commit's operations.
     is_due: bool,
 }
 

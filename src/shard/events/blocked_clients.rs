@@ -61,7 +61,7 @@ enum Stage {
     /// Just registered; the command has not been tried yet.
     New,
     Idle,
-    /// The client's command is in flight.
+    /// The client's command is queued, in flight or waiting for a lock.
     Served,
 }
 
@@ -247,7 +247,7 @@ impl BlockedClients {
         self.state.lock().keys.len()
     }
 
-    /// Takes back the offers of an applied entry: the clients that it did not serve resume waiting.
+    /// Takes back the offers of an applied entry: its unserved clients resume waiting, unless they are leaving.
     pub(in crate::shard) fn take_back_offers(&self, offers: Vec<Offer>) {
         for Offer { order, submitted } in offers.into_iter().filter(|offer| !offer.submitted.is_answered()) {
             let mut state = self.state.lock();

@@ -177,7 +177,7 @@ impl Watches {
         }
     }
 
-    /// Returns whether a watched stream's metadata changed. The watch is still valid, but data read under it is stale.
+    /// Returns whether data read under a watch is stale because a stream's metadata changed, or the watch is gone.
     pub(in crate::shard) fn has_new_metadata(&self, id: WatchId) -> bool {
         self.state.lock().watches.get(&id.number).is_none_or(|watch| watch.has_new_metadata)
     }

@@ -18,7 +18,7 @@ use crate::shard::{Shard, moving, search};
 const ENGINE_RETRY: Duration = Duration::from_millis(500);
 /// Minimum pause between two retries, as a multiple of the last attempt's duration.
 const ENGINE_RETRY_PAUSE: u32 = 10;
-/// How long commands in flight wait for free space on a full disk.
+/// How long commands wait for a log that lacks disk space or file descriptors.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long commands in flight wait for a majority of the replicas.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);

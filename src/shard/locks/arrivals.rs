@@ -1,7 +1,7 @@
 //! Sorts the ranked `Prepare` steps that reach a leader together, before they join the [line](super::line).
 //!
-//! A busy leader finds several in its sockets at once, and its own driver's before them all. In that order, each shard
-//! would let another one go first, and all but the youngest transaction would be outranked somewhere.
+//! A busy leader reads several steps at once, and sees its own node's step first. Unsorted, each shard would put a
+//! different transaction first, and all but the youngest would be outranked on some shard.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::clock;
 
 /// Sorting costs two polls of the sockets, so it is done only for this long after a contended step.
 const CONTENTION_LASTS: Duration = Duration::from_secs(1);
-/// An older step that takes longer is held up by a slow command on its thread.
+/// How long a step waits for older ones, which a slow command on their thread may delay.
 const WAIT_MAX: Duration = Duration::from_millis(10);
 
 #[derive(Default)]

@@ -83,8 +83,8 @@ impl From<Step> for Call {
 #[derive(Clone, Debug, Default, PartialEq, Encode, Decode)]
 pub struct Steps {
     pub steps: Vec<Step>,
-    /// How long a `Lock`, or a `Prepare` without locks, waits in line. On timeout all steps answer `Busy`, and nothing
-    /// is logged. A lone `Commit` waits this long to share another entry, unless a request is waiting or blocked.
+    /// How long a `Lock`, or a `Prepare` without locks, waits in line. A timeout logs nothing, and gives `Busy` or
+    /// `Occupied`. A lone `Commit` waits this long to share another entry, unless a request is waiting or blocked.
     pub wait_ms: u64,
     /// The client that receives a `Commit`'s replies and counts as the writer for client-side caching.
     pub client: Client,
@@ -234,7 +234,8 @@ pub enum Response {
     Queued,
     /// This replica is not the leader, or is out of service. Contains the leader, if known.
     NotLeader(Option<NodeId>),
-    /// The shard does not own these slots. Each is paired with the shard to which it last went.
+    /// The slots that the shard lacks, each with the shard to which it last went. Empty if the shard is deleted, or if
+    /// a flush must wait for a hand-over.
     Moved(Vec<(Slot, Option<ShardId>)>),
     /// The call was rejected with this error for the client, such as `OOM …` or [`SLOTS_LOCKED`].
     Refused(String),

@@ -1,7 +1,8 @@
 //! A shard's side of transactions across shards. The driver calls it through [`Shard::participate`].
 //!
-//! Steps in the log lock whole slots or single keys (`names.rs`), and guards enforce the locks. A transaction is
-//! committed exactly when all its shards have prepared it. See `docs/internals/cross-shard.md` for the protocol.
+//! Steps in the log lock whole slots or single keys (`names.rs`), and guards enforce the locks. A transaction other
+//! than a plain pipeline is committed exactly when all its shards have prepared it. See
+//! `docs/internals/cross-shard.md`.
 //!
 //! `state.rs` is a pure state machine over the steps in `step.rs`, and `decision.rs` derives a transaction's outcome
 //! from the shards' answers. The leader validates and proposes steps in `proposing.rs`. Requests wait for locks in
@@ -139,7 +140,7 @@ impl Locking {
         advanced_at.entry(id).and_modify(|at| *at = *renewed_at.insert(clock::instant()));
     }
 
-    /// Returns whether transactions are making progress and none is stuck. If so, lock waiters do not time out.
+    /// Returns whether transactions are making progress and none is stuck. If so, commands keep waiting for locks.
     pub(super) fn is_making_progress(&self) -> bool {
         let is_renewed = self.known.read().renewed_at.is_some_and(|at| at.elapsed() < DRIVER_SILENCE_MAX);
         (is_renewed || (self.has_recent_commit() && Level::LONG_TRANSACTIONS.is_in_force())) && !self.has_stuck_lock()

@@ -10,7 +10,8 @@
 //! removed transaction is kept. Two numbers replace such records. The lock epoch rejects a late `Prepare`. The epoch in
 //! which a leader last forgot a commit tells a driver whether a missing record proves that nothing was written.
 //!
-//! A plain pipeline needs ordering but not atomicity, so it has two ways to finish when another shard does not respond:
+//! A *plain pipeline* has only simple commands, with one slot per request (see `docs/reference/errors.md`). It needs
+//! ordering but not atomicity, so it has two ways to finish when another shard does not respond:
 //!
 //! ```text
 //!          MarkPipeline             Settle
@@ -159,7 +160,7 @@ impl Locks {
         name.rivals(&self.holders).copied()
     }
 
-    /// Returns the highest rank among the holders of `names`. A holder that is not prepared may still wait for anything.
+    /// Returns the highest rank among the holders of `names`. An unprepared holder counts as `UNRANKED`.
     pub(super) fn rank_of_holders(&self, names: &[LockName]) -> Rank {
         let rank = |id| self.get(id).filter(|it| it.phase.is_prepared()).map_or(Rank::UNRANKED, |it| it.id.rank());
         names.iter().flat_map(|&name| self.holders_of(name)).map(rank).fold(Rank::LOWEST, Rank::max)

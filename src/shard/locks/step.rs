@@ -12,7 +12,7 @@ use crate::types::{Db, NodeId, ShardId, Slot, UnixMs};
 pub struct TransactionId {
     /// The low 16 bits of the driver's node ID, followed by 48 random bits that identify its process.
     pub origin: u64,
-    /// Increases with each attempt of that process. Since level 8 it is about the attempt's start, in microseconds.
+    /// Increases with each attempt of that process. Since level 8 it approximates the start time, in microseconds.
     pub number: u64,
 }
 
@@ -234,11 +234,11 @@ pub enum Answer {
     NotOwned,
     /// Some other precondition failed.
     Refused { epoch: u64 },
-    /// The shard has not prepared the transaction and never will, nor committed it, unless the driver sent `Forget`.
+    /// The shard will never vote for the transaction. It has not committed it either, unless the driver sent `Forget`.
     No,
     /// Like `No`, but the shard may have committed the transaction and forgotten it without the driver's knowledge.
     Forgotten,
-    /// Since level 7: the shard has executed its part of a pipeline. Unlike `Committed`, implies no other shard's vote.
+    /// Since level 7: the shard has executed its part of a pipeline, whether or not the other shards have voted.
     CommittedAlone {
         /// The time of the shard's vote.
         time: UnixMs,

@@ -32,7 +32,7 @@ pub enum Fate {
     },
     /// The attempt was not executed and never will be.
     NotExecuted,
-    /// The table has a gap that may cover the attempt, or the replies were too long to keep.
+    /// The table has a gap that may cover the attempt, or its replies were not kept or have been replaced.
     Unknown,
 }
 

@@ -1,8 +1,8 @@
 //! The outcome table lets a node that lost the reply to a write find out whether the write was executed.
 //!
-//! Each attempt has an ID, which is logged with it. Every replica keeps the last outcome of each lane. A node reuses a
-//! lane only when it no longer needs the previous outcome, so the table grows with the number of concurrent requests,
-//! not with their rate. See `docs/internals/failover.md`.
+//! Each attempt is logged with an ID: a random *lane* and a sequence number. Replicas keep each lane's last outcome. A
+//! node reuses a lane only when it no longer needs the previous outcome, so the table grows with the number of
+//! concurrent requests, not with their rate. See `docs/internals/failover.md`.
 //!
 //! # Invariants
 //! - An attempt is logged only in the term that it names, and never after that term's leader has been queried about it.

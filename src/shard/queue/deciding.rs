@@ -77,7 +77,7 @@ impl Queue {
         protocol: Protocol,
         touch: bool,
     ) -> Result<(), Refusal> {
-        // The shard's first lock may be logged first, so the need for a guard is determined only at the decision.
+        // Always compute the guard: the shard's first lock may be logged before this transaction is decided.
         let needs = self.guard_of(batch);
         self.submit_deciding(batch.bytes(), |deciding| {
             deciding.conditional.push_back(Conditional {
@@ -150,8 +150,8 @@ impl Queue {
         self.deciding.lock().tasks.pop_front()
     }
 
-    /// Decides all conditional transactions, closes an entry with those that pass, and returns its payload. Those that
-    /// fail are added to `failed`. Only the proposer calls this, and only while no entry is in flight.
+    /// Closes an entry with the conditional transactions that pass and fit, and returns its payload. Those that fail go
+    /// to `failed`, and the rest stay queued. Only the proposer calls this, while no entry is in flight.
     pub(crate) fn take_conditional(
         &self,
         header: (u64, UnixMs, u64),

@@ -99,7 +99,7 @@ impl Queue {
         self.proposals_in_flight.lock().back_mut().filter(|proposal| proposal.sequence == sequence).map(change)
     }
 
-    /// Returns the number of closed entries that are neither applied nor abandoned.
+    /// Returns the number of closed entries whose result raft has not reported yet.
     pub(crate) fn in_flight(&self) -> usize {
         self.in_flight.load(Ordering::Acquire)
     }

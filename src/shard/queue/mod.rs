@@ -139,9 +139,9 @@ pub(crate) struct Queue {
     last_sizes: Mutex<Sizes>,
     deciding: Mutex<Deciding>,
     proposals_in_flight: Mutex<VecDeque<Proposal>>,
-    /// The number of closed entries that are neither applied nor abandoned.
+    /// The number of closed entries whose result raft has not reported yet.
     in_flight: AtomicUsize,
-    /// The maximum number of keys that the next sweep removes.
+    /// The next sweep's limit of keys per engine. The hash engine may use a higher one.
     sweep_max_keys: AtomicU32,
     /// Notified when work is queued or an entry finishes.
     changed: Notify,
@@ -328,7 +328,7 @@ impl Queue {
         Ok(())
     }
 
-    /// Calls `add` unless the queue is closed. `done` is called when the then last queued entry is applied or fails.
+    /// Calls `add`, and attaches `done` to the last queued entry. If the queue is closed, only calls `done(false)`.
     fn submit_own(&self, done: Done, add: impl FnOnce(&mut VecDeque<Waiting>)) {
         let mut waiting = self.waiting.lock();
         if self.closed.load(Ordering::Relaxed) {

@@ -71,7 +71,7 @@ impl Requester {
         }
     }
 
-    /// `at_us` is when a shard that the request needs last failed. A request that was read before is disrupted.
+    /// Marks the request as disrupted if it was read by `at_us`, the last failure of a shard that it needs.
     #[inline]
     pub(crate) fn note_failure(&self, at_us: i64) {
         if at_us >= self.began_us.load(Relaxed) {

@@ -1,4 +1,4 @@
-//! A queued batch, which gets exactly one response.
+//! A queued batch, which gets exactly one response unless it is dismissed.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -16,8 +16,8 @@ use crate::shard::outcomes::Attempt;
 /// Error for a batch that was dropped without a response.
 const DROPPED_UNKNOWN: &str = "ERR outcome unknown: the server failed while the command was in flight; see its log";
 
-/// The reply destination and layout of a submitted batch. If it is dropped without a response, for any reason, the
-/// batch is [lost](Self::lose).
+/// The reply destination and layout of a submitted batch. If it is dropped without a response and was not dismissed,
+/// the batch is [lost](Self::lose).
 pub(crate) struct Submitted {
     pub(crate) mailbox: Arc<Mailbox>,
     turn: Turn,

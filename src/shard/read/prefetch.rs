@@ -1,4 +1,4 @@
-//! Reads rows from disk before their commands run, so that no command waits for the disk with the store locked.
+//! Reads rows from disk before their commands run, so that commands rarely wait for the disk with the store locked.
 //!
 //! A batch's lookups are probed under the read lock. Rows that are not in memory are then read in parallel by other
 //! threads, without any lock, while only that batch waits. The batch then runs as usual: a prefetch never changes a

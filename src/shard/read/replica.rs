@@ -56,11 +56,11 @@ pub struct ExecuteOptions {
 #[derive(Debug)]
 pub enum Executed {
     Done(Replies),
-    /// Nothing was or will be executed, because this replica is not the leader. Contains the leader, if known.
+    /// Nothing was or will be executed, usually because this replica is not the leader. Contains the leader, if known.
     NotLeader(Option<NodeId>),
     /// Nothing was executed. Every command gets this error.
     Refused(&'static str),
-    /// Nothing was or will be executed: the shard does not own all the batch's slots, or `turns_away` rejected it.
+    /// Nothing was or will be executed: the shard lacks a slot, the scope is outdated, or `turns_away` applies.
     Moved(Moved),
     /// The batch may or may not be in the log after this index. Returned only for a batch with an attempt ID, by which
     /// its outcome can be queried.
@@ -126,7 +126,7 @@ impl Shard {
         Some(store)
     }
 
-    /// Returns [`Store::key_counts`], or `None` if this replica may not serve reads now.
+    /// Returns [`Store::key_counts`], or `None` if this replica may not serve reads now, or its store is busy.
     pub fn keys(&self, db: Db) -> Option<(u64, u64)> {
         self.read().map(|store| store.key_counts(db))
     }

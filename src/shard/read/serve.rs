@@ -1,7 +1,7 @@
 //! Executes reads on a replica's store.
 //!
-//! Every client read goes through [`Shard::serve_read`], or through the state machine if it must see earlier writes of
-//! its batch. The caller must ensure that the replica may serve reads.
+//! A client's read on one shard goes through [`Shard::serve_read`], or through the state machine if it must see earlier
+//! writes of its batch. The caller must ensure that the replica may serve reads.
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};

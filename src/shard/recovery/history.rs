@@ -122,7 +122,7 @@ impl Shard {
         self.recovery.history.is_foreign.load(Ordering::Acquire) && !self.is_leader() && other_leads()
     }
 
-    /// Sets whether this replica has diverged from the log, and persists that.
+    /// Sets whether this replica has diverged from the log, and persists that. Does nothing on a standalone server.
     pub(in crate::shard) fn set_diverged(&self, are_foreign: bool) {
         if self.is_replicated() && self.recovery.history.is_foreign.swap(are_foreign, Ordering::AcqRel) != are_foreign {
             if are_foreign {
@@ -233,7 +233,7 @@ impl Shard {
 }
 
 impl Recovery {
-    /// Returns whether this replica must not send its state: it has diverged, and is corrupt or not operator-accepted.
+    /// Returns whether this replica must not send its state. A diverged one may only after `accept_loss`, if undamaged.
     pub(in crate::shard) fn withholds_state(&self) -> bool {
         self.history.is_foreign.load(Ordering::Acquire) && (!self.history.accepts_loss() || self.damage().is_some())
     }

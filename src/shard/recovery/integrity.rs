@@ -36,7 +36,7 @@ pub(in crate::shard) struct Integrity {
     damage: OnceLock<String>,
     lacks_checksums: AtomicBool,
     convert_at: Mutex<Instant>,
-    /// Set until the scrub has checked the files since they were opened.
+    /// Set until the scrub first starts to check the files after they were opened.
     pub(super) is_unverified: AtomicBool,
     pub(super) digests: Digests,
 }

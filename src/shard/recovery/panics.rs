@@ -149,7 +149,7 @@ impl Panics {
         self.sweeps_disabled
     }
 
-    /// Records a panic that may have left the store partly modified. Returns the error text on what happens next.
+    /// Records a panic that may have left the store partly modified. Returns a note on retries for the error text.
     fn note(&self, index: LogIndex, part: Part, spec: Option<&CommandSpec>) -> String {
         let mut noted = self.noted.lock();
         let position = noted.iter().position(|known| (known.index, known.part) == (index.0, part));

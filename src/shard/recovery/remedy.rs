@@ -20,7 +20,7 @@ pub enum ShardError {
 pub enum Remedy {
     /// The replica's files are corrupt, missing or inconsistent, so it must be rebuilt from another replica.
     Rebuild,
-    /// The error may be transient: lack of memory, disk space or file descriptors, or files that are still open.
+    /// Any other error, such as lack of memory, disk space or file descriptors, or data from a newer version.
     TryAgain,
 }
 

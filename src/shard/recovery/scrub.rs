@@ -34,7 +34,7 @@ const STEP_BYTES: usize = 256 << 10;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub enum DigestState {
-    /// The replica has not applied the entry yet.
+    /// The replica has not started this digest, or a newer one has replaced it.
     #[default]
     Unknown,
     Running,

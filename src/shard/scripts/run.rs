@@ -37,7 +37,7 @@ const FOLLOWER_CPU_FACTOR: u32 = 2;
 /// Maximum number of arguments, and bytes of each, that FUNCTION STATS shows.
 const SHOWN_MAX: usize = 128;
 
-/// This many pending commands are added to the statistics at once, even if the script is handed back later.
+/// Once this many commands are uncounted, they enter the statistics, even if the script is handed back later.
 const UNCOUNTED_MAX: usize = 1024;
 
 const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
@@ -45,7 +45,7 @@ const TOO_SLOW: &str = "ERR the script was stopped: it took far more time than s
 const OTHER_ENGINE: &str =
     "ERR Script attempted to access keys of several storage engines: pass a key of each engine in KEYS";
 
-/// Limits the interpreters of read batches. A leader's local clients are instead delayed while a script runs long.
+/// Limits how many read batches run scripts at once. A leader's local clients are instead delayed by a long script.
 pub(in crate::shard) static READING_SCRIPTS: Semaphore = Semaphore::const_new(READING_SCRIPTS_MAX);
 
 /// A callback that executes a script's read, write, PUBLISH or SPUBLISH.

@@ -1,4 +1,4 @@
-//! Records how slow logged scripts ended on this replica.
+//! Records whether each slow script in the log finished or was cut off on this replica.
 //!
 //! A script that escapes its budget is cut off based on CPU time (`run.rs`). CPU time differs in a replay, so the
 //! replica records the outcome in the file `slow-scripts` before any client can see it.

@@ -35,7 +35,7 @@ pub(super) struct Backlog {
     /// The sequence number of the last key scan (see `Walks`) that must finish before the index is complete.
     pub(super) walk: u64,
     /// A change counter that starts at a random value. It is incremented when a transaction across shards writes to the
-    /// index's keys, and when the shard's slots change.
+    /// index's keys, and when slots are lost or must be read again.
     pub(super) stamp: u64,
     pub(super) snapshots: Vec<Weak<Snapshot>>,
     /// The arriving slots whose keys have all been recorded.
@@ -48,7 +48,7 @@ pub(super) struct Backlog {
     pub(super) has_graph_work: bool,
     pub(super) deferred: usize,
     pub(super) keys_max: usize,
-    /// Whether the index awaits a walk, or did until recently.
+    /// Whether the index awaits a key scan, or did until recently.
     pub(super) is_building: bool,
     /// Whether the current build is the first one after FT.CREATE.
     pub(super) is_new: bool,

@@ -1,4 +1,4 @@
-//! Background maintenance of a replica's indexes: walks, changed keys and, when there are few of those, vector graphs.
+//! Background maintenance of a replica's indexes: key scans, changed keys and, when few keys change, vector graphs.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, LazyLock};
@@ -185,7 +185,7 @@ fn save(shard: &Shard, indexed: &Indexed) {
     }
 }
 
-/// Saves the graphs of a shard that has stopped, and frees its indexes.
+/// Frees the indexes of a shard that has stopped, after saving the graphs that are large and have changed.
 pub(in crate::shard) async fn close(shard: &Shard) {
     let _turn = shard.search.maintaining.lock().await;
     for indexed in shard.search.watcher.all() {

@@ -1,9 +1,9 @@
 //! A replica's search indexes. The state machine only records which keys change, and background threads index them.
 //!
 //! `Watcher` (`table.rs`) observes the store, and adds each changed key to the backlog of every index that covers it
-//! (`indexed.rs`). `maintenance.rs` works through the backlogs, and through walks over whole slots (`walk.rs`). A query
-//! (`query.rs`) takes a snapshot, indexes the remaining changes and reads documents as of that snapshot (`view.rs`).
-//! See `docs/internals/search.md`.
+//! (`indexed.rs`). `maintenance.rs` works through the backlogs, and scans whole slots (`walk.rs`). A query (`query.rs`)
+//! takes a snapshot, indexes the remaining changes and reads documents as of that snapshot (`view.rs`). See
+//! `docs/internals/search.md`.
 //!
 //! # Invariants
 //! - An index also contains the keys of arriving slots, and for a while those of lost slots. Queries see only owned

@@ -104,7 +104,7 @@ pub(super) enum Mode {
 }
 
 impl<'d> Demand<'d> {
-    /// Takes or shares a snapshot, and updates the index to it. Fails with `Building` while the index awaits a walk.
+    /// Takes or shares a snapshot, and updates the index to it. Fails with `Building` until the index's key scan ends.
     pub(super) fn meet(self) -> Result<Exact<'d>> {
         let Self { shard, indexed, deadline, .. } = self;
         let _entrance = indexed.entrance.try_lock_until(deadline).ok_or(SearchError::TimedOut)?;

@@ -1,4 +1,4 @@
-//! Scans the keys of whole slots. One walk serves all indexes that need it.
+//! A *walk* is a scan of the keys of whole slots. One walk serves all indexes that need it.
 
 use std::ops::RangeInclusive;
 

@@ -289,7 +289,7 @@ impl Capture {
         self.given_at
     }
 
-    /// Removes the fragments for the next part, stopping at `args_max` arguments. Also returns the bytes left.
+    /// Removes fragments until a part is full or has `args_max` arguments. Also returns the bytes left.
     pub(super) fn take(&mut self, args_max: usize) -> Result<(Vec<Vec<u8>>, usize), CopyEnded> {
         self.check()?;
         let (mut fragments, mut bytes, mut args) = (Vec::new(), 0, 0);

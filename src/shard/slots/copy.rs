@@ -34,8 +34,8 @@ pub struct SlotCopy {
 }
 
 impl Shard {
-    /// Returns whether a batch has a write with keys both inside and outside the slots being copied. Its values would
-    /// have to be captured whole, so it is better run as a transaction, whose writes have one key each.
+    /// Returns whether a batch should run as a transaction instead, because a write combines keys inside and outside
+    /// the slots being copied. Its values would have to be captured whole.
     #[inline]
     pub fn turns_away(&self, batch: &CommandBatch) -> bool {
         self.slots.is_copying() && self.straddles_copy(batch)
@@ -81,7 +81,7 @@ impl SlotCopy {
         Ok(Some(Self { shard: Arc::clone(shard), image: Some(image), spool, clocks }))
     }
 
-    /// Returns the next part of the image, or `None` after the last. May block on the disk.
+    /// Returns the next part of the image, then of the access clocks, or `None` after the last. May block on the disk.
     pub fn next_of_image(&mut self) -> StorageResult<Option<Vec<u8>>> {
         self.read_ahead()?;
         let spooled = self.spool.as_mut().map_or(Ok(None), Spool::pop)?;

@@ -24,7 +24,7 @@ impl Shard {
         }
     }
 
-    /// Retries the clients that found the queue full, and those whose XREADGROUP with CLAIM may now find an idle entry.
+    /// Retries the clients delayed by a full queue, an import or an expired claim, and those in XREADGROUP with CLAIM.
     pub(in crate::shard) fn serve_again(self: &Arc<Self>) {
         // The ticker must not wait for a store that a stalled disk keeps locked.
         if (self.events.blocked.any() || self.events.blocked.has_claims()) && self.replica_unless_busy().is_none() {
@@ -175,7 +175,7 @@ impl BlockedClient {
     }
 }
 
-/// Returns the type of a key's value, and the number of clients that it can serve.
+/// Returns a key's type, and its length if it is a list or sorted set. Otherwise, even if it is absent, `usize::MAX`.
 pub(super) fn available(context: &ReadContext<'_>, key: &[u8]) -> (Option<Kind>, usize) {
     let kind = context.meta(key).ok().flatten().map(|meta| meta.kind);
     let len = match kind {

@@ -115,7 +115,7 @@ impl CommandBatch {
         }
     }
 
-    /// Returns the keys to which the batch's list and sorted set commands add elements, in order.
+    /// Returns the keys to which the batch's list and sorted set commands may add elements, in order.
     pub(in crate::shard) fn pushes(&self) -> Vec<Push> {
         let (mut records, mut args, mut pushes) = (Records::over(&self.log), Vec::new(), Vec::new());
         for op in &self.ops {
