@@ -149,7 +149,7 @@ pub struct ReplicaUsage {
 }
 
 pub struct ShardStats {
-    /// Changes since the last snapshot.
+    /// Changes since the shard was opened. Never reset.
     pub dirty: AtomicU64,
     pub entries: AtomicU64,
     /// Batches of reads served, in a cluster.
@@ -350,7 +350,7 @@ impl ShardStats {
     }
 }
 
-/// Accumulates the counts of one turn's commands, so that shared counters are touched rarely.
+/// Accumulates the counts of a batch of commands, so that shared counters are touched rarely.
 #[derive(Default)]
 pub struct Tally {
     spec: Option<&'static CommandSpec>,

@@ -88,8 +88,8 @@ impl CrossShard {
         ]
     }
 
-    /// Returns how long a run may take. Below the level at which locks are renewed, the default is that of the older
-    /// builds, which would settle a longer run.
+    /// Returns a transaction's time limit. Below the feature level that renews locks, the default is shorter, because
+    /// older builds would treat a longer transaction as abandoned.
     pub fn time_max(&self) -> Duration {
         match self.max_ms.load(Relaxed) {
             CROSS_SHARD_MAX_MS_DEFAULT if !Level::LONG_TRANSACTIONS.is_in_force() => DRIVER_SILENCE_MAX / 2,

@@ -1,7 +1,7 @@
 //! Estimates the share of a node's recent requests that use several slots, and so would cross shards if there were
 //! many.
 //!
-//! Connections sample whole turns: all of them at low rates, and otherwise a few thousand per half-life.
+//! A *turn* is the requests that a connection handles at once. Turns are sampled whole, and fewer as the load rises.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;

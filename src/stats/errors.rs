@@ -11,7 +11,7 @@ use crate::limits::{ERROR_CODE_MAX_BYTES, ERROR_CODES_MAX};
 
 /// The error replies to this node's clients, since the start or `CONFIG RESETSTAT`, and the errors that scripts catch.
 ///
-/// The dispatcher counts the errors that it writes at once. All other replies are scanned when they reach the
+/// The dispatcher counts its own errors as it writes them. All other replies are scanned when they reach the
 /// connection, so it makes no difference which node has produced an error, or how often a request was retried.
 #[derive(Default)]
 pub struct ErrorStats {

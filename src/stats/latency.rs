@@ -1,4 +1,4 @@
-//! The latency monitor: samples of commands that took longer than `latency-monitor-threshold`.
+//! The latency monitor: samples of commands and waits that reached `latency-monitor-threshold`.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,7 +1,7 @@
 //! Samples a cluster node's commands to estimate the work per slot and the busiest keys, for the balancer.
 //!
-//! A command that is not sampled costs one thread-local decrement. Sampling gets rarer as a window fills, so its cost
-//! does not grow with the load. A standalone server opens a window only while its console is being watched.
+//! A command that is not sampled costs one thread-local decrement. Sampling gets rarer as a time window fills, down to
+//! one in `PERIOD_MAX`. A standalone server opens a window only while its console is being watched.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;

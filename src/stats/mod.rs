@@ -3,7 +3,7 @@
 //! Shards and the server write them, and INFO, SLOWLOG, LATENCY and the metrics read them. All shards of a process
 //! share one `Counters`, and each has its own `ShardStats`. The bus and the log keep their own counters.
 //!
-//! Counting is on the hot path. Frequent counters are striped by thread (`striped`), and a `Tally` gathers a turn's
+//! Counting is on the hot path. Frequent counters are striped by thread (`striped`), and a `Tally` gathers a batch's
 //! counts before it touches them. The optional observers in `traffic` cost one load while they are off, and `load` and
 //! `crossing` only sample.
 //!

@@ -30,7 +30,7 @@ bugs! {
     PanicExpiry = "PANIC-EXPIRY",
     /// Sweeps remove keys that a transaction with an earlier lock still sees.
     SweepPastLock = "SWEEP-PAST-LOCK",
-    /// The guard of a conditional transaction lacks the slots of its watched keys.
+    /// A conditional transaction's check for moved or locked slots omits those of its watched keys.
     GuardWithoutWatches = "GUARD-WITHOUT-WATCHES",
     /// The validation of reads across shards ignores locks.
     ValidateIgnoresLocks = "VALIDATE-IGNORES-LOCKS",

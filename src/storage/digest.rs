@@ -205,8 +205,8 @@ pub(super) fn fold_value(
     Ok(())
 }
 
-/// Returns the digest of the keys in `slots` that are live at `now`, including hidden ones; zero if there are none.
-/// Fails if a value is only partly loaded.
+/// Returns the digest of the keys in `slots` that are live at `now`, including hidden ones; zero if there are none. May
+/// fail if a value is only partly loaded.
 pub fn digest_slots(store: &Store, slots: &SlotSet, now: UnixMs) -> StorageResult<Digest> {
     let mut all = Digest::default();
     store.for_each_key_in(slots, &mut |engine, at| fold_key(&mut all, engine, at, now))?;

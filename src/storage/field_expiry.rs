@@ -35,7 +35,7 @@ pub trait FieldExpiryEngine {
         fields: &[ExpiringField],
         expires_at: Option<UnixMs>,
     ) -> StorageResult<()>;
-    /// Returns the earliest expiry of all fields.
+    /// Returns the earliest field expiry outside hidden slots.
     fn next_field_expiry(&self) -> Option<UnixMs>;
     /// Removes up to `limit` fields whose expiry is before `now`, and passes each to `removed`. Processes one hash at a
     /// time, starting with the hash that has the earliest field expiry. Returns how many fields were removed. The

@@ -127,7 +127,7 @@ pub trait Engine:
     /// Returns the number of keys in the database, including expired keys that have not been swept yet.
     fn len(&self, db: Db) -> u64;
     fn expires(&self, db: Db) -> u64;
-    /// Returns a random live key, or `None` if none is found. The work spent on expired keys is bounded.
+    /// Returns a random live key, if any. A row engine may give up and return `None` if most keys have expired.
     fn random_key(&self, db: Db, now: UnixMs, rng: &mut Rng) -> StorageResult<Option<Vec<u8>>>;
     /// Runs one step of `SCAN`: visits at least `count` live keys if that many remain, and returns the next cursor, or
     /// [`ScanCursor::START`] at the end. A key that exists during the whole iteration is visited at least once.
@@ -157,7 +157,7 @@ pub trait Engine:
     fn object(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<(Object, Option<UnixMs>)>>;
     /// Returns the `count` earliest expiry times of a database, for statistics. `count` must be at least 1.
     fn first_expiries(&self, db: Db, count: usize) -> StorageResult<Vec<UnixMs>>;
-    /// Returns the earliest expiry of all keys.
+    /// Returns the earliest key expiry outside hidden slots.
     fn next_expiry(&self) -> Option<UnixMs>;
     /// Returns whether a key or a hash field has an expiry before `now`.
     fn has_due(&self, now: UnixMs) -> bool {
@@ -246,8 +246,8 @@ pub trait Engine:
 
     /// Marks the end of log entry `index`. A crash recovers all of the writes since the previous call, or none.
     fn commit(&mut self, index: u64) -> StorageResult<()>;
-    /// Returns the index of the last log entry that the engine's files included when they were opened, or `None` for an
-    /// engine without files. Replay must skip the writes of entries up to this index.
+    /// Returns the index of the last log entry that the engine's files included when opened or replaced, or `None` for
+    /// an engine without files. Replay must skip the writes of entries up to this index.
     fn applied(&self) -> Option<u64>;
     /// Returns a job that makes all committed entries durable against power loss, or `None` for an engine without
     /// files. The job does the slow part and needs no lock. Once it has run, this engine no longer needs the log up to

@@ -128,7 +128,7 @@ impl Execution<'_, '_> {
         Ok(answer)
     }
 
-    /// Returns whether no transaction blocks a step. Transactions name their shards, so they cannot migrate.
+    /// Returns whether no transaction blocks a step. Locked slots cannot migrate, as a transaction names its shards.
     fn locks_allow(&self, step: &Step) -> bool {
         match step {
             Step::Give { migration, .. } => !self.store.has_locks() || migration.slots.is_subset(self.store.served()),

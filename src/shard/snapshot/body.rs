@@ -44,10 +44,10 @@ use crate::types::LogIndex;
 const BODY_VERSION: u8 = 3;
 /// Includes the rows of the row engines.
 const WHOLE_BODY_VERSION: u8 = 4;
-/// Versions that add script sources. A shard that has never logged a script writes an older version.
+/// Versions that add script sources. Not needed until the shard logs a script.
 const SCRIPTED_BODY_VERSION: u8 = 5;
 const SCRIPTED_WHOLE_BODY_VERSION: u8 = 6;
-/// Versions that add holdings. A shard whose slots have never changed writes an older version.
+/// Versions that add holdings. Not needed until the shard's slots change.
 const MIGRATED_BODY_VERSION: u8 = 7;
 const MIGRATED_WHOLE_BODY_VERSION: u8 = 8;
 /// Versions that add locks. A shard with no transactions that is in its first lock epoch writes an older version.

@@ -24,7 +24,7 @@ impl Frozen {
         let departed = shard.recovery.last_departure().map_or(0, |departure| departure.index.0);
         let missing = departed.saturating_sub(shard.applied_index().0);
         if missing > 0 {
-            // Advance the log past the departure, which an idle shard would never reach. `begin` detects a failure.
+            // Log up to the last `Departure`'s index, which an idle shard would never reach. `begin` detects a failure.
             shard.log_empty_entries(missing).await;
         }
         let own = Arc::clone(shard);

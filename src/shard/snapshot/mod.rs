@@ -101,7 +101,7 @@ fn share_of_limits(shard: &Shard) -> f64 {
 pub(super) fn start_snapshot_if_due(shard: &Arc<Shard>) {
     let bytes = shard.snapshots.applied_bytes.load(Ordering::Relaxed);
     let entries = shard.applied_index().0.saturating_sub(shard.snapshots.last_index.load(Ordering::Relaxed));
-    // A snapshot rewrites all data, so wait until the log is at least as large as the last snapshot.
+    // A snapshot rewrites all in-memory data, so the log's size limit is at least the size of the last snapshot.
     let bytes_limit = shard.snapshots.bytes_limit.load(Ordering::Relaxed).max(shard.stats.snapshot_bytes());
     let entries_limit = shard.snapshots.entries_limit.load(Ordering::Relaxed);
     let bytes_limit = if shard.is_cache() && shard.log.bytes_since_purge(shard.id) > 0 {

@@ -1,7 +1,7 @@
 //! A shard's side of eviction: it reports its memory usage, its leader offers candidates and logs the victims, and
 //! every replica removes them.
 //!
-//! Only the leader sees the reads, so only it can rank keys. The log names each victim, so replicas agree. The evictor
+//! The leader ranks the keys, because it serves most reads. The log names each victim, so replicas agree. The evictor
 //! of the node that is full (`cluster/relay/evictor.rs`) compares the offers of several shards.
 //!
 //! Only keys in the hash engine are evicted. Writes continue between the offer and the entry. So an eviction record

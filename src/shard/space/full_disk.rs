@@ -70,7 +70,7 @@ impl Shard {
         if self.lifecycle.is_out_of_service() || self.lifecycle.is_stopped() {
             return;
         }
-        // The trials' forks keep the files open.
+        // The trial runs of cross-shard transactions keep the files open.
         self.locks.drop_trials();
         if let Err(error) = shrink(&mut store) {
             // An engine may be closed now, so stop the shard before releasing the lock.

@@ -54,7 +54,7 @@ pub(crate) fn needs_trial(shard: &Shard, batch: &CommandBatch) -> bool {
 
 fn may_outgrow_memory(shard: &Shard, batch: &CommandBatch) -> bool {
     let holds = |test: &dyn Fn(&Store) -> bool| shard.replica_unless_busy().is_none_or(|store| test(&store));
-    // After a rename of a large value or a change to its consumer group, the store does not predict later commands.
+    // Once the batch renames a large value or changes its consumer group, the store is outdated for later commands.
     let (mut records, mut args, mut is_unforeseen) = (Records::over(&batch.log), Vec::new(), false);
     while let Some((spec, db)) = next_write(&mut records, &mut args) {
         let write = (spec, db, &args[..]);

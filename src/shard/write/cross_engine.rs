@@ -215,7 +215,7 @@ impl DryRun<'_> {
         let mut plan = Plan::default();
         let fails = |error: crate::storage::StorageError| Stop::Fails(error.to_string());
         for (position, CrossEngineWrite { steps, transaction, submitted, .. }) in waiting.iter().enumerate() {
-            // A script runs only in first position: later commands are retried after a stop, defeating SCRIPT KILL.
+            // Only the first command may be a script. A later one is retried if stopped, which defeats SCRIPT KILL.
             if position > 0 && steps.iter().any(|step| step.spec.flags.has(Flags::SCRIPT)) {
                 break;
             }
@@ -273,7 +273,7 @@ impl DryRun<'_> {
             if changes.has_left {
                 return Err(stops(Stop::Left));
             }
-            // The dispatcher did not check RENAME and the like against `maxmemory`: within one engine they need none.
+            // The dispatcher exempts RENAME and the like from `maxmemory`: within one engine they add no data.
             if shard.counters.budget.is_full() && changes.keys.iter().any(|key| working_set.grows_in_memory(key)) {
                 return Err(stops(Stop::Refused(OUT_OF_MEMORY)));
             }

@@ -37,7 +37,7 @@ pub(in crate::shard) struct Proposer {
     pub(in crate::shard) shard: Arc<Shard>,
     /// Selects the kind of waiting decision that goes first, so that the kinds take turns.
     pub(super) turn: usize,
-    /// Set if the last entry was offered blocked clients that it may not serve, and that the next entry may need.
+    /// Set if the last entry took blocked clients that it may leave unserved. The next entry then waits for it.
     holds_clients: bool,
     /// When the last entry of commands was proposed.
     proposed_at: Instant,
@@ -224,8 +224,8 @@ fn clock_seed(now: UnixMs, sequence: u64) -> u64 {
     now.0.unsigned_abs().rotate_left(32) ^ sequence.wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 
-/// Adds the labels to a closed entry. If one of its requests must not be executed, gives the entry a fence that matches
-/// no term, so that all its requests are resubmitted.
+/// Adds the request IDs to a closed entry. If one of its requests must not be executed, gives the entry a fence that
+/// matches no term, so that all its requests are resubmitted.
 fn label(shard: &Shard, sequence: u64, payload: &mut Vec<u8>) {
     let now = Position { term: fence_of(payload).unwrap_or(0), index: shard.applied_index() };
     let labels = shard.queue.with_proposal(sequence, |proposal| {

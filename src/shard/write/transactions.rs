@@ -22,7 +22,7 @@ const WATCH_WAIT_MAX: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Watched {
     Yes(WatchId),
-    /// The watch to extend no longer exists, so its transaction will not be executed.
+    /// The watch no longer exists, or a key after the first is in another shard. Its transaction will not be executed.
     Gone,
     /// The keys would exceed the watch's size limit. The watch is unchanged.
     TooMany,

@@ -52,7 +52,7 @@ impl<R: BufRead> CommandReader<R> {
         self.offset
     }
 
-    /// Returns the next command, or all commands between the next MULTI and its EXEC; `None` at the end of the file.
+    /// Returns the next command, or those of the next transaction (none after DISCARD); `None` at the end of the file.
     pub fn next_unit(&mut self) -> Result<Option<Vec<Command>>, AofError> {
         let mut transaction: Option<Vec<Command>> = None;
         self.unit_offset = self.offset;

@@ -1,8 +1,8 @@
 //! Counts a database's keys and bytes by class, so that eviction can size each class and sample it without a scan.
 //!
 //! A key's class is determined by its longest metered prefix (a prefix that is counted separately) and by whether it
-//! has an expiry. Class 0, with neither prefix nor expiry, is not counted but derived from the total, so a plain SET
-//! updates no counter here.
+//! has an expiry. Class 0, with neither prefix nor expiry, is not counted but derived from the total, so writing such a
+//! key updates no counter here.
 //!
 //! Every database meters the prefixes of all keyspaces, because SWAPDB can change its number.
 

@@ -24,8 +24,8 @@ const CHUNK_BYTES: usize = 256 << 10;
 pub struct ClockCursor(u16, u16, usize);
 
 impl HashEngine {
-    /// Appends the next chunk of clocks for the keys in `slots`, omitting clocks that are equivalent to a new key's.
-    /// Returns where to resume, or `None` at the end.
+    /// Appends the next chunk of clocks for the keys in `slots`, if the eviction policy uses clocks. With LFU, omits
+    /// keys whose counter is that of a new key. Returns where to resume, or `None` at the end.
     pub fn write_clocks(&self, slots: &SlotSet, from: ClockCursor, out: &mut Vec<u8>) -> Option<ClockCursor> {
         let mut seen = 0;
         for (db, database) in self.numbered().filter(|(db, _)| db.0 >= from.0 && access::is_tracked()) {

@@ -1,7 +1,7 @@
 //! Forks: private copies of keys in a separate engine.
 //!
-//! A large value shares its pages, chunks and nodes with the original, copy-on-write. Only its indexes, the elements
-//! outside full pages, and a stream's consumers are copied immediately.
+//! A large value shares its pages, chunks and nodes with the original, copy-on-write. The rest, such as its indexes, a
+//! string below 256 KiB, and a stream's consumers and producers, is copied immediately.
 
 use super::database::NewValue;
 use super::dense::hash_of;

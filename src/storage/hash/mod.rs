@@ -6,7 +6,7 @@
 //!            -> Blob (one allocation per key)        = record: tag, expiry, key, value
 //! ```
 //!
-//! A key and its value share one packed *record* (`record`). Strings and small collections are stored inline in the
+//! A key and its value share one packed *record* (`record`). Short strings and small collections are inline in the
 //! record (`compact`, `compact_zset`, `small_set`, `list_view`). A *large* value is a separate structure that the
 //! record refers to by index (`fields`, `set_members`, `sorted`, `quicklist`, `stream`, `extension_value`). A slot's
 //! keys, like the elements of a large hash, set or sorted set, are in a `DenseTable`, where each record has a
@@ -114,7 +114,7 @@ use super::{EncodingSettings, StorageResult};
 use crate::types::compaction::{Compaction, DONE, Step};
 use crate::types::{Db, SLOT_COUNT, Slot, SlotSet, UnixMs};
 
-/// A database or value with at least this many keys or elements is freed on a background thread.
+/// A database, hash, set or sorted set with at least this many items is freed on a background thread.
 const LAZY_FREE_MIN_ITEMS: usize = 4096;
 
 /// Longest string stored in its key's record. Longer ones are separate, so that changing the expiry does not copy them.

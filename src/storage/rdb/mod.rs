@@ -75,7 +75,7 @@ fn is_known_version(version: u16) -> bool {
     version <= REDIS_VERSION_MAX || version == VALKEY_VERSION
 }
 
-/// Encodes a value as a DUMP payload for a Redis replica, in `Dialect::Redis70`.
+/// Encodes a value as a DUMP payload in `Dialect::Redis70`.
 pub fn dump(object: &Object, options: SaveOptions<'_>) -> Vec<u8> {
     dump_for(Dialect::Redis70, object, options)
 }

@@ -67,7 +67,7 @@ fn entries_of_the_same_fields_are_small() {
         stream.append(&settings, StreamId::new(1_700_000_000_000 + i * 7, 0), &fields);
     }
     let bytes = stream.bytes() / 10_000;
-    // Flags, length, two ID deltas, and values of four and two bytes with their lengths: 14 bytes.
+    // Flags, length, two ID deltas, and values of four and two bytes with their lengths: about 13 bytes.
     assert!(bytes <= 20, "{bytes} bytes an entry");
     assert_eq!(stream.nodes.len(), 100);
 }

@@ -20,7 +20,7 @@ struct Audit<'p> {
     last_transaction: u64,
 }
 
-/// Checks the pages of the free list, and the branch and leaf pages of the rows. Returns early once `is_cancelled` is
+/// Checks the free list, the rows' branch pages, and their leaves' page numbers. Returns early once `is_cancelled` is
 /// true, which must then stay true.
 pub(super) fn audit(pages: &Pages, header: &Header, is_cancelled: &dyn Fn() -> bool) -> Result<(), Fault> {
     let truncated = |page| Fault { page, what: "is missing: the file is truncated" };

@@ -165,7 +165,7 @@ impl Journal {
         for (row, value) in rows {
             let is_of_index = row.starts_with(INDEX.start);
             index_bytes += if is_of_index { row.len() } else { 0 };
-            // Only rows with empty values are deferred. The row of a digested key has the full name as its value.
+            // Only rows with empty values are deferred. The row of a very long key has the full name as its value.
             let is_deferred = is_of_index && limit_bytes > 0 && value.as_ref().is_some_and(Vec::is_empty);
             if is_deferred || journal.defers(row) {
                 pieces.push(if is_deferred { DEFERRED } else { REMOVED }, row);

@@ -114,8 +114,8 @@ impl<R: Read> FileReader<R> {
     }
 
     /// Makes the reader split large collections and strings into parts of at least `part_bytes`, except for the last
-    /// part. Streams and values stored as one packed or compressed string are not split. A key's record holds the first
-    /// part, and [`Self::next_part`] returns the others.
+    /// part. Streams, module values, expiring hashes that need conversion, and packed or compressed strings are not
+    /// split. A key's record holds the first part, and [`Self::next_part`] returns the others.
     pub fn in_parts(self, part_bytes: usize) -> Self {
         Self { part_bytes, splits_all: true, ..self }
     }

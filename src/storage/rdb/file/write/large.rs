@@ -1,4 +1,4 @@
-//! Writes a collection element by element, using the plain RDB type of its kind, which needs only a count in advance.
+//! Writes a collection element by element, in an RDB type that needs only the number of items in advance.
 
 use std::io::{self, Write};
 
