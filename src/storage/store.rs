@@ -259,7 +259,7 @@ impl Store {
         self.lsm.iter().chain(&self.btree).any(RowEngine::has_garbage)
     }
 
-    /// Removes up to `limit` garbage rows of deleted values from each row engine. Must be called between log entries.
+    /// Runs [`RowEngine::sweep`] on each row engine. Must be called between log entries.
     pub fn sweep(&mut self, limit: usize) -> StorageResult<()> {
         self.row_engines().try_for_each(|engine| engine.sweep(limit).map(|_removed| ()))
     }
@@ -315,7 +315,7 @@ impl Store {
         self.engine_of_kind(kind).expect("rules name only open engines")
     }
 
-    /// Like `engine`, but for writing. Also records the key as written.
+    /// Like `engine`, but for writing. Also notifies the observer.
     #[inline]
     pub fn engine_mut(&mut self, db: Db, key: &[u8]) -> &mut dyn Engine {
         self.is_changing = true;
@@ -372,7 +372,7 @@ impl Store {
         self.placement.engines_of(db).filter_map(|kind| Some((kind, self.engine_of_kind(kind)?)))
     }
 
-    /// Returns the number of keys in a database, and how many of them have an expiry.
+    /// Returns the number of visible keys in a database, and how many of them have an expiry.
     pub fn key_counts(&self, db: Db) -> (u64, u64) {
         let keys = self.engines_of(db).map(|(_, engine)| (engine.len(db), engine.expires(db)));
         keys.fold((0, 0), |all, one| (all.0 + one.0, all.1 + one.1))
@@ -413,7 +413,7 @@ impl Store {
         &mut self.hash
     }
 
-    /// Returns the number of keys in a database, across all engines.
+    /// Returns the number of visible keys in a database, across all engines.
     pub fn len(&self, db: Db) -> u64 {
         self.engines_of(db).map(|(_, engine)| engine.len(db)).sum()
     }

@@ -9,7 +9,7 @@ use super::streams::{IdRange, NodeMark, StreamEntry, StreamObject, StreamView};
 use super::{Address, Engine, HashRead, KeyMeta, Kind, ListRead, Object, SetRead, StorageResult, ZsetRead};
 use crate::types::UnixMs;
 
-/// A collection whose rows exceed this size is streamed from the engine instead of copied.
+/// A collection of a core type is streamed instead of copied if its rows in an engine's files exceed this size.
 const WHOLE_MAX_BYTES: usize = 4 << 20;
 
 /// A copy of a value, or a view of a collection that is too large to copy.

@@ -176,7 +176,6 @@ pub trait StreamEdit: StreamView {
     fn set_counters(&mut self, last: StreamId, added: u64, max_deleted: StreamId) -> StorageResult<()>;
     /// Creates a group. The name must be unused.
     fn create_group(&mut self, name: &[u8], last: StreamId, entries_read: Option<u64>) -> StorageResult<GroupId>;
-    /// Sets a group's last delivered ID and its count of entries read.
     fn set_group(&mut self, group: GroupId, last: StreamId, entries_read: Option<u64>) -> StorageResult<()>;
     /// Removes a group with its consumers and pending entries.
     fn destroy_group(&mut self, group: GroupId, name: &[u8]) -> StorageResult<()>;

@@ -118,7 +118,7 @@ pub struct ZaddOutcome {
     pub updated: u64,
     /// The resulting score of the last member, or `None` if its verdict was not `Set`.
     pub score: Option<f64>,
-    /// An increment produced NaN. That member and all later ones were left unchanged.
+    /// An increment produced NaN, so the member was left unchanged.
     pub not_a_number: bool,
 }
 

@@ -112,8 +112,7 @@ pub enum Combination {
     Not,
 }
 
-/// Combines `string` into `result`. [`Combination::Not`] ignores the previous bits of `result`. The shorter operand is
-/// treated as padded with zero bytes.
+/// Combines `string` into `result`, padding the shorter with zeros. [`Combination::Not`] needs an empty `result`.
 pub fn combine(how: Combination, result: &mut Vec<u8>, string: &[u8]) {
     if result.len() < string.len() {
         result.resize(string.len(), 0);

@@ -79,7 +79,7 @@ pub trait Extension: Any + Clone + Debug + Send + Sync {
         Box::new(|head| *head = old)
     }
 
-    /// [Compacts](super::compaction) the allocations that a clone of the head would share.
+    /// [Compacts](super::compaction) the head's parts. The engine moves the head itself by cloning it.
     fn compact(&mut self, _compaction: &mut Compaction) -> Step {
         DONE
     }

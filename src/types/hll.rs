@@ -96,7 +96,7 @@ pub fn would_change_dense(bytes: &[u8], (index, value): (usize, u8)) -> bool {
 /// including the header, would exceed `sparse_max_bytes`, or if the value is too large for the sparse encoding.
 ///
 /// # Errors
-/// [`Corrupt`] if the header or the runs are invalid. The contents of `bytes` are then unspecified.
+/// [`Corrupt`] if the header or a run that it reads is invalid. The contents of `bytes` are then unspecified.
 pub fn raise(bytes: &mut Vec<u8>, (index, value): (usize, u8), sparse_max_bytes: usize) -> Result<bool, Corrupt> {
     match encoding(bytes).ok_or(Corrupt)? {
         Encoding::Dense => Ok(dense::raise(&mut bytes[HEADER_BYTES..], index, value)),

@@ -12,7 +12,7 @@ pub fn one_line(value: impl Display) -> impl Display {
     fmt::from_fn(move |out| write!(Escaper { out, keeps_newlines: false }, "{value}"))
 }
 
-/// Like [`one_line`], but keeps line feeds. Valid JSON stays valid.
+/// Like [`one_line`], but keeps line feeds. The output of `serde_json` stays valid JSON.
 pub fn lines(value: impl Display) -> impl Display {
     fmt::from_fn(move |out| write!(Escaper { out, keeps_newlines: true }, "{value}"))
 }

@@ -14,7 +14,7 @@ use crate::storage::SyncJob;
 
 /// Smaller ranges are left to ordinary compactions.
 const RANGE_MIN_BYTES: u64 = 64 << 10;
-/// A compaction is worthwhile once the dead bytes reach both this size and 1/`DEAD_MIN_FRACTION` of the files.
+/// A busy engine compacts once the dead bytes reach both this size and 1/`DEAD_MIN_FRACTION` of the files.
 const DEAD_MIN_BYTES: u64 = 4 << 20;
 const DEAD_MIN_FRACTION: u64 = 4;
 const RANGES_MAX: usize = 4096;
@@ -34,8 +34,8 @@ impl DeadRanges {
         sizes.iter().filter(|bytes| **bytes < RANGE_MIN_BYTES).sum()
     }
 
-    /// Returns whether compacting would free enough space. `pending` are ranges that are about to be deleted.
-    /// `row_bytes` is the size of further dead rows, which flushing the memtable would release.
+    /// Returns whether compacting would free enough space, or the list of ranges is full. `pending` ranges are about to
+    /// be deleted. `row_bytes` is the size of further dead rows, which flushing the memtable would release.
     pub(super) fn is_worth_compacting(
         &self,
         db: &DB,

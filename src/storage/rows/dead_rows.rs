@@ -57,7 +57,7 @@ impl DeadRows {
         *state = State { memtable: state.memtable + 1, ..State::default() };
     }
 
-    /// Returns the uncompressed size of the deleted rows, as far as [`estimate`](Self::estimate) has measured it.
+    /// Returns the size of small deleted ranges plus the [estimated](Self::estimate) uncompressed size of deleted rows.
     pub(super) fn bytes(&self) -> u64 {
         let state = self.0.lock();
         let sampled_bytes: u64 = state.sample.values().flatten().sum();

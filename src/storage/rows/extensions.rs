@@ -1,4 +1,4 @@
-//! Values of extension types as rows. A value is a collection of its pages and, if it is long, its head.
+//! Values of extension types as rows. A value is a collection whose elements are its pages and any long head.
 
 use super::RowEngine;
 use super::format::{

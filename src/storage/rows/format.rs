@@ -3,7 +3,7 @@
 //! Integers are big-endian, so that they sort numerically. `part` is the piece of a row key that stands for a Redis key
 //! or field. It is the name itself or, for a name longer than [`NAME_MAX_BYTES`], its first 400 bytes and its SHA-256;
 //! such a name is *digested*, and the row's value holds it in full. This is needed because LMDB limits keys to 511
-//! bytes, while Redis allows 512 MiB. A part of 432 bytes is always digested, since a plain one has at most 400.
+//! bytes, while Redis allows 512 MiB. A part of 432 bytes is always digested, since a whole name has at most 400.
 //! RocksDB has no such limit, but uses the same format, so that one test covers both.
 //!
 //! ```text

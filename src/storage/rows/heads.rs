@@ -165,7 +165,7 @@ impl Heads {
         self.kept.get_mut().remove(&version);
     }
 
-    /// Evicts the clean heads that have not been used for `IDLE_PERIODS_MAX` periods.
+    /// Evicts the clean heads that have not been used for `IDLE_PERIODS_MAX` calls of this function.
     pub(super) fn start_period(&self) {
         self.kept.lock().retain(|_, kept| {
             kept.idle_periods += 1;

@@ -7,7 +7,7 @@ use super::RowEngine;
 /// The least dead space that an idle engine reclaims. Small, because a node may have many shards.
 pub(super) const IDLE_MIN_BYTES: u64 = 1 << 20;
 
-/// The committed index at the start of the current and the previous period.
+/// The committed index at the start of this and the previous period. Each `Store::estimation_job` call starts a period.
 #[derive(Default)]
 pub(super) struct Activity {
     current: AtomicU64,

@@ -198,7 +198,7 @@ impl LsmStore {
     }
 
     /// Starts a flush if the memtable is full or has too many range deletions, or if the shared budget is nearly used
-    /// up and this memtable holds a fair share of it.
+    /// up and this memtable holds at least half of an equal share.
     fn flush_memtable_if_large(&self) -> StorageResult<()> {
         if self.ranges.load(Ordering::Relaxed) >= MEMTABLE_RANGES_MAX {
             return self.start_memtable_flush();

@@ -170,7 +170,7 @@ const LSM_FLUSH: FlushLimits = FlushLimits { rows: 256, bytes: 1 << 20, backlog_
 const BTREE_FLUSH: FlushLimits = FlushLimits { rows: 4096, bytes: 4 << 20, backlog_bytes: UNWRITTEN_ROWS_MAX_BYTES };
 /// Polling interval of a writer that waits for background flushes, compactions or commits.
 pub(crate) const BEHIND_POLL: Duration = Duration::from_millis(2);
-/// Maximum number of garbage rows that a commit removes.
+/// The `limit` of the sweep that a commit runs.
 const SWEEP_ROWS_PER_COMMIT: usize = 128;
 
 pub struct RowEngine {
@@ -404,7 +404,7 @@ impl RowEngine {
         Merged::new(&self.overlay, &*self.files)
     }
 
-    /// Must be called after each change to the rows.
+    /// Must be called after a log entry or a load changes rows.
     fn after_write(&mut self) -> StorageResult<()> {
         self.entry_open = true;
         if !self.loading {

@@ -23,7 +23,7 @@ use crate::types::UnixMs;
 pub(super) const TOMBSTONE_BYTES: u64 = 256;
 /// Removing at most this many elements is never worth a copy.
 const REMOVED_MIN: u64 = 1 << 16;
-/// The tombstones of one removal may use the process's memory divided by this.
+/// A copy is preferred once a removal's tombstones would take 1/`MEMORY_DIVISOR` of the process's memory.
 const MEMORY_DIVISOR: u64 = 8;
 const SAMPLED_ITEMS: usize = 1024;
 const STEP_BYTES: usize = 1 << 20;
@@ -56,7 +56,7 @@ impl RowEngine {
         disk::free_bytes(&self.directory).is_none_or(|free| free >= 4 * item_bytes + ROOM_MIN_BYTES)
     }
 
-    /// Returns whether any removal from the list or sorted set at a key would take bounded memory.
+    /// Returns whether every removal from the list or sorted set at a key would take bounded memory.
     pub(in crate::storage) fn removes_in_bounded_memory(&self, at: Address<'_>) -> bool {
         let Ok(Some(Known { collection: Some((_, len)), .. })) = self.known(at) else { return true };
         let bytes = || self.memory_usage(at, 1, UnixMs(i64::MIN)).ok().flatten().unwrap_or(0) as u64;

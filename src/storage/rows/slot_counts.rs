@@ -1,8 +1,8 @@
 //! The number of keys in each slot of one database.
 //!
 //! The counts are in memory only, because a counter row per slot would double the rows written for a new key. In a
-//! database created by this process, all slots are *counted*. In one loaded from the files none is, so that opening
-//! scans no keys. A slot becomes counted when it is scanned, and writes maintain its count from then on.
+//! database created by this process, all slots are *counted*. In one opened with keys none is, so that opening scans no
+//! keys. A slot becomes counted when it is scanned, and writes maintain its count from then on.
 
 use std::ops::{Add, Sub};
 

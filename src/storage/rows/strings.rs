@@ -339,7 +339,7 @@ mod tests {
         assert_eq!(rows_tagged(&engine, b'E'), 1);
         engine.set_string(at(b"zeros"), &vec![0; 2 << 20], Expiry::Clear, NOW).unwrap();
         assert_eq!(rows_tagged(&engine, b'E'), 1);
-        // Format: version 2, 130,032 pages and 524,288,001 bytes. The last page ends at its last written byte.
+        // Collection version 2, 130,032 pages and 524,288,001 bytes. The last page ends at its last written byte.
         let row = engine.read_key(&engine.reads(), key, |meta| Ok(meta.encode())).unwrap().unwrap();
         assert_eq!(row, b"\x08\0\0\0\0\0\0\0\x02\0\0\0\0\0\x01\xfb\xf0\0\0\0\0\x1f\x40\0\x01");
         let page = engine.reads().get_with(b"E\0\0\0\0\0\0\0\x02\0\x01\xfb\xef", |page| Ok(page.to_vec()));

@@ -20,8 +20,8 @@ const RANGE_MIN_ELEMENTS: u64 = 64;
 const RANGE_MIN_ITEMS: u64 = 4096;
 
 impl RowEngine {
-    /// Removes up to about `limit` garbage rows. Returns roughly how many were processed, or 0 if no garbage is left.
-    /// Call it periodically between log entries. Replicas need not sweep in step.
+    /// Removes about `limit` rows of deleted data, counting a range deletion as one. Returns roughly that count, or 0
+    /// if no garbage is left. Call it periodically between log entries. Replicas need not sweep in step.
     pub fn sweep(&mut self, limit: usize) -> StorageResult<usize> {
         let mut done = 0;
         while done < limit {

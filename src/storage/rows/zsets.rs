@@ -118,8 +118,8 @@ impl RowEngine {
         self.put_head(at, Some(known), head, known.expires_at)
     }
 
-    /// Returns a copy of the set without the members in `ranks`, or `None` if deleting them in place is better. At
-    /// least one member must remain.
+    /// Returns a copy of the set without the members in `ranks`, or `None` if deleting them in place is better or the
+    /// disk is too full. At least one member must remain.
     fn rewrite_without(&mut self, head: Head, ranks: &Range<u64>) -> StorageResult<Option<Head>> {
         let tombstone_bytes = |bytes: u64| TOMBSTONE_BYTES + 3 * bytes.min(NAME_MAX_BYTES as u64);
         if !self.is_worth_rewriting(&head.tree, ranks.end.saturating_sub(ranks.start), tombstone_bytes)? {

@@ -5,7 +5,7 @@ use crate::storage::{Address, StorageError, StorageResult};
 use crate::types::{Db, UnixMs};
 
 impl Store {
-    /// Returns false only if no hash field in the database has expired. Cheap, but may give false positives.
+    /// Returns false only if no visible hash in the database has an expired field. Reads no rows.
     #[inline]
     pub fn may_have_due_fields(&self, db: Db, now: UnixMs) -> bool {
         self.hash.has_due_fields(db, now)

@@ -22,7 +22,7 @@ impl Store {
         self.lsm.iter().chain(&self.btree).flat_map(|engine| engine.missing_due_rows(now, limit)).collect()
     }
 
-    /// Returns whether a lookup needs neither a disk read nor a long row.
+    /// Returns whether a lookup needs no disk read, and its rows are small in total.
     pub fn reads_quickly(&self, at: Address<'_>, part: ValuePart<'_>) -> bool {
         self.row_engine_of(at).is_none_or(|engine| engine.reads_quickly(at, part))
     }

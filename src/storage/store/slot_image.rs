@@ -109,7 +109,7 @@ impl Store {
     ///
     /// # Errors
     /// `Corrupt` if the chunk is damaged, or has a key that already exists, is in another slot, or belongs in another
-    /// engine here. The keys before that one stay loaded. Other errors come from an engine's files.
+    /// engine here. The keys before that one stay loaded. `TooNew` for an unknown version. I/O can also fail.
     pub fn load_slots(&mut self, slots: &SlotSet, chunk: &[u8]) -> StorageResult<()> {
         let (body, kind) = unseal(chunk)?;
         if self.is_ahead(kind) {

@@ -103,7 +103,7 @@ impl Store {
         self.lsm.iter_mut().chain(&mut self.btree).for_each(|engine| engine.level = level);
     }
 
-    /// Returns whether any trim of the list or sorted set at a key would take bounded memory. In a row engine, a long
+    /// Returns whether every trim of the list or sorted set at a key would take bounded memory. In a row engine, a long
     /// trim needs disk space for a copy of the remainder.
     pub(crate) fn trims_in_bounded_memory(&self, at: Address<'_>) -> bool {
         self.row_engine_of(at).is_none_or(|engine| engine.removes_in_bounded_memory(at))

@@ -284,7 +284,6 @@ impl StreamObject {
 }
 
 impl StreamGroup {
-    /// Copies a group out of its engine.
     pub(in crate::storage) fn of(
         view: &dyn StreamView,
         name: Vec<u8>,

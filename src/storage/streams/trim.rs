@@ -13,9 +13,9 @@ const LIMIT_NODES: u64 = 100;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Threshold {
-    /// The newest entries, up to this number (`MAXLEN`).
+    /// Keep the newest entries, up to this number (`MAXLEN`).
     MaxLen(u64),
-    /// The entries with at least this ID (`MINID`).
+    /// Keep the entries with at least this ID (`MINID`).
     MinId(StreamId),
 }
 
@@ -46,7 +46,6 @@ pub(in crate::storage) trait TrimSteps {
     /// Returns the current length and counters. The first ID may be stale during a trim.
     fn trimmed_head(&self) -> StreamHead;
     fn first_node(&mut self) -> StorageResult<Option<NodeMark>>;
-    /// Removes the whole first node.
     fn drop_first_node(&mut self, node: &NodeMark) -> StorageResult<()>;
     /// Removes entries of the first node until the threshold is met. Returns their number.
     fn trim_first_node(&mut self, node: &NodeMark, threshold: Threshold) -> StorageResult<u64>;

@@ -1,8 +1,8 @@
 //! Scalable Bloom filters.
 //!
 //! A filter is a sequence of sub-filters, and new items go into the last one. In kvorum's own layout each is a blocked
-//! Bloom filter (Putze, Sanders and Singler, 2007): all bits of an item are in one page, so a command reads one page
-//! per sub-filter, regardless of its size. A page that was never written is not stored, and reads as zeros.
+//! Bloom filter (Putze, Sanders and Singler, 2007): all bits of an item are in one page, so a lookup reads one page per
+//! sub-filter, however large that is. A page that was never written is not stored, and reads as zeros.
 //!
 //! ```text
 //! head       := version: u8 = 1 | error rate: f64 | expansion: u16 | items: u64 | sub-filter+        little-endian

@@ -1,4 +1,4 @@
-//! JSON arrays. A long array of numbers is packed as `f32` or `f64` when it is created, and unpacked when it is edited.
+//! JSON arrays. A new long array of numbers is packed as `f32` or `f64` if that is lossless. An edit unpacks it.
 
 use std::borrow::Cow;
 use std::sync::Arc;

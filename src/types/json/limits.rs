@@ -42,7 +42,6 @@ pub(super) fn check_depth(depth: usize) -> Result<(), LimitError> {
     if depth > DEPTH_MAX { Err(LimitError::Depth) } else { Ok(()) }
 }
 
-/// Fails if a document's size exceeds [`DOCUMENT_MAX_BYTES`].
 pub fn check_size(size_bytes: usize) -> Result<(), LimitError> {
     if size_bytes > DOCUMENT_MAX_BYTES { Err(LimitError::Document) } else { Ok(()) }
 }

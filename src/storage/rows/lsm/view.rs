@@ -16,7 +16,7 @@ use crate::storage::{StorageError, StorageResult};
 /// A run of this many tombstones is recorded as a gap. Skipping them costs about as much as a few seeks.
 const SKIPPED_MAX: u64 = 64;
 
-/// An engine's cached rows and gaps. Both are always consistent with the database.
+/// An engine's cached rows and gaps. Both match the database, except that rows in a deleted range may stay cached.
 pub(super) struct ReadCaches {
     rows: &'static RowCache,
     owner: AtomicU64,

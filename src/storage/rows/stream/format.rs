@@ -20,7 +20,7 @@
 //! ```
 //!
 //! The last two kinds of row need feature level 5, as do these extensions:
-//! - An entry released by XNACK has all ones as its consumer, and its turn in place of the delivery time.
+//! - An entry released by XNACK has all ones as its consumer, and its release order (`turn`) instead of a time.
 //! - If a group has released an entry or has a rank index, its row continues with: released u64, next turn u64.
 //! - With a rank index, the first rank of the released entries and that of the others follow.
 //! - If the index omits pending entries, their two counts follow in the same order, each a u64.
