@@ -99,6 +99,8 @@
 //!   index.
 //! - Locks on keys, in the log and in snapshots. The response `Outranked`. Slot leases cover all channels, and a
 //!   stopping node returns them.
+//! - An archive's take-overs and fences, and the renewals of its lease in `lease/`. The service `FINGERPRINT`, and the
+//!   problems that come from it and from lost files. The client's address in the invocation of a script that may flush.
 //!
 //! `CONTRIBUTING.md` explains how to add a level.
 
