@@ -135,12 +135,12 @@ pub(super) fn role(call: &mut Call<'_>) -> Executed {
         reply.integer(status.offset.cast_signed());
         return DONE;
     }
-    if server.cut_off_for().is_some() {
+    if let Some(time) = server.cut_off_for() {
         reply.array(5);
         reply.bulk(b"slave");
         reply.bulk(b"?");
         reply.integer(0);
-        reply.bulk(b"connect");
+        reply.bulk_display(if time.is_zero() { "connected" } else { "connect" });
         reply.integer(-1);
         return DONE;
     }
