@@ -430,7 +430,9 @@ pub const MIGRATION_SMALL_PART_ARGS: usize = 1 << 10;
 pub const MIGRATION_TAIL_MAX_BYTES: usize = 64 << 20;
 /// Replaces `MIGRATION_TAIL_MAX_BYTES` for a migration of a single slot.
 pub const MIGRATION_SLOT_TAIL_MAX_BYTES: usize = 512 << 20;
-/// Lag at which a hand-over may start right after the image, or when the lag first stops shrinking (a *stall*).
+/// A migration may hand its slots over with up to this many bytes of unsent writes: right after the initial copy, or
+/// when that backlog first stops shrinking (a *stall*). Each further stall doubles the limit, up to
+/// `HANDOVER_LAG_MAX_BYTES`.
 pub const HANDOVER_LAG_BYTES: usize = 256 << 10;
 /// Lag at which a hand-over may start after many stalls.
 pub const HANDOVER_LAG_MAX_BYTES: usize = 8 << 20;

@@ -189,7 +189,7 @@ impl PubSub {
         state.close_subscribers_of(channels);
     }
 
-    /// Asks the other nodes, which may still reach `node`, to notify it of the messages that this node did not deliver.
+    /// Asks the other nodes, which may still reach `node`, to tell it that it has missed messages from this node.
     pub fn delegate_gap(&self, node: NodeId) {
         let state = self.state.lock();
         let gap = state.peers.get(&node).and_then(|peer| peer.queue.undelivered());

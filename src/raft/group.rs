@@ -82,7 +82,7 @@ pub struct Group {
     pub(super) member: OnceLock<Arc<Member>>,
     pub(super) peers: BusPeers,
     timing: Timing,
-    /// The number of entries before the snapshot that a purge keeps, unless this is the only replica.
+    /// The maximum number of entries before the snapshot that a purge keeps for slightly lagging replicas.
     pub(super) log_tail_entries: u64,
     pub(super) is_held_for_archive: AtomicBool,
     pub(super) absence: Absence,

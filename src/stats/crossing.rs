@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use crate::codec::{Decode, Encode};
 
-/// For every this many recent turns, one more turn is skipped per sample.
+/// Sampling thins out under load: one turn in `1 + recent turns / TURNS_PER_SKIP` is sampled.
 const TURNS_PER_SKIP: f64 = 2048.0;
 /// Fewer requests are not representative.
 const REQUESTS_MIN: u64 = 10;

@@ -43,8 +43,8 @@ pub(super) fn sort<T>(snapshots: &mut [(T, Cost)], mut room_bytes: u64) {
     snapshots[best.1..].cold_sort_by_key(|(_, cost)| (Reverse(cost.shrinkage()), cost.growth()));
 }
 
-/// Removes the snapshots that do not fit. Also removes those that would then cost space permanently, because a skipped
-/// snapshot keeps the log from being deleted.
+/// Drops the planned snapshots that do not fit into `room_bytes`, then keeps the prefix that leaves the most free
+/// space. A dropped snapshot's replica still pins the shared log, so the others may free less than they take.
 pub(super) fn keep_gainful<T>(sorted: &mut Vec<(T, Cost)>, mut room_bytes: u64) {
     let deletable = |rest: &[(T, Cost)]| rest.iter().map(|(_, cost)| cost.log_before_bytes).min().unwrap_or(u64::MAX);
     let (mut best, mut taken, mut held_from) = ((room_bytes, 0), 0, u64::MAX);

@@ -23,7 +23,7 @@ use crate::shard::{CommandBatch, Moved, Needs, Replies, Request, Step};
 use crate::types::slot::slot_of;
 use crate::types::{ShardId, Slot, SlotSet};
 
-/// The rounds without backoff: one for the migration's target, and one for a shard to which it passed the slot.
+/// How many routing attempts start without backoff, so that a request follows a migrated slot at once.
 const ROUNDS_WITHOUT_PAUSE: u32 = 2;
 /// Once in this many rounds, the hints are discarded and routing follows the metadata.
 const ROUNDS_BY_HINTS: u32 = 8;

@@ -611,7 +611,7 @@ mod tests {
         assert_eq!(starts(&group, 0..9), [(1, 0..5), (2, 5..8), (2, 8..9)]);
         assert_eq!(group.entries(8..9).expect("readable").0[0].at.offset, 500, "not where the replaced one is");
         assert_eq!((group.first_since(1), group.first_since(2), group.first_since(3)), (0, 5, 9));
-        // A part whose entries are all truncated.
+        // If all entries of a queued write are truncated before it completes, there is no index to place.
         group.push(entry(9, 10)).expect("in order");
         assert_eq!(queue(&mut group), 1);
         group.truncate_after(Some(id(8)));

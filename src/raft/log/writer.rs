@@ -81,7 +81,7 @@ impl LastEntries {
         *top = Top { index: index.max(before), life: inner.life };
     }
 
-    /// Returns whether every entry in the segment has been purged, truncated or discarded by a reset.
+    /// Returns whether each group with entries in the segment was reset, is empty, or has purged past them.
     fn are_unneeded(&self, shared: &Shared) -> bool {
         let groups = shared.groups.read();
         self.0

@@ -67,7 +67,8 @@ fn elements(value: &Value) -> &[Value] {
     if let Value::List(list) = value { list } else { std::slice::from_ref(value) }
 }
 
-/// Selects among the doubles first, and compares exactly only the numbers that round to the selected double.
+/// Returns the `share` quantile. `all` has every number as a double, and `longs` the exact values of the large integers
+/// among them, which break ties between equal doubles.
 fn quantile(share: f64, mut all: Vec<f64>, longs: Vec<i128>) -> Value {
     let rank = ((share * all.len() as f64).ceil() as usize).saturating_sub(1);
     let (before, &mut double, behind) = all.select_nth_unstable_by(rank, f64::total_cmp);

@@ -1,4 +1,5 @@
-//! The task that runs a group, and retries, splits or fails its members when their transaction fails.
+//! The task that runs a group of client requests (*members*) as one transaction. If that fails, it retries them, splits
+//! the group or returns errors.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

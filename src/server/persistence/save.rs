@@ -155,7 +155,8 @@ impl Server {
     /// copy. Returns the file's name, which starts with `incomplete-` so that it is not mistaken for a backup.
     pub(in crate::server) async fn save_incomplete(self: &Arc<Self>) -> Result<String, SaveError> {
         let _saving = self.begin_saving()?;
-        // Each process uses its own file name, because after a restart the replicas may have applied fewer entries.
+        // Put the process's start time in the name. After a restart the replicas may have less data, which must not
+        // overwrite the earlier file.
         let name = format!("incomplete-{}-{}", self.saves.started_ms, self.settings.string(Setting::Dbfilename));
         let shards = self.router().shards().cloned().collect();
         let images = self.images(shards, None).await?;

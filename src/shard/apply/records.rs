@@ -1,4 +1,5 @@
-//! Executes an entry's internal records: sweeps, whole values, evictions and steps.
+//! Executes the log records that are not client commands: expiry sweeps, evictions, puts and removals of whole keys,
+//! steps of slot migrations and locks, and moves between engines.
 
 use std::sync::atomic::Ordering;
 

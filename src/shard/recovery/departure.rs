@@ -21,7 +21,8 @@ const FILE_NAME: &str = "last-departure";
 /// A point at which replaying the log would produce a different state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Departure {
-    /// An image taken at or after this entry includes the whole difference.
+    /// The last entry at which the state diverged from a replay of the log. Replay is safe from an image taken at or
+    /// after it.
     pub index: LogIndex,
     pub reason: String,
 }

@@ -45,8 +45,8 @@ impl RemovedElements {
 }
 
 impl RowEngine {
-    /// Must be called after `removed` elements were removed from a set or hash, leaving `left`. Returns the key's
-    /// attributes, which may now have a new version.
+    /// Call after removing `removed` elements from a set or hash, leaving `left`. If tombstones far outnumber the
+    /// remaining elements, may copy those to a new row prefix (version). Returns the key's updated attributes.
     pub(super) fn note_removed(&mut self, known: Known, removed: usize, left: u64) -> StorageResult<Known> {
         let Some((version, _)) = known.collection.filter(|_| self.files.removes_ranges_cheaply()) else {
             return Ok(known);

@@ -226,7 +226,8 @@ impl Facts {
         self.reports().nodes.keys().filter_map(|node| Some((*node, *needed.get(&machine(*node))?))).collect()
     }
 
-    /// Returns whether the coordinator and the leaders have nothing left to do.
+    /// Returns whether no replica move, slot migration or change of metadata voters is pending, and no job but a drain
+    /// is running. Ignores leadership transfers.
     pub(super) fn is_settled(&self) -> bool {
         let (state, voters) = (&self.state, &self.voters[&METADATA_GROUP]);
         self.plan.is_empty()

@@ -1,4 +1,5 @@
-//! Sends a trial's calls to other nodes in batches, while the run continues with predicted outcomes.
+//! During a transaction's dry run (trial), batches the commands for other nodes, and continues with predicted replies
+//! instead of waiting for each.
 
 use super::{Access, Stop};
 use crate::cluster::participants::Replica;
@@ -90,7 +91,7 @@ impl Access {
         }
     }
 
-    /// Mirrors the key of an action if its replies have often been mispredicted.
+    /// Fetches a local copy (mirror) of the action's key to predict replies from, if they were often mispredicted.
     async fn mirror(&mut self, shard: ShardId, action: &Action) -> Result<(), Stop> {
         let Some(wrong_calls) = self.hints.predictions.wants_mirror(action) else { return Ok(()) };
         let Some(command) = simple_command(action).filter(|it| self.mirrors.lack(it.db, it.args[1])) else {

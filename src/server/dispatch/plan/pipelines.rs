@@ -70,7 +70,8 @@ impl Barrier {
         self.scripts.narrow(place);
     }
 
-    /// Restricts the requests that may follow a script that was added for `place`.
+    /// Restricts which later requests may join the pending batches, after a script was queued for `place` (a shard or
+    /// the transaction driver).
     pub fn close_behind_script(&mut self, place: Place, script: PendingScript) {
         let Reach::Undoable(habit) = script.reach else {
             // Followers skip a read-only script, so they could not store a batch's replies if a write followed it.

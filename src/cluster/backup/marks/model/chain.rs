@@ -1,7 +1,8 @@
 //! Models the archiving of one shard's log, with two replicas, full backups and one periodic mark.
 //!
 //! The rules of the archiver, the jobs and retention are restated here, since their code needs storage. A segment has
-//! one entry. The log can always be kept, so no gap is allowed.
+//! one entry.
+//! Disks never fill up in this model, so the leader must not purge an entry that is not archived.
 
 use super::{Explored, Mistake, Violation, explore};
 
