@@ -188,6 +188,12 @@ class Ledger(PlainClient):
 class Cacher(PlainClient):
     """Fills a cache with pages that never repeat, so the cache stays at its limit. Half of the pages expire."""
 
+    @staticmethod
+    def prepare(node, pages):
+        with node.client(PATIENCE_S) as client:
+            for first in range(0, pages, 100):
+                raise_errors(client.pipeline([("SET", f"page:{it}", Ledger.value(it)) for it in range(first, first + 100)]))
+
     def use(self, client):
         while not self.done.wait(2 * PAUSE_S):
             numbers = [random.getrandbits(48) for _ in range(10)]

@@ -29,6 +29,11 @@ def test_programs_notice_no_restart_failover_or_growth():
     run_program("tests/clients/lifecycle", "--short")
 
 
+@pytest.mark.quiet
+def test_the_soak_runs_its_clients_and_restores_their_writes(tmp_path):
+    run_program("tests/clients/soak", "--minutes", 0, "--plot", tmp_path / "soak.svg", "--queues")
+
+
 @pytest.fixture
 def node_without(cluster, request):
     """`node_without(key)` is one of six nodes, with a delay on their bus, that has no replica of the key."""
