@@ -131,6 +131,7 @@ impl CommandSpec {
     pub(crate) fn may_hold_many_elements(&self) -> bool {
         matches!(self.growth, Growth::Copy)
             || self.flags.has(Flags::POLLS)
+            || self.multi_key == MultiKey::PopFirst
             || self.group == Group::Stream
             || self.name == "LREM"
     }
@@ -164,6 +165,28 @@ impl CommandSpec {
             Group::SortedSet | Group::Geo => operands / 2,
             _ if self.flags.has(Flags::PUSHES) => operands,
             _ => 1,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::command::table::find;
+
+    #[test]
+    fn the_quick_filter_passes_every_write_of_many_elements() {
+        for line in [
+            "LPOP k 9999999",
+            "LMPOP 1 k LEFT COUNT 9999999",
+            "BLMPOP 0 1 k LEFT COUNT 9999999",
+            "ZMPOP 1 k MIN COUNT 9999999",
+            "BZMPOP 0 1 k MIN COUNT 9999999",
+            "LREM k 0 element",
+            "XREADGROUP GROUP g c STREAMS k >",
+        ] {
+            let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+            let spec = find(args[0]).unwrap();
+            assert!(spec.holds_many_elements(&args) && spec.may_hold_many_elements(), "{line}");
         }
     }
 }
