@@ -175,8 +175,10 @@ def test_time_stands_still_in_a_script_that_only_reads(server):
     twice = "local before = {0} for _ = 1, 3e6 do end return {{before, {0}}}".format
     node.call("HSET", KEYS[0], "field", 1, "other", 1)
     node.call("EXPIRE", KEYS[0], 1000)
-    before, after = node.call("EVAL_RO", twice("redis.call('PTTL', KEYS[1])"), len(KEYS), *KEYS)
-    assert before == after
+    node.call("HEXPIRE", KEYS[0], 1000, "FIELDS", 1, "other")
+    for call in ("'PTTL', KEYS[1]", "'HPTTL', KEYS[1], 'FIELDS', 1, 'other'"):
+        before, after = node.call("EVAL_RO", twice(f"redis.call({call})"), len(KEYS), *KEYS)
+        assert before == after
     for _ in range(5):
         node.call("HSETEX", KEYS[0], "PX", 200, "FIELDS", 1, "field", 1)
         while (seen := node.call("EVAL_RO", twice("redis.call('HEXISTS', KEYS[1], 'field')"), len(KEYS), *KEYS)) == [1, 1]:

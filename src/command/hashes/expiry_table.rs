@@ -130,6 +130,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "HPTTL",
         summary: "Returns the time to live of hash fields, in milliseconds.",
+        flags: READS_EXPIRY.flags.or(Flags::TIME_DEPENDENT),
         tips: &["nondeterministic_output"],
         handler: Handler::Read(hpttl),
         ..READS_EXPIRY
@@ -173,6 +174,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "HTTL",
         summary: "Returns the time to live of hash fields, in seconds.",
+        flags: READS_EXPIRY.flags.or(Flags::TIME_DEPENDENT),
         tips: &["nondeterministic_output"],
         handler: Handler::Read(httl),
         ..READS_EXPIRY
