@@ -3,6 +3,7 @@
 import time
 
 import pytest
+from harness import info, wait_until
 
 READS = [("EXISTS", "h"), ("TYPE", "h"), ("TTL", "h")]
 WRITES = [
@@ -63,3 +64,14 @@ def test_one_live_field_keeps_the_hash(server, engine, expiry):
         client.call("HSETEX", "h", "PX", 1, "FIELDS", 1, "old", 1)
         time.sleep(0.005)
         assert client.pipeline([("EXISTS", "h"), ("HINCRBY", "h", "live", 1)]) == [1, 2]
+
+
+def test_the_expiry_of_a_field_is_no_access_to_its_hash(server):
+    node = server({"maxmemory-policy": "allkeys-lfu", "lfu-log-factor": 0, "lfu-decay-time": 0})
+    with node.client() as client:
+        client.call("DEBUG", "SET-ACTIVE-EXPIRE", 0)
+        client.pipeline([("HSET", "h", "old", 1, "kept", 1), ("HPEXPIRE", "h", 50, "FIELDS", 1, "old")])
+        before = client.call("OBJECT", "FREQ", "h")
+        client.call("DEBUG", "SET-ACTIVE-EXPIRE", 1)
+        wait_until("the field has expired", lambda: int(info(client)["expired_subkeys"]) == 1)
+        assert client.call("OBJECT", "FREQ", "h") == before

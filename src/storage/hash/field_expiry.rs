@@ -128,8 +128,7 @@ fn expire_in(
     let record = database.record(slot, position);
     let key = record.key().to_vec();
     let Payload::Large(index) = record.payload() else { unreachable!("a hash with expiries is large") };
-    let clock = database.clock(slot, position);
-    let (count, left) = database.change_large(slot, position, index, clock, |large, changes| {
+    let (count, left) = database.change_large_untouched(slot, position, index, |large, changes| {
         let Large::Hash(hash) = large else { unreachable!("only hashes have fields that expire") };
         let mut count = 0;
         while count < limit
