@@ -212,6 +212,7 @@ impl ReplyBuffer {
     pub fn append(&mut self, other: &mut Self) {
         if self.is_empty() && !self.is_cut() {
             std::mem::swap(self, other);
+            std::mem::swap(&mut self.closed.limit, &mut other.closed.limit);
         } else {
             other.append_to(&mut self.closed, &mut self.open);
         }

@@ -191,3 +191,12 @@ fn advancing_skips_the_sent_bytes() {
     assert_eq!(buffer.unsent(), 4);
     assert_eq!(buffer.first(), b"OK\r\n");
 }
+
+#[test]
+fn a_buffer_keeps_its_limit_when_another_is_appended() {
+    let mut buffer = ReplyBuffer::default();
+    buffer.limit(CHUNK);
+    buffer.append(&mut both(&[1]).0);
+    buffer.reply(Protocol::Resp2).bulk(&vec![0; 2 * CHUNK]);
+    assert!(buffer.is_cut());
+}
