@@ -87,11 +87,11 @@ impl Backups {
     }
 
     fn status_with(&self, problem_elsewhere: Option<String>) -> BackupStatus {
-        let (now, summary) = (clock::wall(), self.exchange.summary());
+        let (now, summary, is_fenced) = (clock::wall(), self.exchange.summary(), self.is_fenced());
         let mut status = BackupStatus {
             is_enabled: true,
-            is_replaced: self.is_replaced(),
-            is_fenced: self.is_fenced(),
+            is_replaced: self.is_replaced() || is_fenced,
+            is_fenced,
             key_ids: self.archive.key_ids(),
             retention_error: self.retention_error().unwrap_or_default(),
             mark_pause_us: self.mark_pause_us(),
@@ -249,7 +249,7 @@ impl BackupStatus {
         } else {
             "both may accept writes; stop the one that clients should not use, or give a copy a backup-url of its own"
         };
-        let replaced = (self.is_replaced || self.is_fenced).then(|| {
+        let replaced = self.is_replaced.then(|| {
             Code::ClusterReplaced.with(format_args!(
                 "another server or cluster has taken over this one's backup archive, and {next_step}"
             ))
