@@ -3,9 +3,9 @@
 //! An entry passes through about ten tasks. On a multi-threaded runtime, many of those hand-offs would wake an idle
 //! thread. So these tasks of a group share a runtime with one worker.
 //!
-//! Each message between the bus and a group on another thread wakes that thread too, which doubles the cost of an
-//! entry. So all groups run on the bus's runtime until it is busy. They then *spread* over further runtimes, and return
-//! when the load has passed.
+//! Each message between the bus and a group on another thread wakes that thread too, which makes an entry more
+//! expensive. So all groups run on the bus's runtime until it is busy. They then *spread* over further runtimes, and
+//! return when the load has passed.
 
 use std::pin::Pin;
 use std::sync::OnceLock;
@@ -24,7 +24,7 @@ use crate::types::ShardId;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 /// The groups spread when the bus's thread is busy for this share of the time.
 const SPREAD_LOAD: f64 = 0.5;
-/// They return after `CALM_SAMPLES` in which all raft threads together were less busy than this.
+/// The groups return to the bus's thread after `CALM_SAMPLES` samples with a total load below this many cores.
 const CALM_LOAD: f64 = 0.3;
 const CALM_SAMPLES: u32 = 10;
 
@@ -47,7 +47,7 @@ pub fn start_runtime(threads: usize) -> std::io::Result<Runtime> {
     Ok(runtime)
 }
 
-/// Runs on the bus's runtime.
+/// Samples the load and updates `ARE_SPREAD`. Must run on the bus's runtime, which it measures as the current one.
 async fn follow_load() {
     let others = || OTHERS.get().into_iter().flatten().filter_map(|it| Some(it.get()?.as_ref()?.metrics()));
     let all = || others().chain([Handle::current().metrics()]);
@@ -63,7 +63,7 @@ async fn follow_load() {
 
 #[derive(Default)]
 struct Demand {
-    /// The number of calm samples that must pass before the groups return.
+    /// The number of samples below `CALM_LOAD` that must still pass before the groups return to the bus's thread.
     samples_left: u32,
 }
 
@@ -96,7 +96,7 @@ impl Seat {
         own.flatten().map_or(&self.bus, Runtime::handle)
     }
 
-    /// Runs `work` on the group's current runtime. It moves to the other one when it is next woken after a change.
+    /// Runs `work` on the group's current runtime. If `ARE_SPREAD` changes, `work` moves at its next wake-up.
     async fn follow<T: Send + 'static>(self, work: BoxFuture<'static, T>) -> T {
         let mut work: BoxFuture<'static, T> = Box::pin(SEAT.scope(self.clone(), work));
         loop {

@@ -17,9 +17,9 @@ pub type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
 /// A callback for when entries are as durable as the fsync policy requires.
 pub type Flushed = openraft::storage::IOFlushed<TypeConfig>;
 
-/// The node ID in the leader ID of entries written without a core (`direct`). Every real node ID is greater. openraft
-/// elects a leader only if its ID is greater than that of the last entry, so a core can still take over in the same
-/// term.
+/// The node ID in the leader ID of entries written without a core (`direct`). openraft requires a new leader's ID, a
+/// term and a node ID, to be greater than that of the last entry. Every real node ID is greater than this one, so a
+/// core can take over in the same term.
 pub(super) const DIRECT_LEADER: u64 = 0;
 
 /// The content of a proposal. Opaque to everything but the state machine.

@@ -16,7 +16,8 @@
 //! because acknowledging an entry implies having all earlier entries.
 //!
 //! If the log was deleted, more than the unsynced tail may be missing. A marker file in the group's directory records
-//! this until the voter is trusted again. Such a loss is never accepted without an operator.
+//! this until the voter is trusted again. Until then, even a unanimous vote elects no leader, unless half of the voters
+//! have lost nothing or an operator accepts the loss.
 //!
 //! The same applies to a replica that was reset. It has also lost memberships, and the voters of an old membership must
 //! not mistake themselves for the whole group (`tally`, `candidacy`).

@@ -13,7 +13,7 @@ impl Group {
     pub(super) async fn wake(&self) {
         let quiescence = &self.gate().quiescence;
         if let Some(member) = self.member().filter(|_| quiescence.is_stale()) {
-            // Errors are ignored: without a quorum, openraft rejects the entry and reports the reason.
+            // A failed heartbeat round is ignored: without a quorum, openraft rejects the entry and reports why.
             Box::pin(quiescence.wake_for_entry(member.node.0, member.reads.of_leader(member))).await;
         }
     }

@@ -28,7 +28,7 @@ struct Shared<T> {
 /// The channel closes when the last clone is dropped.
 pub struct Sender<T>(Arc<Shared<T>>);
 
-/// A clone starts with the same last seen version.
+/// A cloned receiver treats the same values as already seen.
 pub struct Receiver<T> {
     shared: Arc<Shared<T>>,
     seen: u64,

@@ -180,8 +180,8 @@ pub(super) fn read_vote(bytes: &[u8], own: Option<Vote>) -> Result<VoteCall, Dec
     let mut request = VoteCall::new(codec::vote(&mut reader)?, optional_log_id(&mut reader)?);
     request.leadership_transfer_from = match reader.u8()? {
         0 => None,
-        // A successor stands in the term after its leader's, so only the leader of the previous term can have
-        // authorised this request.
+        // The request does not say which leader started the transfer. Its target runs for the next term, so only the
+        // leader of the term before the candidate's can have authorised it.
         1 => own.filter(|own| own.committed && own.leader_id.term + 1 == request.vote.leader_id.term),
         2 => Some(codec::vote(&mut reader)?),
         _ => return Err(reader.error("unknown kind of leadership transfer")),
@@ -286,7 +286,7 @@ pub(super) enum SnapshotCall {
 pub(super) enum SnapshotAnswer {
     /// The receiver has all bytes before `offset`.
     Continue { transfer: u64, offset: u64 },
-    /// The receiver's vote. The snapshot was installed, or was rejected because this vote is higher.
+    /// The receiver's vote. The snapshot was installed, skipped as not needed, or rejected because this vote is higher.
     Vote(Vote),
 }
 

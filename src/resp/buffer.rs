@@ -48,15 +48,14 @@ impl Closed {
         self.is_cut
     }
 
-    /// Closes the open chunk and opens an empty one.
     pub(super) fn close(&mut self, open: &mut Vec<u8>) {
         if !open.is_empty() {
             self.push(std::mem::take(open));
         }
     }
 
-    /// Reserves capacity in `open` for a string, after closing that chunk if it is at least half full. Returns false if
-    /// the string must not be written, because the buffer is cut.
+    /// Reserves capacity in `open` for a string, after closing that chunk if it holds half of `OUTPUT_CHUNK_BYTES` or
+    /// more. Returns false if the string must not be written, because the buffer is cut.
     #[cold]
     pub(super) fn make_room(&mut self, open: &mut Vec<u8>, bytes: usize) -> bool {
         if self.is_cut {
@@ -90,7 +89,7 @@ impl Closed {
         self.limit > 0 && self.bytes + bytes > self.limit
     }
 
-    /// Returns how many more bytes fit, but at least 1; 0 for no limit.
+    /// Returns how many more bytes fit. 0 means no limit, so a full buffer returns 1.
     pub(super) fn left(&self, open: &[u8]) -> usize {
         if self.limit == 0 { 0 } else { self.limit.saturating_sub(self.bytes + open.len()).max(1) }
     }
@@ -120,7 +119,6 @@ impl Closed {
         Some(chunk)
     }
 
-    /// Moves all chunks of `other` to the end of these.
     fn take(&mut self, other: &mut Self) {
         self.bytes += std::mem::take(&mut other.bytes);
         self.allocated += std::mem::take(&mut other.allocated);
@@ -153,7 +151,7 @@ impl ReplyBuffer {
         Reply::chunked(&mut self.open, &mut self.closed, protocol)
     }
 
-    /// Returns the open chunk, for replies that are built from small parts.
+    /// Returns the open chunk, to reserve capacity or append encoded bytes. Such appends bypass the limit.
     pub fn open(&mut self) -> &mut Vec<u8> {
         &mut self.open
     }
@@ -243,7 +241,7 @@ impl ReplyBuffer {
         self.append(&mut Self { open: bytes, ..Self::default() });
     }
 
-    /// Passes all chunks to `take`. Nothing may have been sent.
+    /// Passes all chunks to `take`. The buffer must not have been partly sent.
     pub fn into_chunks(mut self, mut take: impl FnMut(Vec<u8>)) {
         debug_assert_eq!(self.sent, 0, "an intermediate buffer is never partly sent");
         while let Some(chunk) = self.closed.pop() {
@@ -254,7 +252,7 @@ impl ReplyBuffer {
         }
     }
 
-    /// Nothing may have been sent. Each chunk is freed as soon as it is copied, and a single chunk is not copied.
+    /// Joins the chunks, freeing each as soon as it is copied. The buffer must not have been partly sent.
     pub fn into_vec(mut self) -> Vec<u8> {
         debug_assert_eq!(self.sent, 0, "an intermediate buffer is never partly sent");
         if self.closed.chunks.is_empty() {
@@ -323,7 +321,8 @@ impl ReplyBuffer {
         open
     }
 
-    /// Prepares to wait for the socket: closes the open chunk if large, or else drops its sent part if over half.
+    /// Prepares to wait for the socket. Closes the open chunk if it is large. Otherwise, if more than half of the open
+    /// chunk has been sent, discards that part.
     pub fn settle(&mut self) {
         self.close_large();
         if self.closed.chunks.is_empty() && self.sent > self.open.len() / 2 {

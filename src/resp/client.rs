@@ -42,7 +42,7 @@ impl Value {
         }
     }
 
-    /// The crate's own conversion would reject an error reply that is not UTF-8.
+    /// Used instead of the conversion in `redis-protocol`, which would reject an error reply that is not UTF-8.
     fn from_frame(frame: RangeFrame, input: &[u8]) -> Self {
         let bytes = |(start, end): (usize, usize)| &input[start..end];
         match frame {
@@ -80,7 +80,7 @@ pub enum ReplyError {
     TooDeep,
 }
 
-/// The input that the caller must append to [`ReplyDecoder::input`] next, or less only at the end of the stream.
+/// What the caller must append to [`ReplyDecoder::input`] next. Appending less means that the stream has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Needed {
     /// A line with its `\n`, but at most this many bytes.
@@ -140,7 +140,7 @@ impl ReplyDecoder {
 
     /// Checks the last line. Returns false if it is a header whose contents follow.
     fn check_line(&mut self) -> Result<bool, ReplyError> {
-        // Lines may end in a bare LF. The crate would read past one, and see a different structure than this check.
+        // Normalize the line end to CRLF. `redis-protocol` would read past a bare LF, and disagree with this check.
         let end = self.checked_bytes + self.input[self.checked_bytes..].trim_ascii_end().len();
         self.input.truncate(end);
         self.input.extend_from_slice(LINE_END);

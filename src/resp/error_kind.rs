@@ -1,6 +1,6 @@
 //! Classifies an error reply that has arrived from a shard, another node or another server.
 //!
-//! RESP carries an error only as text. This is the one place that parses it, by the codes and prefixes that
+//! RESP carries an error only as text. This module classifies that text by the codes and prefixes that
 //! `docs/reference/errors.md` promises to clients, and that released versions send and match. They must not change.
 
 use super::ReplyReader;
@@ -8,7 +8,7 @@ use super::ReplyReader;
 pub const NO_LEADER: &str = "CLUSTERDOWN The shard has no leader now; the command was not executed";
 pub const REPLY_TOO_LONG: &str = "ERR the command was executed, but its reply is too long to be sent by the shard's leader \
     to the node that you are connected to; ask for less, or ask the leader";
-/// The error when the replies to a transaction, multi-shard read or forwarded batch exceed the output buffer limit.
+/// The error that replaces the replies of executed commands if they exceed the client's output buffer limit.
 pub const REPLIES_OVER_LIMIT: &str =
     "ERR the replies are longer than client-output-buffer-limit allows; the commands were executed all the same";
 /// The prefix of the error for a write that only some shards executed.
@@ -29,7 +29,7 @@ pub(crate) enum ErrorKind {
     NoPermission,
     WrongType,
     OutcomeUnknown,
-    /// A `MISCONF` for a command that is in the log, but could not be completed.
+    /// A `MISCONF` for a command whose outcome is unknown, because disk space or file descriptors ran out.
     InterruptedByDisk,
     ExecutedInPart,
     /// The command was executed, and the error replaces its reply.

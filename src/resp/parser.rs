@@ -7,9 +7,9 @@
 //! ```
 //!
 //! The parser matches Redis 7.0, including its error texts and quirks: the byte after a header's `\r` and the two bytes
-//! after a bulk are skipped unchecked; a NUL hides the end of its line; empty lines and empty arrays are ignored. The
-//! one difference is that Redis lets an inline request exceed its limit if the line's end arrives together with the
-//! excess, while here the result never depends on how the bytes were split.
+//! after a bulk are skipped unchecked; a NUL hides the end of its line; empty lines and empty arrays are ignored.
+//! Redis, however, lets an inline request exceed its limit if the line's end arrives together with the excess, while
+//! here the result never depends on how the bytes were split.
 //!
 //! Arguments are not copied. They are ranges of the caller's buffer, relative to the request's first byte, so they stay
 //! valid when the caller discards earlier input. Only inline arguments, which unquoting may change, are copied into the
@@ -201,7 +201,6 @@ impl RequestParser {
         self.args[..self.arg_count()].iter().map(|range| &source[range.start..range.end])
     }
 
-    /// Replaces the contents of `out` with the request's arguments.
     pub fn args_into<'a>(&'a self, buffer: &'a [u8], out: &mut SmallVec<[&'a [u8]; 8]>) {
         out.clear();
         out.extend(self.args(buffer));
@@ -238,7 +237,7 @@ impl RequestParser {
         match self.base.checked_sub(bytes) {
             Some(base) => self.base = base,
             None => {
-                // Only a complete request can begin among the discarded bytes.
+                // `args` began in the discarded bytes, so it belongs to a complete request that the caller has used.
                 self.base = self.consumed;
                 self.args.clear();
             }
@@ -304,7 +303,6 @@ impl RequestParser {
         Ok(true)
     }
 
-    /// Parses the rest of an array.
     fn parse_bulks(&mut self, buffer: &[u8], limits: &ParseLimits) -> Result<Parsed, ProtocolError> {
         let mut cursor = self.cursor;
         while self.args_left > 0 {
@@ -434,8 +432,8 @@ fn short_number(buffer: &[u8], at: usize) -> Option<(usize, usize)> {
     }
 }
 
-/// Like `short_number`, for a bulk header at the front of `bytes`. One length check suffices, because no complete bulk
-/// string is shorter than the longest such header.
+/// Like `short_number`, for a bulk header at the front of `bytes`. It requires six bytes, the length of `$999\r\n`. No
+/// complete bulk string is shorter, so that one length check suffices.
 #[inline(always)]
 fn short_bulk_header(bytes: &[u8]) -> Option<(usize, usize)> {
     let header = bytes.first_chunk::<6>().filter(|header| header[0] == b'$')?;

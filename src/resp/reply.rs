@@ -102,7 +102,7 @@ impl<'a> Reply<'a> {
         self.closed.as_ref().is_some_and(|closed| closed.is_cut())
     }
 
-    /// Like `is_cut`, but checks the limit first. Writing numbers and nulls does not check it.
+    /// Like `is_cut`, but checks the limit first. Many writes, such as numbers and nulls, do not check it.
     pub fn check_limit(&mut self) -> bool {
         self.closed.as_mut().is_some_and(|closed| closed.check_limit(self.out))
     }
@@ -203,7 +203,7 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// Writes a double in the format of a feature level, for replies that a logged script can see.
+    /// Writes a double as formatted at a feature level. Scripts can read the reply, so it must match on all replicas.
     pub fn double_at(&mut self, value: f64, level: Level) {
         self.double_text(format_f64_at(value, level).as_bytes());
     }

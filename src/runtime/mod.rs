@@ -5,7 +5,7 @@
 //! ones are spread over several threads.
 //!
 //! As a result, a task that blocks would delay all tasks queued behind it. Blocking work on a runtime thread must
-//! therefore use this module's `block_in_place`, which first moves those tasks to another runner, and not tokio's.
+//! therefore use this module's `block_in_place`, which, unlike tokio's, first lets those tasks run elsewhere.
 //!
 //! `spawn`, `spawn_blocking` and `join_all` box their arguments, so that tokio's task code is not compiled again for
 //! each type of future.

@@ -1,4 +1,4 @@
-//! Runs ready connections and proposers in sequence, on as few threads as their work needs.
+//! Runs ready connections, proposers and other request tasks in sequence, on as few threads as their work needs.
 //!
 //! tokio wakes an idle thread whenever two tasks are ready, which costs more than a request. So these tasks have their
 //! own queue, and tokio sees one *runner* task for all that are ready. A busy runner gives half of its tasks to a new
@@ -27,7 +27,7 @@ use tokio::task::coop::has_budget_remaining;
 /// A runner splits its queue above this many tasks, or if their last polls took more than `UNSHARED_MAX_US` in total.
 const UNSHARED_TASKS_MAX: usize = 8;
 const UNSHARED_MAX_US: u32 = 250;
-/// After this long, tasks that keep waking each other must wait until the sockets have been polled.
+/// After a runner has run this long, the tasks that it wakes go to the inbox, so that the sockets are polled first.
 const RUN_MAX: Duration = Duration::from_micros(500);
 /// A runner yields after this many polls, which normally fit into tokio's cooperative budget. A task that finds the
 /// budget exhausted loses its position in the queue.
@@ -47,7 +47,8 @@ pub struct RunQueue {
     runtime: Handle,
     has_several_threads: bool,
     inbox: Mutex<Inbox>,
-    /// Wakes only the thread that polls the sockets. Spawning a task from outside the runtime would wake two threads.
+    /// An eventfd that announces tasks in the inbox. Writing it wakes only the thread that polls the sockets, whereas
+    /// spawning a task from outside the runtime would wake two threads.
     event: AsyncFd<OwnedFd>,
 }
 
@@ -207,7 +208,7 @@ struct Runner {
 }
 
 impl Runner {
-    /// Polls tasks until none is left. Returns `None` if a task blocked and so released the others.
+    /// Polls tasks until none is left. Returns `None` if a task called `block_in_place`, which ends this runner.
     async fn run(mut self) -> Option<Self> {
         if self.tasks.is_empty() {
             let mut inbox = self.queue.inbox.lock();
@@ -218,7 +219,7 @@ impl Runner {
         loop {
             while self.queue.has_several_threads && self.has_much_to_do() {
                 self.queue.start_runner(self.tasks.split_off(self.tasks.len() / 2));
-                // Other threads cannot steal the newest task. Yield, so that they can steal this runner instead.
+                // Idle threads cannot steal tokio's newest task, the new runner. Yield, so they can steal this runner.
                 super::yield_to_ready().await;
             }
             let Some(task) = self.tasks.pop_front() else { return Some(self) };

@@ -10,7 +10,7 @@ pub(super) const INDIRECT: [&[u8]; 3] = [b"_G", b"load", b"loadstring"];
 /// Returns whether every command that the script calls is named by a literal and is read-only.
 pub(super) fn only_reads(text: &[u8]) -> bool {
     use ServerCommand::{Echo, Info, Memory, Ping, Pubsub, Select, Time};
-    // Read-only scripts may not call PFCOUNT, which can write in Redis.
+    // `MAY_REPLICATE` excludes PFCOUNT: it can write in Redis, so read-only scripts may not call it.
     only_calls(text, |spec, _| {
         !spec.flags.has(Flags::MAY_REPLICATE)
             && matches!(

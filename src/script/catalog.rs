@@ -11,7 +11,6 @@ use super::source::{Sha1, Source, sha1_hex};
 use crate::level::Level;
 use crate::limits::{SCRIPT_CACHE_MAX_BYTES, SCRIPT_TEXT_MAX_BYTES};
 
-/// A callable script or function.
 #[derive(Debug)]
 pub struct Program {
     /// The source of the script, or of the function's library.
@@ -70,7 +69,7 @@ impl Library {
     /// Compiles a library and runs it to register its functions. Returns the error reply if it is invalid or too large.
     pub fn load(text: &[u8], is_late: IsLate<'_>) -> Result<Arc<Self>, String> {
         let (source, name) = (source_of(text)?, name_of_library(text)?);
-        // Libraries are stored, so every build and feature level must accept the same ones.
+        // Validate at a fixed feature level: libraries are stored, so every build must accept the same ones.
         let functions = compile(&source, (true, Level::PROGRAMS), is_late)?;
         if functions.is_empty() {
             return Err("ERR No functions registered".to_owned());

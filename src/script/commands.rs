@@ -40,7 +40,7 @@ pub const NO_SEARCH: CommandError = CommandError::Static(
 const ALL_SHARDS: CommandError =
     CommandError::Static("ERR This Redis command is not allowed from script: it concerns all shards");
 
-/// Below feature level 5, scripts get `NOT_ALLOWED` for these, and another error for other commands that may block.
+/// Below feature level 5, these commands fail with `NOT_ALLOWED`. Other blocking commands fail with another error.
 const BLOCKING_POPS: [&str; 6] = ["BLMOVE", "BLPOP", "BRPOP", "BRPOPLPUSH", "BZPOPMAX", "BZPOPMIN"];
 /// Subcommands that are treated as unknown below a feature level.
 const NEW_SUBCOMMANDS: &[(&str, &str, Level)] = &[
@@ -65,7 +65,7 @@ pub(super) struct Commands<'c> {
     renames: Renames,
     /// The slot of the first declared key, if the call is restricted to one slot.
     slot: Option<Slot>,
-    /// The slots of the declared keys, for an undoable call.
+    /// The slots of the declared keys if `Invocation::is_undoable` is set, and otherwise empty.
     declared: DeclaredSlots,
     /// Set if a call that may cross slots has accessed a slot outside `declared`.
     pub(super) has_left: bool,
@@ -75,7 +75,7 @@ pub(super) struct Commands<'c> {
     /// Whether writes to full keyspaces are rejected. Cleared once the script has removed data, because it may be
     /// moving that data into a full keyspace.
     is_bounded: bool,
-    /// The most recent command error. It is counted in the statistics only once it is known not to end the script.
+    /// The most recent command error. It is counted later, or it would count twice if the script fails with it.
     last_error: Option<String>,
     spare: Vec<u8>,
     /// The invocation's subscriptions, decoded when the script first publishes.
@@ -196,7 +196,7 @@ impl<'c> Commands<'c> {
         self.spare = reply;
     }
 
-    /// Counts the most recent command error, unless `of_script`, the script's own error, starts with it.
+    /// Adds `last_error` to the statistics, unless `of_script`, the error that ended the script, is that same error.
     pub(super) fn count_error(&mut self, of_script: Option<&str>) {
         if let Some(text) = self.last_error.take().filter(|text| !of_script.is_some_and(|own| own.starts_with(text))) {
             self.host.note(Event::Error(&text));

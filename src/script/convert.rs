@@ -179,7 +179,8 @@ impl Writer<'_, '_> {
         true
     }
 
-    /// Writes a map, a set or an array. Copies map and set entries first, as the collector may empty a weak table.
+    /// Writes a map, a set or an array. Map and set entries are copied first, because the garbage collector could
+    /// remove some from a weak table after their count has been written.
     fn collection(&mut self, table: i32, depth: usize) -> Result<(), Raise> {
         let lua = self.lua;
         let (copy, mut count) = (lua.push_table(0, 0), 0);

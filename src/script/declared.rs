@@ -27,8 +27,8 @@ impl DeclaredSlots {
 
 /// Returns whether a SORT pattern may name a key outside the slot of the sorted key.
 ///
-/// SORT's own parser finds fewer patterns in malformed requests. Using it would change which logged scripts a replay
-/// undoes.
+/// This must not use SORT's own parser, which finds fewer patterns in malformed requests. A replay of an existing log
+/// would then undo different scripts than the original run did.
 fn has_wide_pattern(args: &[&[u8]]) -> bool {
     let is_wide = |prefix: &[u8]| hash_tag(prefix).len() == prefix.len() || slot_of(prefix) != slot_of(args[1]);
     args[2..].windows(2).any(|pair| {

@@ -12,7 +12,7 @@ use crate::command::split_keys;
 use crate::types::slot::hashed_part;
 
 const TABLE_ENTRIES: usize = 1 << 14;
-/// The states, stored in the lowest two bits of a table entry. The other bits hold the [`HabitKey`].
+/// A table entry has `STAYS`, `LEAVES` or `VARIES` in its lowest two bits. The other bits hold the [`HabitKey`].
 const STAYS: u64 = 1;
 const LEAVES: u64 = 2;
 /// The last call stayed in its slots, but an earlier one did not.
@@ -21,7 +21,7 @@ const STATE: u64 = STAYS | LEAVES;
 
 static TABLE: [AtomicU64; TABLE_ENTRIES] = [const { AtomicU64::new(0) }; TABLE_ENTRIES];
 
-/// The predicted behavior of a call.
+/// Predicts whether a call will stay within the slots of its declared keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Habit {
     /// There is no history, or the last call stayed in its slots but an earlier one did not.

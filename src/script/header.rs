@@ -39,7 +39,7 @@ impl ScriptFlags {
 
 #[derive(Clone, Debug)]
 pub struct Declaration {
-    /// Callers may use any letter case.
+    /// The function's name as registered. FCALL matches it ignoring case.
     pub name: String,
     pub description: Option<Vec<u8>>,
     pub flags: ScriptFlags,
@@ -51,7 +51,8 @@ pub(super) fn name_of(name: &[u8]) -> Option<String> {
     is_valid.then(|| String::from_utf8_lossy(name).into_owned())
 }
 
-/// Returns the shebang line, without `#!` and quotes, and the code, which keeps the line break for line numbering.
+/// Splits a text into its shebang line, without `#!` and quotes, and its code. The code starts with the line break, so
+/// that Lua's line numbers match the text.
 pub(super) fn split(text: &[u8]) -> Option<(String, &[u8])> {
     let text = text.strip_prefix(b"#!")?;
     let (line, code) = text.split_at(memchr::memchr(b'\n', text)?);

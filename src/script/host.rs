@@ -54,7 +54,8 @@ impl From<Fault> for StorageError {
     }
 }
 
-/// Returns true once a client's script has taken too long to load. Must stay false for a script already accepted.
+/// Returns true once compiling a client's script or library has taken too long. For a source that was accepted earlier
+/// it must always return false, because every node has to load that source.
 pub type IsLate<'l> = &'l dyn Fn() -> bool;
 
 /// The inputs of a call besides its request.
@@ -101,7 +102,7 @@ pub trait Host {
     /// Returns whether this script blocks the shard's writes, rather than just one client.
     fn is_urgent(&self) -> bool;
 
-    /// True for the transaction driver, whose commands wait for shards and so for the scripts running there.
+    /// Returns true for the transaction driver, whose commands wait for shards and thus for the shards' own scripts.
     fn waits_for_shards(&self) -> bool {
         false
     }

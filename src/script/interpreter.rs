@@ -43,8 +43,8 @@ const QUICK_TEXT_MAX_BYTES: usize = 64 << 10;
 /// The budget for loading a script or library that a client sends.
 const LOAD: Budget = Budget { steps: SCRIPT_LOAD_MAX_STEPS, memory_bytes: SCRIPT_LOAD_MAX_BYTES };
 
-/// Returns the budget for recompiling a source that was already accepted. The second edition gets a larger one, because
-/// the source may have been accepted under the first edition's slightly different costs.
+/// Returns the budget for recompiling a source that was already accepted. `Edition::Second` gets a larger budget,
+/// because the source may have been accepted under the slightly different costs of `Edition::First`.
 fn reload_budget(edition: Edition) -> Budget {
     match edition {
         Edition::First => LOAD,
@@ -133,7 +133,7 @@ pub fn run(args: &[&[u8]], environment: Environment<'_>, host: &mut dyn Host, re
         });
         let mut commands = context.commands.expect("it was given above").into_inner();
         let has_left = commands.has_left || matches!(result, Err(Abort::Left));
-        // On the driver, a call is recorded even if it was aborted. Otherwise a script that stays in its slots but
+        // On the driver, the `Habit` is updated even after an abort. Otherwise a script that stays in its slots but
         // exceeds a transaction limit would be sent to the driver, and fail there, forever.
         if invocation.is_undoable && !keys.is_empty() && (has_left || is_driven || result.is_ok()) {
             HabitKey::new(&invocation, keys).note(has_left);
@@ -173,7 +173,7 @@ impl Interpreter {
             } else {
                 load_script(lua, code)?
             }
-            // Collect now, or every call would start by repeating the same collection.
+            // Collect garbage before the image is saved, or every call would start by repeating the same collection.
             lua.collect_garbage();
             Ok(())
         });

@@ -72,7 +72,7 @@ pub struct Invocation<'a> {
     pub is_over_memory: bool,
     /// The script may call DEBUG, because `DEBUG SET-DISABLE-DENY-SCRIPTS` is on.
     pub may_debug: bool,
-    /// All keys are available, and the script may access any of them.
+    /// The script may access keys of any slot, because one shard owns all slots or the transaction driver runs it.
     pub may_cross_slots: bool,
     /// The script may access the slots of its declared keys. Unless `may_cross_slots` is set, accessing any other slot
     /// aborts the script, and its request is undone and run again by the transaction driver.

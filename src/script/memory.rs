@@ -77,7 +77,6 @@ impl Claim {
         Self::on(&POOL_ACROSS_SHARDS, false)
     }
 
-    /// Returns whether this is the exclusive call, which never waits for memory.
     pub(super) fn is_exclusive(&self) -> bool {
         self.is_exclusive.get()
     }

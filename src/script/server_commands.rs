@@ -67,7 +67,7 @@ impl Subscriptions {
         })
     }
 
-    /// Returns the reply to PUBLISH or SPUBLISH, or `None` if the counts were not included.
+    /// Returns the number of receivers that PUBLISH or SPUBLISH reports, or `None` if `of_patterns` is missing.
     pub(super) fn receivers(&self, is_sharded: bool, channel: &[u8]) -> Option<usize> {
         let patterns = self.of_patterns.as_ref()?.subscribers.iter();
         let matching = patterns.filter(|(pattern, _)| !is_sharded && Pattern::new(pattern, false).matches(channel));

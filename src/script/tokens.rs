@@ -12,7 +12,6 @@ pub(super) enum Token<'t> {
     Symbol(&'t [u8]),
 }
 
-/// An iterator over tokens. Clone it to look ahead.
 #[derive(Clone)]
 pub(super) struct Tokens<'t>(&'t [u8]);
 

@@ -1,7 +1,7 @@
-//! Guesses from a script's string literals which server-level commands it may call.
+//! Guesses from a script's string literals whether it may call INFO or PUBSUB, publish, search, or act on all keys.
 //!
-//! The client's node prepares the replies of these commands before the script runs. A wrong guess wastes time or gives
-//! the script an error, but never makes replicas diverge.
+//! The client's node uses the guess to route the script and to prepare replies for it. A wrong guess wastes time or
+//! gives the script an error, but never makes replicas diverge.
 
 use std::collections::BTreeSet;
 
@@ -21,7 +21,7 @@ const NESTING_MAX: usize = 3;
 pub struct Usage {
     /// The INFO sections that the script names.
     sections: BTreeSet<Vec<u8>>,
-    /// The literal `info` may reach a call through a variable.
+    /// The script stores the string `info`, which may then become a command name through a variable.
     stores_info: bool,
     names_pubsub: bool,
     names_search: bool,

@@ -33,7 +33,7 @@ impl Cluster {
         let voters: BTreeSet<NodeId> = self.nodes.keys().copied().map(NodeId).collect();
         self.group(self.leader().await).change_voters(&voters, true).await.expect("changed");
         while self.leader().await != leader {
-            // This can fail, because the target may not know yet that it is a voter.
+            // Retry after an error: the target may not know yet that it is a voter.
             self.group(self.leader().await).transfer_leader(NodeId(leader)).await.ok();
         }
         propose(self.group(leader), 1).await.expect("applied");
@@ -67,7 +67,7 @@ impl Cluster {
         self.nodes[&node].log.view(GROUP).vote().expect("it has voted")
     }
 
-    /// Sends the first entries of the log, using the vote of the sender's leader.
+    /// Has node `from` pose as its leader, and send `entries` to node `to` as the start of the log.
     async fn feed(&self, from: u64, to: u64, entries: &[Entry]) {
         let request =
             wire::Append { vote: self.vote(from), prev_log_id: None, entries: entries.to_vec(), leader_commit: None };

@@ -8,7 +8,7 @@ use super::anew::founded;
 use super::*;
 use crate::bus::services;
 
-/// Long enough for a response that does not wait for the disk.
+/// A call that does not wait for a blocked sync returns within this time.
 const EARLY: Duration = Duration::from_millis(700);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]

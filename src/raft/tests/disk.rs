@@ -62,7 +62,7 @@ impl LogFile for File {
     fn sync(&self) -> io::Result<()> {
         let (is_held, released) = &*self.disk.0;
         released.wait_while(&mut is_held.lock(), |is_held| *is_held);
-        // If syncs took no measurable time, the log would run them on raft's own task.
+        // Take measurable time. The log would run instant syncs on raft's own task, which a held sync would block.
         std::thread::sleep(std::time::Duration::from_micros(100));
         Ok(())
     }

@@ -94,7 +94,7 @@ impl OneGate {
             let mut looks = 0;
             // Also exit if the test has failed and dropped the sender, or the runtime would wait forever.
             while !*stopped.borrow() && stopped.has_changed().is_ok() {
-                // Check twice, because one gate may close and another open while the nodes are visited.
+                // Ask each node twice: during one pass, one leader's lease may end and the next leader's begin.
                 let first: Vec<bool> = groups.iter().map(|group| group.read_gate()).collect();
                 let second = groups.iter().zip(first).filter(|(group, first)| *first && group.read_gate()).count();
                 assert!(second <= 1, "two leaders may read");

@@ -166,7 +166,7 @@ struct Held {
 
 struct Proxy {
     address: SocketAddr,
-    /// `None` while the node is down, because another test may get its port.
+    /// The bus address of the dialled node. `None` while that node is down, because another test may get its port.
     target: Arc<Mutex<Option<SocketAddr>>>,
     wire: watch::Sender<Wire>,
     held: watch::Sender<Held>,
@@ -427,7 +427,7 @@ async fn propose_later(group: &Group, number: u64) -> oneshot::Receiver<Result<L
     let done = move |result: Result<LogIndex, ProposeError>| {
         sender.send(result).ok();
     };
-    // The callback receives any error too.
+    // The result can be ignored, because the callback receives the same error.
     group.propose(Bytes::copy_from_slice(&number.to_le_bytes()), done).await.ok();
     receiver
 }

@@ -86,7 +86,7 @@ async fn who_is_cut_off_reads_nothing() {
     let old = cluster.leader().await;
     let follower = cluster.followers(old)[0];
     cluster.around(old, Wire::Cut);
-    // Messages that were in flight when the links were cut may still have arrived.
+    // Repeat until the read is refused: responses that were in flight at the cut may still confirm the first reads.
     let refused = async {
         loop {
             if let Err(error) = cluster.group(old).read_index().await {

@@ -65,7 +65,7 @@ async fn entries_follow_a_copy_that_was_sent_while_replication_backed_off() {
     let usual = NodeOptions { log_tail_entries: 0, ..USUAL };
     let mut cluster = Cluster::of_voters(3, usual).await;
     let mut numbers = vec![];
-    // The snapshot must be installed within one 500 ms backoff. Each round starts at a different point of the backoff.
+    // The case arises only if the snapshot is installed within one 500 ms backoff, so each iteration shifts the timing.
     for round in 0..4 {
         let leader = cluster.leader().await;
         let follower = cluster.followers(leader)[0];
@@ -75,7 +75,7 @@ async fn entries_follow_a_copy_that_was_sent_while_replication_backed_off() {
             numbers.clone()
         };
         cluster.agree_on(&write(&cluster).await).await;
-        // Purge now: a stream in backoff delays the next purge, so the follower could catch up without a snapshot.
+        // Purge while the follower is up. Backoff would delay a later purge, and it could catch up from the log.
         cluster.group(leader).snapshot().await.expect("written");
         eventually("the log is cut", || cluster.group(leader).status().purged_index.is_some()).await;
         cluster.stop(follower).await;
@@ -116,7 +116,7 @@ async fn one_copy_is_enough_however_much_is_written_meanwhile() {
     // At this rate, the transfer takes more than a second.
     cluster.nodes[&leader].bus.set_snapshot_rate(1_000_000);
     cluster.around(follower, Wire::Open);
-    // An attempt that started during the partition may still fail and release the retained log.
+    // Wait until a transfer is accepted: one that began during the partition may still fail and let the log be purged.
     eventually("a copy is accepted", || cluster.group(leader).copies().values().any(|copy| copy.total_bytes > 0)).await;
     for part in 1..5 {
         let newer = write(part * 10..part * 10 + 10).await;

@@ -9,7 +9,7 @@ async fn a_leader_whose_disk_hangs_hands_over_and_learns_its_successor() {
     let held = cluster.nodes[&first].disk.hold_syncs();
     propose(cluster.group(first), 1).await.expect("the followers commit it");
     eventually("the stall is noticed", || cluster.nodes[&first].log.is_disk_stalled()).await;
-    // On a busy machine, the election may outlast the call's timeout.
+    // Ignore the result: on a busy machine, the election may outlast the call's timeout.
     drop(cluster.group(first).transfer_leader(NodeId(cluster.followers(first)[0])).await);
     let second = cluster.leader_other_than(first).await;
     propose(cluster.group(second), 2).await.expect("applied");

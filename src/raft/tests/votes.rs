@@ -16,7 +16,7 @@ pub(super) async fn ask_for_vote(cluster: &Cluster, from: u64, node: u64) -> Res
     loop {
         let answer = bus.call(&NodeId(node).into(), Class::Raft, services::VOTE, GROUP.0, request.clone(), LONG).await;
         match answer {
-            // The node has just restarted.
+            // Retry, because a node that has just restarted may not be connected yet.
             Err(BusError::Unreachable(_) | BusError::Disconnected) => {
                 tokio::time::sleep(Duration::from_millis(1)).await
             }
@@ -58,7 +58,7 @@ async fn a_delayed_transfer_does_not_override_the_lease_of_a_later_leader() {
     cluster.group(earlier).transfer_leader(NodeId(leader)).await.expect("it leads");
     eventually("the vote is stored", || vote_of(earlier) == vote_of(leader)).await;
     let is_granted = async |from: Vote, level| {
-        // Of two candidates in one term, the one with the higher ID wins.
+        // Use a high node ID, because of two candidates in one term, the one with the higher ID wins.
         let leader_id = LeaderId { term: from.leader_id.term + 1, node_id: 99 };
         let request = wire::VoteCall {
             vote: Vote { leader_id, committed: false },
@@ -131,7 +131,7 @@ async fn all_have_lost_power(left: &[u64]) -> Cluster {
     let dir = cluster.dir.path().to_owned();
     for number in 0..=*left.iter().max().expect("there are nodes") {
         for (node, _) in (1..).zip(left).filter(|(_, left)| **left == number) {
-            // A node may have applied entries that only the others have synced.
+            // Sync before copying, because a node may have applied entries that only the other nodes have synced.
             cluster.nodes[&node].log.sync().expect("synced");
             copy_dir(&dir.join(format!("node-{node}")), &dir.join(format!("left-{node}")));
         }

@@ -138,7 +138,7 @@ fn errors_of_redis() {
         ("*3\r\n$3\r\nSET\r\n$1\r\nx\r\n$2000000000\r\n", "invalid bulk length"),
         ("*3\r\n$3\r\nSET\r\n$1\r\nx\r\n$blabla\r\n", "invalid bulk length"),
         ("*1\r\nfoo\r\n", "expected '$', got 'f'"),
-        // Others.
+        // Further cases.
         ("*\r\n", "invalid multibulk length"),
         ("*+1\r\n", "invalid multibulk length"),
         ("*01\r\n", "invalid multibulk length"),

@@ -78,7 +78,7 @@ fn create(lua: Lua<'_>) -> Returned {
     Ok(1)
 }
 
-/// Calls the function in the running native's upvalue with the native's arguments, and charges for them.
+/// Calls the function in the running closure's first upvalue with the current arguments, and charges steps for them.
 fn call_bound(lua: Lua<'_>) -> Returned {
     charge_strings(lua)?;
     lua.push_copy(upvalue(1));
@@ -157,7 +157,7 @@ fn getmetatable(lua: Lua<'_>) -> Returned {
     Ok(1)
 }
 
-/// Prints heap offsets instead of addresses, which would differ between replicas.
+/// Guard for `tostring`. Prints heap offsets instead of addresses, which would differ between replicas.
 fn tostring(lua: Lua<'_>) -> Returned {
     let is_object = matches!(lua.type_of(1), Type::Table | Type::Function | Type::Thread | Type::Null);
     if !is_object || has_metafield(lua, "__tostring") {
@@ -195,7 +195,7 @@ fn loadstring(lua: Lua<'_>) -> Returned {
     compile(lua, text, lua.bytes(2).unwrap_or(text))
 }
 
-/// Collects all pieces from the reader function before parsing starts.
+/// `load`. Unlike Lua's own, it collects all pieces from the reader function before parsing starts.
 fn load(lua: Lua<'_>) -> Returned {
     if lua.is_redis_8() && lua.type_of(1) != Type::Function {
         return Err(lua.expected(1, "function"));
@@ -260,7 +260,7 @@ fn charge_elements(lua: Lua<'_>, elements: i64) -> Returned {
     ORIGINAL
 }
 
-/// Checks the result count, because Lua's own calculation can overflow (CVE-2025-46817).
+/// Guard for `unpack`. Checks the result count, because Lua's own calculation can overflow (CVE-2025-46817).
 fn unpack(lua: Lua<'_>) -> Returned {
     let count = position(lua, 3, length(lua))? - position(lua, 2, 1)?;
     if count >= RESULTS_MAX { Err("too many results to unpack".into()) } else { charge_elements(lua, count) }
@@ -275,7 +275,7 @@ fn remove(lua: Lua<'_>) -> Returned {
     charge_elements(lua, length - position(lua, 2, length)?)
 }
 
-/// Charges for each comparison. The cost is unknown in advance: crafted input makes Lua's quicksort quadratic.
+/// Guard for `table.sort`. Charges for each comparison, because crafted input makes Lua's quicksort quadratic.
 fn sort(lua: Lua<'_>) -> Returned {
     if lua.type_of(2) != Type::Nil {
         return visit(lua);

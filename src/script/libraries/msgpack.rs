@@ -83,7 +83,7 @@ fn unpack(lua: Lua<'_>, limit: i64, offset: i64) -> Returned {
         push_values(lua, pinned.bytes(1).ok_or_else(|| lua.expected(1, "string"))?, limit, offset)
     })?;
     lua.replace(1);
-    // With a limit and an offset of 0, Redis returns all values without an offset.
+    // If both the limit and the offset are 0, Redis returns all values and omits the offset.
     Ok(lua.top() - i32::from(lua.is_redis_8() && limit == 0 && offset == 0))
 }
 

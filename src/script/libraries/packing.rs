@@ -14,7 +14,7 @@ enum Kind {
     Unsigned,
     Float,
     Padding,
-    /// A fixed number of bytes. A size of 0 takes the length from the data.
+    /// A fixed number of bytes. Size 0 means the whole string in `pack`, and the size just unpacked in `unpack`.
     Bytes,
     /// A NUL-terminated string.
     Terminated,
@@ -102,7 +102,7 @@ impl<'l> Format<'l> {
 fn pack(lua: Lua<'_>) -> Returned {
     let (mut format, mut out, mut at) = (Format::new(lua)?, Vec::new(), 1);
     if lua.is_redis_8() {
-        // Redis's error messages report the first missing argument as nil.
+        // As in Redis, push a nil, so that errors call the first missing argument "nil" instead of "no value".
         lua.push_nil();
     }
     while let Some(Field { kind, offset, size }) = format.next(out.len())? {

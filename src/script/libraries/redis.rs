@@ -79,7 +79,7 @@ fn stringify_request(lua: Lua<'_>) -> Result<(), Raise> {
     for at in 1..=lua.top() {
         let found = lua.type_of(at);
         if found == Type::Number {
-            // Lua's own conversion would keep only 14 digits.
+            // Format the number here, because Lua's own conversion would keep only 14 digits.
             let number = lua.number_argument(at)?;
             let is_integer = number as i64 as f64 == number && number < i64::MAX as f64;
             if is_integer && (!lua.is_redis_8() || number.abs() <= INTEGER_ARGUMENT_MAX) {
@@ -165,7 +165,7 @@ fn status_reply(lua: Lua<'_>) -> Returned {
     Ok(1)
 }
 
-/// Returns the first argument as a number. From the second edition on, as in Redis, the fraction is truncated and a
+/// Returns the first argument as a number. From feature level 5 on, as in Redis, the fraction is truncated and a
 /// non-number counts as 0.
 fn option_number(lua: Lua<'_>) -> Option<f64> {
     let number = lua.number(1);
@@ -182,7 +182,7 @@ fn setresp(lua: Lua<'_>) -> Returned {
     Ok(0)
 }
 
-/// Only validates its argument. Writes always reach all replicas.
+/// `redis.set_repl` only validates its argument. Writes always reach all replicas.
 fn set_repl(lua: Lua<'_>) -> Returned {
     match (lua.top(), option_number(lua)) {
         (1, Some(0.0..=3.0)) => Ok(0),

@@ -11,7 +11,7 @@ const CALLBACK: i32 = 2;
 const DESCRIPTION: i32 = 3;
 const FLAGS: i32 = 4;
 
-/// Adds a function to the table in this native's upvalue.
+/// Registers a function in the library's function table, which is this closure's first upvalue.
 pub(super) fn register_function(lua: Lua<'_>) -> Returned {
     register(lua).map(|()| 0).map_err(|text| error(lua, text))
 }

@@ -40,7 +40,7 @@ pub(super) struct Heap {
     /// All memory at and above this offset is unused.
     top: Cell<usize>,
     limit: Cell<usize>,
-    /// Bytes that are mapped, and admitted for the current call.
+    /// Bytes that are mapped, and that the `Admit` callback has granted to the current call.
     usable_bytes: Cell<usize>,
     /// Bytes that stay resident between calls: the size of the largest image so far, up to `RESIDENT_MAX_BYTES`. This
     /// avoids page faults, which cost far more than copying the image.

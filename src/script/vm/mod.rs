@@ -34,7 +34,7 @@ use layout::{Global, global_of};
 pub(super) use stack::{GLOBALS, Lua, Native, ORIGINAL, Raise, Returned, Standard, Type, format_number, upvalue};
 
 const INSTRUCTIONS_PER_HOOK: i32 = 100;
-/// Steps before the first poll of the host, and between polls. Polls are frequent because one step can take a second.
+/// Steps before the first poll of the host, and between polls. Polls are frequent, as a slow step can take a second.
 const FIRST_POLL_STEPS: u64 = 4000;
 const STEPS_PER_POLL: u64 = 150;
 /// The fixed cost of an allocation, in addition to the cost per byte.
@@ -69,9 +69,9 @@ struct Core {
     /// The [`Context`] of the current call.
     context: Cell<*const c_void>,
     edition: Cell<Edition>,
-    /// The state whose collector is [paced](Self::pace_collector), or null.
+    /// The Lua state whose collections `pace_collector` schedules. Null while compiling and in `Edition::First`.
     paced: Cell<*mut Global>,
-    /// The collector's threshold after it was last paced.
+    /// The collector's threshold as `pace_collector` last left it. A different value means that Lua has set a new one.
     threshold_bytes: Cell<usize>,
     pins: Cell<pins::Pins>,
 }

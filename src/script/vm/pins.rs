@@ -1,7 +1,7 @@
 //! Borrows the bytes of Lua strings without copying them.
 //!
-//! The collector frees a string that nothing references. So a borrow *pins* the stack up to the string's slot, and
-//! any operation that would pop, overwrite or move a pinned slot panics first. Lua code cannot touch a native's slots.
+//! The collector frees a string that nothing references. So a borrow *pins* the stack up to the string's slot, and any
+//! operation that would pop, overwrite or move a pinned slot panics first. Lua code cannot touch a `Native`'s slots.
 
 use mlua_sys as ffi;
 
@@ -48,7 +48,7 @@ impl<'l> Lua<'l> {
     pub(super) fn release(self, at: i32) {
         let Pins { lasting, scoped } = self.core.pins.get();
         let is_free = match at {
-            // An upvalue is shared by all calls of its closure, so a string there is never replaced.
+            // A string in an upvalue must never be replaced: an outer call of the same closure may have borrowed it.
             ..=GLOBALS => self.type_of(at) != Type::String,
             _ => lasting.max(scoped) == 0 || self.absolute(at) > lasting.max(scoped),
         };

@@ -140,8 +140,8 @@ impl<'l> Lua<'l> {
         self.core.context()
     }
 
-    /// Returns whether the libraries behave as in Redis 8. If not, every allocation and step must stay exactly as
-    /// released in the first edition.
+    /// Returns whether the libraries behave as in Redis 8. If not, the call belongs to `Edition::First`, whose
+    /// allocations and step costs must never change, so that old logs replay identically.
     pub(crate) fn is_redis_8(self) -> bool {
         self.core.edition.get() == Edition::Second
     }
@@ -150,7 +150,7 @@ impl<'l> Lua<'l> {
         self.core.steps.get()
     }
 
-    /// In the second edition, NaN and out-of-range numbers give `i64::MIN`, as in Redis on x86-64.
+    /// Truncates a number. From level 5 on, NaN and out-of-range numbers give `i64::MIN`, as in Redis on x86-64.
     pub(crate) fn integer_of(self, number: f64) -> i64 {
         if self.is_redis_8() && (number.is_nan() || number >= i64::MAX as f64) { i64::MIN } else { number as i64 }
     }
@@ -249,7 +249,7 @@ impl<'l> Lua<'l> {
         })
     }
 
-    /// In the second edition, truncates at the first NUL byte, as Redis's C code does.
+    /// Returns `bytes`, which from feature level 5 on are cut at the first NUL, as in Redis's C code.
     pub(crate) fn c_string(self, bytes: &[u8]) -> &[u8] {
         memchr::memchr(0, bytes).filter(|_| self.is_redis_8()).map_or(bytes, |end| &bytes[..end])
     }
@@ -318,7 +318,6 @@ impl<'l> Lua<'l> {
         unsafe { ffi::lua_pushcfunction(self.state, less_than) }
     }
 
-    /// Returns whether a value is a C function.
     pub(crate) fn is_built_in(self, at: i32) -> bool {
         unsafe { ffi::lua_iscfunction(self.state, at) != 0 }
     }

@@ -22,8 +22,8 @@ pub(in crate::search) enum Rules {
     /// For aggregations below feature level 8, where every shard must round to doubles as older nodes do.
     Doubles,
     Digits,
-    /// Like `Digits`, for the FILTER of FT.CREATE. As in Redis, a comparison with a missing field is false, and any
-    /// other use of one is an error except in `exists`, `&&` and `||`.
+    /// For the FILTER of FT.CREATE. Integers stay exact, as with `Digits`. As in Redis, a comparison with a missing
+    /// field is false, and any other use of one is an error except in `exists`, `&&` and `||`.
     IndexFilter,
 }
 

@@ -76,7 +76,7 @@ fn exact_math(args: &[Value], of_double: fn(f64) -> f64, of_integer: fn(i128) ->
     }
 }
 
-/// Returns a text, or the digits of a `Long`. String functions accept a `Long` because it is usually an ID.
+/// Returns a text, or the digits of an integer that a double might round. Such an integer is usually an ID.
 fn text_or_id(value: &Value) -> Option<Cow<'_, [u8]>> {
     value.text().filter(|_| matches!(value, Value::Text(_) | Value::Long(_)))
 }
@@ -89,7 +89,7 @@ fn uppercase(text: &[u8]) -> Vec<u8> {
     str::from_utf8(text).map_or_else(|_| text.to_ascii_uppercase(), |text| text.to_uppercase().into())
 }
 
-/// A negative offset counts from the end, and a negative count omits that many bytes at the end.
+/// In `substr`, a negative offset counts from the end, and a negative count omits that many bytes at the end.
 fn substring(args: &[Value]) -> Option<Value> {
     let (text, offset, count) = (args[0].text()?, args[1].double()?, args[2].double()?);
     let within = |at: f64, len: usize| if at <= -1.0 { len.saturating_sub(-at as usize) } else { len.min(at as usize) };
@@ -125,7 +125,7 @@ fn split(args: &[Value]) -> Option<Value> {
     (pieces.len() <= PIECES_MAX).then_some(Value::List(pieces))
 }
 
-/// Each point is either one text or two numbers.
+/// Returns the distance between two points in meters. Each point is one text, or a longitude and a latitude.
 fn geodistance(mut args: &[Value]) -> Option<Value> {
     let mut next = || -> Option<Point> {
         let first = args.split_off_first()?;

@@ -8,7 +8,7 @@ use crate::search::budget::Budget;
 use crate::search::error::Result;
 use crate::search::value::{Row, Value};
 
-/// A sort order, as `(column, is descending)` pairs. Ties are broken by key.
+/// A sort order, as `(column, is descending)` pairs. Ties are broken by the document's key.
 #[derive(Default)]
 pub(in crate::search) struct Order(pub(in crate::search) Vec<(usize, bool)>);
 

@@ -34,8 +34,8 @@ pub(in crate::search) struct Column {
     /// For a SORTABLE field, the first text value, after a marker byte that tells an empty text from a missing one.
     sort_keys: Lists<u8>,
     digests: Pages<Digest>,
-    /// The correction that restores a document's first number exactly from its double. Takes no pages unless the field
-    /// has long integers.
+    /// If a document's first number is an integer that a double might round, the integer minus its double. Takes no
+    /// pages unless the field has such integers.
     rounding_errors: Pages<Option<i32>>,
 }
 
@@ -158,7 +158,7 @@ impl Column {
         self.vectors.iter_mut().for_each(|vectors| vectors.of_documents.truncate(end));
     }
 
-    /// Returns the memory used, excluding vectors.
+    /// Estimates the memory of the terms, numbers and sort keys. Vectors are counted separately.
     pub(super) fn bytes(&self) -> usize {
         size_of::<Self>() + self.terms.bytes() + self.numbers.bytes() + self.sort_keys.bytes
     }

@@ -1,4 +1,4 @@
-//! Deferred indexing that most queries need not wait for: fields added by FT.ALTER, and slots the shard does not own.
+//! Indexing that is deferred because most queries do not need it: fields added by FT.ALTER, and keys in unowned slots.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ pub(super) struct Deferred {
     pub(super) foreign: RoaringBitmap,
     /// The documents that must be indexed or re-indexed.
     pub(super) unread: RoaringBitmap,
-    /// The position in the schema of the first field that the unread documents in owned slots lack.
+    /// The schema position of the first field added by FT.ALTER that some documents in owned slots still lack.
     first_new_field: usize,
 }
 

@@ -42,7 +42,7 @@ impl Index {
         Ok(bytes)
     }
 
-    /// Restores the links of the vectors that are in a graph file. No vector may be linked yet.
+    /// Restores the links of the vectors that are in a graph file. Must be called before any vector is linked.
     pub(crate) fn load_graphs(&mut self, file: &[u8]) -> io::Result<()> {
         let checked = file.split_last_chunk().filter(|(bytes, sum)| crc32fast::hash(bytes).to_le_bytes() == **sum);
         let graphs: Vec<SavedGraph> =

@@ -32,7 +32,7 @@ use names::Names;
 use pages::Sorted;
 use slab::Lists;
 
-/// The estimated memory per document, excluding its key, and per expiry.
+/// The estimated memory per document, excluding its key.
 const DOCUMENT_BYTES: usize = 64;
 const EXPIRY_BYTES: usize = 24;
 

@@ -17,7 +17,7 @@ pub(super) fn seed(seed: u64) {
     STATE.set(Some(Rng::new(seed)));
 }
 
-/// `None` if the thread is not seeded.
+/// Returns the next random number, or `None` if the thread is not seeded.
 pub(super) fn draw() -> Option<u64> {
     let mut state = STATE.get()?;
     let drawn = state.next_u64();

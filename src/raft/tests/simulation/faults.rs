@@ -148,7 +148,7 @@ impl Faults {
         let lasts = Duration::from_millis(chance::between(100, 3000));
         let until = sim.elapsed() + lasts;
         let any = chance::between(1, self.nodes + 1);
-        // Prefer the leader, where faults have more effect.
+        // Aim half of the faults at the leader, where they have more effect.
         let node = if chance::one_in(2) { world.leader().unwrap_or(any) } else { any };
         let other = 1 + (node - 1 + chance::between(1, self.nodes)) % self.nodes;
         match chance::between(0, 11) {

@@ -16,8 +16,10 @@
 //! a failed run can be reproduced:
 //!
 //! ```text
-//! KVORUM_SIMULATIONS=500 KVORUM_SIMULATION_SEED=1000 scripts/cargo-tests test --release --lib seeded_faults     or: make simulate
-//! KVORUM_SIMULATION_SEED=1017 RUST_LOG=debug scripts/cargo-tests test --release --lib one_simulation -- --ignored --nocapture
+//! KVORUM_SIMULATIONS=500 KVORUM_SIMULATION_SEED=1000 \
+//!     scripts/cargo-tests test --release --lib seeded_faults     # or: make simulate
+//! KVORUM_SIMULATION_SEED=1017 RUST_LOG=debug \
+//!     scripts/cargo-tests test --release --lib one_simulation -- --ignored --nocapture
 //! ```
 //!
 //! Unlike in a server, blocking work runs inline and the log has no threads, because OS threads are not deterministic.
@@ -48,7 +50,7 @@ use world::World;
 const STORM: Duration = Duration::from_secs(20);
 /// How long the nodes may take to converge after the faults end.
 const RECOVERY: Duration = Duration::from_secs(60);
-/// How long distant nodes may take to elect a leader after the last fault, and how long they must then keep it.
+/// With high latency, the time allowed for an election after the last fault, and how long its leader must then last.
 const CALM: Duration = Duration::from_secs(5);
 const SIMULATIONS: u64 = 8;
 const CHANGING_SIMULATIONS: u64 = 3;
@@ -296,7 +298,7 @@ fn reads_without_a_lease_are_found() {
 
 #[test]
 fn trusting_newcomers_is_found() {
-    // If the first leader has no lease at that moment, the run reports diverged entries instead.
+    // Some runs report diverged entries instead, because the real leader had no lease when the second was elected.
     let mut problems = (1..=20).filter_map(|seed| simulate(seed, Members::Changing, Defect::TrustsNewcomers).err());
     assert!(problems.any(|problem| problem.contains("two leaders")));
 }

@@ -17,9 +17,8 @@ use crate::types::NodeId;
 
 const WRITERS: u64 = 2;
 const READERS: u64 = 2;
-/// The number of entries kept before a snapshot. Small, so that a node that was down needs the snapshot.
+/// How many entries a purge keeps although a snapshot has them. Few, so that a node that was down needs the snapshot.
 const TAIL_ENTRIES: u64 = 20;
-/// The clients' request timeout.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) async fn live(world: Arc<World>, id: u64) -> turmoil::Result {
@@ -109,7 +108,7 @@ async fn serve(world: &Arc<World>, id: u64, group: Arc<Group>, machine: Machine)
     group.shutdown().await;
 }
 
-/// Executes orders. Returns when the replica must be emptied.
+/// Executes the fault injector's commands. Returns when the replica must be emptied.
 async fn run_orders(world: &World, id: u64, group: &Group, mut told: mpsc::UnboundedReceiver<Order>) {
     loop {
         match told.recv().await.expect("the world keeps the sender while the node runs") {
@@ -152,7 +151,7 @@ async fn read(world: Arc<World>, node: u64, group: Arc<Group>, machine: Machine)
         let invoked = now();
         let (how, may_read) = match chance::between(0, 3) {
             0 => ("lease", group.read_gate()),
-            // Mostly skip read indexes in a lull: their heartbeats would renew the lease that quiescence must maintain.
+            // Between write bursts, mostly skip read indexes, so that only quiescence renews the leader's lease.
             1 if world.is_lull() && !chance::one_in(200) => continue,
             1 => {
                 let read = async {

@@ -140,7 +140,7 @@ impl World {
         });
         match self.members {
             Members::Fixed => (cut.len() as u64 + 1) * 2 < self.nodes,
-            // The group may shrink before the node has caught up.
+            // Allow only one such node at a time, because the group may shrink before the node has caught up.
             Members::Changing => {
                 cut.is_empty()
                     && self.leading_group().is_some_and(|leader| sides(&leader).iter().all(|side| side.len() > 1))
@@ -158,7 +158,7 @@ impl World {
 
     pub(super) fn tell(&self, id: u64, order: Order) {
         if let Some(node) = self.live.lock().get(&id) {
-            // The node may have just stopped.
+            // Sending fails if the node has just stopped, which is harmless.
             drop(node.orders.send(order));
         }
     }

@@ -82,7 +82,7 @@ pub(super) fn precision(lua: Lua<'_>) -> Returned {
     number(lua, 1, (1, PRECISION_MAX), |it| &mut it.precision)
 }
 
-/// The setting has no effect, and the first edition does not even store it.
+/// `cjson.encode_keep_buffer`. The setting has no effect, and below feature level 5 it is not even stored.
 pub(super) fn keep_buffer(lua: Lua<'_>) -> Returned {
     if lua.is_redis_8() {
         switch(lua, |it| &mut it.keeps_buffer)
