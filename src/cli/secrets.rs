@@ -54,8 +54,8 @@ pub fn hide_from_process_list(args: &[OsString]) {
     }
 }
 
-/// Removes from an error the passwords that were written into any argument, which the error may quote as a file name
-/// or an address.
+/// Renders an error with passwords redacted. An error may quote an argument as a file name or an address, and that
+/// argument may contain a password.
 pub fn without_passwords(error: impl std::fmt::Display, args: &[OsString]) -> String {
     let mut text = error.to_string();
     for arg in args.iter().map(|arg| arg.to_string_lossy()) {
@@ -120,8 +120,8 @@ mod argv {
         if index >= COUNT.load(Relaxed) {
             return false;
         }
-        // SAFETY: argv has COUNT pointers to writable, NUL-terminated strings that live as long as the process. The write ends
-        // before the NUL. Only `env::args` reads them, and it keeps no reference.
+        // SAFETY: argv has COUNT pointers to writable, NUL-terminated strings that live as long as the process. The
+        // write ends before the NUL. Only `env::args` reads them, and it keeps no reference.
         unsafe {
             let argument = *POINTERS.load(Relaxed).add(index);
             if let Some(length) = libc::strlen(argument).checked_sub(offset) {

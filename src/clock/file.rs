@@ -1,7 +1,7 @@
 //! Saves the offset of the expiry clock for the next process on the same boot.
 //!
-//! While the clock slews after a wall clock correction, expiry times are relative to it. A process that started from the
-//! wall clock would expire keys early, by the remainder of the correction.
+//! After the wall clock jumps, the expiry clock follows it slowly, and stored expiry times refer to the expiry clock. A
+//! process that started from the wall clock instead would shift them all by the remaining difference.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use crate::clock;
 const NAME: &str = "clock";
 /// How often the clock's offset is checked.
 const PERIOD: Duration = Duration::from_secs(1);
-/// Smaller changes are not worth a write.
+/// A change of the offset below this is not written to the file.
 const CHANGE_MIN_US: i64 = 100_000;
 
 /// The file in a data directory. It is never synced, because it is obsolete after a power loss.

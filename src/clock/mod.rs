@@ -27,8 +27,8 @@
 //! which keeps TTLs accurate, and a log message asks the operator to fix the wrong clock.
 //!
 //! Nodes also exchange their expiry clocks. A node that differs from a majority by more than [`SKEW_MAX_MS`] adopts
-//! their time at once, because its virtual machine was paused together with its monotonic clock. So after the next
-//! poll, a change of leader shifts no TTL by more than that.
+//! their time at once: the likely cause is a pause of its virtual machine, which stopped its monotonic clock. So after
+//! the next poll, a change of leader shifts no TTL by more than `SKEW_MAX_MS`.
 //!
 //! # Entries from the future
 //! A shard's time pauses while its last entry is ahead of [`now`], and a new leader writes nothing until it has applied
@@ -69,7 +69,6 @@ const SETTLES_WITHIN: Duration = Duration::from_secs(600);
 /// The minimum interval between two slewing steps.
 const PULL_PERIOD_US: i64 = 10_000;
 
-/// A sentinel for a value that has not been set.
 const UNSET: i64 = i64::MIN;
 /// A sentinel for `AGREED_US`: the cluster's nodes have not agreed on a time yet.
 const DISPUTED: i64 = i64::MIN + 1;
@@ -79,7 +78,7 @@ static OFFSET_US: AtomicI64 = AtomicI64::new(UNSET);
 /// The lowest time to report, in microseconds. After a small backward correction the clock pauses until it has
 /// caught up, so that a key that was seen as expired never reappears.
 static FLOOR_US: AtomicI64 = AtomicI64::new(i64::MIN);
-/// The target offset that the cluster has agreed on.
+/// The offset towards which `OFFSET_US` is slewed, as agreed by the cluster. `UNSET` on a standalone server.
 static AGREED_US: AtomicI64 = AtomicI64::new(UNSET);
 /// The offset was inherited from the previous process.
 static IS_RESUMED: AtomicBool = AtomicBool::new(false);
@@ -92,7 +91,7 @@ static HELD_US: AtomicI64 = AtomicI64::new(0);
 static PULL: Mutex<Pull> = Mutex::new(Pull { last_us: 0, credit_us: LEAP_MAX_MS * 1_000 });
 /// The injected error of the wall clock, in milliseconds.
 static PRETENDED_MS: AtomicI64 = AtomicI64::new(0);
-/// Treats the wall clock as settled. Tests set this when they start injecting errors.
+/// Makes `is_settled` true however recently the machine booted. Set when a test injects a wall clock error.
 static IS_SETTLED: AtomicBool = AtomicBool::new(false);
 
 /// Shifts the wall clock forward or backward. For fault injection in tests.
@@ -268,9 +267,9 @@ pub fn is_known() -> bool {
     AGREED_US.load(Ordering::Relaxed) != DISPUTED
 }
 
-/// Sets whether no majority has responded recently. The local clock is then used, unless a time was already agreed. If
-/// a shard's time continued from its last entry instead, it would omit the downtime, and keys written in the meantime
-/// would expire too early by that amount.
+/// Records whether a majority of the nodes has been silent for a while. If so, and no time was agreed yet, shards use
+/// the local clock. Continuing from a shard's last entry would omit the downtime, so keys written in the meantime would
+/// expire too early by that amount.
 pub fn set_alone(is_alone: bool) {
     IS_ALONE.store(is_alone, Ordering::Relaxed);
 }
@@ -280,8 +279,8 @@ pub fn is_settled_on() -> bool {
     is_known() || IS_ALONE.load(Ordering::Relaxed)
 }
 
-/// Returns a shard's time while `now` may be wrong, by continuing from its last entry, which was applied `passed_ms`
-/// ago. Stays at or before `now` where possible, so that the time need not go back if `now` proves right.
+/// Returns a shard's time while `now` may be wrong. `applied` is the time of the shard's last entry, which was applied
+/// `passed_ms` ago. Stays at or before `now` where possible, so that the time need not go back if `now` proves right.
 pub fn go_on(applied: UnixMs, passed_ms: i64, now: UnixMs) -> UnixMs {
     let at_its_pace = UnixMs(applied.0.saturating_add(passed_ms.max(0)));
     let is_possible = (0..=RESUME_MAX_MS).contains(&(now.0 - applied.0));
@@ -306,7 +305,7 @@ pub fn is_confirmed_since(steady_us: i64) -> bool {
 /// `days` has the wall clock of each node that responded, and `clocks` their expiry clocks where known. Both are
 /// offsets from this machine's monotonic clock, in microseconds.
 pub fn take_answers(days: &[i64], clocks: &[i64], nodes: usize, asked_us: i64) -> bool {
-    // Prevents concurrent slewing.
+    // Holding the lock keeps `pull` from changing the offset concurrently.
     let _pull = PULL.lock();
     let clock = agree(clocks, nodes);
     let Some(agreed) = agree(days, nodes).or(clock) else { return false };

@@ -1,6 +1,6 @@
 //! A cheap clock for timing single commands.
 //!
-//! It is read once per command. `clock_gettime` waits for all earlier instructions before it reads the processor's
+//! It is read for every command. `clock_gettime` waits for all earlier instructions before it reads the processor's
 //! time-stamp counter, which keeps the cache misses of consecutive commands from overlapping. This clock reads the
 //! counter directly if the kernel uses it as its clock source, because the kernel has then verified that it runs at one
 //! rate on all cores. Otherwise it uses the monotonic clock.

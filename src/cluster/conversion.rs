@@ -71,7 +71,7 @@ impl ClusterNode {
         server.metadata.transact(Transaction::new(None, changes)).await?;
         block_in_place(|| {
             self.log.sync().context("cannot sync the log")?;
-            // Mark the shards now: after a crash they are opened as replicas, without a call to `adopt_shards`.
+            // Record the conversion in the shards now: after a crash they open as replicas, without `adopt_shards`.
             server.shards.iter().for_each(|shard| shard.note_conversion());
             server.data_dir.rename_to_first_node()?;
             FailPoint::ConversionPrepared.reach();
@@ -101,7 +101,7 @@ impl ClusterNode {
         layout.began_with_cluster_scope = Level::CLUSTER_SCOPE.is_in_force();
         let mut changes = layout.creation()?;
         changes.extend(layout.shards.keys().map(|shard| (founded_name(*shard), Some(Vec::new()))));
-        // The logs already contain entries of the current feature level.
+        // Start the cluster at the feature level in force, because the logs already contain entries of that level.
         let values = [level_value(Level::in_force()), wanted_value(&self.factory.rules)];
         changes.extend(values.map(|(name, value)| (name, Some(value))));
         changes.push(users::first_list(server.users).map_err(anyhow::Error::msg)?);

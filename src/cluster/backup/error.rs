@@ -32,7 +32,7 @@ pub enum BackupError {
     ArchiveBehind,
     #[error("the mark was taken, but the log before it is not archived yet; see BACKUP STATUS")]
     MarkNotReached,
-    /// The change kept conflicting with other metadata changes.
+    /// The change was not committed in time, because of conflicting changes or an unavailable metadata group.
     #[error("timed out changing the metadata")]
     Timeout,
     #[error(transparent)]

@@ -16,7 +16,7 @@ use crate::ordered::VecMap;
 use crate::runtime::join_all;
 use crate::types::NodeId;
 
-/// The interval between rounds. `BUSY_ROUND` applies during a full backup, or while a request waits for a mark.
+/// The longest interval between polls of the nodes. `BUSY_ROUND` applies during a full backup or urgent uploads.
 const ROUND: Duration = Duration::from_secs(1);
 const BUSY_ROUND: Duration = Duration::from_millis(100);
 /// An unresponsive node delays a round by at most this long.
@@ -125,7 +125,7 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
     node.bus.serve(services::BACKUP_PROGRESS, node.handler(answer));
 }
 
-/// Runs the rounds whenever this process is the coordinator, and wakes the other tasks when the record changes.
+/// Polls the nodes whenever this process is the coordinator, and wakes the other tasks when the record changes.
 pub(super) async fn exchange_forever(backups: Arc<Backups>) {
     let (mut last_round, mut seen) = (Instant::now(), None);
     while !backups.is_ending() {

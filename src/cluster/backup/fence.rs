@@ -1,7 +1,7 @@
 //! Keeps a server or cluster from accepting writes after an operator has replaced it with `take-over --fence`.
 //!
-//! A node fences itself as soon as it reads the take-over in the archive. It also records the fence in the metadata, for
-//! the nodes that cannot read the archive, and in a file, because the metadata may be outdated after a restart.
+//! A node fences itself as soon as it reads the take-over in the archive. It also records the fence in the metadata,
+//! for nodes that cannot read the archive, and in a file, because the metadata may be outdated after a restart.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -21,9 +21,9 @@ const NAME: &str = "backup/succession";
 pub(super) struct Succession {
     /// This cluster's own last take-over. It is recorded before it is written to the archive.
     pub(super) own: u64,
-    /// The last fence that any node has read.
+    /// The number of the newest fencing take-over that any node has read in the archive.
     fence: u64,
-    /// The fences up to this one have been lifted.
+    /// The fences of take-overs up to this number no longer apply.
     pub(super) lifted: u64,
 }
 

@@ -30,13 +30,13 @@ const PATIENCE: Duration = Duration::from_secs(5);
 const RETENTION_INTERVAL: Duration = Duration::from_secs(3600);
 const RETENTION_RETRY: Duration = Duration::from_secs(300);
 
-/// The last full backup is verified to exist once in this many check intervals.
+/// Every this many `check_interval`s, the coordinator verifies that the last full backup is still in the archive.
 const CHECKS_PER_FULL_CHECK: u32 = 30;
 
-/// The coordinator's state between steps. A new coordinator does not need it.
+/// The coordinator's in-memory state between steps. A new coordinator can continue without it.
 #[derive(Default)]
 struct Jobs {
-    /// The manifest of the running full backup, which waits for the segments.
+    /// The manifest of the running full backup. It is written once the uploaded segments reach its mark.
     manifest: Option<Manifest>,
     /// The broken chain whose `break` object has been written.
     ended: Option<ChainId>,
@@ -114,7 +114,7 @@ impl Jobs {
             backups.hurry();
             return Ok(());
         }
-        // Confirm the lease first, because the manifest fixes the chain's position among the archive's chains.
+        // Check that this cluster is still the archive's writer: a chain's first manifest makes it the newest chain.
         backups.confirm_writer().await?;
         match backups.archive.put_manifest(job.chain, manifest).await {
             Ok(()) => finish(backups, job, manifest).await,
@@ -185,7 +185,7 @@ async fn prepare(backups: &Arc<Backups>, job: FullJob) -> Result<Option<Manifest
     let done = backups.progress().images.clone();
     let mark = take_mark(backups, None).await?;
     let images: Option<Vec<_>> = mark.shards.keys().map(|shard| Some((*shard, *done.get(shard)?))).collect();
-    // A shard may have been added meanwhile.
+    // `images` is `None` if a shard was added meanwhile and has no image yet.
     Ok(images.map(|images| Manifest {
         started: job.started,
         bytes: images.iter().map(|(_, image)| image.bytes).sum(),

@@ -19,7 +19,7 @@ const NAME: &str = "backup/keys";
 /// The keys of one archive.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(super) struct KeyUse {
-    /// The `since` of the archive's record.
+    /// The `Record::since` of the archive that these keys belong to.
     since: UnixMs,
     /// Each node's current encryption key.
     current: BTreeMap<NodeId, String>,
@@ -58,7 +58,7 @@ impl Backups {
         };
         let this = self.node().map_or(NodeId::STANDALONE, |node| node.number);
         let edit = |stored: &mut Option<KeyUse>| {
-            // Safe to read here: the edit takes effect only if the metadata has not changed since.
+            // Reading the record here is safe: `edit_value` commits only if the metadata is still unchanged.
             let Some(record) = self.record().filter(|now| now.since == record.since) else { return };
             let state = self.node().and_then(|node| node.state()).unwrap_or_default();
             let newest =
@@ -88,7 +88,7 @@ impl Backups {
         ))
     }
 
-    /// Begins a new chain if the newest point needs a removed key, unless a node still writes with that key.
+    /// Begins a new chain if the newest backup needs a key that this node lacks, unless some node still uses that key.
     pub(super) async fn replace_unreadable_backup(&self, record: &Record) -> Result<(), BackupError> {
         let missing = self.missing_keys(record);
         let is_in_use = self.key_use(record).current.values().any(|id| missing.contains(id));

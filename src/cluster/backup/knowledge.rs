@@ -15,7 +15,7 @@ use crate::types::UnixMs;
 /// How often the task that checks the archive looks for changes.
 pub(super) const POLL: Duration = Duration::from_millis(200);
 pub(super) const FENCE_FILE: &str = "kvorum-backup-fence";
-/// How long uploads stay urgent after the last request.
+/// How long uploads stay urgent after the last call of `hurry`.
 const URGENT: Duration = Duration::from_millis(400);
 
 /// The result of the last read of the archive's `id` object.
@@ -34,7 +34,7 @@ pub(super) enum Found {
 
 #[derive(Default)]
 pub(super) struct StorageState {
-    /// Includes the `since` of the record for which `id` was read.
+    /// The result of the last check, with the `Record::since` of the record that it was checked against.
     pub(super) found: Mutex<Option<(UnixMs, Found)>>,
     pub(super) check_error: Mutex<Option<String>>,
     /// Why the segments or the image of some shard that this node leads cannot be uploaded.
@@ -62,7 +62,7 @@ impl StorageState {
 }
 
 pub(super) struct Fence {
-    /// The last fence that this node has read.
+    /// The number of the last fencing take-over that this node has read, or 0 if no fence applies.
     pub(super) seen: AtomicU64,
     pub(super) is_up: AtomicBool,
 }

@@ -1,10 +1,10 @@
 //! Pure rules for who may write to an archive, when copies of a data directory carry the same archive ID.
 //!
-//! The coordinator keeps renewing a [`Writer`] in the archive, with the newest token of its metadata. A node writes
-//! only while it finds one of its metadata's tokens there. A node that may be a copy adds a new token, and waits until
-//! it appears in the archive. If its coordinator is the writer, that happens at the next renewal. Otherwise the
-//! coordinator watches the archive: it takes over if nothing changes for a whole lease, and stops until an operator
-//! intervenes if it sees foreign renewals.
+//! The coordinator keeps renewing a [`Writer`] lease in the archive. The lease carries a *token*: a random number that
+//! is also listed in the cluster's metadata. A node writes only while the archive has one of its cluster's tokens. A
+//! node that may be a copy adds a new token, and waits until it appears in the archive. If its coordinator is the
+//! writer, that happens at the next renewal. Otherwise the coordinator watches the archive: it takes over if nothing
+//! changes for a whole lease, and stops until an operator intervenes if it sees foreign renewals.
 //!
 //! No step needs a conditional write. If two take over at once, the last write wins, and the other reads a foreign
 //! token.
@@ -28,7 +28,7 @@ const FOREIGN_RENEWALS: u32 = 2;
 pub(super) struct Tokens {
     /// The token that was last seen in the archive, and all later ones.
     pub(super) known: Vec<u64>,
-    /// The `since` of the record under which another writer was seen.
+    /// Set when another live writer was seen: the `Record::since` of the archive that this cluster has lost.
     pub(super) superseded: Option<UnixMs>,
 }
 

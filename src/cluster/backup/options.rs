@@ -14,7 +14,7 @@ pub struct Options {
     /// The interval between uploads of segments and marks.
     pub upload_interval: Duration,
     pub(super) full_interval_ms: Option<i64>,
-    /// In ms since midnight UTC.
+    /// The time of day of full backups, in ms since midnight UTC.
     pub(super) full_at_ms: Option<i64>,
     pub(super) retention: Option<Duration>,
 }
@@ -42,7 +42,7 @@ pub enum OptionsError {
     Unused(&'static str),
     #[error("cannot read {path} (setting {name}-file): {why}")]
     File { name: &'static str, path: String, why: std::io::Error },
-    /// The key could not be sent in an HTTP header.
+    /// The key has characters that cannot be sent in an HTTP header.
     #[error("{0} must be one word of printable ASCII characters")]
     BadKey(&'static str),
     #[error("cannot use backup-url: {0}")]

@@ -26,7 +26,7 @@ const POLL: Duration = Duration::from_millis(25);
 
 #[derive(Clone, Debug, Encode, Decode)]
 pub enum Order {
-    /// Requests a full backup, which may be the running one, and returns its ID.
+    /// Requests a full backup and returns its ID. A running backup that has not taken its mark yet serves the request.
     Full,
     /// Takes a named mark, and returns its time.
     Mark(String),
@@ -99,7 +99,7 @@ impl Backups {
     /// Makes a kept mark subject to retention again.
     ///
     /// # Errors
-    /// If there is no kept mark with this name, or this node may not write to the archive.
+    /// If there is no kept mark with this name, this node may not write to the archive, or the storage fails.
     pub async fn release(&self, name: &str) -> Result<(), BackupError> {
         self.wait_for_archive().await?;
         Ok(self.archive.release(name).await?)

@@ -6,7 +6,7 @@ use crate::codec::{Decode, Encode};
 use crate::types::UnixMs;
 
 pub(super) const NAME: &str = "backup/record";
-/// A chain that has lasted this long ends a series of breaks.
+/// A chain that has lasted this long and has a full backup restarts the count in `Record::breaks` when it breaks.
 const LASTING_MS: i64 = 3_600_000;
 
 /// The state of backups that survives restarts and changes of the coordinator.
@@ -15,7 +15,7 @@ pub struct Record {
     /// The ID in the archive's `id` object. It stays the same when the URL changes.
     pub archive: ArchiveId,
     pub url: String,
-    /// When that URL came into use.
+    /// When this archive came into use. It increases whenever the record is reset, so it also identifies that reset.
     pub since: UnixMs,
     /// The archive's `id` object has been written.
     pub is_claimed: bool,
@@ -25,7 +25,7 @@ pub struct Record {
     pub gap: Option<Gap>,
     /// The newest restorable point of the chains that broke.
     pub restorable_before_gap: Option<UnixMs>,
-    /// The number of breaks in the current series; see `LASTING_MS`.
+    /// The number of chains that have broken in quick succession (see `LASTING_MS`). It delays the next full backup.
     pub breaks: u32,
     /// The ID of a full backup that an operator has requested and that has not started.
     pub requested: Option<UnixMs>,
@@ -125,7 +125,7 @@ impl Record {
         }
     }
 
-    /// Ends the running backup, if it is this one. Without continuous archiving, its chain ends too.
+    /// Ends the running backup, if `done` describes it. Without continuous archiving, its chain ends too.
     pub(super) fn finish(&mut self, done: FullDone, is_continuous: bool) {
         if self.running == Some(done.job) {
             (self.running, self.gap, self.last_full) = (None, None, Some(done));

@@ -5,7 +5,7 @@ use super::record::Record;
 use crate::level::Level;
 use crate::types::UnixMs;
 
-/// The backoff after the second consecutive break. It doubles with each further one.
+/// The delay of the next full backup after a second consecutive break of the chain. Each further break doubles it.
 const BACKOFF_FIRST_MS: i64 = 30_000;
 const BACKOFF_MAX_MS: i64 = 3_600_000;
 /// The newest restorable point is stale after this many rounds of marking and uploading.
@@ -25,11 +25,11 @@ pub(super) fn next_full(record: &Record, options: &Options, level: Level) -> Opt
         return Some(UnixMs(gap.at.0 + wait_ms.min(BACKOFF_MAX_MS)));
     }
     let Some(last) = record.last_full else { return Some(AT_ONCE) };
-    // After an upgrade, the newest marks should not depend on a replay of an older build's log.
+    // A higher feature level needs a new full backup, so that restores need not replay a log from an older build.
     if (options.is_continuous && record.chain.is_none()) || last.level < level.0 {
         return Some(AT_ONCE);
     }
-    // The ID may be in the future, because it keeps growing when the clock goes back.
+    // `started` is also the backup's ID, and IDs keep growing when the clock goes back, so it may be in the future.
     let (started_ms, interval_ms) = (last.job.started.min(last.finished).0, options.full_interval_ms?);
     let since_slot_ms = options.full_at_ms.map_or(0, |at_ms| (started_ms - at_ms).rem_euclid(interval_ms));
     Some(UnixMs(started_ms - since_slot_ms + interval_ms))

@@ -38,7 +38,7 @@ pub struct Parts {
     pub settings: Arc<Settings>,
     pub counters: Arc<Counters>,
     pub log: Arc<SharedLog>,
-    /// The node, if the server is one or becomes one.
+    /// The cluster node, if the server is part of a cluster or is later converted to one.
     pub cluster: OptionalNode,
     /// The metadata and shards of a server that started as a standalone one.
     pub standalone: Option<Standalone>,
@@ -163,7 +163,7 @@ impl Backups {
         *self.standalone.lock() = None;
     }
 
-    /// Waits for the next `wake`, as after a change of the record. An earlier one is missed, so use a timeout.
+    /// Waits for the next `wake`, such as after a change of the record. Earlier wakes are missed, so use a timeout.
     pub async fn changed(&self) {
         self.changed.notified().await;
     }
@@ -381,12 +381,12 @@ impl Backups {
         self.held_bytes.store(bytes, Relaxed);
     }
 
-    /// Returns whether a request is waiting for the segments to reach a mark, so that they should be uploaded now.
+    /// Returns whether segments should be uploaded at once, because a full backup or a mark is waiting for them.
     pub fn is_urgent(&self) -> bool {
         self.exchange.is_urgent()
     }
 
-    /// Makes [`is_urgent`](Self::is_urgent) true on all nodes for a short time. Called on the coordinator.
+    /// Makes [`is_urgent`](Self::is_urgent) true for a short time. The coordinator passes that on to the other nodes.
     pub fn hurry(&self) {
         if !self.exchange.hurry() {
             self.wake();

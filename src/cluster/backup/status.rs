@@ -102,7 +102,7 @@ impl Backups {
             ..BackupStatus::default()
         };
         let grace_ms = schedule::point_age_max_ms(&self.options);
-        // After a start, it takes a round of uploads to find the newest point.
+        // A process learns the newest restorable point only after some uploads, so do not report staleness before then.
         let has_settled = self.started.elapsed().as_millis() as i64 > grace_ms;
         match self.record() {
             Some(record) => {

@@ -1,7 +1,7 @@
 //! The coordinator claims the archive, and every node keeps checking that it finds that archive at its `backup-url`.
 //!
-//! Only an operator can have a missing `id` rewritten, because the directory may be an empty mount point, or not
-//! shared.
+//! A missing `id` object is written again only at an operator's request, because the directory may be an empty mount
+//! point, or may not be shared by all nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,7 +44,7 @@ impl Backups {
                 record.url
             ));
         }
-        // Hide an old error: failed calls are retried, so it must belong to work that another node has taken over.
+        // Hide an old upload error. Retries would have refreshed it, so another node must have taken over that work.
         let lasts = ERROR_DISPLAY_TIME + 2 * self.options.upload_interval;
         let call_error = self.storage.call_error.lock().clone().filter(|(_, at)| at.elapsed() < lasts);
         let check_error = self.storage.check_error.lock().clone();
@@ -81,7 +81,7 @@ pub(super) async fn check_forever(backups: Arc<Backups>) {
     while !backups.is_ending() {
         backups.update_fence().await;
         let record = backups.record().filter(|record| record.url == backups.options.url);
-        // Check again when any of these changes. A check at too low a feature level does not announce the key.
+        // Check again when any of these changes. The level matters because `announce_key` is a no-op at low levels.
         let version = record.as_ref().map(|record| {
             (record.since, record.is_claimed, backups.tokens().ok(), backups.key_use(record), Level::in_force())
         });
@@ -120,7 +120,7 @@ async fn check_in_time(backups: &Backups, record: &Record, claim: &mut Claim) ->
     checking.await.err().map(|error| error.to_string())
 }
 
-/// Gives a copy with a new identity its own archive ID, once. Returns whether this call did so.
+/// Gives a data directory whose identity was renewed its own archive ID, once. Returns whether this call did so.
 async fn leave_original_archive(backups: &Backups) -> Result<bool, BackupError> {
     let renewed = datadir::renewed_identity(&backups.dir).map_err(|error| BackupError::NotReady(error.to_string()))?;
     let Some(id) = renewed.map(|(id, _)| ArchiveId(id as u64)) else { return Ok(false) };
@@ -176,7 +176,7 @@ async fn check(backups: &Backups, record: &Record, claim: &mut Claim) -> Result<
     if let Some(chain) =
         record.chain_id().filter(|_| was_verified && matches!(found, Found::Missing | Found::Diverged(_)))
     {
-        // Uploads since the last check may have gone into whatever is there now.
+        // Break the chain: uploads since the last check may have gone to the empty or foreign location.
         let why = "the archive disappeared while it was being written";
         while backups.break_chain(chain, why.to_owned()).await.is_err() && !backups.is_ending() {
             tokio::time::sleep(POLL).await;

@@ -1,7 +1,7 @@
 //! Renews, checks and takes over the archive's [lease](super::lease).
 //!
-//! The file `kvorum-backup-place` records the data directory's *place* when this node last wrote: its inode, birth time
-//! and device, and the boot ID. If any of them differs, the directory may be a copy.
+//! The file `kvorum-backup-place` records the data directory's *place* when this node was last allowed to write: its
+//! inode, birth time and device, and the boot ID. If any of them differs, the directory may be a copy.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -19,9 +19,9 @@ use crate::level::Level;
 use crate::{clock, datadir};
 
 const NO_TOKEN: u64 = 0;
-/// The renewal value of a takeover, which any node may write.
+/// The `Writer::renewal` that a take-over writes. Any node may write it, so it does not indicate a clone.
 const FIRST_RENEWAL: u64 = 0;
-/// A failed renewal may still arrive, so several are remembered.
+/// How many of its own renewals a coordinator remembers. One that seemed to fail may still reach the archive.
 const RENEWALS_MAX: usize = 16;
 const PLACE: &str = "kvorum-backup-place";
 /// The archive is checked at the upload interval, within these bounds.
@@ -35,7 +35,7 @@ pub(super) struct Read {
     pub(super) owner: Owner,
     /// When the read started.
     pub(super) asked: Instant,
-    /// Only the coordinator lists the renewals.
+    /// Only the coordinator lists the renewal objects, so the renewal in `owner` is current only if this is set.
     pub(super) is_coordinator: bool,
 }
 
@@ -54,7 +54,7 @@ pub(super) struct Claim {
     has_written: bool,
     /// The term of the metadata, and the last renewals that this coordinator has sent in it.
     renewals: (u64, Vec<u64>),
-    /// The last term in which this process has rewritten `id`. Doing so once in each term encrypts it with the current key.
+    /// The last term in which this process rewrote `id`. A rewrite in each term encrypts it with the current key.
     rewritten_in: Option<u64>,
 }
 
@@ -92,14 +92,14 @@ impl Claim {
             self.has_written = true;
             return Ok(Found::Own);
         }
-        // An operator's take-over stands even if the new writer is down.
+        // A later take-over by an operator is final, even if the new writer is down and does not renew its lease.
         if read.owner.take_overs().last > backups.succession().own {
             backups.archive.write_until(asked.into_std());
             backups.note_fence(read.owner.take_overs()).await?;
             backups.edit_tokens(|tokens| tokens.superseded = tokens.superseded.max(Some(record.since))).await?;
             return Ok(Found::Superseded);
         }
-        // A missing file suggests a copy only on a standalone server: a node that has just joined has none either.
+        // A missing place file suggests a copy only on a standalone server: a newly joined node has none either.
         self.may_be_copy |= !self.has_place && !self.has_written && writer.is_some() && backups.node().is_none();
         if self.may_be_copy && self.awaited.is_none() {
             self.awaited = Some(backups.add_token().await?);
@@ -166,7 +166,7 @@ impl Claim {
                 backups.add_token().await?
             }
             Some((writer, newest)) => {
-                // Move it to the end, so that it stays remembered for as long as later renewals fail.
+                // Move the archive's renewal to the end of the list, so that failing renewals never push it out.
                 own.retain(|it| *it != writer.renewal);
                 own.push(writer.renewal);
                 backups.edit_tokens(|it| it.forget_before(writer.token)).await?;
@@ -257,8 +257,8 @@ impl Backups {
         self.take_over_with(false).await
     }
 
-    /// Like `take_over`. With `fences`, the earlier writers refuse writes from their next read of the archive on, and this
-    /// waits for as long as that takes.
+    /// Like `take_over`. With `fences`, the earlier writers refuse clients' writes from their next read of the archive
+    /// on, and this call waits until that read is due.
     pub(crate) async fn take_over_with(&self, fences: bool) -> Result<(), BackupError> {
         require(if fences { Level::TAKE_OVERS } else { Level::ARCHIVE_WRITER })?;
         let (record, url) = (self.record().ok_or(BackupError::NoCoordinator)?, &self.options.url);

@@ -15,10 +15,10 @@ use crate::codec::{Decode, Encode};
 use crate::runtime;
 use crate::types::ShardId;
 
-/// Memory for the parts in flight and for the target's cached log entries.
+/// Memory set aside for the migration's parts (chunks of keys) in flight, and for the target's cached log entries.
 const PARTS_MEMORY_BYTES: u64 = 1 << 20;
-/// A full cache may grant its memory limit divided by this to one migration. The next migration reuses the memory that
-/// was evicted or freed in the meantime.
+/// A node that is full but may evict keys grants one migration its memory limit divided by this. The next migration
+/// reuses the memory that was evicted or freed in the meantime.
 const STEP_DIVISOR: u64 = 32;
 /// How long a released reservation waits for the local replica to apply the migration's parts.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -70,7 +70,7 @@ fn reserve(node: &Arc<ClusterNode>, target: ShardId, request: &Request) -> Admis
     for (ticket, target) in earlier.into_iter().filter(|(ticket, _)| *ticket != request.ticket) {
         release(node, target, ticket);
     }
-    // Check this before measuring, so that the measurement includes a cleanup or compaction that finishes in between.
+    // Read `is_freeing` before measuring free space, or a cleanup or compaction that ends in between would be missed.
     let shards = node.shards.all();
     let is_freeing = node.capacity.is_compacting() || shards.iter().any(|shard| shard.slots.has_leftover_slots());
     let resources = resources_for(node, &[request.source]);

@@ -1,5 +1,5 @@
-//! Frees the disk space that migrations leave occupied: their parts in the log, and the migrated slots in the source's
-//! last snapshot or LSM tree.
+//! Frees the disk space that migrations leave occupied: the copied keys in the target's log, and the migrated slots in
+//! the source's last snapshot or LSM tree.
 //!
 //! Otherwise that space would be freed only after clients have written as much data again.
 
@@ -71,7 +71,7 @@ impl Plan {
         });
         let mut snapshots = Vec::from_iter(sized);
         let log = node.log.stats();
-        // A segment is deleted only when every group has a snapshot past it, and new snapshots may be larger.
+        // The log can be deleted only once every group has a new snapshot, so subtract what those snapshots grow by.
         let log_gain_bytes = log.bytes.saturating_sub(snapshots.iter().map(|(_, cost)| cost.growth()).sum());
         snapshots.retain(|(_, cost)| log_gain_bytes > 0 || cost.shrinkage() > 0);
         let is_due = node.capacity.has_migrated.load(Relaxed) && !node.log.reserve().has_plenty();

@@ -47,7 +47,7 @@ pub(in crate::cluster) fn moving_in(state: &ClusterState, reports: &Reports) -> 
 
 fn rest_of_moves(state: &ClusterState, reports: &Reports, nodes: &Nodes, sizes: &Sizes) -> VecMap<NodeId, Space> {
     let mut moving = VecMap::<NodeId, Space>::new();
-    // Include finished moves, which the receiver's report may predate.
+    // Include finished moves, because the receiver may have measured its free space before the data arrived.
     let finished = reports.nodes.values().flat_map(|report| report.finished.values()).map(|(record, _)| record);
     let records = state.moves.values().chain(finished.filter(|record| !record.is_aborted));
     let in_flight = records.filter_map(|record| Some((record.planned.shard, record.planned.to?)));

@@ -22,7 +22,7 @@ pub(in crate::cluster) struct Request {
     pub(in crate::cluster) most: Space,
     /// The space that replicas moving to the node still need. Only the source knows their sizes.
     pub(in crate::cluster) moving_in: Space,
-    /// Whether a cache may evict keys to make space. Set when a job is waiting for the migration.
+    /// Whether the node may evict keys to make space. Set while a resharding job is running.
     pub(in crate::cluster) may_evict: bool,
 }
 

@@ -2,8 +2,8 @@
 //!
 //! On the coordinator, `forecast` gives the planner each node's free space, net of the moves in flight. On every node,
 //! `admission` handles the requests of migrations for space and records the reservations in the `ledger`. When disk
-//! space limits a grant, `compaction` frees some by taking snapshots and purging the log. The same `snapshot_round`
-//! also serves a full disk and a standalone server.
+//! space limits a grant, `compaction` frees some by taking snapshots and purging the log (`snapshot_round`). Any
+//! server, even a standalone one, also uses `snapshot_round` when its disk is full or it is idle.
 
 pub(super) mod admission;
 mod compaction;

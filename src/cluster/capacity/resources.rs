@@ -6,8 +6,8 @@ use crate::disk::Reserve;
 use crate::ordered::VecMap;
 use crate::types::ShardId;
 
-/// A split may exceed a node's memory limit by the limit divided by this, or by `OVERDRAFT_MIN_BYTES` if that is more.
-/// The minimum fits a few empty replicas.
+/// The *overdraft* is the memory by which a split may exceed a node's limit: the limit divided by this, or
+/// `OVERDRAFT_MIN_BYTES` if that is more. The minimum fits a few empty replicas.
 const OVERDRAFT_DIVISOR: u64 = 8;
 const OVERDRAFT_MIN_BYTES: u64 = 16 << 20;
 
@@ -33,7 +33,7 @@ impl Resources {
             limit: Space { memory_bytes: memory.0, disk_bytes: disk.0 },
             free: Space { memory_bytes: memory.1, disk_bytes: disk.1 },
             reserved: health.reserved,
-            // Keys are evicted only after the data arrives. Leave half of the free memory to other processes.
+            // A cache evicts only after the data has arrived, so it needs real memory. Half is left to other processes.
             cache_intake_bytes: cache.map_or(0, |memory| memory.available_bytes.unwrap_or(u64::MAX) / 2),
             overdraft_bytes: 0,
             replicas: health.replicas.iter().map(|(id, replica)| (*id, data_size(replica))).collect(),
@@ -53,7 +53,7 @@ impl Resources {
     /// compactions that free the space again.
     pub(super) fn borrow_from(&mut self, reserve: &Reserve) {
         self.free = self.free + Space::disk(reserve.held_bytes()) - Space::disk(reserve.size_bytes() / 4 * 3);
-        // The margin is a percentage of the limit, so this removes it.
+        // The margin is a percentage of the limit, so a limit of 0 removes the margin.
         self.limit.disk_bytes = 0;
     }
 
@@ -78,7 +78,7 @@ impl Resources {
 
 fn data_size(replica: &ReplicaHealth) -> DataSize {
     let &ReplicaHealth { memory_bytes, hash_bytes, lsm_bytes, btree_bytes, compression_saved_bytes, .. } = replica;
-    // Memory outside the hash engine holds rows, most of which have yet to be written to disk.
+    // Memory outside the hash engine holds rows, most of which have yet to be written, so count it as LSM data.
     let lsm_bytes = lsm_bytes + memory_bytes.saturating_sub(hash_bytes);
     DataSize { hash_bytes, lsm_bytes, btree_bytes, compression_saved_bytes }
 }

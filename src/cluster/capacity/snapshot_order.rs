@@ -9,8 +9,8 @@ pub(crate) struct Cost {
     pub(super) new_bytes: u64,
     /// The size of the snapshot that the new one replaces.
     old_bytes: u64,
-    /// The size of the part of the shared log that precedes the replica's first entry. Until the snapshot is taken, no
-    /// more than this can be deleted.
+    /// The size of the part of the shared log that precedes the replica's first entry. Until this replica takes a
+    /// snapshot, no more of the log than that can be deleted.
     pub(super) log_before_bytes: u64,
 }
 

@@ -11,7 +11,7 @@ use crate::runtime::block_in_place;
 use crate::shard::Shard;
 use crate::types::LogIndex;
 
-/// The log deletes its segments within this time after a purge.
+/// How long to wait after a purge for the log to delete its segments.
 const PURGE_DELAY: Duration = Duration::from_millis(100);
 
 pub(crate) struct SnapshotRound<'a> {
@@ -22,9 +22,9 @@ pub(crate) struct SnapshotRound<'a> {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Choice {
-    /// Every snapshot that fits when its turn comes. The size estimates may be far too high.
+    /// Takes each snapshot that fits in the free space at that moment. For size estimates that may be far too high.
     Fitting,
-    /// Only the snapshots that are certain to increase the free space.
+    /// Takes only as many snapshots as are estimated to increase the free space.
     Gainful,
 }
 

@@ -1,7 +1,7 @@
 //! Transfers leadership: to each shard's preferred node, and to other nodes before this node shuts down.
 //!
-//! [`Group::transfer_leader`] asks the successor first. A replica that is closed, has just started or may lack entries
-//! would otherwise refuse only after the leader has given up its lease.
+//! [`Group::transfer_leader`] first asks the successor whether it can lead. Otherwise a replica that is closed, has
+//! just started or may lack entries would refuse only after the leader has given up its lease.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -76,7 +76,7 @@ pub(in crate::cluster) fn spread(node: &Arc<ClusterNode>, state: &ClusterState, 
         });
     }
     let shards = node.shards.all();
-    // A new leader would restart the copy of a slot migration.
+    // Skip shards that are copying slots to another shard, because a new leader would restart the copy.
     let shards = shards.into_iter().filter(|shard| !may_lead || !shard.slots.is_copying());
     let due = shards.filter_map(|shard| Some((candidates_of(shard.group())?, shard)));
     // Unless this node must stop leading, transfer one shard per round: a transfer leaves a shard briefly leaderless.

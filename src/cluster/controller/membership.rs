@@ -92,7 +92,7 @@ async fn take_step(node: &ClusterNode, group: &Group, shard: Option<&Shard>) -> 
     let healthy = healthy(node, group, concerned.into_set()).await;
     let step = match state.moves.get(&group.id()).filter(|record| has_lost_newcomer(record, &members, &healthy)) {
         None => next_step(node.number, &members, (&wanted, &followers), &healthy),
-        // Keep the old replica as a learner until the new one recovers: an abort makes it a voter again.
+        // Keep the old replica as a learner until the new one recovers. If the move is aborted, it votes again.
         Some(record) if !record.is_aborted => Step::Wait,
         Some(_) => next_step(node.number, &members, (&state.shards[&group.id()].replicas, &followers), &healthy),
     };
@@ -137,7 +137,7 @@ async fn take_step(node: &ClusterNode, group: &Group, shard: Option<&Shard>) -> 
     Ok(step)
 }
 
-/// Whether a move's new replica failed after becoming a voter, while the old replica is still a healthy learner.
+/// Returns whether a move's new replica is an unhealthy voter, while the old replica is still a healthy learner.
 fn has_lost_newcomer(record: &MoveRecord, members: &Members, healthy: &BTreeSet<NodeId>) -> bool {
     !members.is_joint
         && record.planned.to.is_some_and(|to| members.voters.contains(&to) && !healthy.contains(&to))
@@ -162,7 +162,7 @@ async fn healthy(node: &ClusterNode, group: &Group, nodes: BTreeSet<NodeId>) -> 
     join_all(asking).await.into_iter().flatten().chain([node.number]).into_set()
 }
 
-/// A leader's statement on a node's membership in its shard. A majority confirmed the leader after the request arrived.
+/// A leader's answer to whether a node belongs to its shard. A majority confirmed the leader after the request arrived.
 #[derive(Clone, Copy, Debug, Encode, Decode)]
 pub(super) struct Membership {
     /// Whether the node is a member, or the metadata assigns it a replica.

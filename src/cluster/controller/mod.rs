@@ -133,7 +133,7 @@ async fn record_identity(node: &ClusterNode, state: &ClusterState) {
     let id = node.bus.cluster();
     if let Some(metadata) = node.metadata().filter(|it| id != 0 && state.id != Some(id) && it.group().read_gate()) {
         let changes = vec![(ID.to_owned(), Some(id.to_le_bytes().to_vec()))];
-        // The next round retries.
+        // Ignore a failure: the next round retries.
         drop(metadata.transact_with_timeout(Transaction::new(Some(state.epoch), changes)).await);
     }
 }
@@ -151,8 +151,8 @@ async fn save_peer_addresses(node: &ClusterNode, state: &ClusterState) -> Result
     Ok(())
 }
 
-/// Flags the shards that are moving to or from this node, or are not assigned to it. All routing tables share the
-/// flags, including old ones that connections still hold.
+/// Flags the shards that are moving to or from this node, or are not assigned to it, as in transit. All routing tables
+/// share the flags, including old tables that connections still hold.
 fn note_transit(node: &ClusterNode, state: &ClusterState) {
     node.peers.forget_leaders(|id| state.is_retired(id));
     for id in state.shards.keys() {
@@ -188,7 +188,7 @@ fn routes(node: &ClusterNode, state: &ClusterState, epoch: u64) -> Option<Router
         order.iter().map(|id| Target::replicated(*id, node.shard(*id), state.holders(*id), node.heard_of(*id)));
     let slots = owners.iter().map(|owner| positions[owner] as u16).collect();
     let router = Router::new(epoch, targets.collect(), slots);
-    // Once the ring has several shards, apply the multi-shard rules even if one shard still owns all slots. An import
-    // is exempt: no slot migrates during it, and its source may be unsharded.
+    // Once the ring has several shards, apply the rules for multi-slot commands even if one shard still owns all slots.
+    // An import is exempt: no slot migrates during it, and its source may be unsharded.
     Some(if state.ring.shards().count() > 1 && state.import.is_none() { router.divided() } else { router })
 }

@@ -71,8 +71,8 @@ impl ClusterNode {
         Ok(())
     }
 
-    /// Whether this node has the only copy of a shard's data. A move's target counts once it is a voter. `None` while
-    /// the metadata or the target cannot say, unless the target is down and an operator has accepted the loss.
+    /// Returns whether this node has the only copy of a shard's data, or `None` if that is not known yet. A move's
+    /// target counts as a copy once it is a voter. After `accept_losses`, a target that is down does not count.
     pub(super) async fn has_only_copy(&self, shard: ShardId) -> Option<bool> {
         let is_alone =
             |state: &ClusterState| state.shards.get(&shard).is_some_and(|record| record.replicas == [self.number]);
@@ -144,7 +144,7 @@ impl ClusterNode {
             return Err(NoSource::OnlyReplica);
         }
         if let Some(why) = self.log.failure() {
-            // The failed log is the problem, not the replica's files.
+            // The node's shared log has failed, so discarding this replica's files would not help.
             return Err(NoSource::LogFailed(why));
         }
         let voters = self.voters(group, replicas).await;
@@ -170,7 +170,7 @@ impl ClusterNode {
     }
 
     /// Returns the other of two voters, if its replica is intact. Neither can lead alone, and each has every committed
-    /// entry. The other node's list of voters is decisive: no membership change can have begun without that node.
+    /// entry. The other node must confirm the list of voters: no membership change can have begun without that node.
     async fn other_of_two(&self, group: ShardId, voters: &BTreeSet<NodeId>) -> Option<NodeId> {
         let other = *voters.iter().find(|node| **node != self.number)?;
         let replicas = self.ask_all(&[other], &ask::Question::Replicas).await.remove(&other)?;
@@ -283,8 +283,8 @@ impl ClusterNode {
             voters.extend(known.into_iter().map(NodeId));
         }
         let is_complete = !voters.is_empty() && greatest.term > 0;
-        // A learner has promised nothing. But trust that this node is a learner only if a leader responded, because
-        // followers may have missed a change of voters.
+        // A learner has cast no votes, so it need not hear from every voter. But trust that this node is a learner only
+        // if a leader responded, because followers may have missed a change of voters.
         let is_voter = voters.contains(&self.number) || !self.is_led_by_any(group, &told).await;
         if voters.is_empty() {
             voters.extend(replicas);

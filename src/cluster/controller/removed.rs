@@ -39,7 +39,7 @@ async fn follow_forever(node: Weak<ClusterNode>) {
         tokio::time::sleep(PAUSE).await;
         let Some(node) = node.upgrade().filter(|node| !node.is_ending()) else { return };
         let Some(metadata) = node.metadata().filter(|_| node.is_removed()) else { continue };
-        // The level may have been raised since the removal, so leave it to the member to check the active level.
+        // The feature level may have been raised since the removal, so only the member checks the level in force.
         let mut members = node.bus.known_nodes();
         members.retain(|member| node.newest_level_of(*member) >= Some(Level::INTEGRITY));
         let Some(&member) = members.get(attempt % members.len().max(1)) else { continue };

@@ -51,7 +51,7 @@ pub(super) fn follow(node: &Arc<ClusterNode>, state: &ClusterState) {
         node.factory.settings.note_one_shard();
     }
     let mine: Vec<ShardId> = state.held_by(node.number).filter(|id| node.keeps(state, *id)).collect();
-    // A new node has few replicas yet, so assume that it will get an even share.
+    // A new node has few replicas yet, so assume that it will get the average number per node.
     let share = state.shards.values().map(|record| record.replicas.len()).sum::<usize>() / state.nodes.len().max(1);
     let count = mine.len().max(share);
     let first = state.keyspaces.as_ref().map_or(&node.factory.rules, |(first, _)| first);
@@ -80,8 +80,8 @@ fn has_diverged(shard: &Shard) -> bool {
     shard.group().is_contradicted() || shard.wants_rebuild()
 }
 
-/// Closes a replica that must be rebuilt, once the others form a majority without it. Until then it stays open: it serves no
-/// clients, but its leader may need its acknowledgements.
+/// Closes a replica that must be rebuilt, once the others form a majority without it. Until then it stays open: it
+/// serves no clients, but its leader may need its acknowledgements.
 async fn close_for_rebuild(node: Arc<ClusterNode>, shard: Arc<Shard>, replicas: Vec<NodeId>) {
     let id = shard.id();
     // Stagger the replicas, so that the later ones see that the first has closed.
@@ -104,7 +104,7 @@ async fn close(node: Arc<ClusterNode>, shard: Arc<Shard>) {
     let why = if is_foreign {
         Stop::Diverged
     } else if node.log.failure().is_some() {
-        // The log has failed, which stops all groups on the node.
+        // The shared log has failed, which stops all groups on the node. This replica's files are not at fault.
         Stop::Failed(Remedy::TryAgain)
     } else {
         Stop::Failed(Remedy::of(&shard))
@@ -126,7 +126,6 @@ struct Wanted {
     replicas: Vec<NodeId>,
     /// Whether the replica is the target of a move.
     is_arriving: bool,
-    /// Whether the replica has failed repeatedly.
     take_keeps_failing: bool,
 }
 
@@ -164,7 +163,7 @@ impl Wanted {
             // This node held the replica before, and has kept its vote.
             return node.log.view(self.id).is_blank().then(Promise::default);
         }
-        // No election depends on a non-voter's votes, so the leader's vote is enough even if a voter is dead.
+        // No election depends on a non-voter's votes, so the leader's vote can be adopted even if a voter is down.
         let membership = membership::ask_leader(node, self.id).await?;
         (!membership.may_vote).then_some(membership.promise)
     }
@@ -225,7 +224,7 @@ async fn open(node: Arc<ClusterNode>, mut wanted: Wanted) {
         Ok(Ok(shard)) if node.is_ending() => return shard.close().await,
         Ok(Ok(shard)) => {
             if let Err(error) = check_databases(&node.factory.settings, std::slice::from_ref(&shard)) {
-                // The replicas stay identical anyway, because log entries carry the number of databases.
+                // Only log this. The replicas stay identical anyway, because log entries carry the number of databases.
                 tracing::error!(%error, "some data is inaccessible to this node's clients");
             }
             if node.controller.accepts_losses() {

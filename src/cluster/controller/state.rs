@@ -25,7 +25,7 @@ pub(in crate::cluster) struct ControllerState {
     pub(super) is_adopted: AtomicBool,
     /// When an operator's acceptance of lost entries and votes expires.
     pub(super) losses_accepted_until: Mutex<Option<Instant>>,
-    /// The errors of the last round.
+    /// The errors of the controller's last round, or the reason why the metadata cannot be opened.
     pub(super) troubles: Mutex<Vec<String>>,
 }
 

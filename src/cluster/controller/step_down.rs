@@ -58,7 +58,7 @@ fn better_voters(node: &ClusterNode, state: &ClusterState, group: &Group) -> Opt
     let reachability = node.reachability.lock();
     let impairment = |voter, evidence| reachability.impairment(voter, id, &members, evidence);
     let own = impairment(node.number, Evidence::Confirmed);
-    // Slow disks stall at different moments. If only current stalls counted, leadership would rotate among them.
+    // If this disk is stalled, skip voters that stalled recently, or leadership would rotate among slow disks.
     let is_as_slow = |voter| node.log.is_disk_stalled() && impairment(voter, Evidence::Recent).refuses_writes;
     voters.retain(|voter| {
         reachability.is_running(*voter)

@@ -67,7 +67,8 @@ impl Census {
         Self { cores: answers.into_iter().flatten().collect(), ..Self::default() }
     }
 
-    /// The nodes that determine the number of shards. A lost node counts until removed, so a failure migrates no slots.
+    /// Returns the nodes that determine the number of shards. A lost node counts until it is removed, so that a failure
+    /// migrates no slots.
     pub(super) fn capacities<'s>(&self, state: &'s ClusterState) -> Vec<Capacity<'s>> {
         let counted = state.nodes.iter().filter(|(id, _)| !state.is_leaving(**id) && !state.details(**id).is_cordoned);
         counted.map(|(id, record)| Capacity { machine: record.machine(), cores: self.cores.get(id).copied() }).collect()
@@ -97,14 +98,14 @@ async fn retire_emptied(node: &ClusterNode, state: &ClusterState) -> BTreeSet<Sh
     unawaited(state, emptied, &afterwards)
 }
 
-/// Returns the `retired` shards to which no shard has an open hand-over. A silent shard may have one to any of them.
+/// Returns the `retired` shards to which no shard has an open hand-over. Returns none if another shard did not respond.
 fn unawaited(state: &ClusterState, mut retired: BTreeSet<ShardId>, standings: &Standings) -> BTreeSet<ShardId> {
     let others: Vec<ShardId> = state.shards_in_use().filter(|id| !retired.contains(id)).collect();
     retired.retain(|id| others.iter().all(|other| standings.get(other).is_some_and(|it| !it.waits_for.contains(id))));
     retired
 }
 
-/// Requests standings from the nodes that hold replicas of `shards`.
+/// Asks the nodes that hold replicas of `shards` for the `Standing` of the shards that they lead.
 async fn ask_leaders(
     node: &ClusterNode,
     state: &ClusterState,
@@ -125,7 +126,7 @@ async fn ask_leaders(
 /// Tries to retire the shards in `retiring`, and returns the standings of all shards that this node leads.
 async fn standings(node: &ClusterNode, retiring: &BTreeSet<ShardId>) -> Standings {
     let led: Vec<Arc<Shard>> = node.shards.all().into_iter().filter(|shard| shard.is_leader()).collect();
-    // The job may have been cancelled since the request was sent.
+    // Check the local metadata too: the resharding job may have been cancelled since the request was sent.
     let is_going = |id| node.state().is_some_and(|state| state.sharding.going.contains(&id));
     let asking = led.into_iter().map(|shard| {
         let is_to_retire = retiring.contains(&shard.id()) && is_going(shard.id());

@@ -9,7 +9,7 @@ use crate::cluster::metadata::state::ClusterState;
 use crate::ordered::VecMap;
 use crate::types::{NodeId, ShardId};
 
-/// A round counts at most this much elapsed time.
+/// The most time that one round adds to a node's silence or a replica's stall, however long the round took.
 const ROUND_MAX_MS: i64 = 2000;
 /// The length of a probation, during which a node that has returned leads no shard, in node timeouts.
 const PROBATION_TIMEOUTS: i64 = 6;
@@ -19,14 +19,14 @@ const ABSENCE_DIVISOR: i64 = 5;
 const ABSENCES_MAX: usize = 3;
 /// How long a replica may be busy without visible progress, in node timeouts.
 const BUSY_TIMEOUTS: i64 = 30;
-/// The time allowed by `BUSY_TIMEOUTS` grows by one millisecond for this many bytes of shard data.
+/// Each this many bytes of shard data add one millisecond to the time that `BUSY_TIMEOUTS` allows.
 const BUSY_BYTES_PER_MS: u64 = 4000;
 
 /// The history of earlier rounds. Reset when this node loses the metadata leadership.
 #[derive(Default)]
 pub(super) struct Detector {
     nodes: VecMap<NodeId, NodeHistory>,
-    /// The replicas that are not healthy.
+    /// The progress of each replica that is not healthy.
     stalls: VecMap<(ShardId, NodeId), Stall>,
 }
 
@@ -85,14 +85,14 @@ impl Detector {
 
     fn observe_replicas(&mut self, state: &mut ClusterState, survey: &Survey, elapsed_ms: i64) {
         let (reports, mut before) = (&survey.reports, std::mem::take(&mut self.stalls));
-        // Without a leader no replica makes progress.
+        // Skip shards without a leader: their replicas cannot make progress, which is not their fault.
         let led: Vec<ShardId> = state.shards.keys().copied().filter(|id| reports.leader(*id).is_some()).collect();
         for shard in led {
             for node in state.holders(shard) {
                 let is_lost = state.details(node).is_lost;
                 let broken = &mut state.details.entry(node).or_default().broken_since_ms;
                 let (replica, copy) = (reports.replica(shard, node), reports.copy(shard, node));
-                // If the leader is full too, the shard has outgrown its limit, and a copy of it would be just as full.
+                // A full replica is not broken if the leader is full too: a copy on another node would be just as full.
                 let is_full = |node: NodeId| reports.replica_health(shard, node).is_some_and(|it| it.refusal.is_some());
                 let is_shard_full = is_full(node) && reports.leader(shard).is_some_and(is_full);
                 if is_lost || is_shard_full || reports.is_healthy(shard, node) {
@@ -122,7 +122,7 @@ impl Detector {
 }
 
 impl NodeHistory {
-    /// Records that the node has reported. An absence that an operator announced does not lead to probation.
+    /// Records that the node has reported. With `is_expected` (the node is drained), an absence causes no probation.
     fn note_answer(&mut self, details: &mut NodeDetails, survey: &Survey, is_expected: bool) {
         let probation_ms = PROBATION_TIMEOUTS * survey.node_timeout_ms;
         let was_absent = std::mem::take(&mut self.silent_ms) * ABSENCE_DIVISOR >= survey.node_timeout_ms;

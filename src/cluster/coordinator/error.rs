@@ -140,7 +140,7 @@ pub enum OrderError {
 pub enum BalanceError {
     #[error("the coordinator has changed; try again")]
     CoordinatorChanged,
-    /// Other work has priority. Holds the description that a dry run shows.
+    /// Other work has priority. Holds the reason.
     #[error("balancing has to wait: {0}")]
     Blocked(String),
     #[error("the load is not known yet; try again in ten seconds")]

@@ -67,7 +67,7 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
         node.frame_handler(|node, incoming| async move {
             let invitation: Invitation = crate::codec::decode(&incoming.payload).map_err(|error| error.to_string())?;
             node.check_invitation(&invitation).map_err(|error| error.to_string())?;
-            // Joining resets all connections, including this one, so the reply is sent first.
+            // Joining resets all connections, so it runs in the background, and the caller retries until it is done.
             if node.bus.cluster() == invitation.cluster && node.metadata().is_some() {
                 return Answer::Ok(Vec::new().into());
             }

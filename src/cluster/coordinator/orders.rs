@@ -1,7 +1,7 @@
 //! Operator orders: add, remove, replace or drain a node, change the number of shards, cancel a job, pause or resume.
 //!
-//! An order only writes the desired state to the metadata, and moves no data itself. Any member accepts orders, and
-//! repeating one is harmless.
+//! An order invites any new nodes and writes the desired state to the metadata. It moves no data itself. Any member
+//! accepts orders, and repeating one is harmless.
 
 use std::time::Duration;
 
@@ -212,7 +212,7 @@ fn reshard(state: &mut ClusterState, count: ShardCount) -> Result<u64, OrderErro
     }
     state.set_shard_count(match (count, state.sharding.count) {
         (ShardCount::Automatic, same @ (ShardCount::OnDemand(_) | ShardCount::Chosen(_))) => same,
-        // `nodes: 0` makes the sizing rule treat all nodes as just added.
+        // With `nodes: 0`, the next sizing decision treats all nodes as newly added, and so chooses the number again.
         (ShardCount::Automatic, _) if state.level >= Level::GROWTH => {
             ShardCount::Chosen(Choice { shards: state.staying_shards(), nodes: 0, ..Choice::default() })
         }
@@ -317,7 +317,7 @@ impl ClusterNode {
     }
 
     /// Gives the bus the new addresses of unreachable members. Returns whether all `records` are such members. If so,
-    /// the order must skip the metadata, which may have no leader until more addresses are supplied.
+    /// the order is not committed, because the metadata group may have no leader until more addresses are supplied.
     fn introduce(&self, records: &[NodeRecord]) -> bool {
         let (state, dialled) = (self.state(), self.bus.dialled());
         let moved = records.iter().filter_map(|record| {

@@ -122,12 +122,12 @@ pub(super) struct JobProgress {
     subject: String,
     /// Why the job is making no progress.
     obstacle: Option<String>,
-    /// Describes the chosen number of shards. Set only on the latest job that added or removed a node, once done.
+    /// Explains the automatic number of shards. Set only on the latest `add-node` or `remove-node` job, once done.
     choice: Option<String>,
 }
 
 impl JobProgress {
-    /// Oldest first. `plan` holds the moves that have not started, and `delays` describes the delayed migrations.
+    /// Returns all jobs, oldest first. `plan` has the moves that have not started, and `delays` the stalled migrations.
     pub(super) fn all(state: &ClusterState, survey: &Survey, plan: &[Move], delays: &[String]) -> Vec<Self> {
         let mut moves = VecMap::<u64, Vec<Move>>::new();
         for planned in state.moves.values().filter(|record| !record.is_aborted).map(|it| &it.planned).chain(plan) {

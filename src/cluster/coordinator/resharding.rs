@@ -136,7 +136,7 @@ pub(super) fn change_number(state: &mut ClusterState, survey: &Survey, wanted: u
         state.ring.dissolve(&state.sharding.going);
         return;
     }
-    // The new shards are intended for a node that is being added, so wait until it has reported its capacity.
+    // If a node is being added, the new shards are intended for it, so wait until it has reported its capacity.
     let is_joining = |id: &NodeId| {
         let has_told =
             view.nodes[id].takes_replicas && survey.reports.nodes.get(id).is_some_and(|it| it.health.memory.is_some());

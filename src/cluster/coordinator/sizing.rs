@@ -9,9 +9,9 @@ use crate::cluster::plan::sizing::Facts;
 use crate::level::Level;
 use crate::stats::crossing::Requests;
 
-/// Memory up to this multiple of the data size is attributed to the data.
+/// For `Facts::data_fullness`, used memory counts only up to this multiple of the data size.
 const DATA_FACTOR: f64 = 1.2;
-/// A looser multiple, which allows for indexes and similar overhead. No split can relieve a node that exceeds it.
+/// The same limit for `Facts::fullness`. It is looser, to allow for indexes and similar overhead.
 const LASTING_DATA_FACTOR: f64 = 20.0;
 
 /// Returns the fraction of its memory or disk that a node uses, whichever is larger. Space used by other programs is

@@ -82,7 +82,7 @@ impl Survey {
             shard.bytes = self.reports.bytes(*id);
         }
         forecast::add_capacity(&mut view, state, &self.reports);
-        // Replicas of a shard that is being retired are moved only for a repair.
+        // Hide shards that are being retired from the planner, unless one of their replicas needs a repair.
         view.shards.retain(|id, shard| {
             let is_dead =
                 |node: NodeId| state.details(node).is_lost || (state.is_leaving(node) && !self.reports.has(node));

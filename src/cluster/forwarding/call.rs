@@ -10,7 +10,7 @@ use crate::cluster::node::services;
 use crate::limits::FORWARD_TIMEOUT;
 use crate::types::NodeId;
 
-/// How long to wait for the former leader's reply once a new leader is known.
+/// The timeout of the pings that open a connection or check a former leader, and the interval between those checks.
 const GRACE: Duration = Duration::from_millis(500);
 
 /// Sends a request to `leader`. Once the local replica, if any, sees another leader, stops waiting: at once if

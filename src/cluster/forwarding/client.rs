@@ -32,7 +32,7 @@ use crate::shard::{CLIENT_LEFT, CommandBatch, ExecuteOptions, Executed, Mailbox,
 use crate::stats::command_log::{LogKind, Relayed};
 use crate::types::{LogIndex, NodeId, ReadPolicy, ShardId};
 
-/// A batch of potentially slow reads that fails after being in flight for longer than this is retried only once.
+/// If slow reads fail twice after being in flight for longer than this, the batch is not retried again.
 const SHORT_READ: Duration = Duration::from_secs(1);
 
 /// Executes a batch on an eligible replica and returns its replies. Commands whose slots have migrated are rerouted.
@@ -67,7 +67,7 @@ pub async fn reroute(
     node.forwarding.count_rerouted();
     let mut bytes = mailbox.take_buffer();
     if batch.condition.is_some() {
-        // No other shard has the WATCH, so EXEC fails.
+        // The batch depends on a WATCH that only the old shard has, so EXEC fails.
         bytes.reply(options.protocol).null_array();
         return Replies::single(bytes, CommandOutcome::Nothing);
     }
@@ -105,7 +105,7 @@ pub async fn reroute(
 }
 
 /// Executes a batch on an eligible replica of one shard and returns its replies. If the mailbox says that the batch [is
-/// lost](Mailbox::is_lost), the caller has already submitted it and holds its lane.
+/// lost](Mailbox::is_lost), the caller has already submitted it once, and this first finds out that attempt's outcome.
 ///
 /// Returns `Moved`, with nothing executed, if the shard does not own all slots of the batch. Also if the shard has no
 /// leader, and the metadata shows it as deleted or assigns one of the slots elsewhere.
@@ -122,7 +122,7 @@ pub async fn execute_at(
     let mut delivery =
         Delivery { node, target, batch, mailbox, options, has_texts: false, was_lost: false, is_cancelled: false };
     let mut executed = mailbox.take_lost().map_or(Executed::NotLeader(None), Executed::Lost);
-    // Try the local replica only once: a follower may keep refusing if it lags or is waiting to be rebuilt.
+    // Try a read on the local replica only once: a follower may keep refusing if it lags or awaits a rebuild.
     if let Some(shard) =
         target.local().filter(|_| delivery.batch.is_read_only() && target.may_read_here(options.policy))
     {
@@ -286,7 +286,7 @@ impl Delivery<'_> {
         }
         let mut reads = self.batch.trailing_reads();
         if !reads.is_empty() && replies.ends.len() + reads.len() == self.batch.len() {
-            // The trailing reads must see the writes.
+            // No replies are kept for the reads after the last write, so execute them now. They must see the writes.
             let options = ExecuteOptions { policy: options.policy.stricter(ReadPolicy::Lease), ..options };
             let mut rest = execute_boxed(node, target, &mut reads, mailbox, options).await;
             replies.ends.extend(rest.ends.iter().map(|end| replies.bytes.len() + end));

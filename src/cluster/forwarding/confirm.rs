@@ -1,4 +1,4 @@
-//! Applies a read policy to requests whose messages carry none, and which a leader would serve under its lease.
+//! Enforces `ReadPolicy::ReadIndex` for bus requests that have no policy field, which a leader serves under its lease.
 
 use super::call::call;
 use super::wire::{Answered, read_logged_answer, request};

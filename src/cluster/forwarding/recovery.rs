@@ -25,11 +25,11 @@ use crate::{clock, codec, runtime};
 
 /// How often other nodes are checked for silence.
 const SILENCE_CHECK: Duration = Duration::from_millis(250);
-/// A node that is silent for this many consecutive checks is assumed to have abandoned its requests. Nodes probe each
-/// other at least once a second.
+/// A node that is silent for this many consecutive checks is assumed to have abandoned its requests. A running node is
+/// never silent for that long, because nodes probe each other at least once a second.
 const SILENT_CHECKS: u32 = 5;
 
-/// Serves outcome queries, and starts the tasks that fence writes abandoned by this node or by silent nodes.
+/// Serves outcome queries, and starts the tasks that keep abandoned writes from taking effect later.
 pub(super) fn serve(node: &Arc<ClusterNode>) {
     let handler = node.frame_handler(|node, incoming| async move {
         let attempt = codec::decode(&incoming.payload).map_err(|error| error.to_string())?;
@@ -44,8 +44,8 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
     spawn_on(node.bus.runtime(), drop_silent_senders(Arc::downgrade(node)));
 }
 
-/// Determines the outcome of an attempt that is known not to be in the log up to entry `after`. Below level 7, a write
-/// has no `Attempt`, and its outcome is unknown.
+/// Determines the outcome of an attempt that is known not to be in the log up to entry `after`. Below feature level 7,
+/// a write has no `Attempt`, and its outcome is unknown.
 pub async fn recover(
     node: &ClusterNode,
     target: &Target,
@@ -78,7 +78,7 @@ pub async fn kept_replies(node: &ClusterNode, target: &Target, attempt: Attempt,
     replies
 }
 
-/// Fences an attempt and returns its outcome. `None` if no leader responded in time, so it may still be logged.
+/// Keeps an attempt from being logged later, and returns its outcome. `None` if no leader responded in time.
 async fn resolve(node: &ClusterNode, target: &Target, attempt: Attempt, mut until: Instant) -> Option<Fate> {
     let ask = |replica| async move {
         let resolution = match replica {
@@ -127,8 +127,8 @@ async fn fence_abandoned(node: Weak<ClusterNode>, mut abandoned: mpsc::Unbounded
     }
 }
 
-/// Closes the forwarding connections of silent nodes. A partitioned node cannot set fences, yet its blocked clients
-/// must not be served and its delayed requests must not be executed.
+/// Closes the forwarding connections of silent nodes. A partitioned node cannot cancel its own requests, yet its
+/// blocked clients must not be served and its delayed requests must not be executed.
 async fn drop_silent_senders(node: Weak<ClusterNode>) {
     loop {
         tokio::time::sleep(SILENCE_CHECK).await;

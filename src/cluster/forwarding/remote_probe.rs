@@ -1,4 +1,4 @@
-//! Sends a [`Probe`] to a leader on another node. The frame's group is the shard. Requires feature level 5.
+//! Sends a [`Probe`], a blocked client's long poll of its keys, to a leader on another node. Requires feature level 5.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -103,7 +103,7 @@ pub(crate) async fn ask(
     let payload = payload.map_err(|_| errors::TOO_LARGE)?;
     let (peer, known) = (leader.into(), target.known_leader());
     let timeout = Duration::from_millis(probe.wait_ms) + LOCK_WAIT_MAX + FORWARD_TIMEOUT;
-    // A partitioned leader cannot report that it was replaced.
+    // Also stop when another leader becomes known, because a partitioned leader cannot report that it was replaced.
     let other_leads = async {
         while target.known_leader().is_none_or(|now| now == leader || Some(now) == known) {
             tokio::time::sleep(LEADER_CHECK).await;

@@ -1,10 +1,10 @@
 //! Lets a blocked client of this node wait at a shard's leader on another node.
 //!
-//! Integers are little-endian, and lengths are encoded as in `codec::reader`. The frame's group is the shard. `place`
-//! is the client's position in the wait queue.
+//! Integers are little-endian, and lengths are encoded as in `codec::reader`. The bus frame's `group` field names the
+//! shard. `place` is the client's position in the wait queue.
 //!
 //! ```text
-//! request  ticket u128 | place u64, 0 if none yet | milliseconds left u64, 0 for no timeout | commands: a `wire` request
+//! request  ticket u128 | place u64, 0 if none yet | ms left u64, 0 for no timeout | commands: a `wire` request
 //! response code u8
 //!          0 served         the reply's bytes
 //!          1 not leader     leader u64, 0 if unknown | updated commands
@@ -40,7 +40,7 @@ use crate::shard::outcomes::Position;
 use crate::shard::{Blocked, CallOff, CommandBatch, ExecuteOptions, SentTo, Unserved};
 use crate::types::{LogIndex, NodeId, ShardId};
 
-/// How long a remote client waits here before its node must repeat the request.
+/// The longest that another node's client waits here per request. Its node then repeats the request.
 pub const REMOTE_WAIT_MAX: Duration = Duration::from_secs(5);
 
 pub(crate) enum Answer {
@@ -158,7 +158,7 @@ async fn wait_here(
     let Some(shard) = node.shard(shard) else { return Ok(not_leader(None, &[])) };
     let call_off = remote_wait.as_ref().map(|remote_wait| Arc::clone(&remote_wait.call_off)).unwrap_or_default();
     if call_off.is_off() || *has_ended.borrow() {
-        // No client would receive a popped element.
+        // The client or its connection is gone, so a popped element would be lost.
         return Ok(vec![CANCELLED].into());
     }
     // Apply admission checks only to new waits. A client that already has a queue position keeps waiting.
@@ -171,7 +171,7 @@ async fn wait_here(
         Err(_) => return Ok(not_leader(shard.leader(), &[])),
     };
     let left = (left_ms > 0).then(|| Duration::from_millis(left_ms));
-    // Return a resolved `$` to the client's node at once, or a new leader would resolve it again and skip entries.
+    // Resolve XREAD's `$` and return the ID at once. Otherwise a new leader would resolve `$` again and skip entries.
     let has_last_id = || batch.single().is_some_and(|step| step.args.iter().any(|arg| arg == b"$"));
     let is_unresolved = place == 0 && batch.is_read_only() && Level::FAILOVER.is_in_force() && has_last_id();
     // A client that could not be registered also gets just one check of its keys, without waiting.
@@ -250,7 +250,6 @@ impl Drop for PendingWait<'_> {
     }
 }
 
-/// A client's remaining timeout and queue position.
 pub(crate) struct Remaining {
     pub(crate) left: Option<Duration>,
     /// The client's position in the wait queue.
@@ -304,8 +303,8 @@ pub(crate) async fn ask(
     }
 }
 
-/// Below level 7, cancels a wait whose response was lost, with retries. The leader may not have noticed that the
-/// connection is gone, and the client may wait there again. An element pushed for it must not go to the old wait.
+/// Cancels a wait whose response was lost, with retries. Used below feature level 7. The leader may not have noticed
+/// that the connection is gone, and the old wait must not pop an element meant for the client's next request.
 async fn cancel_with_retry(node: Arc<ClusterNode>, shard: ShardId, leader: NodeId, ticket: u128) {
     let peer = leader.into();
     let end = clock::instant() + REMOTE_WAIT_MAX;

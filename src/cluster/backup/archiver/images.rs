@@ -1,7 +1,7 @@
-//! Uploads a shard's whole state, one shard at a time on each node, within `snapshot-bytes-per-second`.
+//! Uploads images (snapshots of whole shards), one at a time on each node, within `snapshot-bytes-per-second`.
 //!
-//! While a state is frozen, writes keep the old values in memory and the B+ tree cannot reuse its pages. So an image is
-//! first spooled to a temporary file at disk speed. It goes straight to the storage only if the disk lacks room.
+//! While a shard is frozen for an image, writes keep the old values in memory and the B+ tree cannot reuse its pages.
+//! So the image is first spooled to a temporary file at disk speed, unless the disk lacks room.
 
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Seek, Write};
@@ -44,7 +44,7 @@ impl Archiver {
         let last = entry_id(frozen.last);
         self.sync().await?;
         let bytes = self.transfer(frozen).await?;
-        // Confirm leadership, because a successor may have missed this image and begun the segments after a later one.
+        // The image counts only if this node still leads: a new leader may have begun the segments after a later image.
         self.confirm_leadership().await?;
         if matches!(self.end(), End::Nothing) {
             self.move_end(last);
@@ -75,7 +75,7 @@ impl Archiver {
     }
 }
 
-/// Writes a frozen state at the allowed rate. `upload` is dropped when the upload is abandoned. Blocks the thread.
+/// Writes a frozen state at the allowed rate. `upload` has no owner once the upload is abandoned. Blocks the thread.
 fn write(backups: &Backups, shard: &Shard, frozen: Frozen, upload: Weak<()>, out: &mut dyn Write) -> io::Result<()> {
     let dir = backups.settings.dir();
     let free_bytes = move || disk::free_bytes(&dir).unwrap_or(0);
@@ -125,7 +125,7 @@ impl Write for Paced<'_> {
 struct Spool<'a> {
     file: File,
     unsynced_bytes: u64,
-    /// Fails when the file must not grow.
+    /// Called before each write. Fails if the upload was abandoned or the disk is running out of space.
     check: &'a dyn Fn() -> io::Result<()>,
 }
 

@@ -39,7 +39,7 @@ const TICK: Duration = Duration::from_millis(50);
 const RETRY: Duration = Duration::from_secs(1);
 /// The maximum backoff for images, because each attempt may read the whole shard.
 const IMAGE_RETRY_MAX: Duration = Duration::from_secs(60);
-/// The maximum upload interval of a shard that is about to lose a replica with its log.
+/// The maximum upload interval while a shard is moving or being retired, because that deletes a replica's log.
 const TRANSIT_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a retired shard waits for the storage before the chain breaks, so that the resharding can end.
 const RETIRED_WAIT: Duration = Duration::from_secs(600);
@@ -104,7 +104,7 @@ struct Running {
     archiver: Arc<Archiver>,
     segments: Option<JoinHandle<()>>,
     image: Option<JoinHandle<()>>,
-    /// When the last round of segments began. A new leader begins at once: its predecessor may be about to leave.
+    /// When the last upload of segments began. `None` makes a new leader upload at once, in case the old one leaves.
     begun: Option<Instant>,
 }
 
@@ -114,7 +114,7 @@ impl Drop for Running {
     }
 }
 
-/// Keeps the shards' whole logs until the archiver has started. Must be called before any shard opens.
+/// Keeps the shards' logs from being purged until the archiver has started. Must be called before any shard opens.
 pub fn hold_from_start(log: &SharedLog) {
     log.hold_for_archive(Arc::new(|shard| (shard != METADATA_GROUP).then_some(LogIndex(0))));
 }
@@ -147,7 +147,8 @@ async fn archive_forever(backups: Arc<Backups>) {
     }
 }
 
-/// Breaks the chain for a retired shard that has waited too long. Its archiver may be hung, or may not have started.
+/// Breaks the chain if a retired shard's log is still unarchived after `RETIRED_WAIT`. This runs outside the shard's
+/// archiver, which may be hung or may not have started.
 async fn break_chain_for_retired(backups: &Backups, replicas: &[Arc<Shard>], since: &mut VecMap<ShardId, Instant>) {
     let Some((chain, state)) = backups.recorded_chain().zip(backups.node().and_then(|node| node.state())) else {
         return since.clear();
@@ -217,7 +218,6 @@ impl Archiver {
         self.shard.is_leader() && !self.shard.has_failed() && self.shard.leadership().borrow().term == self.term
     }
 
-    /// Confirms that this node still leads the shard in the same term.
     async fn confirm_leadership(&self) -> Result<(), Setback> {
         let leads = self.shard.read_barrier().await && self.is_leader_in_term();
         if leads { Ok(()) } else { Err(Setback::transient("this node may not lead the shard any more")) }

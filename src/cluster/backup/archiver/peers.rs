@@ -1,4 +1,4 @@
-//! Has another replica upload the entries that the leader's log lacks.
+//! Asks another replica to upload the entries that the leader's log lacks.
 //!
 //! A replica that was filled from a snapshot has no earlier entries, and may become leader before those are archived.
 

@@ -49,13 +49,14 @@ impl Archiver {
             Err(error) if error.is_damage() => return Err(Setback::Broken(error.to_string())),
             listed => listed?,
         };
-        // Confirm leadership, because a successor's uploads would look like a diverged history.
+        // Confirm leadership first. Otherwise a newer leader's uploads would be mistaken for a diverged history.
         self.confirm_leadership().await?;
         let Some(end) = found else {
             *self.end.lock() = End::Nothing;
             return Ok(None);
         };
-        // A standalone server begins a term at each start, so an older copy of its directory reuses the same terms.
+        // A standalone server begins a new term at each start. If the archive already has this term or a later one, the
+        // data directory is an older copy.
         let is_term_reused = !self.shard.is_replicated() && end.term >= self.term;
         if is_term_reused || self.shard.applied_index() < end.index {
             return Err(Setback::Broken(OTHER_HISTORY.to_owned()));
@@ -67,7 +68,7 @@ impl Archiver {
         Ok(Some(end))
     }
 
-    /// Returns the end of the last segment. Without segments, returns that of the oldest image, where they must begin.
+    /// Returns the last entry of the last segment. Without segments, returns the last entry of the oldest image.
     async fn list(&self) -> Result<Option<EntryId>, ArchiveError> {
         let (archive, shard) = (&self.backups.archive, self.shard.id());
         if let Some(end) = archive.log_end(self.chain, shard).await? {

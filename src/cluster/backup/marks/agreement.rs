@@ -1,4 +1,4 @@
-//! Pure functions that decide whether the leaders' positions form a mark, and how long leaders may be held for one.
+//! Pure functions that decide whether the leaders' positions form a mark, and how long leaders may be paused for it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::backup::EntryId;
 use crate::types::ShardId;
 
-/// Bounds on the time after which a held leader resumes by itself. A hold lasts a round trip, which may take 250 ms.
+/// Bounds on the time limit of a hold, which pauses a leader's state machine for one round trip of up to 250 ms.
 const LIMIT_MIN: Duration = Duration::from_millis(20);
 const LIMIT_MAX: Duration = Duration::from_millis(320);
 
@@ -33,7 +33,7 @@ pub(super) fn agree(shards: &[ShardId], first: &Positions, second: &Positions) -
     shards.iter().map(unmoved).collect()
 }
 
-/// Makes holds longer for slow nodes, and proportionally rarer.
+/// Adapts the time limit of holds to slow nodes. After a failure, the interval between marks grows with the limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Backoff {
     limit: Duration,

@@ -19,7 +19,7 @@ use crate::ordered::{IntoTree, VecMap};
 use crate::shard::Shard;
 use crate::types::{LogIndex, NodeId, ShardId};
 
-/// How long a round waits for responses while no shard is held for it.
+/// How long `Look` and `Resume` requests wait for responses.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(1);
 /// After a hold, writes run for this multiple of its length before the next hold with the same `Cause`.
 const RUN_PER_HOLD: u32 = 4;
@@ -55,7 +55,6 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
     node.bus.serve(services::BACKUP_HOLD, handler);
 }
 
-/// The responses to one request.
 #[derive(Default)]
 struct Round {
     positions: Positions,
@@ -80,7 +79,7 @@ async fn ask(
     };
     let mut answers: FuturesUnordered<_> = nodes.iter().copied().map(ask_one).collect();
     let (mut round, deadline) = (Round::default(), Instant::now() + timeout);
-    // Every node that was held must get its `Resume`.
+    // `Hold` and `Resume` wait for all responses, so that every node that was paused is also resumed.
     let may_end_early = matches!(request, Request::Look);
     while let Ok(Some((other, positions))) = timeout_at(deadline, answers.next()).await {
         for (shard, position) in positions {
@@ -96,7 +95,8 @@ async fn ask(
     round
 }
 
-/// Why a mark is taken. Each cause paces its own holds, so that a slow periodic mark cannot make a flush miss its mark.
+/// Why a mark is taken. A requested mark waits only for the pause after earlier requested holds, so that a slow
+/// periodic mark cannot make a flush miss its mark.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Cause {
     Periodic,
@@ -120,7 +120,7 @@ impl Cutter {
         if let Some(shard) = shards.iter().find(|shard| !look.positions.contains_key(shard)) {
             return Err(CutError::NoLeader(*shard));
         }
-        // A single shard needs no second round. For idle shards, the previous round serves as the first.
+        // No hold is needed if there is only one shard, or if no shard has advanced since the previous round.
         let before = std::mem::replace(&mut self.seen, look.positions);
         if let Ok(positions) = agree(shards, if shards.len() == 1 { &self.seen } else { &before }, &self.seen) {
             return Ok(positions);

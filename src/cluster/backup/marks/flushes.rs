@@ -1,7 +1,7 @@
-//! Marks before FLUSHALL, FLUSHDB and SWAPDB.
+//! Takes a mark before FLUSHALL, FLUSHDB and SWAPDB, so that a restore can undo them.
 //!
-//! The client's node requests a mark from the coordinator, and delays the command meanwhile. It requests the label only
-//! if the mark arrives in time. So a labelled mark is always complete before its flush begins.
+//! The client's node delays the command and requests a mark from the coordinator. Only if the mark arrives in time does
+//! a second request label it as preceding a flush. So a labelled mark is always complete before its flush begins.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -88,7 +88,7 @@ impl Backups {
             Ok(Ok(Answer::Taken(time))) => {
                 let label = Label::BeforeFlush { command: command.to_owned(), user };
                 let request = Request::Label { time, label, primary: own.filter(|_| is_cluster_client) };
-                // Waiting keeps the labels of one client in order.
+                // Wait for the response, so that the labels of one client's successive flushes arrive in order.
                 let labelling = runtime::spawn(ask(Arc::clone(self), coordinator, request));
                 match timeout_at(deadline, labelling).await {
                     Ok(Ok(Answer::Failed(why))) => why,

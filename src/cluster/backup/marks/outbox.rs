@@ -8,7 +8,7 @@ use crate::backup::{ChainId, Label};
 use crate::ordered::IntoTree;
 use crate::types::{NodeId, UnixMs};
 
-/// Limit on the shard positions in waiting marks. `WAITING_MIN` marks may wait regardless.
+/// Limit on the total number of shard positions in the waiting marks. `WAITING_MIN` marks may wait regardless.
 const WAITING_POSITIONS_MAX: usize = 32 * 1024;
 const WAITING_MIN: usize = 16;
 /// Limit on the size of the users, functions, scripts and settings in waiting marks.
@@ -76,12 +76,12 @@ impl Outbox {
         self.waiting.insert(place, mark);
     }
 
-    /// Successive marks share their `meta` until it changes.
+    /// Returns the size of the waiting marks' `meta`. An allocation that successive marks share counts once.
     fn meta_bytes(&self) -> usize {
         self.waiting.chunk_by(|one, next| Arc::ptr_eq(&one.meta, &next.meta)).map(|run| run[0].meta.len()).sum()
     }
 
-    /// Keeps a mark for a node that is about to flush.
+    /// Remembers a mark that was taken for a flush. It is uploaded only if the client's node then labels it.
     pub(super) fn offer(&mut self, mark: Taken) {
         if self.offers.back().is_none_or(|last| last.time != mark.time) {
             self.offers.drain(..(self.offers.len() + 1).saturating_sub(OFFERS_MAX));
@@ -89,8 +89,8 @@ impl Outbox {
         }
     }
 
-    /// Labels an offered mark. `primary` is the node of a cluster client, which sends its flush to every primary. Only
-    /// the first of those marks precedes all the flushes, so only that one is labelled.
+    /// Labels an offered mark and queues it for upload. `primary` is set to the client's node if the client may send
+    /// its flush to every primary. Only the first mark of such a series precedes all flushes, so only it is labelled.
     pub(super) fn label(&mut self, time: UnixMs, label: Label, primary: Option<NodeId>) {
         let Some(mark) = self.offers.iter().find(|mark| mark.time == time).cloned() else { return };
         if let (Some(node), Some(series)) = (primary, &mut self.fan_out)

@@ -55,7 +55,7 @@ pub(super) struct Uploader(pub(super) Option<Stored>);
 pub(super) struct Stored {
     /// The chain and the metadata's term. In a later term, another coordinator may have deleted the object.
     pub(super) place: (ChainId, u64),
-    /// The newest full backup. A full backup must not depend on an object that is older than itself.
+    /// The newest full backup at the time of the upload. Each full backup gets a new copy: older ones may expire.
     pub(super) full: Option<FullJob>,
     pub(super) content: Arc<Vec<u8>>,
     pub(super) id: MetaId,

@@ -83,7 +83,7 @@ async fn attempt(backups: &Backups, asked: Instant, cause: Cause) -> Result<Take
     let cut = taker.cutter.cut(backups, &ids, cause).await;
     backups.marks.pause_us.store(taker.cutter.pause.as_micros() as u64, Relaxed);
     let (shards, time) = (cut?, clock::wall().max(UnixMs(previous.0 + 1)));
-    // Under the metadata's lease, the list of shards is current.
+    // Check again: the local list of shards is current only while this node holds the metadata leader's lease.
     check(backups)?;
     if backups.shard_ids() != ids {
         return Err(MarkError::ShardsChanged);

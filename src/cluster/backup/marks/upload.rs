@@ -11,7 +11,7 @@ use crate::backup::{ArchiveError, ChainId, Mark};
 use crate::clock;
 use crate::cluster::backup::state::Backups;
 
-/// Labelled marks that follow each other within this time share an object.
+/// The minimum pause between uploads, so that labelled marks in quick succession share one object.
 const SPACING: Duration = Duration::from_millis(50);
 /// The delay after a failed upload of labelled marks.
 const RETRY: Duration = Duration::from_secs(1);
@@ -68,8 +68,8 @@ impl Uploader {
     }
 }
 
-/// Uploads the waiting marks together with `wanted`, and returns the latter unless its chain has ended. After an error
-/// the waiting marks remain, and `wanted` is dropped.
+/// Uploads the waiting marks together with `wanted`. Returns the latter, unless its chain has ended or this node may
+/// not write to the archive. After an error the waiting marks remain, and `wanted` is dropped.
 pub(super) async fn upload(backups: &Backups, wanted: Option<Taken>) -> Result<Option<Mark>, ArchiveError> {
     let mut uploader = backups.marks.uploader.lock().await;
     let Some(chain) = backups.chain() else { return Ok(None) };

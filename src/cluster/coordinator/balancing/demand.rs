@@ -1,4 +1,4 @@
-//! Gathers the nodes' request counts, and writes the decisions of the [`DemandPlanner`] and the [`Sizer`] into the metadata.
+//! Gathers the nodes' request counts, and commits the decisions of the [`DemandPlanner`] and the [`Sizer`].
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -26,7 +26,7 @@ use crate::ordered::{IntoTree, VecMap};
 use crate::settings::Setting;
 use crate::types::{NodeId, ShardId};
 
-/// The estimated number of requests in one MULTI/EXEC block.
+/// A MULTI/EXEC block is assumed to contain this many requests.
 const REQUESTS_PER_BLOCK: u64 = 10;
 
 /// A node's counters since it started; see [`NodeDemand`].
@@ -120,7 +120,7 @@ impl DemandRounds {
         Ok(())
     }
 
-    /// Returns the rule for the number of shards after this round.
+    /// Returns the `ShardCount` that the metadata should have after this round.
     fn shard_count(&mut self, state: &ClusterState, survey: &Survey, demand: &Demand) -> ShardCount {
         let (count, facts) = (state.sharding.count, sizing::facts(state, survey));
         // Without cross-shard transactions, a second shard would make multi-slot requests fail.
@@ -130,8 +130,8 @@ impl DemandRounds {
         }
         match count {
             ShardCount::Chosen(choice) => ShardCount::Chosen(self.sizer.decide(&facts, choice, demand.half_lives)),
-            // The rule of level 6 never merges, and splits only by size or load. For load, it estimates the cross-slot
-            // share from the command counts.
+            // `OnDemand`, the sizing rule of feature level 6, never merges shards, and splits only by size or load. For
+            // load, it estimates the fraction of cross-slot requests from the command counts.
             ShardCount::OnDemand(_) => {
                 let crossing = Some(demand.total(|it| it.compound) / demand.total(|it| it.requests).max(1.0));
                 let crossing = crossing.filter(|_| facts.load.is_none_or(|load| load.shards_by_size <= facts.shards));
@@ -168,7 +168,7 @@ impl DemandRounds {
         };
         let mut writes = VecMap::<ShardId, (f64, f64)>::new();
         for ((_, claim), load) in state.owners.iter().zip(evidence.balancer.loads()) {
-            // Estimate the write load. A follower's load is the writes plus any reads that it serves.
+            // Estimate the write load by a follower's load, which is the writes plus any reads that followers serve.
             let (load, (sum, most)) = (load.follower.min(load.leader), writes.entry(claim.owner).or_default());
             (*sum, *most) = (*sum + load, most.max(load));
         }

@@ -41,7 +41,7 @@ const ROUNDS_PER_HALF_LIFE: u32 = 6;
 const ROUND_MAX: Duration = Duration::from_secs(10);
 /// The timeout for a node's report, and for committing a decision.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// One plan sends a node at most this many seconds' worth of `snapshot-bytes-per-second`.
+/// One plan copies at most this many seconds' worth of `snapshot-bytes-per-second` to any one node.
 const BUDGET_SECONDS: u64 = 60;
 /// The number of slot sizes to read per acquisition of the store's lock.
 const SLOTS_PER_HOLD: usize = 256;
@@ -52,7 +52,7 @@ enum Question {
     Balance {
         is_dry_run: bool,
     },
-    /// Since level 5.
+    /// Requires feature level 5.
     LoadMap,
 }
 
@@ -344,7 +344,7 @@ impl ClusterNode {
         }
     }
 
-    /// Busiest first. Fails if load is not measured or the coordinator does not respond.
+    /// Returns the busiest keys, busiest first. Fails if load is not measured or the coordinator does not respond.
     pub async fn busy_keys(&self) -> Result<Vec<BusyKey>, BalanceError> {
         match self.ask_coordinator(Question::BusyKeys).await? {
             Answer::Keys(keys) => Ok(keys),

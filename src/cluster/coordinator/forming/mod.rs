@@ -39,7 +39,7 @@ use crate::settings::Setting;
 use crate::types::text::one_line;
 
 const ROUND: Duration = Duration::from_millis(250);
-/// With fewer peers than replicas, there may be unlisted members. The creator waits this many rounds for one to call.
+/// With fewer peers than replicas, unlisted members may exist. The creator waits this many rounds for one to connect.
 const LISTEN_ROUNDS: usize = 12;
 /// How long a connection attempt by an unlisted member of an existing cluster blocks the creation of a new one.
 const MISSED_FOR: Duration = Duration::from_secs(30);
@@ -105,7 +105,7 @@ pub(in crate::cluster) fn start(node: &Arc<ClusterNode>) {
     let standing = |node: Arc<ClusterNode>, _, dialled: String| async move {
         check_guarded(&node)?;
         let list = PeerList::of(&node);
-        // A stale DNS record can lead to a node of another cluster with the same secret.
+        // Refuse if the dialled address is not listed here: a stale DNS record can lead to a node of another cluster.
         if list.contains(&dialled) { Ok(Standing::of(&node, &list)) } else { Err(Waiting::NotListed(dialled)) }
     };
     node.bus.serve_guests(services::STANDING, node.try_handler(standing));
@@ -239,7 +239,7 @@ async fn check_only_creator(node: &ClusterNode, list: &PeerList, round: usize) -
     if list.first_resolves_to_other_nodes(node).await {
         return Err(Waiting::SharedName(first.to_owned()));
     }
-    // A Kubernetes headless service may at first resolve to only the querying node's own address.
+    // A single name may be a Kubernetes headless service, which at first resolves to only the querying node's address.
     let is_announced = Introduction::of(node).host.is_some_and(|own| own.eq_ignore_ascii_case(first));
     let is_own_name = is_announced || first == "localhost" || first.parse::<std::net::IpAddr>().is_ok();
     if list.len() == 1 && !is_own_name && !settings.is_configured(Setting::ClusterInitialReplicas) {

@@ -88,7 +88,6 @@ fn is_local(node: &ClusterNode, ip: IpAddr) -> bool {
 #[derive(Clone, Debug, Encode, Decode)]
 pub(super) struct Introduction {
     pub(super) name: String,
-    /// `None` if the node announces no host.
     pub(super) host: Option<String>,
     port: u16,
     pub(super) bus_port: u16,
@@ -130,8 +129,8 @@ pub(super) fn stage(node: &ClusterNode) -> Stage {
     let cluster = node.bus.cluster();
     match node.metadata() {
         _ if cluster == 0 => Stage::Empty,
-        // Missing state does not rule out membership: a member has no state while it replays its log, and no metadata
-        // at all during recovery. A member that is replaying is recognized by its saved peers.
+        // A member has no `ClusterState` while it replays its log, and no open metadata during recovery. So a node
+        // counts as a non-member only if its metadata is open and empty, and it has saved no peer addresses.
         Some(metadata) if node.state().is_none() && node.peers.saved().is_empty() => {
             let has_voters = !metadata.group().status().voters.is_empty();
             if has_voters { Stage::Voting(cluster) } else { Stage::Invited(cluster) }

@@ -63,8 +63,8 @@ fn abort_moves(state: &mut ClusterState, survey: &Survey) {
             let is_needless = current_move.reason <= Reason::Broken
                 && current_move.from.is_some_and(is_back)
                 && !survey.reports.is_healthy(current_move.shard, to);
-            // Deleting the copy lets the node accept writes again. If the node reports no figures, the planner would
-            // only restart the move, so keep it.
+            // Abort a move to a full node, because deleting the copy lets that node accept writes again. But keep the
+            // move if the node reports no memory figures, because the planner would only restart it.
             let is_full = survey
                 .reports
                 .nodes
@@ -72,7 +72,7 @@ fn abort_moves(state: &mut ClusterState, survey: &Survey) {
                 .is_some_and(|it| it.health.memory.is_some() && (it.is_over_memory || it.is_disk_full));
             details.suspect_since_ms.is_some() || is_broken || state.is_leaving(to) || is_needless || is_full
         }
-        // This removal may be stuck: the remaining voters may not form a healthy majority until the shard is repaired.
+        // Abort a removal if the shard needs a repair, because the remaining voters may not form a healthy majority.
         None => plan.iter().any(|planned| planned.shard == current_move.shard && planned.reason <= Reason::Broken),
     };
     let failed_attempts: Vec<Move> = state.moves.values().map(|record| record.planned).filter(is_in_vain).collect();
@@ -86,7 +86,7 @@ fn abort_moves(state: &mut ClusterState, survey: &Survey) {
 fn begin_moves(state: &mut ClusterState, survey: &Survey, view: &View, plan: &[Move]) {
     let reports = &survey.reports;
     let (mut sending, mut receiving) = (VecMap::<NodeId, usize>::new(), VecMap::<NodeId, usize>::new());
-    // A move whose shard has no leader is stalled, and must not block others.
+    // Count the moves in flight. One whose shard has no leader is stalled, and is left out so that it blocks no others.
     for Move { shard, to, .. } in state.moves.values().map(|record| record.planned) {
         if let Some((leader, to)) = reports.leader(shard).zip(to) {
             *sending.entry(leader).or_default() += 1;
@@ -94,7 +94,7 @@ fn begin_moves(state: &mut ClusterState, survey: &Survey, view: &View, plan: &[M
         }
     }
     let only_on_request = survey.too_many_are_silent(state);
-    // Moves for size may swap two replicas and must then start together, so they wait until every shard has a leader.
+    // Moves that even out data size may swap two replicas and must start together, so all shards need a leader.
     let all_are_led = state.shards.keys().all(|shard| reports.led(*shard).is_some());
     for planned in plan {
         let is_free = state.founded.contains(&planned.shard) && !state.moves.contains_key(&planned.shard);

@@ -28,7 +28,7 @@ use crate::settings::Setting;
 use crate::stats::problems::{Code, Problem};
 use crate::types::{NodeId, ShardId, human};
 
-/// The timeout for reading current metadata. After it, the node shows its local copy.
+/// The timeout for reading current metadata, after which the node shows its local copy, and for fetching busy keys.
 const METADATA_TIMEOUT: Duration = Duration::from_millis(300);
 /// The most delayed migrations that the notes explain individually.
 const DELAYS_SHOWN_MAX: usize = 8;

@@ -79,7 +79,7 @@ fn leadership(facts: &Facts, links: &BrokenLinks, group: ShardId) -> Option<Prob
     };
     match leaders_of(facts.reports(), group).as_slice() {
         [_] => None,
-        // A leader that is too busy to report is listed as a separate problem.
+        // A majority follows a leader that is too busy to report. That node is listed as a separate problem.
         [] if facts.busy.intersection(voters).any(is_followed) => None,
         [] if voters.iter().any(|voter| links.contains(facts.asked, *voter)) => {
             Some(Code::NoLeader.with(format_args!("{name} has no leader that this node can reach; repair the network")))

@@ -15,10 +15,10 @@ use crate::cluster::node::reports::Reports;
 use crate::shard::slots::MigrationId;
 use crate::types::{NodeId, SLOT_COUNT, ShardId};
 
-/// How long to keep polling.
+/// How long to keep polling while the reports show a fault that may be transient.
 const HAND_OVER_MAX: Duration = Duration::from_millis(400);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The timeout for a busy or distant node's report. The HTTP port waits three seconds for a status.
+/// The timeout for a busy or distant node's report. It must stay below `PROBLEMS_TIMEOUT` of the HTTP port.
 const REPORT_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Slots that no shard owns, although all shards have a leader.
@@ -80,7 +80,7 @@ fn may_be_in_transition(state: &ClusterState, reports: &Reports) -> bool {
         Some(led) if *group == METADATA_GROUP => led.unheard.is_empty(),
         led => led.is_some_and(|led| led.unheard.is_disjoint(&led.voters)),
     };
-    // A silent node makes each sample take a second, and already explains a missing leader or follower.
+    // A silent node slows each poll and explains a missing leader or follower, so do not poll again for those.
     let all_answer = reports.nodes.len() == state.nodes.len();
     groups.iter().any(|group| leaders_of(reports, *group).len() > 1)
         || (all_answer && !(groups.iter().all(is_led) && BrokenLinks::new(state, reports).is_empty()))

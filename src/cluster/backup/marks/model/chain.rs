@@ -7,7 +7,7 @@
 use super::{Explored, Mistake, Violation, explore};
 
 const ENTRIES: usize = 3;
-/// Retention keeps this many full backups, whatever their age.
+/// In this model, retention keeps this many full backups, whatever their age.
 const FULLS_KEPT: usize = 2;
 
 /// The events that may still happen.

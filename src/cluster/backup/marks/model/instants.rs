@@ -30,7 +30,7 @@ pub(super) struct World {
     /// The shard that has had an election, and the entries that its old leader had applied.
     deposed: Option<(u8, u8)>,
     stage: Stage,
-    /// A bit for each set of writes that has existed since the mark was requested.
+    /// Bit `n` is set if `Story::written` has returned `n` at some moment since the mark was requested.
     existed: u16,
 }
 
@@ -91,7 +91,7 @@ impl World {
             (Event::Answer(side), _) => {
                 self.answer(side, (self.old_position(side).is_some().into(), self.applied[side]))?;
             }
-            // Without the mistake it cannot respond, because its lease ended before the election.
+            // In correct code a deposed leader cannot respond, because its lease ended before the election.
             (Event::OldLeaderAnswers(side), _) if mistake == Some(Mistake::DeposedLeaderAnswers) => {
                 self.answer(side, self.old_position(side)?)?;
             }

@@ -17,7 +17,7 @@ const MIGRATION: MigrationId = MigrationId(1, 1);
 const BASIS: Basis = Basis { epoch: 0, is_locked: false };
 const TRANSACTION_WRITER: u16 = 7;
 
-/// For the first three slots, their writers in order, as octal digits.
+/// The contents of slots 0 to 2. Each write appends its writer's number to the slot's value as an octal digit.
 pub(super) type Data = [u16; 3];
 /// A number of entries for each shard.
 pub(super) type Counts = [u8; 2];
@@ -91,7 +91,7 @@ impl Story {
         Self { name: "a transaction that is settled", logs, writes: vec![([0, 3], 2, 1)] }
     }
 
-    /// Each part carries one write.
+    /// Slot 0 migrates in two parts, each of which copies one write.
     pub(super) fn migration() -> Self {
         let (give, expect) = give_and_expect();
         let take = Record::Slots(slots::Step::Take { source: SHARDS[0], id: MIGRATION, parts: 2 });
@@ -132,7 +132,7 @@ impl Story {
         data
     }
 
-    /// Replays both logs up to a mark, and resolves them.
+    /// Replays both logs up to a mark, then resolves open transactions and migrations as a restore would.
     pub(super) fn restore(&self, mark: Counts, mistake: Option<Mistake>) -> Result<Data, Violation> {
         let owned = [SlotSet::range(Slot(0), Slot(1)), SlotSet::range(Slot(2), Slot(16383))];
         let mut shards = [0, 1].map(|side| {
