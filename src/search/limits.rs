@@ -12,7 +12,7 @@ pub(crate) struct Limits {
     pub(crate) affix_min_bytes: usize,
 }
 
-/// The defaults, which the server replaces at startup.
+/// The limits in force. The server replaces these defaults with its settings.
 static LIMITS: RwLock<Limits> = RwLock::new(Limits {
     memory_bytes: 256 << 20,
     search_results: usize::MAX,

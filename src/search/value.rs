@@ -8,7 +8,8 @@ use crate::resp::Reply;
 use crate::types::geo::{LATITUDE_MAX, LONGITUDE_MAX, Point};
 use crate::types::number::parse_f64;
 
-/// Sorted as: missing values, numbers, texts, lists. Sent over the bus, so new variants must go at the end.
+/// A value in a row. Missing values sort first, then numbers, texts and lists. New variants must go at the end, because
+/// values are sent over the bus.
 #[derive(Clone, Debug, Default, Encode, Decode)]
 pub(crate) enum Value {
     /// The document lacks the field, which is then omitted from the reply.
@@ -18,9 +19,9 @@ pub(crate) enum Value {
     Number(f64),
     Text(Vec<u8>),
     List(Vec<Value>),
-    /// Since level 8: an integer that a double might round.
+    /// Since feature level 8: an integer that a double might round.
     Long(i128),
-    /// Since level 8: a stored double, which is printed at full precision.
+    /// Since feature level 8: a stored double, which is printed at full precision.
     Precise(f64),
 }
 
@@ -71,7 +72,6 @@ impl Value {
         matches!(self, Self::Absent | Self::Null)
     }
 
-    /// Returns the nearest double, for any numeric variant.
     pub(super) fn double(&self) -> Option<f64> {
         match *self {
             Self::Number(number) | Self::Precise(number) => Some(number),

@@ -80,7 +80,7 @@ impl<T: Copy + PartialEq> Sorted<T> {
         }
     }
 
-    /// Iterates over the items from a position on.
+    /// Iterates over the items in order, starting at the first one for which `is_before` is false.
     pub(super) fn starting(&self, is_before: impl Fn(&T) -> bool) -> impl Iterator<Item = T> {
         let (run, at) = self.place(is_before);
         self.runs[run..].iter().flat_map(|run| run.iter()).skip(at).copied()

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use roaring::RoaringBitmap;
 
-/// A list becomes a bitmap at this length. A list is faster to append to, but takes twice the space.
+/// `Few` becomes a bitmap at this length. A `Vec` is faster to append to, but takes twice the space of a bitmap.
 const FEW_MAX: usize = 512;
 
 #[derive(Clone)]

@@ -40,7 +40,7 @@ impl Neighbours {
             "EF_RUNTIME" => self.target.ef_runtime = args.integer(name, 1..=RESULTS_MAX)?,
             "EPSILON" => self.target.epsilon = args.amount(name)?,
             "HYBRID_POLICY" => self.target.is_exact = args.choice(name, &[("ADHOC_BF", true), ("BATCHES", false)])?,
-            // Accepted but ignored: these allow shortcuts that the filtered graph search does not need.
+            // Accepted but ignored: the graph search has no batches, and each shard returns all K neighbors.
             "BATCH_SIZE" | "SHARD_K_RATIO" => _ = args.amount(name)?,
             _ => return unsupported(format!("the vector attribute {name}")),
         }

@@ -56,7 +56,7 @@ impl Node {
             }
             Self::Or(nodes) => nodes.iter().map(|node| node.estimate(index, budget)).sum(),
             Self::Weighted(node, _) | Self::Counted(node) => node.estimate(index, budget),
-            // Rank these last, so that they are evaluated on the fewest candidates.
+            // An overestimate makes an intersection evaluate these clauses last, on the fewest candidates.
             Self::All | Self::Not(_) | Self::Optional(_) | Self::Within(_) => Ok(all + 1),
         }
     }

@@ -28,7 +28,7 @@ pub(in crate::search) struct Matched<'q> {
     pub(super) node: &'q Node,
     pub(in crate::search) documents: RoaringBitmap,
     pub(super) children: Vec<Matched<'q>>,
-    /// For a word, its range in `Matcher::expansions`.
+    /// For a word node, the range of its terms and stems in `Matcher::expansions`.
     expansions: std::ops::Range<usize>,
 }
 
@@ -103,7 +103,7 @@ pub(in crate::search) struct Matcher<'q> {
     wanted: HashMap<(usize, u32), Vec<usize>>,
     /// A filter over term numbers that lets most words of a document skip the lookup in `wanted`.
     term_filter: [bool; TERM_FILTER_SIZE],
-    /// The documents that contain each expansion name. Only collected for statistics.
+    /// The documents that contain each term or stem in `expansions`. Only collected for scoring statistics.
     pub(super) frequencies: Option<BTreeMap<Vec<u8>, RoaringBitmap>>,
     /// Vector distances, by alias and document.
     pub(in crate::search) distances: BTreeMap<&'q [u8], HashMap<u32, f64>>,

@@ -1,8 +1,8 @@
 //! Parses the operators and words of a query, and the options that change its meaning.
 //!
-//! In dialect 2, `-`, `~` and a field name apply to one word, and `|` has lower precedence than a space. In dialect 1,
-//! they apply to a sequence of words, and `|` has higher precedence. A clause that only has stop words parses to `None`
-//! and is dropped.
+//! From dialect 2 on, `-`, `~` and a field name apply to one word, and `|` has lower precedence than a space. In
+//! dialect 1, they apply to a sequence of words, and `|` has higher precedence. A clause that only has stop words
+//! parses to `None` and is dropped.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -106,8 +106,8 @@ fn adjacent(nodes: Vec<Node>) -> Option<Node> {
 }
 
 impl Parser<'_> {
-    /// Joins the nodes for the pieces of `text`. Pieces separated only by apostrophes or hyphens must be adjacent. With
-    /// other separators, they count as separate words.
+    /// Joins the nodes for the pieces into which non-ASCII separators split `text`. If all separators are typographic
+    /// apostrophes or hyphens, the pieces must match as a phrase. Otherwise they count as separate words.
     fn of_pieces(&self, text: &[u8], nodes: Vec<Node>) -> Option<Node> {
         let letters = String::from_utf8_lossy(text).replace(['‘', '’', '\u{2010}', '\u{2011}'], "");
         if pieces(letters.as_bytes()).len() > 1 {

@@ -7,7 +7,7 @@ use crate::search::text::{is_in_word, take_escaped, unescaped};
 
 const DEPTH_MAX: usize = 64;
 const CLAUSES_MAX: usize = 100_000;
-/// The limit on the text plus its parameters, which count once per use.
+/// The limit on the length of the text plus the values of its parameters. A parameter counts once for each use.
 const TEXT_MAX_BYTES: usize = 16 << 20;
 
 pub(in crate::search) type Parameters<'q> = BTreeMap<&'q [u8], &'q [u8]>;

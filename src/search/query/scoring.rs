@@ -85,7 +85,6 @@ pub(in crate::search) struct Scoring<'s> {
     average_length: f64,
     /// False if the index has NOFREQS.
     counts_words: bool,
-    /// The inverse document frequency of each expansion.
     inverse_document_frequencies: Vec<f64>,
 }
 
@@ -100,7 +99,7 @@ impl<'s> Scoring<'s> {
         let length: f64 =
             all.words.iter().filter_map(|(&at, &count)| Some(fields.get(at)?.weight * count as f64)).sum();
         let rarity = |name: &Vec<u8>| {
-            // The term may have been added after the statistics were collected.
+            // A term that was indexed after the statistics were collected has no frequency, so assume 1.
             let count = all.frequencies.get(name).map_or(1, |&count| count.max(1)) as f64;
             match scorer {
                 Scorer::Bm25 | Scorer::NormalizedBm25 => libm::log(1.0 + (documents - count + 0.5) / (count + 0.5)),

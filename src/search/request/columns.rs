@@ -25,7 +25,7 @@ pub(super) enum Origin {
     /// Like `Operand`, but a long integer stays text. Used for GROUPBY and APPLY at feature level 7, which has no other
     /// way to preserve its digits.
     LongAsText(Vec<u8>),
-    /// One of the scores of FT.HYBRID.
+    /// A score of FT.HYBRID, as an index into `Scores`.
     Fused(usize),
     Computed,
 }

@@ -118,7 +118,6 @@ impl<'a> Similarity<'a> {
 }
 
 impl Hybrid {
-    /// Parses the SEARCH, VSIM and COMBINE clauses.
     pub(super) fn parse(index: &Definition, args: &mut Arguments<'_>) -> Result<Self> {
         // Skip the number of rankings, which some clients send.
         args.accept("2");

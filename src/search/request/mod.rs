@@ -29,11 +29,11 @@ use excerpts::Excerpts;
 use hybrid::Hybrid;
 use pipeline::{Clause, PAGE_DEFAULT, Pipeline, limit};
 
-/// Below this offset, loading the rows before the page is cheaper than a second round trip to the shards.
+/// Below this LIMIT offset, loading the skipped rows too is cheaper than a second round trip to the shards.
 const DEEP_PAGE_OFFSET: usize = 32;
 const CURSOR_IDLE_MAX: Duration = Duration::from_secs(300);
 const CURSOR_ROWS_DEFAULT: usize = 1000;
-/// The fixed leading columns of FT.SEARCH.
+/// The positions of the sort value and, with WITHSCORES, of the score in a row of FT.SEARCH.
 const SORT_COLUMN: usize = 0;
 const SCORE_COLUMN: usize = 1;
 
@@ -98,7 +98,7 @@ impl Request {
             match (word.as_str(), &mut cursor) {
                 _ if is_search && page.accept(&word, args)? => {}
                 _ if !is_search && Clause::accept(&mut clauses, &word, args)? => {}
-                // NOSORT allows any order, so the score order is kept.
+                // NOSORT allows any order, so it is ignored and the rows stay sorted by score.
                 ("NOSORT", _) if hybrid.is_some() => {}
                 (other, _) if hybrid.is_some() && !matches!(other, "PARAMS" | "TIMEOUT" | "DIALECT" | "FORMAT") => {
                     return unsupported(format!("{word} in FT.HYBRID"));
@@ -165,7 +165,7 @@ impl Request {
         self.scorer == Scorer::NormalizedBm25 && self.pipeline.columns.0.iter().any(|column| column.1 == Origin::Score)
     }
 
-    /// Returns whether the page is so deep that its keys should be selected before any rows are loaded.
+    /// Returns whether the LIMIT offset is so large that the page's keys should be selected before any rows are loaded.
     pub(crate) fn has_deep_page(&self) -> bool {
         let loads =
             self.pipeline.loads_all || self.pipeline.columns.0.iter().any(|it| it.0.is_some() && it.1.path().is_some());

@@ -97,8 +97,8 @@ impl Request {
         Ok((part, next.map(|document| index.key(document).to_vec())))
     }
 
-    /// Returns the only documents that need to be matched, or `None` for all. For a cursor batch that is restricted in
-    /// this way, also returns the next document in key order.
+    /// Returns the documents on which to evaluate the query, or `None` for all. If they are the next documents of a
+    /// cursor in key order, also returns the document that follows them.
     fn candidates(
         &self,
         index: &Index,

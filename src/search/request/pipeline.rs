@@ -94,7 +94,7 @@ pub(super) struct Pipeline {
     pub(super) steps: Vec<Step>,
     /// The columns after the last GROUPBY, if there is one.
     pub(super) grouped: Option<Columns>,
-    /// Maps a reply column to the column that steps read instead. The flag selects [`Origin::LongAsText`].
+    /// Maps a reply column to the column that steps read instead. The `bool` is true for [`Origin::LongAsText`].
     pub(super) operands: VecMap<(usize, bool), usize>,
     /// The names listed in all LOAD steps. `*` means all fields.
     pub(super) loaded: BTreeSet<Vec<u8>>,
@@ -164,8 +164,8 @@ impl Pipeline {
             }
             None => return not_loaded(name),
         };
-        // The reply shows a JSON number with all its digits, and in dialect 3 all matches of a path, so steps need a
-        // separate column.
+        // The reply shows a JSON number as text with all its digits, and in dialect 3 all matches of a path. Steps need
+        // a single typed value, so they get a separate, hidden column.
         let Some(path) = self.columns.0[shown].1.path().filter(|_| self.is_typed() && index.is_json) else {
             return Ok(shown);
         };

@@ -20,18 +20,18 @@ pub(crate) enum Portion {
     Only(Vec<Vec<u8>>),
     /// The next batch of rows in key order, starting at this key.
     Starting(Vec<u8>),
-    /// Since level 8: a single row whose only value is the estimated size of `Whole`, in bytes.
+    /// Since feature level 8: a single row whose only value is the estimated size of `Whole`, in bytes.
     Size,
-    /// Since level 8: only the number of rows.
+    /// Since feature level 8: no rows, only their number in `Part::total`.
     Count,
 }
 
 /// The data from all shards that scoring needs.
 #[derive(Clone, Default, Encode, Decode)]
 pub(crate) struct Scale {
-    /// `None` if there is only one part, which then uses its own statistics.
+    /// With `None`, a shard that needs statistics computes them from its own documents.
     pub(crate) statistics: Option<Statistics>,
-    /// Scores are divided by this to normalize them.
+    /// The highest score of all matches, by which BM25STD.NORM divides the scores.
     pub(crate) top_score: Option<f64>,
 }
 

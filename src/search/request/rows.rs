@@ -29,7 +29,8 @@ impl Rows<'_> {
         self.request.query.nearest.as_ref().and_then(|it| it.alias.clone()).map(Origin::Distance)
     }
 
-    /// Drops the documents after the end of the page, if the first step is a LIMIT or a sort by a single column.
+    /// Drops documents that cannot be on the page, before their rows are built. Does nothing unless the first step is a
+    /// LIMIT or a sort by a single column, which with KNN must be the ascending distance.
     pub(super) fn preselect(&self, documents: &mut Vec<u32>) -> Result<()> {
         let (distance, ([], [Step::Arrange(order, range), ..])) = (self.distance(), self.request.split_steps()) else {
             return Ok(());
@@ -45,8 +46,8 @@ impl Rows<'_> {
         Ok(())
     }
 
-    /// Adds the rows of `documents` to `part`, and runs this shard's share of the `next` step. With `only_ranks`, rows
-    /// keep only the values that `next` sorts by.
+    /// Adds the rows of `documents` to `part`. If `next`, the first step that needs all shards, is a GROUPBY or a sort,
+    /// groups or trims the rows in advance. With `only_ranks`, rows keep only the values that `next` sorts by.
     pub(super) fn collect(
         &self,
         documents: &[u32],

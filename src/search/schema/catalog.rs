@@ -28,7 +28,7 @@ type Change = (String, Option<Vec<u8>>);
 
 #[derive(Clone, Default)]
 pub(crate) struct Catalog {
-    /// Increases with each change that this process sees.
+    /// A version number, which increases whenever this process updates its catalog.
     pub(crate) epoch: u64,
     indexes: BTreeMap<Arc<[u8]>, Arc<Definition>>,
     aliases: BTreeMap<Arc<[u8]>, Arc<[u8]>>,

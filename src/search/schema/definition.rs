@@ -29,7 +29,7 @@ pub(crate) struct Definition {
     pub(in crate::search) score: f64,
     pub(in crate::search) score_field: Option<Vec<u8>>,
     pub(in crate::search) filter: Option<Arc<Filter>>,
-    /// The options that take no value, such as NOFREQS.
+    /// The FT.CREATE options that take no value, such as NOFREQS.
     pub(in crate::search) options: BTreeSet<String>,
     /// `None` for the default list.
     pub(in crate::search) stop_words: Option<BTreeSet<Vec<u8>>>,
@@ -122,7 +122,6 @@ impl Definition {
         self.filter.as_ref().map_or(&[], |filter| &filter.properties)
     }
 
-    /// Returns the definition with additional fields.
     pub(super) fn extended(&self, fields: &[&[u8]]) -> Result<Self> {
         let mut command = Vec::from_iter(self.command.iter().map(Vec::as_slice));
         // Parse the first new field on its own to learn its name. If the extended schema lacks that name, the field's

@@ -9,7 +9,7 @@ use crate::search::arguments::name_in;
 use crate::search::text::{LANGUAGES, Language};
 use crate::search::vectors::distance::{ELEMENTS, METRICS};
 
-/// These are always 0, because a removal frees its memory immediately.
+/// The fields of `gc_stats`. They are always 0, because a removal frees its memory immediately.
 const GC_STATS: [&str; 7] = [
     "bytes_collected",
     "total_ms_run",
@@ -129,7 +129,7 @@ fn attribute(field: &Field, protocol: Protocol) -> Item<'_> {
 }
 
 impl Definition {
-    /// Writes the reply of FT.INFO. `cursors` is the node's open cursors, their maximum, and the count for this index.
+    /// Writes the reply of FT.INFO. `cursors` counts the node's open cursors, their limit, and this index's cursors.
     pub(crate) fn describe(&self, summary: &Summary, cursors: [usize; 3], reply: &mut Reply<'_>) {
         let megabytes = |bytes: u64| Item::Number(bytes as f64 / f64::from(1 << 20));
         let mean = |sum: u64, count: u64| Item::Number(sum as f64 / count.max(1) as f64);
@@ -183,7 +183,7 @@ impl Definition {
         if let Some(words) = &self.stop_words {
             pairs.push(("stopwords_list", Item::List(words.iter().map(|it| Item::Text(it)).collect())));
         }
-        // node-redis 4 expects all of the above at these positions.
+        // node-redis 4 reads the fields above by position, so further fields must come after them.
         pairs.extend([
             ("total_index_memory_sz_mb", megabytes(summary.bytes)),
             ("unlinked_vectors", Item::Integer(summary.unlinked)),

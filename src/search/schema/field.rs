@@ -8,7 +8,7 @@ use crate::types::json::path::Path;
 const DIMENSIONS_MAX: usize = 32_768;
 const LINKS_MAX: usize = 512;
 const CONSTRUCTION_CANDIDATES_MAX: usize = 4096;
-/// The maximum number of results, which also limits a query's neighbors and candidates.
+/// The upper limit on KNN's K, on EF_RUNTIME, on FT.HYBRID's WINDOW and on the COUNT of WITHCURSOR.
 pub(in crate::search) const RESULTS_MAX: usize = 1_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -53,7 +53,7 @@ macro_rules! format_of {
 
 format_of!(Single, 4, f32, f32::from_le_bytes);
 format_of!(Double, 8, f64, f64::from_le_bytes);
-// Branch-free, so that it can be vectorized. Infinities and NaN are rejected earlier.
+// FLOAT16 is decoded without branches, so that the loop can be vectorized. `Space::check` rejects infinities and NaN.
 format_of!(Half, 2, f32, |it| f32::from_bits((i32::from(i16::from_le_bytes(it)) << 13) as u32 & 0x8fff_e000)
     * HALF_SCALE);
 format_of!(Brain, 2, f32, |it| f32::from_bits(u32::from(u16::from_le_bytes(it)) << 16));
@@ -122,7 +122,7 @@ impl Space {
         Ok(())
     }
 
-    /// Encodes a JSON array as a vector. Returns `None` if an element is not a number or does not fit an integer type.
+    /// Encodes a JSON array as a vector. Returns `None` for a non-number, or a value out of range for INT8 or UINT8.
     pub(in crate::search) fn encode(&self, numbers: &mut dyn Iterator<Item = Option<f64>>) -> Option<Vec<u8>> {
         let mut bytes = Vec::with_capacity(self.vector_bytes());
         for number in numbers {

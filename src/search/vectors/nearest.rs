@@ -18,8 +18,8 @@ const CANDIDATES_MIN: usize = 48;
 const CACHE_LINE_BYTES: usize = 64;
 /// The number of cache lines to prefetch per vector. The hardware prefetcher loads the rest of a longer vector.
 const PREFETCHED_LINES_MAX: usize = 32;
-/// How many vectors to prefetch ahead: a fetch takes about as long as this many comparisons. Vectors are scattered over
-/// the heap so that each can be freed on its own.
+/// How many vectors to prefetch ahead: a fetch takes about as long as this many comparisons. Prefetching is needed
+/// because each vector is a separate allocation, which lets it be freed on its own.
 const PREFETCHED_AHEAD: usize = 3;
 
 #[derive(Clone, Debug)]
@@ -157,7 +157,8 @@ impl Vectors {
         documents
     }
 
-    /// Repeats the graph search with more candidates until it has enough results. `None` means that a scan is cheaper.
+    /// Repeats the graph search with more candidates until it has enough results. Returns `None` if a scan would be
+    /// cheaper, if the graph yields too few nodes, or if the query has timed out.
     fn walk_for(&self, target: &Target, filter: Option<&RoaringBitmap>, budget: &Budget) -> Option<Vec<Near>> {
         let matches = filter.map_or(usize::MAX, |filter| filter.len() as usize).min(self.len());
         let (is_range, mut steps_left) = (target.count == usize::MAX, matches);

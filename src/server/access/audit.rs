@@ -1,5 +1,5 @@
-//! The audit trail: logs failed logins, flushes, restores, and changes of users, settings or membership. Every
-//! change is logged. Beyond `FAILURE_LINES_MAX` failures of a kind in one window, only their number is.
+//! The audit trail: logs failed logins, flushes, restores, and changes of users, settings or membership. Only failures
+//! are rate-limited: beyond `FAILURE_LINES_MAX` of one kind in a `WINDOW`, just their count is logged.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -64,12 +64,12 @@ fn quoted(words: &[&[u8]]) -> String {
     format!("\"{}{}\"", shown.escape_ascii(), if bytes.next().is_some() { "..." } else { "" })
 }
 
-/// A line without its outcome.
+/// The contents of an audit line, except for the outcome.
 pub(in crate::server) struct Entry {
     event: Event,
     who: String,
     command: String,
-    /// The command without its operands, which in a failed command may be a mistyped secret.
+    /// Only the command's first two words. Logged unless it succeeds, because an operand may be a mistyped secret.
     name: String,
 }
 
@@ -80,8 +80,8 @@ impl Entry {
         Self { event, who, command: quoted(args), name: quoted(&args[..args.len().min(2)]) }
     }
 
-    /// Creates the entry for a failed login. If the password is a user's name and the name is not, the two were
-    /// swapped, so the name is redacted.
+    /// Creates the entry for a failed login. If `password` names a user and `name` does not, the client has probably
+    /// swapped them, so `name` is redacted.
     pub(in crate::server) fn of_login(
         users: &Users,
         [name, password]: [&[u8]; 2],

@@ -1,4 +1,4 @@
-//! Keeps secrets in arguments out of the slow log and MONITOR.
+//! Keeps secrets in arguments out of the slow log, MONITOR and the audit trail.
 
 use crate::command::ServerCommand;
 use crate::settings::Setting;

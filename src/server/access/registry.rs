@@ -12,11 +12,11 @@ use crate::cluster::shared::users::SharedUsers;
 pub struct UserRegistry {
     /// Lock this before any client's `login`.
     pub(in crate::server) users: RwLock<Arc<Users>>,
-    /// Incremented at every change, under the lock of `users`. A session compares it to detect a stale user.
+    /// Incremented under the lock of `users` when they change, and during a restore. Sessions then reload their user.
     pub(in crate::server) generation: AtomicU64,
     /// Held while this process changes users or writes them to a file.
     pub(in crate::server) changing: tokio::sync::Mutex<()>,
-    /// Set on a cluster node.
+    /// The cluster's replicated user list. Unset on a standalone server.
     pub(in crate::server) shared: OnceLock<Arc<SharedUsers>>,
     pub(in crate::server) log: Mutex<DenialLog>,
 }

@@ -91,8 +91,9 @@ impl Server {
         Ok(())
     }
 
-    /// Installs new users. As in Redis, a client stays authenticated when its password is removed. The exception is a
-    /// node that is catching up: the cluster may have removed the password before the client sent it.
+    /// Installs new users, and closes the connections that lose access. As in Redis, a client stays authenticated when
+    /// its password is removed, unless this node is catching up with the cluster's users: the cluster may have removed
+    /// the password before the client sent it.
     fn set_users(&self, users: Users, is_catching_up: bool) {
         let mut in_force = self.acl.users.write();
         let before = std::mem::replace(&mut *in_force, Arc::new(users));
@@ -103,7 +104,7 @@ impl Server {
             let mut login = client.login.lock();
             let stays = before.get(&login.user).zip(in_force.get(&login.user)).is_some_and(|(before, user)| {
                 if is_catching_up && !user.admits_all_of(before) && client.authenticated.load(Relaxed) {
-                    // A client without any command yet stays connected: it may be about to send the right password.
+                    // A new client of the default user stays connected: it may be about to send the right password.
                     client.authenticated.store(false, Relaxed);
                     return client.commands.load(Relaxed) == 0 && login.user == DEFAULT_USER;
                 }
@@ -117,8 +118,8 @@ impl Server {
         }
     }
 
-    /// Rechecks a client that has just started to block or listen. It was authorized at `generation`, and a change of
-    /// users since then may have missed its new state.
+    /// Kills a client that has just started to block or listen, if it may no longer do so. Its command was authorized
+    /// at `generation`, and a change of users since then may have checked the client too early.
     pub(in crate::server) fn recheck_permissions(&self, client: &Client, generation: u64) {
         let users = self.acl.users.read();
         let is_closed = || client.waits.load(Relaxed) && self.restore_record().is_some();
@@ -210,13 +211,13 @@ impl Server {
         name: &[u8],
         test: impl FnOnce(&User) -> bool,
     ) -> bool {
-        // Under the lock, so that a change of users sees either the old login or the new one.
+        // Hold the lock, so that a concurrent change of users sees either the old login or the new one.
         let users = self.acl.users.read();
         let Some(user) = users.get(name).filter(|user| user.is_enabled() && test(user)) else { return false };
         session.set_user(Arc::clone(user));
         session.set_authenticated(true);
-        // Otherwise the client would keep receiving data under its previous user's permissions, which deleting that
-        // user no longer revokes.
+        // Close the connection if the new user may not continue its subscriptions or other streams. The client would
+        // otherwise keep receiving data under its previous user's permissions, even after that user is deleted.
         if !may_stay_connected(&session.client, user) {
             session.closing = true;
         }

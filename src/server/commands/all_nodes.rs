@@ -80,7 +80,8 @@ impl Server {
         self.cluster.is_some() && (self.redirects(session) || self.settings.word(Setting::ClusterIdentity) == "cluster")
     }
 
-    /// A client that follows redirects gets no events from other nodes, unless it reads from replicas.
+    /// Sets whether the client gets keyspace notifications, broadcast invalidations and MONITOR lines from other nodes.
+    /// A client that follows redirects does not, unless it reads from replicas.
     pub(super) fn update_event_scope(&self, session: &Session) {
         let is_local = self.redirects(session) && !session.read_policy.is_some_and(ReadPolicy::any_replica);
         session.client.inbox.is_local.store(is_local, Relaxed);

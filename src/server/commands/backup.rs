@@ -1,4 +1,4 @@
-//! `BACKUP`: on-demand full backups, named marks and backup status.
+//! `BACKUP`: on-demand full backups, named marks (restore points) and backup status.
 
 use std::sync::Arc;
 

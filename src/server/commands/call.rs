@@ -14,7 +14,6 @@ use crate::types::number::parse_i64;
 /// A handler's result: `Ok(None)` if it has written its reply, `Ok(Some(_))` if a future will produce the reply.
 pub type Executed = Result<Option<Pending>, CommandError>;
 
-/// The handler has written its reply.
 pub(super) const DONE: Executed = Ok(None);
 
 pub(super) struct Call<'a> {

@@ -166,8 +166,9 @@ fn pause(call: &mut Call<'_>) -> Executed {
     if timeout_ms > 0 { change_pause(call, Some(ClientPause { until_ms, holds_reads })) } else { call.ok() }
 }
 
-/// Begins or ends a pause on all nodes. A client that sees a Redis Cluster pauses only this node. The reply waits for
-/// the writes in flight, for up to half of the pause, so that a copy made afterwards has every acknowledged write.
+/// Begins or ends a pause on all nodes. A client that follows redirects pauses only this node, as does any client below
+/// `Level::CLUSTER_PAUSE`. The reply waits for the writes in flight, for up to half of the pause, so that a copy of the
+/// data made afterwards has every acknowledged write.
 fn change_pause(call: &mut Call<'_>, pause: Option<ClientPause>) -> Executed {
     let server = Arc::clone(call.server) as Arc<dyn Subscriber>;
     let is_for_all = !call.server.redirects(call.session) && Level::CLUSTER_PAUSE.is_in_force();

@@ -88,7 +88,7 @@ pub(super) fn cluster(call: &mut Call<'_>) -> Executed {
         "CONVERT" => return cluster_orders::convert(call),
         "DESCRIBE" => return describe(call),
         "STATUS" => return cluster_orders::show(call),
-        // Clients use these subcommands to detect cluster mode.
+        // Clients use these subcommands to detect cluster mode, so they fail if the node poses as a standalone server.
         "INFO" | "KEYSLOT" | "MYID" | "NODES" | "SHARDS" | "SLOTS"
             if !call.server.presents_as_cluster(call.session) =>
         {
@@ -162,7 +162,7 @@ fn known(call: &Call<'_>, node: &ClusterNode) -> Result<NodeId, CommandError> {
 }
 
 /// Visits up to `most` keys of a slot in the local replica, and returns their number. A client that follows redirects
-/// and has not sent READONLY sees keys only on the shard's leader or primary.
+/// and has not sent READONLY sees no keys unless this node leads the shard or has it in `Server::own_shards`.
 fn keys_in_slot(
     server: &Server,
     session: &Session,
@@ -173,7 +173,7 @@ fn keys_in_slot(
     const STEP_KEYS: usize = 1000;
     let router = server.router();
     let target = (!router.is_empty()).then(|| router.target(router.position_of(slot)));
-    // Ask the replicas which of them owns the slot: the routing table may be behind or ahead of them.
+    // Ask the local replicas which of them owns the slot, because the routing table may disagree with them.
     let owner = router.shards().filter(|shard| shard.slots.owns(slot)).map(|shard| (shard, shard.replica())).next();
     let Some((shard, store)) = owner.filter(|(_, store)| store.owns(slot)) else {
         let is_expected = target.is_some_and(|target| target.local().is_some() && !target.heard().is_in_transit());

@@ -18,7 +18,7 @@ use crate::server::Server;
 use crate::server::network::topology::{Address, EndpointType, Topology};
 use crate::types::{NodeId, SLOT_COUNT, ShardId};
 
-/// Poll interval of a reply that waits for the member ports of other nodes.
+/// How often a delayed reply checks whether the member ports of the other nodes have become known.
 const LISTINGS_POLL: Duration = Duration::from_millis(10);
 
 /// The first and the last slot of a range.

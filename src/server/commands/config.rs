@@ -193,7 +193,7 @@ impl Server {
         self.pubsub.tracking.set_keys_max(size(settings.unsigned(Setting::TrackingTableMaxKeys)));
         let replies_max_bytes = match output.normal.hard_bytes {
             0 => memory::allowed_total() / 2,
-            // As in Redis, allow a reply that fits in the first buffer, or a tiny limit could not be diagnosed.
+            // As in Redis, short replies are exempt. Otherwise a tiny limit would even block the CONFIG GET for it.
             bytes => bytes.max(OUTPUT_CHUNK_BYTES as u64),
         };
         limits.replies_max_bytes.store(size(replies_max_bytes), Ordering::Relaxed);

@@ -31,7 +31,7 @@ struct Keyspace {
     configured: bool,
 }
 
-/// Returns the configured keyspaces by name, then the default one of each database that no rule covers entirely.
+/// Returns the configured keyspaces sorted by name, then the default keyspace of each database that has one.
 fn keyspaces(rules: &KeyspaceRules, databases: u16) -> Vec<Keyspace> {
     let mut all: Vec<Keyspace> = rules
         .rules()

@@ -100,7 +100,8 @@ fn graph(event: &str, series: &Series) -> String {
     text
 }
 
-/// `LATENCY HISTOGRAM [command …]`. A container selects all its subcommands. Wait events appear only if named.
+/// `LATENCY HISTOGRAM [command …]`. A command such as CONFIG selects all its subcommands. The histograms of `Wait`
+/// events appear only if they are named, or with the name `waits`.
 fn histogram(call: &mut Call<'_>) -> Executed {
     let names: Vec<String> = call.args[2..].iter().map(|name| lossy(name).to_ascii_lowercase()).collect();
     let wanted = |name: &str| {
@@ -135,7 +136,7 @@ fn histogram(call: &mut Call<'_>) -> Executed {
     DONE
 }
 
-/// Returns an upper bound in microseconds (at least 1) and a cumulative count for each non-empty bucket.
+/// Returns each distinct upper bound of the non-empty buckets, in microseconds (at least 1), with a cumulative count.
 fn cumulative(histogram: &[u64; BUCKETS]) -> Vec<(u64, u64)> {
     let mut points: Vec<(u64, u64)> = Vec::new();
     let mut sum = 0;

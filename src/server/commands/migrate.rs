@@ -239,7 +239,7 @@ impl Migration {
             }
             let (is_here, was_sent) = (!dump.is_nil(), self.sent.remove(key));
             if is_here {
-                // A TTL of 0 tells RESTORE that the key does not expire.
+                // RESTORE takes a TTL of 0 to mean no expiry, so a key that is about to expire gets 1 ms.
                 let ttl_ms = u64::try_from(ttl.integer()).map_or(0, |ms| ms.max(1)).to_string();
                 let mut restore =
                     vec![b"RESTORE".into(), key.clone().into(), ttl_ms.into_bytes().into(), dump.bulk().into()];

@@ -78,7 +78,7 @@ fn confirm(call: &mut Call<'_>, kind: Subscription, name: Option<&[u8]>) {
 
 /// `PUBLISH channel message`
 pub(super) fn publish(call: &mut Call<'_>) -> Executed {
-    // Count first: a subscriber that appears in between may miss the message.
+    // Count remote subscribers before publishing. Counting afterwards could include one that missed the message.
     let elsewhere = call.server.remote_receivers(call.server.redirects(call.session), call.args[1]);
     call.integer((elsewhere + call.server.pubsub.publish_to(false, call.args[1], call.args[2])) as i64)
 }

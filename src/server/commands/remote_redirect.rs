@@ -24,7 +24,8 @@ use crate::{clock, runtime};
 
 /// Maximum interval between two messages of a relay.
 const HEARTBEAT: Duration = Duration::from_secs(1);
-/// After this long without a message, the tracking connection is closed and cannot refill the target's cache.
+/// How long the target's node waits for a relay's next message before it tells the target to flush its cache. By then
+/// the tracker's node has closed the tracking connection, which therefore cannot refill the cache.
 const LEASE: Duration = HEARTBEAT.saturating_mul(2).saturating_add(TIMEOUT);
 
 /// Returns the client ID after REDIRECT in a CLIENT TRACKING command.

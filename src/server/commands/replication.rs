@@ -19,10 +19,10 @@ use crate::server::dispatch::blocking::{CALLED_OFF, WaitRegistration};
 use crate::server::import::status::Phase;
 use crate::server::replies::lossy;
 
-/// Bounds of the exponential backoff between two counts of replicas.
+/// Bounds of the exponential backoff with which WAIT and WAITAOF recount the replicas that have the writes.
 const COUNT_PAUSE_MIN: Duration = Duration::from_millis(1);
 const COUNT_PAUSE_MAX: Duration = Duration::from_millis(200);
-/// A node's timeout in the first count. It doubles with each count, so a node with a slow disk is eventually counted.
+/// How long the first count waits for each node. This doubles with each recount, so a slow node is eventually counted.
 const ANSWER_TIMEOUT_MIN: Duration = Duration::from_millis(100);
 const ANSWER_TIMEOUT_MAX: Duration = Duration::from_secs(30);
 

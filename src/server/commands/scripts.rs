@@ -34,8 +34,8 @@ pub(super) fn script(call: &mut Call<'_>) -> Executed {
         "LOAD" => {
             let script = server.script_with_text(args[2], true)?;
             Ok(Some(Box::pin(async move {
-                // Not an error for the client: the script is loaded on this node. Other nodes fetch it or reply
-                // NOSCRIPT.
+                // A failure to replicate the script is not an error for the client, because the script is loaded on
+                // this node. Other nodes fetch it or reply NOSCRIPT.
                 if server.cluster.is_some()
                     && let Err(error) = server.share_script(&script).await
                 {

@@ -1,4 +1,4 @@
-//! Transaction commands that are queued inside a transaction like ordinary commands.
+//! `UNWATCH` between MULTI and EXEC. The dispatcher handles the other transaction commands.
 
 use super::call::{Call, Executed};
 

@@ -39,7 +39,7 @@ pub(in crate::server) async fn accept_forever(entrance: LoadingGate, listener: T
                             enter(&entrance, stream, peer);
                         }
                     });
-                    // A handshake costs a signature. Yield, so a burst waits in the backlog and starves no client.
+                    // Handshakes are CPU-heavy. Yield, so that a burst of them does not starve connected clients.
                     tokio::task::yield_now().await;
                 }
             },
@@ -95,7 +95,8 @@ pub(in crate::server) fn welcome(server: &Arc<Server>, mut stream: Stream, peer:
         (Peer::Tcp(peer), local)
     };
     let fd = std::os::fd::AsRawFd::as_raw_fd(stream.tcp());
-    // In a cluster, each process starts at a random ID. 46 bits survive conversion to a double and Lua's `tostring`.
+    // In a cluster, each process starts at a random client ID, so that IDs are unique across nodes. It has 46 bits, so
+    // that IDs survive conversion to a double and Lua's `tostring`.
     static FIRST_ID: std::sync::LazyLock<u64> = std::sync::LazyLock::new(|| clock::entropy() >> (u64::BITS - 46));
     let first_id = if server.cluster.is_some() { *FIRST_ID } else { 0 };
     let client = Client::new(first_id + server.clients.next_id(), peer, local, fd, clock::now().0, !password_required);

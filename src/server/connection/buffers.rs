@@ -20,7 +20,7 @@ pub(super) fn recycle(mut buffer: Vec<u8>) {
     }
     buffer.clear();
     BUFFERS.with_borrow_mut(|buffers| {
-        // The chunks of long replies are recycled without coming from the pool, and would fill it permanently.
+        // Limit the large buffers: the chunks of long replies are recycled too, and would otherwise fill the pool.
         let is_grown = |buffer: &Vec<u8>| buffer.capacity() > READ_CHUNK_BYTES;
         let is_wanted =
             !is_grown(&buffer) || buffers.iter().filter(|it| is_grown(it)).count() < POOLED_GROWN_BUFFERS_MAX;

@@ -1,8 +1,8 @@
 //! Decides whether a client is cluster-aware and queries every node, or treats its node as the whole server.
 //!
-//! The port decides, with one exception. `redis-cli --cluster` keeps its connection to the address on its command line,
-//! and adds that node's keys to those of the other nodes. It is recognized by its first commands: an optional AUTH,
-//! then INFO and CLUSTER NODES.
+//! A client counts as cluster-aware if it connects to the member port. So does `redis-cli --cluster` on the main port:
+//! it keeps its connection to the address on its command line, and adds that node's keys to those of the other nodes.
+//! It is recognized by its first commands: an optional AUTH, then INFO and CLUSTER NODES.
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::server) struct ClientKind {

@@ -52,7 +52,7 @@ pub struct Client {
     pub query_bytes: AtomicUsize,
     /// Free capacity of the request buffer.
     pub query_free_bytes: AtomicUsize,
-    /// Size of the arguments of the incomplete request.
+    /// Size of the arguments of the client's last CLIENT LIST or CLIENT INFO, reported as `argv-mem`.
     pub argument_bytes: AtomicUsize,
     /// Bytes of replies that wait to be sent.
     pub output_bytes: AtomicUsize,
@@ -63,10 +63,9 @@ pub struct Client {
     pub commands: AtomicU64,
     /// Commands queued since MULTI, or -1 outside of a transaction.
     pub queued: AtomicI64,
-    /// Size of the queued commands.
     pub queued_bytes: AtomicUsize,
     pub watched_keys: AtomicUsize,
-    /// The client is reported as blocked, by a pause or a blocking command.
+    /// The client is reported as blocked: it is in a blocking command, or its request is suspended, as in a pause.
     pub blocked: AtomicBool,
     /// The client is in a blocking command.
     pub waits: AtomicBool,
@@ -79,7 +78,7 @@ pub struct Client {
     pub inbox: Arc<Inbox>,
     /// `CLIENT TRACKING`, if it is on.
     pub tracker: Mutex<Option<Arc<Tracker>>>,
-    /// The remote clients that the current command or transaction names in REDIRECT, by ID, with node and relay.
+    /// Maps each remote client ID after REDIRECT in the current command or transaction to its node and relay ID.
     pub(in crate::server) remote_targets: Mutex<BTreeMap<u64, (NodeId, u64)>>,
     /// The relays that bring this client invalidations from other nodes, each with the end of its lease.
     pub(in crate::server) relays: Mutex<BTreeMap<u64, Instant>>,
@@ -94,7 +93,6 @@ pub struct Client {
     pub mailbox: Arc<Mailbox>,
 }
 
-/// The user of a connection.
 #[derive(Debug, Default)]
 pub struct Login {
     pub user: Vec<u8>,

@@ -1,4 +1,4 @@
-//! Detects that a connection's requests are [delayed](Requester).
+//! Detects that a connection's requests are delayed, so that a disconnect then cancels them; see [`Requester`].
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ impl<'a> DelayWatch<'a> {
     /// Returns false if the client has abandoned the last turn's requests, so its remaining input must be dropped.
     #[inline]
     pub(super) fn begin_turn(&mut self, session: &Session, router: &Router) -> bool {
-        // A standalone server with one shard retries nothing, so it needs no tracking.
+        // A standalone server with one shard never retries a request, so delays do not matter there.
         if self.server.cluster.is_none() && router.is_undivided() {
             return true;
         }
@@ -43,7 +43,7 @@ impl<'a> DelayWatch<'a> {
         if self.server.counters.planted.resends() {
             self.requester.make_unstoppable();
         }
-        // The requests may have waited in the socket.
+        // If this process has stalled, the requests may have waited in the socket for longer than the client's timeout.
         if self.has_stalled(now_us) {
             self.requester.note_fault();
         }

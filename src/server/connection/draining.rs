@@ -30,7 +30,7 @@ impl Drain {
         self.is_over.load(SeqCst)
     }
 
-    /// Closes the connections, except those that stay open until the process exits.
+    /// Tells all connections but Redis replicas and SHUTDOWN's caller to close, and waits up to `DRAIN_MAX` for them.
     pub(in crate::server) async fn run(&self, clients: &Clients) {
         self.has_begun.store(true, SeqCst);
         clients.all().iter().for_each(|client| client.mailbox.poke());

@@ -28,7 +28,7 @@ struct ReplyState {
 
 #[derive(Default)]
 struct BlockReplies {
-    /// An array, or the error that is the reply to each command.
+    /// The array of the block's replies or, if the block failed, one error that is repeated for each command.
     bytes: Vec<u8>,
     taken: usize,
     is_error: bool,
@@ -129,7 +129,7 @@ impl Connection {
                 has_failed = !is_executed(&replies.outcome);
                 block_replies = BlockReplies::of(replies);
             }
-            // A block that ran outside the log has not sent its messages.
+            // In the block's replies, -1 marks a message that the block has not sent, because it ran outside the log.
             let is_sent = has_messages && queued.spec.is_message() && !has_failed && block_replies.next() != b":-1\r\n";
             if is_sent {
                 let (is_redirected, is_sharded) =
@@ -148,7 +148,7 @@ impl Connection {
                 });
             }
             if let Some(source) = &queued.script {
-                // Only adds the script to the cache. It has already compiled once.
+                // Add the script to the cache. The result can be ignored, because the script has already compiled once.
                 let _ = self.server.script_with_text(&source.text, false);
             }
             if self.is_turn_over(turn_began) {
@@ -173,7 +173,8 @@ impl Connection {
         let single = Single { watches, options, ..Single::of(&server, &self.session, batch, shard.is_none()) };
         let executing = Box::pin(async move {
             let Some(shard) = shard else { return Box::pin(single.at_driver(&server)).await };
-            // Only the shard of a watch can be missing. No other shard has that watch, so any of them replies nil.
+            // The shard can be missing only if it was chosen for a watch. Any other shard lacks that watch, and so
+            // makes EXEC reply nil.
             let target = server.target_of(&router, shard).unwrap_or(Cow::Borrowed(router.target(0)));
             single.at_shard(&server, &target).await
         });

@@ -31,7 +31,7 @@ use crate::shard::Feed;
 use crate::storage::rdb::functions;
 use crate::types::number::parse_i64;
 
-/// The interval between keepalives before the copy, and between checks for changed function libraries after it.
+/// The interval between keepalives until the RDB file is ready, and then between checks for changed function libraries.
 const TICK: Duration = Duration::from_secs(1);
 const ACK_LIMITS: ParseLimits = ParseLimits { max_args: 8, max_bulk_bytes: 64, authenticated: true };
 
@@ -87,7 +87,7 @@ impl Export<'_> {
             }
         };
         if options.is_psync {
-            // Use a new ID: Redis assumes that equal IDs and offsets mean equal data, and every feed starts at 0.
+            // Use a new replication ID: Redis takes equal IDs and offsets for equal data, and every feed starts at 0.
             self.send(format!("+FULLRESYNC {} 0\r\n", random_id()?).as_bytes()).await?;
         }
         self.send(format!("${}\r\n", file.metadata()?.len()).as_bytes()).await?;

@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 use crate::command::looked_up_arguments;
 use crate::limits::ARGUMENTS_KEPT_MAX;
 
-/// The arguments of a request. Those of an MSET of ten keys need no allocation.
+/// The arguments of a request. The inline capacity is enough for an MSET of ten keys.
 pub(super) type Arguments<'a> = SmallVec<[&'a [u8]; 24]>;
 
 /// The parsed requests of a connection, as ranges of its input.

@@ -13,22 +13,22 @@ pub use ReplicaOptions as Wishes;
 pub struct ReplicaOptions {
     /// The port on which the replica serves its own clients.
     pub port: u16,
-    /// No replication stream follows the copy.
+    /// The client wants only the RDB file, without the replication stream.
     pub only_copy: bool,
-    /// The copy has no keys.
+    /// The RDB file contains only the function libraries, and no keys.
     pub only_functions: bool,
     /// The client is Valkey, which announces its version and cannot load Redis's newer encodings.
     pub is_valkey: bool,
     /// The client has sent SYNC or PSYNC, its last request.
     pub has_asked: bool,
-    /// The client expects `+FULLRESYNC` before the copy.
+    /// The client expects `+FULLRESYNC` before the RDB file.
     pub is_psync: bool,
 }
 
 pub struct RedisReplica {
     port: u16,
     feed: Weak<Feed>,
-    /// The copy has been sent.
+    /// The RDB file has been sent, and the replication stream has begun.
     pub(super) is_online: AtomicBool,
     acknowledged_bytes: AtomicU64,
     acknowledged_at_ms: AtomicI64,

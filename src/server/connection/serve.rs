@@ -32,10 +32,9 @@ enum Step {
     Drained,
     /// Submit the pending batches and wait for them.
     Submit,
-    /// Wait for a command that is in progress.
     Wait(Pending),
     Exec(Box<Exec>),
-    /// Wait for the end of a client pause, or for a backup mark.
+    /// Suspend the next command, such as for a client pause, a backup mark, a long script or the cluster's users.
     Paused,
     /// Wait for the prerequisite of the next command.
     Await(Prerequisite),
@@ -55,7 +54,6 @@ pub(super) struct Connection {
     /// The routing table with which the commands in `batches` were dispatched.
     pub(super) router: Arc<Router>,
     pub(super) batches: PendingBatches,
-    /// Parsed requests that have not been dispatched.
     read_ahead: ReadAhead,
     /// An inline request that follows those in `read_ahead`.
     inline: Option<OwnedRequest>,
@@ -123,7 +121,7 @@ const PANICKED: &str = "ERR internal error: closing this connection; see the ser
 
 impl Connection {
     async fn serve(&mut self) -> End {
-        // The start of the current run of steps that may have completed without yielding.
+        // The start of the current series of steps that may not have yielded, which `is_turn_over` bounds.
         let mut turn_began = None;
         // Cloned once here: clones in every turn would make all threads contend for the reference counts.
         let (server, mut router) = (Arc::clone(&self.server), Arc::clone(&self.router));
@@ -360,7 +358,7 @@ impl Connection {
             }
             match self.parser.parse(&self.input, &limits) {
                 Ok(Parsed::Request) if self.parser.is_inline() => {
-                    // Its arguments are stored in the parser, so nothing more is parsed until it has been dispatched.
+                    // An inline request is not a range of the input, so parsing stops until it has been dispatched.
                     self.inline = Some(self.parser.args(&self.input).map(<[u8]>::to_vec).collect());
                     break;
                 }
@@ -393,7 +391,8 @@ impl Connection {
     }
 
     async fn finish_batches(&mut self) -> Result<(), End> {
-        // Send finished replies while the batches are in flight, but OK and QUEUED are not worth a system call.
+        // Send finished replies while the batches are in flight. The short OK and QUEUED replies before an EXEC are
+        // held back instead, to save a system call.
         let sends_early =
             !self.batches.begin_with_transaction() || self.socket.output.unsent() > HELD_REPLIES_MAX_BYTES;
         if sends_early && self.socket.output.unsent() > 0 {
@@ -435,7 +434,7 @@ impl Connection {
     pub(super) fn flush(&mut self) -> Result<(), End> {
         self.socket.flush()?;
         if self.socket.output.unsent() >= OUTPUT_TURN_BYTES {
-            // The output is backed up, so allow only one heavy command in the next batch.
+            // The client reads slowly, so allow only one command with a potentially long reply in the next batch.
             self.session.batch_heavy_max = 1;
         }
         Ok(())

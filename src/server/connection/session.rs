@@ -49,9 +49,9 @@ pub struct Session {
     pub(in crate::server) user_generation: u64,
     /// The offset in the output at which the current command's reply begins.
     pub reply_start: usize,
-    /// Maximum number of heavy commands in one batch, adapted to the cost of earlier batches. A heavy command may have
-    /// a long reply, and all replies of a batch are built before any is sent. Or it may run long, which blocks the
-    /// shard.
+    /// Maximum number of heavy commands in one batch, adapted to the cost of earlier batches. A command is heavy if it
+    /// may have a long reply or run long. A batch builds all its replies before any is sent, and blocks its shard
+    /// meanwhile.
     pub batch_heavy_max: usize,
     pub read_policy: Option<ReadPolicy>,
     /// `CLIENT ORDERED`, if the client has set it.
@@ -64,7 +64,7 @@ pub struct Session {
     /// The reply to EXEC is being built. No push may be inserted between its elements.
     pub is_in_exec: bool,
     pub flush_mark: FlushMark,
-    /// The current command has waited for its prerequisite.
+    /// The current command has already awaited its `Prerequisite`, and must not wait again.
     pub has_prerequisite: bool,
     /// `CLIENT TRACKING`, if it is on.
     pub tracker: Option<Arc<Tracker>>,

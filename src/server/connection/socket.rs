@@ -23,7 +23,7 @@ use crate::server::Server;
 const REPLIES_RESERVE_BYTES: (usize, usize) = (256, 8 * 1024);
 
 pub(super) enum End {
-    /// The client closed the connection, the socket failed, or the client exceeded a limit.
+    /// No more replies are sent: the client left or exceeded a limit, the socket failed, or the shards are stopping.
     Gone,
     /// The server closes the connection after sending the last replies.
     Closed,

@@ -1,8 +1,7 @@
 //! A client's socket, with or without TLS, behind the interface of a plain socket.
 //!
-//! A plain connection pays one branch for each system call. A Unix socket connection is stored as a `TcpStream` too,
-//! because reads, writes and shutdowns are the same system calls for both. So Unix socket support costs TCP clients
-//! nothing.
+//! A Unix socket connection is stored as a `TcpStream` too, because reads, writes and shutdowns are the same system
+//! calls for both. So supporting Unix sockets costs TCP clients nothing.
 //!
 //! # Invariants
 //! - Bytes count as written only once their TLS records have reached the kernel. So no reply is buffered here without
@@ -61,7 +60,6 @@ impl From<TlsStream<TcpStream>> for Stream {
 }
 
 impl Stream {
-    /// Returns the underlying socket, for setting options and for discarding input.
     pub fn tcp(&self) -> &TcpStream {
         &self.tcp
     }
@@ -120,7 +118,7 @@ impl Stream {
         let _ = socket2::SockRef::from(&self.tcp).shutdown(how);
     }
 
-    /// Without this alert, a client's TLS library reports the end of the connection as a truncation attack.
+    /// Sends `close_notify`, without which a client's TLS library reports the close as a truncation attack.
     fn notify_close(&mut self) {
         if let Some(tls) = &mut self.tls {
             tls.session.send_close_notify();

@@ -18,7 +18,7 @@ fn cached_keys<'a>(spec: &CommandSpec, args: &'a [&'a [u8]]) -> impl Iterator<It
     keys.into_iter().map(|(index, _)| args[index])
 }
 
-/// Returns whether a request is a prepared script that reports the keys it reads.
+/// Returns whether a request is a script call with a tracker, for which the script records the keys that it reads.
 pub(in crate::server) fn is_tracked_script(spec: &CommandSpec, args: &[&[u8]]) -> bool {
     spec.flags.has(Flags::SCRIPT) && Invocation::split(args).is_some_and(|(it, _)| it.tracker.is_some())
 }
@@ -30,7 +30,7 @@ impl Session {
         tracker.holds_pushes.store(false, Relaxed);
         if self.tracks_reads(tracker) {
             if Waiting::of(spec, args).is_some() {
-                // A blocked client still receives pushes, so an invalidation could overtake the reply.
+                // An invalidation could overtake a blocked client's reply, so always invalidate the keys after it.
                 tracker.note_untracked(cached_keys(spec, args));
             } else {
                 server.pubsub.tracking.note_read(tracker, cached_keys(spec, args));
@@ -61,8 +61,8 @@ impl Session {
         self.has_opted &= self.transaction.is_some() || name.eq_ignore_ascii_case(b"client");
     }
 
-    /// Invalidates the keys read by a transaction that has itself turned tracking on. Its reads began before tracking
-    /// did, so their keys are not in the tracking table.
+    /// Schedules the invalidation of the keys read by a transaction that has itself turned tracking on. Its reads began
+    /// before tracking did, so their keys are not in the tracking table.
     pub(super) fn track_late(&mut self, commands: &[Queued]) {
         let Some(tracker) = &self.tracker else { return };
         let turns_on = |queued: &Queued| {

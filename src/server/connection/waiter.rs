@@ -8,7 +8,7 @@ use crate::shard::CallOff;
 pub struct Waiter {
     pub(in crate::server) request: Vec<Vec<u8>>,
     pub(in crate::server) call_off: CallOff,
-    /// A cancelled wait returns an error instead of nil.
+    /// Set by `CLIENT UNBLOCK … ERROR`: the cancelled command replies with an error, not as if it had timed out.
     pub(in crate::server) with_error: AtomicBool,
     pub(in crate::server) is_served: AtomicBool,
 }

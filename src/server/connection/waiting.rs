@@ -161,7 +161,7 @@ impl Connection {
             self.input = fresh_buffer();
         }
         self.drop_consumed();
-        // A transaction costs several round trips, so read enough of a long pipeline to fill one.
+        // A pipeline across shards runs as transactions of several round trips each, so read enough to make them large.
         if self.batches.take_were_many_driven() {
             self.input.reserve(BATCH_TARGET_BYTES);
         }

@@ -62,7 +62,6 @@ impl Keys {
         true
     }
 
-    /// Calls `look` with the first key and its engine.
     fn first<T>(
         &self,
         look: impl FnOnce(&dyn Engine, Address<'_>, UnixMs) -> Result<T, CommandError>,
@@ -177,7 +176,7 @@ fn address_of(at: Address<'_>) -> u64 {
     const FNV_PRIME: u64 = 0x0100_0000_01b3;
     let bytes = at.db.0.to_le_bytes().into_iter().chain(at.key.iter().copied());
     let hash = bytes.fold(FNV_OFFSET, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(FNV_PRIME));
-    // Give it the size and alignment of a user-space address.
+    // Give the hash the size and alignment of a user-space address.
     (hash >> 17) & !0xf
 }
 

@@ -39,7 +39,7 @@ fn sample(kind: EngineKind, engine: &dyn Engine, db: Db, count: usize) -> Storag
     if kind == EngineKind::Hash {
         keys.extend((0..count).filter_map(|_| engine.random_key(db, EARLIEST, &mut rng).ok()?));
     } else {
-        // Take the first keys: hash order is as good as random, and the same rows stay cached.
+        // On disk, take the first keys: their hash order is as good as random, and rereading them hits the cache.
         engine.scan(db, ScanCursor::START, count, EARLIEST, &mut |key, _| {
             keys.push(key.to_vec());
             true

@@ -80,12 +80,12 @@ pub(super) fn replication(out: &mut Writer, server: &Server) {
     out.title("Replication");
     match (server.import_status(), server.cut_off_for()) {
         (Some(status), _) => import(out, &status),
-        // A node that is cut off or fenced poses as a replica, because load balancers look for `role:master`.
+        // A node that reaches no leader or is fenced poses as a replica, so that load balancers stop choosing it.
         (None, Some(time)) => {
             out.field("role", "slave");
             out.field("master_host", "?");
             out.field("master_port", 0);
-            // The time is zero for a fenced node, which has all its keys, so tools may copy from it.
+            // `time` is zero for a fenced node. That node has all its keys, so report `up` to let tools copy from it.
             out.field("master_link_status", if time.is_zero() { "up" } else { "down" });
             if !time.is_zero() {
                 out.field("master_link_down_since_seconds", time.as_secs());

@@ -36,7 +36,7 @@ fn count(server: &Server, shard: &Shard) -> Counts {
 pub(super) fn keyspace(out: &mut Writer, server: &Server) {
     out.title("Keyspace");
     let covers_others = out.own_shards.is_none() && server.covers_other_nodes();
-    // Each sum is paired with the number of keys that its TTL total covers. A busy shard contributes no TTLs.
+    // For each database: the summed counts, and how many keys the TTL sum covers. A busy shard contributes no TTLs.
     let mut sums = BTreeMap::<Db, (Count, u64)>::new();
     for target in server.router().targets() {
         let counts = if covers_others && !server.keeps(target) {

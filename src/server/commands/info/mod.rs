@@ -35,7 +35,7 @@ const fn section(name: &'static str, default: bool, write: fn(&mut Writer, &Serv
     Section { name, default, write }
 }
 
-/// All sections, in reply order.
+/// The sections in reply order, except `keysizes`, which `info` appends.
 const SECTIONS: &[Section] = &[
     section("server", true, process::server),
     section("tls", true, process::tls),
@@ -72,7 +72,7 @@ fn search(out: &mut Writer, server: &Server) {
     server.search_figures().into_iter().for_each(|(name, _, value)| out.field(name, value));
 }
 
-/// Omits the problem texts, because more users may run INFO than CLUSTER STATUS.
+/// Writes only the codes and counts of the problems, because users who may not run CLUSTER STATUS may run INFO.
 fn problems(out: &mut Writer, scope: &str, problems: &Problems) {
     out.title("Problems");
     out.field("problems_scope", scope);
@@ -102,7 +102,6 @@ struct Writer {
     own_shards: Option<Vec<ShardId>>,
     /// Whether to report TLS ports.
     is_tls: bool,
-    /// Whether to present this server as a cluster node.
     presents_as_cluster: bool,
 }
 
@@ -141,7 +140,7 @@ impl Writer {
 fn backup(out: &mut Writer, server: &Server) {
     let status = server.backup_status();
     out.title("Backup");
-    // Omit the texts that may name the storage, because more users may run INFO than BACKUP STATUS.
+    // Omit the fields that may reveal the backup location, because users who may not run BACKUP STATUS may run INFO.
     let is_public =
         |name: &str| !matches!(name, "url" | "last_failure" | "storage_error" | "gap_reason" | "retention_error");
     let fields = status.fields().into_iter().filter(|(name, _)| is_public(name));
