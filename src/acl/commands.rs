@@ -13,7 +13,7 @@ enum Target {
     Category(&'static Category),
     /// A command with all its subcommands.
     Command(&'static CommandSpec),
-    /// A command with this subcommand or first argument, in lower case.
+    /// A command, restricted to one subcommand or first argument, which is stored in lower case.
     FirstArgument(&'static CommandSpec, Vec<u8>),
     /// A Redis or Valkey command or category that kvorum does not have.
     Absent(Vec<u8>),
@@ -74,7 +74,7 @@ impl Target {
 
 #[derive(Clone, Default)]
 pub(super) struct CommandRules {
-    /// Commands that no rule matches are allowed.
+    /// Whether a command that no rule matches is allowed, as after `+@all`.
     allows_others: bool,
     rules: Vec<(bool, Target)>,
 }

@@ -1,7 +1,7 @@
 //! The permissions that a request needs besides the one for its command.
 //!
 //! Most follow from the command's declaration. This file lists the commands that access more than their declared keys.
-//! Arguments that a handler will reject need no permission.
+//! An argument that cannot be parsed, such as a bad database number, needs no permission: the handler rejects it.
 
 use smallvec::SmallVec;
 
@@ -50,7 +50,7 @@ pub(super) enum Need<'a> {
     Range([&'a [u8]; 2], Rights),
     /// All keys with a prefix.
     Prefix(&'a [u8], Rights),
-    /// Read access to all keys, needed because of this pattern.
+    /// Read access to all keys, as for a SORT pattern that may name any key. A denial reports this reason and pattern.
     AllKeys(Reason, &'a [u8]),
     Channel(&'a [u8]),
     ChannelPattern(&'a [u8]),
@@ -75,7 +75,7 @@ impl Need<'_> {
 
 type Needs<'a> = SmallVec<[Need<'a>; 4]>;
 
-/// Returns what a request needs: databases first, then keys or channels. Its arity must have been checked.
+/// Returns what a request needs: databases first, then keys or channels. The caller must have checked the arity.
 pub(super) fn needs_of<'a>(
     spec: &CommandSpec,
     subcommand: Option<&Subcommand>,

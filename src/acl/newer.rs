@@ -10,14 +10,14 @@ pub(super) const OF_LEVEL_6: [&[u8]; 3] = [b"backup|release", b"backup|takeover"
 /// Subcommands that builds before feature level 8 reject.
 pub(super) const OF_LEVEL_8: [&[u8]; 1] = [b"backup|unfence"];
 
-/// From Redis 8 with its bundled modules, and from Valkey 9.
+/// The categories, and below them the commands, that come from Redis 8 with its bundled modules and from Valkey 9.
 const CATEGORIES: &str = "@array @bloom @cms @cuckoo @json @search @tdigest @timeseries @topk @vectorset";
 const COMMANDS: &str = "arcount ardel ardelrange arget argetrange argrep arinfo arinsert arlastitems arlen armget armset \
     arnext arop arring arscan arseek arset client|capa client|import-source cluster|cancelslotmigrations \
     cluster|flushslot cluster|getslotmigrations cluster|migrateslots cluster|migration cluster|syncslots clusterscan \
     script|show sentinel sflush trimslots vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem \
     vsetattr vsim xcfgset xidmprecord xnack";
-/// The part before the dot in the commands of those modules.
+/// The prefixes of the commands of Redis's bundled modules, such as `json` in `json.get`.
 const MODULE_PREFIXES: &str = "_ft bf cf cms ft json search tdigest timeseries topk ts";
 
 fn is_listed(list: &str, name: &str) -> bool {

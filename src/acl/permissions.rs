@@ -11,10 +11,10 @@ use crate::types::Db;
 
 #[derive(Clone)]
 pub struct Permissions {
-    /// The first is the root selector, with the rules outside parentheses.
+    /// The first is the root selector, which has the rules that are not in parentheses.
     selectors: Vec<Selector>,
     rules: Vec<u8>,
-    /// The rules without the names that need feature level 5 or later, if they contain any.
+    /// `rules` without the names that need feature level 5 or later. `None` if `rules` has no such name.
     older_rules: Option<Vec<u8>>,
     is_unrestricted: bool,
 }
@@ -53,7 +53,7 @@ impl Permissions {
         &self.rules
     }
 
-    /// Returns the text for nodes that may support only `level`, without rules for commands that cannot run there.
+    /// Returns the canonical text. If `level` is below 5, omits the rules whose names builds of that level reject.
     pub fn rules_at(&self, level: Level) -> &[u8] {
         self.older_rules.as_ref().filter(|_| level < Level::REDIS_8).unwrap_or(&self.rules)
     }
@@ -67,8 +67,8 @@ impl Permissions {
         &self.selectors
     }
 
-    /// Checks a request in database `db`. Its arity must have been checked. A denial names the permission that is
-    /// missing in the selector that comes closest.
+    /// Checks a request in database `db`. The caller must have checked the arity. A denial names the first missing
+    /// permission of the selector that passed the most checks.
     pub fn check(&self, spec: &CommandSpec, db: Db, args: &[&[u8]]) -> Result<(), Denial> {
         if self.is_unrestricted || spec.flags.has(Flags::NO_AUTH) {
             return Ok(());
@@ -104,7 +104,7 @@ impl Permissions {
         })
     }
 
-    /// Returns whether the key patterns allow reading a key, or every key with `None`, in all databases.
+    /// Returns whether the user may read `key` in all databases. `None` asks about all keys. Ignores command rules.
     pub fn allows_reading(&self, key: Option<&[u8]>) -> bool {
         let need = key.map_or(Need::AllKeys(Reason::Key, b"*"), |key| Need::Key(key, Rights::READ));
         self.selectors.iter().any(|selector| selector.grants(Need::AllDatabases) && selector.grants(need))
@@ -127,7 +127,7 @@ pub(super) fn apply(selectors: &mut Vec<Selector>, rule: &[u8], channels: Channe
         [b'(', rules @ .., b')'] => {
             let mut selector = Selector::new(channels);
             for rule in words(rules) {
-                // In the canonical text, this rule's `)` would end the selector.
+                // Reject a rule that ends in `)`: when the canonical text is parsed, it would end the selector early.
                 if rule.ends_with(b")") {
                     return Err(SYNTAX);
                 }

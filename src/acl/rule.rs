@@ -1,6 +1,6 @@
 //! The syntax that all rules share, and their errors.
 
-/// The message has no error code.
+/// An invalid rule, user name or ACL file, or a forbidden change. The message lacks the `ERR` prefix.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AclError {
     #[error("Error in ACL SETUSER modifier '{rule}': {why}")]

@@ -54,7 +54,7 @@ pub struct Selector {
     pub(super) commands: CommandRules,
     keys: Vec<(Pattern, Rights)>,
     channels: Vec<Pattern>,
-    /// `None` for all.
+    /// The allowed databases. `None` allows all.
     databases: Option<BTreeSet<i32>>,
 }
 

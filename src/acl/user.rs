@@ -13,11 +13,11 @@ pub const DEFAULT_USER: &[u8] = b"default";
 pub struct User {
     name: Vec<u8>,
     is_enabled: bool,
-    /// Any password is accepted.
+    /// Whether any password is accepted.
     nopass: bool,
     /// The SHA-256 of each password, in hexadecimal.
     hashes: Vec<String>,
-    /// Kept only for compatibility with Redis's files. RESTORE checks every payload.
+    /// The `skip-sanitize-payload` flag of Redis's ACL files. It has no effect: RESTORE checks every payload.
     skips_sanitizing: bool,
     permissions: Permissions,
 }

@@ -21,7 +21,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// The retry policy for failed requests.
 #[derive(Clone, Copy)]
 pub(super) enum Retries {
-    /// Enough for a throttled or dropped request. An outage is reported, and the caller retries later.
+    /// Retries a few times, for a throttled or dropped request. An outage fails, and the caller retries later.
     Few,
     /// Retries for at least a minute.
     Many,
@@ -172,8 +172,8 @@ fn s3(bucket: &str, access: &Access, retries: Retries) -> Result<AmazonS3Builder
         let endpoint = parse(endpoint, "the S3 endpoint", FORMS)?;
         match endpoint.scheme() {
             "https" => {}
-            // Loading the system's CAs fails on a machine that has none. With an HTTP endpoint, only role credentials
-            // need TLS.
+            // Skip the system's CAs unless they are needed, because loading them fails on a machine that has none. With
+            // an HTTP endpoint, only fetching role credentials may use TLS.
             "http" => {
                 let needs_tls = matches!(access.credentials, Credentials::Instance);
                 options = options.with_allow_http(true).with_no_system_certificates(!needs_tls);
@@ -206,7 +206,7 @@ fn with_credentials(builder: AmazonS3Builder, credentials: &Credentials) -> Resu
             "an s3:// URL needs credentials: an access key ID and a secret access key, or 'instance' for the machine's role",
         )),
         Credentials::Keys { access_key_id, secret_access_key, session_token } => {
-            // The key ID and the token are sent in HTTP headers.
+            // Allow only printable ASCII, because the key ID and the token are sent in HTTP headers.
             if credentials.secrets().iter().any(|it| it.is_empty() || !it.bytes().all(|b| b.is_ascii_graphic())) {
                 return Err(invalid("an S3 key or token is empty, or contains a space or a character outside ASCII"));
             }

@@ -51,8 +51,8 @@ impl Archive {
         Self { store: Arc::new(store), trail: Arc::default(), newest_renewal: Arc::default() }
     }
 
-    /// Opens an archive for a reader that would have to start over after an error. A wrong address or credential fails
-    /// immediately, while later requests are retried through a short outage.
+    /// Opens an archive for a reader that would have to start over after an error. A first request with few retries
+    /// reports a wrong address or credential quickly. Later requests are retried through a short outage.
     pub async fn connect(url: &str, access: &Access) -> Result<Self> {
         if let Err(error @ ArchiveError::Storage { .. }) = Self::open(url, access)?.id().await {
             return Err(error);
@@ -89,8 +89,8 @@ impl Archive {
         *self.store.lease_end.lock() = Some(lease_end);
     }
 
-    /// If this handle has no encryption keys, makes all writes and deletions fail while `is_encrypted` returns true. It
-    /// is called for each write.
+    /// If this handle has no encryption keys, makes all writes and deletions fail while `is_encrypted` returns true.
+    /// The callback runs for each write.
     pub(crate) fn reject_plaintext_while(&self, is_encrypted: impl Fn() -> bool + Send + Sync + 'static) {
         self.store.is_encrypted.get_or_init(|| Box::new(is_encrypted));
     }
@@ -130,8 +130,8 @@ impl Archive {
         }
         self.store.require(Name::Meta(chain, manifest.mark.meta)).await?;
         self.plan_shards(chain, manifest, &manifest.mark).await?;
-        // At feature level 5, a node with an older build may start the next chain without a number, so use no numbers
-        // yet.
+        // Chain numbers order the chains. At feature level 5, write 0 (no number), because a node with an older build
+        // may start the next chain without one, and that chain would sort before a numbered one.
         let number =
             if Level::in_force() == Level::BACKUP { 0 } else { self.number_for(chain, manifest.started).await? };
         self.store.put_bytes(Name::Manifest(chain, manifest.started), encode(&(manifest, number))?).await

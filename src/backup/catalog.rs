@@ -1,5 +1,4 @@
-//! Builds the catalog of what an archive can restore. To save requests, it looks only at the batches and segments after
-//! each chain's newest full backup.
+//! Builds the catalog of what an archive can restore, and finds out which encryption keys are still needed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -76,10 +75,10 @@ impl Chain {
 /// image.
 type Ends = BTreeMap<ShardId, Option<(LogIndex, LogIndex)>>;
 
-/// Whether a mark counts as reached although an earlier segment has disappeared.
+/// Whether a mark counts as reached by the log if a segment before it is missing. With `Now`, it does not.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Reach {
-    /// The mark counts, so that a restore fails instead of silently returning an older state.
+    /// The mark counts, so that a restore reports the lost segment instead of silently returning an older state.
     Ever,
     Now,
 }
@@ -92,7 +91,7 @@ impl Archive {
             let (number, mut fulls) = self.numbered_manifests(id, &mut locked).await?;
             let (kept, end) = (self.kept(id, &mut locked).await?, self.store.optional(Name::Break(id)).await);
             if let Err(ArchiveError::NoKey(text)) = &end {
-                // If the break cannot be decrypted, it is unknown which marks of the chain are valid.
+                // Without the break, it is unknown which marks are valid, so treat the full backups as unreadable too.
                 locked.0.extend(fulls.drain(..).map(|full| (Name::Manifest(id, full.started), text.clone())));
             }
             let broken = locked.skip(Name::Break(id), end)?;
@@ -139,8 +138,8 @@ impl Archive {
         Ok(needs)
     }
 
-    /// Returns the key IDs used by a chain's log. It has too many objects to read them all. Objects of one kind sort by
-    /// age, so bisection finds the key rotations, unless one was later reverted.
+    /// Returns the key IDs that a chain's log uses. The log has too many objects to read them all, but those of one
+    /// kind sort by age, so bisection finds each key rotation. It can miss a rotation that was later reverted.
     async fn keys_of_log(&self, chain: ChainId) -> Result<BTreeSet<String>> {
         let mut names = Vec::from_iter(self.store.list(chain.to_string(), 0).await?.iter().map(|object| object.name));
         names.retain(|name| !matches!(name, Name::Manifest(..) | Name::Image(_) | Name::Kept(..)));

@@ -32,8 +32,8 @@ pub struct Scope {
     pub is_keys_only: bool,
 }
 
-/// If another chain has a mark within this long after the requested time, that chain certainly covers the time. With a
-/// later mark, the chain's clock may have jumped past the requested time instead.
+/// If a second chain has a mark this soon after the requested time, the time is ambiguous and the restore fails. A
+/// later mark gives only a warning, because that chain's clock may have jumped past the requested time.
 const OVERLAP_CERTAIN_MS: i64 = 3_600_000;
 
 /// A mark, and everything needed to restore it.
@@ -168,8 +168,8 @@ impl Archive {
         Ok(Plan { chain: chain.id, mark, manifest, shards: planned?, warnings })
     }
 
-    /// Checks whether another chain also covers `time`, as after the clock was set back. Returns an error if it does,
-    /// and a warning if it may.
+    /// Checks whether another chain also covers `time`, as after the clock was set back. Returns an error if it
+    /// certainly does, and a warning if it may (see `OVERLAP_CERTAIN_MS`).
     async fn check_unambiguous(&self, chains: &[Chain], chosen: ChainId, time: UnixMs) -> Result<Option<String>> {
         let mut warning = None;
         for other in chains.iter().filter(|it| it.id != chosen && time <= it.limit()) {
@@ -194,8 +194,8 @@ impl Archive {
         Ok(warning)
     }
 
-    /// Returns a warning if the chain is not broken and has marks after its newest restorable one. It is not an error,
-    /// because nothing records whether the very last objects were uploaded.
+    /// Returns a warning if the chain is not broken and has marks after its newest restorable one. This is not an
+    /// error, because the objects that those marks need may simply not be uploaded yet.
     async fn unreached(&self, chain: &Chain, newest: &Mark) -> Result<Option<String>> {
         let (batch, label) = (self.batches(chain.id, newest.time).await?.pop(), self.labels(chain.id).await?.pop());
         let last = batch.map(|it| it.last).max(label.map(|it| it.time));
@@ -243,12 +243,12 @@ impl Archive {
             if let Some((oldest, newest)) = chain.fulls.first().zip(chain.fulls.last()).filter(|_| key == FLUSH_KEY)
                 && let Some(last) = self.batches(chain.id, newest.mark.time).await?.pop()
             {
-                // If the newest flush label is lost, an earlier flush must not be chosen instead.
+                // Each batch names the newest flush label. If that label is lost, fail rather than pick an older one.
                 let flush = self.batch(chain.id, last).await?.trail.flush;
                 found.extend(flush.filter(|it| it.time >= oldest.mark.time).map(|it| (it, chain)));
             }
         }
-        // A chain without a full backup has no known position in the order of chains.
+        // Prefer the newest chain. One without a full backup has no known position, so it competes by label time.
         let last = found.iter().rfind(|(_, chain)| !chain.fulls.is_empty()).map(|(_, chain)| chain.id);
         found.retain(|(_, chain)| chain.fulls.is_empty() || Some(chain.id) == last);
         let Some((label, chain)) = found.into_iter().max_by_key(|(label, _)| *label) else { return Ok(None) };
@@ -285,7 +285,7 @@ impl Archive {
             }
             let counts = |mark: &Mark| mark.time <= time && without.is_none_or(|it| !mark.shards.contains_key(&it));
             let marks = batch.marks.into_iter().filter(counts);
-            // Of two marks in the same millisecond, only the labelled one is certain to precede its flush.
+            // Within one millisecond, prefer a labelled mark: an unlabelled one may already include the flush.
             let rank = |mark: &Mark| (mark.time, mark.label.is_some());
             best = marks.fold(best, |best, mark| if rank(&mark) > rank(&best) { mark } else { best });
         }
@@ -293,8 +293,7 @@ impl Archive {
             if chain.id != newest.id {
                 return Ok(None);
             }
-            // This is only a warning: an idle cluster takes no marks, so the archive cannot tell it from a destroyed
-            // cluster.
+            // Only warn: an idle cluster takes no marks, so the archive may be complete although it ends before `time`.
             warnings.push(format!("the archive ends at {}; any later write is not in it", utc(best.time)));
         }
         Ok(Some((chain, best)))

@@ -3,9 +3,11 @@
 //! ```text
 //! magic          8 bytes "kvorumBK"
 //! header length  u32
-//! header         format version u32 = 1 | build: run | feature level u8 | architecture: run | object name: run | attributes
+//! header         format version u32 = 1 | build: run | feature level u8 | architecture: run
+//!                | object name: run | attributes
 //! header check   SHA-256 of all preceding bytes
-//! blocks         for each: length u32, 1 to 1 MiB | stored length u32 | an LZ4 block, or the bytes if the lengths are equal
+//! blocks         for each: length u32, 1 to 1 MiB | stored length u32
+//!                | an LZ4 block, or the bytes if the lengths are equal
 //! end            u32 = 0
 //! check          SHA-256 of all preceding bytes
 //! ```
@@ -35,7 +37,7 @@ const BLOCK_BYTES: usize = 1 << 20;
 /// would wait for the encoder's whole time slice.
 const WRITTEN_BLOCK_BYTES: usize = 128 << 10;
 const BLOCK_PAUSE: Duration = Duration::from_micros(100);
-/// Large because an image's attributes include a set of slots.
+/// The limit is this large because an image's header includes a set of slots.
 pub(super) const HEADER_MAX_BYTES: usize = 256 << 10;
 
 /// Why an object cannot be read.

@@ -30,7 +30,7 @@ pub enum ArchiveError {
          server. If the current key is lost, give the server a new backup-url"
     )]
     NoKey(String),
-    /// No restorable mark matches the request.
+    /// No restorable mark matches the request, or the requested time is ambiguous.
     #[error("{0}")]
     NoMark(String),
     /// The caller passed an object that violates the format.

@@ -118,7 +118,7 @@ impl Archive {
         let (store, attributes) = (&self.store, header.to_bytes()?);
         let (client, switches) = store.uploader();
         let failed = |error: object_store::Error| {
-            // Switch clients if the error calls for it, but leave the retry to the caller.
+            // After an error about checksums, toggle the checksum header for later uploads. The caller retries.
             switches(&error);
             store.failed("write", name, &error)
         };

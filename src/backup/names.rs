@@ -66,7 +66,7 @@ pub(super) enum Name {
     Label(ChainId, LabelRef),
     Meta(ChainId, MetaId),
     Break(ChainId),
-    /// The number is a hash of the mark's name.
+    /// A mark that is exempt from retention. The number is a hash of the mark's name.
     Kept(ChainId, u64),
 }
 

@@ -76,7 +76,7 @@ pub struct Entry {
 pub struct Segment {
     /// The ID of the entry before the first.
     pub previous: EntryId,
-    /// Never empty.
+    /// The entries in log order. There is at least one.
     pub entries: Vec<Entry>,
 }
 

@@ -1,8 +1,8 @@
 //! The archive's owner: the `id` object, and the renewals of its writer's lease.
 //!
 //! A bucket with Object Lock keeps every version of an object, and services limit their number. So from feature level 8
-//! on, `id` is rewritten only when its content changes, and about once a day. Each renewal in between is a new object in
-//! `lease/`, whose name has all its information. The renewal with the highest number is the current one.
+//! on, `id` is rewritten rarely: when its content or the coordinator changes, and about once a day. Each other renewal
+//! is an empty object in `lease/`, with all information in its name. The one with the highest number is current.
 
 use super::archive::Archive;
 use super::error::{ArchiveError, Result};
@@ -18,11 +18,11 @@ const RENEWALS_PER_ID_MAX: u64 = 8192;
 /// A renewal deletes at most this many old ones, so that a backlog cannot delay the next renewal.
 const DELETIONS_MAX: usize = 100;
 
-/// The take-overs by operators. Each has a number: its time in ms, or more if that is needed to exceed the previous one.
+/// Identifies operators' `BACKUP TAKEOVER` commands. Each gets a number: its time in ms, raised to exceed the last.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct TakeOvers {
     pub(crate) last: u64,
-    /// The last one that has fenced the earlier writers.
+    /// The last take-over with FENCE, which makes earlier writers reject their clients' writes.
     pub(crate) last_fence: u64,
 }
 
@@ -30,7 +30,7 @@ pub(crate) struct TakeOvers {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(super) struct Extension {
     take_overs: TakeOvers,
-    /// The number of the renewal in `id`.
+    /// The number of the lease renewal that wrote this `id` object.
     renewal_number: u64,
 }
 
@@ -73,7 +73,7 @@ impl Archive {
         self.store.put_bytes(Name::Id, encode(&(id, writer))?).await
     }
 
-    /// Reads `id`. The writer's renewal is current only with `lists_renewals`, which costs a second request.
+    /// Reads `id`. With `lists_renewals`, also lists `lease/`; without it, `Writer::renewal` may be out of date.
     pub(crate) async fn read_owner(&self, lists_renewals: bool) -> Result<Option<Owner>> {
         let body = match self.store.get(Name::Id).await {
             Err(ArchiveError::Missing(_)) => return Ok(None),
@@ -90,7 +90,7 @@ impl Archive {
 
     async fn list_renewals(&self, owner: &mut Owner) -> Result<()> {
         let content = owner.writer.zip(owner.extension);
-        // Start at the last known renewal, because a versioned bucket has a delete marker for each earlier one.
+        // List from the last known renewal, to skip the delete markers that a versioned bucket has for earlier ones.
         let known = self.newest_renewal.lock().filter(|(of, _)| Some(*of) == content).map(|(_, renewal)| renewal);
         let in_id = owner.extension.map_or(0, |it| it.renewal_number);
         for object in self.store.list(LEASE_FOLDER.to_owned(), known.map_or(in_id, |it| it.number)).await? {
@@ -107,7 +107,7 @@ impl Archive {
         Ok(())
     }
 
-    /// Renews the lease, with a write of `id` only if that is due. `found` must have its renewals listed.
+    /// Renews the lease, usually without rewriting `id`. `found` must come from `read_owner(true)`.
     pub(crate) async fn renew(&self, found: &Owner, writer: Writer) -> Result<()> {
         let is_same_writer = found.writer.is_some_and(|it| Writer { renewal: writer.renewal, ..it } == writer);
         let is_fresh = found.extension.is_some_and(|it| found.newest - it.renewal_number < RENEWALS_PER_ID_MAX);
@@ -121,7 +121,7 @@ impl Archive {
         Ok(())
     }
 
-    /// Rewrites `id`. `found` must have its renewals listed.
+    /// Rewrites `id`. `found` must come from `read_owner(true)`.
     pub(crate) async fn replace_writer(&self, found: &Owner, writer: Writer, take_overs: TakeOvers) -> Result<()> {
         if !Level::TAKE_OVERS.is_in_force() {
             return self.put_owner(found.id, writer).await;

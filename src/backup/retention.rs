@@ -14,7 +14,7 @@ use crate::types::{LogIndex, ShardId, UnixMs};
 
 /// Number of full backups that are kept regardless of age.
 const FULLS_MIN: usize = 2;
-/// An upper bound for the skew between the storage's clock and the cluster's. S3 rejects requests at a quarter of this.
+/// An upper bound on the skew between the storage's clock and the cluster's. S3 rejects requests at 15 minutes of skew.
 const SKEW_MS: i64 = 3_600_000;
 
 /// Counts of what retention has deleted.
@@ -30,7 +30,7 @@ pub struct Removed {
 pub struct Window {
     /// The setting `backup-retention`.
     pub length: Duration,
-    /// A longer interval between full backups counts as only this long, because it indicates an outage or a clock jump.
+    /// The most that one interval between full backups adds to their age. A longer one means an outage or a clock jump.
     pub step_max: Duration,
 }
 
@@ -71,8 +71,8 @@ impl Floor {
     /// Returns the objects that can be deleted. `objects` must be one folder of marks, labels or meta objects, or the
     /// images and segments of one shard.
     fn unneeded(&self, objects: &[Listed]) -> Vec<Name> {
-        // A shard that is in no remaining backup is either retired or new. A new one has an object written after the
-        // oldest backup started.
+        // A shard that is in no remaining backup is either retired, so that its objects can go, or new. A new shard has
+        // an object that was written after the oldest remaining backup started.
         let is_retired = objects.iter().all(|object| object.modified.0 < self.started.0.saturating_sub(SKEW_MS));
         let is_before = |shard, index| self.images.get(&shard).map_or(is_retired, |floor| index < *floor);
         let is_unneeded = |name: &Name| match *name {
@@ -117,7 +117,7 @@ impl Archive {
             if let Some(floor) = Floor::of(kept) {
                 removed.objects += self.trim(chain, &floor).await?;
             } else if current != Some(id) {
-                // A chain that never had a full backup may be a new one that the caller does not know about yet.
+                // A chain without a full backup may be new. Delete it only if it is old or its backups just expired.
                 let objects = self.store.list(id.to_string(), 0).await?;
                 let is_abandoned = objects.iter().all(|it| it.modified.0 < start.0.saturating_sub(SKEW_MS));
                 let has_manifest = objects.iter().any(|it| matches!(it.name, Name::Manifest(..)));

@@ -31,7 +31,7 @@ const CAUSE_MAX_CHARS: usize = 600;
 pub(super) struct Listed {
     pub(super) name: Name,
     pub(super) bytes: u64,
-    /// According to the storage's clock.
+    /// The time of the last write, by the storage's clock.
     pub(super) modified: UnixMs,
 }
 
@@ -102,8 +102,8 @@ impl Store {
         })
     }
 
-    /// Fails if this process must not modify an object now. The objects that hold the lease are exempt from the lease
-    /// check.
+    /// Fails if this process must not modify an object now, because of the encryption settings or an expired lease.
+    /// `id` and renewals may be written after the lease has expired, because they renew it.
     pub(super) fn check_writable(&self, name: Name) -> Result<()> {
         let holds_lease = matches!(name, Name::Id | Name::Renewal(_));
         let cause = if !self.keys.is_empty() && !Level::ARCHIVE_WRITER.is_in_force() {
@@ -192,8 +192,8 @@ impl Store {
         }
     }
 
-    /// Writes an object in one request and returns its size. With [`PutMode::Create`], an existing object is kept,
-    /// provided that the service supports conditional writes.
+    /// Writes an object without a multipart upload, and returns its size. With [`PutMode::Create`], an existing object
+    /// is kept, provided that the service supports conditional writes.
     pub(super) async fn put(
         &self,
         name: Name,

@@ -49,8 +49,9 @@ struct Links {
     needed: BTreeSet<Name>,
     /// For each shard, the highest index that its log is known to have reached.
     reached: VecMap<ShardId, LogIndex>,
-    /// The last entry of each image. `previous` is the last entry of the most recently read segment.
+    /// The last entry of each image.
     images: BTreeMap<ImageRef, EntryId>,
+    /// The last entry of the most recently read segment.
     previous: Option<(ShardId, EntryId)>,
 }
 
@@ -87,7 +88,7 @@ impl Archive {
         let total = chains.iter().flat_map(|(_, objects)| objects).map(|object| object.bytes).sum();
         for (chain, objects) in &chains {
             let mut links = Links::default();
-            // Names sort by kind: manifests, images, segments, marks.
+            // Names sort by kind, so manifests and images are read before the segments and marks checked against them.
             let mut ahead = stream::iter(objects).map(|object| self.fetch(object.name)).buffered(FETCHES_MAX);
             for object in objects {
                 let (before, fetched) = (verified.bytes, ahead.next().await.expect("there is one for each object"));
@@ -106,7 +107,7 @@ impl Archive {
         Ok(verified)
     }
 
-    /// Fetches in a separate task, so that the request does not time out while an image is being read.
+    /// Prefetches a segment or batch in its own task. Otherwise the request would stall while an image is being read.
     async fn fetch(&self, name: Name) -> Result<Fetched> {
         let archive = self.clone();
         let fetching = crate::runtime::spawn(async move {
@@ -212,8 +213,8 @@ impl Archive {
         let kept = self.kept(chain, &mut Locked::default()).await.unwrap_or_default();
         for (shard, end) in links.reached {
             let segments = self.segments(chain, shard, LogIndex(0)).await?;
-            // Retention deletes a manifest before its segments. So if a manifest still exists after the listing, the
-            // listing must have all its segments.
+            // Look for the manifest after listing the segments. Retention deletes a manifest before its segments, so if
+            // the manifest still exists, a gap in the listing is real damage.
             let Some(base) = self.oldest_existing(chain, &links.fulls).await? else { break };
             // A shard that is not in the oldest full backup is restored from its own images, if at all.
             let image = match base.images.get(&shard) {

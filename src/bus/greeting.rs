@@ -308,7 +308,7 @@ where
     let shared = check_secret(own.secrets, &said.with(Side::Dialled, theirs.proven), &theirs.proofs)?;
     let is_member = check_cluster(own, theirs.cluster, theirs.node)?;
     said.add(&payload);
-    // A peer that does not know the cluster ID does not learn it here.
+    // Send the cluster ID only to a peer that has shown that it already knows the ID.
     let cluster = if is_member { own.cluster } else { 0 };
     let prove = |proven: &[u8]| shared.prove(&said.with(Side::WasDialled, proven));
     send(writer, Kind::Hello, Introduction::encode(cluster, own.node, prove)).await?;
@@ -331,7 +331,7 @@ async fn receive(reader: &mut FrameReader<impl AsyncRead + Unpin>, own: Side) ->
         Ok(None) => Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
         // With TLS 1.3, the rejection of the dialler's certificate arrives after its TLS handshake has completed.
         Err(error) if Failure::of(&error) == Failure::RejectedByPeer => refused(Failure::explain(error).to_string()),
-        // The peer uses a different protocol.
+        // The bytes are not a valid frame, for example because only the peer uses TLS.
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
             refused(format!("invalid handshake: {error}; check that tls-cluster is the same on all nodes"))
         }

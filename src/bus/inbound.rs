@@ -54,12 +54,12 @@ pub(super) struct Inbound {
     heard_ms: AtomicU64,
     /// When the current backlog of input began, in ms after `since`. `u64::MAX` while the reader is waiting for input.
     behind_since_ms: AtomicU64,
-    /// Silence checks since data last arrived. Unlike elapsed time, this does not advance while the process is paused.
+    /// Calls of `end_forwarding_of_silent_nodes` since data last arrived. Unlike time, this stops in a paused process.
     silent_checks: AtomicU32,
     outbox: Outbox,
     /// Set if the connection runs on the workers. Weak, so that requests in flight do not keep the socket open.
     pub(super) watched: Weak<Watched>,
-    /// The peer is in the same cluster. Otherwise it is a guest.
+    /// Whether the peer is in the same cluster. If not, this is a guest connection: one node has no cluster yet.
     is_member: bool,
     has_ended: Arc<watch::Sender<bool>>,
 }
@@ -80,7 +80,7 @@ impl Inbound {
         let mut reading = pin!(reading);
         std::future::poll_fn(|context| {
             let polled = reading.as_mut().poll(context);
-            // When tokio's task budget is exhausted, a socket is pending even if it has input.
+            // Pending means that there is no input only if the task has budget left: otherwise tokio forces a yield.
             if polled.is_pending() && has_budget_remaining() {
                 self.behind_since_ms.store(u64::MAX, Relaxed);
             }
@@ -118,7 +118,7 @@ impl Inbound {
         place.expect("the semaphore is never closed")
     }
 
-    /// Waits while the peer does not read its responses.
+    /// Waits while the outbox is full, which happens when the peer does not read its responses.
     async fn wait_for_room(&self) {
         let mut room = std::future::poll_fn(|context| self.outbox.poll_room(context));
         if poll_once(Pin::new(&mut room)).is_pending() {
@@ -202,7 +202,7 @@ pub(super) async fn accept(shared: Arc<Shared>, listener: Listener) {
 
 /// Runs the handshake, and serves an admitted connection until it ends.
 async fn receive(shared: Arc<Shared>, doors: Arc<ConnectionLimits>, socket: Socket, address: SocketAddr) {
-    // Subscribe before the handshake, because an identity change during it may invalidate its result.
+    // Subscribe before the handshake, so that an identity change during the handshake also closes the connection.
     let changes = shared.changes();
     let from = address.ip();
     let place = doors.greetings.enter(from);
@@ -272,7 +272,7 @@ async fn serve(
     let (own, connection) = (Arc::clone(&shared), Arc::clone(&inbound));
     let reading = AbortOnDrop(spawn_on(runtime, async move {
         read(own, &connection, reader).await;
-        // Cancel the requests here: they could otherwise start before the bus's thread has noticed the end.
+        // Signal the end from this task. Otherwise queued requests could start before the bus's thread notices it.
         connection.has_ended.send_replace(true);
     }));
     let writing = AbortOnDrop(spawn_on(runtime, write(Arc::clone(&inbound), writer)));
@@ -406,7 +406,7 @@ impl<T> Drop for AbortOnDrop<T> {
     }
 }
 
-/// A request that is being handled. A panic in the handler or its future fails only this request, not the whole connection.
+/// A request that is being handled. A panic in the handler or its future fails only this request.
 struct Handling(BoxFuture<Answer>);
 
 impl Handling {
@@ -426,6 +426,6 @@ impl Future for Handling {
 }
 
 fn poll_once<T>(future: Pin<&mut impl Future<Output = T>>) -> Poll<T> {
-    // A no-op waker is enough, because a pending future is moved to a task that polls it again.
+    // A no-op waker is enough, because both callers await a pending future afterwards, which registers a real waker.
     future.poll(&mut Context::from_waker(Waker::noop()))
 }

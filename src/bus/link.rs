@@ -88,7 +88,7 @@ impl State {
         self.silent_since = (!self.pending.is_empty()).then(Instant::now);
     }
 
-    /// Excludes from the peer's silence a period in which this task did not run, for example behind a long command.
+    /// Does not count `absence` against the peer: this task could not run then, for example behind a slow command.
     fn discount_pause(&mut self, absence: Duration) {
         let now = Instant::now();
         for since in [&mut self.silent_since, &mut self.writing].into_iter().flatten() {
@@ -179,7 +179,7 @@ impl Link {
         self.outbox.poll_room(context)
     }
 
-    /// Closes the connection and clears the backoff.
+    /// Clears the backoff, and closes any connection. Closing it starts a new backoff.
     pub(super) fn reset(&self) {
         let mut state = self.state.lock();
         state.retry_at = None;
@@ -199,8 +199,8 @@ impl Link {
         state.lost_requests_at = None;
     }
 
-    /// Returns whether requests were lost with a connection. An old loss counts only while callers keep retrying,
-    /// because nothing else would show that the link has recovered.
+    /// Returns whether a connection ended with requests in flight, and the peer has shown no sign of life since. An old
+    /// loss counts only while a request is pending, because an unused link has no way to show that it has recovered.
     pub(super) fn is_losing_requests(&self) -> bool {
         let state = self.state.lock();
         state.lost_requests_at.is_some_and(|at| !state.pending.is_empty() || at.elapsed() < 2 * BACKOFF_MAX)
@@ -295,13 +295,13 @@ impl Link {
                 let mut state = self.state.lock();
                 state.writing = None;
                 if begun.elapsed() > WATCH_INTERVAL {
-                    // The peer accepted data throughout the write, and could not answer requests it had not received.
+                    // A long write does not count as silence: the peer was receiving, and could not respond yet.
                     state.note_sign_of_life();
                 }
             }
             io::ErrorKind::NotConnected.into()
         };
-        // Share one task, so that whatever delays the reader delays the watchdog, which then does not blame the peer.
+        // Run all three in one task. Whatever delays the reader then delays `watch` too, which discounts the delay.
         let error = tokio::select! {
             error = self.read(shared, reader) => error,
             error = writing => error,

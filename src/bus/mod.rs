@@ -7,8 +7,8 @@
 //! describes the wire format. Outgoing frames wait in a bounded queue, and are written in batches (`outbox`). The
 //! dialling side detects a dead peer with its own pings, because TCP would take minutes.
 //!
-//! The bus runs on raft's threads. The exception is the forwarding connections, which run on the threads that serve
-//! clients. While a slow command holds those up, `stand_in` tells the peers that the node is alive.
+//! The bus runs on raft's threads, except that forwarding connections run on the *workers*, the threads that serve
+//! clients. While a slow command blocks the workers, `stand_in` tells the peers that the node is alive.
 //!
 //! # Delivery
 //! Nothing is sent twice. When a connection breaks, a request may or may not have been handled:
@@ -25,10 +25,10 @@
 //! node joins a cluster ([`Bus::set_identity`]), all its connections are re-established.
 //!
 //! # Limits for untrusted peers
-//! An unauthenticated connection holds one of a few hundred places for a few seconds, and newer connections evict it
-//! (`lobby`), so a flood cannot lock members out. Guests have fewer places. Both can make the node buffer only a few
-//! kilobytes. A member's frame may be up to [`BUS_FRAME_MAX_BYTES`](crate::limits::BUS_FRAME_MAX_BYTES) long, but
-//! memory is allocated only as the bytes arrive, and only for a registered service.
+//! A few hundred unauthenticated connections may be open, each for a few seconds, and new ones evict old ones
+//! (`lobby`), so a flood cannot lock members out. Guest connections have a lower limit. Both kinds may send only frames
+//! of a few kilobytes. A member's frame may be up to [`BUS_FRAME_MAX_BYTES`](crate::limits::BUS_FRAME_MAX_BYTES) long,
+//! but memory is allocated only as the bytes arrive, and a large frame for an unknown service is skipped.
 //!
 //! # Mixed versions
 //! Services, classes and formats that belong to a feature level are used only once it is in force (`crate::level`). An
@@ -114,8 +114,8 @@ pub enum Class {
     Forward = 1,
     /// Snapshots and other large transfers.
     Bulk = 2,
-    /// Published messages, which must not wait for a busy worker of the sender. The peer sees a second connection of
-    /// [`Class::Forward`].
+    /// Published messages, and other requests that must not wait for a busy worker of the sender. The peer sees a
+    /// second connection of [`Class::Forward`].
     Publish,
     /// Log entries, which must not delay heartbeats. The peer sees a second connection of [`Class::Raft`].
     Append,
@@ -185,7 +185,7 @@ pub struct Incoming {
     pub address: SocketAddr,
     /// The raft group. Other services may use this field freely.
     pub group: u32,
-    /// A slice of a larger buffer. Copy any part that is kept for long.
+    /// A slice that keeps the whole read buffer alive, so copy any part that is kept for long.
     pub payload: Bytes,
     /// Becomes true when the connection ends, after which the response cannot be delivered.
     pub has_ended: Arc<watch::Sender<bool>>,
@@ -394,8 +394,7 @@ impl Bus {
         self.shared.identity.read().cluster
     }
 
-    /// Changes this node's identity after it joins a cluster, or leaves one (`cluster` is 0). All connections are
-    /// closed, and their requests in flight fail.
+    /// Sets this node's identity after it joins a cluster. Closes all connections, failing their requests in flight.
     pub fn set_identity(&self, cluster: u128, node: NodeId) {
         *self.shared.identity.write() = Identity { cluster, node };
         self.shared.changes.send_modify(|count| *count += 1);
@@ -409,7 +408,7 @@ impl Bus {
         }
     }
 
-    /// Like `set_address`, but only if none is known. A group's membership may be older than the cluster's metadata.
+    /// Sets a node's address only if none is known, because the source, a raft group's membership, may be out of date.
     pub(super) fn suggest_address(&self, node: NodeId, address: &str) {
         if !address.is_empty() {
             self.shared.addresses.write().entry(node).or_insert_with(|| address.to_owned());

@@ -1,7 +1,7 @@
 //! Sends pongs for the incoming connections that run on the workers, while a slow command blocks the workers. The peer
 //! would otherwise consider the node dead, and lose the requests in flight.
 //!
-//! Such a connection may be in the middle of a frame, so its pongs use the peer's raft connection instead.
+//! The workers may have written half a frame to such a connection, so the pongs go over the peer's raft connection.
 
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -15,14 +15,14 @@ use super::inbound::{Inbound, KEEPALIVE_INTERVAL};
 use super::{Class, Shared};
 use crate::runtime::spawn_on;
 
-/// A pong on behalf of the forwarding connections. Nodes below level 8 treat it as an ordinary pong.
+/// A pong that restarts the peer's silence timers for forwarding connections. Builds before level 8 see a plain pong.
 pub(super) const PONG: Header = Header { kind: Kind::Pong, service: 1, group: 0, request: 0 };
 
 /// What the bus's thread can see of a connection that runs on the workers.
 pub(super) struct Watched {
     /// A second descriptor of the socket.
     socket: OwnedFd,
-    /// The reader is blocked by the peer or by the limit on requests in flight, not by a busy thread.
+    /// Whether the reader waits because the outbox is full or too many requests are in flight, not for a thread.
     pub(super) is_reader_full: AtomicBool,
     pub(super) is_writing: AtomicBool,
     /// The number of frames that had been sent at the last check.
@@ -34,7 +34,7 @@ impl Watched {
         Arc::new(Self { socket, is_reader_full: false.into(), is_writing: false.into(), frames_seen: 0.into() })
     }
 
-    /// Returns whether the connection has work that only needs a thread, and has sent nothing since the last call.
+    /// Returns whether the connection could read or write if a worker were free, and sent nothing since the last call.
     fn is_held_up(&self, inbound: &Inbound) -> bool {
         let sent = inbound.counters.frames_out.load(Relaxed);
         let could_read =

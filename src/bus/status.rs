@@ -9,7 +9,7 @@ use crate::level::Level;
 use crate::ordered::IntoTree;
 use crate::types::NodeId;
 
-/// For INFO and CLUSTER LINKS. The counters of an outgoing connection accumulate across reconnects.
+/// Statistics of one connection, for INFO and CLUSTER. Outgoing counters accumulate across reconnects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerStats {
     /// The peer. `None` for a disconnected link to a [`Target::Address`].

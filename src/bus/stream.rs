@@ -23,7 +23,6 @@ use crate::runtime::block_in_place;
 
 pub(super) enum BusStream {
     Plain(TcpStream),
-    /// Mutual TLS.
     Tls(Box<TlsStream<TcpStream>>),
     #[cfg(test)]
     Simulated(turmoil::net::TcpStream),
@@ -52,7 +51,7 @@ impl BusStream {
                 tune(&stream)?;
                 let Some(tls) = tls else { return Ok(BusStream::Plain(stream)) };
                 let mut accepting = pin!(tls.acceptor().accept(stream));
-                // The handshake costs a signature, and any peer can request many. They must not delay heartbeats.
+                // Each TLS handshake costs a signature, and anyone can start many. Keep them from delaying heartbeats.
                 let stream = poll_fn(|context| block_in_place(|| accepting.as_mut().poll(context))).await;
                 Ok(BusStream::Tls(Box::new(stream.map_err(Failure::explain)?.into())))
             }

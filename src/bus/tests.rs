@@ -423,7 +423,7 @@ async fn with_tls_only_certificates_of_the_authority_are_let_in() {
     let plain = why(ask_from(None, small.clone()).await);
     let unknown_ca = why(ask_from(Some(other.sign(&ours).expect("usable")), small.clone()).await);
     let untrusted = why(ask_from(Some(ours.sign(&other).expect("usable")), small).await);
-    // The error depends on which bytes arrive before the connection closes.
+    // Accept either error: which one occurs depends on the bytes that arrive before the connection closes.
     let is_closed = |text: &str| text.contains("invalid handshake") || text.contains("cannot connect");
     assert!(is_closed(&plain) && is_closed(&unknown_ca), "{plain}; {unknown_ca}");
     assert!(untrusted.contains("invalid peer certificate"), "{untrusted}");

@@ -126,7 +126,7 @@ impl Identity {
 }
 
 impl Problem {
-    /// Converts a rustls error, dropping its prefix that calls every certificate the peer's.
+    /// Converts a rustls error without its prefix "invalid peer certificate", because this certificate is our own.
     fn rejected(error: &Error) -> Self {
         match error {
             Error::InvalidCertificate(why) => Self::Rejected(why.to_string()),

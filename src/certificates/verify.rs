@@ -1,11 +1,11 @@
 //! Verifies peers' certificates against a CA file.
 //!
 //! `openssl req -x509` marks its certificate as a CA, and rustls rejects a CA certificate from a peer. This module
-//! accepts such a certificate if it is self-signed and the CA file contains it byte for byte. Its dates, its purposes
-//! and any alternative names are still checked, and the handshake proves that the peer has its key. That key is already
-//! trusted to sign any certificate, so this grants no additional access.
+//! accepts such a certificate if it is self-signed and the CA file contains it byte for byte. Its dates and purposes
+//! are still checked, as are any alternative names with `Names::Checked`, and the handshake proves that the peer has
+//! its key. That key is already trusted to sign any certificate, so this grants no additional access.
 //!
-//! A listed certificate with `CA:FALSE` is accepted in the same way, but certificates signed by its key are not.
+//! A `CA:FALSE` certificate in the CA file is accepted in the same way, but certificates signed by its key are not.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -124,7 +124,7 @@ impl Authorities {
     }
 }
 
-/// The certificates that are trusted for a purpose.
+/// The certificates of the CA file that are trusted for a purpose. A peer may present a self-signed one as its own.
 #[derive(Debug)]
 struct Listed {
     certificates: Vec<CertificateDer<'static>>,

@@ -241,7 +241,7 @@ struct Described<'a> {
 }
 
 impl Described<'_> {
-    /// Returns whether it is a standalone server, or a node that was converted from one.
+    /// Returns whether the node is a standalone server, or was converted from one.
     fn began_standalone(&self) -> bool {
         NodeId::STANDALONE.is_named(&self.record[0])
     }
@@ -331,7 +331,7 @@ fn create(
         }
         return convert(&described, replicas, credentials);
     }
-    // Prefer a node that an interrupted attempt has made a member. Otherwise the attempts would create two clusters.
+    // If an interrupted attempt has made some node a member, send CREATE there, so that no second cluster is created.
     let maker = first.map_or(described[0].address, |(address, _)| address);
     let (shards, replicas) = (shard_count(shards), replicas.to_string());
     let mut args = vec!["CLUSTER", "CREATE", &shards, &replicas];

@@ -18,7 +18,6 @@ const LOADING_RETRY: Duration = Duration::from_millis(50);
 pub(super) const REPLY_LIMITS: ReplyLimits =
     ReplyLimits { line_max_bytes: 64 << 10, bulk_max_bytes: 256 << 20, depth_max: 8 };
 
-/// The error of a CLI command.
 #[derive(Debug, thiserror::Error)]
 pub enum AdminError {
     #[error("'{0}' is not a valid address; expected HOST:PORT")]
@@ -39,11 +38,10 @@ pub enum AdminError {
 pub struct Connection {
     address: String,
     stream: BufReader<Box<dyn Transport>>,
-    /// The connection is unencrypted, and no reply has arrived yet.
+    /// Whether the connection is unencrypted and no reply has arrived yet. An error then suggests TLS.
     may_need_tls: bool,
 }
 
-/// Splits an address into host and port.
 pub(super) fn split(address: &str) -> Result<(&str, u16), AdminError> {
     if address.contains(['@', '=']) {
         return Err(AdminError::BadAddress("(not shown, because it may have a password)".to_owned()));

@@ -33,7 +33,6 @@ pub struct Credentials {
 }
 
 impl Credentials {
-    /// Declares the command-line options.
     pub(super) fn arguments() -> [Arg; 7] {
         let option = |name: &'static str, help: &'static str| {
             let variable = format!("KVORUM_{}", name.to_ascii_uppercase());
@@ -54,7 +53,6 @@ impl Credentials {
         ]
     }
 
-    /// Reads the values of the options.
     pub(super) fn of(matches: &ArgMatches) -> Self {
         let text = |name| matches.get_one::<String>(name).cloned();
         let file = |name| matches.get_one::<PathBuf>(name).cloned();

@@ -76,8 +76,7 @@ pub fn export(options: &ExportOptions) -> Result<(String, bool), AdminError> {
     let redis_dir =
         options.is_redis_dir.then(|| RedisDir::new(&options.file, &mut peer.connection, options.force)).transpose()?;
     let databases = match databases(&mut peer, options.db) {
-        // A database that the server does not have counts as empty, because a script may export every possible
-        // database.
+        // Treat a database that the server lacks as empty, so that a shell script can loop over all `--db` numbers.
         Err(AdminError::Refused { message, .. })
             if message.contains("out of range") || message.contains("in cluster mode") =>
         {
@@ -104,7 +103,7 @@ pub fn export(options: &ExportOptions) -> Result<(String, bool), AdminError> {
     if options.is_redis_dir {
         crate::disk::create_dir_all(directory).map_err(in_file)?;
     }
-    // Created exclusively with mode 0600, and removed on an error.
+    // The temporary file is created exclusively with mode 0600, and removed on an error.
     let part = tempfile::Builder::new().prefix("kvorum-export-").suffix(".part").tempfile_in(directory);
     let (file, part) = part.map_err(in_file)?.into_parts();
     let (file, summary, is_complete) = write(peer, file, options, &databases, &mut progress)?;
@@ -122,7 +121,7 @@ pub fn export(options: &ExportOptions) -> Result<(String, bool), AdminError> {
     Ok((summary, is_complete))
 }
 
-/// Fails unless SCAN on this node covers all keys: a node that redirects clients, or may start to, lists only its own.
+/// Fails unless SCAN on this node covers all keys. A node that is configured to redirect clients lists only its own.
 fn check_lists_all_keys(peer: &mut Peer) -> Result<(), AdminError> {
     let mut has = |name, value| peer.connection.setting(name).map(|found| found.is_some_and(|found| found == value));
     let redirects = has("cluster-routing", "redirect")? && has("cluster-enabled", "yes")?;
@@ -203,7 +202,7 @@ impl<W: Write + Seek> Export<W> {
     }
 
     fn about(&mut self) -> std::io::Result<()> {
-        // Record the node and cluster IDs, so that a server recognizes its own export in its `dir`.
+        // Record the node and cluster IDs, so that a server that finds this file in its `dir` knows it as its own.
         if let Ok(Value::Array(fields)) = self.peer.connection.call(&[b"CLUSTER", b"DESCRIBE"])
             && let [_, node, _, cluster, ..] = &fields[..]
         {
@@ -266,7 +265,7 @@ impl<W: Write + Seek> Export<W> {
         keys.iter().map(|_| Ok([connection.reply()?, connection.reply()?, connection.reply()?])).collect()
     }
 
-    /// Reads a key without pipelining, so that no command is sent while the server is buffering the large reply.
+    /// Reads a key without pipelining. Redis evicts before a command, so none may run while a large reply is buffered.
     fn read_alone(&mut self, key: &[u8]) -> Result<[Value; 3], AdminError> {
         let mut ask = |command| {
             self.peer.connection.push(&[command, key]);

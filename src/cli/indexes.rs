@@ -1,4 +1,4 @@
-//! Reads and recreates the definitions of search indexes, which RDB files do not contain.
+//! Reads and recreates the definitions of search indexes, which the RDB files that kvorum writes do not contain.
 
 use super::AdminError;
 use super::pipeline::Pipeline;

@@ -11,7 +11,7 @@
 //!
 //! `import` and `export` move data themselves, over pipelined connections (`pipeline`). Both read a running server's
 //! keys through `keys/`. That server may be a Redis close to its `maxmemory`, or allow the user only a few commands, so
-//! **`keys/` measures values before it requests them, and never treats an error reply as an empty result.**
+//! **`keys/` measures values before it requests them, and never takes an error reply to mean that there are no keys.**
 //!
 //! Text from servers and files is untrusted, so `terminal` escapes control characters in it. `secrets` keeps passwords
 //! out of the process list and out of usage errors. Scripts can rely on the exit codes below.

@@ -8,7 +8,7 @@ use super::{AdminError, Connection};
 use crate::resp::client::{ReplyLimits, Value, push_request};
 use crate::resp::error_kind::ErrorKind;
 
-/// Generous, because the reply for a huge value takes long to produce.
+/// The timeout is long, because the server takes a long time to produce the reply for a huge value.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
 /// The maximum length of a string in a reply.
 const STRING_MAX_BYTES: u64 = 8 << 30;
@@ -71,7 +71,8 @@ impl Pipeline {
     pub(super) fn open(address: &str, credentials: &Credentials) -> Result<Self, AdminError> {
         let mut pipeline =
             Self { connection: Connection::open(address, credentials, REPLY_TIMEOUT)?, unsent: Vec::new() };
-        // Only the order per key matters. Other servers reject this command, so the reply is ignored.
+        // Let kvorum run commands for different shards concurrently: the tools need only the order per key. Other
+        // servers reject this command, so the reply is ignored.
         pipeline.push(&[b"CLIENT", b"ORDERED", b"OFF"]);
         pipeline.send()?;
         pipeline.reply()?;
@@ -88,7 +89,6 @@ impl Pipeline {
         self.connection.refused(message)
     }
 
-    /// Buffers a request.
     pub(super) fn push(&mut self, args: &[&[u8]]) {
         push_request(&mut self.unsent, args);
     }
@@ -102,7 +102,6 @@ impl Pipeline {
         self.unsent.len()
     }
 
-    /// Sends the buffered requests.
     pub(super) fn send(&mut self) -> Result<(), AdminError> {
         self.connection.send(&self.unsent)?;
         self.unsent.clear();

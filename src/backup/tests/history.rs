@@ -15,7 +15,7 @@ enum Event {
 async fn play(sample: &Sample, history: [Event; 2]) -> (Vec<i64>, Vec<Name>) {
     let (mut now, mut times, mut objects) = (5000, Vec::new(), Vec::new());
     for (number, event) in (0..).zip(history.map(Some).into_iter().chain([None])) {
-        // The IDs decrease, so that they do not reveal the order either.
+        // Later chains get lower IDs, so that sorting by ID cannot give the right order by accident.
         let chain = ChainId(9 - number);
         sample.full(chain, now, now).await;
         sample.log(chain, SHARD, now + 1, now + 5).await;

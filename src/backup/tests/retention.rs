@@ -71,7 +71,7 @@ async fn only_our_unneeded_objects_are_deleted() {
     sample.image(starting, SHARD, 1).await;
     let foreign = sample.dir.path().join(format!("{CHAIN}/marks/notes.txt"));
     fs::write(&foreign, "not ours").unwrap();
-    // A manifest, its image, the first segment, two batches and three labels.
+    // Retention deletes 8 objects: a manifest, its image, the first segment, two batches and three labels.
     let removed = sample.archive.retain(UnixMs(1000), window_of(0), Some(CHAIN)).await.unwrap();
     assert_eq!(removed, Removed { fulls: 1, objects: 8 });
     assert!(foreign.exists());

@@ -1,8 +1,8 @@
 //! Parses the arguments of `kvorum server` the way redis-server parses its own.
 //!
 //! A flag takes all words up to the next flag, and may be passed in a single argument together with them. Names are
-//! case-insensitive, and the order of different flags matters. clap cannot express any of this, so it is used only to
-//! print the help.
+//! case-insensitive, and the order of different flags matters. clap cannot express any of this, so it only prints the
+//! help and the version.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -56,7 +56,7 @@ pub(super) fn parse(args: &[OsString]) -> Result<Invocation, clap::Error> {
             }
             _ => {
                 let kind = Setting::named(&flag.name).map(|setting| setting.spec().kind);
-                // A password or a path may begin with dashes.
+                // Take the next argument even if it looks like a flag: a password or a path may begin with dashes.
                 if flag.values.is_empty() && matches!(kind, Some(Kind::String | Kind::Special { several: false, .. })) {
                     flag.values.extend(args.next().map(<[u8]>::to_vec));
                 }
@@ -90,8 +90,8 @@ fn split(flag: &[u8]) -> Result<Flag, clap::Error> {
     }
 }
 
-/// Returns whether an argument is a value of the preceding flag. ACL rules and optional bind addresses begin with one
-/// dash.
+/// Returns whether an argument is a value of the preceding flag. `-cFILE` names a configuration file, except after
+/// `--user` and `--bind`: ACL rules such as `-config` and optional bind addresses also begin with one dash.
 fn is_value(flag: &str, arg: &[u8]) -> bool {
     match arg {
         [b'-', b'-', ..] | b"-" | b"-h" | b"-v" | b"-V" | b"-c" => false,

@@ -68,14 +68,12 @@ fn shown(time_ms: u64) -> String {
     utc(UnixMs(i64::try_from(time_ms).unwrap_or(i64::MAX)))
 }
 
-/// Returns a node's `backup-url`.
 pub(super) fn url(node: &Node) -> anyhow::Result<String> {
     let status = Status::of(&mut open(node)?)?;
     ensure!(!status.text("url").is_empty(), "{} has no backup-url", node.address);
     Ok(status.text("url").to_owned())
 }
 
-/// Takes a full backup.
 pub(super) fn now(node: &Node, waits: bool) -> anyhow::Result<String> {
     let mut connection = open(node)?;
     let id = order(&mut connection, &["NOW"])?;

@@ -110,7 +110,7 @@ impl Restore {
         };
         let (path, bytes, databases) = (&options.path, written.bytes, written.databases);
         let dump = Dump { description: &description, path, bytes, databases, definitions };
-        // Query this now: after the users are replaced, these credentials may no longer work.
+        // Query the target's backup status now: once its users are replaced, these credentials may no longer work.
         let without_backups =
             orders::storage_error(node).map(|why| format!("warning: the target has no backups: {why}"));
         let lines = target::restore(node, &dump, self.replaces)?.into_iter().chain(without_backups);

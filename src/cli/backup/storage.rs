@@ -17,7 +17,7 @@ use crate::runtime::start_threads;
 const THREADS: usize = 2;
 const SECRET_VARIABLE: &str = "AWS_SECRET_ACCESS_KEY";
 
-/// The archive options from the command line. Contains no secrets.
+/// The archive options from the command line. The S3 secret and the encryption keys are read only in `open`.
 #[derive(Debug)]
 pub(super) struct Storage {
     /// If `None`, the `backup-url` of `node` is used.
@@ -33,7 +33,6 @@ pub(super) struct Storage {
 }
 
 impl Storage {
-    /// Declares the command-line options.
     pub(super) fn arguments() -> impl IntoIterator<Item = Arg> {
         let option = |name: &'static str, value: &'static str, help: &'static str| {
             Arg::new(name).long(name).value_name(value).help(help).hide_env_values(true)

@@ -86,8 +86,8 @@ fn connect(node: &Node, replaces: bool) -> anyhow::Result<(Pipeline, Status)> {
     Ok((connection, status))
 }
 
-/// Runs, before the replay, the checks that would otherwise fail only after it. Returns a connection, and the target's
-/// keyspaces.
+/// Checks that the target is reachable and may be restored into, so that the long replay is not wasted. Returns a
+/// connection, and the target's keyspaces.
 pub(super) fn check(node: &Node, may_have_keys: bool) -> anyhow::Result<(Pipeline, String)> {
     connect(node, may_have_keys).map(|(connection, status)| (connection, status.keyspaces))
 }
@@ -121,7 +121,7 @@ fn fill(mut connection: Pipeline, node: &Node, dump: &Dump<'_>, is_cluster: bool
     let Definitions { users, settings, scripts, indexes, keeps_libraries } = &dump.definitions;
     let indexes = indexes.clone().map_or_else(|| crate::cli::indexes::definitions(&mut connection), Ok)?;
     empty(&mut connection)?;
-    // Define the indexes before the long load, so that an interrupted restore leaves them for the next attempt.
+    // Define the indexes before the long load. If it is interrupted, the next attempt then finds them on the target.
     let indexed = crate::cli::indexes::replace(&mut connection, &indexes);
     if !keeps_libraries {
         connection.call_with_retry(&[b"FUNCTION", b"FLUSH"], true)?;
@@ -168,7 +168,7 @@ fn empty(connection: &mut Pipeline) -> Result<(), AdminError> {
     Ok(())
 }
 
-/// Checks the target's key count. Eviction causes no error, so only the count reveals it.
+/// Checks that the target has all the loaded keys. Eviction causes no error reply, so only the key count reveals it.
 fn check_count(connection: &mut Pipeline, loaded: &Loaded) -> anyhow::Result<()> {
     let keys = status(connection)?.keys;
     let time = connection.call(&[b"TIME"])?.text();

@@ -8,7 +8,7 @@ const FORMS: &str = "expected a time such as '2026-03-14 09:26:53 UTC', '2026-03
                      or '@1773480413'";
 const NO_ZONE: &str = "the time has no zone; add UTC, or an offset such as +01:00";
 const FUTURE: &str = "the time is in the future; check its zone, and that a number after '@' is in seconds";
-/// How far the clock of the backup's source may be ahead.
+/// A time this far in the future is still accepted, because the clock of the backup's source may be ahead.
 const CLOCK_MARGIN_MS: i64 = 300_000;
 const UNITS: [(&[&str], i64); 4] = [
     (&["s", "sec", "secs", "second", "seconds"], 1000),

@@ -147,8 +147,8 @@ impl ClusterOptions {
         Ok((self.show("STATUS", false)?, if has_recovered { EXIT_OK } else { EXIT_UNHEALTHY }))
     }
 
-    /// Returns evidence that a member presumed lost may still be running: the contacted node may merely be unable to
-    /// reach it. With `force`, a process that does not identify itself is assumed to be an unrelated server.
+    /// Returns evidence that a member presumed lost is still running, and only unreachable from the contacted node.
+    /// With `force`, a process at its address that does not identify itself is assumed to be an unrelated server.
     fn sign_of_life(&self, node: &Value, newcomers: &[Described<'_>], force: bool) -> Option<String> {
         let addresses = ["plain_address", "tls_address", "address"].iter().filter_map(|field| node[field].as_str());
         let is_newcomer =

@@ -97,7 +97,8 @@ fn copy_definitions(source: &mut Pipeline, sender: &mut Sender<'_>, only: Option
     Ok(is_complete)
 }
 
-/// Prints each part's shortfall, or else its key count if there are several parts and it has keys.
+/// For each database of each primary, warns if SCAN missed keys. Otherwise prints its key count, if there are several
+/// such databases and this one has keys.
 fn report(parts: &[Part]) {
     for Part { address, db, keys, shortfall } in parts {
         match shortfall {
@@ -124,7 +125,7 @@ fn check(source: &mut Source<'_>, parts: &mut [Part], tally: &mut Tally) -> Resu
     })
 }
 
-/// Returns the time at which the last field of a hash expires, or `NEVER`.
+/// Returns the time at which the last field of a hash expires. Returns `NEVER` unless all its fields have an expiry.
 fn end_of_fields(payload: &[u8]) -> UnixMs {
     match rdb::has_field_expiries(payload).then(|| rdb::restore(payload)) {
         Some(Ok(Object::ExpiringHash(fields))) => {

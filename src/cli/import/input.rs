@@ -59,7 +59,7 @@ fn choose(dir: &Path) -> io::Result<Vec<PathBuf>> {
     }
     let logs = if manifests.is_empty() { named(dir, "", ".aof")? } else { manifests };
     let dumps = named(dir, "", ".rdb")?;
-    // The modification times cannot decide: a Redis that uses both writes the RDB file last, at shutdown.
+    // Do not pick the newer file: Redis writes the RDB file last at shutdown even if it loads the append-only file.
     if let ([log, ..], [dump, ..]) = (&logs[..], &dumps[..]) {
         return Err(io::Error::other(format!(
             "it holds both {} and {}, and either may be outdated; name the first if Redis ran with 'appendonly yes', and \

@@ -13,7 +13,7 @@ use crate::types::{UnixMs, text};
 
 /// Collections above this size are sent in pieces.
 pub(super) const WHOLE_MAX_BYTES: usize = 8 << 20;
-/// Maximum size of one pipeline. `PIECE_ELEMENTS` limits its number of commands.
+/// Maximum bytes of the commands that are sent together. `PIECE_ELEMENTS` limits their number.
 const PIECE_BYTES: usize = 1 << 20;
 const PIECE_ELEMENTS: usize = 4096;
 /// An upper bound on the size of a request without its key and value.
@@ -84,8 +84,8 @@ impl Builder<'_> {
         self.pipeline(expiries)
     }
 
-    /// Checks the key's element count. If the key was evicted, the next piece has recreated it, so the number of keys
-    /// would not reveal the loss.
+    /// Checks the key's element count. If the key is evicted midway, the next piece recreates it with only the later
+    /// elements, so counting keys would not reveal the loss.
     pub(super) fn check_count(&mut self, count_command: &str, count: usize) -> Result<(), AdminError> {
         let stored = self.node.call_with_retry(&[count_command.as_bytes(), &self.key], true)?.text();
         if stored != count.to_string() {
@@ -119,8 +119,8 @@ impl Builder<'_> {
         Ok(())
     }
 
-    /// Sends one command. Temporarily raises the server's size limits if necessary, since the source was able to store
-    /// the value.
+    /// Sends one command. If it exceeds the target's request size limits, raises them with CONFIG SET for this command:
+    /// the source had the value, so the restore must not fail on it.
     fn call(&mut self, args: &[Vec<u8>], decompressed_bytes: usize) -> Result<(), AdminError> {
         let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
         let mut raised = Vec::new();
@@ -142,8 +142,8 @@ impl Builder<'_> {
     }
 }
 
-/// Sends the commands as one transaction, if the user may run MULTI. This matters for streams, which reject a missed
-/// entry once a later one was added.
+/// Sends the commands as one transaction, if the user may run MULTI. Otherwise one XADD could fail while a later one
+/// succeeds, and the stream would then reject the retry, because entry IDs must increase.
 fn send_block(node: &mut Pipeline, commands: &[Command]) -> Result<(), AdminError> {
     node.push(&[b"MULTI"]);
     commands.iter().for_each(|args| node.push(&Vec::from_iter(args.iter().map(Vec::as_slice))));

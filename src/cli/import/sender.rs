@@ -73,7 +73,7 @@ fn verdict(message: &str, replace: bool) -> Verdict {
         "MOVED" => Verdict::Moved,
         "CLUSTERDOWN" | "LOADING" | "TRYAGAIN" => Verdict::Retry,
         "OOM" | "MISCONF" | "NOAUTH" | "NOPERM" | "WRONGPASS" | "READONLY" | "ABORTED" => Verdict::Stop,
-        // It may have been executed, but a RESTORE with REPLACE is idempotent.
+        // The request may have been executed, but a RESTORE with REPLACE is safe to repeat.
         _ if ErrorKind::of(message) == ErrorKind::OutcomeUnknown && replace => Verdict::Retry,
         _ => Verdict::Failed,
     }

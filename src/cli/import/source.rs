@@ -8,7 +8,7 @@ use crate::ordered::VecMap;
 use crate::resp::error_kind::ErrorKind;
 use crate::types::Db;
 
-/// If some key expires within this time, a drop in the key count is attributed to expiry.
+/// If a key that was read expires within this time, a drop in the key count is blamed on expiry, not on eviction.
 const EXPIRES_SOON_MS: i64 = 5 * 60 * 1000;
 
 /// The source of a copy. It keeps no connections, because one could time out while other primaries are being read.

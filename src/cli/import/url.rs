@@ -18,7 +18,7 @@ pub(in crate::cli) fn is_url(operand: &[u8]) -> bool {
     text.contains("://") || (text.contains([',', ';']) && text.split([',', ';']).any(is_option))
 }
 
-/// Removes the quotes and spaces that come along from a `.env` file.
+/// Removes surrounding spaces and quotes, which a value copied from a `.env` file often has.
 fn unquoted(text: &str) -> &str {
     let text = text.trim();
     ['"', '\''].iter().find_map(|&quote| text.strip_prefix(quote)?.strip_suffix(quote)).unwrap_or(text)
@@ -100,7 +100,7 @@ impl Source {
     }
 }
 
-/// Parses an operand into a server and a database. Its password overrides the `given` one. Errors never quote it.
+/// Parses an operand into a server and a database. A password in `text` overrides `given`. Errors never quote `text`.
 pub(in crate::cli) fn parse(text: &str, given: Credentials) -> Result<(Node, Option<u16>), &'static str> {
     let text = unquoted(text);
     let is_connection_string = !text.split(',').next().is_some_and(|first| first.contains("://"));
@@ -110,7 +110,7 @@ pub(in crate::cli) fn parse(text: &str, given: Credentials) -> Result<(Node, Opt
     if !uses_tls && (authority.is_some() || identity.is_some() || server_name.is_some()) {
         return Err("the TLS options of the source need a rediss:// URL");
     }
-    // Anyone can get a certificate from the system's CAs, so with those the name is always checked.
+    // Always check the host name unless a CA file is given, because anyone can get a certificate from a public CA.
     credentials.ignores_name &= credentials.authority.is_some();
     // Omit the default user's name, because Redis 5 has no users.
     credentials.user.take_if(|name| name == "default");

@@ -1,4 +1,4 @@
-//! Loads an RDB file over an open connection, and fails if any key is skipped. Used by `kvorum restore`.
+//! Loads an RDB file over an open connection, and fails if an unexpired key is skipped. Used by `kvorum restore`.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -17,7 +17,7 @@ use crate::storage::{Object, rdb};
 use crate::types::UnixMs;
 
 const MINUTE_MS: i64 = 60_000;
-/// Expiries further in the future than this are not tracked.
+/// Expiries further in the future than this are left out of `Loaded::expiring`, which bounds its size.
 const HORIZON_MS: i64 = 30 * 24 * 60 * MINUTE_MS;
 
 #[derive(Default)]

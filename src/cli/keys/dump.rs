@@ -15,8 +15,8 @@ use crate::types::{Db, UnixMs, text};
 
 /// The reply of PTTL and PEXPIRETIME for a key that does not exist.
 const MISSING: &[u8] = b"-2";
-/// The largest value to request from a server that rejects INFO. With less free memory than this, the connection itself
-/// would cause evictions.
+/// The largest value to DUMP from a server that rejects INFO, so that its free memory is unknown. A server with less
+/// free memory than this would evict keys for the connection's own buffers anyway.
 const UNCHECKED_MAX_BYTES: u64 = 256 << 10;
 
 /// A key's DUMP payload, and its expiry.
@@ -132,7 +132,7 @@ impl Dumper {
                         self.first_expiry = self.first_expiry.into_iter().chain(expires_at).min();
                         visit(key, (payload, expires_at))?;
                     }
-                    // The retry shows whether the key has just expired.
+                    // The key may have expired between the two commands. If so, the retry finds it missing.
                     _ => refused.push((key, "it exists, but DUMP returns no value".to_owned())),
                 }
             }
@@ -157,8 +157,8 @@ impl Dumper {
         keys.iter().map(|&key| Ok((key, connection.reply()?, connection.reply()?))).collect()
     }
 
-    /// Reads a large value. If the server may lack the memory for it, a string is read in pieces; other types cannot
-    /// be.
+    /// Reads a large value. If the server may lack the memory to buffer it, a string is read in pieces. Any other type
+    /// needs one DUMP, so this fails if that could cause evictions.
     fn read_large<'k>(&mut self, key: &'k [u8], bytes: u64) -> Result<Vec<Replies<'k>>, AdminError> {
         let fits = self.peer.require_room(bytes, &format!("key {}", text::key(key)));
         if (fits.is_err() || self.peer.room == Room::Unknown)

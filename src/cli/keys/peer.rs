@@ -68,7 +68,7 @@ impl Peer {
         Ok(Info(reply.map(|reply| reply.text()).unwrap_or_default()))
     }
 
-    /// Sends SELECT only if the database changes, because the user may not be allowed to run it.
+    /// Selects a database. Skips SELECT if it is already selected, because the user may not be allowed to run it.
     pub(in crate::cli) fn select(&mut self, db: Db) -> Result<(), AdminError> {
         if db != self.db {
             self.connection.call(&[b"SELECT", db.0.to_string().as_bytes()])?;
@@ -127,7 +127,7 @@ impl Peer {
         }
     }
 
-    /// Sends `before KEY after` for each key, and returns the replies. The replies must be short.
+    /// Sends one command per key: the words `before`, the key, and the words `after`. The replies must be short.
     pub(super) fn ask_each(
         &mut self,
         keys: &[impl AsRef<[u8]>],

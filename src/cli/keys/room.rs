@@ -4,7 +4,7 @@ use super::info::Info;
 
 /// The reply bytes per round trip if the server has plenty of memory.
 const BATCH_MAX_BYTES: u64 = 1 << 20;
-/// The reply bytes per round trip if it has very little.
+/// The reply bytes per round trip if the server has very little memory.
 const BATCH_MIN_BYTES: u64 = 16 << 10;
 /// Memory to leave free for the smallest batch, and for the latency histogram that Redis allocates at the first use of
 /// each command.
@@ -34,7 +34,7 @@ impl Room {
         };
         let policy = memory.field("maxmemory_policy").unwrap_or_default();
         let nothing_expires = general.keyspace().is_some_and(|all| all.iter().all(|(_, count)| count.expiring == 0));
-        // A replica leaves eviction to its primary, and kvorum counts only memory that stays in use for seconds.
+        // Replies cause no eviction on a replica (only its primary evicts) or on kvorum (it ignores brief peaks).
         let is_exempt = general.field("role") == Some("slave") || general.field("kvorum_version").is_some();
         if is_exempt || policy == "noeviction" || (policy.starts_with("volatile") && nothing_expires) {
             Self::Soft(free_bytes)

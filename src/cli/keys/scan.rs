@@ -111,8 +111,8 @@ impl Scan {
     }
 }
 
-/// Returns whether the server may keep counting the expired keys that SCAN skipped. A primary deletes them unless it is
-/// paused, and Redis's INFO reveals a pause only through the command statistics.
+/// Returns whether the server may keep counting expired keys that SCAN skipped: Kvrocks, a replica or a paused primary.
+/// A pause is assumed if the command statistics show that CLIENT PAUSE may have been used.
 fn keeps_expired_keys(peer: &mut Peer) -> Result<bool, AdminError> {
     let commands = peer.section("commandstats")?;
     let may_be_paused = ["cmdstat_client|pause", "cmdstat_client"].iter().any(|name| commands.field(name).is_some());

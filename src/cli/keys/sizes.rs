@@ -14,7 +14,7 @@ const SIZE_COMMANDS: [(Words, Words); 3] =
     [(&[b"MEMORY", b"USAGE"], &[b"SAMPLES", b"0"]), (&[b"MEMORY", b"USAGE"], &[]), (&[b"STRLEN"], &[])];
 /// The protocol overhead of the requests for one key, and of their replies.
 const FRAMING_BYTES: usize = 64;
-/// One key in this many is sampled. The sample stands for the others if no sampled value exceeds `SAMPLE_MAX_BYTES`.
+/// One key in this many is measured. If none exceeds `SAMPLE_MAX_BYTES`, the largest size is assumed for all keys.
 const SAMPLE_STRIDE: usize = 16;
 const SAMPLE_MAX_BYTES: u64 = 8 << 10;
 

@@ -57,7 +57,7 @@ fn is_main_port(peer: &mut Peer) -> Result<bool, AdminError> {
     Ok(!is_other && has("cluster-routing", "proxy")? && (has("port", &port)? || has("tls-port", &port)?))
 }
 
-/// Returns a command that the user may run on keys with this prefix.
+/// Returns PEXPIRETIME or PTTL, whichever the user may run on keys with this prefix, or `None` if neither.
 fn permitted_command(peer: &mut Peer, prefix: &[u8]) -> Result<Option<&'static [u8]>, AdminError> {
     for command in [&b"PEXPIRETIME"[..], b"PTTL"] {
         let replies = peer.ask_each(&[[prefix, b"{0}"].concat()], (&[command], &[]))?;
@@ -144,10 +144,10 @@ pub(in crate::cli) fn primaries(mut seed: Peer) -> Result<Vec<String>, AdminErro
     };
     let unassigned = "CLUSTER SLOTS does not list a primary for every slot; repair the cluster first";
     let owners = owners(&reply, split(&seed.node.address)?.0).ok_or_else(|| seed.connection.strange(unassigned))?;
-    // Close it early: each connection uses memory on the server.
+    // Close the first connection before opening more, because each one uses memory on the server.
     drop(seed.connection);
     for (address, slots) in &owners {
-        // Keys that have left a migrating slot may be on a node that CLUSTER SLOTS does not list yet.
+        // Fail during a migration: keys that have moved may be on a node that CLUSTER SLOTS does not list yet.
         let mut peer = Peer::open(Node { address: address.clone(), ..seed.node.clone() })?;
         let is_migrating = match peer.connection.ask(&[b"CLUSTER", b"NODES"])? {
             Some(nodes) => nodes.text().contains("->-"),
@@ -173,7 +173,7 @@ pub(in crate::cli) fn databases(peer: &mut Peer, only: Option<u16>) -> Result<Ve
         found.extend(listed.into_iter().filter(|(db, _)| db.0 > 0).map(|(db, count)| (db, count.keys)));
         return Ok(found);
     }
-    // A server that accepts any SELECT has only one database.
+    // A server that accepts an impossible database number ignores SELECT, and so has only one database.
     if peer.connection.ask(&[b"SELECT", IMPOSSIBLE_DB])?.is_some() {
         peer.connection.call(&[b"SELECT", b"0"])?;
         return Ok(found);
@@ -181,7 +181,7 @@ pub(in crate::cli) fn databases(peer: &mut Peer, only: Option<u16>) -> Result<Ve
     let count = peer.connection.setting("databases")?.and_then(|count| count.parse().ok());
     for db in (1..count.unwrap_or(u16::MAX)).map(Db) {
         match peer.select(db) {
-            // Services with a single database use many different error texts for this.
+            // Any ERR means that the database does not exist. Services word this error in many different ways.
             Err(AdminError::Refused { message, .. }) if ErrorKind::of(&message) == ErrorKind::Generic => break,
             Err(AdminError::Refused { message, .. }) => {
                 return Err(peer
