@@ -54,7 +54,7 @@ impl Gap {
             }
     }
 
-    /// Appends `Missed u8 | age in ms varint` to the head of a record.
+    /// Appends `Missed u8 | age in ms varint` to `record`, which holds the record's first fields.
     pub(super) fn encode(self, mut record: Vec<u8>) -> Vec<u8> {
         record.push(self.missed as u8);
         push_varint(&mut record, self.until.elapsed().as_millis() as u64);

@@ -34,7 +34,7 @@ pub struct Overflow;
 /// The subscriptions of a client, and the pushes that its connection has not taken yet.
 pub struct Inbox {
     pub(super) id: u64,
-    /// The client subscribes on every node, so it gets only this node's keyspace notifications here.
+    /// The client gets only this node's keyspace notifications, because it subscribes on each node separately.
     pub is_local: AtomicBool,
     state: Mutex<State>,
     /// Changed only while `state` is locked.
@@ -63,7 +63,7 @@ enum Loss {
 }
 
 impl Inbox {
-    /// Creates an empty inbox. `wake` is called whenever it becomes non-empty.
+    /// Creates an empty inbox. `wake` is called when the inbox becomes non-empty or gets a gap.
     pub fn new(id: u64, wake: impl Fn() + Send + Sync + 'static) -> Arc<Self> {
         Arc::new(Self {
             id,

@@ -21,9 +21,9 @@ pub struct PeerQueue {
 
 #[derive(Default)]
 struct State {
-    /// Each chunk, with its length before it was shortened. The byte counts use that length.
+    /// The complete chunks, oldest first, each with its length before any `shorten`. The byte counts use that length.
     closed: VecDeque<(Bytes, usize)>,
-    /// The newest chunk.
+    /// The newest chunk, to which records are still appended.
     open: Vec<u8>,
     bytes: usize,
     has_dropped: bool,
@@ -64,7 +64,7 @@ impl PeerQueue {
         queues.for_each(|queue| queue.push(record.get_or_insert_with(|| encode().into()), None));
     }
 
-    /// Like `push_to_all`, for a message, whose loss is a gap.
+    /// Like `push_to_all`, for a published message. If the message is dropped, the queue records a gap.
     pub(super) fn publish_to_all<'q>(queues: impl Iterator<Item = &'q Self>, encode: impl Fn() -> Vec<u8>) {
         let mut message = None;
         for queue in queues {
@@ -103,8 +103,8 @@ impl PeerQueue {
         }
     }
 
-    /// Waits until the reader has finished the records appended so far. Returns at once if an earlier flush timed out
-    /// and the reader has not advanced since.
+    /// Waits until the reader has finished the records appended so far, or until `deadline`. Returns at once if an
+    /// earlier flush timed out and the reader has not advanced since.
     pub async fn flush(&self, deadline: Instant) {
         let wanted_bytes = self.state.lock().pushed_bytes;
         loop {
@@ -182,7 +182,7 @@ impl PeerQueue {
         self.state.lock().gap.take()
     }
 
-    /// Drops all records. The unfinished chunk counts as lost too.
+    /// Drops all records, and notes a gap if they, or the chunk that the reader is sending, include a message.
     pub fn clear(&self) {
         let mut state = self.state.lock();
         state.gap = state.undelivered();

@@ -4,7 +4,7 @@
 //! ```text
 //! message           0 u8, or 1 for a shard channel | length varint, channel | length varint, message
 //! keyspace event    2 u8 | length varint, channel | length varint, message
-//! subscribers       3 u8 | 0 for a channel, 1 for a pattern, 2 for a shard channel: u8 | length varint, name | count varint
+//! subscribers       3 u8 | 0 channel, 1 pattern, 2 shard channel: u8 | length varint, name | count varint
 //! all counts follow 4 u8
 //! gap               5 u8 | `Missed` u8 | age in ms varint
 //! gap to pass on    6 u8 | node u64 | `Missed` u8 | age in ms varint
@@ -64,7 +64,8 @@ pub(super) fn is_routed(code: u8) -> bool {
     code == SHARD_MESSAGE || Level::ROUTED_MESSAGES.is_in_force()
 }
 
-/// Copies records, except the routed messages of channels that `is_wanted` rejects. `None` if nothing would be omitted.
+/// Copies `records` without the messages to which slot leases apply and whose channel `is_wanted` rejects. Returns
+/// `None` if there is no such message.
 pub(super) fn without_unwanted(records: &[u8], is_wanted: impl Fn(&[u8]) -> bool) -> Option<Vec<u8>> {
     let (mut reader, mut kept) = (Reader::new(records, "queued records"), None);
     while reader.remaining() > 0 {

@@ -1,7 +1,7 @@
 //! The channels and patterns that have subscribers on other nodes, so that PUBLISH can count them without a round trip.
 //!
-//! Each node sends its changes along with its messages, and resends all counts if some were lost. While it has
-//! subscribers it sends something every second, so the counts of a silent node expire.
+//! Each node sends changed subscriber counts along with its messages, and resends all counts if some were lost. A node
+//! with subscribers sends something every second, so a node's counts can expire once it falls silent.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,5 +1,5 @@
 //! Sends a channel's messages only to the nodes that may have a subscriber in the channel's slot. A pattern counts for
-//! all slots. Below feature level 8 this applies only to shard channels.
+//! all slots. Below feature level 8, only the messages of shard channels are filtered.
 //!
 //! A publishing node sends a peer all messages, unless it holds the peer's *slot lease*. The lease lists the slots in
 //! which the peer has subscribers. Before the peer confirms a subscription in another slot, it revokes its leases. If a
@@ -144,7 +144,7 @@ struct Held {
     /// A lease that has arrived, and has not taken effect yet.
     granted: Option<SlotBits>,
     slots: Option<SlotBits>,
-    /// A revocation may overtake the response that grants the lease.
+    /// The last requested lease is revoked. This can happen before the response that grants it has arrived.
     is_revoked: bool,
     /// A message was published while there was no unexpired lease.
     is_needed: bool,
@@ -159,7 +159,8 @@ impl HeldLease {
         held.is_needed || held.is_revoked || held.slots.as_ref().is_none_or(|slots| slots.contains(slot))
     }
 
-    /// Gets a new lease from `request` if a message has needed one. Only one task may call this.
+    /// Gets a new lease from `request` if a message was published after the last one expired, or before the first. Only
+    /// one task may call this.
     pub async fn renew(&self, request: impl Future<Output = Option<SlotBits>>) {
         {
             let mut held = self.0.lock();
@@ -173,7 +174,7 @@ impl HeldLease {
         self.0.lock().granted = slots;
     }
 
-    /// Puts a lease that has just arrived into effect, unless it has ended already. Returns its slots.
+    /// Puts a lease that has just arrived into effect, unless it is revoked or has expired. Returns its slots.
     pub(super) fn take_effect(&self) -> Option<SlotBits> {
         let mut held = self.0.lock();
         let slots = held.granted.take().filter(|_| !held.is_revoked && held.end > Some(Instant::now()))?;

@@ -89,7 +89,7 @@ impl TrackedKeys {
         if self.table.is_empty() {
             return None;
         }
-        // Shrink first, because a sparse table would take many draws.
+        // Shrink first, because in a sparse table it would take many random picks to hit an occupied bucket.
         self.table.shrink_to(4 * self.table.len(), |other| self.hasher.hash_one(&*other.key));
         loop {
             self.draws += 1;

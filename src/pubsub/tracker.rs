@@ -35,7 +35,7 @@ pub enum TrackingMode {
 #[derive(Clone, Default)]
 pub struct TrackingOptions {
     pub mode: TrackingMode,
-    /// The client that gets the invalidations instead.
+    /// The client that gets the invalidations in place of this one (`CLIENT TRACKING ON REDIRECT`).
     pub redirect: Option<Arc<Inbox>>,
     /// An invalidation has found the redirect target disconnected.
     pub is_redirect_broken: bool,

@@ -58,7 +58,6 @@ pub struct TrackingCounts {
 }
 
 impl Tracking {
-    /// Adds a tracker with the default options.
     pub fn start(&self, id: TrackerId, inbox: &Arc<Inbox>) -> Arc<Tracker> {
         let tracker = Arc::new(Tracker::new(id, Arc::clone(inbox)));
         let mut state = self.state.lock();
@@ -206,7 +205,7 @@ impl State {
     fn note_script_read(&mut self, tracker: TrackerId, key: &[u8]) -> bool {
         let is_here = self.trackers.contains_key(&tracker);
         if is_here {
-            // Use 0, because any write that the client has started may execute after this read.
+            // With `writes: 0` the client's own writes invalidate the key too: they may execute after this read.
             self.insert(key, KeyReader { tracker, writes: 0 });
         }
         is_here

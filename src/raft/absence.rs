@@ -20,7 +20,7 @@ impl Group {
         self.absence.is_held.load(Relaxed)
     }
 
-    /// Lowers `kept`, the first index that a purge keeps, to the first that a voter lacks, within the size limits.
+    /// Lowers `kept`, the first index that a purge keeps, to the first index that a voter lacks, within size limits.
     pub(super) async fn keep_for_absent(&self, kept: u64) -> Result<u64, SnapshotError> {
         let own_max_bytes = self.absence.own_max_bytes.load(Relaxed);
         let mut lacked = self.first_lacked();

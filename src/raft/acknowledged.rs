@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 
 use super::clock::boottime_ns;
 
-/// How long a follower's shortest round trip, which has the least queueing and sync time, is remembered.
+/// How long a follower's shortest round trip is remembered. The shortest includes the least queueing and sync time.
 const ROUND_TRIP_LASTS_NS: u64 = 2_000_000_000;
 
 #[derive(Default)]

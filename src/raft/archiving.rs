@@ -1,5 +1,5 @@
-//! Backup support: pauses a group for a backup mark, retains entries that are not archived yet, and identifies the
-//! entry at which the state is frozen.
+//! Backup support: pauses a group while a backup records its log position, retains entries that are not archived yet,
+//! and identifies the entry at which the state is frozen.
 
 use std::sync::atomic::Ordering::{Acquire, Relaxed};
 use std::time::Duration;

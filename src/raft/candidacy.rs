@@ -6,13 +6,13 @@
 //!
 //! The replica therefore disables elections before openraft sees such a membership. It enables them again when it has a
 //! later membership that requires other votes, or when it has caught up with a leader. An operator's acceptance of data
-//! loss does not enable them, because the current voters may be running and have every entry.
+//! loss does not enable elections, because the current voters may be running and have every entry.
 //!
 //! The replica cannot simply wait until it has caught up. In a group of two voters it may have the longer log, so it
 //! would never vote for the other, and no leader would be elected.
 //!
 //! A replica that lost only the unsynced tail of its log still has every membership that it acknowledged, because
-//! memberships are always synced. If its last membership makes it the only voter, that is still true.
+//! memberships are always synced. If its last membership makes it the only voter, it really is the only voter.
 
 use std::sync::Weak;
 use std::time::Duration;
@@ -35,7 +35,8 @@ impl Member {
         }
     }
 
-    /// Enables elections, except just after a restart (`votes`) or as the only voter of a possibly stale membership.
+    /// Enables elections, unless the replica is in its quiet period after a restart (`votes`), or is the only voter of
+    /// a membership that may be outdated.
     pub(super) fn allow_elections(&self) {
         self.change_candidacy(|it| {
             it.is_allowed |= self.votes.silence().is_none() && (it.alone_at.is_none() || !self.may_lack_memberships());
@@ -60,7 +61,7 @@ impl Member {
         self.votes.may_lack_memberships()
     }
 
-    /// Checks entries for memberships. Must be called before openraft receives the entries.
+    /// Like `note_membership`, for each membership in `entries`. Must be called before openraft receives the entries.
     pub(super) fn note_entries(&self, entries: &[Entry]) {
         for entry in entries {
             if let EntryPayload::Membership(membership) = &entry.payload {
@@ -84,7 +85,7 @@ impl Member {
         });
     }
 
-    /// Enables elections again once a later membership has arrived. Exits when the replica is trusted.
+    /// Enables elections again once a membership after `alone_at` has arrived. Exits when the replica is trusted.
     pub(super) async fn watch_candidacy(member: Weak<Self>, election_max: Duration) {
         loop {
             tokio::time::sleep(election_max).await;

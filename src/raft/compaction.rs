@@ -17,8 +17,8 @@ impl Group {
     /// Writes a snapshot at the last applied entry and purges the log, except for a short tail. Returns the snapshot's
     /// last index. Writes nothing if the current snapshot already has this state.
     ///
-    /// The state is frozen between two entries, and later entries are applied while the file is written. A failure
-    /// leaves the previous snapshot and the log unchanged.
+    /// The state is frozen between two entries, and later entries are applied while the file is written. If writing
+    /// fails, the previous snapshot and the log are unchanged.
     pub async fn snapshot(&self) -> Result<LogIndex, SnapshotError> {
         let _alone = self.snapshotting.try_lock().map_err(|_| SnapshotError::InProgress)?;
         let begun = self.with_machine(|machine| ready(machine.begin_snapshot())).await?;
@@ -27,7 +27,7 @@ impl Group {
             return Ok(LogIndex(self.snapshot_index().unwrap_or(0)));
         };
         let (dir, log) = (self.dir.clone(), self.log.clone());
-        // An in-memory log would grow while waiting for the sync, and its snapshots are never read at startup.
+        // With an in-memory log the snapshot is not synced: the log would grow meanwhile, and no restart reads it.
         let is_in_memory = log.is_in_memory();
         let written = blocking(move || {
             if is_in_memory {

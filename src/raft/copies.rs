@@ -14,7 +14,8 @@ use crate::codec::{Decode, Encode};
 use crate::ordered::{IntoTree, VecMap};
 use crate::types::NodeId;
 
-/// Both fields are 0 while the snapshot file is being written, and equal while it is being installed.
+/// The progress of a snapshot transfer. Both fields are 0 while the sender writes the file, and equal while the
+/// receiver installs it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct CopyProgress {
     /// Bytes that the receiver has acknowledged.

@@ -1,9 +1,10 @@
 //! Runs a standalone group without a raft core.
 //!
 //! A group without a bus has one voter, so every logged entry is committed. The proposing task appends and applies the
-//! entry itself. A task is spawned only for an entry that must wait for the disk, an earlier entry or a pause (`hold`).
+//! entry itself. A task is spawned only for an entry that must wait: for the disk, an earlier entry, the state
+//! machine's lock or a pause (`hold`).
 //!
-//! The files are the same as a core would write, so a core can take over at any entry (see `joining`).
+//! The files have the format that a core writes, so a core can take over at any entry (see `joining`).
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -40,7 +40,7 @@ impl GroupError {
             GroupError::Log(error) => error.is_damage(),
             GroupError::Snapshot(error) => error.is_damage(),
             GroupError::Machine { source, .. } => is_damage(source),
-            // `Stopped` counts, because openraft stops at startup if the log and the snapshot are inconsistent.
+            // `Stopped` is damage, because openraft stops at startup if the log and the snapshot are inconsistent.
             GroupError::MissingSnapshot { .. } | GroupError::HalfEmpty { .. } | GroupError::Stopped { .. } => true,
         }
     }

@@ -122,7 +122,7 @@ impl Group {
         }
         let timing = cluster.as_ref().map(|cluster| cluster.timing).unwrap_or_default();
         let log_tail_entries = cluster.as_ref().map_or(LOG_TAIL_KEPT_ENTRIES, |cluster| cluster.log_tail_entries);
-        // A replica that already has state may have backed a leader's lease before the restart.
+        // A replica that already has state may have promised a leader, before the restart, to vote for no other node.
         let was_here = log.has_state();
         let opened = blocking({
             let (dir, log) = (dir.clone(), log.clone());
@@ -141,7 +141,7 @@ impl Group {
         catch_up.await.map_err(|source| GroupError::Io { path: dir.clone(), source })?;
         let votes = match &cluster {
             Some(cluster) => {
-                // Corruption or a reset can lose more than the tail of the log.
+                // Unlike a power loss, corruption or a reset can lose more than the unsynced tail of the log.
                 let may_have_lost = cluster.may_have_lost || view.may_lack_entries() || view.has_begun_anew();
                 let doubts = votes::distrust_if_entries_lost(&dir, &log, may_have_lost).await;
                 doubts.map_err(|source| GroupError::Io { path: dir.clone(), source })?;
@@ -302,8 +302,8 @@ impl Group {
         self.node
     }
 
-    /// Queues a payload to be replicated and applied. Waits only while raft's queue is full or a quiescent group wakes,
-    /// not for the outcome.
+    /// Queues a payload to be replicated and applied. May wait for room in a queue, or for a quiescent group to wake,
+    /// but does not wait for the outcome.
     ///
     /// `done` is called exactly once: with the index after the entry is applied on this node, or with an error. It runs
     /// on a raft task or inside this call, so it must be short. If the payload was not queued, the error is both
@@ -386,7 +386,7 @@ impl Group {
         self.gate.last_applied()
     }
 
-    /// Returns the term of the last applied entry. The leader of that term has applied all commits of earlier terms.
+    /// Returns the term of the last applied entry. This replica has applied all commits of earlier terms.
     pub fn applied_term(&self) -> u64 {
         self.gate.applied_term.load(Acquire)
     }
@@ -471,7 +471,7 @@ impl Group {
         let now = metrics.borrow_watched();
         let membership = now.membership_config.membership();
         let matched = now.replication.iter().flatten().filter(|(node, _)| **node != now.id);
-        // The core does not update its metrics while it waits for the disk.
+        // Prefer `leadership` if its term is newer: the core does not update its metrics while it waits for the disk.
         let (term, leader, state) = if term > now.current_term {
             (term, leader, role)
         } else {
@@ -526,7 +526,7 @@ fn config(id: ShardId, timing: Timing, pre_vote: bool, may_elect: bool) -> Confi
         election_timeout_min: timing.election_min_ms,
         election_timeout_max: timing.election_max_ms,
         enable_elect: may_elect,
-        // `Group::snapshot` takes the periodic snapshots, because a full disk would make openraft stop the group.
+        // `Group::snapshot` takes the snapshots. If openraft took them, a full disk would make it stop the group.
         snapshot_policy: SnapshotPolicy::Never,
         // Disables openraft's own purging. `Group::trim_log` decides which entries are still needed.
         max_in_snapshot_log_to_keep: u64::MAX,
@@ -538,7 +538,7 @@ fn config(id: ShardId, timing: Timing, pre_vote: bool, may_elect: bool) -> Confi
         removed_leader_step_down: StepDownPolicy::Never,
         // Retry often, so that a returning follower is detected quickly.
         backoff: Some("50ms 100ms 200ms ..500ms".to_owned()),
-        // A restarted leader would stand for election at once, even where `candidacy` forbids it.
+        // If enabled, a restarted leader would stand for election at once, even where `candidacy` forbids it.
         enable_leader_restore: Some(false),
         api_channel_size: Some(PROPOSAL_QUEUE_MAX),
         ..Config::default()

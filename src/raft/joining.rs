@@ -81,7 +81,7 @@ impl Group {
     /// Starts a core on the running state machine, and waits until it is the leader.
     async fn elect_core(&self, machine: Adapter, bus: &Bus) -> Result<Core, GroupError> {
         let (id, dir) = (self.id(), self.dir.clone());
-        // The core may find a snapshot whose rename is not durable yet.
+        // The core may purge the log up to the newest snapshot, so that file's rename must be durable first.
         blocking(move || snapshot::sync_dir(&dir)).await.flatten().map_err(|source| self.io_error(source))?;
         let starting = self.start_core(machine.log.clone().resuming_term(), machine, true, false);
         let core = spawn_for(id, bus, starting).await.map_err(|error| stopped(id, &error))??;

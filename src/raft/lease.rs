@@ -83,7 +83,7 @@ pub(super) struct Gate {
     pub(super) proposals: Arc<Proposals>,
     /// This node is the only voter, so no other node can become leader and the lease never expires.
     pub(super) only_voter: AtomicBool,
-    /// A change to more voters was requested. From then on, even a sole voter depends on its lease.
+    /// Adding voters was requested. From then on, `only_voter` stays false, so even a sole voter depends on its lease.
     may_grow: AtomicBool,
     /// A bug injected by tests: this node behaves as if it were the only voter.
     ignores_lease: AtomicBool,
@@ -250,7 +250,7 @@ impl Gate {
     fn set_only_voter(&self, is_only: bool) {
         let is_only = is_only && !self.may_grow.load(SeqCst) || self.ignores_lease.load(SeqCst);
         self.only_voter.store(is_only, SeqCst);
-        // `end_sole_voter_exemption` may have run concurrently.
+        // Check again, because `end_sole_voter_exemption` may have run between the load and the store.
         if is_only && self.may_grow.load(SeqCst) && !self.ignores_lease.load(SeqCst) {
             self.only_voter.store(false, SeqCst);
         }
@@ -325,7 +325,6 @@ impl Gate {
         self.set_leader_term(term);
     }
 
-    /// Marks the group as stopped and wakes all waiters.
     pub(super) fn stop(&self, state: &watch::Sender<Leadership>) {
         self.set_leader_term(0);
         self.stopped.store(true, SeqCst);
@@ -372,8 +371,8 @@ pub(super) async fn watch_leadership(
         if let Some(lease) = lease {
             let is_voter = voters.iter().any(|side| side.contains(&own));
             let acknowledged = gate.acknowledged.by_quorum(now.term, own, &voters).filter(|_| is_voter);
-            // Count from `looked_ns` at the latest. A sole voter's own acknowledgement is always current, but voters
-            // may have been added since then.
+            // Start the lease no later than `looked_ns`, when the voters were read. A sole voter's acknowledgement is
+            // always current, but voters may have been added since that read.
             let end = acknowledged.map_or(0, |sent| sent.min(looked_ns) + lease.as_nanos() as u64);
             gate.hold_reads_after_outage();
             gate.lease_end_ns.store(end, Release);
@@ -392,7 +391,7 @@ pub(super) async fn watch_leadership(
             }
         };
         let applied = async {
-            // A new leader waits for the first entry of its term. The task that applies it sends the notification.
+            // A new leader waits until the first entry of its term is applied, which notifies `gate.changed`.
             let changed = gate.changed.notified();
             if !leads || gate.applied_term.load(Acquire) == now.term {
                 std::future::pending().await

@@ -70,7 +70,7 @@ pub enum MembershipError {
     },
     #[error("the change timed out, but is still in progress")]
     Timeout,
-    /// This node lost leadership or stopped after the change had started.
+    /// The change had started when its entry was discarded, or when another change of the membership intervened.
     #[error("the outcome of the change is unknown")]
     Unknown,
     #[error("{0}")]
@@ -211,8 +211,8 @@ impl Group {
         let current = current.await.map_err(|_| MembershipError::Stopped)?;
         let mut nodes: BTreeMap<u64, PeerNode> = current.nodes().map(|(id, node)| (*id, node.clone())).into_map();
         let (sides, mut steps) = (current.get_joint_config(), Vec::new());
-        // openraft's `change_membership` omits this step if only one voter differs. Recovery and migrations rely on it: no
-        // entry is committed by the new voters alone before a majority of the old ones has stored the change.
+        // openraft's `change_membership` skips the joint configuration if only one voter differs. Recovery and
+        // migrations need that step: the new voters must not commit alone before a majority of the old has the change.
         if !sides.contains(&voters) {
             let both = sides.last().into_iter().chain([&voters]).cloned().collect();
             steps.push(Membership::new(both, nodes.clone()).map_err(invalid)?);

@@ -2,7 +2,7 @@
 //!
 //! A [`Group`] replicates opaque payloads in order, and passes the committed ones to a [`StateMachine`]. Each shard is
 //! a group, and so is the cluster's metadata. This module knows nothing about commands or storage. It is built on
-//! openraft, and no other module may name openraft.
+//! openraft, and no other module may use openraft's API.
 //!
 //! # The life of a proposal
 //! In a cluster, `Group::propose` queues the payload for the group's *core*, which is openraft's main task. The core
@@ -37,8 +37,8 @@
 //! - The log is purged only up to a snapshot that is on disk, unless the log is kept in memory.
 //! - A full disk never reaches openraft, which would stop the group. The log waits for space, and a failed snapshot is
 //!   reported to its caller.
-//! - Only the bus decides that a peer is gone. Appends and snapshot transfers wait for a slow peer, unless it blocks a
-//!   purge (`network::appends`).
+//! - Only the bus decides that a peer is gone. Snapshot transfers wait for a slow peer, and so do appends unless they
+//!   block a purge (`network::appends`).
 //!
 //! # Caveats
 //! - The lease is not openraft's, whose clock stops during a suspend and which does not see coalesced heartbeats. It
@@ -116,7 +116,7 @@ pub use role::Role;
 pub use screen::Screen;
 pub use threads::start_runtime;
 
-/// The bytes that `used_memory` excludes for raft's preallocated queues: none, because the queues grow on demand.
+/// Returns the bytes that raft preallocates for its queues: 0, because the queues grow on demand.
 #[doc(hidden)]
 pub fn reserved_bytes() -> u64 {
     0

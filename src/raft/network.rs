@@ -64,7 +64,7 @@ pub(super) struct BusPeers {
     pub(super) group: ShardId,
     /// Records acknowledgements for the lease.
     pub(super) gate: Arc<Gate>,
-    /// Non-zero while a task is waiting for heartbeat responses.
+    /// Non-zero while a read index is waiting for a quorum. Heartbeats are then sent without batching.
     pub(super) urgent: Arc<AtomicUsize>,
 }
 

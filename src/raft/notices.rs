@@ -77,7 +77,6 @@ impl<S> Paced<S> {
         self.held = Some(Held { request, is_delayed, applied: None });
     }
 
-    /// Returns `Ready` when the pending notice must be sent.
     fn poll_due(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let Some(held) = &mut self.held else { return Poll::Pending };
         if held.is_delayed

@@ -46,8 +46,8 @@ pub struct ClusterOptions {
     /// After a restart, do not vote until any lease that relies on this voter has expired. Only tests disable this, to
     /// show that it is needed.
     pub quiet_after_start: bool,
-    /// Acknowledged entries may be missing because the log was deleted, which the log cannot detect (unlike a power
-    /// loss). The voter is then untrusted until it has caught up with a leader.
+    /// Acknowledged entries may be missing in a way that the log cannot detect, for example because it was deleted. The
+    /// voter is then untrusted until it has caught up with a leader. Only tests set this.
     pub may_have_lost: bool,
     /// The number of entries before the snapshot that are kept for slightly lagging replicas.
     pub log_tail_entries: u64,

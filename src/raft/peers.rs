@@ -167,7 +167,6 @@ impl Member {
         Ok(wire::ballot(&ballot(answer)).into())
     }
 
-    /// Like `ballot`, for a pre-vote request.
     async fn pre_ballot(self: Arc<Self>, incoming: Incoming) -> Answer {
         let request = wire::read_vote(&incoming.payload, self.votes.vote()).map_err(text)?;
         let ballot = self.begin_ballot()?;
@@ -175,7 +174,8 @@ impl Member {
         Ok(wire::ballot(&ballot(answer)).into())
     }
 
-    /// Captures this voter's standing before it votes. That is safe, because the standing can only improve in between.
+    /// Records, before the vote, whether this voter may have lost entries (`Standing`). A stale value is safe, because
+    /// a running voter can only become more trusted. Fails during the quiet period after a restart.
     fn begin_ballot(&self) -> Result<impl FnOnce(wire::VoteAnswer) -> wire::Ballot + use<>, String> {
         if let Some(why) = self.votes.silence() {
             return Err(why.to_owned());
@@ -184,7 +184,7 @@ impl Member {
         Ok(move |answer| wire::Ballot { standing, accepts_loss, answer })
     }
 
-    /// Handles a vote request from an older version, which counts all votes equally, so an untrusted voter refuses.
+    /// Handles a vote request from an older version. That version counts all votes alike, so untrusted voters refuse.
     async fn vote(self: Arc<Self>, incoming: Incoming) -> Answer {
         let request = wire::read_vote(&incoming.payload, self.votes.vote()).map_err(text)?;
         if let Some(why) = self.votes.refusal() {
@@ -198,7 +198,7 @@ impl Member {
         if let Some(why) = self.votes.refusal() {
             return Err(why.to_owned());
         }
-        // Term 0 is used only to ask whether this replica can lead. An unfit replica still votes.
+        // Here term 0 asks whether this replica can lead (`ask_to_lead`). An unfit replica still votes in other terms.
         if request.vote.leader_id.term == 0 {
             if self.gate.unfit.load(Acquire) {
                 return Err(UNFIT.to_owned());
@@ -233,8 +233,8 @@ impl Member {
     async fn transfer_leader(self: Arc<Self>, incoming: Incoming) -> Answer {
         let request = wire::read_transfer(&incoming.payload).map_err(text)?;
         spawn_on(self.bus.runtime(), Arc::clone(&self).stand_by(*request.from_leader()));
-        // Only the successor passes the request on. On other voters, openraft would shorten the election timeout, and
-        // they would compete with the successor.
+        // Only the successor passes the request to openraft. On other voters, openraft would shorten the election
+        // timeout, and they would compete with the successor.
         if *request.to_node_id() == self.node.0 {
             self.succeed(request).await?;
         }

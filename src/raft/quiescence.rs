@@ -92,7 +92,7 @@ impl Quiescence {
         now - since
     }
 
-    /// Quiesces as the leader, unless it was woken since `last` was found idle. Returns whether it did.
+    /// Quiesces as the leader, unless a new entry has woken it since `idle_for` saw `last`. Returns whether it did.
     pub(super) fn lead(&self, last: LogId, until: Instant) -> bool {
         let mut state = self.state.lock();
         let is_idle = state.idle.is_some_and(|(id, _)| id == last);
@@ -135,7 +135,8 @@ impl Quiescence {
     pub(super) async fn wake_after_silence(&self, election_timeout: impl Fn() -> Duration) {
         let promised_until = || self.state.lock().promised_until;
         while let Some(until) = promised_until() {
-            // Sleep in two steps. All groups of one leader share `until`, so their thread wakes only once for them.
+            // Sleep until `until` before adding the random timeout. All groups of one leader share `until`, so while
+            // heartbeats keep arriving, their thread wakes only once for all of them.
             sleep_until(until).await;
             if promised_until() == Some(until) {
                 sleep_until(until + election_timeout()).await;

@@ -4,8 +4,8 @@
 //! sees every write acknowledged before the request. A follower asks the leader, which responds at once while its lease
 //! is valid, with the last entry passed to its state machine.
 //!
-//! In both cases only one round is in flight at a time, and it serves all callers that arrived before it started. The
-//! heartbeats of such a round are sent without the usual batching delay.
+//! Only one quorum check, and one request to the leader, is in flight at a time. Each such *round* serves all callers
+//! that arrived before it started. A quorum check sends its heartbeats without the usual batching delay.
 //!
 //! Reads depend on the time, because keys expire. So the leader also returns the time of its state, and the follower
 //! reads with that time instead of its own clock.
@@ -28,7 +28,7 @@ use crate::bus::{BusError, Class, Target, services};
 use crate::runtime::spawn_on;
 use crate::types::{LogIndex, NodeId};
 
-/// How long a follower waits for the leader's response, and a leader for a quorum.
+/// How long a follower waits for the leader's response, a leader for a quorum, and a read for its index to be applied.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -185,7 +185,7 @@ impl Member {
 
     async fn leader_read_index(self: &Arc<Self>) -> Outcome {
         if self.gate.admits_reads() {
-            // Use the last entry passed to the state machine: clients get replies before it counts as applied.
+            // Use the last entry passed to the state machine, because clients get replies before it counts as applied.
             return Ok(self.gate.last_given().unwrap_or_default().into());
         }
         self.reads.of_leader(self).await
@@ -225,7 +225,7 @@ impl Group {
         self.gate().notices.may_delay.store(true, Relaxed);
     }
 
-    /// Exempts the notice that tells `follower` of the commit of `index` from that delay.
+    /// Makes the leader tell `follower` of the commit of `index` without the delay of `delay_commit_notices`.
     pub fn hasten_commit_notice(&self, follower: NodeId, index: LogIndex) {
         self.gate().notices.note(follower, index);
     }

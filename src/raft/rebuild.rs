@@ -14,8 +14,8 @@
 //! known to another node. Once *every* other voter has reported its vote, the highest of these is at least as high as
 //! any lost vote, and the replica adopts it. Until then its group stays closed.
 //!
-//! A voter that has also lost its votes has nothing to report. If that applies to the whole majority that elected some
-//! leader, no successor can be elected without an operator either (`tally`).
+//! A voter that has also lost its votes has nothing to report. If the whole majority that elected some leader has lost
+//! its votes, those voters are all untrusted, so the next election needs an operator anyway (`tally`).
 
 use std::fs;
 use std::io;
@@ -46,7 +46,7 @@ pub const LASTING: &str = "lasting-";
 /// were last heard from.
 pub const UNHEARD_TERMS: u64 = 1 << 20;
 
-/// The candidate or leader that a voter backs. The voter rejects requests with a lower term and node.
+/// The candidate or leader that a voter backs. The voter rejects requests whose `(term, node)` is lower.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct Promise {
     pub term: u64,
@@ -150,7 +150,7 @@ pub async fn adopt_promise(log: &Arc<SharedLog>, id: ShardId, dir: &Path, promis
     blocking(move || note_forgotten(&dir)).await??;
     let mut group = log.group_when_free(id).await?;
     let last = group.get_log_state().await?.last_log_id.map(|last| last.leader_id);
-    // Do this before saving the vote, so that a crash in between still leaves the vote unknown.
+    // Mark the log as untrusted before saving the vote, so that a crash in between leaves the vote unknown.
     match last {
         Some(_) => group.distrust().await?,
         None => group.begin_anew().await?,

@@ -43,8 +43,8 @@ pub fn mark(dir: &Path) -> io::Result<()> {
     write_marker(dir, MARKER)
 }
 
-/// Records that the replica in `dir` was the only one when it was copied. It may have elected itself since, so the
-/// length of its log proves nothing. Must be called before [`mark`]. Blocking.
+/// Records that the replica in `dir` had no peers when it was copied. It may have elected itself since, so a longer log
+/// does not prove that it is more current. Must be called before [`mark`]. Blocking.
 pub fn note_was_alone(dir: &Path) -> io::Result<()> {
     write_marker(dir, WAS_ALONE)
 }
@@ -53,7 +53,7 @@ pub fn was_alone(dir: &Path) -> io::Result<bool> {
     dir.join(WAS_ALONE).try_exists()
 }
 
-/// Emptying the replica removes the mark.
+/// Returns whether the replica is marked as restored. `keep` removes the mark, and so does emptying the replica.
 pub fn is_marked(dir: &Path) -> io::Result<bool> {
     dir.join(MARKER).try_exists()
 }

@@ -39,7 +39,7 @@ const MAGIC: &[u8; 8] = b"kvorumSS";
 const VERSION: u32 = 1;
 const PREAMBLE_BYTES: usize = 20;
 const FOOTER_BYTES: u64 = 12;
-/// A header holds two log ids and a membership of a few nodes.
+/// A longer header is treated as corrupt. A real one holds only two log IDs and a membership of a few nodes.
 const HEADER_MAX_BYTES: u32 = 16 * 1024 * 1024;
 const BUFFER_BYTES: usize = 256 * 1024;
 /// Sync at this interval while writing, so that the log's own syncs never wait behind a whole snapshot.

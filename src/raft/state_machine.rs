@@ -51,7 +51,7 @@ impl Current {
 
 pub struct Adapter {
     /// The mutex only provides the `Sync` that openraft requires, and is never contended. `None` while a snapshot is
-    /// being restored on another thread.
+    /// being restored on another thread, and after that has failed.
     machine: Mutex<Option<Box<dyn StateMachine>>>,
     pub(super) log: GroupLog,
     dir: PathBuf,

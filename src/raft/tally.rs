@@ -42,7 +42,7 @@ pub(super) enum Word {
         /// An operator has accepted data loss on this voter.
         accepts_loss: bool,
     },
-    /// The voter has not granted its vote, or its replica is closed but may have every entry.
+    /// The voter has denied its vote, or its replica is closed but may have every entry.
     Refused,
     Damaged,
 }

@@ -1,6 +1,6 @@
 //! Backup support: retains unarchived entries, and lets the archiver read them.
 //!
-//! The hold is set on the node's log rather than on a group, so that it applies before the first group opens.
+//! The `ArchiveHold` is set on the node's log rather than on a group, so that it applies before the first group opens.
 
 use std::io;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ impl SharedLog {
 }
 
 impl GroupView {
-    /// `None` if the group is not archived. The entry may be purged, or may not exist yet.
+    /// Returns `None` if the group is not archived. The entry at the returned index may be purged, or not exist yet.
     pub fn first_unarchived(&self) -> Option<LogIndex> {
         let hold = self.log.archive_hold.read().clone()?;
         hold(ShardId(self.group().id))

@@ -13,7 +13,7 @@
 //! | may lack | other voters | outcome |
 //! |---|---|---|
 //! | entries | yes | [`GroupLog::settle`]: the group runs untrusted (`votes`) until it has caught up with a leader |
-//! | votes | yes | the group stays closed until the others have reported their votes (`rebuild`), and keeps its entries |
+//! | votes | yes | the group keeps its entries, and stays closed until the others report their votes (`rebuild`) |
 //! | either | no | the group stays closed until an operator accepts the loss: [`GroupLog::accept_loss`] |
 //!
 //! Nothing is written before that decision. The corrupt segments stay in place, so that every start reaches the same
@@ -75,7 +75,8 @@ impl GroupInner {
             && (last.leader_id == id.leader_id || self.committed == Some(last) || self.purged == Some(last))
     }
 
-    /// Restarts the log after the snapshot `contained` if that covers all entries before `index`; else returns false.
+    /// Restarts the log after `contained`, the snapshot's last entry, if the snapshot covers all entries before
+    /// `index`. Returns whether it did.
     fn follow(&mut self, contained: Option<LogId>, index: u64) -> bool {
         let Some(contained) = contained.filter(|contained| index <= contained.index + 1) else { return false };
         self.truncate_after(Some(contained));
@@ -267,7 +268,7 @@ impl GroupLog {
         self.queue_synced(|group, inner, queue| {
             let votes = std::mem::take(&mut inner.doubt.votes);
             inner.doubt.entries = false;
-            // Write this first, because each of these records takes effect even if the following ones are lost.
+            // Settle the entries before the vote and the trust: a crash may keep a record and lose the ones after it.
             match (inner.last(), &voter) {
                 (None, Some(voter)) => {
                     inner.push(voter.founding_entry()).expect("an empty log may begin anywhere");
@@ -275,8 +276,8 @@ impl GroupLog {
                 }
                 (last, _) => record::put_truncate_after(&mut queue.bytes, group.id, last.as_ref()),
             }
-            // Terms that may have been in the hole must not be reused: row engines and snapshots may contain their
-            // entries.
+            // Terms that may have been in the hole must not be reused: on-disk engines and snapshots may contain the
+            // effects of their entries.
             let known = inner.vote.map(|vote| vote.leader_id).max(inner.last().map(|id| id.leader_id));
             let LeaderId { term, node_id } = known.unwrap_or(LeaderId { term: 0, node_id: 0 });
             let next = term.saturating_add(votes).max(voter.map_or(0, |voter| voter.later_term));

@@ -20,7 +20,7 @@ use super::record::{ENTRY_OVERHEAD_BYTES, Position};
 use crate::limits::LOG_INDEX_STRIDE_BYTES;
 use crate::types::compaction::SLAB_OBJECT_MAX_BYTES;
 
-/// The groups of a process share a cache budget of this many full-size caches.
+/// With more groups than this, each group's cache limit shrinks, so that the total stays within this many full caches.
 const FULL_CACHES_MAX: u64 = 16;
 /// This many newest entries are exempt from the shared budget, because they are still being replicated and applied.
 const NEWEST_ENTRIES: usize = 8;
@@ -182,7 +182,7 @@ impl GroupInner {
         self.unreadable = self.unreadable.max(Some(index));
     }
 
-    /// Resets all state except the vote.
+    /// Resets the group's log to empty. Keeps the vote, and whether votes may have been lost.
     pub(super) fn begin_anew(&mut self) {
         let mut unplaced = std::mem::take(&mut self.unplaced);
         unplaced.iter_mut().for_each(|entries| entries.cut(0));
@@ -210,7 +210,7 @@ impl GroupInner {
         self.next - self.cache.len() as u64
     }
 
-    /// Falls back to the last purged ID if the log is empty.
+    /// Returns the ID of the last entry, or of the last purged entry if the log is empty.
     pub(super) fn last(&self) -> Option<LogId> {
         if self.is_empty() { self.purged } else { self.last }
     }
@@ -285,7 +285,7 @@ impl GroupInner {
         Ok(())
     }
 
-    /// Returns the first usable index if entries are missing or unreadable between it and the last purged entry.
+    /// If entries after the last purged one are missing or unreadable, returns the first index after those entries.
     pub(super) fn first_after_gap(&self) -> Option<u64> {
         let purged = self.purged.map(|purged| purged.index);
         let unreadable = self.unreadable.filter(|index| Some(*index) > purged);
@@ -459,7 +459,8 @@ impl GroupInner {
         low
     }
 
-    /// Whether the group may still need a segment whose last entry was `top`, written at the reset count `life`.
+    /// Returns whether the group may still need a segment in which its last entry has the index `top`. `life` is the
+    /// group's reset count when that entry was written.
     pub(super) fn needs(&self, top: u64, life: u64) -> bool {
         self.life == life && !self.is_empty() && self.first <= top
     }

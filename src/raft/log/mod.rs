@@ -162,7 +162,6 @@ impl LogOptions {
     }
 }
 
-/// An error from opening, reading or closing the log.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
     #[error("{path}: {source}")]
@@ -229,7 +228,7 @@ impl From<LogError> for io::Error {
     }
 }
 
-/// Event counts start when the log is opened.
+/// The log's current sizes, and counts of events since it was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogStats {
     pub bytes: u64,
@@ -386,12 +385,12 @@ pub struct SharedLog {
     shared: Arc<Shared>,
     threads: Mutex<Vec<std::thread::JoinHandle<()>>>,
     archive_hold: RwLock<Option<ArchiveHold>>,
-    /// Paces the proposals of the node's groups.
+    /// Aligns the proposals of the node's groups in time, so that their entries share syncs.
     pub rounds: Rounds,
 }
 
 impl SharedLog {
-    /// Recovers the log in `dir`, or creates both. On an error, corrupt files are left unchanged. Blocking.
+    /// Recovers the log in `dir`, or creates a new log. On an error, corrupt files are left unchanged. Blocking.
     pub fn open(dir: &Path, options: LogOptions) -> Result<Arc<Self>, LogError> {
         let shared = Arc::new(recovery::open(dir, options)?);
         let threads = if shared.has_threads { threads::start(&shared) } else { Ok(Vec::new()) };
@@ -467,7 +466,7 @@ impl SharedLog {
     /// fail, and the directory may be opened again. Blocking.
     ///
     /// If the disk is full, pending appends fail. In that case, close the log before shutting down its groups, because
-    /// a group that is waiting for the log cannot stop. Closing fails too if anything could not be written.
+    /// a group that is waiting for the log cannot stop. Returns an error if anything could not be written.
     pub fn close(&self) -> Result<(), LogError> {
         self.shared.order(|orders| orders.close = Some(threads::Close::Flush));
         self.join();

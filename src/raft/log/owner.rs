@@ -108,7 +108,7 @@ impl GroupView {
         self.group.inner.lock().last().map(|id| id.leader_id)
     }
 
-    /// The latest vote, which may not be on disk yet. `None` also if a later vote may have been lost.
+    /// Returns the latest vote, which may not be on disk yet, or `None` if there is none or a later one may be lost.
     pub fn vote(&self) -> Option<Vote> {
         let inner = self.group.inner.lock();
         inner.vote.filter(|_| inner.doubt.votes == 0)
@@ -154,7 +154,7 @@ impl GroupView {
         }
     }
 
-    /// Writes the commit index without waiting for an entry, so that a restart without a quorum can apply up to it.
+    /// Writes the commit index now, not with the next entry, so that a restart without a quorum can apply up to it.
     pub fn write_committed(&self) {
         let shared = &self.log.shared;
         {

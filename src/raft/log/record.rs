@@ -36,7 +36,7 @@
 //! the checksums then.
 //!
 //! The head has its own checksum so that a corrupt length is detected. Searching for valid records after corruption
-//! then costs only an 8-byte checksum per offset.
+//! then costs only a checksum over 8 bytes per offset.
 
 use bytes::Bytes;
 
@@ -101,7 +101,6 @@ pub(super) enum EntryBody<'a> {
 }
 
 impl EntryBody<'_> {
-    /// Builds the entry, copying the payload.
     pub(super) fn to_entry(&self, log_id: LogId) -> Result<Entry, DecodeError> {
         let payload = match *self {
             EntryBody::Blank => EntryPayload::Blank,

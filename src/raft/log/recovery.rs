@@ -48,7 +48,7 @@ pub(super) fn open(dir: &Path, mut options: LogOptions) -> Result<Shared, LogErr
         scan.groups.values().filter(|group| group.inner.lock().doubt.is_any()).map(|group| group.id).min()
         && scan.holes.is_empty()
     {
-        // A missing oldest segment is not detected as a hole.
+        // A missing oldest segment leaves no gap in the numbers, so the scan has recorded no hole for this loss.
         scan.holes.push(LogError::Damaged { dir: dir.to_owned(), group });
     }
     if scan.has_losses && !options.has_copies {
@@ -433,7 +433,7 @@ fn lock(dir: &Path) -> Result<LockedFile, LogError> {
     locked.ok_or_else(|| LogError::Locked { dir: dir.to_owned() })
 }
 
-/// Zeros if the boot ID is unavailable.
+/// Returns the operating system's boot ID, or `UNKNOWN_BOOT` if it is unavailable.
 fn boot_id() -> BootId {
     let parse = |text: String| -> Option<BootId> {
         let digits: String = text.chars().filter(char::is_ascii_hexdigit).collect();

@@ -14,7 +14,6 @@ use super::segment::{HEADER_BYTES, Header};
 use super::writer::LastEntries;
 use crate::types::ShardId;
 
-/// The boot ID used if the operating system provides none.
 pub(super) const UNKNOWN_BOOT: BootId = [0; 16];
 
 pub(super) struct Scan {
@@ -40,7 +39,7 @@ pub(super) struct Scan {
     pub(super) is_closed: bool,
     /// The unreadable parts, in order; see `damage`.
     pub(super) holes: Vec<LogError>,
-    /// What a group that has not appeared yet may have lost.
+    /// What the holes so far may have destroyed of a group whose first record is still to come.
     unseen_group_loss: PossibleLoss,
     /// Some group may have lost data. Set by `finish`.
     pub(super) has_losses: bool,
@@ -265,7 +264,7 @@ impl Scan {
             group.is_untrusted.store(true, Relaxed);
             let had_nothing = inner.last().is_none() && (inner.was_reset || !inner.doubt.entries);
             if had_nothing && inner.doubt.votes > 0 {
-                // The group had only a vote. With that vote lost, it is treated as unknown.
+                // The group had no entries, and its vote may be lost. Treat it like a group that this node never had.
                 inner.vote = None;
                 inner.doubt = PossibleLoss::default();
             } else {

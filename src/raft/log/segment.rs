@@ -17,8 +17,8 @@
 //! become *spare* files that new segments overwrite. Stale data after the end of a segment is never a valid record,
 //! because record checksums depend on the segment number.
 //!
-//! In version 1 they did not, and a file ended with its last record. Version 2 lacks the record kinds added in version
-//! 3. Both versions are still read, but not written.
+//! In version 1, checksums do not depend on the segment number, and a file ends with its last record. Version 2 lacks
+//! the record kinds added in version 3. Both versions are still read, but not written.
 //!
 //! **Later format versions must keep this header, and compute its check over the version and bytes 16 to 31.** Only
 //! that distinguishes a newer segment from one with a corrupt version field.

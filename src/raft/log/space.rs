@@ -24,7 +24,7 @@ impl SharedLog {
         self.is_stalled().is_some() || (self.reserve().is_low() && self.policy() != FsyncPolicy::Memory)
     }
 
-    /// Deducts an ordinary write from the free space. Returns whether it fits.
+    /// Returns whether a write of `bytes` fits on the disk without the reserve, and deducts it from the free space.
     #[inline]
     pub fn admit(&self, bytes: usize) -> bool {
         self.policy() == FsyncPolicy::Memory || self.reserve().admit(bytes)
@@ -38,8 +38,8 @@ impl SharedLog {
         self.policy() == FsyncPolicy::Memory || bytes as u64 <= room_bytes().max(SMALL_BYTES)
     }
 
-    /// Reallocates the cached entries. Entries cached during a mass deletion occupy the memory that it has just freed,
-    /// and each keeps an allocator slab alive.
+    /// Reallocates the small cached entries, so that memory can return to the system. Entries cached during a mass
+    /// deletion are scattered over the memory that it freed, and each keeps an allocator slab alive.
     pub fn compact_caches(&self) {
         const STEP_ENTRIES: usize = 256;
         let groups = Vec::from_iter(self.shared.groups.read().values().cloned());
@@ -74,7 +74,7 @@ impl SharedLog {
             shared.order(|orders| orders.work = true);
             return Err(io::ErrorKind::StorageFull.into());
         }
-        // Request this now, because no purge follows if every group already has a current snapshot.
+        // Release old segments now: if every group already has a current snapshot, no purge will trigger that.
         shared.order(|orders| orders.collect = true);
         shared.failure().map_or(Ok(()), Err)
     }

@@ -64,8 +64,8 @@ impl Spares {
         Some(spare)
     }
 
-    /// Requests a zero-filled spare to follow `segment`, unless a spare exists. Its size is proportional to `written`,
-    /// so that a small log does not allocate a full segment.
+    /// Asks the sync thread for a zero-filled spare to follow `segment`, if one is needed and can be made. Its size is
+    /// proportional to `written`, so that a small log does not allocate a full segment.
     pub(super) fn order(&mut self, shared: &Shared, segment: u64, written: u64) {
         if self.files.is_empty() && !self.is_ordered && self.given_up != segment && shared.has_threads {
             self.is_ordered = true;
@@ -80,7 +80,6 @@ impl Spares {
         }
     }
 
-    /// Renames an unneeded segment to a spare file, or deletes it.
     pub(super) fn keep_or_remove(&mut self, shared: &Shared, old: &Segment, bytes: u64) -> io::Result<()> {
         let path = segment::path(&shared.dir, old.header.segment);
         let fits = (shared.segment_bytes..2 * shared.segment_bytes).contains(&bytes)

@@ -56,7 +56,7 @@ impl GroupLog {
         Self { resumes_term: true, ..self }
     }
 
-    /// Records a commit in a one-member group. An in-memory log drops the entry at once, unless backups need it.
+    /// Records a commit in a one-member group. An in-memory log drops the entry at once, unless backups are on.
     pub(in crate::raft) fn commit_alone(&self, id: LogId) {
         let is_needed = self.shared().policy() != FsyncPolicy::Memory || self.log.archive_hold.read().is_some();
         let mut inner = self.group.inner.lock();
@@ -258,7 +258,6 @@ pub(super) fn read_run(shared: &Shared, group: u32, run: &Run, out: &mut Vec<Ent
     let mut at = 0;
     while !wanted.is_empty() {
         let corrupt = |reason: &str| LogError::Corrupt { segment: path(), offset, reason: reason.to_owned() };
-        // Read more if the buffer does not hold the next record's head, or the whole record.
         let rest = &buffer[at..];
         let needed = match rest.len() {
             0..HEAD_BYTES => HEAD_BYTES,

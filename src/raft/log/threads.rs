@@ -17,7 +17,7 @@ use super::writer::{Caller, Progress, sync_written};
 use super::{FsyncPolicy, Shared, SharedLog, spares, storage};
 use crate::limits::LOG_UNSYNCED_MAX_BYTES;
 
-/// The retry interval on a full disk.
+/// The retry interval while the log lacks disk space or file descriptors.
 const STALL_RETRY: Duration = Duration::from_millis(100);
 const SYNC_PERIOD: Duration = Duration::from_secs(1);
 
@@ -33,7 +33,7 @@ pub(super) struct Orders {
     pub(super) work: bool,
     /// A group has purged entries, so segments may no longer be needed.
     pub(super) collect: bool,
-    /// The writer thread has passed `collect` on to the sync thread.
+    /// The writer thread has asked the sync thread to release the unneeded segments.
     collect_in_background: bool,
     /// The size of the zero-filled spare file to create.
     pub(super) spare: Option<u64>,
@@ -43,7 +43,7 @@ pub(super) struct Orders {
 }
 
 impl Shared {
-    /// Changes the orders and wakes the writer thread. A log without threads carries them out at once.
+    /// Changes the threads' pending work and wakes the writer thread. A log without threads does the work at once.
     pub(super) fn order(&self, change: impl FnOnce(&mut Orders)) {
         let mut orders = self.orders.lock();
         change(&mut orders);
@@ -122,7 +122,7 @@ fn run_writer(shared: &Shared) {
     }
 }
 
-/// Carries out the pending orders. Returns whether the log is stalled, or `None` once it is closed.
+/// Does the pending work in `Orders`. Returns whether the log is stalled, or `None` once it is closed.
 fn run_orders(shared: &Shared, was_stalled: bool) -> Option<bool> {
     let mut orders = shared.orders.lock();
     orders.work = false;
@@ -236,7 +236,7 @@ fn run_syncer(shared: &Shared) {
         }
         let is_sync_due = orders.unsynced_bytes > 0 && last.elapsed() >= SYNC_PERIOD;
         if std::mem::take(&mut orders.collect_in_background) {
-            // Uncontended until the log closes.
+            // Locking with `orders` held is safe, because the writer thread takes this lock only when closing.
             let _collecting = shared.collecting.lock();
             MutexGuard::unlocked(&mut orders, || collect_segments(shared));
             if !is_sync_due || orders.close.is_some() {

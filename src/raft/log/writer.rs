@@ -12,13 +12,13 @@
 //! page then covers all of it, so the kernel need not read it first.
 //!
 //! A full disk is not reported as an error, because openraft would stop the group. The partial write is truncated and
-//! the batch is retried, first with space from the reserve and then until space is freed. A lack of file descriptors is
-//! retried too. Any other error is fatal. So is every failed sync of a segment in use, even on a full disk: the kernel
-//! may have dropped the dirty pages, and the next sync would not report that.
+//! the batch is retried: after deleting the spare files, then with space from the reserve, and then until space is
+//! freed. A lack of file descriptors is retried too. Any other error is fatal. So is every failed sync of a segment in
+//! use, even on a full disk: the kernel may have dropped the dirty pages, and the next sync would not report that.
 //!
 //! Under `everysec` and `no`, entries are acknowledged before they are on disk. The log records this in advance with an
-//! `early` record, and the first batch after such a policy change is always synced. So after a power loss, recovery can
-//! tell whether entries may be missing, whatever the policy is by then.
+//! `early` record, and always syncs the batch that contains such a record. So after a power loss, recovery can tell
+//! whether entries may be missing, whatever the policy is by then.
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
@@ -58,7 +58,7 @@ impl Closed {
         Self { segment, bytes, tops, is_damaged: false, precedes_gap: false }
     }
 
-    /// A hole must stay visible to every start until all groups have recovered from it.
+    /// A segment with or before a hole is kept until all groups have recovered, so that every start detects the hole.
     fn is_unneeded(&self, shared: &Shared, has_unrecovered_groups: bool) -> bool {
         !(has_unrecovered_groups && (self.is_damaged || self.precedes_gap)) && self.tops.are_unneeded(shared)
     }
@@ -432,7 +432,7 @@ pub(super) fn create(
     record::put_early(&mut state, is_early);
     for group in shared.groups.read().values() {
         let inner = group.inner.lock();
-        // A group affected by a hole gets no such records: every start detects the hole until the loss is settled.
+        // A group with an unsettled loss needs no `reset` or `untrusted` record: every start detects the hole.
         if !inner.doubt.is_any() {
             if inner.has_begun_anew() {
                 record::put_reset(&mut state, group.id);

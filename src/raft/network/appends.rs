@@ -112,7 +112,8 @@ impl<'a, S: Stream<Item = wire::Append> + Unpin> Appends<'a, S> {
 
     fn poll_send(&mut self, context: &mut Context<'_>) {
         let peer = self.peer;
-        // Poll the input even if the window is full: its unfinished log read would block a purge, and so the core.
+        // Poll the input even if the window is full. Otherwise its log read could stay unfinished and block a purge,
+        // which would block the core.
         while let Poll::Ready(request) = self.poll_request(context) {
             let Some(request) = request else {
                 self.input = None;
