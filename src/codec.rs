@@ -25,8 +25,8 @@ const CONFIGURATION: Configuration = bincode::config::standard();
 /// Inputs up to this size get a lower memory limit, because the decoder allocates for a declared length before it reads
 /// the data.
 const SHORT_BYTES: usize = 64 * 1024;
-/// The memory limit for decoding a short input. One input byte expands to a few dozen at most, for an empty string in a
-/// list.
+/// The memory limit for decoding a short input. Valid input expands by a factor of a few dozen at most: an empty string
+/// in a list is encoded as one byte.
 const SHORT_MEMORY_MAX_BYTES: usize = 64 * SHORT_BYTES;
 /// The memory limit for decoding longer inputs.
 const MEMORY_MAX_BYTES: usize = 512 * 1024 * 1024;
@@ -55,8 +55,8 @@ fn decode_within<T: Decode<()>>(bytes: &[u8], memory_max_bytes: usize) -> io::Re
     let Some((&VERSION, rest)) = bytes.split_first() else {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "unknown version of a control-plane value"));
     };
-    // Each distinct limit in bincode's configuration would compile all decoders again. So use one limit, and claim the
-    // excess up front.
+    // bincode's limit is a const generic, so each distinct limit would compile all decoders again. Instead, use the
+    // highest limit, and charge everything but `memory_max_bytes` against it before decoding.
     let mut decoder = DecoderImpl::new(SliceReader::new(rest), CONFIGURATION.with_limit::<{ usize::MAX }>(), ());
     let limited = decoder.claim_bytes_read(usize::MAX - memory_max_bytes);
     limited.and_then(|()| T::decode(&mut decoder)).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))

@@ -1,8 +1,8 @@
 //! Starts a cluster node in two phases: first the bus and the metadata, then, once the server is ready, the services
 //! and tasks.
 //!
-//! Most bus services and long-running tasks start here. This file may therefore import every other module of `cluster`,
-//! and only `conversion` imports it.
+//! Most bus services and long-running tasks start here. This file may therefore import every other module of `cluster`.
+//! Of those modules, only `conversion` imports it.
 
 use std::sync::{Arc, Weak};
 

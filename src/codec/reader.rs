@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! varint := seven bits per byte, lowest first; the high bit is set if another byte follows
-//! run    := length: varint | length bytes
+//! sized  := length: varint | length bytes
 //! ```
 
 /// The maximum encoded length of a 64-bit varint.
@@ -95,7 +95,6 @@ impl<'a> Reader<'a> {
         Self { what, rest: bytes, total: bytes.len() }
     }
 
-    /// Returns the name of the format.
     pub(crate) fn what(&self) -> &'static str {
         self.what
     }
@@ -168,7 +167,6 @@ impl<'a> Reader<'a> {
         self.array().map(i64::from_le_bytes)
     }
 
-    /// Reads a byte that must be 0 or 1.
     pub(crate) fn flag(&mut self) -> Result<bool, DecodeError> {
         match self.u8()? {
             0 => Ok(false),

@@ -1,7 +1,7 @@
 //! Blocking pops and moves: BLPOP, BLMOVE, BZPOPMIN and related commands.
 //!
 //! Each handler is a write that makes one non-blocking attempt: `BLPOP key … timeout` is an LPOP of the first key that
-//! holds a list. That attempt is what gets logged and what runs in a transaction. The waiting is implemented in
+//! exists. That attempt is what gets logged and what runs in a transaction. The waiting is implemented in
 //! `shard/events/blocked_clients/` and `server/dispatch/blocking/`. [`Waiting`] gives a request's keys and timeout.
 
 use super::context::WriteContext;

@@ -301,8 +301,8 @@ impl<'a> WriteContext<'a> {
         }
     }
 
-    /// Records a `keymiss` event for a key that the command would have changed. The shard generates these events itself
-    /// for keys that the command only reads.
+    /// Records a `keymiss` event for an absent key that the command would have changed. The shard generates these
+    /// events itself for keys that the command only reads.
     pub fn notify_miss(&mut self, key: &[u8]) {
         self.notify(EventClass::KeyMiss, "keymiss", key);
     }

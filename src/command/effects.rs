@@ -64,7 +64,7 @@ impl Effects {
         std::mem::take(&mut self.skipped)
     }
 
-    /// If only kvorum can load the value, records the key as skipped and returns true. Redis replicas must not have it.
+    /// Returns whether the key has a type that Redis cannot load. If so, adds the key to `skipped`.
     pub fn skip_unportable(&mut self, store: &Store, at: Address<'_>, now: UnixMs) -> StorageResult<bool> {
         match store.engine(at.db, at.key).meta(at, now)?.map(|meta| meta.kind) {
             Some(Kind::Extension(id)) if !id.identity().is_portable() => {

@@ -1,7 +1,7 @@
 //! Keyspace notifications, and the `notify-keyspace-events` filter.
 //!
 //! A handler records its events with [`WriteContext::notify`](super::WriteContext::notify), in the order in which Redis
-//! emits them. The shard adds the events implied by the command's declaration, and publishes them all.
+//! emits them. The shard adds those that follow from the keys' previous state, such as `new`, and publishes them all.
 
 use crate::types::Db;
 

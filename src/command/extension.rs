@@ -12,7 +12,7 @@ use crate::types::extension::Extension;
 
 const SAME_TYPE: &str = "each id belongs to one type";
 
-/// A stored extension value. Dereferences to the value's head.
+/// A stored extension value. Dereferences to its head, which is the part of the value that is not stored in pages.
 pub struct View<'a, T>(Box<dyn ExtensionView + 'a>, PhantomData<T>);
 
 impl<T> View<'_, T> {

@@ -1,6 +1,6 @@
-//! Properties derived from a command's declaration. Other layers use these instead of comparing command names.
+//! Properties derived from a command's declaration, so that other layers need not compare command names.
 //!
-//! `tests/docs/command_facts.txt` lists the commands that have each property.
+//! For most of these properties, `tests/docs/command_facts.txt` lists the commands that have them.
 
 use super::spec::{Access, Combine, CommandSpec, Databases, Flags, Group, Growth, KeySpec, MultiKey, Shards};
 use crate::limits::FEW_ELEMENTS_MAX;
@@ -60,7 +60,7 @@ impl CommandSpec {
         self.is_sort() || matches!(self.databases, Databases::Destination(_))
     }
 
-    /// Whether the command uses only the keys that it declares, in any database.
+    /// Whether the command uses only its declared key names, though possibly in another database, as MOVE does.
     pub(crate) fn keeps_to_declared_keys(&self) -> bool {
         !self.is_sort() && !self.is_about_all_keys() && !self.flags.has(Flags::SCRIPT) && self.group != Group::Search
     }
@@ -136,8 +136,8 @@ impl CommandSpec {
             || self.name == "LREM"
     }
 
-    /// Whether a write keeps an unbounded number of stored elements, or one change for each, in memory until it
-    /// finishes. A trim without DELREF or ACKED does not: the disk engines delete its elements in the background.
+    /// Whether a write's memory use grows with an unbounded number of stored elements. A stream trim counts only with
+    /// DELREF or ACKED: otherwise the disk engines delete the entries in the background.
     pub(crate) fn holds_many_elements(&self, args: &[&[u8]]) -> bool {
         let position = |word: &str| args.iter().skip(2).position(|arg| arg.eq_ignore_ascii_case(word.as_bytes()));
         let has = |word| position(word).is_some();

@@ -44,7 +44,7 @@ impl Flags {
     /// could execute, or a write could go to the wrong database. AUTH is not stateful, because without it the later
     /// commands are rejected too. Not shown to clients.
     pub const STATEFUL: Self = Self(1 << 25);
-    /// Not a write, but other nodes may see its effect, so `CLIENT PAUSE WRITE` delays it. Not shown to clients.
+    /// `CLIENT PAUSE WRITE` delays the command even if it is not a write, as with PUBLISH. Not shown to clients.
     pub const MAY_REPLICATE: Self = Self(1 << 26);
     /// The command pops or consumes elements, and needs no log entry if there are none (`shard/write/polls.rs`).
     pub const POLLS: Self = Self(1 << 27);
@@ -76,7 +76,7 @@ impl Flags {
     pub const MANAGES_INDEXES: Self = Self(1 << 41);
     /// The command reads only the names of search indexes.
     pub const LISTS_INDEXES: Self = Self(1 << 42);
-    /// Allowed while Redis's data files are being loaded. More commands have Redis's own flag, [`Self::LOADING`].
+    /// Allowed while kvorum loads Redis's data files. Redis's own flag, [`Self::LOADING`], has no such effect.
     pub const LOADING_FILES: Self = Self(1 << 43);
 
     pub const fn or(self, other: Self) -> Self {

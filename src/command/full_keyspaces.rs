@@ -62,7 +62,7 @@ pub struct FullKeyspaces(Vec<Keyspace>);
 impl FullKeyspaces {
     pub const NONE: &'static Self = &Self(Vec::new());
 
-    /// Builds the list from `(db, prefix, is_full)` for every keyspace, ordered by descending prefix length.
+    /// Builds the list from `(db, prefix, is_full)` of every keyspace. `all` must have the longest prefixes first.
     pub fn of<'k>(all: impl Iterator<Item = (Db, &'k [u8], bool)> + Clone) -> Self {
         let full = PrefixIndex::new(all.clone().filter_map(|(db, prefix, is_full)| is_full.then_some((db, prefix))));
         let relevant = all.filter(|&(db, prefix, _)| full.longest(db, prefix).is_some());

@@ -52,7 +52,7 @@ fn add_positions(spec: &KeySpec, args: &[&[u8]], positions: &mut KeyPositions) -
             (first, first + 1, 1, access)
         }
         KeySpec::Keyword { word, limit, access, .. } => {
-            // Search from the start to parse earlier options correctly, although the key spec starts later.
+            // Search from argument 1, not from the key spec's start, so that the values of earlier options are skipped.
             let first = keyword(word, args, 1, false).ok_or(INVALID)? + 1;
             (first, first + (args.len() - first) / index(limit), 1, access)
         }

@@ -22,7 +22,8 @@
 //! the waiting (`docs/internals/blocking.md`).
 //!
 //! # Invariants
-//! - A handler parses, then checks, then changes. A command that returns an error has changed nothing.
+//! - A handler parses, then checks, then changes. A command that returns an error has changed nothing, except for a
+//!   script, and for a BF.INSERT that outgrows a filter with Valkey's layout.
 //! - A read cannot change the store, because [`ReadContext`] only has a shared reference to it.
 //! - Handlers are synchronous and deterministic. They use no clock, network or source of randomness: the time and the
 //!   random generator come from the context.

@@ -1,7 +1,7 @@
 //! `rename-command`: the command names that clients and their scripts use.
 //!
-//! Renames are configured per node. The dispatcher restores a command's declared name first, so a new name never
-//! reaches the log, the bus or a Redis replica. A script resolves command names at run time on every replica, so its
+//! Renames are configured per node. The dispatcher restores a command's declared name first, so requests reach the log,
+//! the bus and Redis replicas under that name. A script resolves command names at run time on every replica, so its
 //! invocation carries the renames of the client's node:
 //!
 //! ```text
@@ -59,7 +59,7 @@ impl Renames {
         table::all().filter(|spec| !self.name_of(spec).is_some_and(<[u8]>::is_empty))
     }
 
-    /// Returns whether a new name is also a declared name, so that a script's source does not reveal its commands.
+    /// Returns whether a command was renamed to a declared name. If so, the names in a script's source can mislead.
     pub fn reuses_names(&self) -> bool {
         self.0.iter().any(|(_, name)| table::find(name).is_some())
     }
@@ -73,7 +73,7 @@ impl Renames {
         out
     }
 
-    /// Skips commands that exist only in a newer build, since no script can call them here.
+    /// Decodes renames. Skips commands that only a newer build has, since no script can call them on this node.
     pub fn decode(bytes: &[u8]) -> Self {
         let mut reader = Reader::new(bytes, "renames");
         let pairs = std::iter::from_fn(|| Some((reader.sized().ok()?, reader.sized().ok()?)));

@@ -19,7 +19,7 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
     node.bus.serve(services::AWAITED_KEYS, note);
 }
 
-/// Announces a key in the background. A node that misses the announcement gets the next renewal.
+/// Announces a key in the background. The announcement is repeated while the client blocks, so a lost one is tolerated.
 pub fn announce(node: &Arc<ClusterNode>, key: KeyHash) {
     let mut unsent = node.factory.counters.awaited.unsent.lock();
     unsent.push(key);

@@ -1,4 +1,4 @@
-//! Carries requests about clients, cached scripts, searches and exports to the other nodes. Requires feature level 6.
+//! Carries a `ClientQuestion`, such as a CLIENT command or a search, to the other nodes. Requires feature level 6.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;

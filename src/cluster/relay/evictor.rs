@@ -4,8 +4,8 @@
 //! candidate keys. Then it asks the leaders to evict the highest-ranked ones. So a shard with cold keys loses more than
 //! one with hot keys, and a node that has only followers frees memory too.
 //!
-//! The excess is computed from the leaders' figures. Otherwise a lagging follower would have the same excess evicted
-//! again.
+//! The evictor compares the limit with the sizes that the leaders report, not with those of the local replicas. A
+//! lagging follower still holds keys that were already evicted, and would otherwise cause more evictions.
 //!
 //! A leader rejects requests from a node whose policies or keyspaces differ from its own, so that a misconfiguration on
 //! one node cannot delete data.
@@ -44,7 +44,7 @@ const ROUND_DIVISOR: u64 = 16;
 const BEHIND_DIVISOR: u64 = 8;
 /// The fewest keys that a round samples.
 const SAMPLES_MIN: u64 = 64;
-/// The keys sampled per victim, as a multiple of `maxmemory-samples`. Redis keeps a pool of good candidates instead.
+/// The keys sampled per victim, as a multiple of `maxmemory-samples`. Unlike Redis, kvorum has no eviction pool.
 const SAMPLES_FACTOR: u64 = 2;
 
 /// A step of a round. On the bus it is preceded by the sender's [`fingerprint`].
@@ -190,12 +190,12 @@ impl Evictor {
         replicas.values().map(|shard| shard.space.reported_bytes(demand.scope)).sum()
     }
 
-    /// Returns the next round's inquiry, and the most bytes that the round may evict.
+    /// Returns the request for candidate keys and the round's limit in bytes, or `None` if nothing is evictable.
     fn plan(&self, demand: &Demand) -> Option<(Inquiry, u64)> {
         let keyspaces = demand.usage.iter().zip(&demand.policies);
         let keyspaces = keyspaces.filter_map(|(&amounts, &policy)| Some((policy.order()?, evictable(amounts, policy))));
-        // Ranks under different orders are not comparable, so each round uses one order, chosen at random and weighted
-        // by evictable bytes.
+        // Ranks from different eviction orders, such as LRU and TTL, are not comparable. So each round uses one order,
+        // chosen at random and weighted by evictable bytes.
         let all_bytes: u64 = keyspaces.clone().map(|(_, amount)| amount.bytes).sum();
         let (drawn, mut passed) = (Rng::new(self.counters.next_read_seed()).below(all_bytes.max(1)), 0);
         let (order, _) = keyspaces.clone().find(|(_, amount)| {
@@ -225,7 +225,7 @@ impl Evictor {
         let node = self.cluster.as_ref()?;
         let leader = target.leader(node.number, None)?.into();
         let payload = codec::encode(&(fingerprint(&self.counters.budget), request)).ok()?;
-        // Avoid the forwarding connection: forwarded commands may be waiting for this very request.
+        // Do not use the connection for forwarded commands: they may be waiting for the memory that this request frees.
         match node.bus.call(&leader, Class::Raft, services::EVICTION, target.id().0, payload, STEP_TIMEOUT).await {
             Ok(answer) => codec::decode(&answer).ok(),
             Err(error) => {

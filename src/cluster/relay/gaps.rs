@@ -1,5 +1,5 @@
-//! Reports the gaps (`pubsub::gaps`) that no queue can detect: messages that were never sent, or that cannot reach this
-//! node.
+//! Disconnects subscribers that may have missed messages (see `pubsub::gaps`), in the cases that no send queue can
+//! detect: the messages were never sent, or cannot reach this node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,8 +11,8 @@ use crate::pubsub::{Channels, Gap, Missed};
 use crate::settings::Setting;
 
 const ROUND: Duration = Duration::from_millis(500);
-/// Subscribers are closed after this many rounds without reaching a majority of the nodes. A pause of this process
-/// counts as one round.
+/// Subscribers are disconnected after this many consecutive checks that find no majority of the nodes reachable. Checks
+/// are counted instead of time, so that a suspension of this process counts only once.
 const CUT_OFF_ROUNDS: u32 = 20;
 
 impl ClusterNode {

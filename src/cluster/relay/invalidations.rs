@@ -216,7 +216,7 @@ async fn listen(node: &Arc<ClusterNode>) {
                 emptied_at = clock::instant();
                 tracking.invalidate_all_here();
             }
-            // A shard without a leader must not block every new tracking client.
+            // New tracking clients wait for this flag. Set it even if a shard has no leader, so that they can proceed.
             tracking.is_listening.send_replace(true);
         }
         sleep(HEARTBEAT).await;

@@ -1,7 +1,7 @@
 //! CLIENT PAUSE and UNPAUSE across nodes.
 //!
-//! A write waits on its client's node. An order is resent until every node has confirmed it, and meanwhile the leaders
-//! hold back the writes of a node that has missed it.
+//! A paused write waits on its client's node. Each PAUSE or UNPAUSE (a `PauseOrder`) is resent until every node has
+//! confirmed it. Meanwhile, the shard leaders hold back the writes from a node that has missed the PAUSE.
 //!
 //! As in Redis, a pause ends with the process that received the command. A node withdraws its pauses when it stops and,
 //! in case it crashed, when it starts.
@@ -22,7 +22,7 @@ use crate::types::NodeId;
 use crate::{clock, codec, runtime};
 
 const RETRY: Duration = Duration::from_millis(200);
-/// UNPAUSE is retried for at least this long, because a restarted node does not know when the pause ends.
+/// An unconfirmed UNPAUSE is resent for at least this long, because a restarted node does not know when the pause ends.
 const UNPAUSE_MIN_MS: i64 = 60_000;
 /// How long a node keeps trying to withdraw its pauses from the other nodes.
 const WITHDRAW_AT_START: Duration = Duration::from_secs(60);
@@ -113,7 +113,7 @@ pub fn pause_cluster(
     Box::pin(async move {
         let answers = others.await;
         if pause.is_some() && answers.contains(&Ok(None)) {
-            // Wait out the window in which leaders still accept transactions from a node that has missed the order.
+            // A node has missed the PAUSE. Wait until the leaders no longer accept its cross-shard transactions.
             tokio::time::sleep(Duration::from_millis(IN_FLIGHT_MS.unsigned_abs()) + RETRY).await;
         }
         answers.iter().all(|answer| *answer == Ok(Some(true))) & here.await

@@ -32,7 +32,7 @@ const RETRY: Duration = Duration::from_millis(50);
 const HEARTBEAT: Duration = Duration::from_secs(1);
 /// The minimum interval between warnings about one peer.
 const WARNING_PAUSE: Duration = Duration::from_secs(60);
-/// How long a client waits for a stalled peer, to keep its messages in order.
+/// The longest wait for a peer to receive its queued messages. Clients wait for that to keep their messages in order.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a stopping node waits for its messages to be delivered.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -172,7 +172,7 @@ async fn send_forever(node: Arc<ClusterNode>, id: NodeId, peer: Arc<Peer>) {
                 bus.call(&id.into(), Class::Publish, services::PUBLISH, 0, body, PUBLISH_RETRY_MAX).await
             {
                 lacks_counts |= !answer.is_empty();
-                // Rate-limit this: while the counts wait behind a backlog, the peer keeps asking for them.
+                // Resend the subscriber counts at most once per heartbeat: the peer keeps asking while they are queued.
                 if tells_counts && begun >= counts_due && std::mem::take(&mut lacks_counts) {
                     pubsub.send_all_counts(&peer);
                     counts_due = begun + HEARTBEAT;

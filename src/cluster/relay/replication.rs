@@ -1,5 +1,5 @@
-//! The cluster's part of Redis's replication commands: the *hold* of a live import, which blocks clients' writes and
-//! holds back the shards' time, and the replica counts for WAIT and WAITAOF.
+//! The cluster-wide part of Redis's replication commands: the replica counts for WAIT and WAITAOF, and the *hold*
+//! during a live import, which blocks clients' writes and keeps the shards' time from passing the import's.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -26,7 +26,7 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 enum Request {
     /// Apply the newest metadata, and advance the import's time to this Unix time in ms.
     ImportTime(i64),
-    /// Return the status of the node's replicas, after making everything up to that status durable.
+    /// Return the status of the node's replicas after syncing the log. A node without persistence returns none.
     Sync,
 }
 
@@ -77,8 +77,8 @@ impl ClusterNode {
         self.replicas_of_all(Some(Request::ImportTime(time_ms)), Duration::MAX).await;
     }
 
-    /// Returns the numbers of leaders and of followers that have reached `marks`, each as the minimum over all shards.
-    /// A shard without a mark is given its leader's last log index. Nodes that do not respond in time are not counted.
+    /// Returns how many leaders (0 or 1) and followers have applied a shard's index in `marks`, each as the minimum
+    /// over all shards. A missing index is set to the leader's last one. Nodes that respond too late are not counted.
     pub async fn count_copies(&self, marks: &mut Marks, on_disk: bool, timeout: Duration) -> (usize, usize) {
         let answers = self.replicas_of_all(on_disk.then_some(Request::Sync), timeout).await;
         let Some(state) = self.state() else { return (0, 0) };
@@ -132,7 +132,7 @@ async fn answer(node: &ClusterNode, request: Request) -> Result<Replicas, NodeEr
     }
 }
 
-/// Holds this node's shards while the metadata shows an import.
+/// Starts or ends the import's hold on this node, depending on whether the metadata shows a running import.
 pub(in crate::cluster) fn follow(node: &ClusterNode) {
     /// Serializes the callers, so that the hold is never set from older metadata after newer.
     static IN_TURN: Mutex<()> = Mutex::new(());

@@ -11,7 +11,7 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
 }
 
 impl ClusterNode {
-    /// Asks the other nodes in turn until one kills a script. A script runs on its shard's node, not on its client's.
+    /// Asks the other connected nodes in turn until one kills a script, which need not run on its client's node.
     pub async fn kill_script_elsewhere(&self, is_function: bool) -> Kill {
         let mut outcome = Kill::NotBusy;
         let Some(state) = self.state() else { return outcome };

@@ -34,7 +34,7 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
 }
 
 impl ClusterNode {
-    /// Counts the subscribers on all responding nodes. Messages would not reach the subscribers on the others anyway.
+    /// Counts the subscribers on all responding nodes. Messages would not reach an unresponsive node anyway.
     pub async fn subscribers(&self, kind: Subscription, selection: &Selection) -> SubscriberCounts {
         let mut counts = self.factory.pubsub.subscribers(kind, selection);
         let Some(state) = self.state().filter(|_| Level::PROGRAMS.is_in_force()) else { return counts };

@@ -68,7 +68,7 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
         let request = codec::decode(&incoming.payload).map_err(|error| error.to_string())?;
         let reply = match request {
             Request::Compare(claim, endpoint) => {
-                // Record the process here too, because a process without metadata sends no probes.
+                // Health probes normally record the caller's address, but a node without metadata sends none.
                 let (ip, now) = (incoming.address.ip(), crate::clock::instant());
                 node.reachability.lock().note_process(incoming.node, ip, endpoint.port, now);
                 let address = bus_address(&endpoint, ip);
@@ -107,7 +107,7 @@ pub(super) async fn compare_if_supported(node: &ClusterNode, peer: NodeId) {
     compare(node, peer).await;
 }
 
-/// Asks a connected peer about its replica of a group. The replica of an older build counts as trusted.
+/// Asks a connected peer about its replica of a group. A peer below feature level 5 cannot tell, and counts as trusted.
 pub(super) async fn ask_replica(node: &ClusterNode, peer: NodeId, group: ShardId) -> Option<PeerReplica> {
     if node.bus.newest_level_of(peer)?.min(Level::newest()) < Level::INTEGRITY {
         return Some(PeerReplica::default());
@@ -181,7 +181,7 @@ async fn answer_claim(node: &ClusterNode, peer: NodeId, address: &str, claim: &C
     if has_displaced_successor(node, peer, claim.process).await {
         return Ok(Reply::Replaced);
     }
-    // The addresses in a restored directory may be incomplete or outdated.
+    // Learn the caller's address, because the addresses in a restored directory may be incomplete or outdated.
     let is_recovering = || restored::is_marked(&node.factory.dir_of_group(METADATA_GROUP)).unwrap_or(false);
     if node.metadata().is_none()
         && (node.bus.address(peer).is_none() || (is_recovering() && !node.bus.dialled().contains_key(&peer)))
@@ -192,8 +192,8 @@ async fn answer_claim(node: &ClusterNode, peer: NodeId, address: &str, claim: &C
     Ok(Reply::Compared(own_claim(node, peer)))
 }
 
-/// Returns whether `peer` is a removed node whose process responds at the address of a silent member. Always false
-/// while the cluster is paused, or if wiped nodes are not replaced automatically.
+/// Returns whether `peer` is a removed node whose process responds at the address of a member that is suspected to be
+/// down. Always false while an operator has paused replica moves, or if wiped nodes are not replaced automatically.
 async fn has_displaced_successor(node: &ClusterNode, peer: NodeId, process: u64) -> bool {
     let Some(state) = node.state().filter(|state| state.removed.contains(&peer) && !state.is_paused) else {
         return false;
@@ -206,7 +206,7 @@ async fn has_displaced_successor(node: &ClusterNode, peer: NodeId, process: u64)
     node.replaces_wiped_nodes() && join_all(asking).await.contains(&true)
 }
 
-/// Restarts this node as an empty one, which the coordinator then puts in the silent member's place. A no-op until all
+/// Restarts this removed node as an empty one, so that it can replace the member at its address. Does nothing until all
 /// local replicas are deleted, which requires the consent of their shards' leaders.
 async fn rejoin(node: &ClusterNode) {
     if !node.closed.known().is_empty() || !node.replaces_wiped_nodes() || node.must_stop().is_some() {

@@ -26,7 +26,7 @@ const HEADER: &str = "kvorum history 1";
 /// The number of process starts that a history keeps.
 const RUNS_MAX: usize = 32;
 
-/// A point in the history of a data directory.
+/// A point in the history of a data directory. The counter rises at each start, and while the raft log grows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(super) struct Position {
     pub(super) era: u64,
@@ -59,8 +59,8 @@ impl History {
         self.era
     }
 
-    /// Returns whether this directory has passed through a position, or the position is too old to check. If neither,
-    /// this is an older copy or a fork of the directory that has.
+    /// Returns whether this directory has passed through a position, or the position is too old to check. `false` means
+    /// that this directory is an older copy or a fork of the one that reached the position.
     pub(super) fn covers(&self, position: Position) -> bool {
         if position.era != self.era {
             return position.era < self.era;
@@ -87,7 +87,7 @@ pub(super) struct Record {
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Found {
-    /// No file: the directory is new, or predates the feature level.
+    /// No file: the directory is new, or has only been used below feature level 5.
     Nothing,
     /// The file that the node wrote.
     Original(Record),

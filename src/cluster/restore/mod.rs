@@ -6,15 +6,16 @@
 //! | evidence | detects |
 //! |---|---|
 //! | the file `history` is not the one that the node wrote | any file-level copy, even while all peers are down |
-//! | a peer has seen a position that the history lacks | volume and machine snapshots, of stopped and of running nodes |
+//! | a peer has seen a position that the history lacks | volume and machine snapshots, of stopped or running nodes |
 //! | a peer reaches another process of the same node | a clone that runs beside its original |
 //! | `kvorum repair --restored` | restores that only the operator knows about |
 //!
+//! A *position* is a counter that rises as a directory is used, and each restore starts a new *era* of positions.
 //! `history` stores the positions of this directory and of its peers. Nodes compare them through `exchange`, at startup
-//! and then periodically (`tasks`), and `verifier` holds the verdict. `recover` then rebuilds or keeps each restored
+//! and then periodically (`tasks`), and `verifier` holds the verdict. `recover` rebuilds or keeps each restored
 //! replica.
 //!
-//! The same messages make a node rejoin if it was replaced because it once started without its volume.
+//! A node that once started without its volume may have been replaced. `exchange` then makes it rejoin as a new node.
 //!
 //! # Invariants
 //! - Raft communicates with a peer only after the two have compared histories ([`Screen`]), unless the directory had no
@@ -78,7 +79,7 @@ pub(super) async fn check_at_start(node: &Arc<ClusterNode>) -> anyhow::Result<bo
     if Level::newest() >= Level::INTEGRITY {
         exchange::serve(node);
         let deadline = Instant::now() + wait;
-        // The first node to connect may have no record of this one, so only evidence of a restore ends the wait.
+        // The first peer to connect may have no record of this node, so only evidence of a restore ends the wait early.
         let is_decided = || !node.bus.known_nodes().is_empty() && node.verifier.has_evidence();
         while is_alone && !groups.is_empty() && !is_decided() && Instant::now() < deadline {
             tokio::time::sleep(ALONE_POLL).await;
@@ -96,7 +97,7 @@ pub(super) async fn check_at_start(node: &Arc<ClusterNode>) -> anyhow::Result<bo
              connected"
         );
     }
-    // A node without a log recovers its votes and data from its peers anyway (see `recovery`).
+    // A node without any log is not considered trusted: it gets its votes and data from its peers (see `recovery`).
     let evidence = node.verifier.conclude(u64::try_from(clock::now().0).unwrap_or(0), !groups.is_empty());
     if let Some(evidence) = evidence {
         block_in_place(|| mark_replicas(node, &groups, &evidence))?;

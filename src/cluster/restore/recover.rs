@@ -68,8 +68,8 @@ impl Answers {
         Self { replicas, greatest_vote, voters, is_open_elsewhere }
     }
 
-    /// Passes the bus the addresses of nodes that the restored directory lacks or has outdated addresses for. Returns
-    /// whether any node was unknown.
+    /// Gives the bus the addresses that the peers reported, because those in the restored directory may be missing or
+    /// outdated. Returns whether any node was unknown.
     fn learn_addresses(&self, node: &ClusterNode) -> bool {
         let (dialled, mut has_new) = (node.bus.dialled(), false);
         for (other, address) in self.replicas.values().flat_map(|replica| &replica.addresses) {
@@ -82,7 +82,7 @@ impl Answers {
     }
 }
 
-/// Whether `trusted` replicas have a group's data without the restored one. With two voters, either has all data.
+/// Whether `trusted` intact replicas are enough to hold all committed entries. With two voters, either has them all.
 fn have_enough_trusted(trusted: usize, voters: usize) -> bool {
     trusted * 2 > voters || (voters, trusted) == (2, 1)
 }
@@ -121,7 +121,7 @@ async fn recover(node: &ClusterNode, group: ShardId, holders: &[NodeId], is_foun
     let (present, absent): (Vec<NodeId>, Vec<NodeId>) = others.partition(|voter| answers.replicas.contains_key(voter));
     let trusted = present.iter().filter(|voter| !answers.replicas[*voter].is_untrusted).count();
     let is_overruled = node.controller.accepts_losses() && !absent.iter().any(|voter| node.is_connected(*voter));
-    // A majority of other voters overlaps the quorum of every leader that this replica has helped to elect.
+    // The trusted voters overlap every election quorum, so their greatest vote can replace the one that this node lost.
     if is_founded && have_enough_trusted(trusted, answers.voters.len()) {
         restored::raise_vote(&node.log, group, answers.greatest_vote).await?;
         match node.empty_replica(group, &dir, holders).await {

@@ -18,8 +18,8 @@ use crate::types::NodeId;
 /// The interval between comparisons with a peer, and between new positions while the log grows.
 const ROUND: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_millis(250);
-/// This many first comparisons with a peer are only `RETRY` apart, because meeting a peer creates a new position that
-/// the peer has to learn.
+/// The number of initial comparisons with a peer that are only `RETRY` apart. Meeting a peer advances this directory's
+/// position, and the peer should learn the new position soon.
 const QUICK_ROUNDS: u64 = 4;
 
 fn is_enabled(node: &ClusterNode) -> bool {
@@ -52,7 +52,7 @@ async fn compare_with(weak: Weak<ClusterNode>, peer: NodeId) {
 }
 
 /// Advances this directory's position while its log grows, so that a volume or machine snapshot of the running node
-/// falls behind the position that peers have seen. An idle node writes nothing.
+/// falls behind the position that peers have seen. The file is written only if a position has changed.
 pub(super) async fn save_forever(weak: Weak<ClusterNode>) {
     let (mut saved_progress, mut has_failed) = (0, false);
     while let Some(node) = weak.upgrade().filter(|node| !node.is_ending()) {

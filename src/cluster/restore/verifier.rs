@@ -123,7 +123,7 @@ impl Verifier {
         self.state.lock().phase == Phase::Trusted
     }
 
-    /// Returns whether this node or a peer keeps a history, which proves that the feature level is active.
+    /// Returns whether this node or a peer keeps a history, which proves that feature level 5 is active.
     pub(super) fn has_histories(&self) -> bool {
         let state = self.state.lock();
         state.record.own.position().is_some() || !state.record.peers.is_empty()
@@ -209,7 +209,7 @@ impl Verifier {
         }
     }
 
-    /// Records why the process must stop, and calls `fence`. No peer is admitted afterwards.
+    /// Records why the process must stop, and calls `fence` under the lock, so that no peer is admitted after it.
     pub(super) fn stop(&self, why: Stop, fence: impl FnOnce()) {
         let mut state = self.state.lock();
         state.stop.get_or_insert(why);

@@ -1,7 +1,7 @@
 //! Compares a shard's replicas from its leader, one range of slots at a time.
 //!
-//! Each range is digested at its own log entry (`shard/recovery/scrub.rs`). Ranges are small because a replica must
-//! keep a range's old state while reading it, and a B+ tree's file grows meanwhile.
+//! For each range, the leader logs an entry at which all replicas compute a digest (`shard/recovery/scrub.rs`). Ranges
+//! are small because a replica must keep a range's old state while reading it, and a B+ tree's file grows meanwhile.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
@@ -21,13 +21,13 @@ use crate::types::{NodeId, SLOT_COUNT, ShardId, Slot};
 const RANGE_BYTES: u64 = 2 << 20;
 /// A range has at most this many times as many slots as the previous one.
 const GROWTH_MAX: u64 = 16;
-/// A replica that takes longer than this to apply the entry is left out of the comparison.
+/// A replica that takes longer than this to apply the log entry that requests a digest is left out of the comparison.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
     Equal,
-    /// A majority of the voters agrees, and these differ from it.
+    /// A majority of the voters agrees, and the listed nodes differ from it.
     Outvoted(Vec<NodeId>),
     /// The digests differ, and no majority of the voters agrees.
     Conflict,
@@ -66,7 +66,7 @@ struct Comparison<'c> {
     voters: BTreeSet<NodeId>,
     /// The voters that have delivered every digest so far, and were not outvoted.
     present: BTreeSet<NodeId>,
-    /// Whether every voter has delivered every digest.
+    /// Whether every digest was delivered, and every outvoted replica was notified.
     is_complete: bool,
     /// Whether no range has had a conflict.
     agrees: bool,
@@ -76,7 +76,7 @@ impl Comparison<'_> {
     /// Returns whether the comparison reached the last slot.
     async fn run(&mut self) -> bool {
         let owned: Vec<Slot> = self.shard.replica().owned().iter().collect();
-        // Size the first range by the size of the files, and each later one by the bytes in the previous range.
+        // Size the first range from the shard's estimated size, and each later one from the previous range's bytes.
         let mut count = (owned.len() as u64 * RANGE_BYTES / self.shard.bytes_about().max(1) / GROWTH_MAX).max(1);
         let mut rest = owned.as_slice();
         while !rest.is_empty() {

@@ -20,7 +20,7 @@ const DIGEST_POLL_INTERVAL: Duration = Duration::from_millis(10);
 #[derive(Clone, Debug, Encode, Decode)]
 pub(super) enum Request {
     Start,
-    /// Returns the state of the digest with this ID.
+    /// Asks for the state of the digest with this ID.
     Digest(ShardId, u64),
     /// The receiver's digest with this ID differs from the majority's. The text says where.
     Outvoted(ShardId, u64, String),

@@ -82,7 +82,7 @@ impl Owner {
     }
 }
 
-/// The index of each group's corrupt snapshot, if it has one.
+/// The log index of each group's corrupt snapshot, if it has one.
 #[derive(Default)]
 pub(super) struct DamagedSnapshots(Mutex<VecMap<ShardId, u64>>);
 

@@ -19,7 +19,7 @@ use crate::runtime::join_all;
 const SPREAD_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_millis(20);
 
-/// Responds once this node has all committed metadata, and has applied its feature level and settings.
+/// Registers a service that responds once this node has all committed metadata, and has applied its level and settings.
 pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>, server: Weak<dyn Subscriber>) {
     let weak = Arc::downgrade(node);
     let handler: Handler = Arc::new(move |_| {
@@ -39,7 +39,7 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>, server: Weak<dyn Subscr
 }
 
 impl ClusterNode {
-    /// Waits for every change committed before the call, and returns the epoch. Fails without a metadata leader.
+    /// Waits for all metadata changes committed so far, and returns the metadata's epoch. Fails without a leader.
     pub async fn current_epoch(&self) -> Result<u64, NodeError> {
         Ok(self.current_state().await?.epoch)
     }

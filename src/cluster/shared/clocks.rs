@@ -11,12 +11,11 @@ use crate::cluster::node::ask::{Question, Reply};
 use crate::runtime::{self, join_all};
 use crate::types::NodeId;
 
-/// The interval between polls. After a machine was paused, its time may be wrong for up to this long, and it should not
-/// lead meanwhile.
+/// The interval between polls. After a virtual machine resumes from a pause, its time may be wrong until the next poll.
 const PERIOD: Duration = Duration::from_secs(1);
 /// The interval while no majority has agreed.
 const PERIOD_UNTIL_AGREED: Duration = Duration::from_millis(200);
-/// The response timeout. Half of it bounds the error of a reading.
+/// The response timeout. It also bounds the error of a measured clock offset.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a node waits for responses before it falls back to its own clock.

@@ -30,7 +30,7 @@ pub enum SharedError {
     UnreadableCopy(PathBuf, io::Error),
     #[error("outcome unknown: the users may or may not have changed: {0}")]
     OutcomeUnknown(Box<SharedError>),
-    /// So many later changes were made that the list no longer records whether this one was committed.
+    /// So many later changes were made to the users that their list no longer shows whether this change was committed.
     #[error("too many concurrent changes")]
     ManyChanges,
     #[error("conflict with concurrent changes; try again")]

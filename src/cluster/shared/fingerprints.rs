@@ -1,8 +1,8 @@
 //! Finds the nodes that would treat a client differently from the others.
 //!
 //! Until a user or a cluster-wide setting is changed at run time, each node takes it from its own configuration. The
-//! status therefore asks every node for digests of both. They are salted for each request and truncated, so they cannot
-//! stand in for a password.
+//! cluster status therefore asks every node for digests of its users and settings. The digests are salted and
+//! truncated, so that they cannot be used in place of a password.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -91,7 +91,7 @@ async fn gather(node: &ClusterNode, state: &ClusterState, salt: u64) -> VecMap<N
     join_all(state.nodes.keys().map(|&other| of(other))).await.into_iter().flatten().collect()
 }
 
-/// The nodes that lack the most common digest, each with its own, and a node that has the common one.
+/// The nodes whose digest is not the most common one, each with its digest, and one node that has the common digest.
 type Disagreement = (Vec<(NodeId, u32)>, NodeId);
 
 fn outliers(all: &VecMap<NodeId, Fingerprint>) -> VecMap<String, Disagreement> {

@@ -26,11 +26,11 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 /// are configured with it.
 pub(in crate::cluster) async fn follow(server: &dyn Subscriber, node: &Arc<ClusterNode>, state: &Arc<ClusterState>) {
     let Some((first, wanted)) = &state.keyspaces else { return };
-    // Connections must know a list before any key moves.
+    // Register the lists first: connections must know the new list before a shard moves any key to another engine.
     server.know_keyspaces(&[Arc::clone(first), Arc::clone(wanted)]);
     let shards = node.shards.all();
     let differs = |shard: &Shard| !shard.keyspaces.lists().iter().all(|list| list.places_as(wanted));
-    // After a restart or a partition, a shard's log may have a newer list than this node's metadata.
+    // Check that the metadata is current: after a restart or a partition, a shard's log may have a newer list.
     let may_begin = shards.iter().any(|shard| shard.is_leader() && differs(shard)) && is_current(node, wanted).await;
     for shard in shards {
         shard.keyspaces.allow_change(false);
@@ -49,7 +49,7 @@ pub(in crate::cluster) async fn follow(server: &dyn Subscriber, node: &Arc<Clust
     let (name, list) = wanted_value(configured);
     match metadata.transact_with_timeout(Transaction::new(Some(state.epoch), vec![(name, Some(list))])).await {
         Ok(()) => tracing::info!("applying the new list of keyspaces that is configured on all nodes"),
-        // The next round retries.
+        // The next call of this function retries.
         Err(error) => tracing::debug!(%error, "cannot change the list of keyspaces"),
     }
 }

@@ -51,8 +51,8 @@ pub(in crate::cluster) async fn follow(node: &ClusterNode, state: &ClusterState)
 pub(in crate::cluster) async fn raise(node: &ClusterNode, state: &ClusterState) -> Result<(), SharedError> {
     let leading = node.metadata().filter(|metadata| metadata.group().read_gate());
     let Some((metadata, level)) = leading.zip(node.next_level(state)) else { return Ok(()) };
-    // First require the current level, which a node with data from 0.6.0 refuses until its memory check has passed.
-    // Until then, the other nodes must remain able to roll back.
+    // A node with data from 0.6.0 refuses to record any level until it has checked that its data fits `maxmemory`. So
+    // ask for the current level first: no node may record the new one while a rollback may still be needed.
     if state.level == Level::SEARCH && require_everywhere(node, state, state.level).await.is_err() {
         return Ok(());
     }

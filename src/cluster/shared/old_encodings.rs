@@ -1,4 +1,4 @@
-//! The encoding settings of a cluster below level 8, and their move into the metadata.
+//! Encoding settings, such as `hash-max-listpack-entries`, below feature level 8, and their move into the metadata.
 //!
 //! Older builds keep these settings only in the shards' logs: a leader repeats the values of the previous entry, and
 //! ignores the metadata. A mixed cluster must do the same. The transaction that raises the level adopts the shards'
@@ -92,7 +92,7 @@ pub(in crate::cluster) fn repeat(node: &Arc<ClusterNode>, state: &ClusterState, 
     }
     let (node, mut others) = (Arc::clone(node), state.holders(id));
     others.retain(|other| *other != node.number);
-    // An unknown setting name changes nothing.
+    // The empty name matches no setting, so the leader logs its values unchanged.
     let question = Question::Setting { shard: id.0, name: String::new(), value: String::new() };
     runtime::spawn(timeout(REPEAT_TIMEOUT, async move {
         let leads = || node.shard(id).is_some_and(|shard| shard.is_leader());
@@ -154,8 +154,8 @@ pub(super) async fn adoption(
 /// Returns one setting's value for the metadata. Returns `None` if all nodes are configured with it anyway, so that
 /// their configuration keeps control of it.
 ///
-/// Shards differ if some have lost a CONFIG SET in a split or a restart. Those have the default or a configured value,
-/// so any other value wins. The oldest shard breaks a tie.
+/// The shards disagree if some have lost a CONFIG SET in a split or a restart. Such shards have fallen back to the
+/// default or a configured value, so any other value wins. The oldest shard breaks a tie.
 fn adopted_value(reports: &[Report], position: usize, default: i64) -> Option<i64> {
     let replicas = || reports.iter().flat_map(|report| &report.replicas);
     let mut newest = VecMap::new();

@@ -76,8 +76,8 @@ impl ClusterNode {
         Ok(())
     }
 
-    /// Saves a setting's local value before its first change, so that it can be restored. A later value would not do,
-    /// because the cluster may reject it.
+    /// Saves a setting's local value before its first change, so that it can be restored if the cluster has no value.
+    /// Later calls do nothing, because the local value may then come from a CONFIG SET that the cluster rejects.
     pub fn note_configured(&self, setting: Setting) {
         self.shared.configured.lock().entry(setting.spec().name).or_insert_with(|| self.factory.settings.get(setting));
     }

@@ -57,7 +57,7 @@ impl List {
     }
 }
 
-/// Applies users. The flag means that the node is catching up, so the users may not be new to the cluster.
+/// Installs users on this node. The flag is set while the node catches up with changes that may be old.
 pub type Obey = Box<dyn Fn(Users, bool) + Send + Sync>;
 
 /// Keeps this node's users in sync with the cluster's list.
@@ -120,7 +120,7 @@ impl SharedUsers {
         }
     }
 
-    /// Returns whether commands must wait, because the list may be stale and the metadata leader should be reachable.
+    /// Returns whether commands must wait for the metadata leader to confirm the list, for at most `CONFIRM_TIMEOUT`.
     pub fn is_awaited(&self) -> bool {
         let node = &self.node;
         let Some(metadata) = node.metadata().filter(|_| !self.is_confirmed()) else { return false };
@@ -259,7 +259,7 @@ impl SharedUsers {
         Ok(Ok(answer))
     }
 
-    /// Waits until the other nodes have applied the change, so that a new user works on any node at once.
+    /// Waits until the other connected nodes have applied the change, so that a new user works on them at once.
     async fn spread(&self) {
         let node = &self.node;
         let Some(state) = node.state() else { return };

@@ -1,7 +1,6 @@
 //! BITCOUNT and BITPOS.
 //!
-//! Arguments are validated before the key is looked up, as in Redis 7.2 and later, so a missing key does not hide
-//! invalid arguments.
+//! As in Redis 8, arguments are validated before the key is looked up, so a missing key does not hide invalid ones.
 
 use super::unit_is_bit;
 use crate::command::context::ReadContext;

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! chunk := "kvbf" | body | CRC-32 of the body: u32                  little-endian
-//! body  := the head                                                 if the iterator is 1
+//! body  := the filter without its pages                             if the iterator is 1
 //!          (number: u32 | length: varint | page)*                   the iterator is 1 + the number of the next page
 //! ```
 

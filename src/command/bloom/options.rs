@@ -79,7 +79,7 @@ pub(super) fn of_insert(args: &[&[u8]], level: Level) -> Result<(Option<Paramete
             _ => return Err(CommandError::Static("Unknown argument received")),
         }
     }
-    // Valkey replicates BF.RESERVE as a BF.INSERT without items.
+    // Valkey replicates BF.RESERVE as a BF.INSERT without items, so allow that form if SEED or TIGHTENING is given.
     if cursor.remaining() == 0 && parameters.valkey.is_none() {
         return Err(arity_error("bf.insert"));
     }

@@ -103,7 +103,7 @@ pub(super) fn madd(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply
 pub(super) fn insert(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let (parameters, first_item) = options::of_insert(args, ctx.level)?;
     let added = add_all(ctx, args[1], parameters, &args[first_item..])?;
-    // Valkey would have accepted the item, so reply with an error that an import notices. Earlier items stay added.
+    // Valkey would have accepted the item. Fail the whole command, so that an import notices. Earlier items stay added.
     if added.refusal == Some(BloomError::TooLargeForValkey) {
         return Err(BloomError::TooLargeForValkey.into());
     }

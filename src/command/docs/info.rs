@@ -86,7 +86,8 @@ pub(super) fn access_flags(access: Access) -> &'static [&'static str] {
     }
 }
 
-/// Returns the first key, last key and step for clients that predate key specifications. Adjacent ranges are merged.
+/// Returns the first key, last key and step for clients that predate key specifications. Covers the first range of keys
+/// and any ranges adjacent to it.
 fn legacy_range(specs: &[KeySpec]) -> (i64, i64, i64) {
     let mut covered: Option<(i16, i16, i16)> = None;
     for spec in specs {

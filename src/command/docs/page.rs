@@ -42,7 +42,7 @@ const EXCEPTIONS: &[(&str, [&str; 3])] = &[
     ("RENAME", ["O(1), plus DEL of the overwritten value", "O(1)", ""]),
     ("DEL", ["O(N+n)", "O(N)", ""]),
     ("UNLINK", ["O(N+n)", "O(N)", ""]),
-    // On disk, these follow one root-to-leaf path in a counted tree.
+    // On disk, a list is a tree with element counts, and these commands follow one path from its root to a leaf.
     ("LINDEX", ["O(n), one step per 8 KiB", "O(log(n))", ""]),
     ("LSET", ["O(n), one step per 8 KiB", "O(log(n))", ""]),
     ("LPUSH", ["O(N)", "O(N+log(n))", ""]),

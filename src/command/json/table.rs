@@ -41,7 +41,7 @@ const GROWING_WRITE: CommandSpec =
 /// Otherwise the estimate is proportional to the number of JSON nodes in the arguments.
 fn growth_bytes(args: &[&[u8]]) -> u64 {
     let operands = args.get(2..).unwrap_or_default();
-    // JSON.MSET has a path in each triple.
+    // Check every third operand, because JSON.MSET has a path in each triple.
     if operands.iter().step_by(3).any(|path| Path::parse(path).is_ok_and(|path| !path.is_static())) {
         return DOCUMENT_MAX_BYTES as u64;
     }

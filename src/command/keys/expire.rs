@@ -29,7 +29,6 @@ pub(super) fn pexpireat(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut 
     set(ctx, args, UnixMs(0), 1, "pexpireat", reply)
 }
 
-/// The `NX`, `XX`, `GT` and `LT` options, in this order.
 #[derive(Default)]
 struct Conditions {
     only_without_expiry: bool,

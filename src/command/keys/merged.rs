@@ -73,8 +73,8 @@ fn gather(
         if position >= end {
             return false;
         }
-        // Stop only between units: a whole slot in the hash engine, which is not in position order within a slot, and
-        // otherwise the positions that share a `step_start`.
+        // Stop only where a later step can resume: between slots in the hash engine, which is not in position order
+        // within a slot, and otherwise between positions with a different `step_start`.
         let unit = if kind == EngineKind::Hash { position >> 32 << 32 } else { step_start(position, ctx.level) };
         if met.len() - before >= count && last != Some(unit) {
             until = Some(unit);

@@ -90,7 +90,7 @@ impl<'a> PrefixWalk<'a> {
         self.walk(from, true, &mut |key, kind| {
             visited += 1;
             if visited > self.options.count {
-                // The next step cannot start at a key that shares its cursor with another key.
+                // End the step here, unless another key has the same cursor: the scan could not resume from it.
                 next = self.key_at(cursor_at(key));
             }
             let continues = matches!(next, Ok(None));

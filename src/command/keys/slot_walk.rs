@@ -32,7 +32,7 @@ const SHORT_POSITIONS: u64 = END / 2;
 /// The short form of a hash engine cursor is this base plus the cursor.
 const SHORT_HASH: u64 = END / 4;
 
-/// Rounds a position down to one at which a scan can resume. Positions with the same result share a step.
+/// Rounds a position down to one that a cursor can encode. Keys with the same result are returned by the same step.
 pub fn step_start(position: Position, level: Level) -> Position {
     if level >= Level::SCAN_CURSORS { position & !1 } else { position }
 }
@@ -136,8 +136,8 @@ pub struct Step {
 }
 
 impl Step {
-    /// Parses the arguments of SCAN, with the same errors as a shard. A single-engine cursor, issued before slots could
-    /// migrate, restarts the scan.
+    /// Parses the arguments of SCAN, with the same errors as a shard. A valid cursor from a scan that is not in slot
+    /// order, such as a disk engine's own cursor, restarts the scan.
     pub fn parse(args: &[&[u8]]) -> Result<Self, CommandError> {
         let cursor = parse_cursor(args[1], Level::REDIS_8)?.0;
         let options = Options::of_scan(args, Level::REDIS_8)?;

@@ -111,7 +111,6 @@ pub(super) fn ltrim(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Repl
     Ok(())
 }
 
-/// Removes elements of a list, and counts the changes.
 fn remove(ctx: &mut WriteContext<'_>, key: &[u8], ranges: &[Range<u64>]) -> StorageResult<()> {
     if ranges.is_empty() {
         return Ok(());

@@ -97,7 +97,6 @@ pub(in crate::command) fn lmpop(ctx: &mut WriteContext<'_>, args: &[&[u8]], repl
     Ok(())
 }
 
-/// Parses the arguments of LMPOP from `numkeys` on.
 pub(in crate::command) fn parse_lmpop<'a>(
     args: &'a [&'a [u8]],
     numkeys_at: usize,
