@@ -9,7 +9,7 @@ use rustix::process::Signal;
 /// A step in a membership change, a slot migration, a conversion to a cluster or a cross-shard transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FailPoint {
-    /// A node has accepted its invitation, but is not in the metadata yet.
+    /// A joining node has accepted the coordinator's invitation, but is not in the metadata yet.
     NodeInvited,
     /// A replica move has been started or aborted in the metadata.
     ReplicasChanged,
@@ -17,7 +17,7 @@ pub enum FailPoint {
     LearnerAdded,
     /// Half of a snapshot has been sent.
     SnapshotHalf,
-    /// A joint membership is committed.
+    /// A replica has applied a joint-consensus membership.
     Joint,
     /// A shard has its new voters, but the metadata is not updated yet.
     VotersChanged,
@@ -33,7 +33,7 @@ pub enum FailPoint {
     ImageSent,
     /// The target has caught up, and the source still owns the slots.
     BeforeGive,
-    /// The source's leader is about to apply its `Give`.
+    /// The source's leader is about to apply `Give`, the log entry with which it gives up the slots.
     GiveCommitted,
     /// The source has given up the slots, and has sent nothing since.
     GiveApplied,
@@ -51,11 +51,11 @@ pub enum FailPoint {
     Expected,
     /// A target has loaded a chunk of an image.
     LoadApplied,
-    /// A target has executed captured writes.
+    /// A target has executed writes that the source captured after it froze the image.
     RedoApplied,
     /// A target has taken the slots, but has not responded.
     TakeCommitted,
-    /// A target has settled a migration, but has not responded.
+    /// A target has applied `Settle`, which aborts a migration unless the slots were taken, but has not responded.
     Settled,
     /// A shard is about to record in the metadata which slots it owns.
     OwnerUnwritten,
@@ -63,9 +63,9 @@ pub enum FailPoint {
     OwnerCommitted,
     /// A standalone server has its cluster's metadata and its new ID, but is not a node yet.
     ConversionPrepared,
-    /// The converting server's directory is now a node's, but its groups have no bus yet.
+    /// A standalone server has made its data directory a node's, but its raft groups are not connected to the bus yet.
     ConversionDecided,
-    /// The first group of the converting server has started a raft core, which is now the leader.
+    /// The first raft group of a server that is becoming a node has started openraft, and has elected itself leader.
     ConversionElected,
     /// A leader has locked keys or slots, but has not responded.
     TransactionLocked,
@@ -81,9 +81,9 @@ pub enum FailPoint {
     TransactionSettling,
     /// A leader has dropped its record of a committed transaction.
     TransactionForgotten,
-    /// A transaction's driver has all its locks.
+    /// A transaction's *driver*, which runs it on the client's node, has acquired all locks.
     DriverLocked,
-    /// The driver has finished the trial, but has sent no `Prepare`.
+    /// The driver has finished the transaction's trial (dry run), but has sent no `Prepare`.
     DriverTried,
     /// The driver has the first response to a `Prepare`.
     DriverFirstPrepared,

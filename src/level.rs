@@ -126,7 +126,6 @@ static NEWEST: LazyLock<Level> = LazyLock::new(|| {
 });
 
 impl Level {
-    /// The baseline that every build supports.
     pub const FIRST: Self = Self(1);
     /// Conditional writes that compare a string's value.
     pub const VALUE_CONDITIONS: Self = Self(2);
@@ -153,8 +152,7 @@ impl Level {
     pub const ARCHIVE_WRITER: Self = Self(6);
     /// JSON arithmetic is exact above 2^63, and JSON.GET rejects FORMAT.
     pub const JSON_UNSIGNED: Self = Self(6);
-    /// A single shard passes the scripts and MULTI blocks that it cannot run across its engines to the transaction
-    /// driver.
+    /// On a server with one shard, scripts and MULTI blocks that span storage engines run as cross-shard transactions.
     pub const ENGINE_TRANSACTIONS: Self = Self(6);
 
     /// A hash whose fields have all expired is absent, even before a sweep removes it.
@@ -163,7 +161,7 @@ impl Level {
     pub const SCAN_CURSORS: Self = Self(6);
     /// A no-op LTRIM or HGETEX affects WATCH as in Redis.
     pub const NO_OP_WRITES: Self = Self(6);
-    /// A repetition in a JSON filter's pattern is charged only for the copies that can be active.
+    /// A repetition such as `a{9}` in a JSON filter's regex counts against the work limit only for its active copies.
     pub const JSON_REPETITIONS: Self = Self(6);
     /// The keys that a script reads are tracked for its client's cache.
     pub const SCRIPT_TRACKING: Self = Self(6);
@@ -175,7 +173,7 @@ impl Level {
     pub const DEMAND: Self = Self(6);
     /// Key prefixes can act as hash tags. Handshakes and backup images name them.
     pub const TAG_PREFIXES: Self = Self(6);
-    /// Cross-shard transactions renew their locks, and prepare flushes and multi-key commands unchanged.
+    /// Cross-shard transactions renew their locks, and can send a flush or a multi-key command to a shard as it is.
     pub const LONG_TRANSACTIONS: Self = Self(6);
     /// Pipelines, messages published in MULTI blocks, and blocked clients keep their order across shards.
     pub const ORDER: Self = Self(6);
@@ -192,7 +190,7 @@ impl Level {
     /// Keyspace notifications name the fields of hashes, and have Redis 8's classes.
     pub const SUBKEY_EVENTS: Self = Self(6);
 
-    /// CLUSTER ADOPT and ACCEPT-LOSS, and CLUSTER UNSET, which removes settings from the metadata.
+    /// The commands CLUSTER ADOPT, CLUSTER ACCEPT-LOSS and CLUSTER UNSET.
     pub const RECOVERY_COMMANDS: Self = Self(6);
     /// A vote request names the leader that transfers its leadership.
     pub const NAMED_TRANSFERS: Self = Self(7);
@@ -200,17 +198,17 @@ impl Level {
     pub const FAILOVER: Self = Self(7);
     /// The number of shards follows the traffic and the free capacity, and a split may relieve full nodes.
     pub const GROWTH: Self = Self(7);
-    /// Reports have problems with codes, a node withdraws its CLIENT PAUSE when it stops or restarts, and the metadata
-    /// records backups' encryption key IDs and retention errors.
+    /// The problems that nodes report have codes. A node withdraws its CLIENT PAUSE when it stops or restarts. The
+    /// metadata records backups' encryption key IDs and retention errors.
     pub const PROBLEMS: Self = Self(7);
-    /// Searches take several rounds, and any replica with a built index can serve them. FT.HYBRID, FT.CONFIG and more
-    /// options of FT.CREATE.
+    /// Searches fetch their rows in several round trips, and any replica with a built index can serve them. Also adds
+    /// FT.HYBRID, FT.CONFIG and more options of FT.CREATE.
     pub const LARGE_INDEXES: Self = Self(7);
-    /// Numbers in the rows of a search keep their digits, and an unsorted cursor is a snapshot if its rows fit.
+    /// Numbers in search results keep all their digits, and an unsorted cursor reads a snapshot if its rows fit.
     pub(crate) const EXACT_ROWS: Self = Self(8);
     /// The metadata has the encoding settings, like all other cluster-wide settings.
     pub(crate) const SHARED_ENCODINGS: Self = Self(8);
-    /// Reports have the problems `disk-stalled`, `slow-link`, `overloaded`, `compaction-behind` and `files-missing`.
+    /// Nodes can report `disk-stalled`, and the problem codes that `stats/problems.rs` lists after it.
     pub(crate) const SLOWNESS: Self = Self(8);
     /// A large stream trim leaves the deletion of its rows to the background sweep.
     pub(crate) const SWEPT_TRIMS: Self = Self(8);
@@ -222,12 +220,12 @@ impl Level {
     pub(crate) const SLOT_JOURNAL: Self = Self(8);
     /// Transactions across shards can lock keys instead of their slots.
     pub(crate) const KEY_LOCKS: Self = Self(8);
-    /// Slot leases cover all channels and patterns, so PUBLISH skips the nodes without a subscriber.
+    /// PUBLISH, like SPUBLISH, skips the nodes without a subscriber in the channel's slot (`pubsub/slot_leases.rs`).
     pub(crate) const ROUTED_MESSAGES: Self = Self(8);
-    /// The invocation of a script that may flush names the client's address.
+    /// The logged call of a script that may run FLUSHDB or FLUSHALL includes the client's address.
     pub(crate) const AUDITED_SCRIPTS: Self = Self(8);
-    /// An archive records its take-overs, which can fence the replaced writer, and each renewal of its lease is a new
-    /// object.
+    /// A backup archive records each BACKUP TAKEOVER, which can fence the previous writer. Each renewal of the writer's
+    /// lease is a new object in the archive.
     pub(crate) const TAKE_OVERS: Self = Self(8);
     /// CLUSTER STATUS compares the nodes' users and settings.
     pub(crate) const FINGERPRINTS: Self = Self(8);
@@ -241,7 +239,7 @@ impl Level {
         Self(NEWEST.0.min(HELD.load(Relaxed)))
     }
 
-    /// Limits this process to this level. Must be called before any level is enforced.
+    /// Applies `max-feature-level`: this process supports no level above `self`. Must be called before `enforce`.
     pub fn hold(self) {
         HELD.store(self.0, Relaxed);
     }

@@ -9,11 +9,9 @@ pub const INLINE_MAX_BYTES: usize = 64 * 1024;
 /// Maximum arguments of one command from an authenticated client, as in Redis. In practice the request size limit
 /// applies first.
 pub const MULTIBULK_MAX_ARGS: i64 = i32::MAX as i64;
-/// Default of `databases`.
 pub const DATABASES_DEFAULT: u16 = 16;
-/// Maximum value of `databases`.
 pub const DATABASES_MAX: u16 = 16384;
-/// Size at which a row engine closes a chunk of exported slot data.
+/// Size at which a disk engine ends a chunk of the data that it exports for a set of slots.
 pub const SLOT_CHUNK_BYTES: usize = 256 << 10;
 /// Default of `proto-max-bulk-len`: longest argument in bytes.
 pub const BULK_MAX_BYTES_DEFAULT: i64 = 512 * 1024 * 1024;
@@ -42,24 +40,23 @@ pub const FORWARD_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const REQUEST_DELAYED_AFTER: Duration = Duration::from_millis(100);
 /// Pause between attempts to find a shard's leader.
 pub const FORWARD_RETRY: Duration = Duration::from_millis(10);
-/// Maximum size of one request's replies that survive a leader failure, and of the reads that are logged to reproduce
-/// them.
+/// Maximum size of the replies that replicas keep for one request, so that its client still gets them after a leader
+/// failure. Also limits the read commands that are logged so that followers can compute those replies.
 pub const KEPT_REPLIES_MAX_BYTES: usize = 8 * 1024 * 1024;
-/// Memory of a process's outcome tables above which they keep only short replies.
+/// Once the replies that a process keeps for use after a leader failure take this much memory, it adds only short ones.
 pub const OUTCOME_TABLES_MAX_BYTES: usize = 64 * 1024 * 1024;
 /// Minimum time for which replicas keep the outcome of a request.
 pub const OUTCOME_RETENTION: Duration = Duration::from_secs(30);
-/// How long a request waits at a migration's target for an announced hand-over, before it retries at the source.
+/// How long a request waits at a migration's target for the imminent hand-over of its slot, before it tries the source.
 pub const TAKE_WAIT_MAX: Duration = Duration::from_millis(50);
 /// How long a command waits for keys or slots that a transaction has locked, before it fails with a retryable error.
 pub const LOCK_WAIT_MAX: Duration = Duration::from_secs(5);
-/// Default of `cross-shard-max-ms`.
 pub const CROSS_SHARD_MAX_MS_DEFAULT: u64 = 3_600_000;
-/// How long locks are kept if the node that runs their transaction neither advances it nor renews them.
+/// Maximum time without progress or lock renewal after which a cross-shard transaction counts as abandoned.
 pub const DRIVER_SILENCE_MAX: Duration = Duration::from_secs(2);
 /// How long a shard remembers a commit, so that the transaction's driver can still query the outcome.
 pub const FORGET_COMMIT_AFTER: Duration = Duration::from_secs(30);
-/// Maximum size of a transaction's steps for one shard. They share a log entry with other commands.
+/// Maximum size of a cross-shard transaction's steps, such as `Prepare`, for one shard. Other commands share the entry.
 pub const LOCK_STEPS_MAX_BYTES: usize = LOG_PAYLOAD_MAX_BYTES / 2;
 /// Bytes of commands queued for a shard's next log entry, above which connections wait.
 pub const PROPOSAL_QUEUE_MAX_BYTES: usize = 64 * 1024 * 1024;
@@ -73,7 +70,7 @@ pub const WATCH_MAX_BYTES: usize = 32 * 1024 * 1024;
 pub const LARGE_WRITE_BYTES: usize = 32 * 1024;
 /// Size at which a log entry is closed even if more commands are waiting.
 pub const ENTRY_TARGET_BYTES: usize = 1024 * 1024;
-/// Maximum cross-engine commands whose effects one log entry carries.
+/// Maximum cross-engine commands whose results go into one log entry; see `shard/write/cross_engine.rs`.
 pub const DRY_RUN_MAX_COMMANDS: usize = 256;
 /// Keys per engine and database that a keyspace change examines for one log entry. Writes wait during that step.
 pub const KEYSPACE_STEP_MAX_KEYS: usize = 4096;
@@ -88,7 +85,7 @@ pub const EVICTION_ROUND_MAX_KEYS: usize = 2048;
 pub const EVICTION_SAMPLES_MAX: u64 = 16 * 1024;
 /// After examining this many records of a database, sampling for eviction stops at the next candidate.
 pub const EVICTION_LOOKS_MAX: usize = 64 * 1024;
-/// Maximum distance below a memory limit at which eviction starts.
+/// Eviction starts slightly below a memory limit, but at most this far below it.
 pub const EVICTION_SLACK_MAX_BYTES: u64 = 4 * 1024 * 1024;
 /// How long a write waits for an eviction that makes no progress.
 pub const EVICTION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -102,12 +99,12 @@ pub const CLIENT_UNCOUNTED_BYTES: usize = 1024;
 pub const LOOK_AHEAD_COMMANDS_MAX: usize = 16;
 /// Rows of deleted values that are removed per acquisition of the store's lock.
 pub const GARBAGE_STEP_ROWS: usize = 512;
-/// How much an engine's in-memory rows may grow while its files cannot, before the replica stops. A leader rejects
-/// writes at once, but a follower with a full disk cannot reject entries.
+/// How much a disk engine's unwritten rows may grow while the disk is full, before the replica stops. A leader rejects
+/// writes at once, but a follower cannot reject entries.
 pub const UNWRITTEN_ROWS_MAX_BYTES: usize = 1 << 30;
 /// Entries that may still arrive after a leader starts to reject writes: those in flight and those queued.
 pub const ENTRIES_UNDER_WAY_MAX: u64 = (PROPOSALS_IN_FLIGHT_MAX + PROPOSAL_QUEUE_MAX_BYTES / ENTRY_TARGET_BYTES) as u64;
-/// Steps of `GARBAGE_STEP_ROWS` per tick of a shard.
+/// Maximum steps of `GARBAGE_STEP_ROWS` rows in one run of a shard's periodic maintenance.
 pub const GARBAGE_STEPS_PER_TICK: usize = 8;
 /// Maximum size of a shard's in-memory log (`appendonly no`) before it is purged.
 pub const MEMORY_LOG_MAX_BYTES: u64 = 64 * 1024 * 1024;
@@ -120,7 +117,7 @@ pub const MEMORY_LOG_HELD_MAX_BYTES: u64 = 4 * MEMORY_LOG_MAX_BYTES;
 pub const EXPANDED_VALUE_MAX_BYTES: usize = 4 << 30;
 /// Maximum `CLUSTER SLOT-STATS` requests that wait for their scan of the keys.
 pub const SLOT_STATS_WAITING_MAX: usize = 16;
-/// Maximum bytes of replies that are held back to be sent with the reply of a following transaction.
+/// Unsent replies up to this size wait for a following cross-shard transaction, to share a socket write with its reply.
 pub const HELD_REPLIES_MAX_BYTES: usize = 4 * 1024;
 /// Unsent reply bytes at which a connection pauses execution, sends its output and enforces its output limit.
 pub const OUTPUT_TURN_BYTES: usize = 1024 * 1024;
@@ -130,7 +127,7 @@ pub const OUTPUT_CHUNK_BYTES: usize = 64 * 1024;
 pub const OUTPUT_CHUNKS_PER_WRITE: usize = 64;
 /// Size at which a command batch is submitted even if more commands could join it.
 pub const BATCH_TARGET_BYTES: usize = 256 * 1024;
-/// Batches whose buffers a connection keeps for reuse.
+/// Command batches whose buffers a connection keeps for reuse.
 pub const BATCHES_KEPT_MAX: usize = 4;
 /// Capacity that a connection keeps for reuse in the list that orders its replies.
 pub const REPLY_ORDER_KEPT_MAX: usize = 1024;
@@ -162,7 +159,7 @@ pub const LINGER_MAX: Duration = Duration::from_secs(1);
 
 /// Maximum bytes of changes queued for a Redis replica, unless an output limit is configured.
 pub const FEED_MAX_BYTES: usize = 1 << 30;
-/// Size of the effects of one command, transaction or entry above which Redis replicas do a full resync instead.
+/// If one command, transaction or log entry would send Redis replicas more than this, they do a full resync instead.
 pub const EFFECTS_MAX_BYTES: usize = 128 << 20;
 
 /// Longest DEBUG SLEEP of a script. Each replica and each replay sleeps too.
@@ -181,7 +178,7 @@ pub const PUBLISH_RETRY_MAX: Duration = Duration::from_secs(10);
 pub const SLOT_LEASE: Duration = Duration::from_secs(2);
 /// Maximum nodes that one PUBSUB command queries concurrently.
 pub const PUBSUB_QUESTIONS_IN_FLIGHT_MAX: usize = 64;
-/// How long SPUBLISH caches a channel's subscriber count from other nodes.
+/// Below feature level 6, how long SPUBLISH caches a channel's subscriber count from other nodes.
 pub const REMOTE_COUNT_LIFETIME: Duration = Duration::from_millis(100);
 /// Maximum channels with a cached subscriber count. Above it, the cache is cleared.
 pub const REMOTE_COUNTS_MAX: usize = 4096;
@@ -203,23 +200,24 @@ pub const LOG_SEGMENT_DEFAULT_BYTES: u64 = 64 * 1024 * 1024;
 pub const LOG_SEGMENT_MAX_BYTES: u64 = 1024 * 1024 * 1024;
 /// Bytes queued for the log's writer above which a group's appends wait.
 pub const LOG_QUEUE_MAX_BYTES: usize = 64 * 1024 * 1024;
-/// Maximum total size of the log's spare files.
+/// Maximum total size of the log's spare files, which are kept for use as new segments.
 pub const LOG_SPARE_MAX_BYTES: u64 = 1024 * 1024 * 1024;
 /// Corrupt segments that are kept for diagnosis after they are no longer needed.
 pub const LOG_DAMAGED_KEPT: usize = 2;
-/// Under `always`, the size at which a growing segment triggers the creation of a zero-filled spare.
+/// With `appendfsync always`, the size at which a growing log segment is worth replacing with a preallocated file.
 pub const LOG_GROW_MAX_BYTES: u64 = 1024 * 1024;
 /// Capacity that the log's buffers keep between batches, in bytes.
 pub const LOG_BUFFER_KEEP_BYTES: usize = 1024 * 1024;
 /// Bytes of recent entries that a group keeps in memory; older ones are read back from segments.
 pub const LOG_CACHE_MAX_BYTES: usize = 1024 * 1024;
-/// Distance in a segment between two points of a group's index, in bytes.
+/// Bytes of a log segment between two of the positions that a raft group's in-memory index records.
 pub const LOG_INDEX_STRIDE_BYTES: u64 = 16 * 1024;
 /// Bytes that a lookup in a segment reads at a time.
 pub const LOG_READ_CHUNK_BYTES: usize = 64 * 1024;
 /// Unsynced bytes at which `appendfsync everysec` syncs before the second is over.
 pub const LOG_UNSYNCED_MAX_BYTES: u64 = 8 * 1024 * 1024;
-/// Average sync duration up to which the appending task syncs by itself. Two thread switches cost about as much.
+/// If an fsync takes at most this long on average, the appending task does it itself: handing it to another thread
+/// would cost about as much.
 pub const LOG_TASK_SYNC_MAX_US: u64 = 150;
 /// A write or sync of the log that is overdue by this much marks the disk as stalled.
 pub(crate) const DISK_STALLED_AFTER: Duration = Duration::from_secs(2);
@@ -229,7 +227,7 @@ pub const LOG_OWNER_TIMEOUT_MS: u64 = 5000;
 pub const LOG_PAYLOAD_MAX_BYTES: usize = 2 * 1024 * 1024 * 1024 - 1;
 /// Entries before a snapshot that stay in the log, so that a slightly lagging replica does not need the snapshot.
 pub const LOG_TAIL_KEPT_ENTRIES: u64 = 4096;
-/// Default size of the shared log's tail, within which `LOG_TAIL_KEPT_ENTRIES` are kept.
+/// The `LOG_TAIL_KEPT_ENTRIES` are kept only if they are among this many newest bytes of the shared log, by default.
 pub const LOG_TAIL_KEPT_BYTES: u64 = 64 * 1024 * 1024;
 /// Entries that a group applies before it yields to the runtime's other tasks.
 pub const APPLY_TURN_ENTRIES: usize = 16;
@@ -257,7 +255,7 @@ pub(crate) const FEW_ELEMENTS_MAX: u64 = 1000;
 /// Maximum file descriptors per LSM engine that are withheld from clients.
 pub const LSM_FILES_MAX: u64 = 1024;
 
-/// Maximum incoming bus connections from members: five from each of a thousand nodes.
+/// Maximum incoming bus connections from cluster members. Each member opens up to one for each `bus::Class`.
 pub const BUS_CONNECTIONS_MAX: usize = 5120;
 /// How long an incoming bus connection may be silent before it no longer counts as alive.
 pub const BUS_INBOUND_SILENCE_MAX: Duration = Duration::from_secs(5);
@@ -265,7 +263,7 @@ pub const BUS_INBOUND_SILENCE_MAX: Duration = Duration::from_secs(5);
 pub const BUS_GREETINGS_MAX: usize = 256;
 /// Timeout of the handshake on an incoming bus connection.
 pub const BUS_GREETING_MAX: Duration = Duration::from_secs(5);
-/// Maximum guest connections, on which one node is not in a cluster yet.
+/// Maximum *guest* connections: bus connections on which either node is not in a cluster yet.
 pub const BUS_GUESTS_MAX: usize = 16;
 /// Maximum lifetime of a guest connection.
 pub const BUS_GUEST_STAYS_MAX: Duration = Duration::from_secs(10);
@@ -275,13 +273,13 @@ pub const BUS_GUEST_FRAME_MAX_BYTES: usize = 4 * 1024;
 pub const BUS_GUEST_QUEUE_MAX_BYTES: usize = 16 * 1024;
 /// Requests of one guest that may be handled at a time.
 pub const BUS_GUEST_REQUESTS_IN_FLIGHT_MAX: usize = 4;
-/// Largest payload that is buffered without first checking that it has a recipient.
+/// Largest payload of a bus frame that is buffered without first checking that the frame has a recipient.
 pub const BUS_SHORT_FRAME_BYTES: usize = 64 * 1024;
 /// Maximum requests of one bus connection that are handled concurrently. At this limit, the connection is not read.
 pub const BUS_REQUESTS_IN_FLIGHT_MAX: usize = 4096;
 /// Maximum clients of other nodes that may block on the shards that a node leads. Further clients must poll.
 pub const REMOTE_WAITS_MAX: usize = 1 << 17;
-/// Maximum distinct rejected peers that are logged per hour, once each.
+/// Maximum rejected bus peers that are logged per hour. Each combination of address and reason is logged once.
 pub const BUS_STRANGERS_LOGGED_MAX: usize = 256;
 /// How long a leader waits for another entry before it sends a separate commit notice to a follower.
 pub const COMMIT_NOTICE_DELAY: Duration = Duration::from_millis(5);
@@ -297,15 +295,14 @@ pub const APPEND_TARGET_BYTES: usize = 4 * 1024 * 1024;
 pub const SNAPSHOT_CHUNK_BYTES: usize = 256 * 1024;
 /// Maximum chunks of one snapshot in flight.
 pub const SNAPSHOT_CHUNKS_IN_FLIGHT_MAX: usize = 4;
-/// Where `maxmemory` may apply, a connection's batches are submitted once commands such as SETRANGE and COPY may add
-/// this much beyond the size of their arguments.
+/// If `maxmemory` may apply, a connection submits its pending commands once they may add this much memory beyond the
+/// size of their arguments, as SETRANGE and COPY can.
 pub const BATCH_GROWTH_MAX_BYTES: u64 = 128 * 1024 * 1024;
 
 /// A write that stores more than this may be slow, because the first access to a new memory page can be slow.
 pub const SHORT_WRITE_MAX_BYTES: usize = 4 << 20;
 /// Maximum concurrent client TLS handshakes. A further one evicts the oldest from the address that has the most.
 pub const TLS_HANDSHAKES_MAX: u64 = 1024;
-/// The time that a client has for its TLS handshake.
 pub const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum bytes of a connection's replies that are encrypted before the socket accepts them.
 pub const TLS_OUTPUT_MAX_BYTES: usize = 64 * 1024;
@@ -337,7 +334,7 @@ pub const SAMPLED_KEYS_REPORTED_MAX: usize = 16;
 pub const HOT_KEYS_SHOWN_MAX: usize = 16;
 /// HOTKEYS and the balancer truncate the keys that they track to this length.
 pub const HOT_KEY_MAX_BYTES: usize = 1024;
-/// Appends per group whose completion times the log keeps. More than can be in flight.
+/// Recent appends per raft group whose completion times the log keeps. This exceeds the number that can be in flight.
 pub const FLUSH_TIMES_KEPT: usize = 2 * PROPOSALS_IN_FLIGHT_MAX;
 /// Maximum concurrent replica moves from one node, and likewise to one node.
 pub const NODE_MOVES_MAX: usize = 2;
@@ -388,7 +385,7 @@ pub const ERROR_CODE_MAX_BYTES: usize = 64;
 pub const SCRIPT_LOG_LINE_MAX_BYTES: usize = 1024;
 /// Maximum total size of the texts in a node's script cache.
 pub const SCRIPT_CACHE_MAX_BYTES: usize = 16 << 20;
-/// Size of each of the two generations of script texts that a shard keeps. From level 5 on, libraries do not count.
+/// Size at which a generation of a shard's script texts is full; see `shard/scripts/script_texts.rs`.
 pub const SCRIPT_GENERATION_BYTES: usize = 2 << 20;
 /// Maximum scripts that SCRIPT LOAD stores in the metadata.
 pub const SHARED_SCRIPTS_MAX: usize = 4096;
@@ -409,24 +406,24 @@ pub const IDLE_INTERPRETERS_MAX: usize = 16;
 pub const READING_SCRIPTS_MAX: usize = 16;
 /// Memory that a running script may use without claiming it from the shared pool.
 pub const SCRIPT_ALLOWANCE_BYTES: usize = 2 << 20;
-/// The pool that all running scripts share beyond their allowances. One script at a time may bypass it, bounded only by
-/// its own budget.
+/// Size of the pool from which running scripts claim memory beyond `SCRIPT_ALLOWANCE_BYTES`. The shards share one pool,
+/// and the transaction driver has another. One script at a time may bypass a pool, bounded only by its own budget.
 pub const SCRIPT_POOL_BYTES: usize = 96 << 20;
 /// Read-only scripts wait when this much of the pool is in use.
 pub const SCRIPT_POOL_FOR_READS_BYTES: usize = 32 << 20;
-/// Largest command reply that a read-only script receives before it has claimed memory for it.
+/// If a command's reply to a read-only script exceeds this, the script claims memory for it and repeats the command.
 pub const SCRIPT_UNCLAIMED_REPLY_BYTES: usize = 4 << 20;
 
 /// Maximum size of the slots in one migration, unless a single slot is larger.
 pub const MIGRATION_MAX_BYTES: u64 = 256 << 20;
-/// Size of captured writes at which a part of a migration is closed.
+/// During a slot migration, the source forwards concurrent writes to the target in *parts* of about this size.
 pub const MIGRATION_PART_BYTES: usize = 256 << 10;
-/// Number of arguments of captured writes at which a part is closed.
+/// Number of command arguments at which a migration closes a part, even below `MIGRATION_PART_BYTES`.
 pub const MIGRATION_PART_ARGS: usize = 32 << 10;
 /// Replaces `MIGRATION_PART_ARGS` for a shard with a disk engine, where each argument may cost a read, as long as the
 /// target keeps up.
 pub const MIGRATION_SMALL_PART_ARGS: usize = 1 << 10;
-/// Maximum captured writes queued at a source. Above it, the attempt is aborted and the next one has half the slots.
+/// Maximum bytes of writes that a migration has yet to forward. Above it, the migration restarts with half the slots.
 pub const MIGRATION_TAIL_MAX_BYTES: usize = 64 << 20;
 /// Replaces `MIGRATION_TAIL_MAX_BYTES` for a migration of a single slot.
 pub const MIGRATION_SLOT_TAIL_MAX_BYTES: usize = 512 << 20;
@@ -434,10 +431,10 @@ pub const MIGRATION_SLOT_TAIL_MAX_BYTES: usize = 512 << 20;
 /// when that backlog first stops shrinking (a *stall*). Each further stall doubles the limit, up to
 /// `HANDOVER_LAG_MAX_BYTES`.
 pub const HANDOVER_LAG_BYTES: usize = 256 << 10;
-/// Lag at which a hand-over may start after many stalls.
+/// The upper bound for the doubling of `HANDOVER_LAG_BYTES`.
 pub const HANDOVER_LAG_MAX_BYTES: usize = 8 << 20;
-/// Maximum keys that a flush during a hand-over deletes one by one from disk engines. With more keys, it waits for the
-/// hand-over.
+/// Maximum keys that a flush deletes one by one from disk engines, as it must during a slot migration. A larger flush
+/// aborts incoming migrations, and waits for any hand-over to finish.
 pub const FLUSH_BY_KEY_MAX_KEYS: u64 = 100_000;
 /// Keys of migrated slots that one log entry deletes from each engine.
 pub const MIGRATION_CLEAR_STEP_KEYS: u32 = 1000;

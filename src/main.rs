@@ -14,8 +14,8 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 /// jemalloc's configuration. The environment variable `_RJEM_MALLOC_CONF` overrides it.
 ///
 /// - A background thread returns free memory to the system after a second, so that request threads need not.
-/// - Large allocations get no extra page, because the sizes of the engine's slabs and of reply chunks are chosen
-///   deliberately.
+/// - Large allocations are not padded by a page (`cache_oblivious`), because the engine's slabs and the reply chunks
+///   have deliberately chosen sizes.
 /// - There is one arena, because a shard's writes move between threads. With several, each would keep the memory that
 ///   evictions free in it.
 /// - Size classes with few regions per slab get four-page slabs, because jemalloc never releases a slab's 128 bytes of

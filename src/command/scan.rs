@@ -40,7 +40,7 @@ pub(super) enum Scanned {
     SortedSet,
 }
 
-/// `[MATCH pattern] [COUNT count]`, and one of `[TYPE type]`, `[NOVALUES]` and `[NOSCORES]`.
+/// The options `MATCH` and `COUNT`, and `TYPE` (SCAN), `NOVALUES` (HSCAN) or `NOSCORES` (ZSCAN).
 pub(crate) struct Options<'a> {
     /// `None` if all names match.
     pub(super) pattern: Option<glob::Pattern>,

@@ -87,7 +87,7 @@ const ALL_SHARDS: &[&str] = &["request_policy:all_shards", "response_policy:all_
 const ALL_NODES: &[&str] = &["request_policy:all_nodes", "response_policy:all_succeeded"];
 
 const CONTAINER: CommandSpec = CommandSpec {
-    // The command must be able to kill a script while blocked clients use up `maxclients`.
+    // SCRIPT KILL and FUNCTION KILL must work even if the clients that wait for a script have used up `maxclients`.
     flags: Flags::BEYOND_MAXCLIENTS,
     level: Level::PROGRAMS,
     group: Group::Scripting,

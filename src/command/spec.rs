@@ -29,10 +29,9 @@ pub struct CommandSpec {
     pub shards: Shards,
     pub multi_key: MultiKey,
     pub databases: Databases,
-    /// How the command blocks, if it is a blocking command.
+    /// How the command blocks, if it can wait for data in its keys.
     pub waits: Option<Waits>,
     pub growth: Growth,
-    /// A one-sentence description.
     pub summary: &'static str,
     /// Time complexity in big-O notation, as in Redis's documentation.
     pub complexity: &'static str,
@@ -88,7 +87,7 @@ impl CommandSpec {
         matches!(self.shards, Shards::ByKey { width, .. } if !(arg_count - 1).is_multiple_of(width))
     }
 
-    /// Returns whether the command's run time is roughly independent of the stored values.
+    /// Returns whether the command is declared `FAST` or O(1), so that its run time hardly depends on stored values.
     #[inline]
     pub fn is_short(&self) -> bool {
         self.flags.has(Flags::FAST) || self.complexity == "O(1)"
@@ -120,7 +119,7 @@ pub enum Shards {
     },
     /// Every shard executes the whole command.
     All(Combine),
-    /// The shards execute the command one after another, as its cursor indicates.
+    /// The shards execute the command one after another, and the cursor says which is next. Used by SCAN.
     InTurn,
     /// The command covers all keys, but runs in one place: RANDOMKEY on one shard, a search on the transaction driver.
     AnyOne,
@@ -149,7 +148,7 @@ pub enum MultiKey {
     Intersection,
     IntersectionSize,
     Difference,
-    /// May store a range or a geographic area of a sorted set.
+    /// Reads a range or a geographic area of a sorted set, and may store it at another key.
     StoreRange,
     /// Sorts a collection. Patterns may name further keys.
     Sort,
@@ -197,7 +196,7 @@ pub enum Databases {
 pub enum Growth {
     /// Roughly the size of its arguments.
     Arguments,
-    /// The write extends a string up to an offset argument. The field is the number of offset units per byte.
+    /// The write extends a string up to an offset argument. The field is 1 for an offset in bytes, 8 for one in bits.
     Offset(u8),
     /// The write stores a copy of other values.
     Copy,
@@ -217,7 +216,7 @@ impl Growth {
         match self {
             Self::Arguments => 0,
             Self::Offset(per_byte) => {
-                // The last argument is a value.
+                // Skip the last argument: it is a value, even if it looks like an offset.
                 let offsets = args.iter().skip(2).rev().skip(1).filter_map(offset);
                 offsets.max().unwrap_or(0) / u64::from(per_byte)
             }
@@ -259,17 +258,14 @@ pub struct Deprecation {
 pub struct Subcommand {
     /// In upper case, without the container's name.
     pub name: &'static str,
-    /// Like [`CommandSpec::since`].
     pub since: &'static str,
     /// Counts the container and subcommand names too.
     pub arity: Arity,
     pub flags: Flags,
     pub keys: &'static [KeySpec],
-    /// A one-sentence description.
     pub summary: &'static str,
     pub complexity: &'static str,
     pub args: &'static [Arg],
-    /// Redis's hints to proxies and clients.
     pub tips: &'static [&'static str],
 }
 
@@ -295,9 +291,9 @@ pub type ReadFn = fn(&ReadContext<'_>, &[&[u8]], &mut Reply<'_>) -> CommandResul
 
 #[derive(Clone, Copy, Debug)]
 pub enum Handler {
-    /// Reads the store under the shard's read lock.
+    /// Only reads the store.
     Read(ReadFn),
-    /// Changes the store. Runs on every replica when the log entry is applied.
+    /// May change the store. Normally runs on every replica, when the log entry is applied.
     Write(WriteFn),
     /// Operates on the session or the process. The server layer executes it.
     Server(ServerCommand),
@@ -385,7 +381,6 @@ impl Arity {
         Self(-count)
     }
 
-    /// Returns whether `count` arguments, including the command name, are valid.
     pub fn accepts(self, count: usize) -> bool {
         let wanted = usize::from(self.0.unsigned_abs());
         if self.0 >= 0 { count == wanted } else { count >= wanted }

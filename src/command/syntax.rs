@@ -71,7 +71,6 @@ impl Arg {
     pub const fn one_of(name: &'static str, choices: &'static [Arg]) -> Self {
         Self::new(name, ArgKind::OneOf(choices))
     }
-    /// A sequence of arguments.
     pub const fn block(name: &'static str, parts: &'static [Arg]) -> Self {
         Self::new(name, ArgKind::Block(parts))
     }

@@ -170,7 +170,7 @@ pub fn index_of(spec: &CommandSpec) -> usize {
         }
         first += family.len();
     }
-    // A spec that stands for one subcommand, such as MEMORY USAGE, is not in the table and counts as its container.
+    // A variant of a spec, such as the one for MEMORY USAGE, is not in the table. It counts as the command of its name.
     all().position(|other| other.name == spec.name).expect("the command is in the table")
 }
 

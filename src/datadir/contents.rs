@@ -65,7 +65,7 @@ fn own_entries(folder: &Path) -> Result<Vec<PathBuf>, DataDirError> {
 pub(super) fn delete(directory: &Path) -> Result<(), DataDirError> {
     for folder in folders(directory)? {
         own_files::remove(&folder, own_files::is_own).map_err(failed("delete the data in", &folder))?;
-        // This fails, as intended, if the folder has other files or is a mount point or a symbolic link.
+        // Removing the folder fails, as intended, if it has other files or is a mount point or a symbolic link.
         let _ = fs::remove_dir(folder);
     }
     sync_directory(directory)
@@ -77,7 +77,7 @@ impl DataDir {
         is_cache(&self.path)
     }
 
-    /// Returns whether the directory has a log, a snapshot or an engine's files.
+    /// Returns whether `log`, `metadata` or a shard's folder contains any file that kvorum created.
     pub fn holds_data(&self) -> Result<bool, DataDirError> {
         folders(&self.path)?.iter().try_fold(false, |found, folder| Ok(found || !own_entries(folder)?.is_empty()))
     }
@@ -114,7 +114,7 @@ impl DataDir {
         if stored == configured {
             return Ok(());
         }
-        // A node has a log even before it joins a cluster, but no keys.
+        // A cluster node that has not joined a cluster yet has a log but no keys, so its prefixes may still change.
         if self.holds_data()? && (!clustered || self.cluster_id()?.is_some()) {
             return Err(DataDirError::TagPrefixesChanged { stored, configured: configured.to_owned() });
         }
@@ -139,8 +139,8 @@ impl DataDir {
         }
     }
 
-    /// Moves the data into a new data directory inside this one, named `prefix-N`, and returns its path. A cache's data is
-    /// deleted instead.
+    /// Moves the data into a new data directory inside this one, named `prefix-N`, and returns its path. A cache's data
+    /// is deleted instead.
     pub fn set_aside(&self, prefix: &str) -> Result<PathBuf, DataDirError> {
         let mut places = (1..).map(|number| self.path.join(format!("{prefix}-{number}")));
         let place = places.find(|path| path.symlink_metadata().is_err()).expect("the numbers do not end");

@@ -61,7 +61,7 @@ impl DataDir {
         let id = id_of(&format!("{former:032x} {label}"));
         write_file(&self.path, RENAMED, &format!("{id:032x} {former:032x}"))?;
         if self.has_peers()? {
-            // The nodes' volume snapshots were taken at different times, so treat each as restored.
+            // The nodes' directories were copied at different times, so mark each as a restored, possibly older copy.
             note_restored(&self.path, true)?;
         }
         if cluster.is_some() {

@@ -27,7 +27,7 @@ use crate::disk::{self, own_files};
 const RECORD: &str = "kvorum-instance";
 /// The number of `dbfilename` values that are remembered. Bounded, because a backup script may set a new one every day.
 const RDB_NAMES_MAX: usize = 16;
-/// How many pauses a start waits for other starts in the same `dir`. Bounded, because any program may lock a directory.
+/// How often a starting server tries to lock `dir`. Bounded, because any other program may hold a lock on a directory.
 const TURN_ATTEMPTS: u32 = 500;
 const TURN_PAUSE: Duration = Duration::from_millis(10);
 
@@ -114,8 +114,8 @@ impl Instance {
         format!("port {}", self.port)
     }
 
-    /// Returns whether this server is a cache that would set aside the log of a crashed server on another port, with
-    /// writes that exist nowhere else.
+    /// Returns whether this server is a cache, and `path` holds the log of a crashed server with save points on another
+    /// port. Opening `path` would set that log aside, although its latest writes exist nowhere else.
     fn would_displace(&self, path: &Path, record: &str) -> bool {
         self.persistence == Persistence::None
             && !record.lines().any(|it| it == self.port_line() || it.starts_with("aof "))
@@ -149,8 +149,8 @@ impl Instance {
                 None => is_usual.then_some(Match::Unrecorded),
             };
             let (Some(found), was_cache) = (found, contents::is_cache(&path)?) else { continue };
-            // A Redis cache has no files, so its file names may equal another instance's. Skip such a match, or a
-            // renamed one, if it is in use.
+            // A Redis cache writes no files, so its file names may equal another instance's. If either side is a cache,
+            // or the names have changed, a directory that is in use may be another server's, so skip it.
             let may_be_another = is_cache || was_cache || found == Match::Renamed;
             if !(may_be_another && is_in_use(&path)) {
                 matches.push((found >= Match::Unrecorded, was_cache != is_cache, found, path));
@@ -179,7 +179,7 @@ impl Instance {
 
     fn new_path(&self) -> Result<PathBuf, DataDirError> {
         let taken = own_files::list(&self.dir, contents::is_reserved).map_err(failed("list", &self.dir))?;
-        // An operator may have prepared `log` on another disk.
+        // An empty data folder does not make `dir` unusable: an operator may have mounted another disk at `log`.
         let is_prepared = |path: &PathBuf| {
             path.file_name().and_then(|name| name.to_str()).is_some_and(contents::is_data_folder) && is_vacant(path)
         };

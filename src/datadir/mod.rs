@@ -7,35 +7,45 @@
 //! presence of a `LOCK` file means nothing. `node-id` and `cluster-id` are the node's identity: with only these, it can
 //! find its cluster and recover everything else.
 //!
-//! `CLEAN` and `BOOT` tell a starting process whether unsynced writes may have been lost. They count as safe if the
+//! `CLEAN` and `BOOT` tell a starting process whether unsynced writes may have been lost. No write was lost if the
 //! last process shut down cleanly, or if the machine has not rebooted since. (`raft::log` also detects a remount.)
 //!
-//! | file | content |
-//! |---|---|
-//! | `LOCK` | locked (`flock`) while a process uses the directory; its process ID, in decimal |
-//! | `VERSION` | the feature level that a build must support to open the directory, in decimal (`crate::level`) |
-//! | `node-id` | the node's ID: 40 hexadecimal digits. A standalone server that becomes a node puts its number into the first 16 |
-//! | `CACHE` | only without persistence: the data here may be deleted |
-//! | `SAVE-POINTS` | only if the data was never written under `appendonly yes`: a cache may move it to `before-cache-N` |
-//! | `cluster-id` | only in a cluster: its ID in 32 hexadecimal digits, then a line for each node with its number in 16 hexadecimal digits and its bus address |
-//! | `cluster-secret` | optional, created by an operator: the bus secret, unless a setting gives one |
-//! | `cluster-users` | only in a cluster whose users were changed: a copy of them (`cluster/shared/users.rs`) |
-//! | `history` | only in a cluster: distinguishes a restored copy of the directory from the original (`cluster/restore`) |
-//! | `RESTORED` | until the next start: the directory is an older copy |
-//! | `REPLACED` | until the next start: the node has left its cluster, and starts with a new identity |
-//! | `ADOPTED` | only after `kvorum cluster recover`: the node has taken the identity of a lost node |
-//! | `SETTING-ASIDE` | while the data is moved to `before-cache-N` or `before-load-N`: the name of that folder |
-//! | `IMPORT` | only on a standalone server during a live import: keys may be missing |
-//! | `RDB-IDS`, `RDB-LOADING` | empty markers that govern replacing RDB files, and show that one is being loaded (`server/persistence/save`) |
-//! | `kvorum-backup-fence` | only while another cluster's take-over has fenced this one: that take-over's number (`cluster/backup/fence.rs`) |
-//! | `kvorum-backup-place` | only with backups: distinguishes a copy of the directory from the original (`cluster/backup/writer.rs`) |
-//! | `kvorum-identity` | only after `kvorum repair --new-identity`: the new and the former ID, in 32 hexadecimal digits each |
-//! | `kvorum-instance` | the names of the RDB and append-only files by which a server finds this directory |
-//! | `kvorum-memory-checked` | only at the feature level of 0.6.0: the start since which the data is known to fit `maxmemory` (`server/process/upgrade.rs`) |
-//! | `kvorum-redis-files` | the state of Redis's files when they were loaded or ignored (`server/persistence/save/known.rs`) |
-//! | `kvorum-tag-prefixes` | only with `hash-tag-prefixes`: the value with which the stored keys were assigned to slots |
-//! | `BOOT` | the machine's boot ID at the last start |
-//! | `CLEAN` | only between a clean shutdown and the next start: the machine's boot ID |
+//! - `LOCK`: locked (`flock`) while a process uses the directory; its process ID, in decimal.
+//! - `VERSION`: the feature level that a build must support to open the directory, in decimal (`crate::level`).
+//! - `node-id`: the node's ID: 40 hexadecimal digits. A standalone server that becomes a node puts its number into the
+//!   first 16.
+//! - `CACHE` (only without persistence): the data here may be deleted.
+//! - `SAVE-POINTS` (only if the data was never written under `appendonly yes`): a cache may move it to
+//!   `before-cache-N`.
+//! - `cluster-id` (only in a cluster): its ID in 32 hexadecimal digits, then a line for each node with its number in 16
+//!   hexadecimal digits and its bus address.
+//! - `cluster-secret` (optional, created by an operator): the bus secret, unless a setting gives one.
+//! - `cluster-users` (only in a cluster whose users were changed): a copy of them (`cluster/shared/users.rs`).
+//! - `history` (only in a cluster): distinguishes a restored copy of the directory from the original
+//!   (`cluster/restore`).
+//! - `RESTORED` (until the next start): the directory is an older copy.
+//! - `REPLACED` (until the next start): the node has left its cluster, and starts with a new identity.
+//! - `ADOPTED` (only after `kvorum cluster recover`): the node has taken the identity of a lost node.
+//! - `SETTING-ASIDE` (while the data is moved to `before-cache-N` or `before-load-N`): the name of that folder.
+//! - `IMPORT` (only on a standalone server during a live import): keys may be missing.
+//! - `RDB-IDS`, `RDB-LOADING`: empty markers: an RDB file without this directory's ID is another server's; an RDB file
+//!   is being loaded (`server/persistence/save`).
+//! - `kvorum-backup-fence` (only while another cluster's take-over has fenced this one): that take-over's number
+//!   (`cluster/backup/fence.rs`).
+//! - `kvorum-backup-place` (only with backups): distinguishes a copy of the directory from the original
+//!   (`cluster/backup/writer.rs`).
+//! - `kvorum-identity` (only after `kvorum repair --new-identity`): the new and the former ID, in 32 hexadecimal digits
+//!   each.
+//! - `kvorum-instance`: the names of the RDB and append-only files by which a server finds this directory.
+//! - `kvorum-memory-checked` (only at the feature level of 0.6.0): the start since which the data is known to fit
+//!   `maxmemory` (`server/process/upgrade.rs`).
+//! - `kvorum-redis-files`: the state of Redis's files when they were loaded or ignored
+//!   (`server/persistence/save/known.rs`).
+//! - `kvorum-tag-prefixes` (only with `hash-tag-prefixes`): the value with which the stored keys were assigned to
+//!   slots.
+//! - `clock`: the offset of the expiry clock, for the next process on the same boot (`clock/file.rs`).
+//! - `BOOT`: the machine's boot ID at the last start.
+//! - `CLEAN` (only between a clean shutdown and the next start): the machine's boot ID.
 //!
 //! Each file except `cluster-id`, `history`, `cluster-users` and `kvorum-*` has at most one line.
 
@@ -71,7 +81,6 @@ const RESTORED: &str = "RESTORED";
 const REPLACED: &str = "REPLACED";
 /// The file that distinguishes a restored copy of a node's directory from the original.
 pub const HISTORY: &str = "history";
-/// The file with a node's copy of its cluster's users.
 const CLUSTER_USERS: &str = "cluster-users";
 
 /// The length of a node ID, the same as that of Redis's run IDs and replication IDs.
@@ -182,8 +191,8 @@ impl DataDir {
         path.join(NODE_ID).exists() && ["log", "metadata"].iter().any(|name| path.join(name).is_dir())
     }
 
-    /// Returns whether the path no longer leads to the directory that was opened, or that directory has lost its identity
-    /// or its log. Open files still accept writes after they were deleted.
+    /// Returns whether the path no longer leads to the directory that was opened, or `node-id` or the log is gone.
+    /// Writes cannot detect this, because they still succeed on open files that were deleted.
     pub(crate) fn has_lost_files(&self) -> bool {
         let is_gone = |error: io::Error| error.kind() == io::ErrorKind::NotFound;
         let is_other =
@@ -219,7 +228,7 @@ impl DataDir {
         &self.path
     }
 
-    /// Returns a value that changes with every start of any release, because all releases rewrite the lock file.
+    /// Returns the lock file's modification time, which identifies a start, because every start rewrites the file.
     pub(crate) fn start_mark(&self) -> Option<String> {
         start_mark(self.lock.metadata())
     }
@@ -288,8 +297,8 @@ impl DataDir {
         }
     }
 
-    /// Returns whether unsynced writes may be lost: the last process did not shut down cleanly (`clean`), and the boot
-    /// ID has changed or is unavailable.
+    /// Returns whether unsynced writes may be lost: the last process did not shut down cleanly (`clean` is false), and
+    /// `BOOT` exists but does not match the current boot ID, or that ID is unavailable.
     pub fn was_in_use_at_a_crash(&self, clean: bool) -> Result<bool, DataDirError> {
         let before = read_line(&self.path.join(BOOT))?;
         Ok(!clean && before.is_some_and(|before| Some(before) != boot_id()))
@@ -388,8 +397,8 @@ fn forget_replaced_node(directory: &Path) -> Result<(), DataDirError> {
     sync_directory(directory)
 }
 
-/// Rejects a cluster node's data if its identity is missing. With a new identity, its own cluster would not recognise
-/// it.
+/// Rejects a cluster node's data if `node-id` or `cluster-id` is missing. With a new identity, the node would not be
+/// recognised by its own cluster.
 fn check_identity(directory: &Path) -> Result<(), DataDirError> {
     let has = |name: &str| !matches!(directory.join(name).try_exists(), Ok(false));
     let has_log = || own_files::list(&directory.join("log"), own_files::is_segment).is_ok_and(|it| !it.is_empty());
@@ -449,7 +458,6 @@ fn start_mark(lock: io::Result<fs::Metadata>) -> Option<String> {
     lock.ok().map(|lock| format!("{}.{:09}", lock.mtime(), lock.mtime_nsec()))
 }
 
-/// Locks the directory and writes the process id into the lock file.
 fn claim(directory: &Path) -> Result<LockedFile, DataDirError> {
     let path = directory.join(LOCK);
     let Some(file) = LockedFile::open(&path).map_err(failed("open", &path))? else {
@@ -481,7 +489,7 @@ pub(crate) fn level(directory: &Path) -> Result<Option<Level>, DataDirError> {
 /// Prevents builds that do not support level `needed` from opening a data directory. Must be called before writing
 /// anything that they could not read. Blocking.
 pub fn require_level(directory: &Path, needed: Level) -> Result<(), DataDirError> {
-    /// Concurrent writers would share a temporary file.
+    /// Serializes the callers, because concurrent writers would use the same temporary file.
     static ONE_AT_A_TIME: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
     let _turn = ONE_AT_A_TIME.lock();
     if level(directory)? >= Some(needed) { Ok(()) } else { write_file(directory, VERSION, &needed.to_string()) }

@@ -37,18 +37,17 @@ use growth::Growth;
 const DISK_FRACTION: u64 = 16;
 /// The reserve's size is a multiple of this, which is a multiple of all common block sizes.
 const UNIT_BYTES: u64 = 64 << 10;
-/// Free space counts as plenty from this multiple of the reserve's size on.
+/// `has_plenty` is true if the free space is at least this many times the reserve's size.
 const PLENTY_FACTOR: u64 = 4;
-/// Above this much free space, writes are not deducted from it between refreshes.
+/// While `headroom_bytes` stays above this, `admit` does not deduct writes from it.
 const AMPLE_BYTES: i64 = 1 << 30;
 
-/// The purpose for which space is taken from the reserve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
     /// Snapshots and engine files of shards that have keys.
     Compaction,
     Log,
-    /// Work that is certain to free more space than it uses.
+    /// Work that is certain to free more space than it uses, and the log's last writes at shutdown.
     Recovery,
 }
 
@@ -68,7 +67,7 @@ pub struct Reserve {
     path: PathBuf,
     /// The limit on the size without growth. 0 after `close`.
     max_bytes: AtomicU64,
-    /// Kept open, because a full disk may have no space for a new directory entry.
+    /// The reserve's file. It is kept open, because a full disk may have no space for a new directory entry.
     file: Mutex<Option<File>>,
     /// The target size, or 0 without a reserve.
     size_bytes: AtomicU64,
@@ -151,7 +150,7 @@ impl Reserve {
         self.is_low() || self.free_bytes() < 2 * self.base_bytes.load(Relaxed)
     }
 
-    /// Returns whether there is enough free space to leave deleted values to the regular compactions.
+    /// Returns whether so much space is free that no compaction needs to be forced to reclaim deleted values.
     pub(crate) fn has_plenty(&self) -> bool {
         self.free_bytes() / PLENTY_FACTOR >= self.size_bytes()
     }
@@ -246,7 +245,7 @@ impl Reserve {
         let grown = self.growth.lock().as_mut().map_or(0, |it| it.update(base, available, space.total_bytes));
         let base = round_down(base - self.reusable_bytes.load(Relaxed).min(base) / 2);
         let size = base + grown;
-        // Left free for small files, so that their writers need not draw on the reserve.
+        // The margin is left free for small files, so that their writers need not draw on the reserve.
         let margin = base / 16;
         let kept = self.kept_bytes(Purpose::Compaction);
         let compaction_bytes = self.compaction_bytes.load(Relaxed);
@@ -315,7 +314,7 @@ impl Reserve {
         let bytes = round_down(bytes);
         let held = match allocate(file, bytes, self.held_bytes()) {
             Ok(()) => bytes,
-            // A quota applies, or another program took the space first. Some file systems keep a partial allocation.
+            // A quota was hit, or another program took the space first. The file may keep a partial allocation.
             Err(_) => round_down(allocated_bytes(file).min(bytes)),
         };
         self.held_bytes.store(held, Relaxed);

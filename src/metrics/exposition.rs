@@ -6,7 +6,7 @@ use crate::stats::counters::{BUCKETS, CommandStats, bucket_bound};
 use crate::stats::problems::Problems;
 use crate::types::text;
 
-/// The first exported bucket, about 1 µs. Only every second one is exported, because each is a Prometheus series.
+/// The first exported histogram bucket, about 1 µs. Only every second bucket is exported, to limit the time series.
 const FIRST_BUCKET: usize = 3;
 
 /// A page of metrics. All names get the prefix `kvorum_`.

@@ -1,4 +1,4 @@
-//! Serves `/metrics`, `/healthz`, `/readyz` and further [`Pages`]. Each connection has one request and a time limit.
+//! Serves `/metrics`, `/healthz`, `/readyz` and further [`Pages`]. A connection carries one request, with a time limit.
 
 use std::convert::Infallible;
 use std::io;

@@ -31,7 +31,7 @@ use crate::types::slot::slot_of;
 pub struct PubSub {
     state: Mutex<State>,
     pub tracking: Tracking,
-    /// The slots of this node's channels, and the leases on them that other nodes hold.
+    /// The slots in which this node has subscribers, and the leases during which other nodes may cache that set.
     pub slot_leases: GrantedLeases,
     /// Below feature level 6: a cache of other nodes' subscriber counts for shard channels.
     pub remote_counts: RemoteCounts,
@@ -39,7 +39,6 @@ pub struct PubSub {
 
 #[derive(Default)]
 pub struct Peer {
-    /// The records that wait to be sent to the node.
     pub queue: PeerQueue,
     /// The slots in which the node has subscribers.
     pub slot_lease: HeldLease,
@@ -139,8 +138,8 @@ impl PubSub {
         self.state.lock().deliver_to(false, channel, message, |inbox, has_pattern| is_for(inbox.id, has_pattern));
     }
 
-    /// Processes the records from another node's process. Returns whether all that node's subscriber counts are known.
-    /// Fails at a corrupt record, after processing the records before it.
+    /// Processes records from `sender`, a node and the ID of its process. Returns whether all that node's subscriber
+    /// counts are now known. Fails at a corrupt record, after processing the records before it.
     pub fn receive(&self, sender: (NodeId, u64), records: &[u8]) -> Result<bool, DecodeError> {
         let mut reader = Reader::new(records, "published messages");
         while reader.remaining() > 0 {
@@ -152,7 +151,8 @@ impl PubSub {
                 }
                 Record::Count { kind, name, count } => {
                     state.remote.hear(sender).set(kind, name, count);
-                    // The count may overtake the revocation, and PUBLISH must reach every subscriber that it counts.
+                    // A new count may arrive before the peer revokes its lease. Drop a lease that lacks the slot now,
+                    // so that PUBLISH reaches every subscriber that it counts.
                     if let Some(peer) = state.peers.get(&sender.0).filter(|_| count > 0) {
                         peer.slot_lease.revoke_unless_it_has((kind != Subscription::Pattern).then(|| slot_of(name)));
                     }
@@ -173,7 +173,7 @@ impl PubSub {
         self.state.lock().close_subscribers(gap, why);
     }
 
-    /// Encodes the record that makes another node close the subscribers that a gap affects.
+    /// Encodes the record that makes another node disconnect its subscribers that may have missed messages in `gap`.
     pub fn gap_record(gap: Gap) -> Vec<u8> {
         gap.encode(vec![GAP])
     }
@@ -215,7 +215,7 @@ impl PubSub {
         self.state.lock().peers.clone()
     }
 
-    /// Gets a new lease on a peer's slots if a message has needed one. No chunk for the peer may be in flight.
+    /// Renews the lease on the slots in which a peer has subscribers, if needed. Nothing may be in flight to the peer.
     ///
     /// The lease also applies to the queued messages. A subscriber that arrives after the grant would otherwise get the
     /// queued messages, and then miss those that the lease skips until it is revoked.
@@ -278,7 +278,7 @@ impl PubSub {
                 Subscription::Pattern => self.slot_leases.set_patterns(topics.len()),
                 Subscription::Channel | Subscription::ShardChannel => self.slot_leases.remove_channel(slot_of(name)),
             }
-            // Each message iterates over the table of patterns, including its empty buckets.
+            // Shrink the table, because each message iterates over all buckets of the pattern table, even empty ones.
             topics.shrink_to(4 * topics.len());
         }
         state.send_count(kind, name);

@@ -38,7 +38,6 @@ const fn with_flags(flags: Flags, subcommand: Subcommand) -> Subcommand {
     Subcommand { flags, ..subcommand }
 }
 
-/// Adds the `nondeterministic_output` tip.
 const fn varying(subcommand: Subcommand) -> Subcommand {
     Subcommand { tips: &["nondeterministic_output"], ..subcommand }
 }
@@ -50,7 +49,6 @@ const fn report(name: &'static str, summary: &'static str) -> Subcommand {
 }
 
 const DRY_RUN: Arg = Arg::word("dry-run", "DRY-RUN").optional();
-/// `DRY-RUN`, optionally followed by the zone of each new node.
 const DRY_RUN_WITH_ZONES: Arg = Arg::block("dry-run", &[ZONES]).after("DRY-RUN").optional();
 const ZONES: Arg = Arg::string("zone").after("ZONE").optional().multiple().repeated_token();
 const SHARD_COUNT: Arg = Arg::one_of("shards", &[Arg::integer("count").shown_as("shards"), Arg::word("auto", "AUTO")]);

@@ -9,8 +9,8 @@ const LOOKS: Flags = Flags::PUBSUB.or(Flags::LOADING).or(Flags::STALE);
 const SUBSCRIBES: Flags = LOOKS.or(Flags::NOSCRIPT);
 const PUBLISHES: Flags = LOOKS.or(Flags::FAST).or(Flags::MAY_REPLICATE);
 
-/// PUBLISH or SPUBLISH inside a MULTI block. It is declared as a read, so it travels with its block to the leader
-/// without being logged. The handler's reply of -1 tells the client's node that the message has not been sent.
+/// PUBLISH or SPUBLISH inside a MULTI block. It is declared as a read, so it goes to the leader with its block but is
+/// not a write. The handler's reply of -1 tells the client's node that the message has not been sent.
 const IN_BLOCK: CommandSpec = CommandSpec {
     group: Group::Pubsub,
     arity: Arity::exactly(3),

@@ -187,8 +187,8 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     },
 ];
 
-/// The specs that replace the `FT.*` reads in MULTI blocks and scripts. Vector graphs differ between replicas, so only
-/// the transaction driver executes these, never a shard.
+/// The specs that replace the `FT.*` reads in MULTI blocks and scripts. Vector indexes differ between replicas, so a
+/// search must run only once: on the transaction driver (the client's node), never in a shard's state machine.
 static IN_TRANSACTION: LazyLock<Vec<CommandSpec>> = LazyLock::new(|| {
     let handler = Handler::Read(|_, _, _| Err(CommandError::Static("ERR a shard cannot execute a search")));
     let reads = COMMANDS.iter().filter(|spec| spec.reads_indexes());

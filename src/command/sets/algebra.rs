@@ -20,7 +20,6 @@ use crate::storage::sets::SetEncoding;
 use crate::storage::{Kind, SetRead, StorageResult};
 use crate::types::number::parse_i64;
 
-/// Opens sets through either a read or a write context.
 trait Sets {
     fn open(&self, key: &[u8]) -> StorageResult<Option<SetRead<'_>>>;
 }
@@ -61,13 +60,12 @@ fn inputs_for_write<'k>(ctx: &WriteContext<'_>, keys: &[&'k [u8]]) -> StorageRes
     look_up_inputs(keys, |key| Ok(ctx.members(key)?.as_ref().map_or(0, len)))
 }
 
-/// Returns the inputs without duplicate keys.
 fn different<'k>(named: &[Named<'k>]) -> Vec<Named<'k>> {
     let mut seen = BTreeSet::new();
     named.iter().copied().filter(|set| seen.insert(set.key)).collect()
 }
 
-/// Returns up to `limit` members of `first` that are in all of `others` if `wanted`, and otherwise in none.
+/// Returns up to `limit` members of `first`: those in all of `others` if `wanted` is true, else those in none of them.
 fn filter(
     sets: &dyn Sets,
     first: Named<'_>,
@@ -127,7 +125,7 @@ fn union(sets: &dyn Sets, named: &[Named<'_>]) -> StorageResult<Gathered> {
 /// Returns the members of the first set that are in no other set.
 ///
 /// As in Redis, it uses the cheaper of two algorithms: look up each member of the first set in the others, or remove
-/// the others' members from a copy of the first. The cost of the lookups is halved, because they can stop early.
+/// the others' members from a copy of the first. The lookups' estimated cost is halved, because they can stop early.
 fn difference(sets: &dyn Sets, named: &[Named<'_>]) -> StorageResult<Vec<Vec<u8>>> {
     let Some((first, others)) = named.split_first() else { return Ok(Vec::new()) };
     if first.members == 0 || others.iter().any(|other| other.key == first.key) {
@@ -159,7 +157,7 @@ fn reply_members(members: &[Vec<u8>], reply: &mut Reply<'_>) {
     members.iter().for_each(|member| reply.bulk(member));
 }
 
-/// Orders the members of a set that will replace `key`, so that a running SSCAN still visits those that remain.
+/// Orders the members of a set that will replace `key`, so that an SSCAN in progress misses no member of both sets.
 pub(super) fn arrange(ctx: &WriteContext<'_>, key: &[u8], members: &mut [Vec<u8>]) -> CommandResult {
     let at = ctx.at(key);
     if ctx.level >= Level::VALUE_CONDITIONS
@@ -171,8 +169,8 @@ pub(super) fn arrange(ctx: &WriteContext<'_>, key: &[u8], members: &mut [Vec<u8>
     Ok(())
 }
 
-/// Replaces the destination with a set, or deletes it if the set is empty, and replies with the size. From feature
-/// level 5 on, `least` is the set's initial encoding.
+/// Stores `members` at `key`, or deletes the key if there are none, and replies with their number. From feature level 5
+/// on, the set starts in the encoding `least`, and is converted if its members need a larger one.
 fn store(
     ctx: &mut WriteContext<'_>,
     key: &[u8],

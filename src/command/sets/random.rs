@@ -14,7 +14,7 @@ use crate::storage::StorageResult;
 use crate::storage::sets::SetEncoding;
 use crate::types::number::parse_i64;
 
-/// As in Redis, SPOP rebuilds the set from the remaining members if it pops more than this many times their number.
+/// As in Redis, SPOP builds a new set from the remaining members if popped / remaining exceeds this ratio.
 const MOVE_MIN_RATIO: usize = 5;
 
 /// `SRANDMEMBER key [count]`

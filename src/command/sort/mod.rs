@@ -226,7 +226,7 @@ fn sorted(
             let mut copied = 0;
             let look_up = |element: &[u8]| {
                 let text = pattern.look_up(source, element)?;
-                // The disk engines return copies, and may hold more data than fits in memory.
+                // Bound the total size of the copies that disk engines return: their data may not fit in memory.
                 copied += if let Some(Cow::Owned(text)) = &text { text.len() } else { 0 };
                 if copied > bytes_max { Err(TOO_LONG_TEXTS) } else { Ok(text.map(Rc::new)) }
             };

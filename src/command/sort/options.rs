@@ -58,11 +58,10 @@ impl<'a> SortOption<'a> {
 }
 
 pub(super) enum By<'a> {
-    /// The element itself.
     Elements,
-    /// The value that a pattern names for the element.
+    /// Sort by the value that the pattern names for each element.
     Pattern(Pattern<'a>),
-    /// A list or a sorted set keeps its order. A set is sorted by bytes.
+    /// `BY` without `*`: a list or a sorted set keeps its order, and a set is sorted by bytes.
     Nothing,
 }
 

@@ -72,7 +72,7 @@ fn number(text: &[u8]) -> Option<f64> {
     parse_f64(&text[text.iter().take_while(|byte| is_c_space(**byte)).count()..])
 }
 
-/// Compares all bytes with `STORE`. Otherwise stops at a NUL byte, like Redis in the C locale.
+/// Compares two strings as Redis does in the C locale: in full if SORT has `STORE`, otherwise up to a NUL byte.
 fn compare(a: &[u8], b: &[u8], options: &Options<'_>) -> Ordering {
     if options.store.is_some() { a.cmp(b) } else { compare_c_strings(a, b) }
 }

@@ -17,8 +17,8 @@ use crate::storage::streams::{IdRange, Message, ProducerTable};
 use crate::types::StreamId;
 use crate::types::stream_id::NewId;
 
-/// `XADD key [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [IDMPAUTO pid|IDMP pid iid] [MAXLEN|MINID [=|~] threshold [LIMIT count]]
-/// *|id field value [field value ...]`
+/// `XADD key [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [IDMPAUTO pid|IDMP pid iid] [MAXLEN|MINID [=|~] threshold
+/// [LIMIT count]] *|id field value [field value ...]`
 pub(super) fn xadd(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     const ZERO: CommandError = CommandError::Static("ERR The ID specified in XADD must be greater than 0-0");
     const EXHAUSTED: CommandError =
@@ -79,7 +79,7 @@ pub(super) fn xadd(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply
     if let Some(trimmed) = added {
         ctx.effect(|| request(&[&[args[0], args[1], &word(id)], fields].concat()));
         if let Some((producer, key)) = &message {
-            // Not XADD with IDMP: a Redis replica whose clock is behind could reject the entry as a duplicate.
+            // A Redis replica whose clock is behind could reject XADD with IDMP as a duplicate, so use XIDMPRECORD.
             ctx.effect(|| request(&[b"XIDMPRECORD", args[1], producer, key, &word(id)]));
         }
         ctx.changed(1, EventClass::Stream, "xadd", args[1]);

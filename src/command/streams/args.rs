@@ -62,7 +62,6 @@ pub(super) fn no_group_of(key: &[u8], group: &[u8]) -> CommandError {
     CommandError::Text(format!("NOGROUP No such consumer group '{group}' for key name '{key}'"))
 }
 
-/// Converts a time to the millisecond part of a stream ID.
 pub(super) fn id_time(now: UnixMs) -> u64 {
     u64::try_from(now.0).unwrap_or(0)
 }
@@ -98,8 +97,8 @@ pub(super) struct AddOptions<'a> {
     /// How to handle consumer groups' references to trimmed entries.
     pub(super) references: Option<References>,
     pub(super) origin: Option<Origin<'a>>,
-    /// `REPLICATED`, an option that an import adds to the source's XADD. The source has already checked for a
-    /// duplicate, and supplies an explicit ID unless it found one.
+    /// `REPLICATED`, which a live import adds to an XADD with IDMP or IDMPAUTO. The source server has already checked
+    /// for a duplicate: the ID is `*` if it found one, and explicit otherwise.
     pub(super) is_replicated: bool,
     /// The ID argument of XADD. `None` for XTRIM.
     pub(super) id: Option<NewId>,
@@ -273,7 +272,6 @@ impl Gathered {
         reply.append(&mut self.buffer);
     }
 
-    /// Writes the buffered elements without an array header.
     pub(super) fn finish_without_header(mut self, reply: &mut Reply<'_>) {
         reply.append(&mut self.buffer);
     }

@@ -143,8 +143,8 @@ fn reply_claimed(
     Ok(())
 }
 
-/// `XCLAIM key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-ms] [RETRYCOUNT count] [FORCE] [JUSTID]
-/// [LASTID id]`
+/// `XCLAIM key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-ms] [RETRYCOUNT count] [FORCE]
+/// [JUSTID] [LASTID id]`
 pub(super) fn xclaim(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let (key, group, consumer) = (args[1], args[2], args[3]);
     check_group(ctx, key, group)?;
@@ -273,7 +273,7 @@ struct Auto {
     claimed: Gathered,
     /// The pending IDs whose entries were deleted from the stream.
     gone: Vec<StreamId>,
-    /// The IDs in `gone`, plus those of the claimed entries.
+    /// The IDs in `gone`, plus the IDs of the claimed entries.
     changed: Vec<StreamId>,
 }
 

@@ -1,9 +1,9 @@
 //! Finds the pending entries that `XREADGROUP … CLAIM` claims, using the group's *claim index*, which lists pending
-//! entries in claim order.
+//! entries in claim order: first those released by XNACK, then the others by delivery time.
 //!
-//! An entry that was deleted from the stream stays pending, but the first write that skips it removes it from the claim
-//! index, unless its ID can be added again. Replicas may differ in which deleted entries their indexes omit. This does
-//! not affect which entries are claimed.
+//! An entry that was deleted from the stream stays pending. The first XREADGROUP that skips it removes it from the
+//! claim index, unless its ID is above the stream's last ID, so that XADD could add it again. Replicas may differ in
+//! which deleted entries their indexes omit. This does not affect which entries are claimed.
 
 use crate::storage::StorageResult;
 use crate::storage::streams::{GroupId, IdRange, Owner, Pending, StreamEdit, StreamView};
@@ -47,7 +47,8 @@ pub(super) fn claimable(
     is_there.map(|_| idle)
 }
 
-/// Returns whether the claim index has an idle entry up to the last ID, even a deleted one. Replicas may disagree.
+/// Returns whether the claim index has an idle entry, even a deleted one, whose ID is at most the stream's last ID. The
+/// result may differ between replicas.
 pub(super) fn has_idle(stream: &dyn StreamView, group: GroupId, min_idle_ms: i64, now: UnixMs) -> StorageResult<bool> {
     let (mut found, last) = (false, stream.head().last);
     stream.pending_by_rank(group, &mut |id, pending| {

@@ -52,7 +52,7 @@ pub(super) fn xreadgroup(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut
         if is_new && delivery.pending.is_empty() {
             note_new_consumer(ctx, key, group, consumer);
         } else {
-            // No effect is needed: a Redis replica creates the consumer with its first pending entry.
+            // Redis replicas need no CREATECONSUMER: they create the consumer with its first pending entry.
             ctx.changed(is_new.into(), EventClass::Stream, "xgroup-createconsumer", key);
         }
         delivery.record_effects(ctx, [*key, group, consumer], last_before);
@@ -66,7 +66,7 @@ pub(super) fn xreadgroup(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut
     Ok(())
 }
 
-/// Records the change, the event and the effect for a consumer that [`consumer_of`] created.
+/// Counts a consumer that [`consumer_of`] created as a change, and tells keyspace subscribers and Redis replicas.
 pub(super) fn note_new_consumer(ctx: &mut WriteContext<'_>, key: &[u8], group: &[u8], consumer: &[u8]) {
     ctx.changed(1, EventClass::Stream, "xgroup-createconsumer", key);
     ctx.effect(|| request(&[b"XGROUP", b"CREATECONSUMER", key, group, consumer]));
@@ -192,7 +192,8 @@ impl Delivery {
         Ok(())
     }
 
-    /// Records effects that give a Redis replica the same state, whatever its clock and its delivery and read counting.
+    /// Records the requests that reproduce this delivery on a Redis replica. They state times and counters explicitly,
+    /// because the replica has its own clock, and may count deliveries and reads differently.
     fn record_effects(&self, ctx: &mut WriteContext<'_>, [key, group, consumer]: [&[u8]; 3], last_before: StreamId) {
         for (id, deliveries) in &self.pending {
             ctx.effect(|| {

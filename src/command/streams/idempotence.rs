@@ -65,7 +65,7 @@ fn content_key(fields: &[&[u8]]) -> Vec<u8> {
 pub(super) struct InitialLimits(Option<ProducerLimits>);
 
 impl InitialLimits {
-    /// Returns the limits to store: none for an existing key, with default settings, or below feature level 5.
+    /// Returns the limits to store: none if the key exists, the settings are the defaults, or the level is below 5.
     pub(super) fn of(ctx: &WriteContext<'_>, key: &[u8]) -> StorageResult<Self> {
         let settings = ctx.store.encoding();
         let limits = ProducerLimits {

@@ -14,7 +14,7 @@ use crate::types::number::parse_i64;
 use crate::types::{StreamId, UnixMs};
 
 const FULL_COUNT: usize = 10;
-/// For a stream with up to this many nodes, `radix-tree-nodes` is computed exactly. Beyond that, it is estimated.
+/// `radix-tree-nodes` is exact for a stream with up to this many nodes (listpacks in Redis), and estimated above that.
 const COUNTED_NODES_MAX: u64 = 1000;
 
 /// `XINFO CONSUMERS|GROUPS|HELP|STREAM`
@@ -180,7 +180,6 @@ fn full(ctx: &ReadContext<'_>, stream: &dyn StreamView, count: usize, reply: &mu
     Ok(())
 }
 
-/// Writes a group's `last-delivered-id`, `entries-read` and `lag`.
 fn progress(stream: &dyn StreamView, head: &GroupHead, level: Level, reply: &mut Reply<'_>) {
     id("last-delivered-id", head.last, reply);
     name("entries-read", reply);

@@ -131,7 +131,7 @@ impl<'a> ReadArgs<'a> {
 
 /// Returns the `BLOCK` timeout of an XREAD or XREADGROUP (0 for no timeout), or `None` if non-blocking or invalid.
 pub(in crate::command) fn block_ms(args: &[&[u8]]) -> Option<u64> {
-    // Errors that depend on the time or the feature level are reported when the request is executed.
+    // Parse with time 0 and all options allowed. Executing the request reports errors due to the real time or level.
     ReadArgs::parse(args, UnixMs(0), Level::REDIS_8).ok()?.block_ms
 }
 
@@ -140,7 +140,6 @@ pub fn asks_to_wait(args: &[&[u8]], level: Level) -> bool {
     ReadArgs::parse(args, UnixMs(0), level).is_ok_and(|read| read.block_ms.is_some())
 }
 
-/// Returns whether a request is a valid XREADGROUP with `CLAIM`.
 pub fn asks_to_claim(args: &[&[u8]]) -> bool {
     ReadArgs::parse(args, UnixMs(0), Level::REDIS_8).is_ok_and(|read| read.claim_ms.is_some())
 }

@@ -76,12 +76,12 @@ impl Remover {
 pub(super) struct Trimmed {
     pub(super) removed: u64,
     left: u64,
-    /// The last removed ID. `None` if nothing was removed, and with KEEPREF, whose effect needs only `left`.
+    /// The last removed ID. `None` if nothing was removed, and with KEEPREF, for which `effect` needs only `left`.
     last: Option<StreamId>,
 }
 
 impl Trimmed {
-    /// Returns an XTRIM request that removes the same entries on a Redis replica, regardless of its node boundaries.
+    /// Returns an exact XTRIM that removes the same entries on a Redis replica, whose stream nodes may be different.
     pub(super) fn effect(&self, key: &[u8], references: References) -> Vec<u8> {
         let (strategy, threshold): (&[u8], _) = match self.last.and_then(StreamId::next) {
             Some(end) => (b"MINID", word(end)),
@@ -95,7 +95,7 @@ impl Trimmed {
     }
 }
 
-/// Trims a stream. `limit` is [`Trim::limit`].
+/// Trims a stream, removing at most `limit` entries. `limit` must come from [`Trim::limit`].
 pub(super) fn trim(
     stream: &mut dyn StreamEdit,
     trim: &Trim,

@@ -136,7 +136,6 @@ fn accept_comparison(cursor: &mut Cursor<'_>, level: Level) -> Option<Comparison
     accepted.map(|(_, comparison)| comparison)
 }
 
-/// Sets a key to a string, and records the events of SET.
 #[inline]
 fn store(ctx: &mut WriteContext<'_>, key: &[u8], value: &[u8], expiry: Expiry) -> StorageResult<()> {
     ctx.set_string(key, value, expiry)?;

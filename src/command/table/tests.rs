@@ -9,7 +9,7 @@ use crate::command::{Access, KeySpec, find_subcommand, keys_of};
 
 #[test]
 fn blocking_commands_declare_how_they_wait() {
-    // These wait for replicas, not for keys.
+    // WAIT and WAITAOF wait for replicas, not for keys.
     for spec in all().filter(|spec| !matches!(spec.name, "WAIT" | "WAITAOF")) {
         assert_eq!(spec.waits.is_some(), spec.flags.has(Flags::BLOCKING), "{}", spec.name);
     }

@@ -89,7 +89,6 @@ fn add(ctx: &mut WriteContext<'_>, args: &[&[u8]], mut options: AddOptions, repl
     Ok(())
 }
 
-/// Adds members and counts the changes.
 pub(in crate::command) fn add_all(
     ctx: &mut WriteContext<'_>,
     key: &[u8],

@@ -77,7 +77,7 @@ pub(in crate::command) fn parse_zmpop<'a>(
     })
 }
 
-/// Pops and replies with up to `count` members of the first sorted set that exists. If none does, only returns false.
+/// Pops and replies with up to `count` members of the first existing key. Returns false, with no reply, if none exists.
 fn pop_first(
     ctx: &mut WriteContext<'_>,
     keys: &[&[u8]],

@@ -13,7 +13,7 @@ const DISK_FRACTION: u64 = 20;
 /// The reserve grows to this multiple of the LSM files' size, so that the five eighths that it lends suffice for a full
 /// compaction of a small tree.
 const LSM_FACTOR: u64 = 2;
-/// The growth takes at most the space available to ordinary writes divided by this.
+/// The growth takes at most 1/`FREE_FRACTION` of the space that is available beyond the reserve's base size.
 const FREE_FRACTION: u64 = 4;
 const STEP_BYTES: u64 = 16 << 20;
 

@@ -11,7 +11,8 @@ use crate::types::number::parse_i64;
 
 /// The default number of elements to sample, as in Redis.
 const SAMPLES_DEFAULT: usize = 5;
-/// Estimated overhead per key and per element. A script may store an estimate, so a change needs a new feature level.
+/// Estimated overhead per key and per element. A script may store MEMORY USAGE's reply, so all replicas must compute
+/// the same estimate, and changing these values needs a new feature level.
 const KEY_OVERHEAD_BYTES: u64 = 48;
 const ELEMENT_OVERHEAD_BYTES: u64 = 8;
 
