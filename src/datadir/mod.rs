@@ -10,6 +10,8 @@
 //! `CLEAN` and `BOOT` tell a starting process whether unsynced writes may have been lost. No write was lost if the
 //! last process shut down cleanly, or if the machine has not rebooted since. (`raft::log` also detects a remount.)
 //!
+//! The top-level files, and what they contain or mean:
+//!
 //! - `LOCK`: locked (`flock`) while a process uses the directory; its process ID, in decimal.
 //! - `VERSION`: the feature level that a build must support to open the directory, in decimal (`crate::level`).
 //! - `node-id`: the node's ID: 40 hexadecimal digits. A standalone server that becomes a node puts its number into the
@@ -28,8 +30,8 @@
 //! - `ADOPTED` (only after `kvorum cluster recover`): the node has taken the identity of a lost node.
 //! - `SETTING-ASIDE` (while the data is moved to `before-cache-N` or `before-load-N`): the name of that folder.
 //! - `IMPORT` (only on a standalone server during a live import): keys may be missing.
-//! - `RDB-IDS`, `RDB-LOADING`: empty markers: an RDB file without this directory's ID is another server's; an RDB file
-//!   is being loaded (`server/persistence/save`).
+//! - `RDB-IDS` (empty): an RDB file without this directory's ID is another server's (`server/persistence/save`).
+//! - `RDB-LOADING` (empty): an RDB file is being loaded.
 //! - `kvorum-backup-fence` (only while another cluster's take-over has fenced this one): that take-over's number
 //!   (`cluster/backup/fence.rs`).
 //! - `kvorum-backup-place` (only with backups): distinguishes a copy of the directory from the original
