@@ -3,9 +3,9 @@
 //!
 //! # Metadata and routing
 //! The nodes, shards, ring, users and shared settings live in the *metadata group*, a raft group that runs the same
-//! code as the shards. So a cluster of many nodes differs from a single node only in the number of voters. The metadata
-//! group decides everything except who owns a slot. Each node routes by its own copy, and [`forwarding`] sends commands
-//! to remote leaders. A stale copy costs a request one more hop, never a wrong reply.
+//! code as the shards. So a cluster of many nodes differs from a single node only in the number of voters. The shards'
+//! logs, not the metadata, decide who owns a slot. Each node routes by its copy of the metadata, and [`forwarding`]
+//! sends commands to remote leaders. A stale copy costs a request one more hop, never a wrong reply.
 //!
 //! # Reconciliation
 //! The metadata holds the desired state. On every node, the [`controller`] opens, closes and reconfigures replicas to
@@ -14,8 +14,8 @@
 //!
 //! - It moves replicas (`docs/internals/membership.md`). A move is a record beside its shard's voters, not a new list
 //!   of voters, because recovery must know every node that may vote. Only the coordinator ends a move, so leaders do
-//!   not compete for the metadata. A node deletes a replica only if the shard's leader agrees or the shard is retired;
-//!   a retired shard's number is never reused.
+//!   not compete for the metadata. Before a node deletes a replica that is no longer assigned to it, it asks the
+//!   shard's leader, unless the shard is retired; a retired shard's number is never reused.
 //! - It changes the ring, to add or retire shards (`docs/internals/resharding.md`) and to balance the load
 //!   (`docs/internals/balancing.md`). Each shard's leader then migrates the slots that the ring assigns elsewhere
 //!   (`docs/internals/migration.md`). The two shards' logs decide who owns a slot, and no timer takes one back. A batch

@@ -31,7 +31,7 @@ use crate::types::{NodeId, ReadPolicy, ShardId};
 /// How long to keep waiting for a former leader's response after another leader is elected. Also the interval at which
 /// the peer is checked for being down.
 const GRACE: Duration = Duration::from_millis(500);
-/// The largest call that may run on the connection's reader. Larger calls get a task of their own.
+/// The largest call that may run on the task that reads the bus connection. Larger calls get a task of their own.
 const QUICK_CALL_MAX_BYTES: usize = 16 * 1024;
 
 /// The error with which a leader rejects writes during CLIENT PAUSE. The driver waits and retries.
@@ -88,7 +88,7 @@ impl<'a> Participants<'a> {
         self.router.find(shard).map(Cow::Borrowed).or_else(|| self.node?.newest_target(shard).map(Cow::Owned))
     }
 
-    /// Returns the local replica of a shard, unless it is being moved to or from this node.
+    /// Returns the local replica of a shard, unless the shard is moving to or from this node or is not assigned to it.
     pub fn local(self, shard: ShardId) -> Option<&'a Arc<Shard>> {
         self.router.find(shard).filter(|target| !target.heard().is_in_transit())?.local()
     }
@@ -109,7 +109,7 @@ impl<'a> Participants<'a> {
         self.call_with_policy(shard, call, patience, ReadPolicy::Lease).await
     }
 
-    /// Like `call_leader`, with a read policy. For when a client's reply depends on the response and nothing is logged.
+    /// Like `call_leader`, but applies a read policy. Use it if a client's reply depends on a call that is not logged.
     pub(crate) async fn call_with_policy(
         self,
         shard: ShardId,
@@ -225,7 +225,7 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
     let handler = node.frame_handler(|node, incoming| async move {
         let Some(shard) = node.shard(ShardId(incoming.group)) else { return respond(Response::NotLeader(None)) };
         if !shard.is_leader() && node.heard_of(shard.id()).is_in_transit() {
-            // A replica that is being moved may be empty.
+            // Refuse the call, because a replica that is being moved may be empty.
             return respond(Response::NotLeader(None));
         }
         let (payload, caller) = (incoming.payload, (incoming.node, refusal_of_writes(&node, incoming.node)));
@@ -258,7 +258,8 @@ async fn execute(
         if let Some(refusal) = refusal {
             return respond(Response::Refused(refusal.to_owned()));
         }
-        // The call may have sat in a stopped process's socket until its driver reported an unknown outcome.
+        // Drop the call if its connection has ended. It may have waited in the socket while this process was suspended,
+        // and its driver may have reported an unknown outcome since.
         if shard.is_leader() && (!shard.read_barrier().await || *has_ended.borrow()) {
             return respond(Response::NotLeader(None));
         }
@@ -276,7 +277,7 @@ fn decode(payload: &[u8]) -> Result<Call, String> {
     codec::decode_large(payload).map_err(|error| error.to_string())
 }
 
-/// Whether a call may run on the connection's reader: it neither blocks on a disk nor scales with a value's size.
+/// Whether a call may run on the bus's reader task: it neither blocks on a disk nor scales with a value's size.
 fn is_quick(shard: &Shard, call: &Call) -> bool {
     let (Call::Try(Try { actions, .. }) | Call::Observe { actions, .. }) = call else { return true };
     let is_short = |action: &Action| match action {

@@ -4,8 +4,8 @@
 //! order. A shard executes a batch completely or not at all. So the commands of a slot take effect in order, and at
 //! most once.
 //!
-//! A request with several slots does not fit this scheme. It and all later requests are handed back, if the client's
-//! node can run them as cross-shard transactions.
+//! A request with several slots does not fit this scheme. If the client's node can run cross-shard transactions, that
+//! request and all later ones are *handed back*: returned unexecuted, for the node to run in that way.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,8 +30,8 @@ const ROUNDS_BY_HINTS: u32 = 8;
 
 /// The hints that shards have given one request about where its slots went.
 ///
-/// A hint has no generation, so it may be older than the metadata. But it always names a later owner than the shard
-/// that gave it. During a hand-over, hints may form a cycle.
+/// Unlike a claim in the metadata, a hint has no generation number, so it may be the older of the two. But it names an
+/// owner that came after the shard that gave the hint. During a hand-over, hints may form a cycle.
 #[derive(Default)]
 pub struct Hints {
     sent_to: BTreeMap<Slot, ShardId>,
@@ -219,13 +219,13 @@ impl Rerouting {
             steps.iter().for_each(|step| needs.add(step.spec, &step.borrowed(), *is_transaction));
             let slots = needs.to_set();
             let mut owners = slots.iter().map(&owner);
-            // Any shard can execute a command without keys. Avoid the first shard, which may have been deleted.
+            // Any shard can execute a command without keys. Prefer slot 0's owner, as `self.first` may be deleted.
             let is_any = steps.iter().all(|step| matches!(step.spec.shards, Shards::One | Shards::ByKey { .. }));
             let shard = owners.next().unwrap_or_else(|| if is_any { owner(Slot(0)) } else { self.first });
-            // A node that is unaware of migrations sends an all-keys command to every shard, so another shard may
-            // already have executed it.
+            // Never reroute an all-keys command. A node that is unaware of migrations sends it to every shard, so the
+            // other shard may already have executed it.
             let lacks_scope = !is_transaction && steps[0].spec.is_about_all_keys();
-            // A request with several owners was accepted while one shard owned all slots.
+            // Refuse a request whose slots now have several owners. It was accepted while one shard owned them all.
             if owners.any(|other| other != shard) || (lacks_scope && shard != self.first) {
                 routed.refuse(if lacks_scope { STILL_MIGRATING } else { CROSS_SLOT });
                 continue;

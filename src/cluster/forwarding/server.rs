@@ -9,7 +9,7 @@ use crate::shard::{Admission, CommandBatch, Executed, Mailbox, Shard};
 use crate::stats::import_hold::IMPORTING;
 use crate::types::ShardId;
 
-/// The largest batch of reads that may run on the connection's reader.
+/// The largest batch of reads that may run directly on the task that reads the bus connection.
 const QUICK_READS_MAX_BYTES: usize = 64 * 1024;
 
 pub(super) fn serve(node: &Arc<ClusterNode>) {

@@ -11,7 +11,7 @@ use crate::cluster::node::router::Target;
 use crate::shard::outcomes::Attempt;
 use crate::stats::striped::StripedCounter;
 
-/// A write whose client got an unknown-outcome error, and which has yet to be fenced.
+/// A write whose client got an unknown-outcome error. It has yet to be fenced: made unable to take effect later.
 pub(super) type Abandoned = (Target, Attempt, Unfenced);
 
 #[derive(Default)]
@@ -44,7 +44,7 @@ impl ForwardingState {
         self.requests[usize::from(is_redirected)].add(count);
     }
 
-    /// Returns the number of requests from clients that follow redirects, or from the other clients.
+    /// Returns the number of requests from clients that follow redirects if `is_redirected`, else from all others.
     pub fn requests(&self, is_redirected: bool) -> u64 {
         self.requests[usize::from(is_redirected)].sum()
     }

@@ -4,8 +4,8 @@
 //! little-endian, and varints are encoded as in `codec::reader`. The frame's group is the shard.
 //!
 //! ```text
-//! request  version u8 = 1 | RESP version u8 | flags u8: 1 lookups touch keys, 2 lookups are counted, 4 sender understands
-//!          code 3, 8 (since level 5) sender understands code 6
+//! request  version u8 = 1 | RESP version u8 | flags u8: 1 lookups touch keys, 2 lookups are counted, 4 sender
+//!          understands code 3, 8 (since level 5) sender understands code 6
 //!          read policy u8 | with flag 64, script sources: count varint | for each: length varint, bytes
 //!          commands: varint | for each: kind u8 (0 write, 1 read) | for a read: database varint
 //!          length varint, records of the writes | length varint, records of the reads
@@ -19,7 +19,7 @@
 //!          code 3 took long   nanoseconds of work: varint | then as code 0
 //!          code 4 resend the batch with its script sources; nothing was executed
 //!          code 5 moved       for each slot that the shard lacks: slot u16 | its new shard u32, 0 if unknown
-//!          code 6 logged      length varint, entries for the sender's slow log and command logs | then another response
+//!          code 6 logged      length varint, entries for the sender's slow and command logs | then another response
 //!          code 7 outdated    term u64 | index u64 for the next attempt; nothing was executed
 //!          code 8 lost        the attempt may be in the log
 //! ```
@@ -28,8 +28,8 @@
 //! back, because a script accessed keys outside its slots. Only a sender at that level asks for this, in the script's
 //! invocation.
 //!
-//! A build ignores unknown flags, so code 3 needs no feature level. No client has a tracker before level 3, and no slot
-//! migrates before level 4.
+//! Code 3 needs no feature level, because a build that does not know it ignores flag 4. Flag 128 is not sent below
+//! level 3, where no client has a tracker, and code 5 is not sent below level 4, where no slot migrates.
 
 use std::collections::VecDeque;
 use std::time::Duration;

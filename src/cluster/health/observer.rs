@@ -40,8 +40,8 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
     node.bus.serve(
         services::PRESENCE,
         Arc::new(move |incoming| {
-            // Send an empty response until the two nodes have compared histories. If this node's directory was
-            // restored, it may lead shards that it has no right to.
+            // Send an empty response until the two nodes have compared their histories. If this node's data directory
+            // was restored from an old copy, its claims to lead shards may be invalid.
             let is_verified = screen.admits(incoming.node);
             let led = weak
                 .upgrade()

@@ -48,7 +48,7 @@ impl Probe {
     fn note(self, node: &ClusterNode, sender: NodeId) {
         node.reachability.lock().note_gossip(sender, self.gossip, clock::instant());
         node.peers.note_heard(sender);
-        // Ignore unverified senders, so that a clone of a node cannot attract that node's clients.
+        // Ignore the listing until the sender's history is verified, so that a node's clone cannot attract its clients.
         if let Some(listing) = self.listing.filter(|_| sender != node.number && Screen::of(&node.bus).admits(sender)) {
             node.listings.note(sender, listing);
         }
@@ -91,7 +91,7 @@ fn condition(node: &ClusterNode) -> Condition {
     let (is_stalled, is_slow) = (node.log.is_disk_stalled(), node.log.disk_delay() >= DISK_STALLED_AFTER / 2);
     let shards = node.shards.all();
     let mut refusing = shards.iter().filter(|it| is_stalled || it.space.is_full()).map(|it| it.id()).into_set();
-    // Once its log has stalled, a leader cannot even record the term of its successor.
+    // Give up leading the metadata as soon as the disk is full: a stalled log cannot even record a successor's term.
     refusing.extend((is_stalled || node.log.is_disk_full()).then_some(METADATA_GROUP));
     let is_low = |disk: Disk| disk.free_bytes < LOW_DISK_BYTES.min(disk.total_bytes / LOW_DISK_DIVISOR);
     Condition { refusing, is_low_on_disk: is_slow || Disk::of(node).is_some_and(is_low), ..Condition::default() }
@@ -103,7 +103,7 @@ async fn probe(node: Arc<ClusterNode>, peer: NodeId) {
     let answer = node.bus.call(&peer.into(), Class::Raft, services::PROBE, 0, payload, TIMEOUT).await;
     // An error response counts as success: a starting node accepts connections before it has registered its services.
     let has_succeeded = matches!(answer, Ok(_) | Err(BusError::Unserved(_) | BusError::Refused(_)));
-    // Also require a connection for entries: heartbeats alone would keep a leader that cannot replicate.
+    // The connection for log entries must work too, or a leader that can send only heartbeats would stay in office.
     let has_succeeded = has_succeeded && !node.bus.is_losing_requests(peer, Class::Append);
     node.reachability.lock().note_probe(peer, has_succeeded, clock::instant());
     if let Some(answer) = answer.ok().and_then(|bytes| codec::decode::<Probe>(&bytes).ok()) {

@@ -2,7 +2,7 @@
 //!
 //! | name | value |
 //! |---|---|
-//! | `keyspace/default`, `keyspace/dbN/PREFIX` | an engine's name, as text; together, the *first list*, with which every shard starts |
+//! | `keyspace/default`, `keyspace/dbN/PREFIX` | an engine's name; together, the *first list*, a new shard's rules |
 //! | `keyspaces` | the list that shards should apply, encoded as in `storage::placement`; defaults to the first list |
 //!
 //! The first list is written once and never changes. Later changes are part of each shard's own state, so a reopened
@@ -66,7 +66,7 @@ pub fn wanted_list(map: &Map) -> io::Result<Option<KeyspaceRules>> {
     }
 }
 
-/// Returns whether a first list is stored.
+/// Returns whether the initial keyspace rules are stored.
 pub fn is_noted(map: &Map) -> bool {
     map.contains_key(&format!("{FIRST}{DEFAULT}"))
 }

@@ -40,7 +40,7 @@ use crate::types::{LogIndex, NodeId, ShardId};
 
 const SINGLE_VERSION: u8 = 1;
 const TRANSACTION_VERSION: u8 = 2;
-/// Shards are numbered from 1.
+/// The ID of the metadata's raft group. It is free because shards are numbered from 1.
 pub const METADATA_GROUP: ShardId = ShardId(0);
 /// The name under which the map stores its own epoch.
 const EPOCH: &str = "epoch";
@@ -122,7 +122,7 @@ impl Inner {
         map.get(EPOCH).and_then(|bytes| bytes.as_slice().try_into().ok()).map_or(0, u64::from_le_bytes)
     }
 
-    /// Applies the transaction if its expected epoch matches, and returns whether it did.
+    /// Applies the transaction unless it expects another epoch or `is_copy` is set. Returns whether it was applied.
     fn commit(&self, transaction: &Transaction) -> bool {
         let mut map = self.map.write();
         let epoch = Self::epoch(&map);
@@ -203,7 +203,7 @@ impl Metadata {
     }
 
     /// Returns the current values of the names under `prefix` that changed after `epoch`, keyed by the rest of the
-    /// name. Returns `None` if the history does not reach back to `epoch`.
+    /// name. Returns `None` if `epoch` is older than the kept history, or newer than the map.
     pub fn changed_since(&self, epoch: u64, prefix: &str) -> Option<BTreeMap<String, Option<Vec<u8>>>> {
         let (map, recent) = (self.inner.map.read(), self.inner.recent.lock());
         let names: Vec<_> = (epoch..Inner::epoch(&map)).map(|epoch| recent.get(&epoch)).collect::<Option<_>>()?;
@@ -259,7 +259,7 @@ impl Metadata {
         }
     }
 
-    /// Like [`Self::transact`], which has no timeout and so waits as long as the leader lacks a quorum.
+    /// Like [`Self::transact`], but fails after a timeout instead of waiting for as long as the leader lacks a quorum.
     pub(super) async fn transact_with_timeout(&self, transaction: Transaction) -> Result<(), MetadataError> {
         const TIMEOUT: Duration = Duration::from_secs(2);
         let late = || raft_error(&"no majority of the voters answered in time; the outcome is unknown");

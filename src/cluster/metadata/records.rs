@@ -31,8 +31,8 @@ impl NodeRecord {
         address(&self.host, self.port)
     }
 
-    /// Returns the node's machine, or `None` for a loopback address. Each node on loopback counts as a separate
-    /// machine, as in a local test cluster.
+    /// Returns the node's machine, or `None` for a loopback address. For placing replicas, each node on loopback counts
+    /// as a separate machine, as in a local test cluster.
     pub fn machine(&self) -> Option<&str> {
         let is_loopback = self.host == "localhost" || self.host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
         (!is_loopback).then_some(&self.host)
@@ -108,19 +108,19 @@ pub struct Choice {
     pub shards: usize,
     /// Why there is more than one shard.
     pub cause: Option<SplitCause>,
-    /// A split that was not made because requests would cross shards.
+    /// A split that was not made because requests would cross shards, or because there was no traffic to judge by.
     pub withheld: Option<Split>,
     /// The number of nodes at the time of the choice.
     pub nodes: usize,
     /// The time of the last automatic change in milliseconds, and whether it was a merge.
     pub last_change: Option<(i64, bool)>,
-    /// How long a merge must be called for, in units of `cluster-balance-half-life`, if longer than the default.
+    /// How long the conditions for a merge must last, in units of `cluster-balance-half-life`, if above the default.
     pub merge_age: u32,
-    /// Like `merge_age`, for spreading the data over spare nodes.
+    /// Like `merge_age`, for a split that spreads the data onto nodes that hold none.
     pub spread_age: u32,
 }
 
-/// A number of shards that the load or the data size requires.
+/// A number of shards to split into, and the reason.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Split {
     pub shards: usize,
@@ -353,8 +353,8 @@ pub enum JobState {
     Cancelled,
 }
 
-/// A numbered goal for the cluster. Its remaining work is derived from the current state, so there is nothing to resume
-/// after a crash.
+/// A long-running cluster operation, such as adding a node. Its remaining work is derived from the current state, so
+/// there is nothing to resume after a crash.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Job {
     pub kind: JobKind,

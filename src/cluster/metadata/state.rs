@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `keyspace/…`, `keyspaces` | keyspace rules, see `keyspace_records` |
 //! | `acl/users` | the cluster's users, see `users` |
-//! | `backup/record` | the state of backups, see `backup` |
+//! | `backup/…` | the state of backups, see `backup` |
 //! | `claims/NNNN` | a shard's [`Claims`] to slots; NNNN as for `shard` |
 //! | `cluster/client-node` | the number of the node at which most requests enter |
 //! | `cluster/data-scope` | empty; present if RDB files have covered the whole cluster since its creation |
@@ -16,7 +16,7 @@
 //! | `cluster/import` | an [`ImportRecord`], during a live import |
 //! | `cluster/level` | the active feature level, one byte; defaults to [`Level::FIRST`] |
 //! | `cluster/member-ports` | empty; present if all nodes supported level 5 when the cluster was created |
-//! | `cluster/paused` | empty; present while no moves may start |
+//! | `cluster/paused` | empty; present while no replica moves or slot migrations may start |
 //! | `cluster/replicas` | the replication factor; defaults to the highest replica count of any shard |
 //! | `cluster/restore` | a [`RestoreRecord`], while a backup is being loaded |
 //! | `cluster/ring` | the ring, see `ring` |
@@ -90,7 +90,7 @@ pub struct ClusterState {
     pub level: Level,
     /// Whether the cluster has had member ports since its creation, so that firewalls can be expected to allow them.
     pub began_with_member_ports: bool,
-    /// Whether RDB files have covered the whole cluster since its creation, so that no program expects one node's keys.
+    /// Whether a node's RDB file has always held the whole cluster's keys, so no tool expects only that node's keys.
     pub began_with_cluster_scope: bool,
     pub nodes: BTreeMap<NodeId, NodeRecord>,
     /// The coordinator's record of each node. [`ClusterState::details`] supplies a default for missing entries.
@@ -100,7 +100,7 @@ pub struct ClusterState {
     pub replication_factor: usize,
     pub moves: BTreeMap<ShardId, MoveRecord>,
     pub jobs: BTreeMap<u64, Job>,
-    /// Whether an operator has stopped new moves from starting.
+    /// Whether an operator has stopped new replica moves and slot migrations from starting.
     pub is_paused: bool,
     /// The node at which most requests enter. It should lead all shards that it holds.
     pub client_node: Option<NodeId>,
@@ -219,7 +219,6 @@ impl ClusterState {
         Ok(changes)
     }
 
-    /// Returns a node's details, or the default if none are recorded.
     pub fn details(&self, node: NodeId) -> &NodeDetails {
         static NOTHING: LazyLock<NodeDetails> = LazyLock::new(NodeDetails::default);
         self.details.get(&node).unwrap_or(&NOTHING)
@@ -317,7 +316,7 @@ impl ClusterState {
         self.client_node.filter(|_| self.has_sites()).map(|node| &self.details(node).zone[..])
     }
 
-    /// Returns the planner's view, without the figures that come from reports.
+    /// Returns the planner's view, without the sizes, free space and health that come from the nodes' reports.
     pub fn view(&self) -> View {
         let client_site = self.client_site();
         let node = |id: &NodeId| {

@@ -65,12 +65,12 @@ async fn reconcile(leader: &Leader, state: &ClusterState) -> Result<bool, Migrat
         return Err(MigrationError::MetadataLeaderChanged);
     }
     FailPoint::OwnerCommitted.reach();
-    // Not done until the local metadata shows the claims.
+    // Ask for another round: the job is done only once the local metadata shows the claims.
     Ok(false)
 }
 
-/// Adds a shard's claims to the metadata, and drops its superseded ones. Returns `Reply::NotLeader` unless this node
-/// leads the metadata group.
+/// Adds a shard's claims to the metadata, and drops its superseded ones. Returns `Reply::NotLeader` if that needs a
+/// change and this node does not lead the metadata group.
 pub(super) async fn record(node: &ClusterNode, shard: ShardId, claims: Claims) -> Result<Reply, MigrationError> {
     let metadata = node.metadata().ok_or(NodeError::NoMetadata)?;
     let recording = async {

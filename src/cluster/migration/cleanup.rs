@@ -13,7 +13,7 @@ use crate::ordered::VecMap;
 use crate::runtime::block_in_place;
 use crate::shard::slots::{MigrationId, Step};
 
-/// An incoming migration is declined if no part arrives for this long.
+/// An incoming migration is declined if no part of its data arrives for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// Replaces `SILENCE_MAX` if the ring does not assign all of the migration's slots to this shard.
 const UNWANTED_SILENCE_MAX: Duration = Duration::from_secs(2);
@@ -48,7 +48,8 @@ async fn decline(leader: &Leader, state: &ClusterState, seen: &mut Seen) -> Resu
     Ok(seen.is_empty())
 }
 
-/// Deletes the keys of leftover slots. Pauses after each step for as long as it took, to leave time for clients.
+/// Deletes the keys of leftover slots, which the shard stores but does not own. Pauses after each step for as long as
+/// the step took, to leave time for clients.
 pub(super) async fn clear_forever(leader: &Leader) {
     let mut rounds = Rounds::new(leader, "cleanup of leftover slots");
     loop {

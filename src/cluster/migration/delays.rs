@@ -55,7 +55,7 @@ impl Leader {
             .retain(|&(source, target), _| source != self.shard.id() || is_pending(target));
     }
 
-    /// Gives slots back to this shard in the ring if their migration has failed for too long. A no-op in resharding.
+    /// Reassigns slots to this shard in the ring if their migration has failed for too long, except during resharding.
     pub(super) async fn withdraw_overdue(&self) -> Result<(), MigrationError> {
         let (node, source) = (&self.node, self.shard.id());
         let Some(state) = node.state().filter(|state| !state.is_resharding()) else { return Ok(()) };
@@ -63,7 +63,7 @@ impl Leader {
         let overdue = node.migration.failures.lock().iter().find_map(|(&(from, target), (since, why))| {
             let is_overdue = from == source && since.elapsed() / WITHDRAWAL_AGE >= half_life;
             let slots = is_overdue.then(|| self.wanted_at(&state, target)).filter(|slots| !slots.is_empty())?;
-            // The ring refuses to take a shard's last slots. The migration then stays pending, as the status shows.
+            // `assign` fails if the target would have no slot left in the ring. The migration then stays pending.
             let mut ring = state.ring.clone();
             ring.assign(&slots, source).ok()?;
             Some((target, slots, ring, why.clone()))

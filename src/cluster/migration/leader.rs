@@ -32,7 +32,7 @@ impl Drop for Leader {
     fn drop(&mut self) {
         self.forget_failures(|_| false);
         self.node.migration.migrating.lock().remove(&self.shard.id());
-        // Wake the controller, because this node may already lead the shard again.
+        // Wake the controller to restart the jobs, in case this node already leads the shard in a later term.
         self.node.closed.changed.notify_one();
     }
 }

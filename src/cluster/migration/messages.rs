@@ -46,7 +46,7 @@ pub(super) enum Message {
     Claim(Claims),
     /// To any node: forward the request in the data to this node, which the sender cannot reach. Since level 5.
     Relay(NodeId),
-    /// To a replica of the target: a request about space. Requires feature level 5.
+    /// To a replica of the target: reserve, check or release memory and disk space. Requires feature level 5.
     Room(Question),
 }
 

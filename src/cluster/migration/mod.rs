@@ -1,6 +1,6 @@
 //! Migrates slots between shards while clients keep working. See `docs/internals/migration.md`.
 //!
-//! For as long as its term lasts, each shard's leader runs three jobs. It keeps no state that a successor would need.
+//! During its term, each shard's leader runs the jobs below. It keeps no state that a successor would need.
 //!
 //! - `source` migrates the slots that the ring assigns elsewhere. `reservation` limits each migration to the space on
 //!   the target's nodes, `pace` sizes the parts of the catch-up, and `settling` closes migrations, including those of

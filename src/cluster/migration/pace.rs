@@ -1,11 +1,12 @@
-//! Sizes the parts of a catch-up, and decides when it ends.
+//! Paces a migration's *catch-up*, in which the source sends the writes that it has captured since the copy began.
+//! Chooses the size of each *part* (one message of writes), and decides when the catch-up ends.
 //!
 //! The *lag* is the size of the captured writes that have not been sent yet. Parts are sent one at a time, so small
 //! parts cost round trips. The target executes a part under its lock, so large parts delay its clients. Parts are
 //! therefore kept as small as possible while the lag still shrinks at a good rate.
 //!
 //! A *stall* is a period in which full-size parts barely reduce the lag. Each stall raises the lag at which the
-//! hand-over may start, which lengthens its freeze. Too many stalls without a new minimum lag abort the attempt.
+//! hand-over may start, so clients wait longer during it. Too many stalls without a new minimum lag abort the attempt.
 
 use std::time::Duration;
 

@@ -22,11 +22,11 @@ use crate::raft::FsyncPolicy;
 use crate::runtime::{join_all, spawn_on};
 use crate::types::{NodeId, ShardId, Slot, SlotSet};
 
-/// The nodes are checked again after sending the smallest spare space divided by this.
+/// The nodes' space is checked again once the bytes sent reach the smallest spare space divided by this.
 const CHECK_DIVISOR: u64 = 8;
 /// The most bytes sent between checks, because clients use up space too.
 const CHECK_MAX_BYTES: u64 = 16 << 20;
-/// The timeout for a node that has missed its last poll.
+/// The timeout for a request to a node that has missed its last liveness poll.
 const AWAY_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Debug, thiserror::Error)]
@@ -198,7 +198,7 @@ fn address(node: &ClusterNode, holder: NodeId) -> String {
     node.state().map(|state| state.address(holder)).unwrap_or_default()
 }
 
-/// Returns the granted space and the node's spare space. `None` if the node is down, which must not delay migrations.
+/// Returns the granted space and the node's spare space. `None` if the node is unreachable, which is no error.
 async fn ask(
     node: &Arc<ClusterNode>,
     (holder, target): (NodeId, ShardId),

@@ -60,8 +60,9 @@ pub(super) async fn settle_with(
     }
 }
 
-/// Closes a migration that the target says it did not take. After an accepted loss of its log, the target may have
-/// forgotten taking the slots and passing some on. These stay with their new owner, which has acknowledged writes.
+/// Closes a migration that the target says it did not take. If the target lost its log and an operator accepted the
+/// loss, it may have forgotten that it took the slots and passed some on. Those slots stay with their new owner, which
+/// has acknowledged writes.
 async fn take_back(leader: &Leader, target: ShardId, migration: &Migration) -> Result<(), MigrationError> {
     let id = migration.id;
     let mut step = Step::Close { target, id, is_taken: false };
@@ -82,7 +83,7 @@ async fn take_back(leader: &Leader, target: ShardId, migration: &Migration) -> R
             step = if Level::INTEGRITY.is_in_force() {
                 Step::Reclaim { target, id, passed_on }
             } else {
-                // Older builds can only close a migration as a whole. The target then adopts the other slots empty.
+                // Older builds close a migration only as a whole, so the target gets the other slots without keys.
                 Step::Close { target, id, is_taken: is_claimed(&state, migration) }
             };
         }

@@ -155,7 +155,7 @@ impl Driver<'_> {
     }
 }
 
-/// Returns whether new migrations are blocked. An import blocks them because it freezes the time of all shards.
+/// Returns whether new migrations are blocked, by an operator or by an import, which freezes the time of all shards.
 fn is_halted(state: &ClusterState) -> bool {
     state.is_paused || state.import.is_some()
 }
@@ -204,7 +204,7 @@ async fn migrate(
 /// Opens a migration by sending `Expect` to the target.
 async fn open(leader: &Leader, target: ShardId, slots: SlotSet, keyspaces: &[u8]) -> Result<Migration, MigrationError> {
     let Leader { node, shard, .. } = leader;
-    // Skip a generation. An earlier source that takes the slots back uses that one, so its claim loses to this one.
+    // Skip a generation. If an earlier source takes the slots back, it uses the skipped one, so its claim loses.
     let skipped = u64::from(Level::INTEGRITY.is_in_force());
     let (source, generation) = (shard.id(), shard.slots.holdings().next_generation(&slots) + skipped);
     let expect = Message::step(Step::Expect { source, slots: slots.clone(), generation });

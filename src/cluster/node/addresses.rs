@@ -96,7 +96,7 @@ pub(in crate::cluster) async fn announce_forever(node: Weak<ClusterNode>) {
             if state.is_some_and(|state| state.record_at(node.number, &own).as_ref() != state.nodes.get(&node.number)) {
                 told.clear();
             }
-            // Skip unverified peers, so that a clone of a node cannot attract that node's traffic.
+            // Skip peers until histories are compared, so that a clone of a node cannot attract that node's traffic.
             let (mut peers, screen) = (node.bus.known_nodes(), Screen::of(&node.bus));
             peers.retain(|peer| screen.admits(*peer));
             let in_turn = peers.get(round % peers.len().max(1));

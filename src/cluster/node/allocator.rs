@@ -17,8 +17,8 @@ pub struct AllocatorUsage {
     pub retained: u64,
 }
 
-/// Returns the allocator's current statistics, or all zeros if another allocator is in use. `allocated` excludes the
-/// hash engine's spare capacity, and the data that its snapshots have yet to write.
+/// Returns jemalloc's current statistics, with 0 for any that cannot be read. `allocated` excludes the hash engine's
+/// spare capacity, and the data that its snapshots have yet to write.
 pub fn allocator() -> AllocatorUsage {
     let _ = epoch::advance();
     let allocated = stats::allocated::read().unwrap_or_default();

@@ -125,8 +125,8 @@ impl ClusterNode {
         })
     }
 
-    /// Wraps a function as a bus service that starts on the connection's reader and receives the raw frame. The service
-    /// does not keep the node alive.
+    /// Wraps a function as a bus service that receives the raw frame, and starts on the task that reads the connection.
+    /// The service does not keep the node alive.
     pub(in crate::cluster) fn frame_handler<F>(
         self: &Arc<Self>,
         answer: impl Fn(Arc<Self>, Incoming) -> F + Send + Sync + 'static,
@@ -290,7 +290,7 @@ pub async fn answer_for(shard: &Arc<Shard>, question: &Question) -> Result<Reply
             let to = to.map(|(origin, number)| WatchId { origin, number });
             match shard.watch(Db(*db), &keys, to, Some(REMOTE_WATCH_LASTS)).await {
                 Watched::Yes(watch) => Ok(Reply::Watch(watch.origin, watch.number)),
-                // The client finds out at EXEC.
+                // The client learns only at EXEC that its watch is gone.
                 Watched::Gone | Watched::TooMany => Ok(Reply::WatchIsGone),
                 Watched::NotLeader(leader) => not_leader(leader),
                 Watched::Moved(sent_to) => Ok(Reply::Moved(sent_to)),

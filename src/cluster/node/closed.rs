@@ -16,9 +16,9 @@ const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(60);
 /// How long a replica must stay open before its failure counts are reset.
 const STABLE_AFTER: Duration = Duration::from_secs(60);
-/// The delay before rechecking a replica that should close, but that the others still need.
+/// The delay before rechecking a replica that should close, but that its raft group may still need.
 const RECHECK_DELAY: Duration = Duration::from_secs(3);
-/// A replica is rebuilt after this many stops soon after opening, with errors whose remedy is a rebuild.
+/// A replica is rebuilt once it has stopped this often in quick succession with an error whose remedy is a rebuild.
 const STOPS_MAX: u32 = 2;
 
 /// The retry state of every replica that may have files on this node.
@@ -26,7 +26,7 @@ pub(in crate::cluster) struct Closed {
     replicas: Mutex<VecMap<ShardId, Attempts>>,
     /// Limits concurrent opens. Held while files are read, but not while waiting for other nodes.
     pub(in crate::cluster) turns: Semaphore,
-    /// Wakes the controller when a replica was opened or closed.
+    /// Wakes the controller, for example when a replica was opened or deleted.
     pub(in crate::cluster) changed: Notify,
 }
 
@@ -52,7 +52,6 @@ impl Default for Attempts {
 pub(in crate::cluster) enum Stop {
     /// The replica has diverged from its leader, so reopening it is useless.
     Diverged,
-    /// The replica stopped with an error that has this remedy.
     Failed(Remedy),
 }
 

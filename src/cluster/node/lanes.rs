@@ -19,7 +19,7 @@ pub struct Lanes {
     position: Mutex<Position>,
     /// The number of attempts whose clients got an error, but which may still be logged.
     unfenced: AtomicUsize,
-    /// Write-locked while one of those attempts searches for a leader, so that an outage costs only one search.
+    /// Write-locked while a leader is sought for fencing such an attempt, so that an outage costs only one search.
     pub(in crate::cluster) fencing: tokio::sync::RwLock<()>,
 }
 
@@ -29,7 +29,8 @@ pub struct Lane {
     last: RequestId,
 }
 
-/// Stands for an abandoned write until it is fenced. Meanwhile, this node sends the shard no client requests.
+/// Stands for an abandoned write until it is *fenced*: made unable to take effect later. Meanwhile, this node holds
+/// back its clients' requests for the shard, except stale reads.
 pub(in crate::cluster) struct Unfenced(Arc<Lanes>);
 
 impl Lanes {
@@ -62,7 +63,6 @@ impl Lanes {
 }
 
 impl Lane {
-    /// Starts the next attempt.
     pub fn attempt(&mut self, sent_at: Position, is_forwarded: bool) -> Attempt {
         self.last.sequence += 1;
         Attempt { id: self.last, sent_at, is_forwarded }

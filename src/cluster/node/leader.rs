@@ -18,7 +18,8 @@ const FIRST_RETRY: Duration = Duration::from_millis(1);
 /// The backoff doubles up to [`FORWARD_RETRY`], then grows to the total so far divided by this, up to `PAUSE_MAX`.
 const PAUSE_DIVISOR: u32 = 32;
 const PAUSE_MAX: Duration = Duration::from_millis(100);
-/// An attempt longer than this, which exceeds a quorum round, probably waited in a queue, for a lock or for an index.
+/// A failed attempt that took longer than this restarts the search's timeout. It exceeds a quorum round, so the time
+/// probably went on waiting in a queue, for a lock or for an index, not on finding a leader.
 const LEADERLESS_ANSWER_MAX: Duration = Duration::from_millis(2500);
 
 #[derive(Clone)]
@@ -50,7 +51,8 @@ pub struct LeaderSearch<'a> {
 }
 
 impl<'a> LeaderSearch<'a> {
-    /// The search finds no leader while an abandoned write of this node could still take effect after the request.
+    /// Starts a search. It finds no leader while a write that this node has abandoned could still take effect, so that
+    /// the write cannot follow the new request.
     pub fn new(node: Option<&'a ClusterNode>, target: &'a Target, until: Instant) -> Self {
         let target = Cow::Borrowed(target);
         Self { node, target, until, waits_for_fences: true, missed: (None, None), paused: None, asked_at: None }
@@ -63,7 +65,7 @@ impl<'a> LeaderSearch<'a> {
         Self { asked_at: Some(now), ..Self::new(node, target, now + FORWARD_TIMEOUT) }
     }
 
-    /// Starts a search that does not wait for fences. For the request that sets a fence, and for internal requests.
+    /// Like `new`, but does not wait for abandoned writes. For the request that fences one, and for internal requests.
     pub(in crate::cluster) fn ignoring_fences(node: &'a ClusterNode, target: &'a Target, until: Instant) -> Self {
         Self { waits_for_fences: false, ..Self::new(Some(node), target, until) }
     }
@@ -103,7 +105,7 @@ impl<'a> LeaderSearch<'a> {
 
     async fn pause(&mut self, paused: Duration) -> Result<(), NoLeader> {
         let id = self.target.id();
-        // Not `ClusterNode::is_deleted`: the shard may be newer than this node's metadata.
+        // `ClusterNode::is_deleted` would also be true for a shard that is newer than this node's metadata.
         if self.node.and_then(ClusterNode::state).is_some_and(|state| state.is_retired(id)) {
             return Err(NoLeader::Moved);
         }

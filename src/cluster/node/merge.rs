@@ -14,7 +14,6 @@ pub enum Merge {
     Sum,
     /// Each part has the values of some keys. They are put in the order of the request's keys.
     Values,
-    /// Concatenates arrays.
     Concatenated,
     /// Merges sorted arrays of keys into one sorted array (KEYRANGE).
     Range {

@@ -89,7 +89,6 @@ pub struct ClusterNode {
     pub(super) joined: Notify,
     pub lifecycle: Lifecycle,
     pub shards: OpenReplicas,
-    /// The retry state of each replica, and why it is closed if it has failed.
     pub(super) closed: Closed,
     pub(super) peers: Peers,
     slow_peers: SlowPeers,
@@ -203,7 +202,7 @@ impl ClusterNode {
         self.metadata.get()
     }
 
-    /// Returns this node's copy of the cluster state, which may be stale. `None` before the cluster is created.
+    /// Returns this node's copy of the cluster state, which may be stale. `None` until the node is in a cluster.
     pub fn state(&self) -> Option<Arc<ClusterState>> {
         self.metadata().map(|metadata| metadata.state()).filter(|state| state.id.is_some())
     }
@@ -319,7 +318,7 @@ impl ClusterNode {
         self.peers.last_heard_ms(node)
     }
 
-    /// Passes the bus the recorded addresses that have changed.
+    /// Records the nodes' bus addresses, and passes the changed addresses of other nodes to the bus.
     pub(super) fn place(&self, nodes: impl Iterator<Item = (NodeId, String)>) {
         for (node, address) in nodes {
             if self.peers.record(node, &address) && node != self.number {

@@ -12,7 +12,7 @@ use crate::types::ShardId;
 pub struct OpenReplicas(RwLock<VecMap<ShardId, Arc<Shard>>>);
 
 impl OpenReplicas {
-    /// In shard order.
+    /// Returns the open replicas, ordered by shard ID.
     pub fn all(&self) -> Vec<Arc<Shard>> {
         self.0.read().values().cloned().collect()
     }

@@ -20,7 +20,7 @@ pub struct ClientPause {
     pub holds_reads: bool,
 }
 
-/// A pause, or an unpause if `pause` is `None`.
+/// A CLIENT PAUSE, or an UNPAUSE if `pause` is `None`, as it is sent to all nodes.
 #[derive(Clone, Copy, Encode, Decode)]
 pub(in crate::cluster) struct PauseOrder {
     /// The order's timestamp, raised above those of all orders known to the issuing node.
@@ -36,7 +36,7 @@ struct Orders {
     pauses: Vec<(i64, ClientPause, NodeId)>,
 }
 
-/// The active pauses. Tolerates orders that arrive late, twice or out of order.
+/// The active pauses. A `PauseOrder` may arrive late, twice or out of sequence.
 #[derive(Default)]
 pub(in crate::cluster) struct Pauses {
     orders: Mutex<Orders>,
@@ -100,7 +100,7 @@ impl Pauses {
         }
     }
 
-    /// Returns when the last pause ends, or 0 if an order has ended it.
+    /// Returns when the last pause ends, or 0 if there was none or it was ended early.
     pub(in crate::cluster) fn until_ms(&self) -> i64 {
         self.until_ms.load(Relaxed)
     }

@@ -97,7 +97,6 @@ pub enum Reply {
     HasIndexes(bool),
 }
 
-/// A node's report on keyspaces.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct KeyspaceStatus {
     /// The encoded keyspace rules in the node's configuration.
@@ -108,7 +107,6 @@ pub struct KeyspaceStatus {
     pub trouble: Option<String>,
 }
 
-/// A replica's raft status.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct ReplicaStatus {
     pub term: u64,

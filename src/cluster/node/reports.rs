@@ -52,7 +52,7 @@ pub(in crate::cluster) struct Report {
     pub(in crate::cluster) clock_ahead_ms: i64,
     /// The texts of critical problems whose codes are newer than the active feature level.
     pub(in crate::cluster) troubles: Vec<String>,
-    /// Since level 5. Must remain the last field.
+    /// Since level 5. Must remain the last field, because older builds ignore it only as trailing bytes.
     pub(in crate::cluster) health: Health,
 }
 
@@ -137,8 +137,8 @@ pub(in crate::cluster) struct Reports {
 }
 
 impl Reports {
-    /// Returns a leaderless shard with only a minority of its replicas up. `kvorum cluster recover` may have to revive
-    /// it, so empty nodes must not join meanwhile.
+    /// Returns a leaderless shard of which some replicas are up, but no majority. `kvorum cluster recover` may have to
+    /// revive that shard, so empty nodes must not join meanwhile.
     pub(in crate::cluster) fn shard_without_majority(&self, state: &ClusterState) -> Option<ShardId> {
         let is_minority =
             |nodes: &[NodeId]| (1..=nodes.len() / 2).contains(&nodes.iter().filter(|it| self.has(**it)).count());

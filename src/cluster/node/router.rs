@@ -47,7 +47,8 @@ pub struct Heard {
     failed_attempts: AtomicUsize,
     /// Whether the leader is over its memory limit.
     is_over_memory: AtomicBool,
-    /// Whether the local replica is being moved to or from this node. It may then be empty, and not know the leader.
+    /// Whether the shard is moving to or from this node, or is not assigned to it. A local replica may then be empty,
+    /// and not know the leader.
     is_in_transit: AtomicBool,
     /// When a request last lost its response or found no leader, in `clock::steady_us` time.
     failed_us: AtomicI64,
@@ -119,7 +120,7 @@ impl Target {
         self.local.as_ref().filter(|shard| self.replicas.is_empty() || (shard.leads() && self.heard.lanes.are_fenced()))
     }
 
-    /// Takes a lane for a write's attempts. `None` on a standalone server, or at a level that keeps no outcomes.
+    /// Takes a `Lane`, which gives IDs to a write's attempts. `None` on a standalone server, or below level 7.
     #[inline]
     pub fn lane(&self) -> Option<Lane> {
         (!self.replicas.is_empty() && Level::FAILOVER.is_in_force()).then(|| self.heard.lanes.take())
@@ -142,7 +143,7 @@ impl Target {
         self.leader_by_raft().unwrap_or_else(|| self.heard.leader())
     }
 
-    /// The leader according to the local replica. The outer `None` means no open replica with current information.
+    /// Returns the leader according to the local replica. The outer `None` means that the replica is missing or stale.
     fn leader_by_raft(&self) -> Option<Option<NodeId>> {
         let shard = self.local.as_ref()?;
         let now = *shard.leadership().borrow();
@@ -323,7 +324,6 @@ impl Router {
         usize::from(self.slots[usize::from(slot.0)])
     }
 
-    /// Returns the slots of the shard at a position.
     pub fn slots_at(&self, position: usize) -> SlotSet {
         let all = self.sets.get_or_init(|| {
             let mut all = vec![SlotSet::new(); self.len()];

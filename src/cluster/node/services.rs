@@ -47,7 +47,7 @@ pub(in crate::cluster) const CORES: u8 = SERVICE_FIRST_FREE + 29;
 pub(in crate::cluster) const RETIRE: u8 = SERVICE_FIRST_FREE + 30;
 /// Returns a node's load since the previous call; see `balancing`.
 pub(in crate::cluster) const LOAD: u8 = SERVICE_FIRST_FREE + 27;
-/// A request about load, to the coordinator.
+/// Asks the coordinator about the load and its balancing; see `balancing`.
 pub(in crate::cluster) const BALANCE: u8 = SERVICE_FIRST_FREE + 28;
 /// Returns once a node has the newest metadata; see `catch_up`.
 pub(in crate::cluster) const CATCH_UP: u8 = SERVICE_FIRST_FREE + 14;
@@ -79,7 +79,7 @@ pub(in crate::cluster) const BACKUP_ORDER: u8 = SERVICE_FIRST_FREE + 79;
 pub(in crate::cluster) const KEY_PROBE: u8 = SERVICE_FIRST_FREE + 70;
 /// Returns the log positions of the shards that a node leads, and holds or resumes them; see `marks`.
 pub(in crate::cluster) const BACKUP_HOLD: u8 = SERVICE_FIRST_FREE + 83;
-/// Asks the coordinator for a mark before a flush; see `marks`.
+/// Asks the coordinator to record a restore point before a flush; see `marks`.
 pub(in crate::cluster) const BACKUP_FLUSH: u8 = SERVICE_FIRST_FREE + 84;
 /// Asks a node to upload entries that the sender's log lacks; see `archiver`.
 pub(in crate::cluster) const BACKUP_SEGMENT: u8 = SERVICE_FIRST_FREE + 85;

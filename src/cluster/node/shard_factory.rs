@@ -157,8 +157,8 @@ pub fn shared(settings: &Settings) -> Shared {
     }
 }
 
-/// Unless their size is configured, memtables may use at least the memory divided by this. With many shards and less
-/// space, they would be flushed while small, and compactions would rewrite more.
+/// Unless `lsm-write-buffer-bytes` is set, the memtables' limit is at least the available memory divided by this. With
+/// many shards and a lower limit, they would be flushed while small, and compactions would rewrite more.
 const WRITE_BUFFER_DIVISOR: u64 = 32;
 
 /// Returns the resource limits of one shard's engines. All LSM engines of a process share one block cache and one write

@@ -1,7 +1,7 @@
 //! Decides when to stop waiting for a slow node, in waits that only serve to keep messages or blocked clients in order.
 //!
-//! It times pings instead of the awaited work, because that work also waits for disks and locks, which would delay any
-//! other client as much. A node is pinged only while a task is waiting for it.
+//! Slowness is measured by pings, not by the awaited work. That work also waits for disks and locks, which would delay
+//! any other client as much. A node is pinged only while a task is waiting for it.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -56,7 +56,7 @@ pub trait Subscriber: Send + Sync + 'static {
     }
     fn router(&self) -> Arc<Router>;
     fn set_router(&self, router: Router);
-    /// Registers keyspace rules. Called before any key moves from one list's engine to another's.
+    /// Registers the lists of keyspace rules that shards may use. Called before a new list moves keys between engines.
     fn know_keyspaces(&self, lists: &[Arc<KeyspaceRules>]);
     /// Blocks clients' access to the data if the metadata shows a restore in progress.
     fn obey_restore(&self);

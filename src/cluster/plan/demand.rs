@@ -1,7 +1,7 @@
-//! Decides whether one node should lead its shards because most requests enter there. In a cluster with sites, one node
-//! stands for each site.
+//! Decides whether one node should lead its shards because most requests enter there. If the nodes' zones count as
+//! sites (`ClusterState::has_sites`), one node stands for each site.
 //!
-//! A change takes effect only after every round has called for it for some time. The thresholds have hysteresis.
+//! A change takes effect only once its conditions have held for some time. The thresholds have hysteresis.
 
 #[cfg(test)]
 mod tests;
@@ -11,7 +11,7 @@ use crate::types::NodeId;
 
 /// Below this many requests per second, the cluster counts as idle.
 pub(in crate::cluster) const REQUESTS_MIN: f64 = 100.0;
-/// A node gets the leaders at this share of all requests, and keeps them down to [`KEEPING_SHARE`].
+/// A node gets the leaders if it receives this share of all requests, and keeps them down to [`KEEPING_SHARE`].
 const GAINING_SHARE: f64 = 0.8;
 const KEEPING_SHARE: f64 = 0.6;
 /// A node with fewer remote requests per second than this gains nothing by leading.
@@ -20,7 +20,7 @@ const REMOTE_MIN: f64 = 10.0;
 const SITE_DISCOUNT: f64 = 0.05;
 /// A node that uses this share of its cores is saturated.
 pub(in crate::cluster) const SATURATED: f64 = 0.85;
-/// After saturation, the leaders stay spread until the node's requests have fallen to this fraction.
+/// A node that lost the leaders by saturation regains them only once its request rate has fallen to this fraction.
 const RELIEVED: f64 = 0.7;
 
 /// A node's recent activity. Counts are per second.
@@ -92,7 +92,7 @@ impl Demand {
 impl DemandPlanner {
     /// Returns the node that should lead all shards that it holds. `now` is the current one.
     pub(in crate::cluster) fn client_node(&mut self, demand: &Demand, now: Option<NodeId>) -> Option<NodeId> {
-        /// How long a change must be called for, in half-lives of the load average: normally, and in an idle cluster.
+        /// How long the conditions for a change must hold, in half-lives of the load average: normally, and when idle.
         const AGE: f64 = 0.5;
         const IDLE_AGE: f64 = 10.0;
         let all = demand.total(|node| node.requests);
@@ -105,7 +105,7 @@ impl DemandPlanner {
         };
         let is_idle = all < discount * REQUESTS_MIN;
         if is_idle && demand.is_by_site {
-            // The clients are likely to return to the same site.
+            // Keep the leaders where they are, because the clients are likely to return to the same site.
             return now;
         }
         let wish = demand.nodes.iter().find(deserves).filter(|_| !is_idle).map(|(id, _)| *id);

@@ -1,7 +1,7 @@
 //! The planner, which decides where replicas, leaders, slots and the metadata's voters should be.
 //!
-//! Nothing here does I/O or reads a clock. So any node can show a plan, and a test can plan for a thousand nodes. Only
-//! the coordinator acts on a plan.
+//! Nothing here does I/O or reads a clock. So any node can show a plan, and a test can plan for a thousand nodes. The
+//! coordinator writes plans to the metadata, and each raft group's leader changes that group's members.
 //!
 //! The input is a `View` of the nodes and shards, with their memory and disk (`space`). `replicas`, `leaders` and
 //! `voters` spread their roles evenly by count, and `shortfalls` finds the moves that do not fit. `members` picks the

@@ -22,7 +22,7 @@ const RELIEF_MIN: u64 = 16;
 /// An exchange must also shrink the largest node by at least its size divided by this.
 const RELIEF_DIVISOR: u64 = 10;
 
-/// Returns all desired moves, starting with the shards that have the fewest healthy replicas.
+/// Returns the desired moves that fit, starting with the shards that have the fewest healthy replicas.
 pub fn plan_moves(view: &View) -> Vec<Move> {
     let mut layout = Layout::of(view);
     let staying = view.staying();
@@ -165,8 +165,9 @@ impl<'a> Layout<'a> {
         needed.fits_in(self.nodes[node].room.spare_by_evicting(Purpose::Required))
     }
 
-    /// Whether a node replaces or mirrors one of the shard's nodes, and would keep at least as much free memory as that
-    /// node has now. It then needs no margin, or a nearly full node could never be replaced by one of its size.
+    /// Whether `node` would keep at least as much free memory as one of the shard's nodes has now, and either is the
+    /// successor of one of them or holds no shard that this peer lacks. It then needs no margin. Otherwise a nearly
+    /// full node could never be replaced by one of its size.
     fn matches_a_peer(&self, shard: usize, node: usize) -> bool {
         let peers = || self.replicas[shard].iter().copied();
         let is_successor = peers().any(|peer| self.nodes[peer].successor == Some(self.ids[node]));
@@ -233,7 +234,7 @@ impl<'a> Layout<'a> {
             let has_room = |next| self.fits(shard, next, Purpose::Required) || self.fits_by_evicting(shard, next);
             let to = match successor.filter(|&next| self.is_free(shard, next) && self.nodes[next].evacuated.is_none()) {
                 Some(next) if self.nodes[next].takes_replicas && has_room(next) => Some(next),
-                // Wait for the successor until the old node is declared lost, as a repair would.
+                // The successor cannot take the replica yet. Wait for it, unless the old node is declared lost.
                 Some(_) if !self.nodes[node].is_lost => None,
                 _ => self.best_target(shard, Some(node)),
             };
@@ -302,7 +303,7 @@ impl<'a> Layout<'a> {
         self.held[from].iter().map(move |&shard| Shift { shard, from, to }).filter(|shift| self.allows(shift))
     }
 
-    /// Returns the shifts that move no leader, except a shard's only replica. The load balancer has placed the leaders.
+    /// Returns the shifts that move a follower or a shard's only replica. Leaders stay where the balancer put them.
     fn followers(&self, from: usize, to: usize) -> impl Iterator<Item = Shift> {
         self.shifts(from, to)
             .filter(move |shift| !matches!(self.replicas[shift.shard][..], [first, _, ..] if first == from))

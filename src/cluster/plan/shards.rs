@@ -75,7 +75,7 @@ pub fn room_for_new_shards(view: &View, count: usize, may_evict: bool) -> (Space
         room.memory_bytes = room.memory_bytes.min(each.scaled(empty_replicas, 1).memory_bytes);
         let usable = node.room.limit - node.room.margin(Purpose::Temporary);
         if spare.disk_bytes == 0 && occupied.disk_bytes > usable.disk_bytes && !may_borrow {
-            // No compaction would free enough space for the first slot.
+            // The node's data alone exceeds its usable disk space, so no compaction would make room for even one slot.
             room.disk_bytes = 0;
         }
         (*id, room)

@@ -38,7 +38,7 @@ pub fn unmet_moves(view: &View, plan: &[Move]) -> Vec<UnmetMove> {
     for planned in plan {
         account(*planned);
     }
-    // Skip exchanges for size: they are not needed, and there is always another candidate.
+    // Skip the exchanges that even out sizes, because they are optional.
     let wanted = plan_moves(&unlimited).into_iter().filter(|planned| planned.reason != Reason::Size);
     wanted.filter_map(account).collect()
 }

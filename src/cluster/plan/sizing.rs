@@ -182,7 +182,7 @@ enum DesiredChange {
     #[default]
     Stay,
     Split(Split),
-    /// A split is called for, but too many requests would cross shards.
+    /// A split is due, but too many requests would cross shards, or there is no traffic to judge by.
     Withhold(Split),
     Merge,
 }
@@ -191,7 +191,7 @@ enum DesiredChange {
 #[derive(Default)]
 pub(in crate::cluster) struct Sizer {
     wish: Persistence<DesiredChange>,
-    /// The most shards needed in any round since a merge was first called for.
+    /// The most shards needed in any round since the conditions for a merge began to hold, and the cause.
     needed: (usize, Option<SplitCause>),
 }
 
@@ -199,7 +199,7 @@ impl Sizer {
     /// Processes a round that lasted `half_lives`, and returns the updated choice.
     pub(in crate::cluster) fn decide(&mut self, facts: &Facts, before: Choice, half_lives: f64) -> Choice {
         let needed = facts.needed(before.cause);
-        // Do not spread onto spare nodes while there is no traffic to judge by.
+        // Spread the data onto empty nodes only if there is traffic to judge by, and very little of it crosses slots.
         let is_simple = facts.crossing.is_some_and(|share| share < CROSSING_MAX / 2.0);
         let wish = match (facts.split_for_load(), facts.split_for_nodes()) {
             _ if let Some(split) = facts.split_for_room(facts.fullness) => DesiredChange::Split(split),

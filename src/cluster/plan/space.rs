@@ -46,7 +46,7 @@ impl Space {
         self.zip(self, |bytes, _| scale(bytes, numerator, denominator))
     }
 
-    /// Describes what a node with only `room` lacks for this amount, and the remedy, to follow the node's name.
+    /// Describes what a node with only `room` lacks for this amount, and the remedy. The text follows the node's name.
     pub fn describe_lack(self, room: Self) -> String {
         self.describe_lack_or(room, "add a node")
     }
@@ -103,7 +103,7 @@ impl DataSize {
         self.lsm_bytes + self.btree_bytes
     }
 
-    /// The LSM engine frees a slot's disk space once the slot has migrated away.
+    /// Returns whether most of the data is in the LSM engine, which frees a slot's disk space once it has migrated.
     pub(in crate::cluster) fn is_mostly_lsm(self) -> bool {
         self.lsm_bytes > self.hash_bytes + self.btree_bytes
     }
@@ -158,9 +158,9 @@ pub struct Room {
     pub limit: Space,
     /// How much the node will grow once slot ownership matches the ring.
     pub growth: Space,
-    /// The memory that a cache can absorb by evicting keys, limited only by the machine's memory. 0 on other nodes.
+    /// The data that a node may receive before it evicts keys: half of the machine's free memory. 0 unless it evicts.
     pub cache_intake_bytes: u64,
-    /// The memory beyond the limit that a split may use, if it frees more than that in the end. 0 if no split would.
+    /// The memory beyond the limit that a split may use for a while. 0 unless a split would free memory on the node.
     pub overdraft_bytes: u64,
 }
 

@@ -23,7 +23,7 @@ pub fn plan_voters(view: &View, now: &BTreeSet<NodeId>) -> Vec<NodeId> {
         let Some((&best, _)) = best else { break };
         voters.push(best);
     }
-    // With zones of unequal size, one more voter can give a zone half of the votes.
+    // Use fewer voters if that lets the group survive the loss of any zone: one more can give a zone half the votes.
     let safe = (VOTERS_KEPT..=voters.len()).rfind(|&count| survives_any_zone(view, &voters[..count]));
     voters.truncate(safe.unwrap_or(METADATA_VOTERS_MAX));
     voters

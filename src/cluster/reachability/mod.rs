@@ -22,11 +22,11 @@ const INTERVAL_PER_NODE: Duration = Duration::from_millis(10);
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// A link must stay broken this long before a leader acts on it. A node that has just started is briefly unreachable.
 const CONFIRMATION: Duration = Duration::from_millis(500);
-/// A repaired link still counts against a successor for this long, because nodes notice a repair at different times.
+/// In choosing a new leader, a repaired link counts as broken for this long, as nodes notice repairs at varying times.
 const LINGER: Duration = Duration::from_millis(1500);
 /// The shortest time for which leadership stays away from a node after its problem has ended.
 const HOLD_MIN: Duration = Duration::from_secs(5);
-/// A peer's process is dropped from the table if it has not called for this long.
+/// A peer's process is dropped from `Reachability::processes` if it has sent no probe for this long.
 const PROCESS_SILENCE_MAX: Duration = Duration::from_secs(3);
 /// Two processes of one node count as duplicates if their calls overlap for this long.
 const OVERLAP_MIN: Duration = Duration::from_secs(1);

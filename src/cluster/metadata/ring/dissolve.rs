@@ -23,7 +23,7 @@ impl Ring {
             let share = (u64::from(SLOT_COUNT) * u64::from(member.weight)).div_ceil(total_weight);
             (slots[&shard]..share).map(move |_| shard)
         });
-        // Sort by old owner, so that each gives to few shards. Every pair of source and target costs a migration.
+        // Sort the slots by old owner, so that each owner gives to few shards. Each such pair costs a migration.
         let mut given: Vec<usize> = (0..self.owners.len()).filter(|&slot| going.contains(&self.owners[slot])).collect();
         given.cold_sort_by_key(|&slot| self.owners[slot]);
         let mut owners = self.owners.to_vec();

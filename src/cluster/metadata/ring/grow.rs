@@ -1,8 +1,8 @@
 //! Adds several shards at once, with few migrations.
 //!
 //! Each pair of a donor and a new shard costs a migration, however few slots it moves. So the donated slots are lined
-//! up donor by donor, and each new shard takes one contiguous stretch. This gives fewer pairs than donors plus new
-//! shards.
+//! up donor by donor, and each new shard takes one contiguous stretch. The number of pairs is then less than the number
+//! of donors plus the number of new shards.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};

@@ -211,7 +211,7 @@ impl Ring {
         self.owners.get(usize::from(slot.0)).copied()
     }
 
-    /// In ascending order.
+    /// Returns the ring's shards in ascending order.
     pub fn shards(&self) -> impl Iterator<Item = ShardId> + '_ {
         self.members.keys().copied()
     }

@@ -21,8 +21,8 @@ use crate::types::{SLOT_COUNT, ShardId};
 
 const CANDIDATES: u32 = 32;
 
-/// A donor may end up below its share by the share divided by this. Otherwise the new shard would fall short when there
-/// are more donors than tokens.
+/// A donor may fall below its share by up to that share divided by this. Without this slack, the new shard would get
+/// too few slots when there are more donors than tokens.
 const DONOR_SLACK_DIVISOR: i64 = 32;
 
 /// Returns `tokens` plus new ones for `shard`, which must be a member without any. `None` if no slot can be spared.
@@ -157,7 +157,7 @@ impl Placing<'_> {
         let token_count = arcs.len() as u64;
         let too_many = token_count.cast_signed() > self.target(donor) || token_count == self.slots[&donor];
         let may_take_whole = token_count > 1 && too_many;
-        // A cut does not reduce the donor's number of arcs, so each arc must lose its part of the excess.
+        // A cut shortens only one arc, so aim for at least the donor's excess divided by its number of arcs.
         let excess = self.excess(donor) / self.total_weight.cast_signed();
         let at_most = (excess + self.target(donor) / DONOR_SLACK_DIVISOR).max(1);
         let wanted = piece.max(excess / token_count.cast_signed()).min(at_most);

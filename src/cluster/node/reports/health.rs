@@ -41,7 +41,7 @@ pub(in crate::cluster) struct Health {
     pub(in crate::cluster) common_prefixes: String,
     /// The recent requests of the node's clients, from level 7 on.
     pub(in crate::cluster) requests: Option<Requests>,
-    /// From level 7 on.
+    /// The problems that the node has detected, from level 7 on.
     pub(in crate::cluster) problems: Vec<Problem>,
 }
 

@@ -1,4 +1,4 @@
-//! Exchanges leaders or replicas between two nodes. The counts stay even, so the other planners have nothing to undo.
+//! Exchanges leaders or replicas between two nodes. Their numbers per node stay even, so no other planner undoes it.
 
 use super::layout::{Layout, SLACK_BYTES};
 use super::model::{Action, Decision, Why};
@@ -7,7 +7,7 @@ use crate::cluster::plan::space::Purpose;
 use crate::ordered::ColdSort;
 use crate::types::ShardId;
 
-/// The smallest fraction of a node's load for which an exchange is made.
+/// An exchange is made only if it takes at least this fraction of the busy node's load away.
 const RELIEF_MIN: f64 = 0.04;
 /// How many of the least loaded nodes are tried as partners for a replica exchange.
 const PARTNERS: usize = 8;

@@ -112,7 +112,7 @@ impl<'a> Layout<'a> {
         let mean = ranks.iter().map(|&(_, node)| nodes[node].load).sum::<f64>() / ranks.len().max(1) as f64;
         let owning = shards.iter().filter(|shard| !shard.slots.is_empty()).count().max(1) as u64;
         let mean_bytes = shards.iter().map(|shard| shard.bytes).sum::<u64>() / owning;
-        // While the leaders follow the clients, the load is meant to be uneven.
+        // No node counts as overloaded while the leaders are placed near the clients: that load is uneven on purpose.
         let load_min = if view.nodes.values().any(|node| node.has_clients) { f64::INFINITY } else { policy.load_min };
         Self { nodes, shards, loads, sizes, mean, mean_bytes, decisions: Vec::new(), ranks, load_min }
     }

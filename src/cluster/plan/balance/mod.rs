@@ -36,7 +36,7 @@ pub const DATA_AGE: u64 = 5;
 pub const WITHDRAWAL_AGE: u32 = 5;
 /// The cooldown after the balancer changes a shard's leader, in units of [`Policy::half_life_ms`].
 const LEADERS_COOLDOWN: u64 = 5;
-/// Like `LEADERS_COOLDOWN`, after replicas or slots move. After a withdrawal, it applies to all slots.
+/// Like `LEADERS_COOLDOWN`, after replicas or slots move. After a migration is withdrawn, it applies to all slots.
 const DATA_COOLDOWN: u64 = 10;
 /// If the latest total load is below this fraction of the average, the burst is over and no node counts as overloaded.
 const BURST_OVER_FRACTION: f64 = 0.25;
@@ -146,8 +146,8 @@ impl Balancer {
     }
 
     /// Makes a plan. Leader changes are kept only if they relieve a node in `for_leaders`, and data moves for load only
-    /// if they relieve one in `for_data`. With `None`, no data moves. A plan also relieves the other nodes above
-    /// [`AIM`] where it can, so that none is left just below the threshold.
+    /// if they relieve one in `for_data`. If `for_data` is `None`, no data moves. A plan also relieves the other nodes
+    /// above [`AIM`] where it can, so that none is left just below the threshold.
     fn plan(
         &self,
         view: &View,

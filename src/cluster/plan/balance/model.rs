@@ -10,7 +10,7 @@ use crate::types::{NodeId, ShardId};
 pub const OVERLOAD: f64 = 1.10;
 /// A plan relieves nodes down to this multiple of the mean load. The gap to [`OVERLOAD`] is the hysteresis.
 pub const AIM: f64 = 1.05;
-/// A key or slot is hot if it causes this fraction of the mean node load.
+/// A key or slot is hot if it causes at least this fraction of the mean node load.
 pub const HOT: f64 = 0.25;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -46,7 +46,7 @@ impl Mul<f64> for SlotLoad {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SlotSize {
     pub keys: u64,
-    /// An estimate.
+    /// An estimate of the data size.
     pub bytes: u64,
 }
 

@@ -12,7 +12,8 @@ use crate::ordered::{ColdSort, VecMap};
 
 /// The approximate number of blocks in a shard with the mean number of slots.
 const BLOCKS_PER_SHARD: usize = 32;
-/// A slot is its own piece if its load exceeds this multiple of the mean slot's, and `BUSY_PART_OF_NODE` of a node's.
+/// A slot is a piece of its own if its load exceeds both this multiple of the mean slot load, and the fraction
+/// `BUSY_PART_OF_NODE` of the most load that a node may be given.
 const BUSY_AMONG_SLOTS: f64 = 3.0;
 const BUSY_PART_OF_NODE: f64 = 0.001;
 /// Added to each piece's size, to account for the fixed cost of a migration.
