@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::types::slot::slot_of;
 use crate::types::{Slot, SlotSet};
 
-/// A set of hidden slots. Their keys are accessible only by name: counts, scans and sweeps skip them.
+/// A set of hidden slots. Their keys are accessible only by name: counts, scans and active expiry skip them.
 ///
 /// It is cheap to clone, and a check costs one comparison while no slot is hidden.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -7,15 +7,15 @@
 //!
 //! # Structure
 //! `store::Store` holds a shard's engines and routes each key to one of them. Commands see a single typed interface,
-//! [`Engine`], which has two implementations:
+//! [`Engine`], which has two implementations that store data:
 //! - [`hash::HashEngine`] keeps values as native structures in memory, and is persisted by snapshots. A snapshot shares
 //!   the pages of large values with the live data, and a write copies the page that it changes.
 //! - [`rows::RowEngine`] keeps values as rows in RocksDB (`lsm`) or LMDB (`btree`).
 //!
-//! `lists`, `sets`, `zsets`, `streams` and `field_expiry` define the types and rules that the engines share, and
-//! `collections` the enums through which commands read a collection from either. An `Object` is an engine-independent
-//! copy of a value. `rdb` reads and writes Redis's RDB files and DUMP payloads, and `aof` parses its append-only files.
-//! This module has no knowledge of commands, replies, raft or the network.
+//! `lists`, `sets`, `zsets`, `streams` and `field_expiry` define the types and rules that the engines share. Commands
+//! read a collection from any engine through the enums in `collections`. An `Object` is an engine-independent copy of a
+//! value. `rdb` reads and writes Redis's RDB files and DUMP payloads, and `aof` parses its append-only files. This
+//! module has no knowledge of commands, replies, raft or the network.
 //!
 //! No engine knows about JSON or Bloom filters. They are *extension types* (`types/extension.rs`): a value consists of
 //! a *head* (its main part, which implements one trait) and numbered pages. Their registry is in `types/mod.rs`.
@@ -34,8 +34,8 @@
 //! - Empty collections do not exist: removing the last element removes the key. Streams are the exception.
 //! - Keys in slots that the shard does not own are *hidden*. They are accessible only by name: counts, scans (*walks*
 //!   in the code), sweeps and eviction skip them.
-//! - A *fork*, a private copy of some keys for a trial run, never changes its store. A *savepoint*, which can undo
-//!   writes, never outlives a log entry.
+//! - A *fork*, a private copy of some keys on which a transaction is tried out, never changes its store. A *savepoint*,
+//!   which can undo writes, never outlives a log entry.
 //! - RocksDB never stalls a write, because the store would stay locked. Instead, the state machine waits for flushes
 //!   and compactions without holding the lock.
 //! - LMDB is used only for writes. Reads parse and verify its pages themselves (`rows/btree/`), so corruption gives an
@@ -118,13 +118,13 @@ pub trait Engine:
     fn memory_usage(&self, at: Address<'_>, samples: usize, now: UnixMs) -> StorageResult<Option<usize>>;
     /// Returns the seconds since the key was last accessed, or 0 if the engine does not track accesses.
     fn idle_seconds(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<u64>>;
-    /// Records an access of the key for `OBJECT IDLETIME`; may be a no-op. Never changes the digest.
+    /// Records an access of the key, for eviction and `OBJECT IDLETIME`; may be a no-op. Never changes the digest.
     fn touch(&self, at: Address<'_>, now: UnixMs);
     /// Loads the data for these lookups into the CPU caches. Only a hint.
     fn prefetch(&self, look_ups: &[LookUp<'_>]) {
         let _ = look_ups;
     }
-    /// Returns the number of keys in the database, including expired keys that have not been swept yet.
+    /// Returns the number of keys outside hidden slots, including expired keys that have not been removed yet.
     fn len(&self, db: Db) -> u64;
     fn expires(&self, db: Db) -> u64;
     /// Returns a random live key, if any. A row engine may give up and return `None` if most keys have expired.
@@ -159,7 +159,7 @@ pub trait Engine:
     fn first_expiries(&self, db: Db, count: usize) -> StorageResult<Vec<UnixMs>>;
     /// Returns the earliest key expiry outside hidden slots.
     fn next_expiry(&self) -> Option<UnixMs>;
-    /// Returns whether a key or a hash field has an expiry before `now`.
+    /// Returns whether a key or a hash field outside hidden slots has an expiry before `now`.
     fn has_due(&self, now: UnixMs) -> bool {
         [self.next_expiry(), self.next_field_expiry()].into_iter().flatten().any(|at| at < now)
     }
@@ -223,7 +223,7 @@ pub trait Engine:
         let _ = ranges;
         self.edit_string(at, now, edit)
     }
-    /// Like `edit_string`, for a list of patches. On every engine, a long string costs only its patched parts.
+    /// Like `edit_string`, for a list of patches. An engine that stores a string in pages rewrites only those patched.
     #[doc(hidden)]
     fn write_string(&mut self, at: Address<'_>, now: UnixMs, patches: &[strings::Patch<'_>]) -> StorageResult<()> {
         let ranges: smallvec::SmallVec<[_; 4]> = patches.iter().map(|&(start, it)| start..start + it.len()).collect();

@@ -43,7 +43,7 @@ impl Object {
         longest
     }
 
-    /// Returns an engine-independent size estimate: the lengths of all strings, plus a fixed overhead for each.
+    /// Returns an engine-independent size estimate: all string lengths, plus a fixed cost per string and pending entry.
     pub fn nominal_bytes(&self) -> usize {
         const BYTES_PER_STRING: usize = 16;
         let mut bytes = 0;

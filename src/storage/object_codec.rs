@@ -97,7 +97,7 @@ impl Object {
         }
     }
 
-    /// Fails with [`StorageError::Corrupt`] unless the bytes are exactly one [encoded](Self::encode) object.
+    /// Decodes exactly one [encoded](Self::encode) object. Fails with `Corrupt`, or `TooNew` for an unknown extension.
     pub fn decode(bytes: &[u8]) -> StorageResult<Self> {
         let mut reader = Reader::new(bytes, "object");
         let version = reader.u8()?;

@@ -46,7 +46,7 @@ pub struct Placement {
 #[derive(Clone, Debug)]
 struct Change {
     to: Arc<KeyspaceRules>,
-    /// Keys at lower positions have moved.
+    /// Keys below this position are already in the engines that `to` assigns them.
     reached: Position,
 }
 
@@ -69,12 +69,12 @@ impl Placement {
         if old != new && position(key) < change.reached { new } else { old }
     }
 
-    /// Returns the lists in effect: one, or during a change the old and then the new one.
+    /// Returns the list of keyspaces in effect, followed during a change by the new list.
     pub fn lists(&self) -> impl Iterator<Item = &Arc<KeyspaceRules>> {
         std::iter::once(&self.rules).chain(self.change.as_ref().map(|change| &change.to))
     }
 
-    /// Returns whether the engine can hold any key.
+    /// Returns whether the current list of keyspaces, or the one being changed to, uses this engine.
     pub fn uses(&self, engine: EngineKind) -> bool {
         self.lists().any(|rules| rules.uses(engine))
     }

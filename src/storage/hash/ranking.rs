@@ -32,7 +32,7 @@ const INNER_MAX: usize = 32;
 /// Distance between the scores that a leaf search prefetches first: about the square root of `LEAF_MAX`.
 const SEARCH_STRIDE: usize = 10;
 
-/// Number of positions in a leaf that are compared in parallel.
+/// Number of positions that `Leaf::index_of` compares at once, with vector instructions.
 const INDEX_GROUP: usize = 16;
 
 /// Resolves positions to members and scores.
@@ -54,7 +54,7 @@ impl<'a> Items<'a> {
         self.scores[position as usize]
     }
 
-    /// Whether the item at `position`, whose score is `score`, comes before the item `key`.
+    /// Returns whether the item at `position`, whose score is `score`, sorts before `key` (a score and a member).
     #[inline]
     fn is_before(self, score: f64, position: u32, key: (f64, &[u8])) -> bool {
         score < key.0 || (score == key.0 && self.member(position) < key.1)
@@ -196,7 +196,7 @@ impl Ranking {
 
     /// Bulk-loads a tree from positions in sort order.
     pub(super) fn from_ordered(positions: &[u32], items: Items<'_>) -> Self {
-        /// Leave some free space for later inserts.
+        /// Nodes are filled to about seven eighths, to leave space for later inserts.
         const LEAF_FILL: usize = LEAF_MAX - LEAF_MAX / 8;
         const INNER_FILL: usize = INNER_MAX - INNER_MAX / 8;
         let leaf = |chunk: &[u32]| Child::of(Node::Leaf(Leaf::of(chunk)), items);
@@ -337,7 +337,7 @@ fn child_with_rank(children: &[Child], rank: &mut usize) -> Option<usize> {
 /// Returns the index of the child in which an item belongs. Reads members only to break ties.
 #[inline]
 fn child_of(children: &[Child], items: Items<'_>, score: f64, position: u32) -> usize {
-    // Only the lowest inner level needs a prefetch: higher nodes are few and stay cached.
+    // Only the parents of leaves need a prefetch: higher nodes are few and stay cached.
     if let Node::Leaf(_) = children[0].node {
         cpu::prefetch(children);
     }
@@ -373,7 +373,7 @@ fn insert_into(node: &mut Node, items: Items<'_>, (position, key): (u32, (f64, &
                 leaf.insert(index, position);
                 return None;
             }
-            // Split at the edge, so that sequential inserts such as timestamps leave the leaves full.
+            // A new first or last item gets its own leaf, so that sequential inserts leave the other leaves full.
             let right = if edges.right && index == len {
                 Leaf::of(&[position])
             } else if edges.left && index == 0 {

@@ -132,7 +132,7 @@ fn long_key_length(bytes: &[u8]) -> (usize, usize) {
     (length as usize, used)
 }
 
-/// A read view of a record. Reading cannot fail, because every record was built by [`create`] or validated on loading.
+/// A read view of a record. Reading cannot fail, because every record was built by this module or validated on loading.
 #[derive(Clone, Copy)]
 pub(super) struct Record<'a>(&'a [u8]);
 

@@ -1,8 +1,8 @@
 //! The hash engine's support for eviction: memory use by key class, and sampling of candidates.
 //!
-//! Sampling is systematic: from a random start, it takes evenly spaced runs of eligible keys in slot order. The census
-//! has the number of eligible keys in each slot, so sampling a few volatile keys among millions reads only the slots
-//! that contain them.
+//! Sampling is systematic: from a random start, it takes evenly spaced runs of eligible keys in slot order. The
+//! `census` module counts each slot's keys by class (`KeyClass`), so sampling a few volatile keys among millions reads
+//! only the slots that contain them.
 
 use std::iter::successors;
 
@@ -28,7 +28,7 @@ const RUNS: u64 = 64;
 #[derive(Clone, Copy)]
 pub struct KeyClass<'a> {
     pub db: Db,
-    /// Empty for keys without a metered prefix.
+    /// The longest matching prefix among those passed to `HashEngine::meter`, or empty if none matches.
     pub prefix: &'a [u8],
     pub is_volatile: bool,
 }
@@ -153,7 +153,7 @@ fn index_bytes(is_volatile: bool) -> u64 {
 struct SamplingPattern {
     run: u64,
     gap: u64,
-    /// Keys left in the current run. `skip` counts those left in the gap after it.
+    /// Keys left in the current run. `skip` is the number of keys left in the gap after that run.
     left: u64,
     skip: u64,
 }
@@ -186,8 +186,8 @@ impl<'a> Sampler<'a> {
     /// Samples a database. `wanted` is indexed by class.
     fn walk(&mut self, db: Db, database: &'a Database, wanted: &[bool]) {
         let census = database.census();
-        // Class 0 has no per-slot counts. So count the classes whose `wanted` differs from class 0's, and subtract them
-        // from the total if class 0 is wanted.
+        // Class 0 (no prefix, no expiry) has no per-slot counts. So sum the classes whose `wanted` flag differs from
+        // that of class 0. If class 0 is wanted, the wanted keys are all keys minus that sum.
         let others =
             census.classes.iter().zip(wanted).filter(|(counts, it)| **it != wanted[0] && counts.amount.keys > 0);
         let others: Vec<&Counts> = others.map(|(counts, _)| counts).collect();

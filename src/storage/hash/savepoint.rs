@@ -1,4 +1,4 @@
-//! The engine's savepoint: an undo journal per database, plus the moves of large values, which link two entries.
+//! The engine's savepoint. Each database has its own undo journal; a `Move` links the two entries of a moved value.
 
 use super::blob::Blob;
 use super::changes::KEPT_ENTRIES_MAX;
@@ -6,7 +6,7 @@ use super::{HashEngine, database_mut};
 use crate::storage::Address;
 use crate::types::Db;
 
-/// A large value that was moved to another key. Each side is a database and an index into its journal.
+/// A large value that was moved to another key. `from` and `to` each name a database and an index into its journal.
 pub(super) struct Move {
     from: (Db, usize),
     to: (Db, usize),

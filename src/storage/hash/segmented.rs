@@ -1,7 +1,7 @@
 //! The index of a large table, split into segments that are resized independently.
 //!
-//! Up to ten bits of the hash select a segment, which is an [`Index`]. So a write rehashes only a small share of the
-//! positions, and these bits add to the tag's sixteen in distinguishing records.
+//! Up to ten bits of the hash select a segment, which is an [`Index`]. So a resize moves only one segment's positions.
+//! These bits also tell records apart, in addition to the sixteen hash bits that an `Index` stores.
 
 use super::index::Index;
 use crate::types::compaction::{Compaction, DONE, Step};
@@ -11,7 +11,7 @@ pub(super) const FEW_SEGMENTS_MAX: usize = 1 << 16;
 const FEW_SEGMENTS: usize = 16;
 const MANY_SEGMENTS: usize = 1024;
 
-/// Positions by hash. The number of segments is a power of two.
+/// Maps hashes to record positions. The number of segments is a power of two.
 #[derive(Clone)]
 pub(super) struct Segmented(Box<[Index<u32>]>);
 

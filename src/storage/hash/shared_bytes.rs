@@ -74,7 +74,7 @@ impl SharedBytes {
 }
 
 impl Clone for SharedBytes {
-    /// Preserves the spare capacity, so that the clone reports the same [`memory`](Self::memory).
+    /// Preserves the spare capacity of `Own` bytes, so that the clone reports the same [`memory`](Self::memory).
     fn clone(&self) -> Self {
         match self {
             Self::Own(bytes) => {

@@ -201,7 +201,8 @@ impl<T: Keep> Deref for Live<T> {
 
 impl<T: Keep> Drop for Live<T> {
     fn drop(&mut self) {
-        // If the snapshot drops its reference concurrently, our `Frozen` is the last and subtracts the bytes again.
+        // The last `Live` reference counts the piece as snapshot memory. If the snapshot drops its reference at the
+        // same time, our inner `Frozen` becomes the last reference, and its `drop` subtracts the bytes again.
         if let Some(inner) = self.shared()
             && inner.counted.fetch_add(1, Ordering::Relaxed) == 0
         {

@@ -46,7 +46,8 @@ const NONE: u16 = u16::MAX;
 /// Offset of a slab's first block.
 const BLOCKS_START: usize = size_of::<Slab>().next_multiple_of(STEP_BYTES);
 
-/// A slab's header. `set` and `size` identify its list and never change. That list's lock guards the other fields.
+/// A slab's header. `set` and `size` (the size class) identify its list and never change. That list's lock guards the
+/// other fields.
 #[repr(C)]
 struct Slab {
     set: u16,
@@ -192,7 +193,7 @@ unsafe fn put_back(blocks: &[*mut u8; SPARE_MAX], size: usize) {
     }
 }
 
-/// Moves an allocation out of its slab if the slab is sparse. Returns the allocation's current address.
+/// Moves an allocation if its slab is sparse or, above `BLOCK_MAX_BYTES`, if `compaction` says so. Returns its address.
 ///
 /// # Safety
 /// `memory` must come from [`allocate`] with the same `bytes`. Nothing else may use it, and only the result may be used
@@ -211,7 +212,7 @@ pub(super) unsafe fn compact(memory: NonNull<u8>, bytes: usize, compaction: &mut
         return moved;
     }
     let (slab, size) = (slab_of(memory.as_ptr()), size_class_of(bytes));
-    // SAFETY: the block keeps its slab alive. The set never changes, and the count is read under the lock of the slab's list.
+    // SAFETY: the block keeps its slab alive. `set` never changes, and `used` is read under the lock of its list.
     let (source, is_sparse) = unsafe {
         let source = &LISTS[usize::from((*slab).set)][size];
         let _locked = source.lock();
@@ -294,8 +295,8 @@ impl List {
     }
 
     /// Fills the spares with free blocks from another set that has several slabs with free space, or else allocates a
-    /// slab. Writes do not stay on one thread, so free blocks would otherwise be stranded in a set that no longer
-    /// allocates.
+    /// slab. A shard's writes move between threads, so free blocks would otherwise be stranded in the set of a thread
+    /// that no longer allocates.
     #[cold]
     fn refill(&mut self, set: usize, size: usize) {
         // This list is locked already, and blocking on a second lock could deadlock.
@@ -441,7 +442,6 @@ mod tests {
     use super::*;
     use crate::types::rng::Rng;
 
-    /// A block filled with one byte.
     struct Filled(NonNull<u8>, usize, u8);
 
     // SAFETY: it owns its memory.

@@ -17,7 +17,7 @@ use super::stream::MemoryStream;
 use crate::types::UnixMs;
 use crate::types::compaction::{Compaction, DONE, Step};
 
-/// A snapshot shares a value of at least this size instead of serializing it under the lock. Lists have another limit.
+/// Snapshots share a value of at least this size instead of serializing it under the lock. Lists go by chunk count.
 pub(super) const FROZEN_MIN_BYTES: usize = 256 * 1024;
 /// A list with at least this many chunks is freed on a background thread. Each chunk is a separate allocation.
 const LAZY_FREE_MIN_CHUNKS: usize = 256;
@@ -49,8 +49,8 @@ impl Large {
         bytes.share_from(FROZEN_MIN_BYTES);
     }
 
-    /// Returns the number of elements in the snapshot format: bytes of a string, chunks of a list, nodes of a stream,
-    /// fields, members, or a head plus its pages.
+    /// Returns the number of elements as the snapshot format counts them: a string's bytes, a list's chunks, a stream's
+    /// nodes, the fields or members of a hash, set or sorted set, or an extension value's pages plus one for its head.
     pub(super) fn elements(&self) -> usize {
         match self {
             Self::String(bytes) => bytes.len(),
@@ -114,8 +114,8 @@ struct LargeValues {
 }
 
 impl LargeValues {
-    /// Moves the value at `index` to the lowest free index, unless `index` is below the number of values. Returns the
-    /// value's resulting index.
+    /// Packs the values towards index 0: if `index` is at or above the number of stored values, moves its value to the
+    /// lowest free index. Returns the value's resulting index.
     fn lower(&mut self, index: u32) -> u32 {
         let count = self.values.len() - self.free.len();
         let Some(mut lowest) = self.free.peek_mut().filter(|_| index as usize >= count) else { return index };
@@ -124,7 +124,7 @@ impl LargeValues {
         lower
     }
 
-    /// Truncates the free indexes at the end.
+    /// Drops the free indexes after the last value, and compacts the allocations.
     fn trim(self: &mut Box<Self>, compaction: &mut Compaction) {
         let Self { values, free } = compaction.boxed(self, Self::default);
         let (len, mut kept) = (values.iter().rposition(Option::is_some).map_or(0, |last| last + 1), Vec::new());

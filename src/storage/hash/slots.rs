@@ -12,7 +12,7 @@ use crate::types::{Db, Slot, SlotSet};
 const LAZY_FREE_MIN_BYTES: usize = 1 << 20;
 
 impl HashEngine {
-    /// Hides these slots, and shows all others.
+    /// Replaces the set of hidden slots, whose keys counts and scans skip.
     pub(in crate::storage) fn hide(&mut self, hidden: &Hidden) {
         self.databases.hidden = hidden.clone();
         self.databases.iter_mut().flatten().for_each(|database| database.hide(hidden));

@@ -1,7 +1,7 @@
 //! An ordered map that is a sorted vector while it is small.
 //!
-//! A `BTreeMap` allocates a node for eleven entries on its first insert. That would dominate the memory of a short
-//! stream or of a hash with a few expiring fields, whose sizes are accounted per entry.
+//! A `BTreeMap` allocates a node for eleven entries on its first insert. That node would dominate the memory of a short
+//! stream or of a hash with a few expiring fields, and the per-entry memory accounting would miss it.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;

@@ -14,7 +14,6 @@ use crate::storage::object_codec::{corrupt, reject_duplicates};
 use crate::storage::sets::{SetEncoding, VisitMember};
 use crate::types::number::parse_i64;
 
-/// First byte of the listpack form.
 const LISTPACK: u8 = 0;
 
 pub(super) fn clear(out: &mut Vec<u8>, encoding: SetEncoding) {

@@ -5,8 +5,8 @@
 //! ([`HashSnapshot::serialise_slot`]). A write first saves the one or two keys that it changes, unless they have been
 //! serialized already ([`Part::before_change`], `originals`).
 //!
-//! So each slot is written as it was at the start. A database that is flushed meanwhile is passed to its part, and read
-//! from there. Swapped databases keep their parts.
+//! So each slot is written as it was at the start. If a database is flushed meanwhile, its `Part` takes over the old
+//! contents and serializes those. After SWAPDB, a `Part` stays with the data for which it was created.
 //!
 //! Values above a size limit are not serialized under the lock: the snapshot shares their pieces, copy-on-write
 //! (`frozen`). If the task stalls, the saved keys can grow to the size of the data set.
@@ -38,9 +38,9 @@ struct Shared {
 pub(super) struct Part {
     /// The database's number at the start of the snapshot.
     db: Db,
-    /// A bit for each slot that has been serialized, was empty, or is excluded.
+    /// A slot's bit is set once the slot needs no more work: it is serialized, excluded, or known to have been empty.
     done: Vec<AtomicU64>,
-    /// The remaining slots that have changed or are partly serialized.
+    /// The saved keys and the progress of each unfinished slot that has changed or is partly serialized.
     changed: Mutex<BTreeMap<Slot, Originals>>,
     shared: Arc<Shared>,
     /// The database, if it was flushed after the snapshot began.
@@ -52,7 +52,7 @@ impl Part {
         self.shared.over.load(Ordering::Relaxed)
     }
 
-    /// Returns a slot's word and bit in `done`. Writes and the snapshot's task access it under the shard's lock.
+    /// Returns a slot's word and bit in `done`. The shard's lock orders all accesses, so they can be `Relaxed`.
     fn done_bit(&self, slot: Slot) -> (&AtomicU64, u64) {
         (&self.done[usize::from(slot.0) / 64], 1 << (slot.0 % 64))
     }
@@ -84,7 +84,7 @@ impl Part {
         occupied.into_iter().chain(changed).min()
     }
 
-    /// Serializes the next keys of a slot from `next_slot`. Returns the bytes written.
+    /// Serializes the next keys of `slot`, which `next_slot` must have returned. Returns the bytes written.
     fn serialise(&self, slot: Slot, table: Option<&SlotTable>) -> usize {
         let mut changed = self.changed.lock();
         let mut originals = changed.remove(&slot).or_else(|| table.map(Originals::of)).expect("the slot had keys");
@@ -168,8 +168,8 @@ impl HashSnapshot {
         None
     }
 
-    /// If `whole` is true, writes only chunks that builds before feature level 4 can read, so that only lists are split
-    /// into parts. Must be called before the engine changes.
+    /// If `whole` is true, no value except a list is split across chunks, so that builds before feature level 4 can
+    /// read the snapshot. Must be called before the engine changes.
     #[must_use]
     pub fn with_whole_values(self, whole: bool) -> Self {
         self.shared.writer.lock().whole_values = whole;

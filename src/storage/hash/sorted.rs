@@ -199,7 +199,7 @@ impl LargeZset {
             positions.push(position as usize);
             true
         });
-        // The last members will fill the gaps, which updates their leaves in `ranking`.
+        // The table's last members will move into the freed positions, which changes their leaves in `ranking`.
         (self.len() - positions.len()..self.len()).for_each(|last| self.ranking.prefetch_leaf(self.scores[last]));
         self.table.prefetch_removals(&positions);
     }
@@ -215,7 +215,7 @@ impl LargeZset {
         let last = self.scores.len() - 1;
         let items = Items { table: &self.table, scores: &self.scores };
         if rank.is_none() {
-            // Prefetch the index while `ranking` is updated. Removals by rank were already prefetched in batches.
+            // Prefetch the table's index while `ranking` is updated. Removals by rank use `prefetch_removals` instead.
             self.table.prefetch_positions(hash_of(items.member(last as u32)));
             self.table.entries()[last.saturating_sub(1)].prefetch();
         }

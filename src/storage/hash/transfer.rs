@@ -63,7 +63,7 @@ fn expiry(at: Option<UnixMs>) -> Expiry {
     at.map_or(Expiry::Clear, Expiry::At)
 }
 
-/// Copies a large value whose encoding a rebuild might change. `None` means to rebuild it from an `Object`.
+/// Copies a large value directly, to keep its encoding. Returns `None` if it should be rebuilt from an `Object`.
 fn copy_of(large: &Large, now: UnixMs) -> Option<Large> {
     match large {
         Large::String(bytes) => Some(Large::string(bytes.to_vec())),

@@ -93,7 +93,7 @@ impl ZsetEngine for HashEngine {
         now: UnixMs,
         removed: &mut dyn FnMut(&[u8], f64),
     ) -> StorageResult<u64> {
-        // Only one of the two closures is called.
+        // Both closures need `removed`, hence the `RefCell`. Only one of them is called.
         let removed = std::cell::RefCell::new(removed);
         let wanted = |len: usize| ranks.start.min(len as u64) as usize..ranks.end.min(len as u64) as usize;
         self.shrink_zset(

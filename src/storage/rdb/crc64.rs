@@ -14,7 +14,8 @@ pub fn crc64(crc: u64, bytes: &[u8]) -> u64 {
 
 /// Returns the checksum after XORing one input byte with `flipped`. `following` counts the bytes after it.
 pub(super) fn after_change(crc: u64, flipped: u8, mut following: u64) -> u64 {
-    // The checksum is linear, and each zero byte multiplies it by x^8.
+    // A CRC is linear, so it changes by the CRC of `flipped` followed by `following` zero bytes. Each zero byte
+    // multiplies that CRC by x^8; the loop computes the power by repeated squaring.
     let (mut difference, mut factor) = (crc64(0, &[flipped]), 1 << (63 - 8));
     while following > 0 {
         if following & 1 == 1 {

@@ -1,5 +1,4 @@
-//! Hashes with expiring fields, in the two formats of Redis 7.4 and the one of Valkey 9. Neither server loads the
-//! other's.
+//! Hashes with expiring fields. Redis 7.4 has two formats and Valkey 9 has one; neither server loads the other's.
 //!
 //! ```text
 //! HASH_METADATA     earliest expiry: i64 | count | count * (time: length | field: string | value: string)

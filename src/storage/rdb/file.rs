@@ -128,7 +128,7 @@ mod tests {
 
     #[test]
     fn an_empty_file_of_redis() {
-        // The output of redis-server 7.0.15 after FLUSHALL and SAVE, without its auxiliary fields.
+        // Expect what redis-server 7.0.15 writes after FLUSHALL and SAVE, apart from its auxiliary fields.
         let writer = FileWriter::new(Cursor::new(Vec::new()), true).expect("writes");
         let bytes = writer.finish().expect("writes").into_inner();
         assert_eq!(&bytes[..10], b"REDIS0010\xff");

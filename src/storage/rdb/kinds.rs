@@ -26,16 +26,16 @@ pub(super) const HASH_METADATA_RC: u8 = 22;
 pub(super) const HASH_LISTPACK_EX_RC: u8 = 23;
 pub(super) const HASH_METADATA: u8 = 24;
 pub(super) const HASH_LISTPACK_EX: u8 = 25;
-/// Redis 8.6: adds the idempotent IDs of producers.
+/// A stream of Redis 8.6, which also stores the message IDs of idempotent producers.
 pub(super) const STREAM_4: u8 = 26;
-/// Redis 8.8: adds the entries released by XNACK.
+/// A stream of Redis 8.8, which also stores the pending entries that XNACK released.
 pub(super) const STREAM_5: u8 = 27;
 /// Redis 8.8: a sparse array. kvorum can only skip it.
 pub(super) const ARRAY: u8 = 28;
 /// Valkey 9: a hash with expiring fields.
 pub(super) const VALKEY_HASH: u8 = 22;
 
-/// The types whose body is a count followed by that many items.
+/// The types whose body is a count followed by that many items, except for hashes with expiring fields.
 pub(super) const COUNTED: [u8; 7] = [LIST, SET, ZSET, HASH, ZSET_2, LIST_QUICKLIST, LIST_QUICKLIST_2];
 
 /// Returns the oldest RDB version, at least 10, that supports a type.

@@ -15,7 +15,7 @@
 //! # Invariants
 //! - Input may be corrupt or malicious. Lengths are checked against the remaining input before memory is allocated, and
 //!   the total allocation is bounded (`input::Memory`; at feature level 1, only decompression is).
-//! - Decoding rejects duplicate names, wrong ordering, NaN scores, empty collections and trailing bytes.
+//! - Decoding rejects duplicate names, wrong ordering, NaN scores, trailing bytes and empty collections except streams.
 //! - Only [`file`](mod@file) does I/O, on a stream that the caller provides.
 
 mod crc64;
@@ -54,7 +54,7 @@ use crate::types::{Db, text};
 pub const VERSION: u16 = 10;
 /// The RDB version of Redis 7.4, and the newest that RESTORE accepts below feature level 5.
 const VERSION_HASH_EXPIRY: u16 = 12;
-/// The RDB version of Redis 8.12. A file of this version is accepted, but fails at the first value of an unknown type.
+/// The newest RDB version of Redis that is accepted. Reading still fails at the first value of an unknown type.
 const REDIS_VERSION_MAX: u16 = 17;
 /// The RDB version of Valkey 9.
 pub const VALKEY_VERSION: u16 = 80;

@@ -6,8 +6,8 @@
 //! field := 1 or 2, and an integer as a length | 3, and an f32 | 4, and an f64 | 5, and a string
 //! ```
 //!
-//! The head's fields come first, followed by the number and bytes of each page. A Bloom filter in Valkey's layout uses
-//! Valkey's fields instead.
+//! The fields of the value's main part (its *head*) come first, followed by the number and bytes of each page. A Bloom
+//! filter in Valkey's layout uses Valkey's fields instead.
 
 use std::any::Any;
 
@@ -51,7 +51,7 @@ pub(super) fn valkey_filter(object: &ExtensionObject) -> Option<&Filter> {
     (&*object.head as &dyn Any).downcast_ref::<Filter>().filter(|filter| filter.has_valkey_layout())
 }
 
-/// Returns the extension type for a module ID, ignoring the encoding version.
+/// Returns the extension type for a module ID. The encoding version is ignored, except for Valkey's Bloom filter.
 pub(super) fn type_of(id: u64) -> Option<&'static ExtensionType> {
     let id = if is_valkey_filter(id) { module_id(Filter::IDENTITY.rdb) } else { id };
     EXTENSIONS.iter().find(|entry| has_name(id, entry.identity.rdb.0))

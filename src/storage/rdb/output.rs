@@ -43,7 +43,7 @@ impl<'o> Output<'o> {
         self.length(count as u64);
     }
 
-    /// Writes a string, as an integer or compressed where possible.
+    /// Writes a string: as an integer if possible, else compressed if that is enabled and saves space, else verbatim.
     pub(super) fn string(&mut self, string: &[u8]) {
         if string.len() <= INTEGER_MAX_BYTES
             && let Some(number) = parse_i64(string).and_then(|number| i32::try_from(number).ok())

@@ -21,7 +21,7 @@ pub struct Pieces {
 
 impl Pieces {
     /// Splits a list, set, hash or sorted set into commands. Returns any other object as the error: commands cannot
-    /// rebuild a stream exactly, and a string or a document is a single argument anyway.
+    /// rebuild a stream exactly, and strings and extension values (such as JSON) are not split.
     pub fn of(key: &[u8], object: Object) -> Result<Self, Object> {
         Ok(match object {
             Object::List(elements) => Self::adding(key, ["RPUSH", "LLEN"], elements.into_iter().map(|it| [it])),

@@ -34,7 +34,7 @@ pub enum Dialect {
     Redis,
     /// Like `Redis`, but drops the active times of stream consumers if only those would rule out Redis 7.0.
     Redis70,
-    /// Streams lose their idempotent producers, and entries released by XNACK go to a consumer with an empty name.
+    /// Valkey 9. Streams lose their idempotent producers, and entries released by XNACK go to a consumer named "".
     Valkey,
 }
 

@@ -203,7 +203,7 @@ fn a_stream_goes_on_before_what_was_removed() {
     let Ok(Object::Stream(stream)) = restore(payload) else { panic!("it is refused") };
     let ids: Vec<u64> = stream.nodes.iter().flat_map(|node| &node.entries).map(|entry| entry.id.ms).collect();
     assert_eq!((ids, stream.last_id.ms, stream.max_deleted_id.ms), (vec![5, 7], 7, 9));
-    // Here a removed entry follows a live one with a greater ID, which redis-server never writes.
+    // Here a removed entry has a lower ID than the live entry before it, which redis-server never writes.
     let damaged = b"\x13\x01\x10\x00\x00\x00\x00\x00\x00\x00\x05\x00\x00\x00\x00\x00\x00\x00\x00\x28\x28\x00\x00\x00\x0f\x00\x01\x01\x01\x01\x01\x01\
         \x81\x61\x02\x00\x01\x02\x01\x04\x01\x00\x01\x81\x76\x02\x04\x01\x03\x01\x02\x01\x00\x01\x81\x77\x02\x04\x01\xff\x01\x09\x00\x05\x00\
         \x00\x00\x02\x00\x0a\x00\x79\x85\x4f\x18\x65\xb9\xed\x65";
@@ -237,7 +237,7 @@ fn a_value_takes_no_more_memory_than_it_may() {
     assert!(list.len() < 1000 && is_refused(kinds::LIST_QUICKLIST_2, &list, 400_000));
     assert!(!is_refused(kinds::LIST_QUICKLIST_2, &list, 430_000));
 
-    // Feature level 1 has no memory budget, so its log entries must still load.
+    // Feature level 1 limits only decompression, and payloads that it accepted must still load on replay.
     assert!(input::Memory::of_first_level().take(1 << 50).is_ok());
     assert!(restore_at(Level::FIRST, &payload(&[&[kinds::LIST_QUICKLIST_2], &list[..]].concat())).is_ok());
 

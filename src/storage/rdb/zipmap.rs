@@ -4,7 +4,7 @@
 //! zipmap := count: u8 | (length | field | length | free: u8 | value | free * unused byte)* | 255
 //! length := u8 below 254, or 254 and a u32, little-endian
 //! ```
-//! A count of 254 means that the count is unknown.
+//! A count of 254 or more means that the count is unknown.
 
 use super::input::Memory;
 use crate::codec::{DecodeError, Reader};

@@ -7,8 +7,8 @@
 //!
 //! A durable environment uses `NO_META_SYNC` without `WRITE_MAP`: a commit syncs its data pages, but not the meta page
 //! that points to them. A machine crash thus loses at most the last commit, which is in the raft log, and never
-//! corrupts the file. Without any sync, a crash could leave the whole file unreadable, and the log before the last
-//! snapshot would no longer be available.
+//! corrupts the file. Without any sync, a crash could leave the whole file unreadable, and the raft log could not
+//! rebuild it, because the entries before the last snapshot are gone.
 //!
 //! The file is memory-mapped, and only scans and long values use read-ahead. The kernel decides which pages stay in
 //! memory, and these may be a small part of the file. Reads run concurrently with a commit. All views of one commit
@@ -62,18 +62,18 @@ use tree::{Origin, Tree};
 const DATA_FILE: &str = "data.mdb";
 /// With less free space than this, a short write is attributed to a full disk.
 const FULL_DISK_BYTES: u64 = 8 << 20;
-/// Adding checksums grows the file, so the conversion of a large file pauses below this much free space.
+/// Adding checksums grows the file, so with less free disk space than this only the final step may run.
 const CONVERSION_RESERVE_BYTES: u64 = 256 << 20;
-/// The fixed cost charged for converting a row, in addition to its bytes.
+/// In `add_checksums`, each row counts as this many bytes of work in addition to its own size.
 const CONVERSION_ROW_BYTES: usize = 64;
-/// The journal's size limit per row of the tree. One pass over the slot index then rewrites about eight bytes of index
-/// for each byte of journal.
+/// The slot index's `journal` may grow to this many bytes per row of the tree. Moving it into the index then rewrites
+/// about eight bytes of index for each byte of journal.
 const JOURNAL_ROW_BYTES: u64 = 4;
 /// A tree whose journal limit would be lower gets no journal: its slot index has too few pages to benefit.
 const JOURNAL_MIN_BYTES: u64 = 64 << 10;
 /// All journals of the process together may use its memory divided by this.
 const JOURNAL_MEMORY_DIVISOR: u64 = 32;
-/// Greater than every row key, because those start with a letter.
+/// Greater than every row key, because row keys start with an ASCII character.
 const END: &[u8] = &[0xff];
 
 /// A row key with its new value, or with `None` to delete the row.
@@ -88,7 +88,7 @@ pub(super) struct BTreeStore {
     table: Database<'static, Bytes, Bytes>,
     file: Arc<SyncedFile>,
     last: RwLock<Arc<Commit>>,
-    /// Held during a commit, when the file may be ahead of `last`. Also guards the mirror that `shrink` is building.
+    /// Held during a commit, when the file may be ahead of `last`. Holds the compact copy that `shrink` is building.
     committing: Mutex<Option<Mirror>>,
     peak_row_bytes: AtomicU64,
     /// Whether the feature level allows deferring slot index rows to the `journal`.
@@ -179,7 +179,7 @@ impl BTreeStore {
                 }
             }
         }
-        // Sync the log before the rows become durable, but as late as possible.
+        // The raft log must be durable before these rows are. Sync it as late as possible, just before the commit.
         self.log.run().map_err(heed::Error::Io)?;
         self.file.syncing(|| write.commit())
     }
@@ -199,7 +199,7 @@ impl BTreeStore {
         journal: Journal,
     ) -> StorageResult<()> {
         let mut committing = self.committing.lock();
-        // Take the mirror, so that an error drops it: the file's state would then be unknown.
+        // Take the mirror out, so that a failed commit discards it: the mirror might then differ from the file.
         let mirror = committing.take();
         let last = self.last();
         let tree = &last.tree;
@@ -271,7 +271,7 @@ impl OrderedStore for BTreeStore {
     }
 
     fn pin(&self) -> StorageResult<Box<dyn OrderedStore>> {
-        // A commit in flight has already made this check.
+        // Skip the check of the file if a commit is in flight: that commit checks it, and may be ahead of `last`.
         if let Some(_idle) = self.committing.try_lock() {
             self.last().tree.check_file(&self.file.file)?;
         }

@@ -179,7 +179,6 @@ impl Quicklist {
         self.chunks.insert(at, chunk);
     }
 
-    /// Modifies a chunk and updates `chunk_bytes`.
     fn change<T>(&mut self, at: usize, change: impl FnOnce(&mut Chunk) -> T) -> T {
         let chunk = &mut self.chunks[at];
         let before = chunk.memory();
@@ -291,8 +290,8 @@ impl Quicklist {
 
     /// Removes ranges of elements. The ranges must be sorted and disjoint.
     pub(super) fn remove(&mut self, ranges: &[Range<u64>], limits: ChunkLimits) {
-        // Up to two ranges are removed separately, so that trimming both ends skips the middle. The last range goes
-        // first, which keeps the indexes of the first valid.
+        // One or two ranges get a pass each, so that trimming both ends does not visit the chunks in between. The later
+        // range is removed first, which keeps the indexes of the earlier one valid.
         let together = if ranges.len() > 2 { ranges.len() } else { 1 };
         ranges.rchunks(together).for_each(|ranges| self.remove_in_one_pass(ranges, limits));
     }
@@ -303,7 +302,7 @@ impl Quicklist {
         // The list index of the first element of chunk `at`.
         let mut start = ranges[0].start - within as u64;
         self.len -= ranges.iter().map(|range| range.end - range.start).sum::<u64>();
-        // Where the next surviving chunk goes.
+        // The index at which the next chunk that still has elements is stored.
         let mut kept = at;
         while !ranges.is_empty() {
             let mut chunk = self.change(at, std::mem::take);
@@ -335,7 +334,7 @@ impl Quicklist {
         }
     }
 
-    /// Merges a chunk with the next one, if both are small.
+    /// Merges chunk `at` with the next chunk, if together they fill at most half a chunk.
     fn join(&mut self, at: usize, limits: ChunkLimits) {
         let (Some(chunk), Some(next)) = (self.chunks.get(at), self.chunks.get(at + 1)) else { return };
         if !should_merge(chunk, next, limits) {

@@ -78,7 +78,6 @@ impl<T> Named<T> {
         self.items.get_mut(&number)
     }
 
-    /// Iterates over the items in name order.
     pub(super) fn by_name(&self) -> impl Iterator<Item = (&[u8], u64, &T)> {
         self.names.iter().filter_map(|(name, number)| Some((&**name, *number, self.items.get(number)?)))
     }
@@ -120,7 +119,7 @@ pub(super) struct Group {
     pub(super) pending: SharedMap<StreamId, Pending>,
     released: u64,
     next_turn: u64,
-    /// The pending entries in claim order. Built on demand by `index_pending`.
+    /// The pending entries, ordered by `Rank` for XREADGROUP's CLAIM option. Built on demand by `index_pending`.
     pub(super) ranks: Option<SharedMap<Rank, ()>>,
 }
 
@@ -180,7 +179,8 @@ impl Group {
         true
     }
 
-    /// Removes a pending entry from its consumer's list or the released count, and from `ranks`.
+    /// Removes a pending entry from `ranks` and from its consumer's list. An entry that XNACK released has no consumer,
+    /// so `released` is decremented instead.
     fn unlist(&mut self, id: StreamId, pending: &Pending) {
         match pending.consumer() {
             Some(ConsumerId(number)) => {
@@ -267,7 +267,6 @@ impl Groups {
         self.named.get(number).expect("a group's id is of a group that is there")
     }
 
-    /// Modifies a group and updates the byte count.
     pub(super) fn change<T>(&mut self, GroupId(number): GroupId, change: impl FnOnce(&mut Group) -> T) -> T {
         let group = self.named.get_mut(number).expect("a group's id is of a group that is there");
         let before = group.bytes();

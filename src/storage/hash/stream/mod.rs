@@ -28,14 +28,13 @@ use crate::storage::{EncodingSettings, StorageResult};
 use crate::types::compaction::{Compaction, DONE, Step};
 use crate::types::{StreamId, UnixMs};
 
-/// Overhead per node, including its share of the map.
+/// Size of a node's entry in the map of nodes, assuming that the map is three quarters full.
 const NODE_OVERHEAD_BYTES: usize = size_of::<(StreamId, Node)>() * 4 / 3;
 
 #[derive(Clone, Default)]
 pub(in crate::storage) struct MemoryStream {
     head: StreamHead,
     nodes: SmallMap<StreamId, Node>,
-    /// Total size of the nodes.
     node_bytes: usize,
     groups: Groups,
     /// The idempotent producers' table (see `streams::producer_table`).

@@ -31,7 +31,7 @@ const SHARED_MIN_BYTES: usize = 512;
 
 #[derive(Clone)]
 pub(super) struct Node {
-    /// Shared bytes have no spare capacity, so a copy on write has the same size.
+    /// `close` drops the spare capacity before it shares the bytes, so a copy on write does not change `memory()`.
     bytes: SharedBytes,
     entries_at: u32,
     live: u32,
@@ -186,7 +186,7 @@ impl Node {
         self.packed(master).filter(Packed::is_live).take_while(|entry| entry.id <= id).find(|entry| entry.id == id)
     }
 
-    /// Marks an entry as deleted. Returns its offset, or `None` if it does not exist.
+    /// Marks an entry as deleted. Returns its offset, or `None` if it does not exist or is already deleted.
     pub(super) fn remove(&mut self, master: StreamId, id: StreamId) -> Option<usize> {
         let at = self.find(master, id)?.at;
         self.bytes.make_mut()[at] |= DELETED;
@@ -217,7 +217,7 @@ impl Node {
         self.live += offsets.len() as u32;
     }
 
-    /// Removes the entries that were appended since `mark` and `packed_bytes` were taken.
+    /// Undoes appends: resets the node to an earlier `mark`, at which its encoding was `packed_bytes` long.
     pub(super) fn truncate(&mut self, mark: &NodeMark, packed_bytes: usize) {
         self.bytes.make_own().truncate(packed_bytes);
         (self.last, self.live, self.total, self.weight) = (mark.last, mark.live, mark.total, mark.weight);

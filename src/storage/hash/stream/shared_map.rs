@@ -9,7 +9,7 @@ use crate::types::compaction::{Compaction, DONE, Step};
 /// A page with more entries is split in half. A write copies at most one page.
 const PAGE_MAX_ENTRIES: usize = 1024;
 
-/// A small map has only a `tail`.
+/// Until the map first exceeds `PAGE_MAX_ENTRIES`, all its entries are in `tail`.
 #[derive(Clone)]
 pub(super) struct SharedMap<K, V> {
     /// Each page is keyed by the highest key that it may hold. No page is empty.

@@ -6,8 +6,8 @@
 //! tail   := as in crate::storage::streams::tail
 //! ```
 //!
-//! A part of a stream is encoded as a stream with some of the nodes. Only the last part has the groups and the
-//! producers.
+//! A large stream is split into parts, each encoded as a stream with some of the nodes. Only the last part has the
+//! groups and the producers.
 
 use std::collections::VecDeque;
 
@@ -38,7 +38,8 @@ impl FrozenStream {
         &self.counters
     }
 
-    /// Writes nodes while `admit` accepts the length that `out` would reach, then the tail (empty until the last part).
+    /// Writes nodes while `admit` accepts the approximate length that `out` would reach. Then writes the groups and
+    /// producers if no node is left, or else an empty list of groups.
     pub(in crate::storage::hash) fn take(&mut self, out: &mut Vec<u8>, mut admit: impl FnMut(usize) -> bool) {
         while let Some((master, node)) = self.nodes.front().filter(|(_, node)| admit(out.len() + node.packed_bytes())) {
             node.write(*master, out);

@@ -14,7 +14,7 @@ pub(in crate::storage::hash) struct Journal(Vec<StreamChange>);
 /// One change, with the previous state needed to undo it. Nodes are identified by master ID, and consumers by number.
 pub(super) enum StreamChange {
     Head(StreamHead),
-    /// An entry was appended. Holds the previous mark and length of the last node, if there was one.
+    /// An entry was appended. Holds the last node's counters and byte length before the append, if there was a node.
     Appended(Option<(NodeMark, usize)>),
     /// The offsets of entries that were deleted from a node.
     Removed(StreamId, Vec<usize>),

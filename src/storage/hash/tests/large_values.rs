@@ -11,7 +11,7 @@ use crate::storage::streams::{Pending, StreamEdit, StreamEngine};
 use crate::storage::{ScoreRule, SetEngine, ZsetEngine};
 use crate::types::StreamId;
 
-/// Enough elements to be paged, and to need three parts.
+/// Enough elements for a table to use pages, and for a snapshot to split the value into at least three parts.
 const ELEMENTS: u64 = 17_000;
 const _: () = assert!(ELEMENTS as usize > FLAT_MAX);
 

@@ -196,8 +196,8 @@ fn expiry_goes_by_time_and_database() {
     assert_eq!((engine.expires(DB), engine.expires(Db(1))), (1, 0));
 }
 
-/// Returns names in one slot that share a tiebreaker. XXH3 mixes the first eight bytes with its secret and the seed,
-/// and multiplies the next eight by the result, which is zero here.
+/// Returns names that all have the same slot and the same expiry tiebreaker hash. XXH3 mixes the first eight bytes with
+/// its secret and the seed, and multiplies the next eight by the result, which is zero here.
 fn colliding_name(number: u64) -> Vec<u8> {
     const PUBLIC_SECRET: u64 = 0xbe4b_a423_396c_feb8;
     let zero = PUBLIC_SECRET.wrapping_add(expiry::TIEBREAKER_SEED).to_le_bytes();

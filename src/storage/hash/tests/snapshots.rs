@@ -173,7 +173,7 @@ fn steps_and_chunks_are_bounded() {
 fn damaged_chunks_are_refused_without_panic() {
     let mut pair = Pair::new(5);
     let mut chunk = Vec::new();
-    // Keep the chunk small, so that most of its bytes are structure.
+    // Keep the chunk small, so that random damage mostly hits headers and lengths instead of values.
     while chunk.len() < 500 {
         pair.step();
         pair.model.clear();
@@ -181,7 +181,7 @@ fn damaged_chunks_are_refused_without_panic() {
         pair.model = rebuild(&pair.engine);
     }
     for end in 0..chunk.len().min(3000) {
-        // Truncating at the end of a section leaves a valid chunk. Any other truncation is corrupt.
+        // A chunk that is cut between sections is still valid. Whatever loads must be usable.
         let mut engine = engine();
         if engine.load_chunk(&chunk[..end]).is_ok() {
             engines::snapshot(&mut engine);

@@ -17,7 +17,7 @@ pub(crate) use streams::may_lack_entries;
 
 type FileResult<T> = Result<T, FileError>;
 
-/// The first version with a checksum.
+/// The first RDB version whose files end with a checksum.
 const CHECKSUM_VERSION: u16 = 5;
 /// Maximum bytes allocated before the data has been read, which bounds the cost of a corrupt length.
 const PREALLOCATE_MAX_BYTES: u64 = 64 * 1024;
@@ -121,8 +121,8 @@ pub struct FileReader<R> {
     skipped: Option<streams::Skipped>,
 }
 
-/// Converts a DUMP payload from another server into one that RESTORE accepts at every feature level, or at the lowest
-/// level that can represent the value. Does not verify the checksum. Fails if kvorum cannot store the value.
+/// Converts a DUMP payload from another server to an older RDB type where that loses nothing, so that RESTORE accepts
+/// it at a lower feature level. Does not verify the checksum. Fails if kvorum cannot store the value.
 pub fn translate_payload(foreign: &[u8]) -> FileResult<Vec<u8>> {
     let (value, footer) = foreign.split_last_chunk::<FOOTER_BYTES>().ok_or(FileError::NotRdb)?;
     Ok(payload(&translate(value, u16::from_le_bytes([footer[0], footer[1]]))?))

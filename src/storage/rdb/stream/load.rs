@@ -17,11 +17,11 @@ const COUNT_MAX: u64 = i64::MAX.unsigned_abs();
 const ID_BYTES: usize = 16;
 /// The smallest node is two empty strings.
 const NODE_MIN_BYTES: usize = 2;
-/// An ID, a delivery time and a delivery count.
+/// A pending entry has an ID, a delivery time and a delivery count.
 const PENDING_MIN_BYTES: usize = ID_BYTES + 8 + 1;
-/// A name, a seen time and a count of pending entries.
+/// A consumer has at least a name, a seen time and a count of pending entries.
 const CONSUMER_MIN_BYTES: usize = 1 + 8 + 1;
-/// Placeholder consumers for a pending entry: not yet assigned, and released by XNACK.
+/// Placeholder consumer indexes of a pending entry: its consumer is not known yet, or XNACK has released it.
 const NO_CONSUMER: usize = usize::MAX;
 const RELEASED: usize = usize::MAX - 1;
 
@@ -33,11 +33,10 @@ pub(in super::super) fn load(form: u8, input: &mut Input<'_>) -> Result<StreamOb
         if last.is_some_and(|last| last >= node.master_id) {
             return Err(input.error("nodes out of order"));
         }
-        // Only live entries count: after XSETID, a removed entry may have a greater ID than later ones.
+        // Check the order on live entries only: after XSETID, a removed entry may have a greater ID than later ones.
         if !node.entries.is_empty() {
             last = Some(node.last_live_id());
         }
-        // Drop a node whose entries have all been removed.
         if !node.entries.is_empty() {
             object.nodes.push(node);
         }

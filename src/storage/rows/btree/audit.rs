@@ -1,8 +1,8 @@
 //! Checks that no page is referenced twice, and that the file contains every page in use.
 //!
-//! A corrupt page number can point to a stale copy of a page, whose rows have valid checksums. Such a copy is also on
-//! the free list, so only this check detects it. It reads the branch pages and the free list, about one percent of the
-//! file. It does not read the leaves, so the overflow pages of rows are not checked.
+//! A corrupt page number can point to a stale copy of a page, whose rows have valid checksums. Only this check detects
+//! that, by finding the same page on the free list. It reads the branch pages and the free list, about one percent of
+//! the file. It does not read the leaves that hold rows, so their overflow pages are not checked.
 
 use super::header::{Header, Root};
 use super::page::{Fault, META_PAGES, Page, Pages, u64_at};
@@ -24,8 +24,8 @@ struct Audit<'p> {
 /// true, which must then stay true.
 pub(super) fn audit(pages: &Pages, header: &Header, is_cancelled: &dyn Fn() -> bool) -> Result<(), Fault> {
     let truncated = |page| Fault { page, what: "is missing: the file is truncated" };
-    // LMDB does not write trailing pages that are already free. The free list must name them, so the file's size bounds
-    // their number.
+    // `last_page` may lie beyond the end of the file, because LMDB does not write trailing pages that are already free.
+    // The free list needs one word for each such page, so the file's size bounds their number.
     if header.last_page + 1 - pages.count > pages.count * (pages.page_bytes / WORD_BYTES) as u64 {
         return Err(truncated(pages.count));
     }

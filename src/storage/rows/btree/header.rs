@@ -23,7 +23,7 @@ const MAGIC: u32 = 0xBEEF_C0DE;
 const VERSION: u32 = 1;
 const FREE_LIST_AT: usize = 40;
 const ROWS_AT: usize = 88;
-/// `MDB_INTEGERKEY`
+/// LMDB's `MDB_INTEGERKEY`: the free list is keyed by transaction number.
 const FREE_LIST_FLAGS: u16 = 0x08;
 /// The size of LMDB's cursor stack.
 const DEPTH_MAX: usize = 32;

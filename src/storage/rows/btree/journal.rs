@@ -1,9 +1,9 @@
 //! Defers new rows of the slot index, so that each rewrite of an index page covers many rows.
 //!
 //! The index is ordered by slot and hash, so each new key would dirty a different page. Its index row is instead
-//! appended to a journal, and kept in memory. Once the journal reaches its limit, each commit also moves the next
-//! deferred rows into the index, in key order. One pass through the whole index is a *lap*. Deletions are not deferred.
-//! Like checksums, the journal exists only in the file: reads see deferred rows as if they were in the index.
+//! appended to a journal, and kept in memory. Once the journal exceeds its limit, each commit that changes the index
+//! also moves the next deferred rows into it, in key order. One pass through the whole index is a *lap*. Deletions are
+//! not deferred. The journal is invisible to callers: reads see deferred rows as if they were in the index.
 //!
 //! ```text
 //! row 'J' number u64 = entry*, where entry = (kind << 14 | length) as a big-endian u16 | row key
@@ -24,8 +24,8 @@ use crate::storage::rows::store::{Rows, VisitRow};
 
 const JOURNAL: Range<&[u8]> = b"J"..b"K";
 const INDEX: Range<&[u8]> = b"S"..b"T";
-/// A row of the journal, called a *piece*, is closed once it reaches this size. Long values would need contiguous free
-/// pages, so the file would keep growing.
+/// A row of the journal, called a *piece*, is closed once it reaches this size. Much longer rows would need overflow
+/// pages, which LMDB allocates contiguously; in a fragmented file, that would make the file keep growing.
 const PIECE_BYTES: usize = 960;
 const KIND_SHIFT: u16 = 14;
 const DEFERRED: u16 = 0;
@@ -180,7 +180,7 @@ impl Journal {
         }
         let mut own = Vec::new();
         if index_bytes > 0 && (self.pieces.end - self.pieces.start) * PIECE_BYTES as u64 > limit_bytes {
-            // Move slightly more than was added, so that a lap gains on the new rows even with small commits.
+            // Move slightly more bytes than this commit adds, so that the deferred rows shrink even with small commits.
             own = journal.advance_lap(index_bytes / 8 * 9 + PIECE_BYTES, &mut pieces);
         }
         if journal.deferred.is_empty() {

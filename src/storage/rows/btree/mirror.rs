@@ -1,4 +1,4 @@
-//! A compact copy of the tree, made while the tree is in use.
+//! A *mirror*: a compact copy of the tree in a new file, made while the tree is in use.
 //!
 //! Rows are copied in key order, a few at a time, between commits. Each commit also applies its changes to the key
 //! range that has already been copied. A complete mirror therefore has exactly the rows of the last commit. Any error
@@ -17,7 +17,7 @@ use crate::storage::rows::store::{OrderedStore, Rows};
 
 /// Bytes copied per step. Commits wait during a step.
 const STEP_BYTES: usize = 1 << 20;
-/// The fixed cost charged for copying a row, in addition to its bytes.
+/// Each row counts as this many bytes towards `STEP_BYTES`, in addition to its own size.
 const ROW_BYTES: usize = 64;
 
 pub(super) struct Mirror {

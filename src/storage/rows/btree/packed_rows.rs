@@ -13,7 +13,7 @@ pub(super) struct PackedRows {
     bytes: usize,
 }
 
-/// Never empty.
+/// One or more row keys, concatenated in order. `ends` holds the end offset of each key.
 struct Chunk {
     bytes: Vec<u8>,
     ends: Vec<u16>,

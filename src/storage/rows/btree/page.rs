@@ -1,4 +1,4 @@
-//! The pages of an LMDB file, parsed with bounds checks. The layout is that of `mdb.c` on 64-bit machines, in native byte order.
+//! Parses LMDB pages with bounds checks. The layout is that of `mdb.c` on 64-bit machines, in native byte order.
 //!
 //! ```text
 //! page     = number u64 | unused u16 | flags u16 | lower u16 | upper u16 | node offset u16 * | free space | node*
@@ -7,7 +7,7 @@
 //! overflow = number u64 | unused u16 | flags u16 | pages u32 | value
 //! ```
 //!
-//! The offsets end at `lower` and are sorted by key. The nodes are padded to even lengths and fill the page from `upper` on.
+//! The node offsets end at byte `lower`, sorted by key. The nodes, padded to even lengths, fill the page from `upper`.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -208,7 +208,8 @@ impl<'p> Page<'p> {
         Ok((low - skipped, false))
     }
 
-    /// Checks that the nodes fill the page exactly, so none is lost or listed twice, and with `keys` their order.
+    /// Checks that the nodes fill the page exactly, so that none is lost or listed twice. If `keys` is true, also
+    /// checks that their keys ascend.
     pub(super) fn check(&self, keys: bool) -> Result<(), Fault> {
         // Each node starts where another ends, so XOR cancels all boundaries except the outermost two.
         let (mut boundaries, mut bytes) = (self.upper ^ self.bytes.len(), 0);

@@ -23,7 +23,7 @@ pub(super) struct ReadAhead {
 }
 
 impl ReadAhead {
-    /// Must be called for each row of the scan except the first. Many scans stop after the first row.
+    /// Must be called for each row of the scan except the first, so that the many one-row scans read nothing ahead.
     #[inline]
     pub(super) fn advance(&mut self, pages: &Pages, cursor: &Cursor<'_>, node: &Node<'_>, forward: bool) {
         let (leaf, at) = cursor.position();

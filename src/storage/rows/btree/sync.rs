@@ -3,8 +3,8 @@
 //! Linux reports a failed writeback once and marks the pages clean, so the next fsync succeeds without writing them. A
 //! commit whose own sync fails is aborted, and the retry rewrites its pages. But a commit writes its meta page after
 //! its sync, so that page can be lost unnoticed. After any failure, the meta pages are therefore rewritten before
-//! another sync is trusted. The same is done after opening, since an earlier process may have received the error. Syncs
-//! never overlap, because only one of them would get the error.
+//! another sync is trusted. The same is done after opening, since an earlier process may have received the error. A
+//! mutex serializes the syncs, because of two concurrent syncs only one would get the error.
 
 use std::fs::File;
 use std::io;

@@ -14,7 +14,7 @@ use super::super::super::{kinds, stream};
 use super::{FileReader, FileResult};
 use crate::types::StreamId;
 
-/// A smaller stream is restored whole, which also preserves its node boundaries.
+/// A stream whose nodes take up to this many bytes is restored whole, which also preserves its node boundaries.
 const WHOLE_MAX_BYTES: usize = 8 << 20;
 const PART_BYTES: usize = 256 << 10;
 const PART_COMMANDS: usize = 4096;
@@ -69,7 +69,7 @@ impl<R: Read> FileReader<R> {
             return self.skip_lengths(if form == kinds::STREAM { 3 } else { 8 });
         }
         let (entries, last, _first, max_deleted) = (self.length()?, self.id()?, self.id()?, self.id()?);
-        // Older servers allowed XSETID to set counters that are now rejected.
+        // Clamp the counters: older servers let XSETID set values that the final XSETID would now reject.
         let (max_deleted, added) = (max_deleted.min(last), self.length()?.min(i64::MAX as u64).max(entries));
         self.skipped = Some(Skipped { offset, nodes, entries, last, max_deleted, added });
         self.taken.splice(1.., WITHOUT_ENTRIES);

@@ -49,7 +49,7 @@ impl<R: Read> FileReader<R> {
             kinds::VALKEY_HASH if is_valkey => self.translate_hash(Self::valkey_field),
             kinds::HASH_METADATA_RC => self.translate_hash(Self::release_candidate_field),
             kinds::HASH_LISTPACK_EX_RC if !is_valkey => {
-                // Only the earliest expiry is missing, and that is just a hint.
+                // This type is `HASH_LISTPACK_EX` without the earliest expiry. That is only a hint, so write 0.
                 self.taken[0] = kinds::HASH_LISTPACK_EX;
                 self.taken.extend_from_slice(&[0; 8]);
                 self.skip_string()
@@ -114,8 +114,8 @@ impl<R: Read> FileReader<R> {
     }
 
     /// Makes the reader split large collections and strings into parts of at least `part_bytes`, except for the last
-    /// part. Streams, module values, expiring hashes that need conversion, and packed or compressed strings are not
-    /// split. A key's record holds the first part, and [`Self::next_part`] returns the others.
+    /// part. Streams, module values, expiring hashes that need conversion, compressed strings and compact encodings
+    /// such as listpacks are not split. A key's record holds the first part; [`Self::next_part`] returns the rest.
     pub fn in_parts(self, part_bytes: usize) -> Self {
         Self { part_bytes, splits_all: true, ..self }
     }
@@ -227,8 +227,8 @@ impl<R: Read> FileReader<R> {
         Ok(())
     }
 
-    /// Reads a stream up to the end of its groups. Returns the range in `taken` of each group's list of released
-    /// entries, including the count.
+    /// Reads a stream up to the end of its groups. Returns the range in `taken` of each group's list of entries
+    /// released by XNACK, including the count. Only `STREAM_5` has these lists.
     fn skip_stream(&mut self, form: u8) -> FileResult<Vec<Range<usize>>> {
         self.take_stream_entries(form)?;
         let mut released = Vec::new();

@@ -54,7 +54,7 @@ impl<W: Write> FileWriter<W> {
         let mut out = self.output();
         out.string(key);
         if matches!(outline, Outline::Hash { .. }) && form == kinds::HASH_METADATA {
-            // Field expiries are relative to the earliest one, but any lower bound works as the base.
+            // The format stores field expiries relative to the earliest, which is not known yet. A base of 0 works too.
             out.raw(&0_i64.to_le_bytes());
         }
         out.length(count);
