@@ -27,7 +27,7 @@ impl KnownKeyspaces {
 }
 
 impl Server {
-    /// Rebuilds the known lists from the configuration, this node's shards and `others`.
+    /// Collects the lists of rules that may be in effect: the configured one, those of local shards, and `others`.
     pub fn know_keyspaces(&self, others: &[Arc<KeyspaceRules>]) {
         let mut known = vec![Arc::clone(&self.rules)];
         let of_shards: Vec<_> = self.router().shards().map(|shard| shard.keyspaces.lists()).collect();
@@ -54,7 +54,7 @@ impl Server {
             && split_keys(args).is_ok_and(|(keys, _)| keys.is_empty() || keys.iter().any(is_on_disk))
     }
 
-    /// On a standalone server, rebuilds the known lists, dropping the old one once all keys are in their new engines.
+    /// On a standalone server, drops the old list of rules once all keys have moved to their new engines.
     pub fn forget_keyspaces(&self) {
         if self.cluster.is_none() && self.keyspaces.lists.read().iter().count() > 1 {
             self.know_keyspaces(&[]);

@@ -34,7 +34,7 @@ impl From<Vec<u8>> for LateReply {
 /// A future that resolves to a command's reply.
 pub type Pending = Pin<Box<dyn Future<Output = LateReply> + Send>>;
 
-/// The error when this node cannot currently read a shard.
+/// The error when this node cannot currently serve a read or a write of a shard.
 pub const CANNOT_SERVE_TEXT: &str = "CLUSTERDOWN this node cannot serve the shard now";
 
 /// The error when this node has no cluster metadata. `redis-cli --cluster add-node` displays it.

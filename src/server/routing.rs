@@ -13,11 +13,11 @@ pub(super) struct RoutingTable {
     router: RwLock<Arc<Router>>,
     /// The epoch of `router`, readable without the lock.
     epoch: AtomicU64,
-    /// `cross-shard-transactions`
+    /// Whether the `cross-shard-transactions` setting is on.
     pub(super) has_transactions: AtomicBool,
-    /// `multi-key-commands split`
+    /// Whether the `multi-key-commands` setting is `split`.
     pub(super) splits: AtomicBool,
-    /// `ordered-pipelines`
+    /// Whether the `ordered-pipelines` setting is on.
     pub(super) is_ordered: AtomicBool,
 }
 

@@ -42,7 +42,7 @@ const RETRY: Duration = Duration::from_millis(20);
 pub(super) struct Known {
     pub(super) scripts: Catalog,
     pub(super) libraries: Libraries,
-    /// The metadata epoch that these reflect.
+    /// The metadata epoch that `scripts` and `libraries` reflect.
     epoch: u64,
     pub(super) flushed: Option<Vec<u8>>,
 }
@@ -178,7 +178,7 @@ impl Server {
             let others = metadata.map_prefixed(SCRIPT, |other, text| (format!("{SCRIPT}{other}"), text.len()));
             let (before, behind) = others.split_at(others.partition_point(|(other, _)| *other < name));
             let (mut changes, mut bytes) = (Changes::new(), text.len());
-            // Evict by digest order, starting from the new script. This is as good as random eviction.
+            // Keep the scripts whose digests follow the new one's, wrapping around. This is as good as random eviction.
             for (index, (other, length)) in behind.iter().chain(before).enumerate() {
                 bytes += length;
                 if index + 1 >= SHARED_SCRIPTS_MAX || bytes > SHARED_SCRIPTS_MAX_BYTES {
@@ -243,7 +243,7 @@ impl Server {
                         tokio::time::sleep(RETRY).await;
                     }
                 }
-                // After a lost response, the resent transaction conflicts with its first attempt. That is a success.
+                // After a lost response, the resent transaction conflicts with its first attempt, which has succeeded.
                 if !proposed.is_empty() && proposed.iter().all(|(name, value)| metadata.get(name) == *value) {
                     return Ok(());
                 }

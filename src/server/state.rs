@@ -50,8 +50,8 @@ pub struct HotLimits {
     pub normal_output: OutputLimit,
     /// `client-output-buffer-limit pubsub`
     pub pubsub_output: OutputLimit,
-    /// Maximum size of the replies that are buffered before any is sent: the hard output limit of normal clients or, if
-    /// there is none, half of the memory available to the process.
+    /// Maximum size of the replies that are buffered before any is sent: the hard output limit of normal clients (at
+    /// least `OUTPUT_CHUNK_BYTES`) or, if there is none, half of the memory available to the process.
     pub replies_max_bytes: AtomicUsize,
     /// `maxmemory`; 0 means no limit.
     pub memory_max_bytes: AtomicU64,
@@ -101,7 +101,6 @@ pub struct Data {
     pub cluster: Option<Arc<ClusterNode>>,
 }
 
-/// The state of the server process.
 pub struct Server {
     pub settings: Arc<Settings>,
     pub limits: HotLimits,
@@ -112,7 +111,6 @@ pub struct Server {
     pub counters: Arc<Counters>,
     /// Empty on a standalone server.
     pub cluster: OptionalNode,
-    /// The write-ahead log.
     pub log: Arc<SharedLog>,
     /// Holds the lock on the data directory.
     pub data_dir: DataDir,
@@ -127,12 +125,12 @@ pub struct Server {
     pub pubsub: Arc<PubSub>,
     /// Whether any client has sent SENTINEL.
     pub(super) has_sentinel_clients: AtomicBool,
-    /// The ID of the node most recently announced to Sentinel clients as the master, or 0.
+    /// The ID of the last node known as the master for Sentinel clients, or 0.
     pub(super) last_master: AtomicU64,
     pub stats: Stats,
     /// 40 random hex digits, generated at each start.
     pub run_id: String,
-    /// When the process started, in ms since the Unix epoch.
+    /// When this struct was created, after the log and the snapshots were opened, in ms since the Unix epoch.
     pub started_ms: i64,
     /// Bytes in use before any data was loaded.
     pub startup_memory: u64,
@@ -140,7 +138,6 @@ pub struct Server {
     pub used_memory: AtomicU64,
     /// `port`, or `tls-port` if unencrypted TCP is disabled.
     pub port: u16,
-    /// The certificates and the TLS port.
     pub tls: Arc<Tls>,
     pub(super) client_memory: ClientMemory,
     pub(super) compactor: super::monitoring::compaction::Compactor,
@@ -150,7 +147,6 @@ pub struct Server {
     /// Whether the latest restore started on this node has locked out the other clients.
     pub(super) has_closed_for_restore: AtomicBool,
     pub(super) snapshot_flags: SnapshotFlags,
-    /// The state of RDB saves.
     pub saves: Saves,
     pub(super) remote_counts: RemoteCounts,
     /// Set if `backup-url` is configured.
@@ -237,7 +233,7 @@ impl Server {
         if self.is_fenced() && spec.is_write() && !self.is_restoring_here() {
             return Some(CommandError::Static(FENCED));
         }
-        // Reject it here: the remote leader would reject the whole batch, including its deletions.
+        // A remote leader over `maxmemory` would reject the whole batch, even its deletions, so reject this write here.
         if target.is_some_and(Target::is_over_memory_elsewhere) && spec.judged_as(args).flags.has(Flags::DENYOOM) {
             return Some(CommandError::Static(OUT_OF_MEMORY));
         }

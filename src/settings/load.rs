@@ -60,7 +60,7 @@ impl<'t> Text<'t> {
         match first {
             _ if is_named_toml => toml(),
             Some(line) if is_toml(line) => toml(),
-            // `port =1` is TOML, but `requirepass =a` is not.
+            // Ambiguous: `port =1` is TOML, but `requirepass =a` is not. So try TOML first.
             Some(line) if line.contains(&b'=') => Ok(toml().unwrap_or(Self::Redis(path, text))),
             None if !is_meant_for_redis => Ok(toml().unwrap_or(Self::Redis(path, text))),
             _ => Ok(Self::Redis(path, text)),
@@ -75,8 +75,8 @@ fn is_toml(line: &[u8]) -> bool {
         || words.next().is_some_and(|second| second == b"=")
 }
 
-/// Merges the repeated flags of each list-valued setting into one. `save` accumulates by its own rules, so it is merged
-/// only to complete half a save point.
+/// Merges the repeated flags of each list-valued setting into one. `--save` flags accumulate anyway, so they are merged
+/// only if the earlier flag ends with the seconds of a save point and lacks its number of changes.
 fn join_lists(flags: &[Flag]) -> Vec<Flag> {
     let ends_in_half_a_point = |flag: &Flag| {
         let words = flag.values.iter().flat_map(|value| value.split(u8::is_ascii_whitespace));

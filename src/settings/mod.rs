@@ -10,8 +10,8 @@
 //! writes them back to the file.
 //!
 //! The configuration file is either TOML or in Redis's format. In TOML each setting is a key, and each `[[keyspace]]`
-//! table assigns the keys of a database that have a prefix to an engine. `redis/` reads and rewrites Redis's format,
-//! which also switches to Redis's defaults. A command-line flag is treated as one more line in that format.
+//! table assigns the keys of a database that have a prefix to an engine. `redis/` reads and rewrites Redis's format. A
+//! file in that format also gets Redis's defaults. A command-line flag is treated as one more line in that format.
 //!
 //! # Invariants
 //! - Every stored value has passed its row's validation, so readers never parse user input.
@@ -19,8 +19,8 @@
 //!   the rejected values.
 //! - This module does not act on settings. The code that uses a setting reads it, or is notified by the caller of
 //!   [`Settings::set_many`].
-//! - `rename-command` is only stored here. **Only the dispatcher and a script's invocation know the new names;** the
-//!   log and the bus carry the declared ones.
+//! - `rename-command` is only stored here. **The new names are resolved where commands enter the server;** the log and
+//!   the bus carry the declared names, except inside scripts.
 
 mod bytes;
 mod container;

@@ -97,7 +97,7 @@ pub fn cluster_secret(_current: &str, asked: &str) -> Result<String, String> {
     Ok(words.join(" "))
 }
 
-/// A rule of the `save` setting: save after at least `seconds` and `changes` since the last save.
+/// A rule of the `save` setting: save once more than `seconds` have passed and at least `changes` were made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SavePoint {
     pub seconds: u64,

@@ -1,8 +1,8 @@
 //! Prevents a write with an unknown outcome from being executed after later writes.
 //!
-//! A request that has failed on the bus may still reach its shard. So each batch is a transaction that is conditional
-//! on a watch of no keys. Once the shard's leader confirms that the watch is gone, the batch is either in the log or
-//! never will be.
+//! A request that has failed on the bus may still reach its shard. So each batch is a transaction that executes only
+//! while a WATCH of no keys, the fencing token, exists on the shard's leader. Once the leader confirms that the watch
+//! is gone, the batch is either in the log or never will be.
 
 use crate::cluster::node::ask::{Question, Reply};
 use crate::cluster::node::router::Target;
@@ -34,7 +34,7 @@ impl<'t> FencingToken<'t> {
         let _ = self.server.ask_leader(self.target, &question).await;
     }
 
-    /// Removes the watch, and returns whether the leader confirms that it is gone.
+    /// Removes the watch, and returns whether the leader confirms that the watch is gone or that its slots have moved.
     pub(super) async fn revoke(&self) -> bool {
         self.release().await;
         let question = watch_nothing(self.target, Some((self.watch.origin, self.watch.number)));

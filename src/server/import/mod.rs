@@ -88,7 +88,6 @@ impl Server {
         Some(Status { host, port, phase: Phase::Elsewhere, problem, ..Status::default() })
     }
 
-    /// Starts or restarts an import.
     pub(super) async fn begin_import(self: &Arc<Self>, host: String, port: u16) -> Result<(), ImportError> {
         let mut running = self.import.running.lock().await;
         let before = self.import_status();
@@ -150,7 +149,7 @@ impl Server {
         Ok(())
     }
 
-    /// Asks the survey to complete the import once it has caught up, and waits for that for up to `repl-timeout`.
+    /// Requests the switchover, and waits up to `repl-timeout` for the import to catch up and complete.
     async fn wait_for_switchover(&self) {
         const LOOK: Duration = Duration::from_millis(5);
         let (asked, timeout) = (clock::instant(), Duration::from_secs(self.settings.unsigned(Setting::ReplTimeout)));
@@ -159,7 +158,7 @@ impl Server {
         loop {
             tokio::time::sleep(LOOK).await;
             let mut status = self.import.status.lock();
-            // The survey clears `switchover_requested_at` when it accepts the switchover, which ends the timeout.
+            // The survey clears `switchover_requested_at` once the import has caught up. Then no timeout applies.
             let is_overdue = asked.elapsed() > timeout && status.switchover_requested_at.is_some();
             if is_overdue || !status.phase.has_copy() {
                 status.switchover_requested_at = None;
@@ -254,7 +253,7 @@ async fn round(server: &Arc<Server>, source: &mut Source, abandoned: &mut watch:
     applied.and(received)
 }
 
-/// Keeps the shards' time at the point that the import has reached. Returns when another node releases the hold.
+/// Advances the time by which shards expire keys as the import catches up. Returns when the import hold is cleared.
 async fn advance_shard_time(server: &Server) {
     while server.counters.import.is_held() {
         let caught_up_ms = server.import.status.lock().caught_up_ms;

@@ -38,7 +38,7 @@ const OPTIONS: ExecuteOptions =
     ExecuteOptions { protocol: Protocol::Resp2, touch: false, policy: ReadPolicy::Lease, count: true };
 
 type Write<'c> = (&'static CommandSpec, Db, Args<'c>);
-/// The writes for one shard.
+/// The writes of a chunk that go to one shard.
 type Part<'c> = Vec<Write<'c>>;
 
 /// A shard and, for a write that affects all keys, the slots to apply it to.
@@ -58,13 +58,13 @@ pub(super) fn refused(args: &[&[u8]], why: &str) -> Fault {
     Fault::Stop(format!("the source's {} cannot be executed here: {why}", shown.collect::<Vec<_>>().join(" ")))
 }
 
-/// Returns whether a write may touch several slots and cannot be split by key.
+/// Returns whether a write must run as a cross-shard transaction: it may span slots, and cannot be split by key.
 fn needs_driver(router: &Router, spec: &'static CommandSpec, args: &[&[u8]]) -> bool {
     let swaps = spec.is_swap() && Level::LONG_TRANSACTIONS.is_in_force();
     !router.is_undivided() && (swaps || spec.is_sort() || matches!(router.route(spec, args), Route::CrossSlot))
 }
 
-/// Adds a write to the part of each shard that it touches.
+/// Routes a write, and appends it to the `Part` of each shard that it touches.
 fn place<'c>(router: &Router, parts: &mut [Part<'c>], (spec, db, args): Write<'c>) -> Result<(), Fault> {
     match router.route(spec, &args) {
         Route::One(position) => parts[position].push((spec, db, args)),
@@ -202,7 +202,7 @@ impl<'s> Sink<'s> {
         changing.await.map_err(|error| refused(args, &error.to_string()))
     }
 
-    /// Executes the parts concurrently, and empties them. Reroutes an unexecuted part, whose slots may have migrated.
+    /// Executes all shards' writes concurrently, and empties `parts`. Retries are routed again, as slots may migrate.
     async fn submit(&self, router: &Arc<Router>, parts: &mut [Part<'_>], is_copy: bool) -> Result<(), Fault> {
         let (mut router, mut parts) = (Arc::clone(router), parts.iter_mut().map(std::mem::take).collect::<Vec<_>>());
         for _ in 0..ATTEMPTS_MAX {
@@ -248,7 +248,7 @@ impl<'s> Sink<'s> {
         done.try_for_each(|(_, done)| done.unwrap_or_else(|| Err(Fault::FullResync(NO_LEADER.to_owned()))))
     }
 
-    /// Returns `false` if the part must be retried.
+    /// Executes one shard's writes. Returns `false` if they must be retried.
     async fn execute_part(&self, to: Destination<'_>, part: &Part<'_>, is_copy: bool) -> Result<bool, Fault> {
         self.check_not_cancelled()?;
         let Some(replies) = self.attempt(to, part).await? else { return Ok(false) };
@@ -256,7 +256,7 @@ impl<'s> Sink<'s> {
             .zip(part)
             .find_map(|(reply, (_, _, args))| Some((lossy(ReplyReader::new(reply).error()?), args)));
         let Some((error, args)) = failed else { return Ok(true) };
-        // The commands of a full sync are idempotent, but those of the stream are not.
+        // Retry an unknown outcome only in a full sync, whose commands are idempotent, unlike those of the stream.
         let kind = ErrorKind::of(&error);
         if kind == ErrorKind::NoLeader || (is_copy && kind == ErrorKind::OutcomeUnknown) {
             return Ok(false);
@@ -270,8 +270,8 @@ impl<'s> Sink<'s> {
         Err(refused(args, &format!("{error}{cause}")))
     }
 
-    /// Submits a part once. Returns its replies or a single error for all of it, or `None` if it was not executed. In
-    /// every case the part cannot be executed later.
+    /// Submits one shard's writes once. Returns their replies or a single error reply for all of them, or `None` if
+    /// they were not executed. After an `Ok` result, this attempt cannot be executed later.
     async fn attempt(&self, (target, scope): Destination<'_>, part: &Part<'_>) -> Result<Option<Vec<u8>>, Fault> {
         let mut batch = CommandBatch::default();
         let fill =

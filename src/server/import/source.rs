@@ -70,7 +70,7 @@ impl fmt::Display for Address {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Master {
     pub(super) address: Address,
-    /// Its slots as CLUSTER NODES lists them; `None` outside a cluster.
+    /// The master's slots as CLUSTER NODES lists them; `None` outside a cluster.
     pub(super) slots: Option<String>,
 }
 
@@ -133,8 +133,8 @@ impl Source {
         let file = |setting: Setting| {
             (!self.settings.string(setting).is_empty()).then(|| (setting.spec().name, self.settings.path(setting)))
         };
-        // Redis does not verify host names, so certificates from its private CAs often lack them. A public CA signs for
-        // anyone, so there the name must be verified.
+        // The host name is not verified with `tls-ca-cert-file`: Redis does not verify it, so certificates from such
+        // private CAs often lack it. Other CA files may hold a public CA, which signs for anyone.
         let ((setting, path), names) = match (file(Setting::TlsReplicationCaCertFile), file(Setting::TlsCaCertFile)) {
             (Some(own), _) => (own, Names::Checked),
             (None, Some(private)) => (private, Names::Ignored),

@@ -9,7 +9,7 @@ use tokio::task::JoinHandle;
 #[derive(Default)]
 pub(in crate::server) struct Import {
     pub(super) status: Mutex<Status>,
-    /// Locked for the duration of a REPLICAOF command.
+    /// Locked while REPLICAOF starts or ends an import, and during a conversion to a cluster.
     pub(in crate::server) running: tokio::sync::Mutex<Option<Running>>,
     pub(super) survey_now: Notify,
 }

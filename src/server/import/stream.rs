@@ -90,7 +90,7 @@ impl Decoder {
                         "the source replicates scripts instead of their effects; set its lua-replicate-commands to yes";
                     return Err(Fault::Stop(problem.to_owned()));
                 }
-                // A deletion on one master must not remove keys that belong to another master.
+                // Replayed here, a flush or a slot migration of one master could delete the keys of other masters.
                 b"FLUSHALL" | b"FLUSHDB" | b"SFLUSH" | b"RESTORE-ASKING" | b"CLUSTER" | b"TRIMSLOTS"
                     if self.source_is_cluster =>
                 {

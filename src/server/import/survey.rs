@@ -16,7 +16,7 @@ use crate::server::Server;
 use crate::server::network::remote::Remote;
 
 const INTERVAL: Duration = Duration::from_millis(200);
-/// An import that lags less than this is in `Phase::Level`.
+/// An import that lags less than this counts as caught up (`Phase::Level`).
 const CAUGHT_UP_LAG_MS: i64 = 1000;
 
 /// The end offsets of all streams, and a time just before the masters were polled for them.

@@ -20,7 +20,7 @@ use crate::storage::hash;
 use crate::types::compaction::Compaction;
 use crate::{clock, runtime};
 
-/// How long a step holds a store's lock.
+/// How long one step of a compaction pass holds a store's write lock.
 const STEP: Duration = Duration::from_micros(800);
 /// How often a pass measures the memory, and releases the emptied pages to the operating system.
 const PURGE_INTERVAL: Duration = Duration::from_millis(20);
@@ -29,8 +29,8 @@ const GAIN_DIVISOR: u64 = 16;
 const GAIN_MIN_BYTES: u64 = 1 << 20;
 /// Data counts as being removed if the used memory falls by more than 1/`FALL_DIVISOR` between two samples.
 const FALL_DIVISOR: u64 = 256;
-/// Bounds of the time for which the fragmentation left by a pass counts as unavoidable. The time doubles with each
-/// unproductive pass. It is finite because the cause may have been a snapshot that shared the data.
+/// Bounds of the backoff during which the fragmentation left by a pass counts as unavoidable. It doubles with each
+/// unproductive pass, but is finite: the obstacle may have been temporary, such as a snapshot that shared the data.
 const RETRY_MIN: Duration = Duration::from_secs(10);
 const RETRY_MAX: Duration = Duration::from_secs(3600);
 
@@ -50,15 +50,15 @@ impl Schedule {
         let is_outdated = self.retry.is_some_and(|(at, _)| at <= now);
         self.unavoidable_bytes = if is_outdated { 0 } else { self.unavoidable_bytes.min(fragmented_bytes) };
         let (was_used, was_fragmented) = std::mem::replace(&mut self.last_sample, (used_bytes, fragmented_bytes));
-        // A pass would move data that is about to be removed. Waiting is harmless while the resident memory stays level.
+        // Wait while keys are being deleted, unless resident memory grows: a pass would move data that is soon freed.
         let margin = used_bytes / FALL_DIVISOR;
         let is_draining =
             used_bytes + margin < was_used && used_bytes + fragmented_bytes <= was_used + was_fragmented + margin;
         !is_draining && fragmented_bytes - self.unavoidable_bytes > (used_bytes / GAIN_DIVISOR).max(GAIN_MIN_BYTES)
     }
 
-    /// Records a finished pass. The bytes that it moved are not counted as unavoidable: after a productive pass, the
-    /// remaining fragmentation may be new.
+    /// Records a finished pass. The remaining fragmentation counts as unavoidable only as far as it exceeds
+    /// `moved_bytes`, because writes during a productive pass may have caused it.
     fn note_pass(&mut self, now: Instant, moved_bytes: u64, fragmented_bytes: u64) {
         let failed_attempts = self.retry.filter(|_| moved_bytes < GAIN_MIN_BYTES);
         let pause = failed_attempts.map_or(RETRY_MIN, |(_, pause)| RETRY_MAX.min(2 * pause));
@@ -120,7 +120,7 @@ impl Server {
         }
     }
 
-    /// Requests a pass. It starts after the running one, if any.
+    /// Requests a compaction pass, which starts after the running pass, if any.
     pub(in crate::server) fn compact(self: &Arc<Self>) {
         self.compactor.is_requested.store(true, Relaxed);
         let mut running = self.compactor.thread.lock();

@@ -16,10 +16,10 @@ const TURN_WAIT_MAX: Duration = Duration::from_millis(100);
 /// together, so the backlog comes in bursts.
 const WINDOW: Duration = Duration::from_secs(5);
 /// Overload requires this many long waits in the window, totalling at least `LONG_WAITS_SUM_MIN`. A single slow command
-/// causes only one.
+/// causes only one long wait.
 const LONG_WAITS_MIN: usize = 3;
 const LONG_WAITS_SUM_MIN: Duration = Duration::from_secs(1);
-/// A backlog in any other queue counts as overload from this age on.
+/// A backlog of forwarded requests or of waiting transactions counts as overload from this age on.
 const BACKLOG_AGE_MAX: Duration = Duration::from_secs(1);
 /// How long the warning persists, because the backlog fluctuates with the clients' requests.
 const WARNING_LASTS: Duration = Duration::from_secs(3);

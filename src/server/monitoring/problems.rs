@@ -55,7 +55,7 @@ impl Server {
         found.into_iter().flatten().chain(own).chain(self.backup_status().coded_problems()).collect()
     }
 
-    /// Returns the problems that the cluster status cannot derive from the metadata and the figures in a node's report.
+    /// Returns the problems of the process itself. A cluster node sends them in its status report.
     pub(in crate::server) fn process_problems(&self) -> Vec<Problem> {
         let found = [
             why_broken(self).map(|why| Code::NotReady.with(why)),
@@ -166,7 +166,7 @@ impl Server {
 
     pub(in crate::server) fn has_lost_files(&self) -> bool {
         let lacks_folder = |shard| self.data_dir.lacks_folder_of(shard);
-        // A replica is closed before its folder is deleted.
+        // A removed replica is closed before its folder is deleted, so a missing folder is a loss only for an open one.
         let is_open = |shard: &Arc<Shard>| self.replicas().iter().any(|it| Arc::ptr_eq(it, shard));
         self.settings.is_durable()
             && (self.data_dir.has_lost_files()

@@ -1,8 +1,8 @@
 //! Handles clients that connect while the data is loading, and hands them to the server once it is ready.
 //!
 //! Clients and health checks recognize Redis's LOADING error and retry, whereas a connection that waits in the listen
-//! backlog gives them no information. Clients do not retry AUTH, SELECT and similar commands, so these commands wait
-//! for the server.
+//! backlog gives them no information. Clients do not retry AUTH, SELECT and similar commands, so the reply to such a
+//! command is delayed until the server is ready.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,8 +1,8 @@
-//! The member ports, to which CLUSTER SLOTS sends cluster clients.
+//! The member ports: a node's second client ports, to which CLUSTER SLOTS sends Redis Cluster clients.
 //!
-//! A non-cluster client treats its node as the whole server, while a cluster client adds up the replies of all nodes.
-//! Their requests are the same, so only the port can tell them apart. The ports are open only while the cluster uses
-//! them, so an upgrade alone opens none.
+//! For DBSIZE or SCAN, a non-cluster client expects all keys from its node, while a cluster client adds up the replies
+//! of all nodes. Their requests are the same, so only the port can tell them apart. The member ports are open only
+//! while the cluster is set to use them, so upgrading a cluster opens no new port.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -81,7 +81,7 @@ impl Drop for Open {
     }
 }
 
-/// Opens and closes the member ports according to the cluster's settings, and keeps this node's listing up to date.
+/// Opens and closes the member ports according to the cluster's settings, and announces them to the other nodes.
 pub(in crate::server) async fn serve(server: Arc<Server>, entrance: LoadingGate) {
     let (mut open, mut last_problem) = (None::<Open>, None);
     loop {

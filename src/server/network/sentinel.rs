@@ -18,10 +18,11 @@ use crate::types::NodeId;
 
 const ROUND: Duration = Duration::from_millis(100);
 
-/// Returns the master, or `None` if this node is cut off from the majority of its group.
+/// Returns the master, or `None` if none is known yet or this node is cut off from the majority of the Raft group.
 ///
-/// During an election this returns the previous master even if it is down, as Sentinel does. ioredis fails permanently
-/// if `+switch-master` arrives while it is still looking for a sentinel that names a master.
+/// During an election this returns the previous master even if it is down, as Sentinel does. Naming none would break
+/// ioredis, which fails permanently if `+switch-master` arrives while it is still looking for a sentinel that names a
+/// master.
 pub(in crate::server) fn master(server: &Server, node: &ClusterNode) -> Option<NodeId> {
     let state = node.state()?;
     let (leader, members) = match server.router().targets() {

@@ -44,7 +44,7 @@ const EXPIRY_NOTICE_SECONDS: i64 = 7 * 24 * 3600;
 /// How often the files and `tls-auto-reload-interval` are checked.
 const RELOAD_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The certificate in a file that expires first.
+/// The expiry time and serial number of a certificate. For a file with several, the one that expires first.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Expiry {
     pub unix_seconds: i64,
@@ -79,7 +79,7 @@ pub struct Tls {
     bus: Option<bus::Tls>,
     bus_has_secret: bool,
     lobby: Arc<Lobby>,
-    /// Each cause has its own rate limit, so that a port scanner or a health check does not hide the others.
+    /// A log rate limit for each cause of failed handshakes, so that a port scanner does not hide other causes.
     logged_failures: Mutex<HashMap<Failure, Seldom>>,
     /// Handshakes that failed, timed out or were evicted by newer ones.
     pub failed_handshakes: AtomicU64,
@@ -202,7 +202,7 @@ impl Tls {
         }
     }
 
-    /// Registers a handshake immediately, so that it counts towards the limit. The returned future performs it.
+    /// Counts a handshake towards the limit on pending handshakes at once, and returns the future that performs it.
     pub(in crate::server) fn accept(
         self: Arc<Self>,
         tcp: TcpStream,

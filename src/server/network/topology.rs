@@ -48,7 +48,7 @@ impl Server {
     }
 }
 
-/// `cluster-preferred-endpoint-type`
+/// The values of the `cluster-preferred-endpoint-type` setting.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::server) enum EndpointType {
     Ip,
@@ -76,9 +76,9 @@ pub(in crate::server) struct Topology {
     pub(in crate::server) node: Arc<ClusterNode>,
     pub(in crate::server) state: Arc<ClusterState>,
     pub(in crate::server) endpoint_type: EndpointType,
-    /// Cluster clients are sent to member ports, because every node whose listing is known has one.
+    /// Whether cluster clients are sent to member ports. False if any node is known to lack one.
     pub(in crate::server) uses_member_ports: bool,
-    /// The ports that cluster clients are sent to serve only their node's own slots.
+    /// Whether cluster clients are sent to ports that serve only their node's own slots, as in Redis Cluster.
     pub(in crate::server) is_partitioned: bool,
     is_tls: bool,
     awaits_listings: bool,

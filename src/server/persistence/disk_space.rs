@@ -1,10 +1,9 @@
 //! Monitors free disk space, and compacts the node's files when it runs out.
 //!
-//! Deleting a key frees no space by itself: the log, the last snapshot and the files of a row engine still contain it.
-//! So a node that is low on disk uses its [reserve](crate::disk::Reserve) to shrink the engine files, snapshot every
-//! group and purge the log. It repeats this round whenever new entries were applied, until ordinary writes fit again.
-//! An LSM compaction takes longer than a round, so the LSM tree keeps the borrowed space for as long as it is
-//! compacting.
+//! Deleting a key frees no space by itself: the log, the last snapshot and the files of a disk engine still contain it.
+//! So a node that is low on disk uses its [reserve](crate::disk::Reserve) to shrink the engine files, take snapshots
+//! and purge the log. It repeats this round until ordinary writes fit again. An LSM compaction takes longer than a
+//! round, so the LSM tree keeps the space borrowed from the reserve for as long as it is compacting.
 //!
 //! A node with enough space also takes snapshots and purges the log when it is nearly idle and those files are much
 //! larger than its data, because the writes that would replace them may never come.
@@ -23,14 +22,14 @@ use crate::shard::{Shard, disk_demand, reclaim_deleted};
 /// How often free space is measured while it is ample. Otherwise `REFRESH` applies.
 const SLOW_REFRESH: Duration = Duration::from_secs(1);
 const REFRESH: Duration = Duration::from_millis(100);
-/// The pause between two compactions is at least this, and at least `PAUSE_FACTOR` times the last one's duration.
+/// The pause between two rounds of freeing space is at least this, and `PAUSE_FACTOR` times the last one's duration.
 const PAUSE: Duration = Duration::from_millis(500);
 const PAUSE_FACTOR: u32 = 4;
-/// Replaces `PAUSE` if no entry was applied since the last compaction, or an engine is still reclaiming space.
+/// The minimum pause if no entry was applied since the last round, or an engine is still reclaiming space.
 const RETRY: Duration = Duration::from_secs(5);
 /// How often the engines are asked to release dead space.
 const DEAD_SPACE_PERIOD: Duration = Duration::from_secs(2);
-/// The log and the snapshots are outdated at this multiple of the data size, plus `OUTDATED_MIN_BYTES`.
+/// The log and the snapshots count as outdated from this multiple of the data size, plus `OUTDATED_MIN_BYTES`.
 const OUTDATED_FACTOR: u64 = 4;
 const OUTDATED_MIN_BYTES: u64 = 16 << 20;
 /// A node is nearly idle if it appends at most one entry per `IDLE_BYTES_PER_ENTRY` of log and snapshots in this time.
@@ -53,8 +52,8 @@ pub(in crate::server) async fn watch(server: Arc<Server>, alone: Option<Arc<Meta
         let was_full = is_full();
         let is_reclaiming = block_in_place(|| refresh_reserve(&server));
         let applied = server.sum(|shard| shard.applied_index().0);
-        // Back off while an engine is reclaiming space: each round flushes a few more deletions, whose compactions
-        // would run before those that free the most.
+        // Back off while an engine is reclaiming space: each round flushes a few more deletions, and their small LSM
+        // compactions would delay the compactions that free the most space.
         let is_due = last.is_none_or(|(ended, pause, seen)| {
             ended.elapsed() >= if applied == seen || is_reclaiming { pause.max(RETRY) } else { pause }
         });
@@ -143,7 +142,7 @@ fn snapshot_costs(shards: &[Arc<Shard>]) -> Vec<(Arc<Shard>, SnapshotCost)> {
 async fn compact(server: &Server, alone: Option<&Arc<Metadata>>) {
     let (round, reserve) = (round_of(server, alone), server.log.reserve());
     let are_empty = block_in_place(|| round.shards.iter().all(|shard| shard.footprint().is_empty));
-    // Do not lend the last of the reserve while the log is stalled: the log would consume it.
+    // Only empty shards may use the last of the reserve, and not while the log is stalled: the log would consume it.
     let is_sure = || are_empty && server.log.is_stalled().is_none();
     let room_bytes = || reserve.lend(if is_sure() { Purpose::Recovery } else { Purpose::Compaction });
     let costs = block_in_place(|| {

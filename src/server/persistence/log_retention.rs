@@ -10,13 +10,13 @@ use crate::settings::Setting;
 use crate::settings::descriptors::Descriptors;
 use crate::shard::Shard;
 
-/// An absent voter's log is kept up to the shard's size divided by this. Beyond that, the voter gets a snapshot.
+/// The log kept for an unreachable voter is limited to the shard's size divided by this. Then it needs a snapshot.
 const ABSENCE_FRACTION: u64 = 4;
 /// Segments kept for absent voters are open files, and may use at most the file descriptor limit divided by this.
 const DESCRIPTOR_FRACTION: u64 = 8;
 
-/// After any group's snapshot, trims the logs of the others too. A group that rarely writes would otherwise prevent the
-/// deletion of shared segments.
+/// After any shard's snapshot, snapshots the metadata and trims the logs of all shards. A Raft group that rarely writes
+/// would otherwise prevent the deletion of shared segments.
 pub(in crate::server) async fn follow_snapshots(server: Arc<Server>, alone: Option<Arc<Metadata>>) {
     let newest = |server: &Server| server.sum(|shard| shard.group().snapshot_index().unwrap_or(0));
     let mut seen = newest(&server);
@@ -42,7 +42,7 @@ pub(in crate::server) async fn follow_snapshots(server: Arc<Server>, alone: Opti
             // A stopped shard is reported elsewhere.
             drop(shard.group().trim_log().await);
         }
-        // While any shard must keep its log entries, snapshots of other shards cannot shorten the shared log.
+        // Force no snapshot while the log is kept for a replica that receives one: the shared log could not shrink.
         let absence_bytes = if any_group(&server, Group::is_held_for_absent) { absence_max_bytes } else { 0 };
         if !any_group(&server, Group::holds_log)
             && let Some(shard) = straggler(&server, absence_bytes)

@@ -62,7 +62,7 @@ impl Server {
         self.metadata()?.state().restore.clone()
     }
 
-    /// Returns whether only a restore can be writing through this node. Such writes pass even in a fenced cluster.
+    /// Returns whether a restore on this node has locked out other clients. Its writes pass even in a fenced cluster.
     #[cold]
     pub(in crate::server) fn is_restoring_here(&self) -> bool {
         self.restore_record().is_some_and(|record| record.owner.starts_with(&self.run_id))
@@ -100,7 +100,7 @@ impl Server {
         }
     }
 
-    /// Estimates the capacity if all keys are in memory and `maxmemory` is set, assuming the same limit on all nodes.
+    /// Estimates how much data fits, if all keys are in memory and `maxmemory` is set. Assumes equal node limits.
     pub(in crate::server) fn capacity_bytes(&self) -> Option<u64> {
         let (rules, limit) = (self.keyspace_rules(), self.settings.unsigned(Setting::Maxmemory));
         let state = self.cluster.as_ref().and_then(|node| node.state());
@@ -148,7 +148,7 @@ impl Server {
             return Err(RestoringError::NotOwner);
         }
         let (users, keeps_default) = users.map(|text| self.users_to_restore(text)).transpose()?.unzip();
-        // The new users may lock this client out, so its disconnection is deferred until the end.
+        // The restored users may lock this client out, so it is disconnected only in `end_changing_users` below.
         let _turn = self.acl.changing.lock().await;
         let ended = async {
             if let Some(restored) = users.filter(|users| users.text() != self.acl.users().text()) {

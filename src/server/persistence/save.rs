@@ -5,8 +5,9 @@
 //! name. The server never overwrites a file that it did not write (`ownership`). `startup` decides whether a file is
 //! loaded.
 //!
-//! With save points (the `save` setting), a file is also written after enough changes, and at shutdown. There are none
-//! by default: the log makes writes durable, and RDB files exist for other programs to read.
+//! With save points (the `save` setting), a file is also written after enough changes, and at shutdown. Unless the
+//! configuration is in Redis's format, there are none by default: the log makes writes durable, and RDB files exist for
+//! other programs to read.
 
 mod contents;
 pub mod error;
@@ -155,8 +156,8 @@ impl Server {
     /// copy. Returns the file's name, which starts with `incomplete-` so that it is not mistaken for a backup.
     pub(in crate::server) async fn save_incomplete(self: &Arc<Self>) -> Result<String, SaveError> {
         let _saving = self.begin_saving()?;
-        // Put the process's start time in the name. After a restart the replicas may have less data, which must not
-        // overwrite the earlier file.
+        // Put the server's start time in the name. After a restart the replicas may have less data, and a save of it
+        // must not overwrite the earlier file.
         let name = format!("incomplete-{}-{}", self.saves.started_ms, self.settings.string(Setting::Dbfilename));
         let shards = self.router().shards().cloned().collect();
         let images = self.images(shards, None).await?;

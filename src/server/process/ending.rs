@@ -133,7 +133,7 @@ impl Server {
         self.shutdown.asked.notify_one();
     }
 
-    /// Cancels the shutdown. Returns whether one was in progress.
+    /// Cancels the shutdown. Returns `false` if there is none, or if it can no longer be aborted.
     pub fn abort_shutdown(&self) -> bool {
         self.update_shutdown_state(ShutdownState::abort)
     }
@@ -164,7 +164,7 @@ impl Server {
         need: SaveRequirement,
         occasion: Occasion,
     ) -> Result<(), SaveError> {
-        // No STOPPING yet: systemd would kill a server that keeps running after a failed save or SHUTDOWN ABORT.
+        // Do not send STOPPING yet: systemd would kill a server that runs on after a failed save or SHUTDOWN ABORT.
         let saved = supervisor::during(State::Saving, self.write_final_rdb(need, occasion)).await;
         saved.inspect_err(|_| supervisor::notify(State::Ready))
     }
@@ -205,7 +205,6 @@ impl Server {
         let settled = async {
             let mut before = None;
             loop {
-                // Writes that were sent before the pause may still be in flight.
                 self.driver.early_replies.outwait().await;
                 let router = self.router();
                 join_all(router.shards().map(|shard| shard.apply_all())).await;

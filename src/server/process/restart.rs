@@ -14,7 +14,7 @@ use crate::cluster::restore::Stop;
 /// Re-executes the process with `arguments` if the server's fatal error calls for a restart. Otherwise, or if that
 /// fails, returns the error to report. `input` is the configuration, if it was read from stdin.
 pub fn restart_if_needed(error: anyhow::Error, arguments: &[OsString], input: Option<&[u8]>) -> anyhow::Error {
-    // systemd knows that the service is stopping, so it would kill the new process. It does the restart itself.
+    // Leave the restart to systemd: it was told that the service is stopping, so it would kill the new process.
     let is_supervised = std::env::var_os("NOTIFY_SOCKET").is_some();
     let is_needed = error.downcast_ref::<Stop>().is_some_and(Stop::needs_restart) && !is_supervised;
     let Some((name, rest)) = arguments.split_first().filter(|_| is_needed) else { return error };

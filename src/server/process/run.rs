@@ -263,7 +263,6 @@ async fn load(settings: Arc<Settings>, what: Loading) -> anyhow::Result<(Arc<Ser
     Ok((Server::new(settings, data, log, data_dir, port, tls, startup_memory), alone))
 }
 
-/// Opens the metadata and all shards of a standalone server.
 async fn open_standalone(settings: &Settings, factory: &ShardFactory) -> anyhow::Result<(Router, Arc<Metadata>)> {
     let node = NodeId::STANDALONE;
     let metadata =
@@ -315,7 +314,7 @@ async fn run_housekeeping(server: Arc<Server>) {
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         interval.tick().await;
-        // The shards' tickers also do this, but less often when they are idle.
+        // The shards' tickers also call `clock::pull`, but less often when they are idle.
         clock::pull();
         server.drop_cursors_for_memory();
         server.sample_memory();

@@ -14,8 +14,8 @@ use crate::settings::{Setting, Settings};
 /// How long the process waits for each runtime's threads after the server has stopped.
 const LAST_WAIT: Duration = Duration::from_secs(5);
 
-/// Runs the server until shutdown. With `daemonize`, it returns in the parent process as soon as the server has
-/// started.
+/// Runs the server until shutdown. With `daemonize`, it returns in the parent process once the server has started or
+/// failed, or after `daemon::START_WAIT`.
 ///
 /// This function is not `async`, so that its code is generated once in this crate instead of again in each binary.
 pub fn serve(settings: Settings) -> anyhow::Result<()> {

@@ -13,7 +13,7 @@ use crate::stats::budget::slack_bytes;
 /// Records a passed check, so that a full cache that `max-feature-level` keeps at the old level is not rejected at a
 /// later start. The file identifies the last start of this build, so a rollback to 0.6.0 invalidates it.
 const CHECKED_FILE: &str = "kvorum-memory-checked";
-/// Estimated graph memory per vector at the default `M`, for vectors that continuous writes have kept unlinked.
+/// Estimated HNSW graph memory per vector at the default `M`. Added for the vectors that are not in a graph yet.
 const LINK_BYTES_PER_VECTOR: u64 = 160;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The check waits for the vector graphs for as long as they make progress within this interval.
@@ -38,7 +38,7 @@ fn record_check(data_dir: &DataDir) {
     }
 }
 
-/// If the indexes could cause evictions, waits for their build and checks that they fit. Must precede the evictor.
+/// If indexes could cause evictions, waits for their build and checks that they fit. Call before the evictor starts.
 pub(super) async fn check_memory(server: &Server) -> anyhow::Result<()> {
     if could_evict_for_indexes(server) {
         tracing::info!(

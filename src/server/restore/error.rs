@@ -17,7 +17,7 @@ pub enum RestoreError {
     /// A shard cannot be loaded, replayed or read.
     #[error("shard {} at log entry {}: {error}", shard.0, index.0)]
     Shard { shard: ShardId, index: LogIndex, error: io::Error },
-    /// The shards of a mark contradict each other.
+    /// The shards' states at a mark (restore point) contradict each other.
     #[error("the mark is inconsistent: {0}")]
     Unresolved(#[from] Unresolved),
     /// Replaying the log from one image does not yield the next image.

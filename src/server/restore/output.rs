@@ -27,7 +27,7 @@ impl Selection {
 
 #[derive(Clone, Copy)]
 pub(super) struct Expiries {
-    /// The mark's `expiry_time`. Keys that had expired by then are left out, even if they were not deleted yet.
+    /// The restore point's time. Keys that had expired by then are left out, even if they were not deleted yet.
     pub(super) now: UnixMs,
     pub(super) shift_ms: i64,
 }

@@ -1,4 +1,4 @@
-//! Writes the state at a mark into an RDB file.
+//! Writes the state at a mark (restore point) into an RDB file.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -18,7 +18,7 @@ pub struct RdbOptions {
     /// An existing directory for temporary files.
     pub work_dir: PathBuf,
     pub selection: Selection,
-    /// The mark's time, by the clock that expired keys on the source. Keys that had expired by then are left out.
+    /// The restore point's time, by the source's expiry clock. Keys that had expired by then are left out.
     pub expiry_time: UnixMs,
     /// Added to the expiry times of keys and hash fields.
     pub shift_expiry_ms: i64,

@@ -17,11 +17,11 @@ use crate::types::tag_prefixes::TagPrefixes;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// Downloading its image. Progress is in bytes.
+    /// Downloading the shard's image. Progress is in bytes.
     Image,
-    /// Replaying its log. Progress is in entries.
+    /// Replaying the shard's log. Progress is in entries.
     Log,
-    /// Writing its keys. Progress is in keys.
+    /// Writing the shard's keys. Progress is in keys.
     Keys,
 }
 

@@ -47,7 +47,7 @@ pub async fn verify_replay(
     Ok(Replayed { compared, entries: replayer.entries, warnings: replayer.warnings.into_iter().collect() })
 }
 
-/// Returns the images from the oldest full backup on. Earlier ones belong to kept marks, and their log is deleted.
+/// Returns the images from the oldest full backup on. Older ones only serve kept restore points, and have log gaps.
 async fn images_with_log(archive: &Archive, chain: ChainId, shard: ShardId) -> Result<Vec<ImageRef>, ArchiveError> {
     let first = archive.manifests(chain).await?.first().and_then(|full| full.images.get(&shard).copied());
     Ok(archive.images(chain, shard).await?.into_iter().filter(|image| Some(image.index) >= first).collect())

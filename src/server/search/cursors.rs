@@ -21,7 +21,7 @@ const RANDOM_BITS: u32 = 36;
 const CURSORS_MAX: usize = 10_000;
 /// A cursor that has been idle for this long may be dropped for the sake of a new one.
 const ABANDONED_AFTER: Duration = Duration::from_secs(1);
-/// Cursors may take `maxmemory` divided by this even if it is not free, because a cache is always full.
+/// Cursors may use `maxmemory` divided by this even if it is not free, because an evicting server is always full.
 const SHARE_DIVISOR: u64 = 16;
 
 fn mark(node: NodeId) -> u64 {
@@ -31,8 +31,7 @@ fn mark(node: NodeId) -> u64 {
 /// Returns the total cursor memory up to which a new unsorted cursor holds a snapshot of its rows instead of streaming
 /// them.
 ///
-/// The limit leaves room for streaming cursors, and for writes below `maxmemory`. A cache is always full, so a small
-/// share of `maxmemory` is allowed in any case.
+/// The limit leaves room for streaming cursors, and for writes below `maxmemory`.
 pub(super) fn snapshots_max_bytes(server: &Server) -> usize {
     let spare_bytes =
         (server.counters.budget.free_bytes() / 2).max(server.limits.memory_max_bytes.load(Relaxed) / SHARE_DIVISOR);
@@ -40,8 +39,8 @@ pub(super) fn snapshots_max_bytes(server: &Server) -> usize {
 }
 
 impl Server {
-    /// Drops the longest idle cursors if the process is near `maxmemory`, or above it. Measures the memory itself, so that
-    /// it can act before a sample makes writes fail.
+    /// Drops the longest idle cursors if the process is near `maxmemory`, or above it. Measures the memory itself, so
+    /// that it can act before the periodic memory sample makes writes fail.
     pub(in crate::server) fn drop_cursors_for_memory(&self) {
         let (mut cursors, max_bytes) = (self.search.cursors.lock(), self.limits.memory_max_bytes.load(Relaxed));
         if max_bytes == 0 || cursors.0.is_empty() {
@@ -50,7 +49,7 @@ impl Server {
         let (held_bytes, share_bytes) = (cursors.bytes() as u64, max_bytes / SHARE_DIVISOR);
         let room_bytes = max_bytes.saturating_sub(memory::allocator().allocated.saturating_sub(held_bytes));
         let evicts = self.counters.budget.policies().iter().any(|policy| policy.order().is_some());
-        // Without any room, writes fail whatever the cursors hold.
+        // If the data alone exceeds `maxmemory`, dropping cursors would not let writes pass, so they keep their share.
         let least_bytes = if evicts || room_bytes == 0 { share_bytes } else { share_bytes.min(room_bytes / 2) };
         // The most recently read cursor stays as long as it fits and is not abandoned.
         let newest =
@@ -156,8 +155,8 @@ impl Cursors {
         self.0.len()
     }
 
-    /// Returns the bytes available for a new snapshot. Abandoned snapshots must leave room for sorted cursors, which
-    /// cannot be streamed.
+    /// Returns the bytes in which a new unsorted cursor may hold all its rows; 0 once cursors use half of their memory
+    /// limit. The other half is left for sorted cursors, which cannot be streamed.
     pub(super) fn room_for_snapshot(&self, max_bytes: usize) -> usize {
         let used_bytes = self.bytes();
         if used_bytes > Limits::current().memory_bytes / 2 { 0 } else { max_bytes.saturating_sub(used_bytes) }

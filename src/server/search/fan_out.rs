@@ -1,8 +1,8 @@
-//! Sends a task to all shards of an index. If any shard's part fails, the whole request fails.
+//! Sends a task to all shards of an index. If any shard fails, the whole request fails.
 //!
 //! A shard's *stamp* changes with each cross-shard transaction that touches the index. If no stamp has changed since
-//! before the parts were sent, then every transaction that one part sees was already prepared on all shards, and the
-//! other parts have waited for it.
+//! before the task was sent, then every transaction that one shard's result includes was already prepared on all
+//! shards, and the other shards have waited for it. So no transaction is partly visible.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -23,7 +23,7 @@ use crate::shard::search::{Answer, Output, Question, Task, Uncommitted};
 use crate::types::slot::slot_of;
 use crate::types::{NodeId, ReadPolicy, SlotSet};
 
-/// After this many rounds with changed stamps, the search locks the slots instead.
+/// After this many attempts in which a shard's stamp had changed, the search locks the slots instead.
 const UNLOCKED_ROUNDS_MAX: usize = 3;
 /// How often a request in flight checks whether its target node is still the leader.
 const LEADER_POLL: Duration = Duration::from_millis(100);
@@ -42,7 +42,7 @@ pub(super) struct FanOut<'f> {
 }
 
 impl FanOut<'_> {
-    /// Returns whether the result may come in several parts.
+    /// Returns whether the result may have to be merged from several shards, or with a transaction's own writes.
     pub(super) fn is_divided(&self) -> bool {
         self.uncommitted.is_some() || (!self.server.router().is_undivided() && self.index.slots().len() > 1)
     }
@@ -71,7 +71,7 @@ impl FanOut<'_> {
         Err(SearchError::TimedOut)
     }
 
-    /// Runs the task once for each slot. If `checks` is set, a shard whose stamp has changed skips the task.
+    /// Sends the task to the shards, covering each slot once. With `checks`, a shard whose stamp has changed skips it.
     pub(super) async fn round(&self, task: &Arc<Task>, checks: bool) -> Result<Vec<Output>> {
         let (id, slots, stamps) = (self.index.id, self.index.slots(), &self.server.search.stamps);
         let known = stamps.lock().get(&id).cloned().unwrap_or_default();

@@ -28,8 +28,8 @@ pub(super) fn needs_level<T>(what: &str) -> Result<T> {
     ))
 }
 
-/// Maps an exceeded time or memory limit to `None`. Invalid input has the same error variant, so it also gives `None`,
-/// and is reported later by the stream.
+/// Maps an exceeded time or memory limit to `None`, so that the cursor streams its rows instead. Invalid input has the
+/// same error variant and also gives `None`; streaming then reports that error.
 fn within_limits<T>(result: Result<T>) -> Result<Option<T>> {
     match result {
         Err(SearchError::TimedOut | SearchError::Invalid(_)) => Ok(None),
@@ -68,7 +68,7 @@ impl Rounds {
         Ok(Self { command, request, scale: Scale::default(), level })
     }
 
-    /// Returns whether shards accept requests for a `Portion`. Nodes at feature level 6 only return whole parts.
+    /// Returns whether shards accept requests for a `Portion`. At feature level 6 they only return their whole result.
     fn has_portions(&self) -> bool {
         self.level >= Level::LARGE_INDEXES
     }
@@ -179,7 +179,7 @@ impl Rounds {
         Ok(None)
     }
 
-    /// Runs one round. Returns the shards' parts, and the smallest key that any of them left out.
+    /// Asks all shards for a `Portion`. Returns their partial results, and the smallest key that any of them left out.
     async fn ask(&self, fan_out: &FanOut<'_>, portion: Portion) -> Result<(Vec<Part>, Option<Vec<u8>>)> {
         let (command, scale) = (self.command.clone(), self.scale.clone());
         let task = if self.level >= Level::EXACT_ROWS {
@@ -214,8 +214,8 @@ impl Stream {
         32 * self.rounds.command.iter().map(Vec::len).sum::<usize>()
     }
 
-    /// Frees the rows that were read ahead, so that they are fetched again later. They are kept if they are the last
-    /// rows, or would be counted twice.
+    /// Frees the rows that were read ahead, so that they are fetched again later. Keeps them if they are the last rows,
+    /// or if the total for a FILTER is summed over the batches, where they would count twice.
     pub(super) fn rewind(&mut self, unread: &mut Results) {
         let count = unread.count();
         if self.has_more()

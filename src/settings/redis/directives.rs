@@ -21,8 +21,8 @@ const PATH_MAX_BYTES: usize = 4096;
 /// The modules that come with Redis 8, Redis Stack and Valkey 9. Ignoring them is safe: stock files load them whether
 /// or not they are used, and none of them restricts access or changes a built-in command.
 ///
-/// Each entry has the module's file name in Redis 8, and its common names without the prefixes `lib`, `valkey` and
-/// `redis`.
+/// Each entry has the file name under which the module is reported, and its common names without the prefixes `lib`,
+/// `valkey` and `redis`.
 const BUNDLED_MODULES: [(&str, &[&str]); 7] = [
     ("redisbloom.so", &["bloom", "rebloom"]),
     ("redisearch.so", &["search", "redisearch"]),
@@ -197,10 +197,10 @@ impl Loader {
             return Err(refused(place, why));
         };
         self.settings.modules.insert(module);
-        // Some options take no value, so any argument may be a name.
+        // Some options take no value, so every argument is tried as an option name.
         for option in arguments.windows(2).filter(|_| module == "redisearch.so") {
             if let Some(setting) = search_options::setting_of(&option[0]) {
-                // An unusable value stays ignored, because earlier releases started with it.
+                // Ignore an invalid value: earlier releases accepted such a line, and an upgrade must still start.
                 drop(self.setting(setting, setting.spec().name, &option[1..], place.clone()));
             }
         }

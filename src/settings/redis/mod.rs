@@ -11,6 +11,6 @@ pub(super) use include::read_bounded;
 
 use super::table::Setting;
 
-/// Redis's defaults, where they differ from kvorum's. In addition, the default of `dir` is the working directory.
+/// The defaults that replace kvorum's for a file in Redis's format. `dir` then defaults to the working directory.
 pub(super) const DEFAULTS: [(Setting, &str); 3] =
     [(Setting::Appendonly, "no"), (Setting::Save, "3600 1 300 100 60 10000"), (Setting::Bind, "* -::*")];

@@ -1,7 +1,8 @@
 //! `CONFIG REWRITE` for a file in Redis's format.
 //!
-//! The file is loaded as at startup, and only the settings that then differ from the server's are written. Included
-//! files are never changed: a setting from one of them is overridden at the end of the main file.
+//! The file is loaded as at startup. The settings that then differ from the server's are written, as are missing pinned
+//! ones (`Settings::is_pinned`) and an absolute `dir`. Included files are never changed: a setting from one of them is
+//! overridden at the end of the main file.
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Writes images as an RDB file.
+//! Writes point-in-time images of shards as an RDB file.
 
 use std::fs::File;
 use std::io;

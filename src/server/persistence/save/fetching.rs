@@ -28,7 +28,7 @@ use crate::{clock, runtime};
 
 const NO_ROOM: &str = "the keys of all shards do not fit on this node's disk; use the member ports or `kvorum export`, or for SAVE set `cluster-data-scope node`";
 
-/// Another node that supplies shards for one export. Its session lasts while this value or its feed is referenced.
+/// Another node that supplies shards for one RDB file. It keeps their images while this value or the feed is in use.
 pub(super) struct Source {
     node: Arc<ClusterNode>,
     peer: NodeId,
@@ -87,7 +87,7 @@ impl Source {
         }
     }
 
-    /// Makes the node take its images, and returns their slots. The feed receives all later changes.
+    /// Makes the other node take its shards' images, and returns their slots. `feed` receives all later changes.
     pub(super) async fn open(self: &Arc<Self>, feed: Option<&Arc<Feed>>) -> Result<SlotSet, ImageError> {
         feed.inspect(|feed| feed.note_current(self.peer, clock::instant()));
         let slots = self.ask(Request::Open(self.shards.clone(), feed.map(|feed| feed.max_bytes()))).await?;
@@ -137,7 +137,7 @@ impl Source {
         });
         loop {
             match pieces.blocking_recv().ok_or(io::ErrorKind::UnexpectedEof)?.map_err(io::Error::other)? {
-                // The disk was sized for this node's own shards, and they must stay writable.
+                // Fail before the file fills the disk, which was sized for this node's shards: they must stay writable.
                 Piece::Bytes(bytes) if !reserve.can_spare(bytes.len()) => return Err(io::Error::other(NO_ROOM)),
                 Piece::Bytes(bytes) => writer.splice(&bytes)?,
                 Piece::End(end) => {

@@ -36,7 +36,7 @@ pub(in crate::server) enum Scope {
 #[derive(Default)]
 pub(super) struct Images {
     pub(super) local: Vec<ShardImage>,
-    /// Each source is paired with the slots that it must leave out.
+    /// The other nodes that supply images, each with the slots that it must leave out because they are already covered.
     pub(super) remote: Vec<(Arc<Source>, SlotSet)>,
     pub(super) covered: SlotSet,
 }
@@ -160,7 +160,7 @@ impl Server {
             let mut slots = (0..SLOT_COUNT).map(Slot).filter(|&slot| is_wanted[router.position_of(slot)]);
             let error = match self.atomic_images(&router, (scope, &wanted), feed).await {
                 Ok(images) if slots.all(|slot| images.covered.contains(slot)) => return Ok(images),
-                // During a hand-over, a slot briefly belongs to no replica.
+                // At the end of a slot migration, a slot briefly belongs to no replica.
                 Ok(_) => ImageError::Migrating,
                 Err(error) => error,
             };
@@ -170,7 +170,7 @@ impl Server {
                 ImageError::Migrating | ImageError::Unavailable(..) => FORWARD_TIMEOUT,
                 _ => Duration::ZERO,
             };
-            // A feed cannot be restarted. The Redis replica will request a new sync.
+            // Do not retry once the replication stream has begun: it cannot restart. The Redis replica will sync again.
             if begun.elapsed() >= patience || feed.is_some_and(|feed| feed.has_begun()) {
                 return Err(error);
             }

@@ -1,8 +1,8 @@
-//! Detects that Redis has rewritten its files since this server loaded them, or was told to ignore them.
+//! Detects that Redis has rewritten its files since this server loaded them or was told to ignore them.
 //!
 //! `kvorum-redis-files` has one line per file: its XXH3-64 in hexadecimal, its size, its modification time in
 //! nanoseconds, and its quoted path in `dir`. The checksum decides, because copying a directory changes the times. A
-//! matching size and time only saves reading the file.
+//! file whose size and time both match counts as unchanged without being read.
 
 use std::fs::File;
 use std::hash::Hasher;
@@ -46,7 +46,7 @@ impl KnownFiles {
             let checksum = checksum(path).map(|sum| format!("{sum:016x}")).ok();
             let is_known = match record {
                 Some(_) => before.zip(checksum.as_ref()).is_some_and(|(line, sum)| line.starts_with(sum)),
-                // Releases before 0.6.0 kept no record.
+                // Releases before 0.6.0 kept no record, so accept a file that is no newer than the server's last run.
                 None => modified(path) <= last_use(data_dir) + COPY_SLACK,
             };
             changed = changed.or((!is_known).then(|| path.clone()));

@@ -182,7 +182,7 @@ async fn store(server: &Server, file: File, mut progress: Progress, last_message
     Ok(())
 }
 
-/// Sends the file's content until its end or the receiver's drop. Skips expired keys, and returns their number.
+/// Sends the file's keys and libraries to `pieces` unless that is closed. Skips expired keys, and returns their number.
 fn read(mut reader: FileReader<BufReader<File>>, pieces: &mpsc::Sender<Piece>) -> Result<u64, LoadError> {
     let (mut restores, mut sent_offset, mut expired) = (Vec::new(), 0, 0);
     let (now, send) = (clock::now(), |piece| drop(pieces.blocking_send(piece)));
@@ -221,7 +221,7 @@ fn read(mut reader: FileReader<BufReader<File>>, pieces: &mpsc::Sender<Piece>) -
     Ok(expired)
 }
 
-/// Sends the commands that add the remaining parts of the last key.
+/// Sends the commands that add the rest of a large value, after the RESTORE of its first part.
 fn send_parts(
     reader: &mut FileReader<BufReader<File>>,
     (db, key): (Db, &[u8]),

@@ -16,7 +16,7 @@ use crate::datadir::DataDir;
 use crate::settings::inherit_permissions;
 use crate::storage::rdb::file::{FileReader, Record};
 
-/// The auxiliary field with the directory's ID. Empty in a file sent to a replica, which stores the file as its own.
+/// The auxiliary field with the directory's ID. Empty in a file for a Redis replica, whose copy must not count as ours.
 pub(super) const ID_FIELD: &[u8] = b"kvorum-dir";
 /// Marks a directory in which the server has never saved a file without an ID.
 pub(super) const IDS_MARKER: &str = "RDB-IDS";

@@ -2,14 +2,16 @@
 //!
 //! | the directory | what is loaded |
 //! |---|---|
-//! | is used for the first time | with `appendonly yes` the append-only files, if any; otherwise `dbfilename`. A cluster node that finds such files refuses to start |
+//! | is used for the first time | with `appendonly yes` the append-only files, if any; otherwise `dbfilename` |
 //! | belonged to a cache, and is now durable | `dbfilename` |
 //! | belongs to a cache that is configured in Redis's format | `dbfilename`, at every start |
 //! | has its own data, but Redis has rewritten its files since | depends on `changed-redis-files` |
 //! | has a log, or belongs to any other cache | nothing |
 //!
-//! The marker `RDB-LOADING` exists from before the first key is loaded until the last one is on disk. A start that
-//! finds it discards the partial data, and counts as a first start.
+//! A new cluster node that finds such files refuses to start.
+//!
+//! The marker file `RDB-LOADING` exists from before the first key is loaded until the last one is on disk, except when
+//! a cache reloads its file. A start that finds the marker discards the partial data, and counts as a first start.
 
 use std::fs::{self, File};
 use std::io;
@@ -189,7 +191,7 @@ impl InitialLoad {
         Ok(Self { source, is_after_interruption, is_marked: needs_marker || is_after_interruption })
     }
 
-    /// Loads the files. Calls `admit_clients` once the data is closed to clients; [`Server::end_loading`] opens it.
+    /// Loads the files. Calls `admit_clients` first, so that clients get LOADING until [`Server::end_loading`].
     pub(in crate::server) async fn run(self, server: &Server, admit_clients: impl Fn()) -> Result<(), StartError> {
         if self.source.is_none() && !self.is_after_interruption {
             return Ok(());
@@ -261,8 +263,8 @@ fn find_append_only(settings: &Settings, dir: &Path) -> Result<Option<AofFiles>,
 
 /// Returns the files that a Redis with these settings has written.
 ///
-/// With `appendonly no`, a first start also includes append-only files that are older than the RDB file, so that they
-/// do not block a later start with `appendonly yes`. Newer ones must block it, because they were never loaded.
+/// With `appendonly no`, a first start also includes append-only files that are older than the RDB file. They are then
+/// recorded as known, and do not block a later start with `appendonly yes`. Newer ones, never loaded, must block it.
 fn redis_files(settings: &Settings, files: &RdbFiles, name: &str, is_new: bool) -> Vec<PathBuf> {
     let mut paths = match (is_new || settings.bool(Setting::Appendonly)).then(|| find_append_only(settings, &files.dir))
     {
@@ -273,7 +275,7 @@ fn redis_files(settings: &Settings, files: &RdbFiles, name: &str, is_new: bool) 
     if !settings.bool(Setting::Appendonly) {
         paths.retain(|path| is_older(path, &files.dir.join(name)));
     }
-    // An export of this server, or of an unknown one, counts only if it would be loaded, so it never blocks a start.
+    // A `kvorum export` of this or an unnamed server is listed only if it would be loaded, so it never blocks a start.
     let would_load = is_new || settings.word(Setting::ChangedRedisFiles) == "load";
     let is_foreign = |path: &Path| !is_from_kvorum(path) && (would_load || files.is_own_export(path) == Some(false));
     paths.extend(Some(files.dir.join(name)).filter(|path| path.is_file() && is_foreign(path)));

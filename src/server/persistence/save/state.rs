@@ -12,17 +12,17 @@ const RETRY_MS: i64 = 5000;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Occasion {
-    /// A save point, or a client that is not redirected.
+    /// A save point, or a command from a client that treats this node as the whole server.
     Plain,
-    /// A cluster client, which sends the command to every node.
+    /// A command from a cluster client, which sends it to every node.
     Redirected,
-    /// A shutdown, possibly of all nodes at once.
+    /// A shutdown, possibly of all nodes at once. `SHUTDOWN SAVE` without FORCE counts as a client's command instead.
     Exit,
 }
 
 /// The state and statistics of RDB saves. Times are in ms since the Unix epoch.
 pub struct Saves {
-    /// When the last successful save ended. Initially the start time of the process.
+    /// When the last successful save ended. Initially the time at which the `Server` was created.
     pub last_ms: AtomicI64,
     /// The duration of the last successful save; -1 before the first.
     pub took_ms: AtomicI64,

@@ -1,7 +1,7 @@
-//! The images and later changes that this node holds for another node's export, and the messages that fetch them.
+//! The shard images and later changes that this node supplies for an *export*: another node's RDB file or full sync.
 //!
-//! Pieces and changes are numbered from 1, and the last response is kept, so a request can be retried after a broken
-//! connection.
+//! The pieces of the encoded images and the batches of changes are numbered from 1, and the last response is kept, so a
+//! request can be retried after a broken connection.
 
 use std::io::{self, Write};
 use std::sync::Arc;

@@ -44,7 +44,7 @@ impl Server {
         limit: Option<usize>,
     ) -> io::Result<SlotSet> {
         let (feed, begun) = (limit.map(Feed::for_other_node), clock::instant());
-        // After catching up, the replicas have the requesting node's locks, and every transaction before them.
+        // Catch up first, so that the replicas have applied the requesting node's locks and all earlier transactions.
         let replicas = self.replicas_to_supply(shards).await?;
         let images = self.images(replicas.clone(), feed.clone()).await.map_err(io::Error::other)?;
         self.saves.supplies.lock().insert(id.clone(), Arc::new(Supply::new(images.local, feed, begun)));

@@ -141,7 +141,6 @@ impl Dataset {
         Ok(())
     }
 
-    /// Executes a read or a write.
     pub(super) fn execute(
         &mut self,
         spec: &CommandSpec,
@@ -264,7 +263,7 @@ fn option(args: &[&[u8]], from: usize, words: &[&str]) -> Option<usize> {
     options.find(|&at| words.iter().any(|word| args[at].eq_ignore_ascii_case(word.as_bytes())))
 }
 
-/// Returns whether a command stores the current time or uses a relative TTL (logged only by old Redis and by scripts).
+/// Returns whether a command needs the real time: it sets or reads a relative TTL, or is a stream command.
 fn needs_clock(spec: &CommandSpec, args: &[&[u8]]) -> bool {
     let has_ttl = |from| option(args, from, &["EX", "PX"]).is_some() && option(args, from, &["EXAT", "PXAT"]).is_none();
     match spec.name {
@@ -279,7 +278,7 @@ fn needs_clock(spec: &CommandSpec, args: &[&[u8]]) -> bool {
     }
 }
 
-/// Returns the position and value of a field expiry that can be stored, but that no command accepts.
+/// Returns the position and value of a field expiry that the engine can store but the handlers reject as too late.
 fn distant_field_expiry(spec: &CommandSpec, args: &[&[u8]]) -> Option<(usize, UnixMs)> {
     let position = match spec.name {
         "HPEXPIREAT" => 2,

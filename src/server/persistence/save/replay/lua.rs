@@ -100,7 +100,7 @@ impl Dataset {
             shared: self.shared,
             full_keyspaces: FullKeyspaces::NONE,
         };
-        // A returned error is only a reply. An error that aborts the script may be specific to kvorum: propagate it.
+        // Ignore the script's reply, even an error. But report an aborted script, which Redis might have completed.
         Ok(script::run(&request, environment, self, &mut Reply::new(&mut Vec::new(), Protocol::Resp2))?)
     }
 }

@@ -190,7 +190,7 @@ impl<'o> Replay<'o> {
         if let Some(spec) = renames::of_node().and_then(|renames| renames.find(&args[0])) {
             args[0] = spec.name.into();
         }
-        // Skipping loses no key changes: Redis logs the deletions of FT.DROPINDEX separately.
+        // Skipping an index command loses no key changes: Redis logs the deletions of FT.DROPINDEX separately.
         if is_definition(&args[0]) {
             let command = Vec::from_iter(args.iter().take(2).map(|word| text::key(word).to_string())).join(" ");
             self.observer
