@@ -12,10 +12,10 @@
 //!         | 8 | db u16 | from u8 | to u8 | key | expires_at_ms i64 | object move a value to another engine
 //!         | 9 | position u64                                               all keys below this position have moved
 //!         | 10 | db u16 | only_volatile u8 | key                           evict a key from memory; since level 3
-//!         | 11 | step | data                                               a step of a migration, see `slots`; since level 4
-//!         | 12 | writes varint | all u8 | slots                            a guard for the next commands; since level 4
-//!         | 13 | writes varint | only_whole u8 | scope                     a guard that also limits them to these slots
-//!         | 14 | steps                                                     steps of a transaction, see `locks`; since level 5
+//!         | 11 | step | data                                               a migration step (`slots`); since level 4
+//!         | 12 | writes varint | all u8 | slots                            guard the next commands; since level 4
+//!         | 13 | writes varint | only_whole u8 | scope                     a guard that also limits them to `scope`
+//!         | 14 | steps                                                     transaction steps (`locks`); since level 5
 //! all     = 0: the slots that follow | 1: all slots | 2: all that the shard owns; since level 5
 //!         | 3: `slots` holds names of locks instead, each a u64, see `locks/names.rs`; since level 8
 //! steps   = length varint | a `Vec<locks::Step>` encoded with `codec::encode`
@@ -30,9 +30,9 @@
 //!
 //! An entry includes the settings that affect the results of commands: `databases`, which SWAPDB, MOVE and COPY check
 //! database numbers against; `proto-max-bulk-len`, which limits the strings that commands build; and the encoding
-//! thresholds. The thresholds affect more than OBJECT ENCODING: a set's encoding determines which member SPOP picks.
-//! Only non-default settings are written, and they apply to that entry alone. So the result depends neither on the
-//! node's configuration nor on where a replay begins.
+//! thresholds. The thresholds affect more than OBJECT ENCODING: a set's encoding determines which member SPOP picks. A
+//! *pseudo-setting* uses the same record to carry other data. Only non-default settings are written, and they apply to
+//! that entry alone. So the result depends neither on the node's configuration nor on where a replay begins.
 //!
 //! A *fence* is the term of the leader that wrote the entry. That leader had applied all entries of earlier terms, so
 //! the entry's time is not earlier than theirs, and decisions based on the leader's state are valid. If the entry ends
@@ -61,7 +61,7 @@ pub const DATABASES: &[u8] = b"databases";
 pub const BULK_MAX_BYTES: &[u8] = b"proto-max-bulk-len";
 /// Pseudo-setting: the decimal ID of the node whose state is authoritative. See `recovery/history.rs`.
 pub const ROWS_OF: &[u8] = b"rows-of";
-/// Pseudo-setting: an encoded `PlantedPanic`.
+/// Pseudo-setting: a panic that a test has injected, as an encoded `PlantedPanic`.
 pub const PLANTED_PANIC: &[u8] = b"planted-panic";
 /// Pseudo-setting: the source of a script that this entry or a later one runs. See `scripts/script_texts.rs`.
 pub const SCRIPT_TEXT: &[u8] = b"script";
@@ -81,7 +81,7 @@ pub const HEADER_BYTES: usize = 33;
 pub struct Header {
     /// The feature level at which the entry's commands are executed.
     pub level: Level,
-    /// The time at which the entry's commands execute. A commit's work runs at its transaction's time instead.
+    /// The time at which the entry's commands execute. A transaction across shards commits at its own time instead.
     pub now: UnixMs,
     /// The random seed. Since level 6, its low 16 bits are also the initial microseconds for TIME in scripts.
     pub seed: u64,
@@ -101,7 +101,7 @@ impl Header {
         entry[25..33].copy_from_slice(&self.sequence.to_le_bytes());
     }
 
-    /// Returns the header and the records. Fails if the entry is truncated or its level is newer than this build.
+    /// Returns the header and the records. Fails if the header is truncated or its level is newer than this build.
     pub fn read(entry: &[u8]) -> StorageResult<(Self, Records<'_>)> {
         let mut reader = Reader::new(entry, ENTRY);
         let level = Level(reader.u8()?).known().map_err(|error| too_new(format!("it {error}")))?;

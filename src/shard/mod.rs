@@ -25,7 +25,7 @@
 //! | [`locks`], `scratch` | `Locking` | the shard's side of transactions across shards |
 //! | `scripts`, `search` | `Scripts`, `Indexes` | script execution, limits and sources; search indexes |
 //! | `snapshot`, `space` | `SnapshotSchedule`, `Space` | snapshots and images; eviction, memory and disk admission |
-//! | `lifecycle`, `recovery` | `Lifecycle`, `Recovery` | opening, the ticker, shutdown; divergence, panics, corruption |
+//! | `lifecycle`, `recovery` | `Lifecycle`, `Recovery` | opening, ticker, shutdown; divergence, panics, corruption |
 //! | [`offline`], [`resolution`] | | replaying and combining shards for a restore |
 //!
 //! # Invariants
@@ -39,11 +39,12 @@
 //!   (`write/cross_engine.rs`).
 //! - One check decides whether a write fits, for commands, blocks, scripts, transactions and imports
 //!   (`space/admission.rs`).
-//! - Only steps in the log change the holdings (`slots/`), and nothing in them depends on an engine's contents.
-//! - Only steps in the log lock and unlock keys and slots (`locks/`). The leader's waiting line provides fairness, and
-//!   guards provide safety.
-//! - Every reply without a log entry passes `Shard::barrier` with its request's read policy, or holds the lease if that
-//!   is the policy.
+//! - Only migration steps in the log change which slots the shard holds (`slots/`). A step's answer does not depend on
+//!   which keys the engines contain.
+//! - Only steps in the log lock and unlock keys and slots (`locks/`). Guards in the log keep other writes off locked
+//!   keys; the leader's queue of waiting requests only adds fairness.
+//! - A request that is answered without a log entry first passes `Shard::barrier` with its read policy. Under the lease
+//!   policy, a check of the leader's lease is enough.
 //! - No attempt of a write begins for a client that has abandoned it (`queue/requester.rs`).
 //! - A batch whose entry was lost in flight is reported as lost, never as failed.
 //! - A prefetch never changes a result. Rows that are not in memory are read on other threads, without the lock, before
@@ -162,12 +163,11 @@ pub struct ShardOptions {
     pub first_slots: SlotSet,
     /// The initial thresholds of the compact encodings.
     pub encoding: EncodingSettings,
-    /// Resource limits of the row engines.
     pub rows: RowOptions,
     pub shared: Shared,
-    /// Log growth since the last snapshot, in bytes, that triggers the next one.
+    /// Log growth in bytes that triggers a snapshot. The last snapshot's size is used instead if that is larger.
     pub snapshot_log_bytes: u64,
-    /// Log growth since the last snapshot, in entries, that triggers the next one.
+    /// Log growth in entries that triggers a snapshot, provided that a quarter of the byte limit is reached too.
     pub snapshot_log_entries: u64,
     pub counters: Arc<Counters>,
     pub pubsub: Arc<PubSub>,
@@ -202,7 +202,6 @@ pub struct Shard {
     pub expiry: expiry::ActiveExpiry,
     pub snapshots: snapshot::SnapshotSchedule,
     pub space: space::Space,
-    /// Tracks divergence from the log and corruption of the replica's files.
     pub recovery: recovery::Recovery,
     pub scripts: scripts::Scripts,
     pub(crate) search: search::Indexes,

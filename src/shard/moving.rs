@@ -6,12 +6,12 @@
 //! reads no value from an engine, so engines that recover to different log indexes can each replay their own part.
 //! After each step, the leader pauses for at least as long as the step took, to leave time for clients.
 //!
-//! No step runs while the shard has any locks, because keys must not change engines during a trial.
+//! No step runs while the shard has any locks, because keys must not change engines while a transaction uses them.
 //!
 //! While keys move, a command whose keys may be in two engines takes the cross-engine path. The client's connection
 //! makes that choice, possibly from an outdated list. So every replica rejects a logged command that would read one
-//! engine and change another. To make this rare, a cluster's leader waits between starting a change and moving the
-//! first keys.
+//! engine and change another. To make such rejections rare, a cluster's leader waits between starting a change and
+//! moving the first keys.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -53,14 +53,13 @@ pub struct Keyspaces {
     several_engines: AtomicBool,
     /// The key position that the current change has reached.
     reached: AtomicU64,
-    /// The target list.
+    /// The configured list of keyspaces, which the store's list is changed to match.
     wanted: Mutex<Option<Arc<KeyspaceRules>>>,
-    /// Set once the leader has found that no keys need to move.
+    /// False while the leader still has to check whether keys need to move, or is moving them.
     settled: AtomicBool,
     running: AtomicBool,
     /// Whether a new change may begin. A change in progress is always completed.
     may_begin: AtomicBool,
-    /// The error of the last step, if it failed.
     trouble: Mutex<Option<String>>,
 }
 
@@ -93,7 +92,6 @@ impl Keyspaces {
         self.several_engines.load(Ordering::Relaxed)
     }
 
-    /// Updates this copy from the store's placement.
     pub(super) fn follow(&self, placement: &Placement) {
         let lists = KeyspaceLists::of(placement);
         self.several_engines.store(!lists.single_engine(), Ordering::Relaxed);
@@ -308,7 +306,8 @@ impl Execution<'_, '_> {
 
     pub(super) fn reach(&mut self, position: u64) {
         if self.store.reach(position) {
-            // A restart must not reload the keys into their old engine: they may have been moved for lack of memory.
+            // Make the end of the change durable soon, so that a restart does not load the keys into their old engine:
+            // they may have been moved because memory was short.
             self.shard.log.view(self.shard.id).write_committed();
             self.shard.snapshots.request();
             self.shard.keyspaces.follow(self.store.placement());

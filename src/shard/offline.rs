@@ -106,7 +106,7 @@ impl OfflineShard {
         if self.shard.space.is_engine_full() { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
     }
 
-    /// Returns the shard's slot ownership and transaction votes.
+    /// Returns the slots that the shard owns or has given away, and the transactions that it has prepared or committed.
     pub fn standing(&self) -> Standing {
         let in_cluster = self.shard.store.read().is_in_cluster();
         self.shard.locks.with_locks(|locks| Standing::new(&self.shard.slots.holdings(), locks, in_cluster))
@@ -125,7 +125,8 @@ impl OfflineShard {
         digest_store(&self.shard.store.read(), self.shard.time.applied()).map_err(io::Error::other)
     }
 
-    /// Commits the transactions of `share`. Returns an image of its slots, and their key count, including expired keys.
+    /// Commits the prepared transactions that `share` lists. Returns an image of the slots that it lists, and their
+    /// number of keys, including expired keys.
     pub fn into_image(mut self, share: &Share) -> io::Result<(ShardImage, u64)> {
         let last = self.shard.applied_index().0;
         if self.shard.store.read().engines().any(|(_, engine)| engine.applied() > Some(last)) {

@@ -5,8 +5,8 @@
 //!   then come from the hidden keys of the shard that gave it last, because the target's copy may be incomplete.
 //! - A prepared transaction commits if any shard has committed it, or if all its shards have prepared it. Its outcome
 //!   is then fixed, and its client may have received a reply. Any other transaction has written nothing and is dropped.
-//!   A fully prepared plain pipeline could still be withdrawn or partly committed, but only if its client has no reply
-//!   yet, so either outcome is valid.
+//!   A pipeline without MULTI that all its shards have prepared could still be withdrawn or partly committed, but only
+//!   if its client has no reply yet, so either outcome is valid.
 //!
 //! Both rules require that all states are from the same real instant. A shard forgets a commit only after all other
 //! shards have applied it. So if a transaction is prepared on one shard and unknown on another, the second shard has
@@ -69,7 +69,7 @@ impl Standing {
         }
     }
 
-    /// Returns the shard's share if it is independent of other shards. [`resolve`] then returns the same or fails.
+    /// Returns what this shard contributes, if other shards cannot affect that. [`resolve`] returns the same or fails.
     pub fn certain_share(&self) -> Option<Share> {
         let is_certain = self.given.is_empty() && self.prepared().next().is_none();
         is_certain.then(|| Share { slots: self.owned.clone(), commits: Vec::new() })
@@ -81,7 +81,7 @@ impl Standing {
     }
 }
 
-/// Computes every shard's share. In a cluster, fails unless each slot is in exactly one share.
+/// Computes what each shard contributes to the data set. In a cluster, fails unless each slot has exactly one source.
 pub fn resolve(shards: &BTreeMap<ShardId, Standing>) -> Result<BTreeMap<ShardId, Share>, Unresolved> {
     let mut slots = sources(shards)?;
     let shares = shards.iter().map(|(id, standing)| {
@@ -117,7 +117,7 @@ fn sources(shards: &BTreeMap<ShardId, Standing>) -> Result<BTreeMap<ShardId, Slo
     if open.is_empty() { Ok(sources) } else { Err(Unresolved::Missing(Box::new(open))) }
 }
 
-/// Returns the commit time that a leader would choose if it settled the transaction now, or `None` to drop it.
+/// Returns the time at which the shards' votes would commit the transaction, or `None` if it is to be dropped.
 fn commit_time(shards: &BTreeMap<ShardId, Standing>, id: TransactionId, own: &Vote) -> Option<UnixMs> {
     let answers = own.shards.iter().map(|shard| {
         Some(match shards.get(shard).and_then(|standing| standing.votes.get(&id)) {

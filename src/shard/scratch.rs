@@ -14,7 +14,7 @@ use crate::storage::{Address, EncodingSettings, Engine, Object, StorageResult};
 use crate::types::rng::Rng;
 use crate::types::{Db, UnixMs};
 
-/// An in-memory store with a fixed time. Key patterns may refer to any of its keys.
+/// An in-memory store with a fixed time. It counts as one shard, so SORT's BY and GET patterns may name any key.
 pub struct Scratch {
     store: Store,
     now: UnixMs,

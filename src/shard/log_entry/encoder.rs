@@ -47,7 +47,7 @@ impl Encoder<'_> {
         push_sized(self.0, &[]);
     }
 
-    /// Appends a guard for the next `writes` commands on all keys, and restricts them to `scope`.
+    /// Appends a guard that restricts the next `writes` keyless commands, such as FLUSHALL, to the slots in `scope`.
     pub fn scope(&mut self, writes: usize, scope: &SlotSet, only_whole: bool) {
         self.0.push(SCOPE);
         push_varint(self.0, writes as u64);
@@ -120,7 +120,6 @@ impl Encoder<'_> {
         push_sized(self.0, object);
     }
 
-    /// Appends a record stating that all keys below `position` have moved.
     pub fn reached(&mut self, position: u64) {
         self.0.push(REACHED);
         self.0.extend_from_slice(&position.to_le_bytes());

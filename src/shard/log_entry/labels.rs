@@ -6,10 +6,10 @@
 //! subject = 0 | before varint | shape | reads                      a batch that follows `before` command records
 //!         | 1 | position varint                                    one of the entry's blocked clients
 //!         | 2 | reply | channels                                   a request whose effects are logged
-//! shape   = length varint | varint*                                0: a write, 1: a read, 2 + n: a transaction of n commands
+//! shape   = length varint | varint*                                0: write, 1: read, 2 + n: MULTI with n commands
 //! reads   = length varint | command record*                        empty if too long
 //! reply   = length varint | bytes                                  empty if too long
-//! channels = length varint | bytes                                 the channels it publishes on; see `pubsub::Channels`
+//! channels = length varint | bytes                                 those it publishes on; see `pubsub::Channels`
 //! ```
 //!
 //! A shape ends with the batch's last request that writes. Labels never affect what an entry does to the store.
@@ -19,7 +19,7 @@ use crate::codec::{Decode, Encode, Reader, push_sized, push_varint};
 use crate::resp::Protocol;
 use crate::storage::StorageResult;
 
-/// Identifies one attempt to execute a request.
+/// Identifies one attempt to execute a request, so that its outcome can be queried if the reply is lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Encode, Decode)]
 pub struct RequestId {
     /// A random number that the client's node uses for one request at a time.

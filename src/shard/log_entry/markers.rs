@@ -18,8 +18,8 @@ pub struct Marker {
     pub writes: u64,
     /// The number of commands that follow the request in its batch.
     pub rest: u64,
-    /// Whether the request is handed back without running. Set if one of its scripts is not logged, because that script
-    /// would determine whether logged commands run.
+    /// Whether the request is returned to its sender unexecuted. Set if it has an unlogged script and it or a later
+    /// request of the batch writes: followers could not tell whether that script would cancel the writes.
     pub is_refused: bool,
 }
 

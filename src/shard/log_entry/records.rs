@@ -66,7 +66,7 @@ pub enum Record<'a> {
         step: &'a [u8],
         data: &'a [u8],
     },
-    /// All keys below this position are in the engines that the new list assigns.
+    /// All keys below this position are now in the engines that the new list of keyspaces assigns them to.
     Reached {
         position: u64,
     },
@@ -86,7 +86,6 @@ pub struct Guard<'a> {
     slots: Option<&'a [u8]>,
     /// Whether `slots` is an encoded scope.
     is_scope: bool,
-    /// Whether `slots` holds names of locks.
     has_names: bool,
     /// Whether the scope must equal all slots that the shard owns, with no hand-over pending and nothing locked.
     pub only_whole: bool,
@@ -95,7 +94,7 @@ pub struct Guard<'a> {
 }
 
 impl Guard<'_> {
-    /// Returns the slots to which the following commands on all keys are restricted, if any. The shard must own them.
+    /// Returns the slots, if any, to which guarded commands such as FLUSHALL are limited. The shard must own them.
     #[inline]
     pub fn scope(&self) -> StorageResult<Option<SlotSet>> {
         let Some(bytes) = self.slots.filter(|_| self.is_scope) else { return Ok(None) };

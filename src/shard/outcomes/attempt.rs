@@ -1,4 +1,4 @@
-//! The messages that nodes exchange about an attempt. They are sent over the bus, so new variants must go at the end.
+//! Messages about one attempt to execute a write. They are sent between nodes, so new variants must go at the end.
 
 use crate::codec::{Decode, Encode};
 use crate::pubsub::Channels;
@@ -25,14 +25,14 @@ pub struct Attempt {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Fate {
     Executed {
-        /// The replies up to the last request that writes. There are fewer if some requests were handed back.
+        /// The replies up to the last request that writes. Requests that were returned unexecuted have none.
         replies: Vec<Vec<u8>>,
         /// The channels of the attempt's pub/sub messages, or `None` if the responding replica published them.
         unsent: Option<Channels>,
     },
     /// The attempt was not executed and never will be.
     NotExecuted,
-    /// The table has a gap that may cover the attempt, or its replies were not kept or have been replaced.
+    /// The outcome table may lack the attempt's entry, or the replies were not kept or have been overwritten.
     Unknown,
 }
 

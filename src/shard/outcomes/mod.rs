@@ -5,7 +5,7 @@
 //! concurrent requests, not with their rate. See `docs/internals/failover.md`.
 //!
 //! # Invariants
-//! - An attempt is logged only in the term that it names, and never after that term's leader has been queried about it.
+//! - An attempt is logged only in the term that it names, and never after a leader has reported its `Fate`.
 //! - So [`Fate::NotExecuted`] is final, without relying on clocks.
 //! - The table never affects what an entry does, so it is not included in snapshots.
 
@@ -176,7 +176,8 @@ impl Outcomes {
         let table = self.table.lock();
         match table.lanes.get(&id.lane).filter(|lane| lane.executed >= id.sequence) {
             None if sent_after >= table.complete_after => Fate::NotExecuted,
-            // Require no later gap: a blocked client that found nothing may have been served in a later entry.
+            // The table must have no gap after this outcome: a blocked client that found nothing may have been served
+            // by a later entry.
             Some(lane @ Lane { replies: Some((bytes, ends)), .. })
                 if lane.executed == id.sequence && lane.index >= table.complete_after =>
             {

@@ -71,18 +71,18 @@ pub struct CommandBatch {
     heavy: usize,
     /// Set if the batch is one transaction that runs only if its watched keys are unchanged.
     pub(crate) condition: Option<WatchId>,
-    /// The slots of the watched keys, filled in by the leader. They are guarded because a partly committed transaction
-    /// may be about to change them.
+    /// The slots of the watched keys, filled in by the leader. The batch's guard includes them, because a transaction
+    /// that has committed on another shard may be about to change those keys.
     pub(in crate::shard) watched_slots: Vec<Slot>,
     /// Whether the submitter needs the end offset of each reply.
     pub(crate) wants_ends: bool,
     /// Whether the batch is only part of a MULTI block, whose remaining commands run elsewhere afterwards.
     pub(in crate::shard) is_part: bool,
-    /// The client's tracker, for when the batch is used without the client's mailbox.
+    /// The client's ID for client-side caching, for a forwarded or blocked batch that gets a mailbox of its own.
     pub(crate) tracker: TrackerId,
-    /// The slots to which the commands are restricted. If set, every command is a command on all keys.
+    /// The slots to which the commands are restricted. Set only for keyless commands, such as FLUSHALL or DBSIZE.
     pub(crate) scope: Option<SlotSet>,
-    /// Whether `scope` has too many keys to be flushed one by one.
+    /// Set if `scope` has too many keys to flush one by one. The batch then runs only if `scope` is the whole shard.
     pub(in crate::shard) only_whole: bool,
     /// Set for writes in a cluster, since level 7.
     pub(crate) attempt: Option<Attempt>,
@@ -91,7 +91,7 @@ pub struct CommandBatch {
 pub enum Submission<'a> {
     /// The batch is copied, so its owner can use it again.
     Lent(&'a CommandBatch),
-    /// The batch may be left [spent](CommandBatch::is_spent), which avoids copying a large value.
+    /// The queue may take the batch's buffer to avoid copying a large value. See [`CommandBatch::is_spent`].
     Given(&'a mut CommandBatch),
 }
 
@@ -201,12 +201,12 @@ impl CommandBatch {
         self.inner += commands;
     }
 
-    /// Makes the batch, which must be a single transaction, conditional on `watch`.
+    /// Makes the batch, which must be a single MULTI block, run only if the keys of `watch` are unchanged.
     pub fn require(&mut self, watch: WatchId) {
         self.condition = Some(watch);
     }
 
-    /// Restricts a batch of commands on all keys to the slots in `scope`, which the shard must own.
+    /// Restricts a batch of keyless commands, such as FLUSHALL, to the slots in `scope`, which the shard must own.
     pub fn limit_to(&mut self, scope: SlotSet) {
         self.scope = Some(scope);
     }
@@ -256,7 +256,7 @@ impl CommandBatch {
         self.heavy += 1;
     }
 
-    /// Records that all keys of the last command are in `slot`. If done for every command, the guard needs no hashing.
+    /// Records that all keys of the last command are in `slot`, so that building the guard need not hash them again.
     #[inline]
     pub fn note_slot(&mut self, slot: Slot) {
         // A script may need more slots than those of its keys.
@@ -308,7 +308,7 @@ impl CommandBatch {
     }
 }
 
-/// Returns whether a write may be heavy: either its reply contains stored data and may be long, or its run time is not
+/// Returns whether a write with `args` arguments is *heavy*: its reply may contain stored data, or its run time is not
 /// bounded by the request's size. SET can return stored data only if it has options.
 #[inline]
 pub fn is_heavy(spec: &CommandSpec, args: usize) -> bool {

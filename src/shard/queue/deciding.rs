@@ -1,4 +1,4 @@
-//! The queues of work that the proposer decides from the applied state.
+//! Queues for work whose log records depend on the applied state, and so are built only while no entry is in flight.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -62,7 +62,7 @@ pub(super) struct Deciding {
 }
 
 pub(crate) enum Verdict {
-    /// The transaction goes into this entry.
+    /// The watched keys are unchanged, so the transaction goes into this entry.
     Holds,
     /// The decision is deferred to the next entry.
     Later,
@@ -150,8 +150,8 @@ impl Queue {
         self.deciding.lock().tasks.pop_front()
     }
 
-    /// Closes an entry with the conditional transactions that pass and fit, and returns its payload. Those that fail go
-    /// to `failed`, and the rest stay queued. Only the proposer calls this, while no entry is in flight.
+    /// Closes an entry with the transactions that `decide` accepts and that fit, and returns its payload, if there are
+    /// any. Rejected ones go to `failed`; the rest stay queued. Call only while no entry is in flight.
     pub(crate) fn take_conditional(
         &self,
         header: (u64, UnixMs, u64),
@@ -217,8 +217,8 @@ impl Queue {
         deciding.cross_engine = cross_engine;
     }
 
-    /// Closes an entry that the leader of `term` has decided, and returns its payload, or `None` if `encode` writes
-    /// nothing. When the entry is applied, `answers` are delivered and `done` is called.
+    /// Closes an entry with the records that `encode` writes, fenced to `term`, and returns its payload, or `None` if
+    /// there are no records. When the entry is applied, `answers` are delivered and `done` is called.
     pub(crate) fn close_decided(
         &self,
         header: (u64, UnixMs, u64),

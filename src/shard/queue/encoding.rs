@@ -1,8 +1,8 @@
 //! The [`EncodingSettings`] that a leader writes into its entries.
 //!
 //! They come from the node's settings. A replica in a cluster uses the values of the last entry until its node
-//! [sets](set) them. That is because the log may be newer than the node's metadata after a start, and below level 8 the
-//! metadata does not include them.
+//! [sets](set) them. After a start, the log may be newer than the node's copy of the cluster metadata, and below level
+//! 8 that metadata does not include these settings.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

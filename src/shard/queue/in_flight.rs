@@ -17,7 +17,7 @@ use crate::shard::log_entry::{
 use crate::shard::scripts::script_texts::Sources;
 use crate::types::UnixMs;
 
-/// Encodes an entry's markers. Replicas need none for a request that comes after all writes of its batch.
+/// Encodes the markers of an entry's undoable requests. A request after its batch's last write needs none.
 fn encode_markers(proposal: &Proposal) -> Vec<u8> {
     let (mut encoded, mut ops, mut before) = (Vec::new(), proposal.ops.iter(), 0);
     for batch in &proposal.batches {

@@ -1,4 +1,4 @@
-//! Encodes the labels of an entry's requests.
+//! Encodes the labels with which replicas record the outcomes of an entry's requests. See `log_entry/labels.rs`.
 
 use super::command_batch::Op;
 use super::proposal::Proposal;
@@ -19,7 +19,7 @@ impl Proposal {
         let mut add = |submitted: &mut Submitted, subject: Subject<'_>| {
             let Some(attempt) = &mut submitted.attempt else { return Some(()) };
             Label { id: attempt.id, protocol: submitted.protocol, subject }.encode(&mut labels);
-            // Update the position, because a blocked client may have waited longer than outcome tables are retained.
+            // Advance `sent_at`: a blocked client may have waited so long that the outcome table no longer covers it.
             (std::mem::replace(&mut attempt.sent_at, now).term == now.term).then_some(())
         };
         let (mut ops, mut local, mut before, mut shape) = (&self.ops[..], &self.local[..], 0, Vec::new());
@@ -55,7 +55,7 @@ impl Proposal {
         self.messages.iter().for_each(|step| channels.push(step.spec.is_sharded_message(), &step.args[1]));
         for (batch, replies) in &mut self.answers {
             let is_kept = replies.bytes.len() <= KEPT_REPLIES_MAX_BYTES && !replies.bytes.is_cut();
-            // A batch without a reply was handed back, and has no effects.
+            // A batch without a reply was returned unexecuted, so it has no effects to label.
             if !replies.ends.is_empty() {
                 let reply = if is_kept { replies.bytes.to_vec() } else { Vec::new() };
                 add(batch, Subject::Effects { reply: &reply, channels: &channels.0 })?;

@@ -10,7 +10,7 @@ use crate::shard::locks::{PendingSteps, Step, TransactionId};
 use crate::shard::log_entry::Encoder;
 use crate::types::UnixMs;
 
-/// How long a `Forget` waits to share another entry.
+/// How long a `Forget` step waits to be appended to some other entry, before it gets an entry of its own.
 const FORGET_DELAY: Duration = Duration::from_millis(100);
 
 #[derive(Default)]
@@ -21,7 +21,7 @@ pub(super) struct Forgets {
 }
 
 impl Queue {
-    /// Returns whether a transaction step has been submitted or applied.
+    /// Returns whether a transaction step has been submitted or applied, or a restored snapshot had lock state.
     #[inline]
     pub(in crate::shard) fn knows_locks(&self) -> bool {
         self.knows_locks.load(Relaxed)
@@ -78,7 +78,7 @@ impl Queue {
         }
     }
 
-    /// Appends the queued `Forget` steps to an entry. If the entry is lost, a leader later proposes them on its own.
+    /// Appends the queued `Forget` steps to an entry. If the entry is lost, a leader later proposes them again.
     pub(super) fn append_forgets(&self, log: &mut Vec<u8>) {
         let Forgets { steps, .. } = std::mem::take(&mut *self.forgets.lock());
         if !steps.is_empty() {

@@ -26,16 +26,15 @@ pub struct Mailbox {
     relay: Option<OnceLock<Relay>>,
     /// Size limit for a batch's replies; 0 means no limit.
     replies_max_bytes: AtomicUsize,
-    /// The execution time of the last batch.
     worked_ns: AtomicU64,
     tracker: AtomicU64,
-    /// Set if the last batch was not executed, possibly because of a lock.
+    /// Set if a transaction's lock may be the reason why the last batch was not executed.
     met_lock: AtomicBool,
     /// The number of requests at the end of the last batch that have no reply.
     handed_back: AtomicUsize,
     /// The index that [`Mailbox::take_lost`] returns, plus one; 0 if the batch is not lost.
     lost: AtomicU64,
-    /// The current [`Turn`]. Changed only with `state` locked.
+    /// The number of batches abandoned so far; see [`Turn`]. Changed only with `state` locked.
     turn: AtomicU64,
     /// For a forwarded batch: whether the bus connection on which it arrived has closed.
     sender_has_left: Option<Arc<watch::Sender<bool>>>,
@@ -107,7 +106,8 @@ impl Mailbox {
     }
 
     /// Stops waiting for the submitted batch, which [is lost](Self::is_lost) unless its replies have already arrived.
-    /// Replies are delivered before their entry counts as applied, so a lost batch is not in the log up to `applied`.
+    /// Replies are delivered before their entry counts as applied, so no entry up to `applied` has executed a lost
+    /// batch.
     pub(in crate::shard) fn give_up(&self, applied: LogIndex) {
         let mut state = self.state.lock();
         if !std::mem::replace(&mut state.done, true) {
@@ -147,7 +147,7 @@ impl Mailbox {
         self.replies_max_bytes.store(bytes, Ordering::Relaxed);
     }
 
-    /// Returns and resets the execution time of the last batch. Other nodes report it only if it was long.
+    /// Returns and resets the execution time of the last batch. A remote leader reports that time only if it was long.
     pub fn take_work_ns(&self) -> u64 {
         self.worked_ns.swap(0, Ordering::Relaxed)
     }
@@ -157,7 +157,7 @@ impl Mailbox {
         self.worked_ns.store(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
-    /// Sets the client's tracker, so that it can opt out of invalidations for its own writes.
+    /// Sets the client's ID for client-side caching, so that NOLOOP can suppress invalidations for its own writes.
     pub fn set_tracker(&self, tracker: TrackerId) {
         self.tracker.store(tracker.0, Ordering::Relaxed);
     }
@@ -263,7 +263,7 @@ impl Mailbox {
     /// Returns an empty reply buffer for the batch's executor, reusing the mailbox's allocation.
     pub(crate) fn take_buffer(&self) -> ReplyBuffer {
         let mut state = self.state.lock();
-        // A batch of an earlier turn must not take the unread replies of a later one.
+        // A batch that was abandoned may still be executed, and must not take the unread replies of a later batch.
         let mut replies = if state.done { ReplyBuffer::default() } else { std::mem::take(&mut state.replies) };
         replies.limit(self.replies_max_bytes.load(Ordering::Relaxed));
         replies

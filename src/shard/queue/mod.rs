@@ -115,11 +115,11 @@ pub(crate) struct Queue {
     microseconds: microseconds::Microseconds,
     /// A random ID that distinguishes this process's entries from those of others.
     origin: u64,
-    /// Whether every entry gets a fence, because another replica may become leader.
+    /// Whether every entry gets a fence, which limits it to its proposer's term. Set if the shard is replicated.
     fences: AtomicBool,
     /// Set once the log shows that slots may migrate, possibly before this node learns of that feature level.
     knows_slots: AtomicBool,
-    /// Set once a step of a transaction across shards has been submitted or applied.
+    /// Set once a step of a transaction across shards has been submitted or applied, here or in a restored snapshot.
     knows_locks: AtomicBool,
     /// Whether every batch gets a guard, because the shard is replicated or may have locks.
     guards: AtomicBool,
@@ -145,7 +145,6 @@ pub(crate) struct Queue {
     sweep_max_keys: AtomicU32,
     /// Notified when work is queued or an entry finishes.
     changed: Notify,
-    /// Notified when the queue has free capacity again.
     room: Notify,
     /// Whether the queue rejects all new work. Set with `waiting` and `deciding` locked.
     closed: AtomicBool,
@@ -178,7 +177,6 @@ impl Queue {
         }
     }
 
-    /// Returns whether the log has shown that slots may migrate.
     pub(crate) fn knows_slots(&self) -> bool {
         self.knows_slots.load(Ordering::Relaxed)
     }
@@ -271,8 +269,8 @@ impl Queue {
         sources.filter(|source| !self.texts.lock().will_have(&source.id)).map(|source| source.text.len()).sum()
     }
 
-    /// Returns the contents of a batch's guard, or `None` if guards are off. This ignores the feature level, because an
-    /// entry's level is known only when it is closed.
+    /// Returns the contents of a batch's guard, or `None` if guards are off. The feature level is not known until the
+    /// entry is closed, so `close` removes the guards again if that level does not support them.
     #[inline]
     fn needs(&self, batch: &CommandBatch) -> Option<Needs> {
         self.guards.load(Ordering::Relaxed).then(|| self.guard_of(batch))
@@ -361,8 +359,8 @@ impl Queue {
         });
     }
 
-    /// Queues a sweep of expired keys. Its cutoff is chosen when the entry is closed, because the shard's time may go
-    /// back first. `done` is called when the sweep is applied or fails.
+    /// Queues a sweep of expired keys. Its cutoff is chosen when the entry is closed, because the shard's time may be
+    /// set back until then. `done` is called when the sweep is applied or fails.
     pub(crate) fn submit_sweep(&self, done: Done) {
         self.submit_own(done, |waiting| self.tail(waiting).sweeps = true);
     }
@@ -371,12 +369,11 @@ impl Queue {
         self.waiting.lock().is_empty() && !self.has_deciding()
     }
 
-    /// Returns whether nothing is queued or in flight.
     pub(crate) fn is_idle(&self) -> bool {
         self.proposals_in_flight.lock().is_empty() && self.is_empty()
     }
 
-    /// Returns the number of batches and transaction calls currently in the next entry.
+    /// Returns how many batches, and requests with steps of transactions across shards, the next entry has so far.
     pub(crate) fn next_batches(&self) -> usize {
         self.waiting.lock().front().map_or(0, |entry| entry.proposal.batches.len() + entry.proposal.calls.len())
     }

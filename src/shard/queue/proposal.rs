@@ -33,11 +33,12 @@ pub(crate) struct Proposal {
     pub(crate) answers: Answers,
     /// The keyspace notifications of the commands in `answers`.
     pub(crate) notifications: Vec<Notification>,
-    /// PUBLISH and SPUBLISH of scripts in a dry run, to be sent when the entry is applied.
+    /// The PUBLISH and SPUBLISH commands of scripts whose effects this entry logs. They are sent when it is applied.
     pub(crate) messages: Vec<Step>,
     /// Receives the result of the entry's migration step.
     pub(crate) step: Option<oneshot::Sender<Answer>>,
-    /// The calls that wait for the entry's transaction steps, in order. Step records without a caller come last.
+    /// The callers that wait for the entry's records of transaction steps, in record order. Records that nobody waits
+    /// for come after theirs.
     pub(in crate::shard) calls: VecDeque<PendingSteps>,
     pub(crate) done: Vec<Done>,
 }

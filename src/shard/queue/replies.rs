@@ -6,7 +6,7 @@ use crate::resp::{Protocol, ReplyBuffer, ReplyReader};
 #[derive(Debug, Default)]
 pub struct Replies {
     pub bytes: ReplyBuffer,
-    /// The end offset of each reply. Requests beyond the last reply were handed back without taking effect.
+    /// The end offset of each reply. Requests beyond the last reply had no effect, and the sender must run them again.
     pub ends: Vec<usize>,
     /// The outcome of the last command or transaction.
     pub outcome: CommandOutcome,

@@ -1,9 +1,9 @@
 //! Detects whether a client has abandoned its request.
 //!
-//! A client that times out closes its connection and writes again, so a retry of its old write would overwrite the new
-//! one. But a client may also send a request and close without waiting, and that request must be executed. So a closed
-//! connection counts only once the request is *delayed*: it has hit a fault, or its client was seen waiting for the
-//! reply.
+//! A client that times out may close its connection and write again on a new one. If the server then retried the old
+//! write, it could overwrite the new one. But a client may also send a request and close without waiting, and that
+//! request must be executed. So a closed connection counts only once the request is *delayed*: it has hit a fault, or
+//! its client was seen waiting for the reply.
 
 use std::os::fd::{BorrowedFd, RawFd};
 use std::sync::Arc;
@@ -71,7 +71,7 @@ impl Requester {
         }
     }
 
-    /// Marks the request as disrupted if it was read by `at_us`, the last failure of a shard that it needs.
+    /// Marks the request as disrupted if a shard that it needs last failed, at `at_us`, after the request was read.
     #[inline]
     pub(crate) fn note_failure(&self, at_us: i64) {
         if at_us >= self.began_us.load(Relaxed) {
@@ -128,7 +128,7 @@ impl Requester {
         rustix::io::retry_on_intr(|| poll(&mut polled, Some(&Timespec::default()))) == Ok(1)
     }
 
-    /// Runs a command with `requester` as a task-local, for metadata transactions, which have no mailbox.
+    /// Runs a command with `requester` as a task-local. Writes to the cluster metadata have no mailbox to find it in.
     pub(crate) fn scope<F: Future>(requester: Option<Arc<Self>>, command: F) -> impl Future<Output = F::Output> {
         CURRENT.scope(requester, command)
     }

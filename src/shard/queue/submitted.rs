@@ -1,4 +1,4 @@
-//! A queued batch, which gets exactly one response unless it is dismissed.
+//! A queued batch. It gets exactly one response, unless `Submitted::dismiss` leaves its client waiting.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -28,7 +28,6 @@ pub(crate) struct Submitted {
     /// The number of the batch's operations in `Proposal::ops`.
     pub(crate) ops: usize,
     pub(crate) sources: Vec<Arc<Source>>,
-    /// Whether a guard precedes the batch's commands in the entry.
     pub(crate) is_guarded: bool,
     /// See [`CommandBatch::be_part`].
     pub(crate) is_part: bool,

@@ -17,7 +17,7 @@ use crate::stats::waits::{Wait, Waited};
 pub(crate) struct Moments {
     pub(in crate::shard) opened: Option<Instant>,
     pub(in crate::shard) closed: Option<Instant>,
-    /// When the leader's log wrote the entry. `None` if there are no followers, or if they formed a majority first.
+    /// When the leader's log flushed the entry. `None` on a standalone server, or if the followers committed it first.
     pub(in crate::shard) logged: Option<Instant>,
 }
 

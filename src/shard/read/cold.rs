@@ -1,8 +1,8 @@
 //! Runs reads that block on the disk without holding the store's lock.
 //!
-//! A prefetch cannot predict everything that a command will read. So a read is interrupted once it has accessed the
-//! disk, and restarts on a [view](Store::view), on its own thread. Later calls of that command start on a view, until
-//! one needs no disk access.
+//! A prefetch cannot predict everything that a command will read. So a read outside scripts and MULTI is interrupted
+//! once it has accessed the disk, and restarts on its own thread, on a [view](Store::view): a snapshot of the row
+//! engines. Later calls of that command usually start on a view, until one needs no disk access.
 //!
 //! A view does not include the hash engine. A read that may need its keys runs on the view only to warm the caches, and
 //! then again under the lock.
@@ -121,7 +121,7 @@ fn has_waited_for_disk() -> bool {
         && disk::thread_has_read()
 }
 
-/// Like [`Shard::serve_read`], but returns `None` if the read needs the disk. The caller then adds it to a batch.
+/// Like [`Shard::serve_read`], but returns `None` if the read needs, or probably needs, the disk and must be retried.
 #[inline]
 pub(crate) fn serve_unless_cold(
     shard: &Shard,
@@ -144,7 +144,7 @@ fn serve_from_files(
     (tally, mailbox): (&mut Tally, &Mailbox),
 ) -> Option<Served> {
     let (reads, start) = (&shard.reads, reply.len());
-    // Check for a free view, so that a wrong guess does not delay a read that needs no disk access.
+    // Go straight to a view if this command needed the disk last time. That is a guess, so only if a view is free.
     if reads.prefetches_rows()
         && reads.cold.has(read.spec)
         && VIEWS.available_permits() > 0

@@ -45,7 +45,7 @@ impl Reads {
         }
     }
 
-    /// Releases waiting requests because this replica is *stuck*: its disk is stalled, and another replica leads.
+    /// Releases waiting requests because this replica is *stuck*: it is not the leader, and its disk is stalled.
     pub(super) fn note_stuck(&self) {
         self.stuck.notify_waiters();
     }
@@ -64,7 +64,7 @@ impl Reads {
     }
 }
 
-/// Like [`wait_done`], but treats the batch as lost if the replica gets stuck, possibly in the middle of its entry.
+/// Like [`wait_done`], but reports the batch as lost if the replica gets stuck: a non-leader with a stalled disk.
 pub(crate) async fn wait_done_or_give_up(
     shard: &Shard,
     mailbox: &Mailbox,

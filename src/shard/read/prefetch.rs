@@ -31,7 +31,7 @@ pub(super) const DISK_READ_MIN_NS: u64 = 15_000;
 const FULL_CREDIT: i64 = 1 << 16;
 /// Above this credit, checking for a disk read is not worth the system call.
 const NEARLY_FULL_CREDIT: i64 = FULL_CREDIT - 1024;
-/// The cost, in probes, of handing a read to another thread.
+/// The credit, in probes, that a background read costs if it turns out not to need the disk.
 const NEEDLESS_READ_COST: i64 = 32;
 /// Maximum number of lookups that are probed under one lock and then read together.
 const ROUND_LOOK_UPS_MAX: usize = 128;
@@ -39,7 +39,7 @@ const ROUND_LOOK_UPS_MAX: usize = 128;
 const ROUNDS_MAX: usize = 8;
 /// Maximum number of lookups prefetched for one batch or entry.
 const LOOK_UPS_MAX: usize = 1 << 16;
-/// The number of threads that read for one expiry sweep. The others stay free for clients.
+/// The number of threads that read for one expiry sweep. The remaining read threads stay free for clients.
 const SWEEP_THREADS: usize = 16;
 
 /// The number of probes that a shard may still make without a disk read.

@@ -47,9 +47,8 @@ pub struct ExecuteOptions {
     pub protocol: Protocol,
     /// Whether lookups count as key accesses.
     pub touch: bool,
-    /// The consistency guarantee for reads.
     pub policy: ReadPolicy,
-    /// Whether the commands are counted in statistics. False for the parts of a split command.
+    /// Whether the commands are counted in statistics. False for internal commands and the parts of a split command.
     pub count: bool,
 }
 
@@ -60,7 +59,8 @@ pub enum Executed {
     NotLeader(Option<NodeId>),
     /// Nothing was executed. Every command gets this error.
     Refused(&'static str),
-    /// Nothing was or will be executed: the shard lacks a slot, the scope is outdated, or `turns_away` applies.
+    /// Nothing was or will be executed, and the batch must be routed again: the shard lacks a slot, the batch's scope
+    /// is outdated, or a write combines migrating keys with other keys (`Shard::turns_away`).
     Moved(Moved),
     /// The batch may or may not be in the log after this index. Returned only for a batch with an attempt ID, by which
     /// its outcome can be queried.
@@ -80,7 +80,7 @@ pub struct EngineReport {
 struct ReadPoint {
     term: u64,
     asked_at: UnixMs,
-    /// The leader's time, which is used instead of `asked_at`.
+    /// For a read on a follower, the time that the leader sent with the read index. It replaces `asked_at`.
     told: Option<UnixMs>,
 }
 
@@ -204,7 +204,7 @@ impl Shard {
         (self.applied_index(), digest::digest_store(&store, now.map_or_else(applied_at, |now| self.time.of_read(now))))
     }
 
-    /// Waits until this replica has applied all previously acknowledged writes. Returns false if it is not the leader.
+    /// Waits until this leader has applied all acknowledged writes. Returns false if it cannot confirm that it leads.
     /// This relies on the lease, so a reply to a client must also pass the barrier of the request's read policy.
     pub async fn read_barrier(&self) -> bool {
         self.barrier(ReadPolicy::Lease).await.is_ok()
@@ -244,8 +244,8 @@ impl Shard {
         steps.iter().any(|step| self.spans_engines(step.spec, step.db, &step.borrowed()))
     }
 
-    /// Executes a batch on this replica, and waits for its replies. On the leader, a batch that hits a lock waits in
-    /// line; on a follower it is not executed.
+    /// Executes a batch on this replica, and waits for its replies. If a transaction has locked its keys, the batch
+    /// waits for them on the leader, and is not executed on a follower.
     pub async fn execute(
         self: &Arc<Self>,
         batch: &mut CommandBatch,
@@ -267,7 +267,7 @@ impl Shard {
         if let Some(watch) = batch.condition {
             batch.watched_slots = self.watched_slots(watch);
         }
-        // Wait first if a guard has already skipped this write, or is certain to.
+        // Wait for the locks before submitting, if a lock has already made the log skip this write, or would.
         let was_skipped = mailbox.take_met_lock();
         let mut must_wait = !batch.is_read_only() && (was_skipped || self.meets_lock(batch));
         let mut deadline = None;
@@ -317,7 +317,8 @@ impl Shard {
         }
     }
 
-    /// Makes one attempt to execute a batch. `ticket` is held until no lock can overtake the batch.
+    /// Makes one attempt to execute a batch. `ticket`, its place in the queue for locks, is held until the batch's
+    /// position in the log is fixed, so that no new lock gets ahead of it.
     async fn execute_once(
         self: &Arc<Self>,
         batch: &mut CommandBatch,
@@ -421,7 +422,6 @@ impl Shard {
         }
     }
 
-    /// Executes a batch of reads on the local store.
     async fn read_batch(
         self: &Arc<Self>,
         batch: &CommandBatch,
@@ -476,7 +476,7 @@ impl Shard {
             let store = attempt.source(store);
             let locked = clock::Tick::now();
             let mut begun = locked;
-            // After the turn, a waiting writer is delayed by at most one more command or transaction.
+            // Release the lock after `READ_TURN_MAX`, but never in the middle of a MULTI block.
             while (inner > 0 || begun - locked < READ_TURN_MAX)
                 && let before = (ops.clone(), records.clone())
                 && let Some(op) = ops.next()
@@ -524,7 +524,7 @@ impl Shard {
                 };
                 begun = ended;
                 if executed.has_left() {
-                    // Hand back this request and all that follow it.
+                    // A script left its declared keys' slots. Return this request and all later ones unexecuted.
                     let (start, is_cut) = (ends.last().copied().unwrap_or(0), replies.is_cut());
                     replies.take_back(start, is_cut);
                     mailbox.hand_back(batch.len() - ends.len());
@@ -566,7 +566,7 @@ impl Shard {
         digest::digest_store(&store, self.time.of_read(now))
     }
 
-    /// Returns the digest of the keys in `slots` that are live at `now`, including hidden ones. Reads all those keys.
+    /// Returns the digest of the keys in `slots` that are live at `now`, even in slots not owned. Reads all those keys.
     pub fn digest_slots(&self, slots: &SlotSet, now: UnixMs) -> StorageResult<digest::Digest> {
         digest::digest_slots(&self.store.read(), slots, now)
     }

@@ -29,7 +29,7 @@ pub struct Read<'a> {
     pub spec: &'static CommandSpec,
     pub args: &'a [&'a [u8]],
     pub begun: Tick,
-    /// Whether the read is counted in command statistics. False for a part of a split command.
+    /// Whether the read is counted in command statistics. False for an internal read or a part of a split command.
     pub is_counted: bool,
 }
 

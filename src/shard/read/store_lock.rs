@@ -74,14 +74,14 @@ impl Shard {
     pub(super) fn try_lock_for_read(&self) -> Option<RwLockReadGuard<'_, Store>> {
         let store = self.store.try_read_for(READ_TIMEOUT);
         if store.is_none() {
-            // Let later readers skip the attempt.
+            // Later readers then wait asynchronously at once, instead of blocking for the timeout too.
             self.reads.busy.store(true, Relaxed);
         }
         store
     }
 
-    /// Read-locks the store, waiting asynchronously if necessary. Returns `None` if this replica is stuck, in which
-    /// case the request should go to the leader.
+    /// Read-locks the store, waiting asynchronously if necessary. Returns `None` if this replica is a follower whose
+    /// disk is stalled, in which case the request should go to the leader.
     pub(crate) async fn wait_for_read(&self) -> Option<RwLockReadGuard<'_, Store>> {
         loop {
             let free = self.reads.free_again.notified();

@@ -25,7 +25,7 @@ struct LockedPart<'a> {
     time: UnixMs,
 }
 
-/// The locked stores of such a read, which together form a consistent snapshot.
+/// The read-locked stores of a read across shards, which together form a consistent snapshot.
 pub struct Together<'a> {
     spec: &'static CommandSpec,
     db: Db,
@@ -41,8 +41,8 @@ fn try_read(shard: &Shard) -> Option<RwLockReadGuard<'_, Store>> {
 }
 
 impl<'a> Together<'a> {
-    /// Read-locks the shards, which must be in ascending order. Returns `None` if a part cannot be read here at once,
-    /// for example because its slot has a lock or this process does not lead its shard.
+    /// Read-locks the shards, which must be in ascending order. Returns `None` if some shard's keys cannot be read here
+    /// at once, for example because a transaction has locked them or this process does not lead the shard.
     pub fn lock(
         (spec, db): (&'static CommandSpec, Db),
         now: UnixMs,
@@ -70,7 +70,7 @@ impl<'a> Together<'a> {
         parts.iter().all(is_current).then_some(Self { spec, db, parts })
     }
 
-    /// Appends the parts' replies, and returns their end offsets. `None` if a part fails or the buffer's limit is hit.
+    /// Appends each shard's reply, and returns their end offsets. `None` if a read fails or the buffer's limit is hit.
     pub fn read(
         &self,
         options: ExecuteOptions,

@@ -48,7 +48,6 @@ use crate::types::{LogIndex, NodeId, UnixMs};
 const RETRY: Duration = Duration::from_millis(500);
 /// How long an operator's acceptance of data loss remains valid.
 const LOSS_ACCEPTED_FOR: Duration = Duration::from_secs(60);
-/// Maximum number of empty entries in flight.
 const EMPTY_ENTRIES_IN_FLIGHT: usize = 4096;
 const MARKER: &str = "OTHER-HISTORY";
 
@@ -59,9 +58,7 @@ pub(in crate::shard) struct History {
     owner: AtomicU64,
     /// The log up to this index does not reproduce the local state, and must not be sent to other replicas; 0 for none.
     withheld: AtomicU64,
-    /// When the operator's acceptance of data loss expires.
     loss_accepted_until: Mutex<Option<Instant>>,
-    /// Set while a reconciliation is running.
     is_busy: AtomicBool,
     pub(super) departure: LastDeparture,
 }
@@ -150,7 +147,7 @@ impl Shard {
     pub(in crate::shard) fn note_rows_of(&self, node: NodeId, index: LogIndex) {
         self.recovery.note_departure(index, "the replicas adopted a state that does not follow from their log");
         self.recovery.history.owner.store(node.0, Ordering::Relaxed);
-        // The reconciliation that the operator allowed is complete.
+        // An operator's consent to data loss covers one reconciliation, which is now complete.
         *self.recovery.history.loss_accepted_until.lock() = None;
         self.recovery.history.withheld.store(if node == self.node { index.0 } else { 0 }, Ordering::Relaxed);
         self.set_diverged(node != self.node);
@@ -233,7 +230,7 @@ impl Shard {
 }
 
 impl Recovery {
-    /// Returns whether this replica must not send its state. A diverged one may only after `accept_loss`, if undamaged.
+    /// Returns whether this replica must not send snapshots: it has diverged, and is damaged or lacks `accept_loss`.
     pub(in crate::shard) fn withholds_state(&self) -> bool {
         self.history.is_foreign.load(Ordering::Acquire) && (!self.history.accepts_loss() || self.damage().is_some())
     }
@@ -243,7 +240,7 @@ impl Recovery {
         self.history.withheld.fetch_max(index.0, Ordering::Relaxed);
     }
 
-    /// Records that an operator accepts this replica's state for a while, unless a reachable replica has a better one.
+    /// Records an operator's consent, for `LOSS_ACCEPTED_FOR`, to losing the data of replicas that do not respond.
     pub(in crate::shard) fn accept_loss(&self) {
         *self.history.loss_accepted_until.lock() = Some(clock::instant() + LOSS_ACCEPTED_FOR);
     }
@@ -316,7 +313,8 @@ impl Reconciliation<'_> {
     async fn withhold_log(&self) -> Result<(), String> {
         let Self { shard, history } = *self;
         let upto = LogIndex(history.withheld.load(Ordering::Relaxed));
-        // Keep the log until it is archived. A standalone server has no replica to receive it, or to archive it later.
+        // A standalone server keeps the log until the backup has archived it: there is no replica that could receive
+        // these entries by mistake, and none that could archive them later.
         if !shard.is_replicated() && shard.group().archive_lacks(upto) {
             return Ok(());
         }

@@ -36,7 +36,7 @@ pub(in crate::shard) struct Integrity {
     damage: OnceLock<String>,
     lacks_checksums: AtomicBool,
     convert_at: Mutex<Instant>,
-    /// Set until the scrub first starts to check the files after they were opened.
+    /// True from when the replica is opened until the scrub first starts to verify its files.
     pub(super) is_unverified: AtomicBool,
     pub(super) digests: Digests,
 }

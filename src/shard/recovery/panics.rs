@@ -58,7 +58,7 @@ const FILE_NAME: &str = "panics";
 const NO_SWEEPS: &str = "lasting-no-sweeps";
 /// Maximum number of bytes of a command's key that are logged.
 const SHOWN_BYTES: usize = 80;
-/// When the recorded count reaches this, a replica in a cluster skips the part if that is allowed.
+/// After this many recorded panics and refused starts, a replica in a cluster skips what panics, if that is allowed.
 const TIMES_MAX: u32 = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -131,7 +131,7 @@ impl Panics {
         Ok(panics)
     }
 
-    /// Returns whether a part of an entry must be skipped.
+    /// Returns whether a command or sweep of an entry must be skipped, because it panicked before the last restart.
     #[inline]
     pub(in crate::shard) fn leave_out(&self, index: LogIndex, part: Part) -> bool {
         !self.known.is_empty() && self.is_left_out(index, part)

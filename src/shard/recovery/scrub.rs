@@ -1,4 +1,4 @@
-//! A replica's side of the scrub: verifies its files, and computes digests of slots at a given log entry.
+//! A replica's side of the scrub, a background check for corruption: verifies files, and digests slots at a log entry.
 //!
 //! ```text
 //! setting "scrub" = id u64 | first slot u16 | last slot u16       little-endian; since level 5

@@ -27,9 +27,9 @@ use crate::storage::store::Store;
 use crate::types::Db;
 use crate::types::rng::Rng;
 
-/// A script counts as long after this time. At this interval it also hands its thread's other tasks to another thread.
+/// After this time a script is listed as long-running. At this interval it also moves its thread's other tasks away.
 const TURN: Duration = Duration::from_millis(10);
-/// A script has escaped its budget once its CPU time exceeds both this much per budgeted step and [`ESCAPE_MIN`].
+/// A script is stopped once its CPU time exceeds both this much per step of its budget and [`ESCAPE_MIN`].
 const ESCAPE_NS_PER_STEP: u64 = 60;
 pub(super) const ESCAPE_MIN: Duration = Duration::from_secs(10);
 /// A follower's CPU time limit is this many times the leader's, so that it finishes every acknowledged script.
@@ -37,7 +37,7 @@ const FOLLOWER_CPU_FACTOR: u32 = 2;
 /// Maximum number of arguments, and bytes of each, that FUNCTION STATS shows.
 const SHOWN_MAX: usize = 128;
 
-/// Once this many commands are uncounted, they enter the statistics, even if the script is handed back later.
+/// A script's commands enter the statistics when it ends, unless it is undone, or earlier once this many have gathered.
 const UNCOUNTED_MAX: usize = 1024;
 
 const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
@@ -45,7 +45,7 @@ const TOO_SLOW: &str = "ERR the script was stopped: it took far more time than s
 const OTHER_ENGINE: &str =
     "ERR Script attempted to access keys of several storage engines: pass a key of each engine in KEYS";
 
-/// Limits how many read batches run scripts at once. A leader's local clients are instead delayed by a long script.
+/// Limits how many read batches run scripts at once. Reads that a leader runs directly for its own clients are exempt.
 pub(in crate::shard) static READING_SCRIPTS: Semaphore = Semaphore::const_new(READING_SCRIPTS_MAX);
 
 /// A callback that executes a script's read, write, PUBLISH or SPUBLISH.
@@ -85,12 +85,12 @@ struct Run<'r> {
     occasion: Occasion,
     execute: &'r mut Execute<'r>,
     command_ns: u64,
-    /// The start times of the first turn and of the current one.
+    /// When the script was first polled, and when the current interval of length `TURN` began.
     began: Option<(Instant, Instant)>,
     interruption: Option<&'static str>,
-    /// Set once the script is long: its entry among the long scripts, and the thread CPU time at which it has escaped.
+    /// Set once the script is long-running: its entry in that list, and the thread CPU time at which it is stopped.
     long: Option<(Arc<LongScript>, Duration)>,
-    /// The executed commands, with their durations and whether they failed. Not counted if the script is handed back.
+    /// The commands that are not in the statistics yet, with their durations in nanoseconds and whether they failed.
     executed: SmallVec<[(&'r CommandStats, u64, bool); 8]>,
     /// Rejected commands and caught errors, deferred like `executed`.
     rejected: Vec<&'static CommandSpec>,
@@ -132,7 +132,6 @@ impl Shard {
         Ran { result, interruption: run.interruption, took }
     }
 
-    /// Runs a read-only script.
     pub(in crate::shard) fn read_script(
         &self,
         context: &ReadContext<'_>,
@@ -299,7 +298,7 @@ impl Host for Run<'_> {
         let (script, escaped_at) = self.long.insert(long);
         // Hand this thread's other tasks to another thread. They do not come back afterwards.
         block_in_place(wait_for_relief);
-        // Restart the turn after the wait, which may take longer than a turn on a busy machine.
+        // Start the next interval only now, because on a busy machine the wait may take longer than `TURN`.
         self.began = Some((began, clock::instant()));
         if processor_time() > *escaped_at {
             self.interruption = Some(TOO_SLOW);

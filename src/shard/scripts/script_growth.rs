@@ -1,4 +1,4 @@
-//! Limits the data and work that a script's commands cause beyond their arguments, which are already charged in steps.
+//! Limits the data and work that a script's commands cause beyond their arguments, which are charged separately.
 //!
 //! `maxmemory` does not stop a script once it has written. A loop of SETRANGE or COPY would exhaust the memory of every
 //! replica, and again after each restart. Sizes are measured on the values, not on an engine's memory, so all replicas
@@ -20,7 +20,7 @@ use crate::storage::{Address, Kind, Object, StorageError, StorageResult};
 use crate::types::Db;
 use crate::types::extension::ExtensionId;
 
-/// The number of bytes that a command's base cost covers.
+/// A command such as SETRANGE that can add at most this many bytes is not measured: its base cost covers them.
 const FREE_BYTES: u64 = 256;
 /// Growth of at least this size is refunded if the script deletes the key. Smaller amounts are not worth tracking.
 const REFUND_MIN_BYTES: u64 = 4096;
@@ -28,7 +28,7 @@ const REFUND_MIN_BYTES: u64 = 4096;
 const BYTES_PER_STEP: u64 = 16;
 const STEPS_PER_READ_ELEMENT: u64 = 4;
 const STEPS_PER_STORED_ELEMENT: u64 = 16;
-/// A merge visits all registers, however short the value is.
+/// The cost of each key of a PFMERGE, which visits all registers however short the value is.
 const STEPS_PER_HYPERLOGLOG: u64 = 2048;
 
 type Command<'c> = (&'c CommandSpec, Db, &'c [&'c [u8]]);
@@ -57,7 +57,7 @@ pub(in crate::shard) struct ScriptGrowth<'s> {
 }
 
 fn copies(spec: &CommandSpec) -> bool {
-    // PFMERGE unpacks sparse values.
+    // PFMERGE counts as a copy, because it may expand a small sparse value to the dense encoding.
     matches!(spec.growth, Growth::Copy) || spec.flags.has(Flags::DESERIALIZES) || spec.name == "PFMERGE"
 }
 

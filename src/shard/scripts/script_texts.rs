@@ -5,8 +5,8 @@
 //! leader does not see the effect of entries in flight, but there are too few of them to end two generations. So a
 //! source that the leader found still exists when its entry is applied.
 //!
-//! Since level 5, function libraries are counted separately, and a generation can hold all libraries that may be loaded
-//! at once. All shards share the memory of libraries, whereas generated scripts may differ between shards.
+//! Since level 5, function libraries have their own size limit, so that a generation can hold all libraries that may be
+//! loaded at once. That is cheap: all shards share the memory of libraries, whereas their other scripts may differ.
 //!
 //! ```text
 //! texts      = additions varint | young | old
@@ -21,7 +21,7 @@ use crate::level::Level;
 use crate::limits::{LIBRARIES_MAX_BYTES, PROPOSALS_IN_FLIGHT_MAX, SCRIPT_GENERATION_BYTES};
 use crate::script::{Source, SourceId};
 
-/// Minimum number of entries with sources in a generation.
+/// A generation ends only after this many entries have added sources, so that entries in flight cannot end two.
 const GENERATION_MIN_ENTRIES: u64 = 8;
 const _: () = assert!(GENERATION_MIN_ENTRIES > PROPOSALS_IN_FLIGHT_MAX as u64);
 

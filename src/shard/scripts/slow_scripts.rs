@@ -1,7 +1,7 @@
 //! Records whether each slow script in the log finished or was cut off on this replica.
 //!
-//! A script that escapes its budget is cut off based on CPU time (`run.rs`). CPU time differs in a replay, so the
-//! replica records the outcome in the file `slow-scripts` before any client can see it.
+//! A script that uses far more CPU time than its step budget suggests is cut off (`run.rs`). CPU time differs in a
+//! replay, so the replica records the outcome in the file `slow-scripts` before any client can see it.
 //!
 //! - A slow script that finished is never cut off in a replay, however long it takes.
 //! - On a standalone server, a script that is cut off keeps its writes. A replay ends it after the last of them.
@@ -163,7 +163,7 @@ impl LoggedScript<'_> {
             if is_near_limit {
                 return Err(StorageError::Io(error).into());
             }
-            // Keep a `Left` result, because that script must be undone on every replica.
+            // `Left` means that the script left its declared keys' slots. Keep it, because every replica must undo it.
             if !matches!(ran.result, Err(CommandError::Left)) {
                 return Err(CommandError::Static(NOT_NOTED));
             }

@@ -13,13 +13,13 @@ pub(super) const STEP_KEYS: usize = 512;
 /// How long a writer waits for running queries. Slower queries keep their version, and changed pages are copied.
 const READERS_WAIT_MAX: Duration = Duration::from_millis(5);
 const READERS_POLL: Duration = Duration::from_micros(50);
-/// The weight of earlier keys in the average time per key.
+/// The moving average of the time per key weighs its previous value like this many keys.
 const REMEMBERED_KEYS: u32 = 16;
 
 pub(super) struct Changes {
     pub(super) definition: Arc<Definition>,
     pub(super) dirty: BTreeSet<Box<[u8]>>,
-    /// The owned slots and the stale slots, if either set has changed.
+    /// The owned slots and the slots whose documents must be read again, if either set has changed.
     pub(super) slots: Option<(SlotSet, SlotSet)>,
     pub(super) now: UnixMs,
 }
@@ -50,7 +50,7 @@ impl Contents {
         Arc::make_mut(&mut self.index)
     }
 
-    /// Adds changed keys, stale slots and expired documents to the pending keys, or defers them.
+    /// Queues changed, stale and expired documents for indexing. Changed keys of slots not owned are deferred instead.
     pub(super) fn enqueue_changes(&mut self, Changes { definition, dirty, slots, now }: Changes) {
         let index = self.index_mut();
         let mut keys = slots.map(|(owned, stale)| index.set_owned_slots(&owned, &stale)).unwrap_or_default();

@@ -34,11 +34,11 @@ pub(super) struct Backlog {
     pub(super) stale: Option<SlotSet>,
     /// The sequence number of the last key scan (see `Walks`) that must finish before the index is complete.
     pub(super) walk: u64,
-    /// A change counter that starts at a random value. It is incremented when a transaction across shards writes to the
-    /// index's keys, and when slots are lost or must be read again.
+    /// A change counter that starts at a random value. It is incremented when an atomic transaction across shards
+    /// writes to the index's keys, and when slots change owner or must be read again.
     pub(super) stamp: u64,
     pub(super) snapshots: Vec<Weak<Snapshot>>,
-    /// The arriving slots whose keys have all been recorded.
+    /// The slots migrating to this shard whose every write the index has seen, so that they need no key scan.
     pub(super) arriving: Option<SlotSet>,
     /// The latest time used to decide which documents have expired.
     pub(super) now: UnixMs,
@@ -48,7 +48,7 @@ pub(super) struct Backlog {
     pub(super) has_graph_work: bool,
     pub(super) deferred: usize,
     pub(super) keys_max: usize,
-    /// Whether the index awaits a key scan, or did until recently.
+    /// Whether the index awaits a key scan. It is cleared only by the next `start_if_due` after the scan has ended.
     pub(super) is_building: bool,
     /// Whether the current build is the first one after FT.CREATE.
     pub(super) is_new: bool,
@@ -65,7 +65,7 @@ pub(super) struct Indexed {
     /// Held by the query that brings the index up to date. Queries that wait for it can share its snapshot.
     pub(super) entrance: Mutex<()>,
     pub(super) threads: Arc<Semaphore>,
-    /// An extra thread for a short attempt while slow queries occupy all of `threads`.
+    /// A permit for one more thread, so that a fast query can run while slow queries hold all permits of `threads`.
     pub(super) spare_thread: Arc<Semaphore>,
     /// Whether the last query was fast enough to run inline.
     pub(super) was_quick: AtomicBool,
@@ -78,7 +78,7 @@ impl Backlog {
         }
     }
 
-    /// Marks whole slots to be read again, by the walk numbered `walk`.
+    /// Marks whole slots to be read again, by the key scan numbered `walk`.
     pub(super) fn note_slots(&mut self, slots: &SlotSet, walk: u64) {
         self.is_building |= walk > self.walk;
         self.stale.get_or_insert_default().insert_all(slots);

@@ -16,7 +16,7 @@ use crate::shard::Shard;
 use crate::types::SlotSet;
 use crate::{clock, runtime};
 
-/// After this time, the thread is released to other shards.
+/// After this time, a shard's maintenance releases its permit of `THREADS`, so that other shards get to run.
 const TURN: Duration = Duration::from_millis(10);
 /// Target duration of one step, for which a query may have to wait.
 const STEP_TIME: Duration = Duration::from_millis(3);
@@ -25,7 +25,7 @@ const LOCK_WAIT: Duration = Duration::from_millis(50);
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(5);
 /// An index with more changed keys than this, as on a slow follower, drops them and rereads all keys.
 const DIRTY_KEPT_MAX: usize = 1_000_000;
-/// Smaller graphs are not saved, because they are quick to rebuild.
+/// The minimum number of graph edits between two saves, and of documents for a save at shutdown. Less is quick to redo.
 const SAVED_DOCUMENTS_MIN: u64 = 1000;
 
 /// Limits maintenance across all shards to half of the cores.

@@ -48,7 +48,7 @@ use table::Watcher;
 const DELAY_MAX: Duration = Duration::from_secs(1);
 /// A replica whose backlog exceeds its limit by this factor leaves searches to the other replicas.
 const LAG_FACTOR_MAX: usize = 20;
-/// Scanning this many vectors costs about as much as a graph search.
+/// An index counts as built with this many vectors outside its graph: scanning them costs about one graph search.
 const UNLINKED_MAX: u64 = 2000;
 const DELAY_POLL: Duration = Duration::from_millis(2);
 
@@ -62,7 +62,7 @@ pub(crate) struct Indexes {
     maintaining: Arc<tokio::sync::Mutex<()>>,
 }
 
-/// Installs a catalog's indexes on a replica, unless it has a newer catalog. Returns false if the replica is stuck.
+/// Installs a catalog's indexes unless a newer catalog is installed. Returns false on a follower with a stalled disk.
 pub(crate) async fn define(shard: &Arc<Shard>, catalog: &Catalog) -> bool {
     let watcher = &shard.search.watcher;
     if watcher.epoch() >= catalog.epoch || shard.lifecycle.is_stopped() {
@@ -98,7 +98,7 @@ impl Indexes {
         }
     }
 
-    /// Sets whether the store's current changes belong to a transaction across shards.
+    /// Sets whether the store's current changes belong to an atomic transaction across shards.
     pub(super) fn set_is_committing(&self, is_committing: bool) {
         self.watcher.is_committing.store(is_committing, Relaxed);
     }
@@ -142,7 +142,7 @@ impl Indexes {
         if db == Db(0) { bytes } else { 0 }
     }
 
-    /// Counts an evicted key's share of the indexes as freed now, or eviction would continue until they catch up.
+    /// Counts an evicted key's index memory as freed at once, or eviction would go on until the indexes catch up.
     pub(super) fn credit_eviction(&self, space: &Space, at: Address<'_>) {
         if at.db == Db(0) {
             self.watcher.table.read().for_each_of(at.key, |indexed| indexed.credit_eviction(space));

@@ -18,7 +18,7 @@ use crate::types::{NodeId, ReadPolicy, ShardId, Slot, SlotSet};
 use crate::{clock, runtime};
 
 pub(crate) const KEYS_PER_ANSWER: usize = 10_000;
-/// After this many outdated snapshots, a query keeps the store locked.
+/// After this many attempts have failed on an outdated snapshot, a query keeps the store locked while it runs.
 const UNLOCKED_ATTEMPTS_MAX: u32 = 2;
 /// If an index's last query took less than this, the next runs inline, to save a thread switch.
 const QUICK: Duration = Duration::from_micros(150);
@@ -31,7 +31,7 @@ const INLINE_DOCUMENTS_MAX: u64 = 1_000_000;
 const SPARE_THREAD_WAIT: Duration = Duration::from_millis(10);
 const SPARE_THREAD_MAX: Duration = Duration::from_millis(100);
 const BUILD_POLL: Duration = Duration::from_millis(2);
-/// After this time, FT.INFO reports an index's current state and build progress.
+/// How long FT.INFO waits for an index to be up to date. It then reports the current state and build progress.
 const SUMMARY_WAIT_MAX: Duration = Duration::from_millis(500);
 
 #[derive(Encode, Decode)]
@@ -57,7 +57,7 @@ pub(crate) enum Output {
     Part(Part),
     Words(Vec<Vec<u8>>),
     Summary(Summary),
-    /// The index's stamp differs from `Question::expected_stamp`, so the task was not run.
+    /// The index's change counter differs from `Question::expected_stamp`, so the task was not run.
     Skipped,
     /// Since level 7: a partial result that ends before this key.
     Stretch(Part, Vec<u8>),
@@ -78,7 +78,7 @@ pub(crate) struct Question {
 
 #[derive(Encode, Decode)]
 pub(crate) enum Answer {
-    /// The index's stamp and the result.
+    /// The index's change counter (`Backlog::stamp`) and the result.
     Done(u64, Output),
     Failed(SearchError),
     /// This replica cannot serve the query. Contains the leader, if known.

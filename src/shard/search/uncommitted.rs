@@ -1,4 +1,4 @@
-//! An index of the keys that a transaction has written so far. Its searches query this index as an additional part.
+//! An index of the keys that a transaction has written so far. Its searches query this index as well as the shards'.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -7,7 +7,7 @@ use crate::storage::{EngineKind, ScanCursor, StorageResult};
 use crate::types::slot::slot_of;
 use crate::types::{Db, Slot, SlotSet, UnixMs};
 
-/// Fewer keys than an index processes per step, so that a walk cannot outrun it.
+/// The keys scanned per step. It is less than an index processes per step, so that the scan cannot outrun indexing.
 const STEP_KEYS: usize = super::contents::STEP_KEYS / 2;
 
 /// Walks are numbered from 1.

@@ -65,13 +65,14 @@ pub(in crate::shard) struct Write<'a> {
     pub(in crate::shard) has_failed: bool,
     /// Whether the handler counted a change.
     pub(in crate::shard) is_dirty: bool,
-    /// The handler's `only_changed`.
+    /// The one key that a multi-key command changed, if its handler reported that.
     pub(in crate::shard) only_changed: Option<&'a [u8]>,
-    /// The slots to which a command on all keys is restricted.
+    /// The slots to which a keyless command, such as FLUSHALL, is restricted.
     pub(in crate::shard) scope: Option<&'a SlotSet>,
 }
 
-/// Items that start with a context. Fragments are joined only when a part is sent and its best size is known.
+/// A run of encoded items, the first of which is a context. Fragments are joined into a part only when it is sent,
+/// because its best size is not known earlier.
 #[derive(Default)]
 struct Fragment {
     data: Vec<u8>,
@@ -100,7 +101,7 @@ pub(in crate::shard) struct Capture {
 impl Capture {
     /// Starts a capture after the entry with time `now`.
     pub(super) fn new(slots: SlotSet, now: UnixMs) -> Self {
-        // A single slot gets a higher limit, because a retry cannot use fewer slots.
+        // A single slot gets a higher limit, because a failed copy of it cannot be retried with fewer slots.
         let max_bytes = if slots.len() == 1 { MIGRATION_SLOT_TAIL_MAX_BYTES } else { MIGRATION_TAIL_MAX_BYTES };
         let (fragments, context, scratch) = Default::default();
         Self {
@@ -146,7 +147,6 @@ impl Capture {
         Self { slots, context, fragments: VecDeque::new(), bytes: 0, has_context: false, scratch: Vec::new(), ..*self }
     }
 
-    /// Appends a [staged](Self::stage) capture.
     pub(in crate::shard) fn append(&mut self, mut staged: Self) {
         if let Some(why) = staged.end {
             self.give_up(why);
@@ -289,7 +289,7 @@ impl Capture {
         self.given_at
     }
 
-    /// Removes fragments until a part is full or has `args_max` arguments. Also returns the bytes left.
+    /// Removes and returns fragments up to `MIGRATION_PART_BYTES` or `args_max` arguments, and the bytes still queued.
     pub(super) fn take(&mut self, args_max: usize) -> Result<(Vec<Vec<u8>>, usize), CopyEnded> {
         self.check()?;
         let (mut fragments, mut bytes, mut args) = (Vec::new(), 0, 0);

@@ -29,13 +29,13 @@ pub struct SlotCopy {
     pub(super) image: Option<SlotImage>,
     /// Chunks of the image that were read ahead. Used only if the image includes a B+ tree.
     pub(super) spool: Option<Spool>,
-    /// The keys' access clocks that remain to be sent after the image.
+    /// The slots and position from which the keys' access clocks, used for eviction, remain to be sent after the image.
     clocks: Option<(SlotSet, ClockCursor)>,
 }
 
 impl Shard {
     /// Returns whether a batch should run as a transaction instead, because a write combines keys inside and outside
-    /// the slots being copied. Its values would have to be captured whole.
+    /// the slots being copied. Executed here, it might force the copy to send the values whole.
     #[inline]
     pub fn turns_away(&self, batch: &CommandBatch) -> bool {
         self.slots.is_copying() && self.straddles_copy(batch)
@@ -43,7 +43,7 @@ impl Shard {
 
     #[cold]
     fn straddles_copy(&self, batch: &CommandBatch) -> bool {
-        // Conditional and blocking commands are exempt: converting them would lose the watch or the queue position.
+        // WATCH and blocking commands are exempt: as transactions they would lose their watch or queue position.
         if !self.queue.takes_lock_steps() || batch.condition.is_some() || self.slots.holdings.read().owned().is_all() {
             return false;
         }

@@ -58,13 +58,13 @@ pub enum Step {
         /// The number of earlier parts.
         number: u64,
     },
-    /// The source stops serving the slots, if it owns them and has no other open migration to the target.
+    /// The source stops serving the slots, if it owns them, the migration's generation is newer than theirs, and it has
+    /// no other open migration to the target.
     Give { target: ShardId, migration: Migration },
     /// The target starts serving the slots, if it has received all parts.
     Take {
         source: ShardId,
         id: MigrationId,
-        /// The total number of parts.
         parts: u64,
     },
     /// The target aborts the migration unless it has already taken the slots, and answers `Taken` or `NotTaken`.
@@ -81,7 +81,7 @@ pub enum Step {
         /// Maximum number of keys to delete per engine.
         limit: u32,
     },
-    /// Marks leftover slots as free.
+    /// Deletes any remaining keys of leftover slots, and marks the slots as free.
     Cleared { slots: SlotSet },
     /// The shard adopts a newer claim from the metadata. Such a claim exists only if the shard has lost log entries.
     Learn { slots: SlotSet, claim: Claim },
@@ -292,7 +292,7 @@ impl Holdings {
         let (gone, kept) = (slots.intersection(gone), slots.difference(gone));
         self.leftover.insert_all(&gone);
         self.note(&gone, Claim { generation, owner: target });
-        // Raise the generation: the keys are here, but a target that lost its log may have claimed these slots.
+        // Kept slots get a generation above the migration's, because a target that lost its log may have claimed them.
         self.owned.insert_all(&kept);
         self.note(&kept, Claim { generation: generation + 1, owner: self.shard });
         true

@@ -51,7 +51,7 @@ pub struct Slots {
     capture: Mutex<Option<Capture>>,
     /// Whether `capture` is set. It turns true only under the store's write lock.
     is_copying: AtomicBool,
-    /// The replica's directory, for the spool of a copy.
+    /// The replica's directory, in which a copy of slots buffers its image.
     dir: PathBuf,
 }
 
@@ -177,7 +177,7 @@ impl Slots {
         self.changed.subscribe()
     }
 
-    /// Waits, with a timeout, for any hand-over of `slots` to this shard. Returns whether it then owns them all.
+    /// Waits, with a timeout, for announced hand-overs of `slots` to this shard. Returns whether it then owns them all.
     pub(super) async fn wait_for_take(&self, slots: &[Slot]) -> bool {
         let mut changed = self.holdings_changed();
         let taking =

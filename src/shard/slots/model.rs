@@ -66,7 +66,7 @@ struct Attempt {
     generation: u8,
 }
 
-/// A [`Step`] between a shard and the other one, with its data.
+/// A [`Step`] with its data. Its source or target is implied: it is the other of the two shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Record {
     Expect(Attempt),
@@ -593,7 +593,7 @@ fn explore(slots: u8, budget: Budget, mistake: Option<Mistake>) -> Result<Explor
     if let Some(number) = has_way.iter().position(|has_way| !has_way) {
         return Err((Violation::NoWayToAnOwner, way_to(&ways, number)));
     }
-    // The second shard has a claim by the first only after it has handed the slot back.
+    // The second shard learns that the first owns slot 0 only by handing that slot back.
     let came_back = worlds
         .values
         .iter()

@@ -1,7 +1,7 @@
 //! Rewrites a write with keys both inside and outside the migrating slots as a write to the keys inside.
 //!
-//! Such writes are otherwise captured as whole values. Job queues use them all the time, as in LMOVE, and a migration
-//! that copied a long queue for each job would never catch up.
+//! Such writes are otherwise captured as whole values. Job queues make such writes all the time, for example with
+//! LMOVE, and a migration that copied a long queue for each job would never catch up.
 
 use super::capture::Write;
 use crate::command::{MultiKey, keys_of, move_ends};

@@ -8,7 +8,7 @@
 //!      | of `Part`, 2 | access clocks
 //! ```
 //!
-//! Invalid data from another shard never stops this one. A part that fails is counted like any other, because a replay
+//! Invalid data from another shard does not stop this one. A part that fails still counts as received, because a replay
 //! may not hit the same failure. Only its answer reports the failure, and the source then aborts the migration. If only
 //! a follower failed, that replica stops when the slots are taken. The failure is remembered across a restart
 //! (`failed_parts`).
@@ -40,7 +40,7 @@ pub fn is_of_image(data: &[u8]) -> bool {
 }
 
 impl Shard {
-    /// Proposes a step as the leader of `term`, after all queued work. Returns `None` if its outcome is unknown.
+    /// Proposes a step as the leader of `term`, after all queued work. `None` means that it may or may not be applied.
     pub async fn take_step(&self, term: u64, step: &Step, data: &[u8]) -> Option<Answer> {
         let mut ticket = None;
         if let Step::Give { migration, .. } = step
@@ -52,8 +52,8 @@ impl Shard {
                 return Some(Answer::Refused);
             }
         }
-        // A prepared flush or swap must apply only to the shard's current slots, because the source of the arriving
-        // slots may already have executed it.
+        // Let prepared flushes and swaps commit before taking the slots. The source may already have executed them on
+        // these slots, so they must not run on them again.
         if matches!(step, Step::Take { .. })
             && !(self.read_barrier().await && self.wait_for_prepared(Work::replaces_databases).await)
         {
@@ -128,7 +128,7 @@ impl Execution<'_, '_> {
         Ok(answer)
     }
 
-    /// Returns whether no transaction blocks a step. Locked slots cannot migrate, as a transaction names its shards.
+    /// Returns whether no transaction blocks a step. Locked slots must stay: a transaction's list of shards is fixed.
     fn locks_allow(&self, step: &Step) -> bool {
         match step {
             Step::Give { migration, .. } => !self.store.has_locks() || migration.slots.is_subset(self.store.served()),
@@ -189,7 +189,7 @@ fn keyspaces_allow(store: &Store, step: &Step, data: &[u8]) -> bool {
             placement.change().is_none()
                 && KeyspaceRules::decode(data).is_ok_and(|theirs| placement.lists().all(|own| own.places_as(&theirs)))
         }
-        // A keyspace change skips hidden keys, and the given slots may be owned again later.
+        // A keyspace change would not move the given slots' keys, and the shard may own those slots again later.
         Step::Give { .. } => placement.change().is_none(),
         _ => true,
     }

@@ -50,13 +50,12 @@ const SCRIPTED_WHOLE_BODY_VERSION: u8 = 6;
 /// Versions that add holdings. Not needed until the shard's slots change.
 const MIGRATED_BODY_VERSION: u8 = 7;
 const MIGRATED_WHOLE_BODY_VERSION: u8 = 8;
-/// Versions that add locks. A shard with no transactions that is in its first lock epoch writes an older version.
+/// Versions that add locks. Not needed while the shard has no transactions and is in its first lock epoch.
 const LOCKED_BODY_VERSION: u8 = 9;
 const LOCKED_WHOLE_BODY_VERSION: u8 = 10;
 /// Versions that add locks on keys, while there are any.
 const KEYED_BODY_VERSION: u8 = 11;
 const KEYED_WHOLE_BODY_VERSION: u8 = 12;
-/// Versions without a placement.
 const UNPLACED_BODY_VERSION: u8 = 1;
 const UNPLACED_WHOLE_BODY_VERSION: u8 = 2;
 /// Sanity limit on the size of a placement, larger than any configuration can produce.
@@ -274,7 +273,8 @@ pub(in crate::shard) fn depends_on_engine_files(body: &Path, body_offset: u64) -
     Ok(!header[0].is_multiple_of(2) && header[9] != 0)
 }
 
-/// Replaces the row engines if the body includes their rows, and otherwise checks that they have reached its index.
+/// Restores the shard's state from a snapshot body. The row engines are replaced if the body includes their rows, and
+/// must otherwise have reached its index.
 pub(in crate::shard) fn restore(
     shard: &Shard,
     (index, term): (LogIndex, u64),
@@ -337,7 +337,8 @@ pub(in crate::shard) fn restore(
     store.note_files();
     shard.slots.restore(&mut store, holdings, &shard.events);
     shard.restore_locks(&mut store, locks);
-    // Once the shard is open, any snapshot that it restores comes from the leader.
+    // A replica whose data has all come from the leader is no longer diverged. Without row engines, that is so if the
+    // shard is already open, because only the leader supplies snapshots then.
     let is_all_new = has_new_rows || (header[9] == 0 && shard.group.get().is_some());
     if is_all_new {
         shard.set_diverged(false);

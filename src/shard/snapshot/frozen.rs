@@ -24,7 +24,8 @@ impl Frozen {
         let departed = shard.recovery.last_departure().map_or(0, |departure| departure.index.0);
         let missing = departed.saturating_sub(shard.applied_index().0);
         if missing > 0 {
-            // Log up to the last `Departure`'s index, which an idle shard would never reach. `begin` detects a failure.
+            // The state may be frozen only at or after the last entry at which it diverged from the log. An idle shard
+            // would never reach that index, so fill the gap. If that fails, `begin` returns an error.
             shard.log_empty_entries(missing).await;
         }
         let own = Arc::clone(shard);

@@ -26,7 +26,7 @@ type VisitStored<'v> = dyn FnMut(Db, &[u8], Option<UnixMs>, Stored<'_>) -> io::R
 /// Called with a key and the engine that holds it.
 type VisitKey<'v> = dyn FnMut(&dyn Engine, Address<'_>) -> io::Result<()> + 'v;
 
-/// A point-in-time image of all of a shard's values, except those in hidden slots.
+/// A point-in-time image of the values in the slots that a shard owns.
 pub struct ShardImage {
     shard: Arc<Shard>,
     hash: HashSnapshot,

@@ -16,11 +16,11 @@ use crate::types::LogIndex;
 
 pub(super) use body::{begin, begin_whole, depends_on_engine_files, restore};
 
-/// The voters' snapshot thresholds are spread over this last fraction of the limits.
+/// Voters take their snapshots at different thresholds, between `1 - STAGGER` times the limits and the full limits.
 const STAGGER: f64 = 1.0 / 3.0;
 
 pub struct SnapshotSchedule {
-    /// Bytes of payload applied since the last snapshot.
+    /// Bytes of payload applied since the last snapshot, plus surcharges for slow scripts and in-memory entries.
     applied_bytes: AtomicU64,
     bytes_limit: AtomicU64,
     entries_limit: AtomicU64,
@@ -74,7 +74,7 @@ impl SnapshotSchedule {
 }
 
 impl Shard {
-    /// Takes a snapshot now and purges the log before it. Fails if a snapshot is already in progress.
+    /// Takes a snapshot now, and purges the log that is no longer needed. Fails if a snapshot is already in progress.
     pub async fn snapshot(&self) -> Result<LogIndex, SnapshotError> {
         let guard = SingleFlightGuard::take(&self.snapshots.running).ok_or(SnapshotError::InProgress)?;
         self.stats.snapshot_begins(clock::now());

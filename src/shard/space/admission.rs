@@ -32,7 +32,7 @@ pub type Write<'w> = (&'w CommandSpec, Db, &'w [&'w [u8]]);
 
 #[derive(Clone, Copy)]
 pub struct Admission<'a> {
-    /// The node's memory limits; `None` for writes that Redis exempts from `maxmemory`.
+    /// The node's memory limits; `None` for writes that are exempt from `maxmemory`.
     pub budget: Option<&'a Budget>,
     /// The node's replica of the shard that stores the write, if it has one.
     pub shard: Option<&'a Shard>,
@@ -96,7 +96,7 @@ impl<'a> Admission<'a> {
                 let is_write = |word: &[u8]| word.eq_ignore_ascii_case(b"SET") || word.eq_ignore_ascii_case(b"INCRBY");
                 let of_fields = args.windows(4).filter(|it| is_write(it[0])).map(|it| spec.growth.bytes(it));
                 let end = if spec.name == "BITFIELD" { of_fields.max().unwrap_or(0) } else { spec.growth.bytes(args) };
-                // The stored size includes the allocator's rounding.
+                // The stored size includes spare capacity, so assume growth if the write ends beyond half of it.
                 if end > self.stored_bytes(write) / 2 { STRING_COPIES * end.min(u32::MAX.into()) } else { 0 }
             }
             _ if spec.flags.has(Flags::COPIES_STRING) => STRING_COPIES * self.stored_bytes(write),

@@ -1,4 +1,4 @@
-//! Finds the requests of a batch that are handed back if a script accesses slots other than those of its keys.
+//! Finds a batch's requests that are undone and returned unexecuted if a script leaves the slots of its declared keys.
 
 use std::ops::Range;
 
@@ -12,7 +12,7 @@ impl CommandBatch {
         !self.undoable.is_empty()
     }
 
-    /// Records that the scripts of the first `answered` requests stayed within their slots on another node.
+    /// Records that another node ran the scripts of the first `answered` requests within their declared keys' slots.
     #[inline]
     pub fn note_stayed(&self, answered: usize) {
         if self.may_be_handed_back() {
