@@ -34,7 +34,7 @@ fn raft_threads(settings: &Settings) -> std::io::Result<Handle> {
 impl Server {
     /// Makes this server the only node of a new cluster, unless it already is the node in `record`. Not cancel-safe.
     pub(super) async fn convert(self: &Arc<Self>, record: NodeRecord, replicas: usize) -> anyhow::Result<()> {
-        // The lock serializes conversions, and keeps the users from changing while the cluster takes them over.
+        // The lock serializes conversions, and blocks ACL changes while the users are copied to the cluster's metadata.
         let _users_turn = self.acl.changing.lock().await;
         if let Some(node) = self.cluster.as_ref() {
             ensure!(node.name == record.name && node.state().is_some(), "this node is not a standalone server");

@@ -11,7 +11,7 @@ use crate::settings::Setting;
 use crate::storage::hash::{Tracking, track_accesses};
 use crate::types::eviction::{Order, Policy};
 
-/// All in-memory raft logs together get `maxmemory` divided by this.
+/// The in-memory raft logs share `maxmemory` divided by this, within a minimum and a maximum for each log.
 const MEMORY_LOG_DIVISOR: u64 = 256;
 
 fn evictable_bytes(client: &Client) -> usize {

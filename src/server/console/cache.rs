@@ -1,4 +1,4 @@
-//! Computes a panel on the worker threads, one computation at a time, and shares the result among all viewers.
+//! Computes a console panel on the worker threads, one computation at a time, and shares the result among all viewers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::runtime::spawn_on;
 const FRESH: Duration = Duration::from_secs(1);
 /// How long a request waits for a result.
 const WAIT_MAX: Duration = Duration::from_secs(5);
-/// How long the work may wait for other nodes.
+/// How long a panel's computation may wait for other nodes.
 const WORK_MAX: Duration = Duration::from_secs(4);
 
 /// The latest result as JSON, and when it was computed.

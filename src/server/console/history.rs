@@ -52,7 +52,7 @@ pub(super) struct History {
 }
 
 impl History {
-    /// Adds a point, unless `CONFIG RESETSTAT` has reset the counters since the last call.
+    /// Adds a point for the interval since the last call. Adds none on the first call, or after `CONFIG RESETSTAT`.
     pub(super) fn record(&mut self, now: Totals) {
         self.points.extend(self.last.as_ref().and_then(|before| Point::between(before, &now)));
         if self.points.len() > CONSOLE_HISTORY_POINTS {

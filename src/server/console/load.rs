@@ -22,7 +22,7 @@ const CELLS: usize = SLOT_COUNT as usize / LOAD_MAP_CELL_SLOTS;
 const WINDOW: Duration = Duration::from_secs(5);
 /// The first window is short, so that the page fills soon.
 const FIRST_WINDOW: Duration = Duration::from_secs(1);
-/// Sampling stops after this long without a new window.
+/// Sampling stops once the current window is this old, which means that no console is polling.
 const UNWATCHED: Duration = Duration::from_secs(15);
 const STARTING: &str = "sampling has just begun";
 

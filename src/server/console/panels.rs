@@ -67,7 +67,7 @@ async fn shared(
     }
 }
 
-/// Returns a placeholder panel if the user may not run `command`. Skips ACL LOG, which polling would flood.
+/// Returns a placeholder panel if the user may not run `command`. Adds no ACL LOG entry: polling would flood that log.
 fn denial(user: &User, command: &str) -> Option<Value> {
     let args: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
     let is_allowed = find(args[0]).is_some_and(|spec| user.permissions().check(spec, Db(0), &args).is_ok());

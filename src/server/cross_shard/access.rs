@@ -1,4 +1,4 @@
-//! Gives a run access to the keys of all shards: in a trial under locks, or by reads that are validated afterwards.
+//! Lets a transaction access all shards: in a dry run under locks (a *trial*), or by reads that are validated later.
 
 mod deferring;
 
@@ -21,14 +21,14 @@ use crate::shard::WatchId;
 use crate::shard::locks::{Action, Call, Client, Outcome, Response, TransactionId, Try};
 use crate::types::{LogIndex, SLOT_COUNT, ShardId, Slot, SlotSet, UnixMs};
 
-/// How long a run with many calls waits for this node's replica to apply the locks, before it falls back to the leader.
+/// How long a first run waits for this node's replica to apply the locks, before it calls the leader instead.
 const LOCAL_WAIT_MS: u64 = 3;
 /// How long a new leader gets to apply the locks.
 const LEADER_WAIT_MS: u64 = 500;
-/// A read that takes longer is assumed to have waited for a lock, which does not count towards the run's time limit.
+/// A slower read is assumed to have waited for a lock, so its duration does not count towards the run's time limit.
 const READ_WAIT_MIN: Duration = Duration::from_millis(20);
 
-/// A read-only script takes locks after this many calls, because under locks its calls need not wait for the leaders.
+/// A read-only request is rerun under locks after this many calls, because local replicas can then serve its calls.
 const UNLOCKED_CALLS_MAX: usize = 64;
 /// A run that has used more than this many unlocked slots ends at once, and the next one locks all slots.
 const UNLOCKED_SLOTS_MAX: usize = 2048;
@@ -36,7 +36,7 @@ const UNLOCKED_SLOTS_MAX: usize = 2048;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Stop {
     NeedsLocks,
-    /// The run is void, and must be retried.
+    /// The run's results are invalid, and the run must be repeated.
     Retry,
     /// The run would copy a large key to rename it.
     NeedsMigration(NeedsMigration),
@@ -55,11 +55,11 @@ pub(super) struct Usage {
 #[derive(Default)]
 pub(super) struct RetryHints {
     pub(super) predictions: Predictions,
-    /// A command on all keys follows a write.
+    /// A command on all keys follows a write, so the next run must track the written keys (`execute/overlay.rs`).
     pub(super) needs_overlay: bool,
-    /// A part of a JSON.MSET has failed, so its other parts must not take effect.
+    /// A JSON.MSET has failed for one key. The next run executes it on copies, so that it changes no other key.
     pub(super) copies_documents: bool,
-    /// The number of members that an earlier run had time for.
+    /// Limit on the requests in the next run, if an earlier run has shown that the transaction must end early.
     pub(super) members_max: Option<usize>,
 }
 
@@ -70,7 +70,7 @@ struct Trial {
     lock_entries: VecMap<ShardId, LogIndex>,
     locked: SlotSet,
     has_all_slots: bool,
-    /// Whether it is worth waiting for this node's replicas, and predicting the replies of others.
+    /// The run has a script or several requests. It then waits for local replicas, and predicts remote replies.
     has_many_calls: bool,
     /// The replica that runs each shard's part of the trial, and the number of calls that it has served.
     replicas: VecMap<ShardId, (Replica, u32)>,
@@ -87,7 +87,7 @@ pub(super) struct Access {
     usage: Usage,
     pub(super) hints: RetryHints,
     mirrors: Mirrors,
-    /// The client of the deferred calls, which are not sent yet.
+    /// The client on whose behalf the calls that are not sent yet were made (`deferring.rs`).
     deferring_client: Client,
     calls: usize,
     failure: Option<Failure>,
@@ -239,7 +239,7 @@ impl Access {
             run: trial.run,
             calls_before: trial.replicas.get(&shard).map_or(0, |(_, calls)| *calls),
             after: trial.lock_entries.get(&shard).copied().unwrap_or_default(),
-            // Each rerun suggests a longer script, for which a longer wait pays off.
+            // A rerun suggests a long script, for which a longer wait for the local replica pays off.
             wait_ms: LOCAL_WAIT_MS << (2 * trial.run.min(2)),
             time: self.time,
             client: self.client,
@@ -308,14 +308,14 @@ impl Access {
         self.routes.shard_of(slot)
     }
 
-    /// `act` records each action's own slot. Call this for further keys, and for writes that have not been tried.
+    /// Records that the run uses a slot. `act` does so for each action's own slot, but not for those of its other keys.
     pub(super) fn note_slot(&mut self, slot: Slot) {
         if self.trial.as_ref().is_some_and(|trial| !trial.locked.contains(slot)) {
             self.usage.unlocked.insert(slot);
         }
     }
 
-    /// Fails unless all slots are locked.
+    /// Records that the run needs locks on all slots, and fails if it does not have them.
     pub(super) fn need_all_slots(&mut self) -> Result<(), Stop> {
         self.usage.is_all = true;
         if self.has_all_slots() { Ok(()) } else { Err(Stop::NeedsLocks) }
@@ -333,7 +333,7 @@ impl Access {
         owners.filter(|&(shard, _)| seen.insert(shard)).collect()
     }
 
-    /// Returns the shards that a redirected client sees in commands on all keys.
+    /// Returns the shards that commands on all keys cover for a client that treats this node as a Redis Cluster member.
     pub(super) fn own_shards(&self) -> Vec<ShardId> {
         self.routes.server.own_shards()
     }

@@ -34,28 +34,28 @@ struct Held {
     index: LogIndex,
 }
 
-/// Ends with a commit, a release or [`abort`](Self::abort). If it is dropped instead, the shards' leaders settle it.
+/// An attempt ends with `commit` or [`abort`](Self::abort). If it is dropped instead, the shards' leaders finish it.
 pub(super) struct Attempt {
     pub(super) routes: Routes,
     pub(super) id: TransactionId,
     pub(super) deadline: Instant,
     /// Limit on each wait in a shard's lock queue.
     pub(super) wait_max: Duration,
-    /// Only for plain pipelines: how long the attempt keeps its locks while a shard does not respond.
+    /// How long the attempt keeps its locks while a shard is silent. Set only for pipelines of single-slot requests.
     pub(super) lag_max: Option<Duration>,
-    /// A shard has rejected its `Prepare` because a later transaction arrived there first.
+    /// A shard has rejected the `Prepare`, because it would have had to wait for a newer transaction (`ids.rs`).
     pub(super) is_outranked: bool,
     /// The locked keys on each shard. If the map is empty, the attempt locks whole slots.
     keys: VecMap<ShardId, Vec<LockName>>,
     renewing: Renewing,
     is_in_trial: bool,
     begun: Instant,
-    /// The shards that may have prepared the attempt as a plain pipeline.
+    /// The shards that may have logged the attempt's `MarkPipeline`, and so could commit their part alone.
     marked: Vec<(ShardId, Basis)>,
     held: VecMap<ShardId, Held>,
-    /// The shards that may have a record that the driver can still abort.
+    /// The shards that may hold locks or prepared writes of the attempt, and to which `abort` sends `Abort`.
     abortable: BTreeSet<ShardId>,
-    /// The `Commit` calls that follow an early reply.
+    /// The `Commit` calls that `finish` still has to send, because the clients get their replies first.
     deferred: Option<(Vec<(ShardId, Steps)>, Permit)>,
 }
 
@@ -113,7 +113,7 @@ impl Attempt {
         self.held.iter().map(|(&shard, held)| (shard, held.index)).collect()
     }
 
-    /// Starts renewing the attempt on all shards, because a trial also uses shards on which it has no locks yet.
+    /// Extends the attempt's keep-alives to all shards, because a trial also uses shards where it has no locks.
     pub(super) fn begin_trial(&mut self) {
         self.is_in_trial = true;
         self.renewing.set_scope(None);

@@ -11,7 +11,7 @@ use crate::clock;
 use crate::server::Server;
 use crate::types::SlotSet;
 
-/// The migration's base timeout. It grows with the key's size, in case the slot holds the key or an earlier version.
+/// The migration's minimum timeout. Time is added for the key's size, because the slot may hold a value that large.
 const WAIT_MIN: Duration = Duration::from_secs(5);
 const BYTES_PER_SECOND_MIN: u64 = 4 << 20;
 const POLL: Duration = Duration::from_millis(10);
@@ -35,7 +35,7 @@ pub(super) async fn colocate(server: &Arc<Server>, NeedsMigration { staying, mov
             return true;
         }
     }
-    // Cancel the migration: the slot may hold far more than the key. A failure only costs a needless migration.
+    // The slot may hold far more than the key, so cancel the migration. If cancelling fails, the slot moves needlessly.
     drop(node.want_slots(&slots, former).await);
     false
 }

@@ -1,4 +1,4 @@
-//! Splits requests that need no trial among their shards, and merges the replies.
+//! Splits requests that need no dry run (trial) into one part for each shard, and merges the parts' replies.
 
 use std::collections::BTreeSet;
 
@@ -47,7 +47,7 @@ pub(super) struct Assembly {
 #[derive(Default)]
 pub(super) struct Division {
     pub(super) operations: VecMap<ShardId, Vec<Operation>>,
-    /// PUBLISH and SPUBLISH, which have no parts.
+    /// The PUBLISH and SPUBLISH commands, which the driver sends itself.
     pub(super) messages: Vec<Step>,
 }
 

@@ -12,7 +12,7 @@ use tokio::sync::{OwnedRwLockReadGuard, RwLock};
 use crate::command::ServerCommand;
 use crate::server::Server;
 
-/// Bounds the wait, so that a shard without a leader cannot block INFO.
+/// How long an early reply may delay commands such as INFO, so that a shard without a leader cannot block them.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Held from a transaction's early reply until its shards have executed it, or for [`WAIT_MAX`].
@@ -44,7 +44,7 @@ impl EarlyReplies {
         could_tell && self.0.try_write().is_err()
     }
 
-    /// Waits until all these transactions are executed. No further reply is sent early meanwhile.
+    /// Waits until the transactions that have replied early are executed. No further reply is sent early meanwhile.
     pub(in crate::server) async fn outwait(&self) {
         drop(self.0.write().await);
     }

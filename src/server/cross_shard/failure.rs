@@ -30,9 +30,9 @@ pub(super) struct NeedsMigration {
 /// Why an attempt failed. Except after `Stalled` and `Unknown`, nothing is or will be written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Failure {
-    /// Another transaction holds a lock.
+    /// Another transaction holds a lock, or a key that was read without locks has changed.
     Conflict,
-    /// A lock or a trial was lost, or the epoch is stale.
+    /// The attempt is no longer valid: for example, it has lost a lock or a trial's state, or used a stale lock epoch.
     Void,
     /// A shard does not own some of the slots, or has been deleted.
     Moved(Moved),
@@ -46,18 +46,18 @@ pub(super) enum Failure {
     Stopped(usize, Refusal),
     /// The member at this position has to wait for a [migration](super::colocation).
     NeedsMigration(usize, NeedsMigration),
-    /// Blocked clients must be served first. The probes wait for them.
+    /// Clients that are blocked on the keys must pop first. Sending these probes waits until they have.
     Claimed(Vec<Probe>),
     /// The client of a member has disconnected while its request was delayed.
     ClientLeft,
-    /// Plain pipelines wait for a shard. A member may have run, unless its [stall](super::stalls) ends with `Ok`.
+    /// A pipeline must wait for a shard. A request may have run, unless its [stall](super::stalls) resolves to `Ok`.
     Stalled,
     /// The transaction may be committed, now or later.
     Unknown,
 }
 
 impl Failure {
-    /// Converts an unexpected response into a failure. Only for calls that cannot have led to a commit.
+    /// Converts an unexpected response into a failure. Use it only for calls that cannot have led to a commit.
     pub(super) fn of(shard: ShardId, response: Response, max_bytes: u64) -> Self {
         match response {
             Response::NotLeader(_) | Response::Unknown => Self::NoLeader(shard),

@@ -29,13 +29,13 @@ impl<T> Default for Gathering<T> {
 }
 
 impl<T> Gathering<T> {
-    /// Returns whether a short request should join, given how many others are in flight.
+    /// Returns whether enough requests are concurrent to gather them: `in_flight` now, or those of the last gathering.
     pub(super) fn is_worthwhile(&self, in_flight: usize) -> bool {
         in_flight.max(self.last_size.load(Relaxed)) >= CONCURRENT_MIN
     }
 
     /// Adds a request. Returns true for the first one, whose caller must then [`collect`](Self::collect) the gathering.
-    /// `collect` should start on the run queue, so that the connections that are ready join first.
+    /// It should do so in a task from `spawn_queued`, so that the connections that are ready to run join first.
     pub(super) fn join(&self, request: T) -> bool {
         let mut waiting = self.waiting.lock();
         waiting.push(request);

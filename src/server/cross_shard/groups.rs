@@ -1,7 +1,7 @@
 //! Limits a node to one transaction in flight for each lock. The requests that wait behind it form the next one.
 //!
-//! No request overtakes an earlier waiter with which it shares a lock. Requests also wait while no
-//! [place](super::places) is free.
+//! No request overtakes an earlier waiter with which it shares a lock. Requests also wait while the node has reached
+//! its [limit of groups in flight](super::places).
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -45,7 +45,7 @@ struct Forming<T> {
     items: Vec<T>,
     names: Vec<LockName>,
     size: Size,
-    /// The number of items that have added a new name.
+    /// The number of items that have added a new lock name: the group's *width* in `places.rs`.
     width: usize,
     seen: LockNames,
 }
@@ -84,7 +84,7 @@ pub(super) struct Groups<T> {
     in_flight: usize,
     busy: LockNames,
     places: Places,
-    /// Some waiters may be blocked only by the lack of a place.
+    /// Some waiters may be blocked only by the limit on groups in flight (`places.rs`), not by a lock.
     lacks_places: bool,
     /// In order of arrival.
     waiters: Vec<Waiter<T>>,
@@ -147,7 +147,7 @@ impl<T> Groups<T> {
         self.places.reclaim(clock::instant(), is_overloaded);
     }
 
-    /// Returns how long the oldest request has waited, if there are too few places.
+    /// Returns how long the oldest request has waited, if requests wait because too many groups are in flight.
     pub(super) fn admission_wait(&self) -> Option<Duration> {
         self.waiters.first().filter(|_| self.lacks_places).map(|waiter| waiter.since.elapsed())
     }
@@ -157,7 +157,7 @@ impl<T> Groups<T> {
         self.lacks_places || self.is_any_wanted(names)
     }
 
-    /// Replaces each waiter with its parts, and returns the groups that can start now.
+    /// Applies `split` to each waiter that has several requests, and returns the groups that can start now.
     pub(super) fn split_waiters(&mut self, split: impl Fn(T) -> Vec<(Vec<LockName>, Size, T)>) -> Vec<Group<T>> {
         for waiter in std::mem::take(&mut self.waiters) {
             if waiter.size.requests == 1 {

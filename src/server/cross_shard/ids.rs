@@ -1,5 +1,5 @@
-//! Numbers a driver's attempts by their start time. A direct `Prepare` may wait only for transactions with lower
-//! numbers, and those that it finds in a lock queue usually have one.
+//! Numbers a driver's attempts by their start time. To rule out deadlock, a `Prepare` that takes its own locks may wait
+//! only for transactions with lower numbers. With these numbers, that is usually true of those that arrived before it.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;

@@ -23,7 +23,7 @@ impl KeptReplies {
         let kept = work.iter_mut().filter_map(|(&shard, operations)| {
             let target = routes.participants().target(shard)?;
             let mut lane = target.lane()?;
-            // The votes decide whether the transaction is executed, so it needs no fence.
+            // The votes decide whether the transaction is executed, so it needs no log position as a fence.
             let attempt = lane.attempt(Position::default(), true);
             operations.insert(0, Operation::KeepReplies { id: attempt.id, is_resp3: protocol == Protocol::Resp3 });
             Some((target.into_owned(), attempt, lane))

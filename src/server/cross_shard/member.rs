@@ -30,7 +30,7 @@ use crate::types::{Slot, SlotSet};
 
 /// Limit on the combined replies of several clients, unless the limit for one client is higher.
 const GROUP_REPLIES_MAX_BYTES: usize = 1024 * 1024 * 1024;
-/// One in this many requests is sampled to suggest `hash-tag-prefixes`.
+/// The keys of one in this many requests are sampled, to suggest values for `hash-tag-prefixes`.
 const SAMPLED_ONE_IN: u64 = 8;
 
 pub(super) fn error_reply(text: &str) -> Vec<u8> {
@@ -61,13 +61,13 @@ pub(super) struct Member {
     /// The request uses only the keys that it declares, has no watches, and the feature level allows locks on keys.
     pub(super) locks_keys: bool,
     pub(super) bytes: usize,
-    /// The request needs no trial.
+    /// Each shard can execute its part of the request independently, so no dry run (trial) is needed.
     pub(super) is_divisible: bool,
     /// The job is a plain pipeline: each request uses a single slot, so together they need order but no atomicity.
     pub(super) is_plain: bool,
-    /// Must be awaited before the next attempt.
+    /// The wait for an unresponsive shard (`stalls.rs`) that must end before the request's next attempt.
     pub(super) stall: Option<Stall>,
-    /// How often the member's pipeline has stalled.
+    /// How often the request's pipeline has had to wait for an unresponsive shard.
     pub(super) stalls: u8,
     pub(super) client: Client,
     /// See [`Job::is_redirected`].
@@ -93,7 +93,6 @@ pub(super) struct Member {
 }
 
 impl Member {
-    /// Returns the members of a job, and the receivers for their replies.
     pub(super) fn all_of(server: &Server, job: Job) -> (Vec<Self>, Vec<oneshot::Receiver<Vec<u8>>>) {
         let Job { requests, mut watches, mailbox, options, is_redirected, caller } = job;
         let replies_max_bytes = server.limits.replies_max_bytes.load(Relaxed);
@@ -276,7 +275,7 @@ pub(super) fn size_of_all(members: &[Member]) -> Size {
     members.iter().fold(Size::default(), |size, member| size.plus(member.size()))
 }
 
-/// Returns the members' highest stall count, or `None` unless all belong to plain pipelines.
+/// Returns the highest `stalls` among the members, or `None` unless `is_plain` is set for all of them.
 pub(super) fn stalls_of(members: &[Member]) -> Option<u8> {
     members.iter().try_fold(0, |most, member| member.is_plain.then_some(member.stalls.max(most)))
 }
@@ -293,7 +292,6 @@ pub(super) fn has_client_left(members: &[Member], failed_us: i64) -> bool {
     requesters.any(|requester| requester.drops_write())
 }
 
-/// Returns the length of each sequence of consecutive members from the same client.
 pub(super) fn counts_by_client(members: &[Member]) -> Vec<usize> {
     members.chunk_by(|one, next| Arc::ptr_eq(&one.mailbox, &next.mailbox)).map(<[Member]>::len).collect()
 }

@@ -15,16 +15,16 @@ use crate::shard::locks::{Action, Command, Event, Outcome, Value};
 use crate::storage::{Address, Object};
 use crate::types::{Db, UnixMs};
 
-/// Limits for one run.
+/// Limits on the number and the total size of the keys that one run copies.
 const KEYS_MAX: usize = 32;
 const BYTES_MAX: u64 = 64 << 20;
-/// Copying this much takes about as long as a round trip.
+/// Each wrong prediction for a key justifies copying this many bytes, which takes about as long as a round trip.
 const BYTES_PER_WRONG_CALL: u64 = 64 << 10;
 const REPLY_MAX_BYTES: usize = 1 << 20;
 
 #[derive(Default)]
 pub(super) struct Mirrors {
-    /// The store is `None` if the key is too large or its copy is stale.
+    /// Each key with a scratch store that holds its copy; `None` if the key is too large or the copy is stale.
     keys: Vec<(Db, Vec<u8>, Option<Scratch>)>,
     bytes: u64,
     events: EventFilter,

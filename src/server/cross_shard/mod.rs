@@ -108,7 +108,7 @@ pub(in crate::server) struct Driver {
     /// The last lock epoch that each shard has reported.
     epochs: Mutex<VecMap<ShardId, u64>>,
     gathering: gathering::Gathering<Vec<Member>>,
-    /// Gathers jobs that lock only keys, except for the pipelines without a trial, which go to `gathering`.
+    /// Merges concurrent jobs that lock only keys. Pipelines that need no trial are merged by `gathering` instead.
     short_jobs: gathering::Gathering<Vec<Member>>,
     shared_reads: shared_reads::SharedReads,
     tolerance: tolerance::Tolerance,

@@ -1,7 +1,7 @@
 //! Finds the first request of a trial that would see a pushed element before the client that is blocked on it.
 //!
-//! A trial fixes all replies, so blocked clients cannot pop between its requests. The transaction ends before such a
-//! request instead. A request that also pushes to the key is exempt, or idle workers would throttle their producers.
+//! A trial computes all replies in advance, so a blocked client cannot pop between its requests. The transaction is cut
+//! off before such a request instead, unless it also pushes to the key: idle workers must not throttle their producers.
 
 use std::collections::{BTreeMap, BTreeSet};
 

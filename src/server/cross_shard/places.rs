@@ -19,8 +19,8 @@ const PATIENCE_PER_WIDTH: Duration = Duration::from_millis(10);
 /// Replaces `patience` while the node is overloaded. It is finite, because the groups may be waiting for a long script.
 pub(super) const OVERLOAD_PATIENCE: Duration = Duration::from_secs(10);
 
-/// Returns how long a group may wait for a lock or a leader before other requests proceed without it. A wide group gets
-/// longer: it mostly waits for other wide groups, which are slow, and it is more expensive to split.
+/// Returns how long a group may wait for a lock or a leader before other requests proceed without it. A greater `width`
+/// gets longer: such a group mostly waits for other large groups, which are slow, and costs more to split.
 pub(super) fn patience(width: usize) -> Duration {
     PATIENCE_MIN.max(PATIENCE_PER_WIDTH * width.min(WIDTH_MAX) as u32)
 }

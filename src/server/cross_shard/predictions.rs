@@ -17,20 +17,20 @@ use crate::ordered::VecMap;
 use crate::shard::locks::{Action, Outcome};
 use crate::types::ShardId;
 
-/// This many calls wait for their replies before any is guessed: a short script costs less than its reruns would.
+/// No reply is guessed until this many are known, because a short script runs faster by waiting than by reruns.
 const AWAITED_MIN: usize = 16;
 /// The number of guesses in a run's first batch. Each batch is [`GROWTH`] times as large as the last.
 const FIRST_BATCH: usize = 64;
 const GROWTH: usize = 8;
 const BATCH_MAX_CALLS: usize = 1 << 16;
 const BATCH_MAX_BYTES: usize = 8 << 20;
-/// A wrong guess can make a loop endless, so a void run gets only this many calls per correctly predicted call.
+/// A wrong guess can make a loop endless, so a run with one may make only this many calls per correct prediction.
 const VOID_CALLS_PER_RIGHT_CALL: usize = 32;
 /// A run is suspected of looping after this many consecutive calls that it has made before.
 const LOOP_SUSPECT_CALLS: usize = 32;
-/// Prediction stops after this many void runs that have not doubled the number of correct calls.
+/// Prediction stops after this many discarded runs that have not doubled the number of correct predictions.
 const STALLED_RUNS_MAX: u32 = 8;
-/// A key is mirrored after this many wrong predictions.
+/// After this many wrong predictions for a key, its replies are predicted from a local copy (`mirrors.rs`).
 const MIRRORED_WRONG_CALLS_MIN: u64 = 8;
 const SIMILAR_MAX_CALLS: usize = 256;
 /// A larger reply is not kept for predictions, because it is worth a round trip.
@@ -42,7 +42,7 @@ const KNOWN_MAX_BYTES: usize = 256 << 20;
 pub(super) struct Tag {
     /// The hash of the arguments, and the number of equal calls earlier in the run.
     exact: (u64, u32),
-    /// The hashes of the command name with and without the argument after the key.
+    /// The keys for guesses: the hash of the command name with the argument after the key, and that of the name alone.
     similar: [u64; 2],
     key: u64,
     is_mirrored: bool,
@@ -89,7 +89,7 @@ pub(super) struct Predictions {
     similar: HashMap<u64, Outcome>,
     /// The kinds of call whose wrong guesses have led to a loop, as happens when following a chain of keys.
     links: HashMap<u64, Link>,
-    /// Wrong predictions by key hash. `None` once the key's mirror has been wrong, as with random members.
+    /// Wrong predictions by key hash. `None` once the key's local copy has mispredicted, as with random members.
     wrong_calls: HashMap<u64, Option<u64>>,
     /// The number of correct calls before a run's first wrong one, as of the last time that it doubled.
     right_calls: usize,
@@ -134,17 +134,17 @@ impl Predictions {
         self.stalled_runs < STALLED_RUNS_MAX
     }
 
-    /// Voids the run, and disables prediction.
+    /// Marks the run as one to discard, and disables prediction.
     pub(super) fn give_up(&mut self) {
         (self.run, self.stalled_runs) = (Run { first_wrong: Some(0), ..Run::default() }, STALLED_RUNS_MAX);
     }
 
-    /// Returns whether the run is void. It may still continue, to collect more outcomes.
+    /// Returns whether a prediction was wrong. The run will be discarded, but may continue to learn more outcomes.
     pub(super) fn is_wrong(&self) -> bool {
         self.run.first_wrong.is_some()
     }
 
-    /// Returns whether the run is void and should stop.
+    /// Returns whether a run with a wrong prediction has used up its calls, and should stop.
     pub(super) fn is_futile(&self) -> bool {
         let calls_max = |right: usize| VOID_CALLS_PER_RIGHT_CALL * (right.max(self.right_calls) + AWAITED_MIN);
         self.run.first_wrong.is_some_and(|right| self.run.calls > calls_max(right))
@@ -260,8 +260,8 @@ impl Predictions {
         }
     }
 
-    /// Pauses guessing for the kind of the batch's first wrong call. A loop through an older call, such as a queue's
-    /// pop, is left to the mirrors.
+    /// Pauses guessing for the kind of the batch's first wrong call. Does nothing if a wrong call repeats one that is
+    /// not among the wrong calls, as a queue's pop does: a local copy of the key (`mirrors.rs`) handles such a loop.
     fn note_loop(&mut self, wrong: &[Tag]) {
         let new: HashSet<u64> = wrong.iter().filter(|tag| tag.exact.1 == 0).map(|tag| tag.exact.0).collect();
         if wrong.iter().all(|tag| new.contains(&tag.exact.0))

@@ -18,7 +18,7 @@ pub(super) enum Refusal {
     /// The driver's own reply exceeds the client's limit.
     #[error("ERR the reply is longer than client-output-buffer-limit allows; nothing was written")]
     ReplyTooLong,
-    /// A shard's replies exceed their share of that limit.
+    /// A shard's replies exceed their share of the client's `client-output-buffer-limit`.
     #[error("{REPLIES_TOO_LONG}")]
     ShardRepliesTooLong,
     #[error("ERR Script killed by user with SCRIPT KILL...")]
@@ -33,7 +33,7 @@ pub(super) enum Refusal {
 }
 
 impl Refusal {
-    /// Decodes a shard's refusal. The bus carries it as its error reply, as in all released versions.
+    /// Decodes a shard's refusal. For compatibility with older nodes, the bus carries it as the text of an error reply.
     pub(super) fn of_shard(reply: String) -> Self {
         match &reply[..] {
             REPLIES_TOO_LONG => Self::ShardRepliesTooLong,

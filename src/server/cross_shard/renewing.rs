@@ -1,4 +1,4 @@
-//! A driver renews its slow transactions, so that they become overdue only if the driver stops responding.
+//! A driver sends keep-alives (*renewals*) for its slow transactions, so that leaders do not consider them abandoned.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,7 +24,7 @@ pub(super) struct Renewals(Running);
 pub(super) struct Renewing(Running, TransactionId);
 
 impl Renewing {
-    /// Also resumes renewals that were stopped.
+    /// Sets the shards on which the transaction is renewed. Also resumes renewals that were stopped.
     pub(super) fn set_scope(&self, scope: Scope) {
         self.0.lock().entry(self.1).or_insert((None, clock::instant())).0 = scope;
     }

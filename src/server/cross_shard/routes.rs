@@ -33,7 +33,7 @@ const BUSY_MAX: Duration = Duration::from_secs(70);
 const ONLY_SHARD_LIMITS: (Duration, u64) =
     (Duration::from_millis(CROSS_SHARD_MAX_MS_DEFAULT), TRANSACTION_MAX_BYTES as u64);
 
-/// Returns the timeouts for reads without locks and for probes. They are short, because the request has a fallback.
+/// Returns timeouts with only a short leader search, for calls that change nothing and can simply be retried.
 pub(super) fn brief(deadline: Instant) -> Patience {
     let now = clock::instant();
     Patience { search_until: now + SHORT_SEARCH, answer_by: deadline.max(now) + ANSWER_GRACE }
@@ -94,7 +94,8 @@ impl Routes {
         (is_undivided && Level::ENGINE_TRANSACTIONS.is_in_force()).then(|| self.shard_of(Slot(0)))
     }
 
-    /// Returns a run's time and size limits. A single shard ignores the settings, as its log has no such limits.
+    /// Returns a run's time and size limits. With one shard these are the maximums, because the driver then only takes
+    /// over requests from the shard's log, where the settings do not apply.
     pub(super) fn limits(&self) -> (Duration, u64) {
         self.only_shard().map_or_else(|| self.server.cross_shard_limits(), |_| ONLY_SHARD_LIMITS)
     }

@@ -31,7 +31,7 @@ use crate::server::dispatch::blocking::polling::probe_owner;
 use crate::shard::locks::{LockName, LockNames};
 use crate::shard::{self, CLIENT_LEFT, Probe};
 
-/// A member with less time left than this fails together with the one that has timed out.
+/// When a transaction times out, members with less time left than this fail too, instead of being retried.
 const TIME_LEFT_MIN: Duration = Duration::from_millis(100);
 const PAUSE_RETRY: Duration = Duration::from_millis(100);
 
@@ -46,7 +46,7 @@ pub(super) fn submit(server: &Arc<Server>, members: Vec<Member>) {
             runtime::spawn_queued(Box::pin(enter_pipelines(Arc::clone(server))));
         }
     } else if !members.iter().all(|member| member.locks_keys) || !is_crowded() || members.is_empty() {
-        // Jobs that lock whole slots are not gathered: a large group of them would often conflict with other nodes.
+        // Jobs that lock whole slots are not merged: a large group of them would often conflict with other nodes.
         enter(server, members);
     } else if driver.short_jobs.join(members) {
         runtime::spawn_queued(Box::pin(enter_short_jobs(Arc::clone(server))));
@@ -74,7 +74,7 @@ async fn enter_short_jobs(server: Arc<Server>) {
     groups.into_iter().for_each(|group| start(&server, group, &[]));
 }
 
-/// Hastens the delayed commits of all local shards, because a member waits for a group, which may be on any of them.
+/// Ends the delay of the local shards' `Commit` steps, because a request now waits for locks that they may release.
 fn hasten_commits(server: &Server) {
     server.router().shards().for_each(|shard| shard.locks.hasten_commits());
 }
@@ -104,7 +104,7 @@ fn enter(server: &Arc<Server>, members: Vec<Member>) {
     }
 }
 
-/// Waits for an election outside the groups, so that other requests for the same locks on healthy shards can proceed.
+/// Waits for an election before entering `Groups`, where the members would block requests for healthy shards.
 async fn enter_with_leaders(server: Arc<Server>, members: Vec<Member>) {
     let (slots, deadline) = (slots_of(&members), deadline_of(&members));
     let (routes, leaderless) = loop {
@@ -128,7 +128,7 @@ async fn enter_with_leaders(server: Arc<Server>, members: Vec<Member>) {
     enter(&server, able);
 }
 
-/// Waits outside the groups for the shards at which one client's pipeline stalled. Only a lost shard's commands fail.
+/// Waits for the unresponsive shards of one client's pipeline, then resubmits it. Only a lost shard's commands fail.
 async fn enter_after_stall(server: Arc<Server>, mut members: Vec<Member>) {
     members.iter_mut().for_each(|member| member.gathering = None);
     let mut able = VecDeque::new();
@@ -143,7 +143,7 @@ async fn enter_after_stall(server: Arc<Server>, mut members: Vec<Member>) {
     submit(&server, able.into());
 }
 
-/// Waits outside the groups for a migration that the first of one client's members needs.
+/// Migrates the slot that the first of one client's members needs for a rename, then resubmits the members.
 async fn enter_after_migration(server: Arc<Server>, mut members: VecDeque<Member>, apart: NeedsMigration) {
     // Migrate each slot only once, because a request's renames can disagree about where the slot should be.
     if let Some(mut migrated) = members[0].migrated.take().filter(|it| !it.contains(&apart.moving))
@@ -156,7 +156,8 @@ async fn enter_after_migration(server: Arc<Server>, mut members: VecDeque<Member
     submit(&server, members.into());
 }
 
-/// Waits outside the groups for blocked clients, whose pops may need the same locks. Each member does so only once.
+/// Lets blocked clients pop, then resubmits the members. These hold no lock names meanwhile, because the pops may need
+/// the same locks. Each member yields only once.
 async fn enter_after_pops(server: Arc<Server>, mut members: VecDeque<Member>, probes: Vec<Probe>) {
     let turn = Some(shard::QueuePosition::behind_all());
     members.iter_mut().for_each(|member| (member.yields, member.gathering) = (false, None));
@@ -173,7 +174,7 @@ struct GroupGuard {
     server: Arc<Server>,
     names: Vec<LockName>,
     claim: Claim,
-    /// The group's last transaction timed out waiting for a lock or a leader.
+    /// The group's last transaction has timed out, typically on a lock or a leader, or its outcome is unknown.
     is_stuck: bool,
 }
 
@@ -223,8 +224,8 @@ fn start(server: &Arc<Server>, group: Group<Vec<Member>>, stuck: &[LockName]) {
     });
 }
 
-/// Returns whether all places are taken although transactions commit and none is stuck. The groups in flight are then
-/// merely slow, and admitting more would slow them further.
+/// Returns whether the limit on groups in flight is reached although transactions commit and none is stuck. The groups
+/// are then merely slow, and admitting more would slow them further.
 pub(super) fn is_overloaded(server: &Server) -> bool {
     if !server.driver.groups.lock().are_all_places_taken() {
         return false;
@@ -233,7 +234,7 @@ pub(super) fn is_overloaded(server: &Server) -> bool {
     replicas.iter().any(|it| it.locks.has_recent_commit()) && !replicas.iter().any(|it| it.locks.has_stuck_lock())
 }
 
-/// Unblocks waiters held up only by the places of stuck groups, or by the locks of other clients in their gathering.
+/// Starts waiters that are blocked only by stuck groups' use of the in-flight limit, or by clients merged with them.
 pub(super) fn unblock_waiters(server: &Arc<Server>) {
     let is_overloaded = is_overloaded(server);
     server.driver.groups.lock().reclaim_places(is_overloaded);

@@ -1,7 +1,7 @@
 //! Finishes the transactions that have stopped making progress on the shards that this process leads.
 //!
-//! Timers only choose when to ask; the votes of the transaction's shards decide the outcome. The exception is a plain
-//! pipeline: a shard executes its part alone if the other votes stay unreachable.
+//! Timers only choose when to ask; the votes of the transaction's shards decide the outcome. The exception is a *plain
+//! pipeline* (of single-slot requests): a shard executes its part alone if the other votes stay unreachable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -138,7 +138,7 @@ async fn settle_one(routes: Routes, shard: Arc<Shard>, transaction: OpenTransact
     if !phase.is_committed() && matches!(first_answer(&response), Some(Answer::Done | Answer::No | Answer::Forgotten)) {
         routes.server.counters.cross_shard.settled.fetch_add(1, Relaxed);
         tracing::info!(shard = shard.id().0, committed = is_commit, "settled an overdue transaction across shards");
-        // Only the driver has a trial's keyspace notifications, so report them as lost. A plain pipeline has no trial.
+        // Only the driver has a trial's keyspace notifications, so report them as lost. Plain pipelines have no trial.
         if let Some(node) = routes.server.cluster.as_ref().filter(|_| is_commit && phase == Phase::Prepared) {
             node.report_unsent(&Channels::default());
         }

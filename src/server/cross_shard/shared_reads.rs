@@ -22,7 +22,7 @@ use crate::runtime;
 use crate::server::Server;
 use crate::types::ReadPolicy;
 
-/// A request with more keys is large enough on its own.
+/// A request with more keys is read on its own, because sharing would save it little.
 const KEYS_MAX: usize = 64;
 const REQUESTS_MAX: usize = 256;
 /// A slower shared read is probably blocked by a lock or a shard that only some of its requests need.

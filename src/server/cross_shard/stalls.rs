@@ -1,4 +1,4 @@
-//! A *stall* is a plain pipeline's wait, without locks, for a shard that has not responded.
+//! A *stall* is the wait, without locks, of a pipeline of single-slot requests for a shard that has not responded.
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +15,7 @@ use crate::{clock, runtime};
 
 /// How long a pipeline's first attempt keeps its locks for a shard that lags behind the others.
 const LAG_MAX: Duration = Duration::from_millis(250);
-/// After this many stalls, a pipeline gets no more extra time.
+/// After this many stalls, `lag_max` stops doubling, and a missing leader alone no longer starts another stall.
 pub(super) const STALLS_MAX: u8 = 8;
 /// The minimum time to search for a leader, even past the pipeline's deadline. The leader may only have been slow.
 const SEARCH_MIN: Duration = Duration::from_secs(2);
@@ -39,7 +39,7 @@ pub(super) fn probe(routes: Routes, shard: ShardId, deadline: Instant) -> Stall 
     })
 }
 
-/// Aborts a part whose `Prepare` was sent after `begun`, and waits until the shard confirms that it has not executed it.
+/// Aborts a transaction on a shard, and waits until the shard confirms that it executed nothing. `begun` is its start.
 pub(super) fn abort(routes: Routes, id: TransactionId, (shard, basis): (ShardId, Basis), begun: Instant) -> Stall {
     let call = Call::Steps(Steps { steps: confirmed_abort(id, basis).into(), ..Steps::default() });
     ask(routes, (shard, call), clock::instant() + SEARCH_MAX, move |response| {

@@ -9,11 +9,12 @@ use parking_lot::Mutex;
 
 use crate::clock;
 
-/// The last transaction in a lock queue waits about twice the mean duration, and may spend half of a limit waiting.
+/// The extra time is this multiple of the mean duration: the last transaction in a lock queue waits about twice the
+/// mean, and may spend only half of a time limit waiting.
 const FACTOR: u32 = 4;
 /// A wait in a lock queue ends after a second anyway, so more would only delay requests when a shard is lost.
 const EXTRA_MAX: Duration = Duration::from_millis(1500);
-/// An older mean is stale.
+/// The mean is discarded if no attempt has succeeded for this long.
 const MEAN_LASTS: Duration = Duration::from_secs(2);
 
 /// The moving mean duration of successful attempts without a trial, and the time of the last.

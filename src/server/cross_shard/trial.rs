@@ -1,4 +1,4 @@
-//! Runs the members of a group in a trial, one after the other. Nothing is written.
+//! Dry-runs the requests (*members*) of a group, one after the other. Nothing is written.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::server::Server;
 use crate::shard::locks::WatchedKeys;
 use crate::types::Slot;
 
-/// No further member starts after 1/`TIME_SHARE` of the time in which a transaction becomes overdue.
+/// A run starts no further member after 1/`TIME_SHARE` of the time in which leaders consider a transaction abandoned.
 const TIME_SHARE: u32 = 8;
 
 pub(super) struct Ran {
@@ -69,7 +69,7 @@ pub(super) async fn run(
     let unlocked: Vec<Slot> = used.unlocked.into_iter().filter(|_| is_checked).collect();
     let is_void = access.hints.predictions.is_wrong() || methods(&access) != methods_before;
     let ran = match stop {
-        // Other errors are not final: they may come from unlocked keys that changed during the run.
+        // An error is final only in these cases. Otherwise it may be due to an unlocked key or a wrong prediction.
         Some(Stop::Failed(why))
             if why == Refusal::Killed || (!is_void && (unlocked.is_empty() || why.is_shared_limit())) =>
         {

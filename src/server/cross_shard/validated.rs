@@ -1,4 +1,4 @@
-//! The validated way: reads without locks, then checks that all the values read coexisted at one moment.
+//! Validated reads: read without locks, then check that all the values read coexisted at one moment.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

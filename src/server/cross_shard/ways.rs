@@ -1,4 +1,4 @@
-//! Runs a batch of members the direct or the locked way, and retries as long as nothing has been written.
+//! Runs requests as one transaction, which locks in `Prepare` or beforehand. Retries as long as nothing was written.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -31,9 +31,9 @@ const RUNS_MAX: u32 = 4;
 const OPTIMISTIC_ATTEMPTS_MAX: u32 = 2;
 /// After this many failed attempts, the duration of runs counts towards the deadline.
 const EXCUSED_ATTEMPTS_MAX: u32 = 16;
-/// An outranked attempt is repeated with a new ID this many times, before the batch falls back to locking first.
+/// A `Prepare` that may not wait for a newer transaction is retried this often with a new ID, before locking first.
 const OUTRANKED_MAX: u32 = 8;
-/// The minimum time left after the first lost response. Covers a reconnect and an election.
+/// After the first lost response, the deadline is at least this far away. Covers a reconnect and an election.
 const RETRY_TIME_MIN: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,8 +91,9 @@ struct Transaction<'a> {
 /// Executes a batch as one transaction. Returns the replies of its leading members, at least one; the others are not
 /// executed.
 ///
-/// A transient failure is returned only after the earliest deadline, or if a group of several clients with this `width`
-/// should be split. With `may_grow`, members may be appended. The caller must [finish](Attempt::finish) the attempt.
+/// `width` is set for a group of several clients (`places.rs`). A transient failure is returned only after the earliest
+/// deadline, or once such a group has waited so long that it should be split. With `may_grow`, members may be appended.
+/// The caller must [finish](Attempt::finish) the attempt.
 pub(super) async fn drive(
     server: &Arc<Server>,
     batch: &mut Vec<Member>,
@@ -131,7 +132,7 @@ pub(super) async fn drive(
                 deadline = attempt.deadline;
                 outranked += u32::from(attempt.is_outranked);
                 may_queue = attempt.is_outranked && failure == Failure::Conflict && outranked <= OUTRANKED_MAX;
-                // Under overload, the group's parts would cost far more than the whole group, and slow down others.
+                // Do not split the group under overload: its parts would cost far more, and slow down other groups.
                 let stays_whole = || begun.elapsed() < OVERLOAD_PATIENCE && is_overloaded(server);
                 is_held_up = failure == Failure::Conflict && !may_queue && !stays_whole();
                 // Waiting for the lost response may have used up most of the time, so leave enough for another attempt.
@@ -204,7 +205,7 @@ impl Transaction<'_> {
         if has_client_left(self.batch, failed_us) { Err(Failure::ClientLeft) } else { Ok(()) }
     }
 
-    /// Makes the members of plain pipelines wait for the shards that have not responded, if there are any.
+    /// Makes pipelines of single-slot requests wait for silent shards. Returns `Stalled` if so, or else `failure`.
     fn stall(
         &mut self,
         routes: &Routes,
@@ -355,7 +356,7 @@ impl Transaction<'_> {
     }
 }
 
-/// The planted bug `FirstRunCounts`: locks the slots that a run has written only afterwards, and keeps its results.
+/// Implements `FirstRunCounts`, a deliberate bug for tests: locks a run's written slots late, and keeps its results.
 async fn lock_late(attempt: &mut Attempt, ran: Ran) -> Result<Ran, Failure> {
     let written: SlotSet = ran.results.writes.iter().map(|&(slot, _)| slot).collect();
     let unlocked = written.difference(&attempt.locked_slots()).iter().collect();

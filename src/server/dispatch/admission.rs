@@ -6,8 +6,8 @@ use super::request::{Command, Request};
 use crate::command::{CommandError, Handler};
 use crate::types::ReadPolicy;
 
-/// Maximum number of reads in a batch while its shard prefetches. All replies of a batch are built before any is sent,
-/// so these reads escape the backpressure of the connection's output buffer.
+/// A read for a shard that prefetches from disk joins the pending batches only while they have fewer reads and heavy
+/// writes than this. A batch builds all its replies at once, so the output buffer's backpressure cannot limit them.
 const PREFETCHED_READS_MAX: usize = 32;
 
 impl Dispatcher<'_> {
@@ -58,7 +58,7 @@ impl Dispatcher<'_> {
         plan::may_join(&*request.batches, plan, (spec, args.len(), policy), heavy_max, keeps_order)
     }
 
-    /// Returns the error for a write that lacks memory or disk space, or arrives during an import or on a fenced node.
+    /// Returns the error for a write that lacks memory or disk space, or that an import or a backup's fence forbids.
     #[inline(always)]
     pub(super) fn write_refusal(&self, write: Command<'_>, place: Place) -> Option<CommandError> {
         match place {

@@ -34,7 +34,7 @@ const UNLOCKED_READS_MAX: usize = 3;
 
 impl Server {
     pub(in crate::server) fn may_migrate_slots(&self) -> bool {
-        // A replica can get the feature level from its log before the node gets it from the metadata.
+        // Ask the replicas too: one can learn the feature level from its log before the node does from the metadata.
         self.cluster.is_some()
             && (Level::SLOTS.is_in_force() || self.router().shards().any(|shard| shard.knows_migrations()))
     }
@@ -99,7 +99,7 @@ pub(in crate::server) struct AllKeys {
     pub(super) options: ExecuteOptions,
     /// Remaining budget for the replies of all parts.
     bytes_left: AtomicUsize,
-    /// Held by a part whose reply exceeds its share of `bytes_left`.
+    /// Held while a part whose reply exceeded its share of `bytes_left` is retried with all of it.
     large_part: tokio::sync::Mutex<()>,
 }
 
@@ -277,8 +277,8 @@ impl AllKeys {
         Ok(if fits { replies } else { self.error(REPLIES_OVER_LIMIT) })
     }
 
-    /// Returns whether parts carry their scopes. Without migrations only SCAN needs them, and gets them only on a
-    /// standalone server, because older nodes do not know scopes.
+    /// Returns whether each part names the slots that it covers. Without migrations only SCAN needs that, and does it
+    /// only on a standalone server, because older nodes do not support it.
     pub(super) fn sends_scopes(&self, spec: &CommandSpec) -> bool {
         self.server.may_migrate_slots() || (self.server.cluster.is_none() && matches!(spec.shards, Shards::InTurn))
     }

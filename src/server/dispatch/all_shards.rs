@@ -147,7 +147,6 @@ impl Server {
         self.sum(|shard| shard.waiting_bytes() as u64)
     }
 
-    /// Returns whether a snapshot or an RDB file is being written.
     pub fn snapshot_running(&self) -> bool {
         self.is_saving() || self.is_rewriting() || self.replicas().iter().any(|shard| shard.snapshots.is_running())
     }

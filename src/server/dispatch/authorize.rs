@@ -1,4 +1,4 @@
-//! The one place where a request is checked against its user's permissions.
+//! Checks each request against its user's permissions, before it is executed or queued.
 //!
 //! The check runs on the client's node. Nodes trust the commands that they forward to each other.
 
@@ -49,7 +49,7 @@ impl Dispatcher<'_> {
     fn authorize_by_rules(&mut self, request: &mut Request<'_>) -> Option<Outcome> {
         let Request { spec, args, .. } = *request;
         let is_unknown = |server: &Server| server.acl.shared.get().is_some_and(|shared| shared.is_unknown());
-        // Checked before the user lookup, because the cluster's user list may arrive between the two.
+        // Check this before reloading the user, who would be stale if the cluster's users arrived between the two.
         let lacks_users = is_unknown(self.server) && !self.router.is_empty() && reaches_data(spec, args);
         let mut closed = None;
         if request.session.user_generation != self.server.acl.generation.load(Relaxed) {

@@ -103,7 +103,7 @@ impl Dispatcher<'_> {
         let mut batch = CommandBatch::default();
         batch.tracker = request.session.client.mailbox.tracker();
         batch.push(spec, db, args);
-        // Any shard can report invalid arguments.
+        // A command with invalid arguments may have no key. It goes to slot 0, because any shard can report the error.
         let slot = waiting.keys(spec, args).first().map_or(Slot(0), |key| slot_of(key));
         let is_redirected = self.server.redirects(request.session);
         Outcome::Wait(Box::pin(async move {
@@ -157,7 +157,7 @@ impl Blocking {
             End::TimedOut | End::CalledOff => None,
             End::Failed(text) => Some(text),
         };
-        // A served command was counted where it ran.
+        // Count the unserved command here. A served one was counted where it ran.
         let args: Vec<&[u8]> = waiter.request.iter().map(Vec::as_slice).collect();
         Timed { spec: self.spec, started: clock::instant(), server, client }.over(&args, error.is_some());
         if let Some(text) = error {

@@ -44,7 +44,7 @@ pub type Prerequisite = futures_util::future::BoxFuture<'static, ()>;
 
 /// The result of dispatching a command, which tells the connection what to do next.
 pub enum Outcome {
-    /// The command was executed or added to a batch.
+    /// The command was executed, rejected, queued after MULTI or added to a batch.
     Done,
     /// The command was added to a batch. Submit the batches now.
     Submit,
@@ -61,7 +61,7 @@ pub enum Outcome {
     Exec(Box<Exec>),
 }
 
-/// Decides where the commands of one connection are executed. Lives for one turn, never across an await.
+/// Decides where a connection's commands are executed. Lives for one *turn*: the connection's work between two awaits.
 pub struct Dispatcher<'s> {
     pub(super) server: &'s Arc<Server>,
     pub(super) router: &'s Arc<Router>,
@@ -119,7 +119,7 @@ impl<'s> Dispatcher<'s> {
         }
     }
 
-    /// If the first request is a read or a script, prefetches all requests' keys, fields and members (CPU caches).
+    /// If the first request is a read or a script, loads all requests' keys, fields and members into the CPU caches.
     pub fn prefetch<'k>(
         &mut self,
         db: Db,
@@ -304,7 +304,7 @@ impl<'s> Dispatcher<'s> {
         }
     }
 
-    /// Executes a command that neither waits nor depends on the pending batches, and holds its reply behind theirs.
+    /// Executes a command that is independent of the pending batches, and buffers its reply until theirs are ready.
     fn serve_and_hold(&mut self, request: &mut Request<'_>, command: ServerCommand) -> Outcome {
         let (Request { session, batches, spec, args, .. }, mut out) = (request, ReplyBuffer::default());
         self.serve(&mut Request { session, batches, spec, args, out: &mut out }, command);
@@ -395,7 +395,7 @@ impl<'s> Dispatcher<'s> {
         self.begin_command(request.session, request.spec, request.args);
     }
 
-    /// Begins a command that must not hold a store's lock.
+    /// Like `begin`, but also releases the store's read lock, which the command must not hold.
     #[inline(always)]
     pub(super) fn begin_unlocked(&mut self, request: &Request<'_>) {
         self.begin(request);
@@ -551,7 +551,7 @@ impl<'s> Dispatcher<'s> {
     }
 }
 
-/// Times a command that the server, not a shard, counts.
+/// Times a command whose statistics the client's node records, because no shard does.
 pub(super) struct Timed<'a> {
     pub(super) spec: &'static CommandSpec,
     pub(super) started: Instant,

@@ -25,7 +25,8 @@ impl From<Replies> for LateReply {
     }
 }
 
-/// Returns whether `ends` covers all of `replies`. Only then does a missing offset mean an unexecuted request.
+/// Returns whether `replies` is complete and `ends` has the end offset of each reply in it. Only then does a request
+/// without an offset count as not executed.
 #[inline]
 pub(in crate::server) fn is_whole(replies: &ReplyBuffer, ends: &[usize]) -> bool {
     !replies.is_cut() && replies.len() == ends.last().copied().unwrap_or(0)
@@ -51,7 +52,7 @@ impl Single {
         Self { batch, watches: Vec::new(), mailbox, options, is_redirected: server.redirects(session), caller }
     }
 
-    /// Executes the request at a shard, and at the driver if the shard hands it back.
+    /// Executes the request at a shard, and at the driver if the shard returns it unexecuted.
     pub(in crate::server) async fn at_shard(mut self, server: &Arc<Server>, target: &Target) -> Replies {
         let may_transact = server.has_transactions() && !self.is_redirected;
         self.mailbox.limit_replies(server.limits.replies_max_bytes.load(Relaxed));
@@ -90,7 +91,7 @@ impl Single {
 
 /// Executes a batch at its shard, local or remote. An error is returned as the reply.
 ///
-/// A request whose slots have migrated is rerouted, not handed back. Only an undone script gets no reply.
+/// Requests whose slots have migrated are rerouted. Only a batch with an undoable script may get too few replies.
 pub(in crate::server) async fn execute_batch(
     server: &Server,
     target: &Target,

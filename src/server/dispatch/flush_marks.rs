@@ -1,4 +1,4 @@
-//! Delays FLUSHALL, FLUSHDB and SWAPDB until the backup has a mark of the state before them.
+//! Delays FLUSHALL, FLUSHDB and SWAPDB until the backup has a restore point (a *mark*) for the state before them.
 //!
 //! The request is suspended as in a client pause, and dispatched again after the mark. Scripts get no such mark,
 //! because their commands are not known until the replicas execute them.
@@ -51,7 +51,7 @@ impl Server {
         self.audit.log(&entry, if is_valid { audit::Outcome::Submitted } else { audit::Outcome::Failed });
     }
 
-    /// Takes the mark for which a session's next request waits.
+    /// Creates the backup's restore point for which a session's flush or swap is waiting.
     pub(in crate::server) async fn mark_before_flush(&self, session: &mut Session, spec: &CommandSpec) {
         session.flush_mark = FlushMark::Tried;
         let user = String::from_utf8_lossy(session.user.name()).chars().take(USER_MAX_CHARS).collect();

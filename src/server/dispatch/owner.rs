@@ -13,7 +13,7 @@ use crate::shard::Moved;
 use crate::types::{ReadPolicy, ShardId, Slot};
 
 impl Server {
-    /// Returns a shard by its ID, even if it is not in `router`. `None` if the shard has been deleted.
+    /// Returns a shard by its ID, even if it is not in `router`. `None` if it is deleted or unknown to this node.
     pub(in crate::server) fn target_of<'r>(&self, router: &'r Router, shard: ShardId) -> Option<Cow<'r, Target>> {
         router.find(shard).map(Cow::Borrowed).or_else(|| self.cluster.as_ref()?.newest_target(shard).map(Cow::Owned))
     }

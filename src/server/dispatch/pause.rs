@@ -1,7 +1,7 @@
 //! Client pauses: `CLIENT PAUSE`, and the hold on writes while the final RDB file is written.
 //!
-//! Keys do not expire during a pause. So every method that may begin or end one takes a function that lists the open
-//! replicas.
+//! Keys do not expire during a pause. So every method that may begin or end one takes `replicas`, which lists the open
+//! replicas whose expiry it must suspend or resume.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
@@ -90,7 +90,6 @@ impl Pause {
         Some((mode, until))
     }
 
-    /// Returns whether a pause blocks this command.
     #[inline]
     pub(in crate::server) fn concerns(&self, spec: &CommandSpec, replicas: impl Fn() -> Vec<Arc<Shard>>) -> bool {
         if self.for_last_file.load(Ordering::Relaxed) && spec.is_write() {

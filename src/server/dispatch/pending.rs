@@ -38,7 +38,7 @@ pub use publisher::LastPublisher;
 
 pub struct How<'a> {
     pub server: &'a Arc<Server>,
-    /// Requests with several slots may go to the driver if their slots have migrated.
+    /// A request with several slots may go to the driver if a migration has put its slots on different shards.
     pub may_transact: bool,
     /// Commands for different shards take effect in the order sent.
     pub keeps_order: bool,
@@ -85,12 +85,10 @@ pub struct PendingBatches {
     pub barrier: Barrier,
     were_many_driven: bool,
     pub(super) pushes: Option<Box<Pushes>>,
-    /// The source of the connection's most recently published messages.
     pub last_publisher: LastPublisher,
 }
 
 impl PendingBatches {
-    /// Sets the size limit for the replies of one batch; 0 for no limit.
     #[inline]
     pub fn limit_replies(&mut self, bytes: usize) {
         self.replies_max_bytes = bytes;
@@ -129,7 +127,7 @@ impl PendingBatches {
         self.commands
     }
 
-    /// Returns the number of pending heavy commands; see [`is_heavy`](crate::shard::is_heavy).
+    /// Returns the number of pending reads and [heavy](crate::shard::is_heavy) writes.
     #[inline]
     pub fn heavy(&self) -> usize {
         self.heavy
@@ -216,7 +214,7 @@ impl PendingBatches {
         index
     }
 
-    /// Raises the read policy of a shard's batch.
+    /// Makes the read policy of a shard's batch at least as strict as `policy`.
     #[inline]
     pub fn demand(&mut self, position: usize, policy: ReadPolicy) {
         if let Some(index) = self.find(Place::Shard(position)) {
@@ -238,7 +236,7 @@ impl PendingBatches {
         self.order.push(Item::Merged { how: split.how, keys: split.routes.len() });
     }
 
-    /// Holds the reply of a command that runs now until the earlier replies are ready. `read` executes it.
+    /// Runs `read`, which writes one reply, and buffers that reply until the earlier replies are ready.
     pub fn hold<T>(&mut self, read: impl FnOnce(&mut ReplyBuffer) -> T) -> T {
         self.begin_order();
         self.held.limit(self.replies_max_bytes);
@@ -386,8 +384,8 @@ impl PendingBatches {
                 return;
             }
             if how.cluster.is_some() && part.reads_here(how) {
-                // Another part may have woken a bus connection. The runtime runs that task next, and only on this
-                // thread, so yield before reading.
+                // Another part may have woken a bus connection's task, which runs next and only on this thread. Yield,
+                // so that its request is sent before the local reads occupy the thread.
                 tokio::task::yield_now().await;
             }
             part.finish(how, &mailbox).await;

@@ -17,12 +17,12 @@ impl Dispatcher<'_> {
             return ReadPolicy::Lease;
         }
         let policy = self.chosen_policy(session, command);
-        // Only the leader can report the keys that a script reads before it sends their invalidations.
+        // A tracking client's script runs at the leader, which must learn the keys read before it sends invalidations.
         let needs_leader = session.tracker.is_some() && is_tracked_script(spec, args);
         if needs_leader { policy.stricter(ReadPolicy::Lease) } else { policy }
     }
 
-    /// Returns the policy that picks the serving node: the connection's, the keyspaces' strictest, or the node's.
+    /// Returns the connection's read policy, or else the strictest of the keys' keyspaces, or else the node's.
     #[inline(always)]
     pub(super) fn chosen_policy(&self, session: &Session, command @ (spec, ..): Command<'_>) -> ReadPolicy {
         let policy = match session.read_policy {

@@ -1,4 +1,4 @@
-//! Counts the requests of a sampled turn that would [cross shards](crate::stats::crossing) if there were many shards.
+//! Samples how many requests would [cross shards](crate::stats::crossing) if there were many shards.
 
 use super::plan::Mode;
 use crate::command::{CommandSpec, Flags, Handler, ServerCommand, keys_of};
@@ -44,7 +44,7 @@ pub(super) struct Sample {
 }
 
 impl Sample {
-    /// Returns a new sample if `random` selects this turn.
+    /// Returns a new sample if `random` selects the requests that the connection dispatches before its next await.
     #[inline]
     pub(super) fn draw(stats: &CrossingStats, random: u32) -> Option<Box<Self>> {
         stats.draw(random).map(|weight| Box::new(Self { weight, ..Self::default() }))

@@ -94,7 +94,7 @@ impl Dispatcher<'_> {
     fn execute_script(&mut self, call: &mut Request<'_>, reach: Reach) -> Outcome {
         let (earlier_commands, is_undoable) = (call.batches.len(), matches!(reach, Reach::Undoable(_)));
         if is_undoable {
-            // Clear a count that an earlier batch may have left.
+            // Reset the count of handed-back requests, which an earlier batch may have left in the mailbox.
             call.session.client.mailbox.take_handed_back();
         }
         let outcome = self.plan_and_execute(call, reach);
@@ -299,7 +299,7 @@ impl Server {
                 .and_then(|program| self.prepare_script(router, session, program, (spec, &sent), Some(queued)))
             {
                 Ok(prepared) => {
-                    // Keep the queued command, with which the transaction has already been planned.
+                    // Keep the queued `spec`, because the transaction has already been planned with it.
                     let prepared = Prepared { spec: queued.spec, ..prepared };
                     let invoked = Queued::new(queued.spec, queued.db, &prepared.request(&sent));
                     all.push(prepared);
@@ -362,7 +362,7 @@ impl Server {
     }
 }
 
-/// Returns [`Invocation::user`] for a script that may flush, so that the executing node can audit its sender.
+/// Returns [`Invocation::user`] for a script that may flush: the user's name and client address, for the audit trail.
 #[cold]
 fn audited_caller(session: &Session) -> Vec<u8> {
     let address = Level::AUDITED_SCRIPTS.is_in_force().then(|| format!(" {}", session.client.peer));

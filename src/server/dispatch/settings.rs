@@ -20,7 +20,6 @@ impl Server {
         self.counters.cross_shard.max_ms.store(settings.unsigned(Setting::CrossShardMaxMs), Relaxed);
     }
 
-    /// Returns whether cross-shard transactions are enabled and the feature level supports them.
     #[inline]
     pub(in crate::server) fn has_transactions(&self) -> bool {
         self.routing.has_transactions.load(Relaxed) && Level::TRANSACTIONS.is_in_force()

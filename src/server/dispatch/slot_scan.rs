@@ -54,7 +54,7 @@ impl AllKeys {
             // A client that scans node by node began this shard here, before its leader changed. Finish the shard.
             slots.insert_all(&router.slots_at(router.position_of(slot)));
         }
-        // A step by prefix sends the same cursor to all shards.
+        // A step in key order, or one that restarts in slot order, sends the same cursor to all shards.
         let common = match key_slot {
             Some(slot) => match Found::default().add(&self.parts(spec, args, SlotSet::range(slot, slot)).await) {
                 Ok(Some(Stop::Key(key))) => Some([BOUND, &key].concat()),

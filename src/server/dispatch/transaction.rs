@@ -31,7 +31,7 @@ pub(in crate::server) struct Queued {
     lengths: SmallVec<[usize; 4]>,
     /// The source of an EVAL that must not enter the script cache before the command is executed.
     pub(in crate::server) script: Option<Arc<Source>>,
-    /// The `_RO` command that the client sent, if `spec` replaces it so that it is logged.
+    /// The `_RO` command that the client sent, if `spec` is its writing variant so that the script is logged.
     pub(super) sent_as: Option<&'static CommandSpec>,
 }
 

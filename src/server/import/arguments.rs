@@ -108,8 +108,8 @@ pub(super) fn split_json_mset(args: &[Vec<u8>]) -> impl Iterator<Item = Vec<Vec<
     commands.into_values()
 }
 
-/// Removes LIMIT from XADD and XTRIM. The source replicates an approximate trim as an exact one but leaves its LIMIT in
-/// the command, where it must not apply again.
+/// Removes LIMIT from XADD and XTRIM: the source replicates an approximate trim as an exact one, but leaves in its
+/// LIMIT, which must not apply again. Also inserts REPLICATED before IDMP and IDMPAUTO.
 fn without_trim_limit(mut args: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
     let mut at = 2;
     while let [option, value, ..] = args.get(at..).unwrap_or_default() {

@@ -60,7 +60,7 @@ impl Access {
         Ok(outcomes)
     }
 
-    /// Sends the calls whose outcomes were predicted, and voids the run if a prediction was wrong.
+    /// Sends the calls whose outcomes were predicted. If a prediction was wrong, marks the run as one to repeat.
     pub(in crate::server::cross_shard) async fn check_predictions(&mut self) -> Result<(), Stop> {
         if !self.hints.predictions.has_unsent() || self.failure.is_some() {
             return Ok(());

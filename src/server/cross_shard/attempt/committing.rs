@@ -23,9 +23,9 @@ use crate::shard::locks::{
 use crate::types::{ShardId, Slot, UnixMs};
 use crate::{runtime, shard};
 
-/// Time to find a leader after a lost vote, and again for `Commit`, even past the deadline. Covers an election.
+/// Minimum time to find a leader, even past the deadline, for a lost vote and again for `Commit`. Covers an election.
 const FINISH_MIN: Duration = Duration::from_secs(5);
-/// How long a `Prepare` waits for locks if all lower shards are locked. Otherwise `ranked_wait_ms` applies.
+/// How long a `Prepare` waits for locks if the attempt has already locked all its shards but the highest-numbered one.
 const PREPARE_WAIT_MAX: Duration = Duration::from_millis(20);
 /// How long a `Commit` that no request waits for may be delayed to share its shard's next entry.
 const COMMIT_DELAY_MS: u64 = 5;
@@ -44,7 +44,7 @@ pub(in crate::server::cross_shard) struct Proposal {
     /// The clients' replies depend on the shards' replies to `Commit`.
     pub(in crate::server::cross_shard) needs_replies: bool,
     pub(in crate::server::cross_shard) is_admitted: bool,
-    /// Blocked clients that are about to pop from the transaction's keys go first.
+    /// The transaction lets blocked clients that are about to pop from its keys go first.
     pub(in crate::server::cross_shard) yields: bool,
 }
 
@@ -127,8 +127,8 @@ impl Attempt {
         Ok(replies)
     }
 
-    /// Returns the keys to invalidate before the messages are published; `None` for all. The shards invalidate only
-    /// later, when they execute the writes.
+    /// Returns the keys to invalidate in client-side caches before the messages are published; `None` for all keys. The
+    /// shards invalidate them only later, when they execute the writes.
     fn cached_keys(&self, proposal: &Proposal) -> Option<Vec<Vec<u8>>> {
         let (server, mut keys) = (&self.routes.server, Vec::new());
         if !proposal.messages.is_empty() && server.pubsub.tracking.is_wanted() {
@@ -139,7 +139,7 @@ impl Attempt {
         Some(keys)
     }
 
-    /// Sends the `Commit` calls after an early reply. Unless `is_awaited`, they may wait to share the next entries.
+    /// Sends the `Commit` calls that follow an early reply. `is_awaited` says that a request waits for the locks.
     pub(in crate::server::cross_shard) async fn finish(mut self, is_awaited: bool) {
         let Some((mut calls, permit)) = self.deferred.take() else { return };
         for (shard, call) in &mut calls {
@@ -197,8 +197,8 @@ impl Attempt {
     }
 
     /// Returns how long a `Prepare` may wait in the lock queues of several shards at once; 0 if it locks whole slots.
-    /// It keeps the locks that it gets meanwhile, so the wait ends before these are overdue, and before a plain
-    /// pipeline would withdraw.
+    /// The attempt keeps the locks that it gets meanwhile. So the wait ends before the leaders would consider those
+    /// locks abandoned, and before `lag_max` has passed.
     fn ranked_wait_ms(&self) -> u64 {
         let holding_max =
             self.lag_max.unwrap_or(Duration::MAX).min(self.routes.server.counters.cross_shard.overdue_after()) / 2;
@@ -310,7 +310,7 @@ impl Attempt {
             if std::mem::replace(&mut has_asked, true) {
                 tokio::time::sleep(FORWARD_RETRY).await;
             } else if !self.marked.is_empty() {
-                // A vote no longer counts once its withdrawal may be in flight.
+                // Discard the votes received so far: the `Withdraw` steps sent below may revoke them.
                 votes.answers.values_mut().for_each(|vote| *vote = None);
             }
             let mut silent = shards.to_vec();
@@ -346,7 +346,7 @@ impl Attempt {
         }
     }
 
-    /// Releases all locks, and fails unless each was held until now.
+    /// Releases all locks. Fails unless every shard confirms that the attempt still held its locks there.
     async fn release(&mut self, proposal: &mut Proposal) -> Result<(), Failure> {
         let (id, time, mut calls) = (self.id, self.time().unwrap_or_default(), Vec::new());
         for (shard, held) in std::mem::take(&mut self.held) {

@@ -1,4 +1,4 @@
-//! Locks whole shards, so that images of them never contain only part of a transaction.
+//! Locks whole shards, so that a copy of their data, such as an RDB file, never contains only part of a transaction.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::types::{ShardId, Slot, SlotSet};
 pub(in crate::server) struct Hold(Option<Attempt>);
 
 impl Hold {
-    /// Releases the locks, and returns whether they were held until now.
+    /// Releases the locks, and returns whether none of them had been lost meanwhile.
     pub(in crate::server) async fn release(self) -> bool {
         let Some(mut attempt) = self.0 else { return true };
         let was_held = attempt.commit(Proposal::default()).await.is_ok();

@@ -1,4 +1,4 @@
-//! Frees the locks of plain pipelines when one of their shards does not vote.
+//! Frees the locks of a pipeline of single-slot requests (a *plain pipeline*) when one of its shards does not vote.
 //!
 //! One withdrawn vote rules out a commit. A partitioned shard may still execute its part alone, so that part is retried
 //! only after the shard has confirmed its abort.
@@ -13,7 +13,7 @@ use crate::server::cross_shard::stalls::{self, Stall};
 use crate::shard::locks::{Answer, Basis, Call, Step};
 use crate::types::ShardId;
 
-/// Short, because the first response to `Withdraw` usually decides the transaction.
+/// How long to wait for the other responses to `Withdraw`. Short, because the first usually decides the transaction.
 const WITHDRAW_LAG_MAX: Duration = Duration::from_millis(20);
 
 impl Attempt {

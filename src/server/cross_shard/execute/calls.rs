@@ -1,4 +1,4 @@
-//! Records the commands that scripts call, until their run is known to be valid.
+//! Buffers the commands that scripts call, so that they are reported only if their run turns out to be valid.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -28,7 +28,7 @@ enum Call {
 pub(in crate::server::cross_shard) struct Calls(Vec<Call>);
 
 impl Calls {
-    /// `nanos` is the duration of the last command. A denial goes to ACL LOG at once, even if the run turns out void.
+    /// `nanos` is the last command's duration. A denial goes to ACL LOG at once, even if the run is later discarded.
     pub(super) fn note(&mut self, server: &Server, event: Event<'_>, nanos: u64) {
         match event {
             Event::Executed(spec, db, args, has_failed) => {

@@ -104,9 +104,9 @@ impl TrialExecutor {
         Ok(reply)
     }
 
-    /// Tries a flush or a swap on every shard, and prepares the command unchanged.
+    /// Dry-runs a flush or a swap on every shard, and adds the unchanged command to each shard's writes.
     async fn replace_databases(&mut self, (_, db, args): Command<'_>, what: &Replacement) -> Result<Vec<u8>, Stop> {
-        // Even a redirected client flushes all shards.
+        // Clear `declared`, so that `ask_all` reaches all shards even for a client that sees only this node's shards.
         let declared = self.declared.take();
         let mut replies = self.ask_all(db, args).await?;
         self.declared = declared;
@@ -203,8 +203,8 @@ impl TrialExecutor {
         Ok(self.read_ahead.insert(ahead).step(from, wanted))
     }
 
-    /// Runs one SCAN step that includes the run's writes. The stores and the overlay yield about `count` keys each, up
-    /// to the earliest cursor.
+    /// Runs one SCAN step that includes the run's writes. The stores and the overlay yield about `count` keys each, and
+    /// only the keys before the earliest of their cursors are returned.
     async fn walk(&mut self, db: Db, from: Position, count: usize, options: &[&[u8]]) -> Result<Walked, Stop> {
         let (mut keys, stop) = self.walk_stored(db, from, count, options).await?;
         self.update_overlay(from, stop).await?;

@@ -1,9 +1,9 @@
 //! Executes a union or difference that replaces its own large source, as in `SUNIONSTORE all all new`, by writing only
 //! the changes.
 //!
-//! The handler runs on a stand-in for the destination. The stand-in has the members that also occur in the small
-//! sources, and *fillers* in place of all others. If the handler leaves the fillers unchanged, it would leave those
-//! other members unchanged too. Nothing is predicted, because each step depends on the previous one.
+//! The handler runs on a small substitute for the destination. The substitute has the members that also occur in the
+//! small sources, and dummy members (*fillers*) in place of all others. If the handler leaves the fillers unchanged, it
+//! would leave those other members unchanged too. No reply is predicted, because each step depends on the last.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -50,7 +50,7 @@ fn edits(db: Db, key: &[u8], kind: Kind, before: &Members, after: &Members) -> V
         added.extend((kind == Kind::Zset).then(|| format_f64(score).as_bytes().to_vec()));
         added.push(member.clone());
     }
-    // EXPIRE and PERSIST count as a change for WATCH and tracking, as the command does even if no member changes.
+    // Like the command itself, EXPIRE and PERSIST trigger WATCH and tracking even if no member changes.
     let mut parts = vec![Part::write(db, &[b"EXPIRE", key, b"1000000000"]), Part::write(db, &[b"PERSIST", key])];
     let names: [&[u8]; 2] = if kind == Kind::Set { [b"SREM", b"SADD"] } else { [b"ZREM", b"ZADD"] };
     for (name, args) in names.into_iter().zip([removed, added]) {
@@ -80,8 +80,9 @@ impl TrialExecutor {
         for (members, reply) in named.chunks(PART_MAX_ARGS).zip(replies) {
             before.extend(found(members, &reply)?);
         }
-        // The fillers keep the destination the largest source, which determines the rounding of sums. Their two
-        // different scores reveal a weight or COUNT. Their length rules out the compact encoding, which has no -0.
+        // The fillers keep the destination the largest source, because the order by size affects how sums are rounded.
+        // Their two different scores show whether a weight or COUNT changes scores. They are too long for the compact
+        // encoding, which cannot store -0.
         let seed = self.seeds.next_u64();
         let filler = |number| {
             (format!("{seed:064x} {number}").into_bytes(), if kind == Kind::Zset && number == 0 { 2.0 } else { 1.0 })

@@ -4,8 +4,8 @@
 //! |---|---|---|
 //! | one key, divisible by key, all keys on one shard, XREAD | `plan.rs` | parts that the shards execute |
 //! | moves of an element, pops over several keys, XREADGROUP, JSON.MSET | `recipes.rs` | probes, then parts |
-//! | intersections, differences, stored ranges | `narrowing.rs`, `sets.rs` | as in `whole.rs`, on the elements that matter |
-//! | unions and differences that replace their large source | `in_place.rs` | the same, then parts that write the changes |
+//! | intersections, differences, stored ranges | `narrowing.rs`, `sets.rs` | as in `whole.rs`, on fewer elements |
+//! | unions and differences that replace their large source | `in_place.rs` | the same; writes only the changes |
 //! | all others with keys | `whole.rs` | the handler runs here, on copies of the values |
 //! | about all keys | `databases.rs` | the shards' stores, corrected by `overlay.rs` |
 //! | searches | `search.rs` | the shards' indexes, and a local index of the written keys |
@@ -65,15 +65,15 @@ pub(super) struct Results {
     pub needs_memory: bool,
     /// A script of the last request has flushed the database of the search indexes.
     pub drops_indexes: bool,
-    /// The commit waits until the times that TIME has returned are in the past, so that the next script on these keys
-    /// gets a later time.
+    /// The commit waits until this instant, when the values that TIME has returned are in the past. The next script on
+    /// these keys thus gets a later time.
     pub not_before: Option<Instant>,
     pub calls: Calls,
     /// The requests that use a key after another request's push.
     pub overtaking: Overtaking,
 }
 
-/// Executes one run of a transaction without changing any store. An error voids the whole run.
+/// Executes one run of a transaction without changing any store. After an error, the whole run must be discarded.
 pub(super) struct TrialExecutor {
     server: Arc<Server>,
     access: Access,
@@ -82,14 +82,13 @@ pub(super) struct TrialExecutor {
     client: Client,
     /// The sender of the current request, if the request may search.
     caller: Option<Arc<Caller>>,
-    /// Gives each script its seed.
     seeds: Rng,
     begun: Instant,
     scripts_begun: u64,
     results: Results,
     /// The watched keys that have not changed.
     unchanged: BTreeSet<Key>,
-    /// The declared slots, if the current client is redirected. It can also use the slots that this node leads.
+    /// For a client that follows redirects, the declared slots. The request may also use the slots led by this node.
     declared: Option<Vec<Slot>>,
     /// Whether a slot may migrate for the current request, to rename a large key.
     may_migrate: bool,
@@ -99,11 +98,11 @@ pub(super) struct TrialExecutor {
     pub(super) has_replaced_databases: bool,
     /// Replacements and removals not yet sent to the shards. Each is sent before the next action on its key.
     noted: BTreeMap<Key, Action>,
-    /// The size of each replaced value. Fetches are not predicted: a growing value would cost a run per iteration.
+    /// The size of each replaced value. Fetches of these keys are not predicted: each new value would cost a rerun.
     replaced: BTreeMap<Key, usize>,
     overlay: Overlay,
     read_ahead: Option<ReadAhead>,
-    /// For each version of a searched index: the number of writes before the search, and the documents of those writes.
+    /// By index ID and version: how many of the run's writes are indexed, and the local index of their documents.
     uncommitted: BTreeMap<(u64, usize), (usize, Uncommitted)>,
     fetched_bytes: u64,
     written_bytes: u64,
@@ -152,7 +151,7 @@ impl TrialExecutor {
             Reply::new(&mut out, client.protocol()).array(request.steps.len());
         }
         let (writes_before, mut may_add_data) = (self.results.writes.len(), false);
-        // A shard keeps the order of its actions, so consecutive direct commands share one round trip.
+        // Consecutive `Plan::Direct` commands can share one round trip, because a shard executes its actions in order.
         let mut waiting: Vec<Direct> = Vec::new();
         for step in &request.steps {
             let args = step.borrowed();
@@ -197,7 +196,7 @@ impl TrialExecutor {
             Plan::Direct(direct) => self.run_one(direct).await,
             Plan::Message => self.publish_later(command),
             Plan::Malformed => self.reply_without_keys(command),
-            // Boxed, so that a script's ordinary calls move a small future.
+            // These futures are boxed to keep the future of `follow` small, because a script creates one for each call.
             Plan::MoveElement => Box::pin(self.move_element(command)).await,
             Plan::MoveMember => Box::pin(self.move_member(command)).await,
             Plan::PopFirst => Box::pin(self.pop_first(command)).await,

@@ -14,7 +14,7 @@ use crate::server::cross_shard::access::Stop;
 use crate::shard::locks::Client;
 use crate::storage::{Kind, Object};
 
-/// Stand-ins for some sources, and the arguments for the handler if they differ from the request.
+/// Small substitute values for some sources, and the arguments for the handler if they differ from the request.
 #[derive(Default)]
 struct Narrowed<'c> {
     values: Values,
@@ -81,7 +81,7 @@ impl TrialExecutor {
             members.push(first);
         }
         if name != "ZRANGE" {
-            // An argument may name the member at the centre.
+            // A geo search may name its centre by a member, so look up all arguments as members too.
             members.extend(args.iter().map(|arg| arg.to_vec()));
         }
         let reply = self.probe(vec![look_up(db, source, Kind::Zset, &members)]).await?.swap_remove(0);
@@ -90,7 +90,7 @@ impl TrialExecutor {
         Ok(Narrowed { values, args: (name == "ZRANGE").then(|| [&args[..3], &range].concat()) })
     }
 
-    /// Builds stand-ins for the keys that SORT's patterns name. Only strings and the named hash fields are fetched.
+    /// Builds small values for the keys that SORT's patterns name. Only strings and the named hash fields are fetched.
     pub(super) async fn narrow_named_keys(
         &mut self,
         (spec, _, args): Command<'_>,
@@ -116,7 +116,7 @@ impl TrialExecutor {
         Ok(keys.into_iter().zip(replies.chunks(1 + fields.len()).map(value)).into_map())
     }
 
-    /// With LIMIT and without weights from other keys, the source's shard can do the sorting.
+    /// Has the source's shard do the sorting if a SORT has LIMIT and no BY pattern, so that few elements are copied.
     async fn narrow_sort<'c>(&mut self, (_, db, args): Command<'c>) -> Result<Narrowed<'c>, Stop> {
         let (mut read, mut rest) = (vec![&b"SORT_RO"[..], args[1]], vec![args[0], args[1], b"BY", b"nosort"]);
         let (mut is_limited, mut is_unsorted) = (false, false);

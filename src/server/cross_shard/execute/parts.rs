@@ -33,7 +33,6 @@ fn command(db: Db, args: &[&[u8]]) -> Action {
 }
 
 impl Part {
-    /// Creates a part for a command with one key.
     pub(super) fn of_key(db: Db, args: &[&[u8]], key: &[u8], is_write: bool) -> Self {
         Self {
             slot: slot_of(key),
@@ -94,7 +93,7 @@ fn reply_of(outcome: Outcome) -> Result<Vec<u8>, Stop> {
     if let Outcome::Replied { reply, .. } = outcome { Ok(reply) } else { Err(failed(UNEXPECTED)) }
 }
 
-/// Returns a command that reproduces a tried write at the commit. SPOP would pick other members, so it becomes SREM.
+/// Returns a command that repeats a dry-run write at the commit. SPOP would pick other members, so it becomes SREM.
 fn repeatable(args: Vec<Vec<u8>>, reply: &[u8]) -> Vec<Vec<u8>> {
     if !args[0].eq_ignore_ascii_case(b"SPOP") {
         return args;
@@ -211,7 +210,7 @@ impl TrialExecutor {
         self.check_bytes(self.written_bytes)
     }
 
-    /// Sends the parts, each preceded by the `noted` writes to its keys. Returns the outcomes of the parts.
+    /// Sends the parts, each after any unsent replacement (`noted`) of its keys. Returns the outcomes of the parts.
     async fn send(&mut self, parts: Vec<Part>, may_predict: bool) -> Result<Vec<Outcome>, Stop> {
         if parts.is_empty() {
             return Ok(Vec::new());

@@ -168,7 +168,8 @@ impl TrialExecutor {
             && keys.chunk_by(|one, next| one == next).count() == keys.into_set().len()
     }
 
-    /// Plans a command that reads some keys to write others. From level 6, keys of one shard and engine are not copied.
+    /// Plans a command that reads some keys to write others. From feature level 6, it runs unchanged at its shard if
+    /// all its keys share a shard and an engine. Otherwise it runs here, on copies.
     fn plan_combination(&self, command @ (spec, db, args): Command<'_>, keys: &[&[u8]]) -> Plan {
         let shard_of = |key| self.access.shard_of(slot_of(key));
         let is_together =

@@ -5,7 +5,7 @@ use crate::level::Level;
 use crate::storage::placement::{Position, position};
 use crate::types::Db;
 
-/// Each request of a loop visits this many times as many keys as the last, up to the limits.
+/// Each read-ahead of a SCAN loop visits this many times as many keys as the previous one, up to the limits below.
 const GROWTH: usize = 4;
 const COUNT_MAX: usize = 16 * 1024;
 const GROWING_MAX_BYTES: usize = 1 << 20;

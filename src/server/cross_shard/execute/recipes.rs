@@ -69,7 +69,7 @@ impl TrialExecutor {
         Ok((ran, looked))
     }
 
-    /// Executes both halves of a move. A half fails only if an unlocked key has changed since the probes.
+    /// Executes a move's removal and insertion. Either can fail only if an unlocked key has changed since `try_move`.
     async fn complete_move(&mut self, halves: Vec<Part>) -> Result<(), Stop> {
         let replies = self.execute(halves, true).await?;
         if replies.iter().any(|reply| is_error(reply)) { Err(Stop::Retry) } else { Ok(()) }
@@ -130,7 +130,7 @@ impl TrialExecutor {
         Ok(out)
     }
 
-    /// Returns XREADGROUP's reply on empty stand-ins. `replies` has the replies to TYPE and XPENDING for each key.
+    /// Returns XREADGROUP's reply on empty dummy values. `replies` has the replies to TYPE and XPENDING for each key.
     fn check_groups(
         &self,
         command: Command<'_>,

@@ -29,7 +29,7 @@ use crate::types::slot::slot_of;
 
 /// After this time a script counts as long-running: FUNCTION STATS shows it, and it can be killed.
 const LONG: Duration = Duration::from_millis(10);
-/// Predictions are checked, and a void run is ended, if the run has made no call to another node for this long.
+/// If a script has made no call for another node in this time, its predicted replies are checked (see `review`).
 const REVIEW_INTERVAL: Duration = Duration::from_millis(100);
 /// FUNCTION STATS shows at most this many arguments, and this many bytes of each.
 const SHOWN_MAX: usize = 128;
@@ -42,7 +42,7 @@ const FIRST_MICROSECOND: u64 = 900;
 /// A placeholder that no client sees, because the [`Stop`] replaces it.
 const STOPPED: &str = "ERR the run of the transaction was stopped";
 
-/// Permits for scripts that run without and with locks. They are separate because the former may wait for the latter.
+/// Permits for scripts without locks (index 0) and with locks. Separate, because the former may wait for the latter.
 static THREADS: [Semaphore; 2] = [const { Semaphore::const_new(THREADS_MAX) }; 2];
 
 struct Run<'r> {
@@ -147,7 +147,7 @@ impl Run<'_> {
         if now > self.executor.access.deadline() { Err(self.abort(self.executor.access.overdue())) } else { Ok(()) }
     }
 
-    /// Ends a void run that has stopped calling other nodes, because a wrong guess can lead into such an endless loop.
+    /// Ends a run that had a wrong prediction and makes no more remote calls: a wrong reply can cause an endless loop.
     fn review(&mut self, now: Instant) -> Result<(), Stop> {
         let access = &mut self.executor.access;
         let calls = access.hints.predictions.calls();
@@ -188,7 +188,7 @@ impl Host for Run<'_> {
         if let Some(error) = self.executor.refusal_of_member(command) {
             return Ok(CommandOutcome::Failed(error));
         }
-        // Without locks, each call is served at a later time, but time must stand still in a script.
+        // Time must stand still in a script. That needs locks: without them, each call is served at its shard's time.
         if !self.executor.access.may_write() && spec.flags.has(Flags::TIME_DEPENDENT) {
             return Err(self.abort(Stop::NeedsLocks));
         }

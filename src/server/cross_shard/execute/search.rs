@@ -1,4 +1,4 @@
-//! Searches in a run that has locked all slots. The shards omit the run's written keys, which are indexed here.
+//! Searches in a run that has locked all slots. The shards omit the keys that the run wrote, which this node indexes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

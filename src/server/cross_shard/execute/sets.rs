@@ -19,7 +19,7 @@ use crate::types::slot::slot_of;
 
 /// A collection with at most this many elements is copied whole.
 const SMALL_MAX: usize = 128;
-/// A base up to this size is never filtered: it may have an ordered encoding, whose order an intersection reveals.
+/// A base up to this size is never filtered: its encoding may keep an order, which the intersection must preserve.
 const COPIED_BASE_MAX: usize = 512;
 /// The target size of the pages in which a base is read.
 const PAGE_BYTES: usize = 256 << 10;
@@ -40,7 +40,6 @@ pub(super) fn strings(reply: &[u8]) -> Option<Vec<Vec<u8>>> {
     (!is_error(reply)).then(|| (0..reader.array()).map(|_| reader.bulk().to_vec()).collect())
 }
 
-/// Builds an SMISMEMBER or ZMSCORE.
 pub(super) fn look_up(db: Db, key: &[u8], kind: Kind, members: &[Vec<u8>]) -> Part {
     let name: &[u8] = if kind == Kind::Set { b"SMISMEMBER" } else { b"ZMSCORE" };
     Part::read(db, &Vec::from_iter([name, key].into_iter().chain(members.iter().map(Vec::as_slice))))
@@ -76,7 +75,7 @@ pub(super) fn collection(kind: Kind, members: BTreeMap<Vec<u8>, f64>) -> Object 
 }
 
 impl TrialExecutor {
-    /// If a source has the wrong type, the inner error has placeholder values on which the command fails the same way.
+    /// Returns each source's size and type. For a wrong type, `Ok(Err(_))` has dummy values that give the same error.
     pub(super) async fn count_sources<'c>(
         &mut self,
         (spec, db, args): Command<'c>,
@@ -119,7 +118,8 @@ impl TrialExecutor {
         let Some((&(base_count, base, kind), others)) = sources.split_first() else { return Ok(values) };
         let is_large =
             |&(count, key, _): &Source<'_>, members: usize| count > SMALL_MAX.max(2 * members) && key != base;
-        // The handler subtracts the small sources. Copying is cheaper unless the large ones may remove half the base.
+        // Filter the base only against the large sources, as the handler applies the small ones. Filtering is cheaper
+        // than copying only if the large sources could remove half of the base.
         let sifted = Vec::from_iter(sources.iter().copied().filter(|it| it.0 > SMALL_MAX));
         let may_shrink = 2 * sifted.iter().skip(1).map(|it| it.0).sum::<usize>() > base_count;
         let (members, value) = if base_count > COPIED_BASE_MAX && may_shrink {

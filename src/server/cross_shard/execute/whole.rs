@@ -33,7 +33,7 @@ pub(super) struct Ran {
 }
 
 impl Ran {
-    /// Uses the events, because the declared keys are unreliable: GEORADIUS may name a destination that it ignores.
+    /// Derives the changed keys from the events. The declared keys are unreliable: GEORADIUS may ignore a destination.
     pub(super) fn changed_keys(&self) -> BTreeSet<Key> {
         let changes = self.notifications.iter().filter(|event| event.class != EventClass::KeyMiss);
         changes.map(|event| (event.db, event.key.clone())).into_set()
@@ -154,7 +154,7 @@ impl TrialExecutor {
         Ok(())
     }
 
-    /// Stops the run if a slot migration can avoid copying a large key.
+    /// Stops the run if it would copy a large key to rename it, and migrating a slot can avoid that copy.
     async fn stop_large_rename(&mut self, (spec, db, args): Command<'_>) -> Result<(), Stop> {
         if !self.may_migrate || !spec.is_rename() || self.server.spans_engines(spec, db, args) {
             return Ok(());
@@ -177,7 +177,6 @@ impl TrialExecutor {
         if bytes > max_bytes { Err(Stop::NeedsMigration(NeedsMigration { moving, staying, bytes })) } else { Ok(()) }
     }
 
-    /// Records a command's events, and returns its reply.
     pub(super) fn accept(&mut self, ran: Ran) -> Vec<u8> {
         self.add_events(Event::all_of(self.shared.events, ran.notifications));
         ran.reply

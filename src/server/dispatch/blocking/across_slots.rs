@@ -2,8 +2,8 @@
 //!
 //! The client probes its keys when it arrives, when it is woken and when it times out. If a key has data, the client
 //! makes an *attempt*: it runs the command once without blocking, as an ordinary batch or as a transaction. Only
-//! attempts change data, and only an attempt that found nothing is repeated. So probes and queues decide when a client
-//! runs, but cannot lose or duplicate an element.
+//! attempts change data, and only an attempt that took no element is repeated. So probes and queues decide when a
+//! client runs, but cannot lose or duplicate an element.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -115,7 +115,7 @@ impl Blocking {
         }
     }
 
-    /// Probes all keys, or only those before the key that was `seen` to have an element. Errors are for the client.
+    /// Probes the keys, or only those before the key that was `seen` to have an element. An error is for the client.
     async fn survey(
         &self,
         command: &mut BlockingCommand,

@@ -26,7 +26,7 @@ const WAIT_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// How long to try to recover a lost reply. Failing may lose an element, so a pop gets more time than other writes.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The error of a Redis Cluster member that has lost its leadership.
+/// Redis's error for the blocked clients of a primary that becomes a replica. Used with `cluster-routing redirect`.
 const LEADER_LOST: &str =
     "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)";
 
@@ -148,7 +148,7 @@ impl Wait<'_> {
                     self.last_seen_at_leader = clock::instant();
                 }
             }
-            // A node that is stopping closes the connection instead.
+            // A redirected client is unblocked with an error, as in Redis. A stopping node disconnects it instead.
             if server.limits.redirects.load(Relaxed) && !server.cluster.as_ref().is_some_and(|node| node.is_ending()) {
                 return Ok(End::Failed(LEADER_LOST.to_owned()));
             }

@@ -67,7 +67,7 @@ impl BlockingCommand {
 
     /// Sets the ID after which XREAD waits on a stream without new entries. Returns whether the command changed.
     pub(super) fn resolve(&mut self, position: usize, id: Vec<u8>) -> bool {
-        // The stream is empty. Several entries may be added before the next attempt, and `+` would skip all but the last.
+        // `+` remains only for an empty stream. Read from the start, or all but the last new entry would be skipped.
         let id = if id == b"+" { b"0-0".to_vec() } else { id };
         let own = &mut self.step.args[self.keys_at + self.key_count + position];
         let is_changed = *own != id;

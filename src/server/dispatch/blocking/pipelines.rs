@@ -28,7 +28,7 @@ pub(in crate::server::dispatch) struct Pushes {
     /// The keys that were pushed to since the last interruption.
     keys: BTreeSet<Key>,
     is_interrupted: bool,
-    /// The time of the first interruption, as an arrival order.
+    /// The `arrival_order` at the first interruption. Clients that block later do not interrupt the pipeline.
     since: Option<u64>,
     /// The arrival order of each key's first waiter, and for how many interruptions that waiter has stayed first.
     first_waiters: BTreeMap<Key, (u64, u8)>,
@@ -49,7 +49,7 @@ impl Pushes {
         self.keys.extend(pushed);
     }
 
-    /// Keeps an old push from making the connection wait for a leader that it no longer needs.
+    /// Forgets the keys on which no client is blocked any more, so that the connection does not probe their leaders.
     fn remove_unawaited(&mut self, awaited: &AwaitedKeys, now: UnixMs) {
         self.keys.retain(|(_, key)| awaited.has(KeyHash::of(key), now));
     }
@@ -69,7 +69,7 @@ impl Pushes {
             && (may_use_any_key || keys_of(spec, args).unwrap_or_default().iter().any(is_pushed))
     }
 
-    /// If the pipeline is interrupted, waits for the pops. The pending batches must have been executed.
+    /// If the pipeline is interrupted, waits until blocked clients have popped. Execute the pending batches first.
     pub(in crate::server::dispatch) async fn outwait(&mut self, server: &Server) {
         if !std::mem::take(&mut self.is_interrupted) {
             return;
@@ -91,8 +91,8 @@ impl Pushes {
     }
 }
 
-/// Returns whether the leader itself delays this command after an executed push. A command such as LMOVE is not delayed
-/// for its destination key.
+/// Returns whether the shard's leader itself delays this command until blocked clients have popped. It does not for a
+/// command that also pushes, such as LMOVE, whose destination key it would miss.
 fn waits_at_leader(spec: &CommandSpec) -> bool {
     spec.flags.has(Flags::SCRIPT) || ((sees_elements(spec) || spec.waits.is_some()) && !adds_elements(spec))
 }

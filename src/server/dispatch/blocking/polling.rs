@@ -24,7 +24,7 @@ use crate::types::{ReadPolicy, Slot};
 pub(super) const LEADER_SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
 /// The minimum interval between probes of an empty key, in case the leader has no room for another waiting probe.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The poll interval is at least this times the node's number of queues, which bounds the total rate of probes.
+/// The poll interval is at least this duration multiplied by the node's number of queues, which bounds the probe rate.
 const POLL_INTERVAL_PER_QUEUE: Duration = Duration::from_micros(200);
 
 /// Returns the queue position of a client that arrived at `order`, if the feature level supports positions.
@@ -105,7 +105,7 @@ pub(super) async fn poll(server: Arc<Server>, topic: Arc<Topic>) {
         if turn_at(order).is_some() {
             note_awaited(&server, topic.key);
         }
-        // Keep the probe short for overdue clients: a client that arrives meanwhile inherits its position.
+        // Keep a probe at `OVERDUE` short: a client that arrives during the probe inherits that last position.
         let wait = if order == OVERDUE { POLL_INTERVAL } else { PROBE_WAIT_MAX };
         probe.wait_ms = wait.as_millis() as u64;
         let asked = clock::instant();
@@ -127,7 +127,7 @@ pub(super) async fn poll(server: Arc<Server>, topic: Arc<Topic>) {
         }
     }
     if let Some(turn) = turn_at(QueuePosition::NOBODY) {
-        // Release the claim. If this request is lost, the claim expires.
+        // Release this node's claim on the key's next elements. If this request is lost, the claim expires.
         let _ = probe_owner(&server, topic.slot, &probe, Some(turn)).await;
     }
 }

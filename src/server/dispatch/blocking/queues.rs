@@ -21,7 +21,7 @@ use crate::shard::{PATIENCE, QueuePosition, arrival_order};
 use crate::stats::awaited::KeyHash;
 use crate::types::{Db, Slot};
 
-/// The queue position of clients whose attempts take too long.
+/// The queue position, behind all other clients, of those whose probes or attempts have run for over `PATIENCE`.
 pub(super) const OVERDUE: u64 = QueuePosition::NOBODY - 1;
 
 /// What clients wait for: a key, its expected type and any consumer group.
@@ -47,7 +47,7 @@ struct Member {
 }
 
 impl Member {
-    /// An overdue client, perhaps delayed by another shard, does not block later clients.
+    /// Returns whether the client has been busy for too long, perhaps at another shard. It then blocks no later client.
     fn is_overdue(&self, now: Instant) -> bool {
         self.busy_since.is_some_and(|since| now.saturating_duration_since(since) >= PATIENCE)
     }
@@ -114,7 +114,7 @@ impl WaitQueues {
     }
 
     /// Wakes up to `elements` clients of a topic, in order of arrival. Returns a signal that is notified when a client
-    /// has finished, or `None` if no waiter has a queue position up to `before`.
+    /// leaves or waits again, or `None` if no waiter has a queue position up to `before`.
     pub(super) fn wake(&self, topic: &Topic, elements: usize, before: u64) -> Option<Arc<Notify>> {
         let (mut state, now) = (self.0.lock(), clock::instant());
         let State { members, queues, .. } = &mut *state;

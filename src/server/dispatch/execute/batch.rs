@@ -22,7 +22,7 @@ impl Dispatcher<'_> {
     ) -> Outcome {
         let (spec, args, position) = (request.spec, request.args, routed.position);
         if matches!(spec.handler, Handler::Write(_)) {
-            // With one shard the router computes no slot, so a cluster's shard would parse the command again for it.
+            // A router with one shard yields no slot. Compute it here, or the shard would parse the command again.
             let needs_slot = routed.slot.is_none() && self.server.cluster.is_some();
             let slot = if needs_slot { slot_of_only_key(spec, args) } else { routed.slot };
             self.begin_unlocked(request);

@@ -49,8 +49,8 @@ impl Dispatcher<'_> {
 
     #[inline]
     pub(super) fn footprint<'a>(&self, session: &Session, (spec, db, args): Command<'a>) -> Footprint<'a> {
-        // Locks are logged. On a full disk, repeated KEYS would use up the disk's reserve, and a flush must work even
-        // when the reserve is gone. SWAPDB always needs locks.
+        // Locks are logged, so a full disk rules them out: repeated KEYS would use up the disk's reserve. A flush takes
+        // them only while the reserve has room, because it must work without. SWAPDB always needs locks.
         let lacks_room =
             |space: &Space| space.is_full() && !spec.is_swap() && !(spec.is_flush() && space.takes_locks());
         let (is_wide, may_write) = (spec.is_about_all_keys(), spec.is_write() || session.transaction.is_some());

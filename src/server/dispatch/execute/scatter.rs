@@ -56,7 +56,7 @@ impl Dispatcher<'_> {
         self.timed(request).record_on_completion(args, reading)
     }
 
-    /// Executes a small read atomically. Returns `None` unless this process can read all the shards involved right now.
+    /// Executes a small read atomically, under its shards' read locks. Returns `None` if the driver has to execute it.
     #[inline(never)]
     pub(super) fn read_together(&mut self, request: &mut Request<'_>, mut split: Split<'_>) -> Option<Outcome> {
         const KEYS_MAX: usize = 1024;

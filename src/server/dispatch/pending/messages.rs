@@ -17,14 +17,13 @@ pub(super) struct Message {
 }
 
 enum Source {
-    /// The connection sends this text.
+    /// The message is outside a block, and the connection publishes this payload.
     Connection(Vec<u8>),
     /// The message has this position in its block.
     Block(usize),
 }
 
 impl PendingBatches {
-    /// Adds a PUBLISH or SPUBLISH behind the pending requests.
     pub(in crate::server::dispatch) fn push_message(&mut self, spec: &CommandSpec, args: &[&[u8]]) {
         self.begin_order();
         self.order.push(Item::Message);
@@ -55,7 +54,7 @@ impl PendingBatches {
         self.has_unsent_messages
     }
 
-    /// Sends the connection's own messages, and counts the receivers of all.
+    /// Publishes the messages that are outside blocks, and counts the receivers of every message.
     pub(super) async fn send_messages(&mut self, how: &How<'_>) {
         if self.has_unsent_messages {
             match how.cluster {

@@ -38,12 +38,11 @@ pub(in crate::server::dispatch) struct ShardBatch {
     /// The mailbox for the replies. The first part uses the client's own.
     pub(super) mailbox: Option<Arc<Mailbox>>,
     pub(super) state: State,
-    /// Held while the outcome of the submitted batch may have to be recovered.
+    /// Identifies the submitted batch, so that its outcome can be looked up if a failover loses the replies.
     pub(super) lane: Option<Lane>,
     pub(super) replies: ReplyBuffer,
     /// The end offset of each reply.
     pub(super) ends: Vec<usize>,
-    /// Number of replies already taken.
     pub(super) taken: usize,
 }
 
@@ -69,7 +68,7 @@ impl ShardBatch {
         self.policy = self.policy.stricter(policy);
     }
 
-    /// Marks the batch as carrying the messages of a block.
+    /// Calls `CommandBatch::be_part`. Used for a pipelined block that includes PUBLISH or SPUBLISH.
     pub(in crate::server::dispatch) fn be_part(&mut self) {
         self.batch.be_part();
     }
@@ -195,7 +194,7 @@ pub(super) async fn submit(
         if mailbox.drops_write() {
             return State::Refused(CLIENT_LEFT);
         }
-        // If one of several parts is handed back, the driver may need all of them again, so the batch is only lent.
+        // With several parts, keep the batch's commands (`Lent`): the driver may need them if one part is handed back.
         let submission = if want_ends { Submission::Lent(batch) } else { Submission::Given(batch) };
         match shard.submit(submission, mailbox, how.options.protocol, how.options.touch) {
             Ok(()) => {

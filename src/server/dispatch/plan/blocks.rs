@@ -24,7 +24,7 @@ pub struct BlockPlan {
     pub has_messages: bool,
     /// A script may need other shards, so the shard may hand the block back.
     pub may_leave_shard: bool,
-    /// The connection has work to do before or after the block.
+    /// The connection has work to do before or after the block, such as executing server commands or ending watches.
     needs_connection: bool,
 }
 
@@ -49,7 +49,6 @@ impl BlockPlan {
     }
 }
 
-/// Wraps an error in Redis's EXECABORT message.
 pub fn abort_because(error: &CommandError) -> CommandError {
     let text = error.to_string();
     let why = text.strip_prefix("ERR ").unwrap_or(&text);
@@ -87,7 +86,7 @@ pub fn block(
     }
     let (writes, searches) = (any(|it| it.spec.is_write()), any(|it| it.spec.is_driven_search()));
     let (has_scripts, spans_engines) = (any(|it| it.spec.flags.has(Flags::SCRIPT)), any(|it| it.spans_engines));
-    // A leader evaluates a cross-engine block outside the log, where it cannot undo a script or cover all keys.
+    // A leader runs a block across engines before logging it, and there cannot undo a script or cover all keys.
     let has_scripts_across_engines = has_scripts && mode.has_several_engines;
     let position = if mode.crosses_shards() {
         if mode.level < Level::LONG_TRANSACTIONS && any(|it| it.spec.is_swap()) {
@@ -100,7 +99,7 @@ pub fn block(
         (!(is_wide && mode.may_transact() && mode.level >= Level::ENGINE_TRANSACTIONS)).then_some(0)
     } else {
         let is_wide = any(|it| it.spec.is_about_all_keys());
-        // The command was queued while transactions could still cross shards. In a cluster, the shard rejects it.
+        // Such a command was queued while transactions could still cross shards. In a cluster, the shard rejects it.
         if is_wide && !mode.is_cluster {
             return Err(CommandError::Static(CROSS_SLOT));
         }
@@ -116,8 +115,8 @@ pub fn block(
     let keeps_receivers = || queued.iter().all(|it| it.spec.is_message() || it.spec.group != Group::Pubsub);
     let is_mixed = server_commands > 0 || has_other_work;
     let has_messages = is_mixed && writes && !is_evaluated && mode.level >= Level::ORDER && keeps_receivers();
-    // With several engines a leader may still evaluate the block outside the log, and leave its messages unsent.
-    // Batches that run on several shards at once would send their messages in any order.
+    // Messages join a pipelined batch only with one engine and in-order batches. Otherwise a leader could evaluate the
+    // block outside the log and not send them, or concurrent batches could send them in any order.
     let batches_messages =
         has_messages && !mode.has_several_engines && (mode.keeps_order() || mode.router.is_undivided());
     let messages = queued.iter().filter(|it| batches_messages && it.spec.is_message()).count();

@@ -28,17 +28,17 @@ pub struct Footprint<'a> {
 }
 
 pub enum Plan<'a> {
-    /// Add it to the connection's batch for a shard. A read runs at once if this node can serve it.
+    /// Add the command to the connection's batch for a shard. A read runs at once if this node can serve it.
     Shard(Routed),
-    /// Add it to the connection's batch for the driver.
+    /// Add the command to the connection's batch for the transaction driver.
     Transaction,
     /// Read all parts under the shards' read locks. If this node cannot, use a transaction.
     ReadTogether(Box<Split<'a>>),
     /// Send each shard its part, without atomicity.
     Scatter(Box<Split<'a>>),
-    /// Execute it in a batch of its own: a write across engines, or a script that may have to wait for an index.
+    /// Use a batch of its own for the command: a write across engines, or a script that may have to wait for an index.
     Alone(Place),
-    /// Execute it once for every slot, even during migrations.
+    /// Execute the command exactly once for every slot, even during migrations.
     AllKeys(Isolation),
     /// Block the client at the leader of a shard. With [`Place::Driver`], it blocks on its own node.
     Wait(Waiting, Place),

@@ -14,7 +14,7 @@ const SERIAL_BATCHES_MAX: usize = 3;
 /// The planner's view of a connection's pending batches.
 pub trait Pipeline {
     fn barrier(&self) -> &Barrier;
-    /// Returns the number of [heavy](is_heavy) commands.
+    /// Returns the number of reads and [heavy](is_heavy) writes.
     fn heavy(&self) -> usize;
     /// Returns whether the shard at `position` has a batch.
     fn concern(&self, position: usize) -> bool;
@@ -46,7 +46,7 @@ impl Places {
 #[derive(Clone, Copy)]
 pub struct PendingScript {
     pub reach: Reach,
-    /// The script is not logged.
+    /// The script only reads, so it is not written to the log.
     pub is_read_only: bool,
     /// The script's shard belongs to a cluster.
     pub is_replicated: bool,
@@ -54,8 +54,8 @@ pub struct PendingScript {
     pub may_run_on_disk: bool,
 }
 
-/// Restricts the requests that may follow the pending ones. The driver runs after the shards, so no request may
-/// overtake one that could be handed to the driver.
+/// Restricts the requests that may join the pending batches. A request that a shard hands back runs at the driver after
+/// all batches, so a later request for another shard would overtake it.
 #[derive(Clone, Copy, Default)]
 pub struct Barrier {
     commands: Places,
@@ -64,7 +64,7 @@ pub struct Barrier {
 }
 
 impl Barrier {
-    /// Admits no further requests for any other place.
+    /// Lets only requests for `place` join the pending batches from now on.
     pub fn stop_requests_except(&mut self, place: Place) {
         self.commands.narrow(place);
         self.scripts.narrow(place);
@@ -81,7 +81,7 @@ impl Barrier {
         // The shard would hand back a read-only script, or one on a disk engine, if a write followed it.
         self.stops_writes |= script.is_read_only || script.may_run_on_disk;
         match habit {
-            // Further scripts are still admitted, so that a pipeline of scripts takes one round.
+            // Scripts for other shards are still admitted, so that a pipeline of scripts is submitted all at once.
             Habit::Stays => self.commands.narrow(place),
             Habit::New | Habit::Leaves => self.stop_requests_except(place),
         }
@@ -94,7 +94,7 @@ impl Barrier {
     }
 }
 
-/// Returns whether a command may join the pending ones. At most `heavy_max` [heavy](is_heavy) commands share a round.
+/// Returns whether a command may join the pending ones. `heavy_max` limits their reads and [heavy](is_heavy) writes.
 #[inline(always)]
 pub fn may_join(
     pending: &impl Pipeline,
@@ -107,7 +107,8 @@ pub fn may_join(
     let has_room = pending.heavy() < heavy_max || (writes && !is_heavy(spec, arg_count));
     match *plan {
         Plan::Shard(Routed { position, .. }) => {
-            // An ordered pipeline may become a transaction, which contacts each shard three times under `read-index`.
+            // Under `read-index`, a read for a new shard ends an ordered pipeline. The pipeline could otherwise become
+            // a transaction, which contacts each shard three times.
             let fits = if writes || pending.concern(position) {
                 has_room
             } else {

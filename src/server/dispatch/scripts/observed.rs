@@ -32,7 +32,7 @@ impl Observed {
         let sections = usage.info_sections(values);
         let counts = usage.may_count_receivers(values) && Level::ALL_CLIENTS.is_in_force();
         let subscriptions = (counts || usage.may_call_pubsub(values)).then(|| {
-            // If the command's name appears only in the call's arguments, the channel is assumed to be among them too.
+            // If PUBLISH is named only in the call's arguments, assume that its channel is too, and capture few others.
             let all_max = if usage.may_count_receivers(&[]) || usage.may_call_pubsub(values) {
                 CHANNELS_MAX
             } else {
@@ -82,7 +82,7 @@ fn channels(pubsub: &PubSub, (kind, is_local): (Subscription, bool), all_max: us
         bytes += if fits { name.len() } else { 0 };
         fits
     };
-    // Programs written for 0.5.0 expect a reply as long as this node alone is below the limits.
+    // Fall back to this node's own channels, so that PUBSUB in a script works as long as those are within the limits.
     let own = few(true);
     let is_complete = own.is_some();
     let passed = values.iter().filter(fits).take(CHANNELS_MAX).map(|name| name.to_vec());

@@ -21,7 +21,6 @@ use crate::types::{Db, ReadPolicy, ShardId};
 
 const TOO_MANY_WATCHED: &str = "ERR this client watches too many keys; release them with EXEC or UNWATCH";
 
-/// Groups keys by the position of their shard.
 fn by_shard<'k>(router: &Router, keys: &[&'k [u8]]) -> VecMap<usize, Args<'k>> {
     let mut shares = VecMap::<usize, Args<'k>>::new();
     for &key in keys {
@@ -93,7 +92,7 @@ impl Dispatcher<'_> {
 }
 
 impl Server {
-    /// Watches keys on any shards, and adds them to `watches`. Returns false if a leader was unreachable.
+    /// Watches keys on any shards, and adds them to `watches`. Returns false if a leader was unreachable or refused.
     pub(in crate::server) async fn watch_keys(&self, db: Db, keys: &[&[u8]], watches: &Watches) -> bool {
         let shares: Vec<_> = by_shard(&self.router(), keys).values().map(|keys| owned(keys)).collect();
         self.watch_shares(db, &shares, watches).await
