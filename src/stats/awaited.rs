@@ -1,7 +1,7 @@
 //! The keys on which a client of any node has recently blocked together with keys in other slots.
 //!
-//! Such a client pops only after the push is applied, so a pipeline must pause after the push. The table affects only
-//! ordering: a stale or colliding entry costs a round trip, and a missing one lets the pipeline go first.
+//! Such a client pops only after a push is applied, so a pipeline pauses after the push to let it go first. The table
+//! affects only ordering: a stale or colliding entry costs a round trip, and a missing one lets the pipeline overtake.
 
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicI64;
@@ -14,7 +14,7 @@ use crate::types::UnixMs;
 use crate::types::slot::crc16;
 
 const LIFETIME_MS: i64 = 12_000;
-/// An entry is renewed at this age. The rest of its lifetime outlasts one long poll of the key.
+/// An entry is renewed once it is this old. The remaining lifetime is longer than one long poll at the key's leader.
 const RENEWAL_MS: i64 = 4_000;
 
 /// Identifies a key in any database. Sent over the bus.

@@ -3,8 +3,8 @@
 //! Shards report their data after each entry. The budget then decides whether keys must be evicted, whether writers
 //! must wait for that, and whether eviction cannot help. See `docs/internals/memory.md`.
 //!
-//! A *scope* is the set of keys that a limit bounds. Keyspaces and their scopes are numbered by position. The number
-//! after the last keyspace means all other keys as a keyspace, but the whole node as a scope.
+//! A *scope* is the set of keys that a limit bounds. With N keyspaces, keyspace i has scope i for each i below N.
+//! Keyspace N stands for the keys outside all keyspaces, whereas scope N is the whole node.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -22,15 +22,15 @@ use crate::types::eviction::{Amount, MeteredKeyspace, Policy};
 use crate::types::prefixes::PrefixIndex;
 use crate::types::{Db, NodeId};
 
-/// Non-data memory counts once it has been in use for one to two windows of this length.
+/// Memory other than data counts towards `maxmemory` once it has been in use for one to two windows of this length.
 const OVERHEAD_WINDOW: Duration = Duration::from_secs(5);
 /// Replaces `OVERHEAD_WINDOW` if no policy evicts. It is shorter, because no eviction makes up for memory that is
 /// counted late, such as a growing index.
 const REFUSAL_WINDOW: Duration = Duration::from_secs(1);
-/// Eviction starts 1/`SLACK_DIVISOR` below a limit, so that writers rarely wait.
+/// Eviction starts 1/`SLACK_DIVISOR` below a limit (at most `EVICTION_SLACK_MAX_BYTES`), so that writers rarely wait.
 const SLACK_DIVISOR: u64 = 256;
 
-/// For each keyspace, its persistent keys and then its volatile keys.
+/// For each keyspace, the count and size of its persistent keys (index 0) and of its volatile keys (index 1).
 pub type Usage = SmallVec<[[Amount; 2]; 4]>;
 
 /// A change in a replica's persistent or volatile keys in a keyspace.
@@ -43,11 +43,11 @@ pub struct Change {
 
 #[derive(Clone, Copy, Default)]
 struct Scope {
-    /// In bytes of data; 0 for no limit.
+    /// The maximum size of the data in bytes; 0 for no limit.
     limit: u64,
-    /// While the data shrinks to a lowered limit, writers may proceed up to this many bytes.
+    /// While the data shrinks to a lowered limit, writers wait only if the data is larger than this many bytes.
     grace: u64,
-    /// The limit was lowered below the data size, which has not reached it yet.
+    /// The limit was lowered below the size of the data, and the data has not shrunk to it yet.
     is_shrinking: bool,
     /// The keys that no policy may evict exceed the limit by themselves.
     is_exhausted: bool,
@@ -72,7 +72,7 @@ struct State {
     scopes: Vec<Scope>,
     /// The number of scopes that are over their limits, that block writers, and that are exhausted.
     scope_counts: [usize; 3],
-    /// `maxmemory`
+    /// The `maxmemory` setting; 0 for no limit.
     max_bytes: u64,
     /// The minimum non-data memory in the previous and the current window, and the start of the current one.
     overhead: ([u64; 2], Instant),
@@ -218,7 +218,7 @@ impl Budget {
         self.state.lock().usage.clone()
     }
 
-    /// Returns whether there is a limit, so that shards have to report after each entry.
+    /// Returns whether the node or a keyspace has a limit. Shards must then report their data size after each entry.
     #[inline]
     pub fn is_active(&self) -> bool {
         self.is_active.load(Relaxed)
@@ -341,7 +341,7 @@ impl Budget {
         }
     }
 
-    /// Blocks writers briefly on behalf of a follower, or ends that follower's hold.
+    /// If `holds`, delays writers for `EVICTION_HOLD` because a follower is far above its limit. Else ends that delay.
     pub fn hold_for_follower(&self, follower: NodeId, holds: bool) {
         let state = &mut *self.state.lock();
         if holds {

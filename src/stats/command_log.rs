@@ -52,7 +52,7 @@ pub struct LoggedCommand {
     /// The command, truncated as in Redis.
     pub args: Vec<Vec<u8>>,
     pub origin: Origin,
-    /// In the log of waits, the amount broken down by cause.
+    /// The time waited for each cause. Set only in the log of SLOWLOG WAITS.
     pub waited: Option<Box<Waited>>,
 }
 

@@ -27,7 +27,7 @@ fn is_word(name: &[u8]) -> bool {
 impl CommonPrefixes {
     pub fn note(&mut self, keys: &[&[u8]]) {
         let common = |at| segment(keys.first()?, at).filter(|it| keys.iter().all(|key| segment(key, at) == Some(it)));
-        // A key's own hash tag takes precedence over any rule.
+        // Skip requests with a `{` in a key, because a key's own hash tag takes precedence over any prefix rule.
         if let Some(name) = common(0).filter(|name| is_word(name) && !keys.iter().any(|key| key.contains(&b'{'))) {
             let (all, deep) = self.counts.entry(String::from_utf8_lossy(name).into_owned()).or_default();
             (*all, *deep) = (*all + 1, *deep + u32::from(common(1).is_some()));

@@ -118,12 +118,12 @@ pub struct Counters {
     pub awaited: super::awaited::AwaitedKeys,
     pub planted: PlantedBugs,
     pub scrub: super::scrub::ScrubStats,
-    /// `latency-tracking`
+    /// The `latency-tracking` setting.
     track_latency: AtomicBool,
     pub budget: Budget,
     /// Key lookups that found the key.
     pub hits: StripedCounter,
-    /// Key lookups that did not.
+    /// Key lookups that found no key.
     pub misses: StripedCounter,
     pub expired: AtomicU64,
     pub expired_fields: AtomicU64,
@@ -132,7 +132,6 @@ pub struct Counters {
     pub traffic: Traffic,
     pub load: LoadSampler,
     waits: [CommandStats; Wait::ALL.len()],
-    /// Reads by read policy; see [`Counters::reads_of`].
     reads: [StripedCounter; 4],
     read_seed: AtomicU64,
 }
@@ -156,7 +155,7 @@ pub struct ShardStats {
     pub read_batches: StripedCounter,
     /// The size of the data when it was last measured.
     pub seen_bytes: AtomicU64,
-    /// The last measurement by engine.
+    /// The memory and file sizes of the engines when they were last measured.
     pub seen_usage: parking_lot::Mutex<ReplicaUsage>,
     snapshot_last_ms: AtomicI64,
     snapshot_failed_ms: AtomicI64,
@@ -360,7 +359,7 @@ pub struct Tally {
     durations: [u32; BUCKETS],
     /// A bit for each nonzero bucket.
     buckets_used: u32,
-    /// A long wait, which is logged with the next command.
+    /// A wait that reached the slow log's threshold. It is logged with the next command that is recorded.
     long_wait: Option<Box<Waited>>,
     pub lease_reads: u64,
     pub hits: u64,

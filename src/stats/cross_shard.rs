@@ -14,7 +14,7 @@ use crate::limits::{CROSS_SHARD_MAX_MS_DEFAULT, DRIVER_SILENCE_MAX};
 pub struct CrossShard {
     /// Requests that were read without locks and then validated.
     pub validated: AtomicU64,
-    /// Requests that were prepared without a separate lock round.
+    /// Requests that took their locks with `Prepare` itself, without an earlier round trip.
     pub direct: AtomicU64,
     /// Requests that took their locks before `Prepare`.
     pub locked: AtomicU64,
@@ -28,11 +28,11 @@ pub struct CrossShard {
     pub conflicts: AtomicU64,
     /// Commands and transactions that waited for locks at this node's leaders.
     pub lock_waits: AtomicU64,
-    /// Runs of scripts that were repeated, with more slots or after a wrong prediction.
+    /// Times that a script was run again, because it needed more locks or a predicted reply was wrong.
     pub reruns: AtomicU64,
     /// Round trips to other nodes, to read keys or to try commands.
     pub remote_calls: AtomicU64,
-    /// Logged scripts that were undone because they used an undeclared slot.
+    /// Runs of scripts that a shard undid or discarded, and handed back to the transaction driver.
     pub undone_scripts: AtomicU64,
     /// Requests that have exceeded `cross-shard-max-ms` or `cross-shard-max-bytes`.
     pub limit_failures: AtomicU64,
@@ -40,7 +40,7 @@ pub struct CrossShard {
     pub settled: AtomicU64,
     /// Requests that returned an "outcome unknown" error.
     pub unknown_outcomes: AtomicU64,
-    /// `cross-shard-max-ms`, for the shards.
+    /// A copy of the `cross-shard-max-ms` setting, which shards read. Not a counter.
     pub max_ms: AtomicU64,
     pub prefixes: Mutex<CommonPrefixes>,
 }
@@ -103,7 +103,8 @@ impl CrossShard {
         if Level::LONG_TRANSACTIONS.is_in_force() { twice.min(DRIVER_SILENCE_MAX) } else { twice }
     }
 
-    /// The time without progress after which a lock holder is stuck: overdue, plus time to settle despite an election.
+    /// Returns the time without progress after which a lock holder counts as stuck: `overdue_after`, plus the time to
+    /// finish an abandoned transaction despite an election.
     pub fn stuck_after(&self) -> Duration {
         const SETTLING: Duration = Duration::from_secs(2);
         self.overdue_after().saturating_add(SETTLING)

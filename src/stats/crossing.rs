@@ -13,14 +13,14 @@ use crate::codec::{Decode, Encode};
 
 /// Sampling thins out under load: one turn in `1 + recent turns / TURNS_PER_SKIP` is sampled.
 const TURNS_PER_SKIP: f64 = 2048.0;
-/// Fewer requests are not representative.
+/// With fewer recent requests than this, no share is reported, because it would not be representative.
 const REQUESTS_MIN: u64 = 10;
 
 /// Recent requests with keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Requests {
     pub all: u64,
-    /// The requests in commands, transactions and ordered pipelines with several slots.
+    /// The requests that use several slots, or belong to a transaction or an ordered pipeline that does.
     pub crossing: u64,
 }
 

@@ -14,7 +14,7 @@ use crate::types::slot::slot_of;
 
 /// The index of the execution time, in nanoseconds, in a [`Cost`].
 pub const CPU: usize = 0;
-/// The index of the request and reply bytes.
+/// The index of the request and reply bytes in a `Cost`.
 pub const NET: usize = 1;
 
 pub type Cost = [u64; 2];
@@ -23,7 +23,7 @@ pub type Cost = [u64; 2];
 pub struct HotKeysOptions {
     /// Whether keys are ranked by each metric.
     pub metrics: [bool; 2],
-    /// The length of a ranking.
+    /// The number of keys to report for each metric.
     pub count: usize,
     /// The time after which tracking stops by itself.
     pub duration_ms: i64,

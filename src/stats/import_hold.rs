@@ -30,7 +30,7 @@ impl ImportHold {
         UnixMs(self.0.load(Relaxed))
     }
 
-    /// Starts the hold at a time, unless it is already held. `None` ends the hold.
+    /// Starts the hold with `since_ms` as the latest allowed time, unless it has already started. `None` ends the hold.
     pub fn set(&self, since_ms: Option<i64>) {
         if since_ms.is_none() || !self.is_held() {
             self.0.store(since_ms.unwrap_or(NOT_HELD), Relaxed);

@@ -26,7 +26,7 @@ const SAMPLES_PER_PERIOD: u32 = 2048;
 const PERIOD_MAX: u32 = 512;
 /// At most this many of a command's keys are sampled.
 const KEYS_MAX: usize = 8;
-/// Commands this slow are always recorded. If they were sampled, a few would dominate the result.
+/// Commands this slow are always recorded, with weight 1. As weighted samples, a few would dominate the result.
 const SLOW_NANOS: u64 = 50_000;
 /// The assumed cost of a request besides its execution: socket I/O, parsing and the reply.
 const REQUEST_NANOS: u64 = 2000;
@@ -42,11 +42,11 @@ thread_local! {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Work {
-    /// A command with several keys counts once for each.
+    /// The estimated number of commands. A command with several keys counts once for each key.
     pub operations: u64,
     /// Time at this node as the shard's leader.
     pub leader_nanos: u64,
-    /// Time that the writes among those commands take at each follower.
+    /// Estimated time that each follower spends replaying the writes.
     pub replay_nanos: u64,
     /// Time at this node for reads as a follower.
     pub follower_nanos: u64,

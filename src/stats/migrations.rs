@@ -7,7 +7,7 @@ pub struct MigrationStats {
     /// Migrations that have handed their slots over.
     pub done: AtomicU64,
     pub failed: AtomicU64,
-    /// Bytes of images and captured writes that were sent.
+    /// Bytes sent to targets: the slots' data, and the writes made to them during the migration.
     pub bytes: AtomicU64,
     /// The longest time for which the slots of a successful hand-over were not served.
     pub longest_freeze_us: AtomicU64,

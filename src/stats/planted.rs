@@ -22,15 +22,15 @@ bugs! {
     PanicInReads = "PANIC-IN-READS",
     /// The task that writes to the log panics.
     ProposerPanics = "PROPOSER-PANICS",
-    /// Commands on one key panic before they change anything.
+    /// Commands on a chosen key panic before they change anything.
     Panic = "PANIC",
-    /// Commands on one key panic after a change.
+    /// Commands on a chosen key panic after a change.
     PanicHalfWay = "PANIC-HALF-WAY",
-    /// The expiry of one key panics.
+    /// The expiry of a chosen key panics.
     PanicExpiry = "PANIC-EXPIRY",
-    /// Sweeps remove keys that a transaction with an earlier lock still sees.
+    /// Active expiry removes keys that a transaction still sees, because it took its locks before they expired.
     SweepPastLock = "SWEEP-PAST-LOCK",
-    /// A conditional transaction's check for moved or locked slots omits those of its watched keys.
+    /// The check of a transaction for moved or locked slots omits the slots of its watched keys.
     GuardWithoutWatches = "GUARD-WITHOUT-WATCHES",
     /// The validation of reads across shards ignores locks.
     ValidateIgnoresLocks = "VALIDATE-IGNORES-LOCKS",
@@ -58,7 +58,8 @@ impl Bug {
     }
 }
 
-/// Retries writes although their clients have disconnected. Not a variant of [`Bug`], which is public and exhaustive.
+/// The bit and name of a bug that retries writes although their clients have disconnected. It is not a variant of
+/// [`Bug`], because a new variant would break that public, exhaustive enum.
 const RESEND: (u32, &str) = (1 << 31, "RESEND");
 
 /// The bugs that are planted in this process. Only a restart removes them.

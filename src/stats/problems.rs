@@ -8,8 +8,8 @@ use crate::codec::{Decode, Encode};
 use crate::level::Level;
 use crate::ordered::ColdSort;
 
-/// With this text, `index-building` is only a warning, because the build blocks no search that worked before. There is
-/// no separate code, because scripts wait for `index-building`, and nodes of every level must be able to decode it.
+/// With this text, `index-building` is only a warning, because the build blocks no search that worked before. It has no
+/// code of its own, because operators' scripts wait for `index-building`, and older nodes must be able to decode it.
 pub(crate) const FIRST_INDEX_BUILD: &str =
     "a new search index or field is being built, and its searches wait; FT.INFO shows the progress";
 

@@ -22,7 +22,7 @@ pub struct Stats {
     pub reads: StripedCounter,
     /// Writes to sockets.
     pub writes: StripedCounter,
-    /// Clients closed because they did not read their replies.
+    /// Clients closed because their replies or push messages exceeded the output buffer limit.
     pub output_limit_disconnections: AtomicU64,
     /// Clients closed because of `maxmemory-clients`.
     pub evicted_clients: AtomicU64,

@@ -19,7 +19,7 @@ pub trait ScriptObserver: Send + Sync {
     fn denied(&self, user: &[u8], denial: &Denial);
 
     /// Called when a script has flushed or swapped databases with `command`, and will not be undone. `request` is the
-    /// script's request, with its invocation.
+    /// script's request in its internal form, which includes the `Invocation`.
     fn flushed(&self, _request: &[&[u8]], _command: &CommandSpec) {}
 }
 
@@ -32,7 +32,7 @@ pub struct LongScript {
     /// A prefix of the script's request.
     pub request: Vec<Vec<u8>>,
     pub is_function: bool,
-    /// A logged script must end at the same step on all replicas, so it cannot be killed.
+    /// Whether the script runs from the log. It must then end at the same step on all replicas, so it cannot be killed.
     pub is_logged: bool,
     /// SCRIPT KILL or FUNCTION KILL has asked the script to stop.
     pub is_killed: AtomicBool,
@@ -43,9 +43,9 @@ pub struct LongScript {
 pub enum Kill {
     /// There is no long-running script.
     NotBusy,
-    /// All long-running scripts are logged.
+    /// All long-running scripts run from the log, so none can be killed.
     Unkillable,
-    /// Only the other of the two commands could kill one.
+    /// SCRIPT KILL found only a function to kill, or FUNCTION KILL only a script.
     OtherKind,
     /// A script will be killed.
     Done,
@@ -70,7 +70,7 @@ impl RunningScripts {
         self.long.lock().clone()
     }
 
-    /// Kills the oldest script, or the oldest function, that is not logged.
+    /// Kills the oldest long-running function if `is_function`, or else the oldest such script. Skips logged ones.
     pub fn kill(&self, is_function: bool) -> Kill {
         let mut outcome = Kill::NotBusy;
         for script in self.long.lock().iter() {

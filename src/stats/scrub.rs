@@ -1,4 +1,4 @@
-//! The scrub's progress and findings, and the rate limit that all its readers on this node share.
+//! The progress, findings and rate limit of the scrub, a background check for corrupt files and diverged replicas.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
@@ -32,7 +32,7 @@ pub struct ScrubStats {
     pub last_pass_ms: AtomicI64,
     /// Comparisons that covered all slots on all replicas of a shard.
     pub comparisons: AtomicU64,
-    /// Comparisons that lacked a replica or ended early.
+    /// Comparisons of a shard's replicas that missed a replica or ended early.
     pub incomplete_comparisons: AtomicU64,
     /// Corrupt files and diverged replicas found on this node, by the scrub or by any other read.
     pub findings: AtomicU64,
@@ -84,7 +84,7 @@ impl ScrubStats {
         throttle.bytes_per_second = bytes_per_second;
     }
 
-    /// Returns the bytes read since the start.
+    /// Returns the bytes that the scrub has read since the process started.
     pub fn bytes_read(&self) -> u64 {
         self.throttle.lock().charged
     }

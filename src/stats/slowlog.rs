@@ -9,7 +9,7 @@ use crate::clock;
 use crate::command::{CommandSpec, Flags};
 
 pub struct SlowLog {
-    /// Faster commands matter to neither the log nor the monitor.
+    /// The lower of the slow log's and the latency monitor's thresholds. Faster commands are ignored.
     watched_nanos: AtomicU64,
     /// `latency-monitor-threshold`; 0 turns the monitor off.
     monitor_millis: AtomicU64,

@@ -8,7 +8,7 @@ pub struct Address<'a> {
     pub db: Db,
     pub slot: Slot,
     pub key: &'a [u8],
-    /// Whether a lookup counts as an access for OBJECT IDLETIME.
+    /// Whether a lookup counts as an access to the key, for eviction and OBJECT IDLETIME.
     pub touch: bool,
 }
 
@@ -18,7 +18,7 @@ impl<'a> Address<'a> {
         Self { touch, ..self }
     }
 
-    /// Like `new`, but reuses the slot in `known` if its slice has the same address and length as `key`, as is common.
+    /// Like `new`, but reuses the slot in `known` if `known` holds the very same slice as `key` (compared by pointer).
     #[inline]
     pub fn with_known(db: Db, key: &'a [u8], known: Option<(&[u8], Slot)>) -> Self {
         match known {

@@ -10,6 +10,7 @@
 //!           sorted set  like a hash with the scores as values
 //!           list        count | chain of mix(FIELD, chain so far | element) over the elements in order
 //!           stream      a chain over its counters, entries and groups
+//!           extension   its head | like a hash with the page numbers as fields and the pages as values
 //! mix    := 160 bits, from XXH3-64 with three seeds
 //! ```
 //!
@@ -205,8 +206,8 @@ pub(super) fn fold_value(
     Ok(())
 }
 
-/// Returns the digest of the keys in `slots` that are live at `now`, including hidden ones; zero if there are none. May
-/// fail if a value is only partly loaded.
+/// Returns the digest of the keys in `slots` that are live at `now`, even in slots that the shard does not own; zero if
+/// there are none. May fail if a value is only partly loaded.
 pub fn digest_slots(store: &Store, slots: &SlotSet, now: UnixMs) -> StorageResult<Digest> {
     let mut all = Digest::default();
     store.for_each_key_in(slots, &mut |engine, at| fold_key(&mut all, engine, at, now))?;

@@ -51,8 +51,8 @@ impl StorageError {
             Self::Io(error) => is_damage(error),
             // LMDB reads through a memory map, so its other I/O errors come from writes, as on a nearly full disk.
             Self::BTree(heed::Error::Io(error)) => error.kind() == io::ErrorKind::NotFound,
-            // `Panic` is not damage: LMDB returns it for every call after an ill-timed full disk, although the file is
-            // intact. A file with another format version is intact too.
+            // `Panic` is not damage: if the disk fills up at the wrong moment, LMDB returns it for every later call,
+            // although the file is intact. A file with another format version is intact too.
             Self::BTree(heed::Error::Mdb(error)) => {
                 matches!(error, MdbError::PageNotFound | MdbError::Corrupted | MdbError::Invalid)
             }

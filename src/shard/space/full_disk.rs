@@ -1,4 +1,5 @@
-//! Handles a full disk: which writes a shard still accepts, and how its engines release space.
+//! Handles a full disk: which writes a shard still accepts, and how its engines release space. The *reserve* is disk
+//! space that the log sets aside, so that deletions can still be logged.
 
 use std::path::PathBuf;
 use std::sync::atomic::Ordering::Relaxed;
@@ -11,7 +12,7 @@ use crate::storage::StorageResult;
 use crate::storage::rows::{Demand, Fill, RowEngine};
 use crate::storage::store::{Footprint, Store};
 
-/// Maximum size of the live rows that are copied to shrink an engine's files while the shard still accepts writes.
+/// While the disk is nearly full, an engine's files are rewritten in the background if their live rows fit this size.
 const BACKGROUND_COPY_MAX_BYTES: u64 = 4 << 20;
 
 /// Returns the disk space that a replica's compactions need. If the store is locked, returns the previous value.
@@ -38,7 +39,7 @@ pub(crate) fn begin_reclaiming(shard: &Shard) {
 
 fn reclaim(shard: &Shard, fill: Fill) {
     let job = shard.store.try_read().and_then(|store| store.reclaim_job(fill));
-    // The job takes effect even if RocksDB has no space for its options file.
+    // Ignore a disk-full error: the job takes effect even if RocksDB cannot save its options file.
     if let Some(Err(error)) = job.map(|job| job())
         && !error.is_storage_full()
     {
@@ -47,12 +48,12 @@ fn reclaim(shard: &Shard, fill: Fill) {
 }
 
 impl Shard {
-    /// Returns the disk footprint of the replica's data. Blocks until the store is free.
+    /// Returns the disk footprint of the replica's data. Blocks while the store is write-locked.
     pub fn footprint(&self) -> Footprint {
         self.store.read().footprint()
     }
 
-    /// Returns the size of the replica's data, in memory or in files. Blocks until the store is free.
+    /// Returns the size of the replica's data, in memory or in files. Blocks while the store is write-locked.
     pub fn data_bytes(&self) -> u64 {
         self.store.read().data_bytes()
     }
@@ -70,7 +71,7 @@ impl Shard {
         if self.lifecycle.is_out_of_service() || self.lifecycle.is_stopped() {
             return;
         }
-        // The trial runs of cross-shard transactions keep the files open.
+        // Drop the trial runs of cross-shard transactions, because they keep the old files open.
         self.locks.drop_trials();
         if let Err(error) = shrink(&mut store) {
             // An engine may be closed now, so stop the shard before releasing the lock.
@@ -167,7 +168,7 @@ impl Space {
         self.admit_bytes(bytes, || !adds_data && self.takes_deletions())
     }
 
-    /// Returns whether a flush can be logged. A flush may use more of the reserve than other deletions.
+    /// Returns whether a FLUSHDB or FLUSHALL can be logged. These may use more of the reserve than other deletions.
     pub(in crate::shard) fn admits_flush(&self, bytes: usize) -> bool {
         self.log.is_stalled().is_none() && self.log.fits_reserve(bytes)
     }

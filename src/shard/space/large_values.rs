@@ -30,11 +30,11 @@ use crate::types::{Db, UnixMs};
 const NO_MEMORY: &str = "OOM a command would copy or take more of a value on disk than the server's free memory holds; \
                          it was not executed, nor were the commands that were sent with it; work on the value in parts";
 
-/// Values smaller than the process's memory divided by this always fit, however small their elements are.
+/// A value below the process's memory divided by this is assumed to fit, even if it consists of tiny elements.
 const SMALL_DIVISOR: u64 = 64;
-/// A command's reads may use the free memory divided by this. Its written rows can need four times as much again.
+/// A trial stops once it has allocated the free memory divided by this. Writing the rows can take four times more.
 const READ_DIVISOR: u64 = 6;
-/// A write's rows are copied into the overlay, a batch and a memtable. Cross-engine commands copy values equally often.
+/// Assumed number of in-memory copies of the data that a write stores (overlay, write batch, memtable and so on).
 const COPIES: u64 = 4;
 const SAMPLED_ELEMENTS: usize = 16;
 /// Lower bound on the assumed free memory, so that a tiny write is always admitted, like those that need no trial.
@@ -54,7 +54,8 @@ pub(crate) fn needs_trial(shard: &Shard, batch: &CommandBatch) -> bool {
 
 fn may_outgrow_memory(shard: &Shard, batch: &CommandBatch) -> bool {
     let holds = |test: &dyn Fn(&Store) -> bool| shard.replica_unless_busy().is_none_or(|store| test(&store));
-    // Once the batch renames a large value or changes its consumer group, the store is outdated for later commands.
+    // `is_unforeseen` is set once a command moves a large value or changes its consumer groups. The store then no
+    // longer shows what the later commands of the batch will find.
     let (mut records, mut args, mut is_unforeseen) = (Records::over(&batch.log), Vec::new(), false);
     while let Some((spec, db)) = next_write(&mut records, &mut args) {
         let write = (spec, db, &args[..]);
@@ -90,7 +91,7 @@ fn is_caught_up(store: &Store, (spec, db, args): Write<'_>) -> bool {
     keys.iter().all(|&(at, _)| has_few(args[at]) == Some(true))
 }
 
-/// Returns the next command that has a valid number of arguments.
+/// Returns the next command in a batch's log records, skipping unknown ones and those with the wrong arity.
 fn next_write<'a>(records: &mut Records<'a>, args: &mut Vec<&'a [u8]>) -> Option<(&'static CommandSpec, Db)> {
     loop {
         if let Record::Command { db } = records.next(args).ok()??

@@ -24,7 +24,7 @@ pub struct Space {
     shard: ShardId,
     log: Arc<SharedLog>,
     reported: Reported,
-    /// Set while a row engine's files cannot grow because the disk is full. The ticker retries.
+    /// Set while a row engine's files cannot grow because the disk is full. Cleared when `retry_engines` succeeds.
     engine_full: AtomicBool,
     /// See [`Space::set_majority_is_full`].
     majority_is_full: AtomicBool,

@@ -9,7 +9,7 @@ use crate::runtime::block_in_place;
 use crate::shard::Shard;
 use crate::storage::rows::BEHIND_POLL;
 
-/// Shorter waits are normal backpressure during a bulk load.
+/// A wait of at least this length is reported. Shorter waits are normal backpressure during a bulk load.
 const LONG_WAIT: Duration = Duration::from_secs(2);
 /// How long a long wait is still reported after it ends.
 const REPORT_LASTS: Duration = Duration::from_secs(30);

@@ -18,9 +18,9 @@ use crate::types::UnixMs;
 const NONE: i64 = i64::MAX;
 
 pub(in crate::shard) struct EntryTimes {
-    /// The time of the oldest entry in ms, or [`NONE`].
+    /// The time of the oldest entry in flight, in ms, or [`NONE`].
     oldest: AtomicI64,
-    /// The sequence number and time of each entry, oldest first.
+    /// The sequence number and time of each entry in flight, oldest first.
     all: Mutex<VecDeque<(u64, UnixMs)>>,
 }
 

@@ -17,9 +17,9 @@ pub(super) const TICK: Duration = Duration::from_millis(50);
 pub struct Time {
     /// The time of the last applied entry, in ms.
     applied_now: AtomicI64,
-    /// When that entry was applied, in ms on the monotonic clock. Used while the real time is not yet known.
+    /// When the last entry was applied, in ms on the monotonic clock. Used while the wall clock is not trusted.
     applied_at: AtomicI64,
-    /// The monotonic time since which the last entry has been ahead of the wall clock, or 0.
+    /// When the last entry's time was first seen far ahead of the wall clock, on the monotonic clock; 0 if it is not.
     ahead_since_us: AtomicI64,
     entries: EntryTimes,
     counters: Arc<Counters>,

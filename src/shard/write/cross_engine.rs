@@ -70,7 +70,7 @@ type Key = (Db, Vec<u8>);
 /// A value and its expiry time, or `None` if the key is absent.
 type Value = Option<(Object, Option<UnixMs>)>;
 
-/// A dry run's replies to a prefix of the waiting commands, and the effects to apply before they are delivered.
+/// The result of a dry run: replies to the first few waiting commands, and effects to apply before replying.
 #[derive(Default)]
 struct Plan {
     effects: Vec<Effect>,
@@ -215,13 +215,13 @@ impl DryRun<'_> {
         let mut plan = Plan::default();
         let fails = |error: crate::storage::StorageError| Stop::Fails(error.to_string());
         for (position, CrossEngineWrite { steps, transaction, submitted, .. }) in waiting.iter().enumerate() {
-            // Only the first command may be a script. A later one is retried if stopped, which defeats SCRIPT KILL.
+            // A script runs only in first position. At a later one, a run that SCRIPT KILL stopped would be retried.
             if position > 0 && steps.iter().any(|step| step.spec.flags.has(Flags::SCRIPT)) {
                 break;
             }
             let begun = Tick::now();
             let stops = |stop| (position, stop);
-            // The mailbox's buffer enforces the client's reply limit.
+            // Write into the mailbox's buffer, because it enforces the client's reply limit.
             let mut replies = submitted.mailbox.take_buffer();
             if let Some(Some(watch)) = *transaction {
                 if !shard.watch_holds(watch, store, now, term) {
@@ -230,7 +230,7 @@ impl DryRun<'_> {
                     continue;
                 }
                 if shard.events.watches().keys(watch).iter().any(|key| working_set.changed.contains(key)) {
-                    // The watch can be checked only after the earlier commands are applied.
+                    // An earlier command changed a watched key, so leave this transaction for the next entry.
                     break;
                 }
             }
@@ -273,7 +273,7 @@ impl DryRun<'_> {
             if changes.has_left {
                 return Err(stops(Stop::Left));
             }
-            // The dispatcher exempts RENAME and the like from `maxmemory`: within one engine they add no data.
+            // Check `maxmemory` here: the dispatcher exempts RENAME and the like, which add no data within one engine.
             if shard.counters.budget.is_full() && changes.keys.iter().any(|key| working_set.grows_in_memory(key)) {
                 return Err(stops(Stop::Refused(OUT_OF_MEMORY)));
             }
@@ -307,7 +307,7 @@ impl DryRun<'_> {
 
 impl Proposer {
     /// Decides waiting cross-engine commands. Returns the payload of an entry with the effects of as many as fit, or
-    /// `None` if they have no effects.
+    /// `None` if they have no effects. If `term` is `None`, this replica is not the leader and executes none of them.
     pub(super) fn decide_cross_engine(&self, header: Header, term: Option<u64>) -> Option<Vec<u8>> {
         let shard = &*self.shard;
         let mut waiting = shard.queue.take_cross_engine();
@@ -465,7 +465,7 @@ impl<'a> ScratchRun<'a> {
                 }
                 read
             }
-            // A script's PUBLISH.
+            // A script's PUBLISH is only recorded here. It is sent once the dry run's result stands.
             Handler::Server(_) => {
                 self.changes.messages.push(Step { spec, db, args: args.iter().map(|arg| arg.to_vec()).collect() });
                 reply.integer(0);
@@ -524,7 +524,7 @@ impl WorkingSet<'_> {
     }
 }
 
-/// Rejects a cross-engine transaction with a command on all keys, which the scratch store cannot execute.
+/// Returns an error if a cross-engine transaction has a command on all keys, which the scratch store cannot execute.
 pub(in crate::shard) fn refusal(steps: &[Step]) -> Option<String> {
     let concerns_all = |step: &&Step| keys_of(step.spec, &step.borrowed()).is_ok_and(|keys| keys.is_empty());
     steps.iter().find(concerns_all).map(|step| {

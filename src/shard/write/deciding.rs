@@ -21,7 +21,7 @@ impl Proposer {
     pub(super) fn decide(&self, header: Header) -> Option<Vec<u8>> {
         let leadership = *self.shard.leadership().borrow();
         if leadership.role == Role::Leader && self.shard.group().applied_term() != leadership.term {
-            // Entries of an earlier term may not be applied yet.
+            // Decide nothing yet, because entries of an earlier term may still be unapplied.
             return None;
         }
         let term = (leadership.role == Role::Leader).then_some(leadership.term);
@@ -30,8 +30,8 @@ impl Proposer {
     }
 
     /// Returns an entry that sets the shard's time back to that of `header`. It first removes the keys that had expired
-    /// by the last entry's time, because reads have already seen them as gone. Returns `None` while anything is locked
-    /// or expiry is paused. No entry may be in flight.
+    /// by the last entry's time, because reads have already seen them as gone. Returns `None` unless this replica leads
+    /// and has applied an entry of its term, nothing is locked, and expiry is not paused. No entry may be in flight.
     pub(super) fn decide_time_reset(&self, header: Header) -> Option<Vec<u8>> {
         let shard = &*self.shard;
         let leadership = *shard.leadership().borrow();

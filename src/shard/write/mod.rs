@@ -60,7 +60,7 @@ impl Shard {
         self.queue.waiting_bytes()
     }
 
-    /// Changes an encoding setting through the log, as clusters below level 8 do. Returns whether the entry was applied.
+    /// Changes an encoding setting through the log (used below feature level 8). Returns whether the entry was applied.
     pub async fn replicate_setting(&self, name: &str, value: &str) -> bool {
         let (done, applied) = completion();
         self.queue.submit_setting(name, value, done);

@@ -1,7 +1,7 @@
 //! Decides when the proposer may close an entry while others are in flight.
 //!
 //! An entry costs far more than a command in it, so with a short round trip, commands wait for the entry in flight and
-//! fill the next one. With a long round trip, that wait could double their latency, so entries are spread over it.
+//! fill the next one. With a long round trip, that wait could double their latency, so several entries are in flight.
 
 use std::time::Duration;
 

@@ -37,7 +37,7 @@ pub(in crate::shard) struct Proposer {
     pub(in crate::shard) shard: Arc<Shard>,
     /// Selects the kind of waiting decision that goes first, so that the kinds take turns.
     pub(super) turn: usize,
-    /// Set if the last entry took blocked clients that it may leave unserved. The next entry then waits for it.
+    /// Set if the last entry has commands of blocked clients that may stay blocked. The next entry then waits for it.
     holds_clients: bool,
     /// When the last entry of commands was proposed.
     proposed_at: Instant,
@@ -72,7 +72,7 @@ impl Proposer {
             if shard.is_replicated() {
                 shard.log.rounds.wait(shard.id()).await;
             }
-            // A yield costs a system call, which is negligible compared with an fsync.
+            // If every entry is synced, yield more readily: a yield's system call is negligible next to an fsync.
             let few = if shard.log.policy() == FsyncPolicy::Always { 1 } else { FEW_BATCHES_MAX };
             if expected > few || !runtime::has_waited_in_queue() {
                 yield_to_connections(&shard).await;
@@ -94,7 +94,7 @@ impl Proposer {
                     tokio::time::sleep(TICK).await;
                     continue;
                 }
-                // A non-leader fences with term 0, so that the entry is skipped if it becomes leader just now.
+                // Term 0 makes all replicas skip a non-leader's entry, in case this node becomes leader just now.
                 let term = if role == Role::Leader { term } else { 0 };
                 if shard.is_replicated() && term > std::mem::replace(&mut checked_term, term) {
                     check_rows_as_leader(&shard);
@@ -102,15 +102,15 @@ impl Proposer {
                 if shard.is_replicated()
                     && std::mem::replace(&mut outage_mark, shard.group().outage_mark()) != outage_mark
                 {
-                    // After an outage, the queued batches' outcomes may have been reported as unknown. They must not
-                    // run now, because reads wait only for entries in flight.
+                    // This leader has had an outage, so clients may have been told that their queued batches' outcomes
+                    // are unknown. Those batches must not run now, because reads wait only for entries in flight.
                     shard.queue.drain_waiting().into_iter().for_each(bounce);
                 }
                 let full_keyspaces = shard.counters.budget.full_keyspaces();
                 shard.queue.change_settings(|settings| settings.full_keyspaces = full_keyspaces);
                 sequence += 1;
                 if shard.queue.in_flight() == 0 {
-                    // Use only the applied time, because another leader may have set the time back meanwhile.
+                    // Forget the previous entry's time, because another leader may have set the shard's time back.
                     last_now = UnixMs(0);
                 }
                 let machine_now = clock::now();
@@ -270,7 +270,7 @@ fn abandon(shard: &Shard, sequence: u64, error: &ProposeError) {
     refuse(proposal, text);
 }
 
-/// Bounces every batch of a proposal, so that it can be retried on another replica.
+/// Reports every batch of a proposal as not executed, so that it can be retried on another replica.
 pub(in crate::shard) fn bounce(mut proposal: Proposal) {
     for batch in proposal.clients() {
         batch.bounce();
@@ -299,7 +299,7 @@ pub(in crate::shard) fn lose(mut proposal: Proposal, text: &str) {
     refuse(proposal, text);
 }
 
-/// Bounces or rejects all commands queued on a shard that has stopped.
+/// Empties the queue of a shard that has stopped. In a cluster the commands can be retried; otherwise they fail.
 pub(in crate::shard) fn refuse_all(shard: &Shard) {
     for proposal in shard.queue.drain_waiting() {
         if shard.is_replicated() {

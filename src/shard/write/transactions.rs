@@ -39,7 +39,7 @@ enum Changes {
 }
 
 impl Shard {
-    /// Like `watch`, but returns `None` instead of waiting for a barrier or a lock.
+    /// Like `watch`, but returns `None` instead of waiting for a read barrier or a lock.
     pub fn watch_now(&self, db: Db, keys: &[&[u8]], to: Option<WatchId>, lasts: Option<Duration>) -> Option<Watched> {
         let term = self.leadership().borrow().term;
         let store = self.read().filter(|store| !has_locked_key(self, store, keys))?;
@@ -80,7 +80,7 @@ impl Shard {
         if !store.owns_all()
             && let Some(at) = keys.iter().position(|key| !store.owns(slot_of(key)))
         {
-            // Keys in several slots were accepted while one shard owned all slots.
+            // The keys can be in different shards if the WATCH was routed while one shard still owned all slots.
             return if at == 0 { Watched::Moved(SentTo(self.slots.sent_to(slot_of(keys[0])))) } else { Watched::Gone };
         }
         if !self.events.watches().has_room(to, keys) {
@@ -107,7 +107,7 @@ impl Proposer {
             let databases = shard.shared().databases;
             let mut changes = Changes::Keys(HashSet::new());
             let mut decide = |transaction: &Conditional| {
-                // If the watch is removed between these two calls, `watch_holds` returns false.
+                // If the watch is removed after its keys are read here, `watch_holds` returns false below.
                 let keys = shard.events.watches().keys(transaction.watch);
                 if !term.is_some_and(|term| shard.watch_holds(transaction.watch, &store, now, term)) {
                     return Verdict::Fails;

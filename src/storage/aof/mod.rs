@@ -4,7 +4,7 @@
 //! ```text
 //! file       := [an RDB file] (annotation | command)*
 //! annotation := "#" text CRLF
-//! command    := "*" count CRLF | count * ("$" length CRLF | bytes CRLF)
+//! command    := "*" count CRLF, followed by count times ("$" length CRLF bytes CRLF)
 //! ```
 //!
 //! Counts and lengths are untrusted, so memory use grows only with the bytes actually read.

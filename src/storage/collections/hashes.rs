@@ -121,7 +121,7 @@ impl<'a> HashRead<'a> {
         }
     }
 
-    /// One step of `HSCAN`, with the guarantees of [`crate::storage::Engine::scan`]. A compact hash takes one step.
+    /// One step of `HSCAN`, with the guarantees of [`crate::storage::Engine::scan`]. A listpack is returned whole.
     pub fn scan(&self, cursor: ScanCursor, count: usize, visit: &mut VisitField<'_>) -> StorageResult<ScanCursor> {
         match self {
             Self::Native(hash) => Ok(hash.scan(cursor, count, visit)),

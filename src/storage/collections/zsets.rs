@@ -119,7 +119,7 @@ impl ZsetRead<'_> {
         }
     }
 
-    /// One step of `ZSCAN`, with the guarantees of [`crate::storage::Engine::scan`]. A compact set takes one step.
+    /// One step of `ZSCAN`, with the guarantees of [`crate::storage::Engine::scan`]. A listpack is returned whole.
     pub fn scan(&self, cursor: ScanCursor, count: usize, visit: &mut VisitMember<'_>) -> StorageResult<ScanCursor> {
         match self {
             Self::Native(zset) => Ok(zset.scan(cursor, count, visit)),

@@ -32,9 +32,9 @@ const FIRST_COUNT: u32 = 5;
 /// The meaning of an access clock's detail, its low 8 bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tracking {
-    /// A constant, so that reads write to a key's memory at most once a second.
+    /// The detail is constant, so that reads update a key's clock at most once a second.
     Seconds = 0,
-    /// The fraction of the second.
+    /// The detail is the fraction of the second of the last access.
     Recency = 1,
     /// A logarithmic access counter (Morris, "Counting large numbers of events in small registers", 1978).
     Frequency = 2,
@@ -128,7 +128,7 @@ pub(super) fn touch(blob: &Blob, now: u32) {
 
 /// Returns the clock of a key that RESTORE creates.
 pub(super) fn restored(now: u32, idle_seconds: u64, count: Option<u8>) -> u32 {
-    // Leave half of the range, so that the key can age without wrapping.
+    // Cap the idle time at half of the clock's range, so that the key can age further without wrapping.
     let idle_seconds = idle_seconds.min((IDLE_MAX_SECONDS / 2).into()) as u32;
     let clock = first(now).wrapping_sub(idle_seconds << DETAIL_BITS);
     count.filter(|_| counts_accesses()).map_or(clock, |count| with_count(clock, count.into()))

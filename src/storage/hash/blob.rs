@@ -9,9 +9,9 @@
 //! A `Box<[u8]>` would need no unsafe code, but it is 10 bytes wider, has no room for the clock, and is rounded up to
 //! the allocator's size classes instead of a multiple of four bytes (`slab`).
 //!
-//! Cloning copies a blob below 1,024 bytes and shares a longer one, like an `Arc`. This bounds the time to copy a page
-//! of records for a snapshot. The low byte of `owners` is the reference count. The high byte counts the references from
-//! pages that only snapshots hold. While the two are equal, the blob counts as snapshot memory (`sharing`).
+//! Cloning copies a blob below 1,024 bytes and shares a longer one, like an `Arc`, among up to 255 owners. This bounds
+//! the time to copy a page of records for a snapshot. The low byte of `owners` is the reference count. The high byte
+//! counts the references that only snapshots hold. While both are equal, the blob is snapshot memory (`sharing`).
 //!
 //! This module does not interpret the bytes. The engine's only other unsafe modules are `slab` and `cpu`.
 

@@ -4,7 +4,7 @@
 //! has an expiry. Class 0, with neither prefix nor expiry, is not counted but derived from the total, so writing such a
 //! key updates no counter here.
 //!
-//! Every database meters the prefixes of all keyspaces, because SWAPDB can change its number.
+//! Every database meters the prefixes of all keyspaces, because SWAPDB can give it another database's number.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -96,7 +96,7 @@ impl Census {
         (0..self.classes.len()).map(|class| self.prefixes.meaning(class))
     }
 
-    /// Returns the classes that may have changed since `mark`, possibly with duplicates. `None` means all classes.
+    /// Returns the classes that may have changed since `mark`, possibly with duplicates, or `None` if any class may.
     pub(super) fn changed_since(&self, mark: Mark) -> Option<impl Iterator<Item = usize>> {
         let is_known = mark.census == self.mark.census && self.mark.changes - mark.changes <= self.changed.len();
         let class = |change: usize| self.changed[change & (self.changed.len() - 1)] as usize;

@@ -18,9 +18,9 @@
 //!            5: u8 | as in `stream::snapshot`                                 a stream
 //!            8: u8 | as for 1                                                 a hash that reports `listpackex`
 //!            3: u8 | count: varint | count * (length: varint | length bytes)  a set: records of its members
-//!            6: u8 | count: varint | count * element                          an extension type. The first element of a value is
-//!                                                                             `type: u8 | length: varint | head`, and the others
-//!                                                                             are its pages, as records of fields
+//!            6: u8 | count: varint | count * element                          an extension type: first its head, as
+//!                                                                             `type: u8 | length: varint | head`, then
+//!                                                                             its pages, as records of fields
 //! ```
 //!
 //! A record of the form LARGE has no payload in a chunk. All other records are copied verbatim from memory. A slot's
@@ -47,7 +47,7 @@ use crate::storage::{Address, StorageResult};
 use crate::types::slot::slot_of;
 use crate::types::{Db, SLOT_COUNT, Slot};
 
-/// Freezing a value counts as writing this many bytes.
+/// The work of freezing a large value (`frozen`), expressed as a number of bytes written.
 const FROZEN_BYTES: usize = CHUNK_FULL_BYTES;
 
 /// An item of a snapshot's output.

@@ -81,7 +81,7 @@ impl Database {
 
     // ---- reading ----
 
-    /// Number of keys, hidden ones included.
+    /// Number of keys, including those in hidden slots, which the shard stores but does not own.
     pub(super) fn len(&self) -> u64 {
         self.keys
     }
@@ -192,7 +192,7 @@ impl Database {
         self.slot(slot).expect("the position was found").table.record(position)
     }
 
-    /// Returns the position of the key that matches `due`. If several match, the smallest name wins.
+    /// Returns the position of the key whose expiry index entry is `due`. If several keys share it, the smallest wins.
     pub(super) fn find_due(&self, due: Due) -> Option<usize> {
         let due_of = |record: Record<'_>| Some(Due::of(record.expires_at()?, due.slot, record.key()));
         self.expiries.index.find_first(due, &self.slot(due.slot)?.table, due_of)
@@ -600,7 +600,7 @@ impl Database {
         }
     }
 
-    /// Compacts all tables and indexes. Snapshots need no notice, since no content or order changes.
+    /// Compacts all tables and indexes. Running snapshots need not save anything, since no content or order changes.
     pub(super) fn compact(&mut self, compaction: &mut Compaction) -> Step {
         compaction.each(3, |compaction, part| match part {
             0 => self.slots.compact(compaction, |compaction, table| table.compact(compaction)),

@@ -32,7 +32,7 @@ const ENTRIES_MIN: usize = 4;
 const FEW_MAX: usize = 8;
 /// Maximum records for `Positions::Tags`. Comparing 256 tags takes about as long as one cache miss.
 const TAGS_MAX: usize = 256;
-/// Maximum records for a single [`Index`]. With more, too many would share a tag.
+/// Maximum records for a single [`Index`]. With more, too many records would have the same 16-bit tag.
 const MEDIUM_MAX: usize = 1 << 13;
 /// Average table overhead per record: its pointer, its position, and spare capacity.
 const INDEX_BYTES: usize = 12;
@@ -184,7 +184,7 @@ pub(super) struct DenseTable {
     positions: Positions,
 }
 
-// The reported size of a large value depends on this size, and so does where a snapshot splits the value.
+// This size must not change: it is part of a large value's reported size, which decides whether a snapshot splits it.
 const _: () = assert!(size_of::<DenseTable>() == size_of::<[usize; 8]>());
 
 impl DenseTable {

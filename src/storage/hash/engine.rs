@@ -46,7 +46,7 @@ enum View<'a> {
     String(StringValue<'a>),
     Hash(HashFields<'a>),
     Zset(SortedSet<'a>),
-    /// A type that is read through its own module.
+    /// Any other type. The caller must look the key up again with that type's own method.
     Other(Kind),
 }
 
@@ -456,7 +456,7 @@ impl Engine for HashEngine {
                 }
                 let pairs: Vec<(&[u8], &[u8])> =
                     fields.iter().map(|(field, value)| (field.as_slice(), value.as_slice())).collect();
-                // The key is absent or an empty hash, so the time only sets its access clock.
+                // The key is now absent or an empty hash, so the time that is passed affects only its access clock.
                 hashes::set(self, at, hash, &pairs, FieldExpiry::Clear, access::time_of(clock))?;
                 let database = database_mut(&mut self.databases, at.db);
                 if let (Some(position), Some(_)) = (database.find(at.slot, hash, at.key), expires_at) {

@@ -18,7 +18,7 @@ use crate::types::{Slot, UnixMs};
 /// Average bytes that one expiry takes in the tree.
 pub(super) const DUE_BYTES: usize = 36;
 
-/// Must not change: at feature level 1, all replicas must expire items in the order that this seed gives.
+/// Must not change, because replicas that run different builds must expire items in the same order.
 pub(super) const TIEBREAKER_SEED: u64 = 0x6b76_6f72_756d_0001;
 
 /// Orders names that expire in the same millisecond: 48 bits that are the same on every replica.
@@ -32,7 +32,7 @@ impl Tiebreaker {
     }
 }
 
-/// A key's sort key in an expiry index.
+/// The place of a database key in an expiry index: ordered by expiry time, then by slot, then by tiebreaker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Due {
     pub(super) at: UnixMs,
@@ -90,7 +90,7 @@ impl TreeKey for FieldDue {
 pub(super) struct ExpiryIndex<D> {
     /// For each sort key, the keyed hash of one name.
     hashes: SmallMap<D, u64>,
-    /// If several names share a sort key, all but the one in `hashes`. An attacker can craft many such collisions.
+    /// The further names that share a sort key with the name in `hashes`. An attacker can craft many such collisions.
     others: BTreeMap<D, BTreeSet<Box<[u8]>>>,
     others_bytes: usize,
 }

@@ -1,8 +1,7 @@
 //! Hash field expiry in the hash engine.
 //!
 //! A hash with expiring fields always uses the large form, where each field is a record that can have an expiry. The
-//! hash indexes its fields by expiry time, and the database indexes such hashes by their earliest field expiry. A hash
-//! that never had a field expiry is in neither index.
+//! hash indexes its fields by expiry time, and the database indexes such hashes by their earliest field expiry.
 
 use super::database::{Database, NewValue};
 use super::dense::hash_of;

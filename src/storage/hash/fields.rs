@@ -12,7 +12,7 @@ use crate::types::UnixMs;
 use crate::types::compaction::{Compaction, DONE, Step};
 use crate::types::rng::Rng;
 
-/// Number of random samples after which the first unexpired field is taken instead.
+/// If this many randomly chosen fields have all expired, `random` takes the first unexpired field instead.
 const RANDOM_TRIES: usize = 100;
 
 /// The effect of setting a field on its expiry.

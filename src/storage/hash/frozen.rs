@@ -104,7 +104,7 @@ impl FrozenValue {
             drop(self.whole.take());
             return None;
         }
-        // Every release can read lists in parts.
+        // A list is split even with `whole_values`, because every release can read a list in parts.
         let is_list = matches!(self.elements, Elements::List(_));
         if whole_values && !is_list {
             let mut out = [&[VERSION], head].concat();
@@ -144,8 +144,8 @@ impl FrozenValue {
         push_varint(out, count as u64);
     }
 
-    /// Writes the next elements and returns their number. Before each, calls `fits` with the number written so far and
-    /// the length that `out` would reach.
+    /// Writes the next elements and returns their number. `fits` decides whether another element is written, given the
+    /// number so far and the length that `out` would reach. A string that does not fit is cut at `CHUNK_FULL_BYTES`.
     fn take(&mut self, out: &mut Vec<u8>, fits: impl Fn(usize, usize) -> bool) -> usize {
         let mut count = 0;
         let mut admit = |bytes: usize| {

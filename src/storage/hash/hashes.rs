@@ -95,7 +95,7 @@ pub(super) fn make_table(engine: &mut HashEngine, at: Address<'_>, hash: u64, no
     Ok(())
 }
 
-/// Removes fields of a hash, and the key if no field is left. Returns how many of the fields existed.
+/// Removes fields of a hash, and the key if no field is left. Returns how many of them existed and had not expired.
 pub(super) fn remove(
     engine: &mut HashEngine,
     at: Address<'_>,

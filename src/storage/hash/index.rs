@@ -19,7 +19,7 @@ use crate::types::compaction::Compaction;
 
 /// The tag of an empty bucket. It is greater than all other tags, so it ends a probe.
 const EMPTY: u16 = u16::MAX;
-/// Number of overflow buckets after the last home: the initial maximum, and the step by which they grow.
+/// A new table has at most this many overflow buckets after the last home. When they run out, this many are added.
 const OVERFLOW_MAX: usize = 16;
 /// Most probes stay within this many bytes from the home.
 const PROBE_BYTES: usize = 48;

@@ -154,7 +154,7 @@ impl DerefMut for Databases {
 pub struct HashEngine {
     databases: Databases,
     encoding: EncodingSettings,
-    /// Time of the last write, as an access clock. Used for operations that are not given a time, such as loading.
+    /// Time of a recent write or of `set_clock`, as an access clock. For operations that get no time, such as loading.
     clock: u32,
     /// Reusable buffer for building compact encodings.
     scratch: Vec<u8>,
@@ -232,7 +232,7 @@ impl HashEngine {
         self.databases.get(usize::from(db.0))?.as_deref()
     }
 
-    /// Returns the database that a snapshot's `part` reads from.
+    /// Returns the database that `part`, a snapshot's state for one database, reads from.
     fn database_of(&self, part: &Arc<Part>) -> Option<&Database> {
         self.databases.iter().flatten().map(Box::as_ref).find(|database| database.has_snapshot_part(part))
     }

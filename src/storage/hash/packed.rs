@@ -68,7 +68,7 @@ impl<'a> Iterator for Elements<'a> {
     #[inline]
     fn next(&mut self) -> Option<&'a [u8]> {
         let first = usize::from(*self.rest.first()?);
-        // Fast path for a one-byte length and size. Decoding them limits the speed of iteration.
+        // Fast path for a one-byte length and size, because decoding varints would dominate the time of an iteration.
         if first < 0x7f {
             let (element, rest) = self.rest.split_at(first + 2);
             self.rest = rest;

@@ -21,7 +21,7 @@ use crate::types::compaction::{Compaction, DONE, Step};
 /// Items per page. Together with the three reference counts (`sharing`), a page of blobs fills a 3 KiB allocation, and
 /// a page of scores 4 KiB.
 pub(super) const PAGE_ITEMS: usize = 508;
-/// Maximum number of items without paging. With a hundred million evenly spread keys, each slot stays below it.
+/// Maximum number of items without paging. A slot's table stays below it with a hundred million evenly spread keys.
 pub(super) const FLAT_MAX: usize = 16 * PAGE_ITEMS;
 /// Capacities up to this many items are not shrunk.
 pub(super) const SHRINK_MIN: usize = 32;

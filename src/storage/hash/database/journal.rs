@@ -15,7 +15,7 @@ use crate::storage::hash::record::{Payload, Record};
 use crate::storage::hash::slot_table::Large;
 use crate::types::{Slot, UnixMs};
 
-/// A record of at least this size is saved only once for repeated overwrites.
+/// A record of at least this size is saved only at its first overwrite since the savepoint began.
 const COPIED_ONCE_MIN_BYTES: usize = 256;
 
 /// A change to the key at a position, with its previous state.
@@ -23,7 +23,7 @@ enum Undo {
     Added,
     /// The key's previous record and large value.
     Replaced(Blob, Option<Large>),
-    /// The record and large value of a removed key. The large value is `None` if it moved to another key.
+    /// The record and large value of a removed key; `None` if the value was inline or has moved to another key.
     Removed(Blob, Option<Large>),
     /// The key's previous expiry.
     Expiry(Option<UnixMs>),
@@ -35,7 +35,7 @@ enum Undo {
 pub(super) struct Journal {
     entries: Vec<(Slot, usize, Undo)>,
     pub(super) changes: Changes,
-    /// Keys with inline or string values that an earlier entry restores entirely. Further writes need no entry.
+    /// Keys whose whole inline or string value an earlier entry has saved. Further writes to that value need no entry.
     copied: BTreeSet<(Slot, usize)>,
 }
 
@@ -128,14 +128,15 @@ impl Database {
         record: Blob,
         large: Option<Large>,
     ) {
-        // The last key has moved to `position`.
+        // The slot's last key has moved to `position`, so what `copied` says about either position no longer holds.
         let last = self.slot_len(slot);
         self.journal.copied.remove(&(slot, position));
         self.journal.copied.remove(&(slot, last));
         self.journal.entries.push((slot, position, Undo::Removed(record, large)));
     }
 
-    /// Edits a large string. Under a savepoint, saves the bytes in `ranges`, or the whole string if `ranges` is `None`.
+    /// Edits a large string. Under a savepoint, first saves the bytes in `ranges`, or the whole string if `ranges` is
+    /// `None`, unless the journal already has the whole string.
     pub(in crate::storage::hash) fn edit_large_string(
         &mut self,
         slot: Slot,
@@ -161,8 +162,8 @@ impl Database {
         });
     }
 
-    /// Undoes all entries from index `len` on. Journaling must be off. `moved` is the large value that entry `len`
-    /// moved to another key, if any. Returns the large value that entry `len` had stored, if any.
+    /// Undoes all entries from index `len` on. Journaling must be off. If entry `len` moved a large value to another
+    /// key, `moved` must be that value. If entry `len` stored a large value, returns that value instead of freeing it.
     pub(in crate::storage::hash) fn roll_back_to(&mut self, len: usize, mut moved: Option<Large>) -> Option<Large> {
         let mut displaced = None;
         while self.journal.entries.len() > len

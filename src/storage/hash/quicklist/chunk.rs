@@ -14,7 +14,7 @@ pub(in crate::storage::hash) struct ChunkLimits {
     pub(in crate::storage::hash) count_max: usize,
 }
 
-/// Size limit of a chunk whose configured limit is a count. This is Redis's safety limit.
+/// Size limit of a chunk if `list-max-listpack-size` is a count. It equals Redis's SIZE_SAFETY_LIMIT.
 const COUNTED_CHUNK_MAX_BYTES: usize = 8192;
 
 impl ChunkLimits {
