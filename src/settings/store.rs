@@ -21,7 +21,6 @@ use crate::types::glob;
 /// The location of a client, for settings such as `enable-protected-configs` that can be `local`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// On this machine.
     Local,
     Remote,
 }
@@ -57,9 +56,9 @@ pub struct Settings {
     pub(super) renames: Vec<Rename>,
     /// The location of each `user` line, keyed by its line number in the setting `users`.
     pub(super) user_places: BTreeMap<usize, Place>,
-    /// The names or aliases that the configuration lines without effect used.
+    /// The names, as written, of the settings without effect that a configuration in Redis's format sets.
     pub(super) ignored: BTreeSet<String>,
-    /// The bundled modules that `loadmodule` names.
+    /// The file names of the modules that `loadmodule` lines name. Only modules that ship with Redis are accepted.
     pub(super) modules: BTreeSet<&'static str>,
     /// Overrides of the table's defaults, such as those from the `--defaults` file.
     pub(super) defaults: Vec<(Setting, Value)>,
@@ -185,7 +184,7 @@ impl Settings {
         some.into_iter().filter(is_ignored).map(|setting| setting.spec().name).collect()
     }
 
-    /// Returns the configured settings that have no effect, in Redis's format even those with the default value.
+    /// Returns the configured settings that have no effect. With TOML, those set to their default are left out.
     pub fn ignored_at_start(&self) -> Vec<&str> {
         let mut names: Vec<&str> = self.ignored.iter().map(String::as_str).collect();
         if !self.is_redis_format {
@@ -205,7 +204,7 @@ impl Settings {
         &self.renames
     }
 
-    /// Returns the location of the `user` line, if any, behind the one-based `line` of the setting `users`.
+    /// Returns the location of the `user` directive, if any, that became line `line` (one-based) of `users`.
     pub fn user_place(&self, line: usize) -> Option<&Place> {
         self.user_places.get(&line)
     }
@@ -231,7 +230,7 @@ impl Settings {
         self.configured.contains(&setting)
     }
 
-    /// Returns the setting's value, raised to at least `needed` unless the setting is pinned.
+    /// Returns the setting's value, raised to at least `needed` unless an operator has set it (see `is_pinned`).
     pub(crate) fn at_least_unless_pinned(&self, setting: Setting, needed: u64) -> u64 {
         self.unsigned(setting).max(if self.is_pinned(setting) { 0 } else { needed })
     }
@@ -254,7 +253,7 @@ impl Settings {
 }
 
 impl Settings {
-    /// An empty list means all addresses, or none if the configuration is in Redis's format.
+    /// Returns the addresses of `bind`. An empty list means all addresses, or none with Redis's configuration format.
     pub fn bind_addresses(&self) -> Vec<BindAddress> {
         special::parse_bind(&self.string(Setting::Bind))
     }

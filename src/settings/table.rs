@@ -18,7 +18,6 @@ macro_rules! settings {
             $($($(#[doc = $doc])+ $setting,)+)+
         }
 
-        /// All settings, in the order of [`Setting`].
         pub const SETTINGS: &[SettingSpec] = &[
             $($(SettingSpec {
                 setting: Setting::$setting,
@@ -53,7 +52,6 @@ const COMPAT_START: Traits = START.compat();
 const INT_MAX: i64 = i32::MAX as i64;
 
 const COUNT: Kind = Kind::Int { min: 0, max: i64::MAX };
-/// A count from 0 to the largest C `int`.
 const SMALL_COUNT: Kind = Kind::Int { min: 0, max: INT_MAX };
 const SIZE: Kind = Kind::Bytes { min: 0, max: i64::MAX };
 /// Which clients may use a dangerous feature.
@@ -109,8 +107,9 @@ with_ignored_settings! {
             "", START.sensitive();
         /// File to read `cluster-secret` from.
         ClusterSecretFile: "cluster-secret-file", Kind::String, "", START;
-        /// Cluster bus addresses of the nodes, as `HOST` or `HOST:PORT`; the default port is this node's. A node with an
-        /// empty data directory joins the cluster of these nodes. If all of them answer and are empty, they create one.
+        /// Cluster bus addresses of the nodes, as `HOST` or `HOST:PORT`; the default port is this node's. A node with
+        /// an empty data directory joins the cluster of these nodes. If all of them answer and are empty, they create
+        /// one.
         ClusterPeers: "cluster-peers", words(super::peers::canonical, "addresses, each HOST or HOST:PORT"), "", START;
         /// Replicas per shard of a cluster that `cluster-peers` creates. It cannot be changed afterwards.
         ClusterInitialReplicas: "cluster-initial-replicas", Kind::Int { min: 1, max: 1024 }, "3", START;
@@ -150,14 +149,14 @@ with_ignored_settings! {
         /// How a node handles a command for a shard that another node leads. `proxy` forwards it, so any Redis client
         /// works. `redirect` replies MOVED, as Redis Cluster does, and needs a cluster client.
         ClusterRouting: "cluster-routing", Kind::Enum(&["proxy", "redirect"]), "proxy", CLUSTER_WIDE;
-        /// Let commands, transactions and scripts use keys of any slots, atomically. With `no`, and for clients that are
-        /// redirected, their keys must share a slot, as in Redis Cluster. A cluster needs feature level 5.
+        /// Let commands, transactions and scripts use keys of any slots, atomically. With `no`, and for clients that
+        /// are redirected, their keys must share a slot, as in Redis Cluster. A cluster needs feature level 5.
         CrossShardTransactions: "cross-shard-transactions", Kind::Bool, "yes", CLUSTER_WIDE;
-        /// How MSET, MGET, DEL, UNLINK, EXISTS and TOUCH run over several shards. `atomic`: as one transaction. `split`:
-        /// each shard executes its part at a moment of its own, which is faster.
+        /// How MSET, MGET, DEL, UNLINK, EXISTS and TOUCH run over several shards. `atomic`: as one transaction.
+        /// `split`: each shard executes its part at a moment of its own, which is faster.
         MultiKeyCommands: "multi-key-commands", Kind::Enum(&["atomic", "split"]), "atomic", CLUSTER_WIDE;
-        /// Make a connection's pipelined commands take effect in the order sent, also on different shards. With `no`, shards
-        /// execute their commands concurrently, which is faster. CLIENT ORDERED overrides it for one connection.
+        /// Make a connection's pipelined commands take effect in the order sent, also on different shards. With `no`,
+        /// shards execute their commands concurrently, which is faster. CLIENT ORDERED overrides it for one connection.
         OrderedPipelines: "ordered-pipelines", Kind::Bool, "yes", CLUSTER_WIDE;
         /// What a node calls itself on `port`. With `standalone`, INFO, HELLO and CLUSTER answer as a standalone Redis
         /// does, and cluster clients must start from a member port.
@@ -243,7 +242,8 @@ with_ignored_settings! {
         /// Data directory. It is created if missing. Servers can share it if they differ in `dbfilename` and, with
         /// `appendonly yes`, in `appendfilename`.
         Dir: "dir", one(special::directory, "a directory"), "kvorum-data", START;
-        /// Highest feature level to use. Set it to the old version's level before an upgrade, so that you can roll back.
+        /// Highest feature level to use. Set it to the old version's level before an upgrade, so that you can roll
+        /// back.
         MaxFeatureLevel: "max-feature-level", Kind::Int { min: 5, max: 255 }, "255", START;
         /// Number of databases available to SELECT.
         Databases: "databases", Kind::Int { min: 1, max: 16384 }, "16", START;
@@ -258,8 +258,8 @@ with_ignored_settings! {
         DefaultEngine: "default-engine", Kind::Enum(&["hash", "lsm", "btree"]), "hash", START;
         /// Size of the cache shared by all LSM engines. Half holds small rows, and half holds blocks of the files.
         LsmBlockCacheBytes: "lsm-block-cache-bytes", Kind::Bytes { min: 0, max: i64::MAX }, "256mb", START;
-        /// Total size of the write buffers (memtables) of all LSM engines. Unless it is set, they may take a thirty-second of
-        /// the memory if that is more.
+        /// Total size of the write buffers (memtables) of all LSM engines. Unless it is set, they may take a
+        /// thirty-second of the memory if that is more.
         LsmWriteBufferBytes: "lsm-write-buffer-bytes", Kind::Bytes { min: MIB, max: i64::MAX }, "128mb", START;
         /// Maximum size of each shard's B+ tree file. It reserves address space only, so it may far exceed memory and
         /// disk.
@@ -286,7 +286,8 @@ with_ignored_settings! {
         /// End RDB files with a checksum.
         Rdbchecksum: "rdbchecksum", Kind::Bool, "yes", START;
         /// Write the write-ahead log to disk. With `no` and no save points, the server is a pure cache and is empty
-        /// after a restart, unless a configuration in Redis's format makes it load its RDB file. (Redis's default is `no`.)
+        /// after a restart, unless a configuration in Redis's format makes it load its RDB file. (Redis's default is
+        /// `no`.)
         Appendonly: "appendonly", Kind::Bool, "yes", START;
         /// When the log is synced to disk. `always` syncs before a write is acknowledged, `everysec` syncs once a
         /// second, and `no` leaves it to the operating system. In a cluster, the default is `always`.
@@ -298,24 +299,25 @@ with_ignored_settings! {
         /// Load an append-only file of Redis whose last command is incomplete. kvorum always truncates a torn write at
         /// the end of its own log.
         AofLoadTruncated: "aof-load-truncated", Kind::Bool, "yes", RUNTIME;
-        /// What a start does if Redis has written its files in `dir` since kvorum's first start there. `load` sets kvorum's
-        /// data aside and loads the files; `ignore` keeps kvorum's data.
+        /// What a start does if Redis has written its files in `dir` since kvorum's first start there. `load` sets
+        /// kvorum's data aside and loads the files; `ignore` keeps kvorum's data.
         ChangedRedisFiles: "changed-redis-files", Kind::Enum(&["refuse", "load", "ignore"]), "refuse", START;
         /// Size at which the write-ahead log starts a new segment file.
         LogSegmentBytes: "log-segment-bytes", Kind::Bytes { min: MIB / 16, max: 1 << 30 }, "64mb", START;
         /// Disk space reserved so that keys can still be deleted when the disk is full. It is capped at a sixteenth of
-        /// the file system. 0 reserves none. If it is not set, the reserve grows with the `lsm` files, up to a twentieth of the
-        /// file system or 8 GiB.
+        /// the file system. 0 reserves none. If it is not set, the reserve grows with the `lsm` files, up to a
+        /// twentieth of the file system or 8 GiB.
         DiskReserveBytes: "disk-reserve-bytes", Kind::Bytes { min: 0, max: i64::MAX }, "64mb", START;
-        /// Take a snapshot and truncate the log after at most this many bytes of log. Some replicas do so after two thirds of it.
+        /// Take a snapshot and truncate the log after at most this many bytes of log. Some replicas do so after two
+        /// thirds of it.
         SnapshotLogBytes: "snapshot-log-bytes", Kind::Bytes { min: MIB, max: i64::MAX }, "64mb", RUNTIME;
         /// Take a snapshot after this many log entries, provided that the log has reached a quarter of its byte
         /// threshold. With 0, only the byte threshold applies.
         SnapshotLogEntries: "snapshot-log-entries", COUNT, "1000000", RUNTIME;
         /// Pause between passes of the background scrub, in seconds. With 0, only SCRUB starts a pass.
         ScrubInterval: "scrub-interval", SMALL_COUNT, "86400", RUNTIME;
-        /// Limit on the rate at which the scrub reads on this node. The default rises with the data, up to 64mb, so that a
-        /// pass takes about a day.
+        /// Limit on the rate at which the scrub reads on this node. The default rises with the data, up to 64mb, so
+        /// that a pass takes about a day.
         ScrubBytesPerSecond: "scrub-bytes-per-second", Kind::Bytes { min: 64 * 1024, max: i64::MAX }, "4mb", RUNTIME;
     }
     Backup {
@@ -537,8 +539,8 @@ with_ignored_settings! {
         Masterauth: "masterauth" | "primaryauth", Kind::String, "", RUNTIME.sensitive();
         /// User name for the source server of a live import (REPLICAOF).
         Masteruser: "masteruser" | "primaryuser", Kind::String, "", RUNTIME.sensitive();
-        /// PEM file with the CAs that verify the source of a live import, whose certificate must then have its host name. If empty,
-        /// `tls-ca-cert-file` is used as in Redis, or else the system's CAs.
+        /// PEM file with the CAs that verify the source of a live import, whose certificate must then have its host
+        /// name. If empty, `tls-ca-cert-file` is used as in Redis, or else the system's CAs.
         TlsReplicationCaCertFile: "tls-replication-ca-cert-file", Kind::String, "", RUNTIME;
         /// Certificate that a live import presents to its source, if not `tls-cert-file`.
         TlsClientCertFile: "tls-client-cert-file", Kind::String, "", RUNTIME;

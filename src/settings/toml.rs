@@ -89,7 +89,7 @@ impl TomlFile {
     }
 }
 
-/// Converts a TOML value to a setting's text. `source` is the file's text, if the item still has spans into it.
+/// Converts a TOML value to a setting's text. `source` is the text of the file, to which the item's spans refer.
 pub(super) fn text_of(item: &Item, spec: &SettingSpec, source: &str) -> Result<String, &'static str> {
     match item.as_value().ok_or("expected a value, not a table")? {
         TomlValue::Array(words) if spec.takes_several() => {

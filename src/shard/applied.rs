@@ -33,7 +33,7 @@ impl Shard {
         self.applied_index() >= log_end.min(self.applied.log_end_at_start)
     }
 
-    /// Records the index of the last applied entry. The caller must hold the store's lock.
+    /// Records the index of the last applied entry, and wakes the ticker.
     pub(super) fn note_applied(&self, index: LogIndex) {
         self.applied.index.store(index.0, Ordering::Relaxed);
         self.lifecycle.wake_ticker();

@@ -12,7 +12,7 @@ use crate::types::UnixMs;
 
 pub struct ActiveExpiry {
     sweeping: AtomicBool,
-    /// `DEBUG SET-ACTIVE-EXPIRE` can turn sweeping off.
+    /// Whether the ticker proposes sweeps (`DEBUG SET-ACTIVE-EXPIRE`). Reads trigger sweeps regardless.
     is_on: AtomicBool,
     /// No sweep is proposed before this Unix time in ms (`CLIENT PAUSE`).
     paused_until: AtomicI64,
@@ -27,7 +27,7 @@ impl ActiveExpiry {
         self.is_on.store(on, Ordering::Relaxed);
     }
 
-    /// Suspends sweeps, so that the data does not change while clients are paused. Reads still treat expired keys as absent.
+    /// Suspends sweeps, so that the data does not change while clients are paused. Reads still hide expired keys.
     pub fn pause_until(&self, until: UnixMs) {
         self.paused_until.store(until.0, Ordering::Relaxed);
     }
@@ -42,7 +42,7 @@ impl Shard {
         until != 0 && clock::now().0 < until
     }
 
-    /// Returns whether a sweep would remove an expired key or hash field.
+    /// Returns whether a sweep would remove an expired key or hash field. Returns false while expiry is paused.
     pub fn has_due_keys(&self, store: &Store, now: UnixMs) -> bool {
         if self.expiry_is_paused() {
             return false;

@@ -15,7 +15,7 @@ use crate::storage::{Address, Expiry};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct PlantedPanic {
     when: PanicWhen,
-    /// The key, matched against the first argument of each command.
+    /// The key, matched against the first argument of each write, or against each key that a sweep removes.
     key: Vec<u8>,
 }
 
@@ -40,13 +40,11 @@ impl PlantedPanic {
         Some(Self { when: *when, key: key.to_vec() })
     }
 
-    /// Panics if the expiry of `key` is the injected fault. Called for each expired key.
     #[cold]
     pub(super) fn panic_if_expiry_is_targeted(&self, key: &[u8]) {
         assert!(self.when != PanicWhen::Expiry || self.key != key, "DEBUG PLANT: this removal was to panic");
     }
 
-    /// Panics if this command is the injected fault. Called for each write.
     #[cold]
     pub(super) fn panic_if_targeted(&self, context: &mut WriteContext<'_>, args: &[&[u8]]) {
         if self.when != PanicWhen::Expiry && args.get(1) == Some(&&self.key[..]) {
@@ -66,8 +64,8 @@ impl PlantedPanic {
 }
 
 impl Shard {
-    /// Injects a bug that is stored in the replica's state. Other bugs are looked up in the registry where they take
-    /// effect. `key` is the target of an injected panic.
+    /// Injects the bugs that need state in the replica. The other bugs need none: the affected code checks
+    /// `counters.planted` for them. `key` is the target of an injected panic.
     pub fn plant(&self, bug: Bug, key: Option<&[u8]>) {
         let when = match bug {
             Bug::Panic => PanicWhen::First,

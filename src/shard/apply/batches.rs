@@ -23,7 +23,7 @@ const TYPICAL_REPLY_BYTES: usize = 8;
 #[derive(Clone, Copy)]
 struct OwnOp {
     op: Op,
-    /// The command's statistics are deferred until its request can no longer be undone.
+    /// Whether to defer the command's statistics until its request can no longer be undone.
     counts_later: bool,
 }
 
@@ -126,7 +126,7 @@ impl<'p> Execution<'_, 'p> {
                 self.record_forwarded(batch, &replies, &ends[..kept.min(ends.len())]);
                 batch.put_ends(ends);
             } else {
-                // The only forwarded batches that need no reply offsets are those of blocked clients.
+                // A forwarded batch without reply offsets is a blocked client's command, which has one reply.
                 self.record_forwarded(batch, &replies, &[replies.len()]);
             }
             self.count_changes();
@@ -161,8 +161,8 @@ impl<'p> Execution<'_, 'p> {
     pub(super) fn deliver(&mut self, batch: &Submitted, replies: ReplyBuffer, outcome: CommandOutcome) {
         self.wakers.extend(batch.deliver(replies, outcome));
         if batch.is_abandoned_by_client() {
-            // The client stopped waiting, and its node is querying the outcome. If this replica leads again, it must
-            // not report that nothing was executed.
+            // The client has stopped waiting, and its node may query the outcome. Record a gap in the outcome table, so
+            // that this replica never answers that nothing was executed.
             self.shard.outcomes.note_gap(self.index);
         }
     }

@@ -95,7 +95,7 @@ impl<'p> Commands<'p> {
         Ok(if self.taken == self.decoded { self.other.take() } else { None })
     }
 
-    /// Returns the probable key of the last command and its slot, as computed for the prefetch.
+    /// Returns the probable key, and its slot, of the command that `next` returned last.
     #[inline]
     pub(super) fn first_argument(&self) -> Option<(&'p [u8], Slot)> {
         self.prefetched[self.taken.checked_sub(1)?].first

@@ -56,7 +56,7 @@ impl Execution<'_, '_> {
             let id = step.id();
             let is_forget = matches!(step, Step::Forget { .. });
             let takes_effect = matches!(step, Step::Commit { .. } | Step::Release { .. });
-            // A plain pipeline, which need not be atomic, is in a phase other than `Prepared` by now.
+            // A plain pipeline need not be atomic. `MarkPipeline` has already moved it out of phase `Prepared`.
             let is_atomic = matches!(step, Step::Commit { .. })
                 && self.shard.locks.with_locks(|locks| locks.get(id).is_some_and(|it| it.phase == Phase::Prepared));
             let (answer, committed) = self.shard.apply_lock_step(self.store, step, &keys, self.header.now);
@@ -108,7 +108,7 @@ impl Execution<'_, '_> {
         self.shard.events.invalidations().report(TrackerId::NONE);
         self.send_effects();
         (self.scope, self.only_whole) = (None, false);
-        // A new leader may commit before it has learned the current feature level.
+        // Raise the level, because a new leader may commit before it has learned the current feature level.
         let at_its_time = Header { now: time, level: header.level.max(Level::TRANSACTIONS), ..header };
         let as_tried = Shared { events: EventFilter::OFF, bulk_max_bytes: BULK_MAX_BYTES_MAX, ..shared };
         self.set_context(at_its_time, if work.answers { shared } else { as_tried });
@@ -184,7 +184,7 @@ impl Execution<'_, '_> {
         Ok(())
     }
 
-    /// Executes one operation. `reader` is the client that waits for the reply, if any.
+    /// Executes one operation. `reader` is the client for which the reply is built, or `None` if it is discarded.
     fn operate(&mut self, operation: &Operation, reader: Option<Client>, reply: &mut Reply<'_>) -> StorageResult<()> {
         self.operations += 1;
         let part = Part::Operation(self.operations);
@@ -194,7 +194,7 @@ impl Execution<'_, '_> {
             return Ok(());
         }
         let begun = self.shard.queue.is_own(&self.header).then(Tick::now);
-        // A shard can lose ownership of a locked slot only if it has lost log entries.
+        // The ownership checks below fail only if the shard has lost log entries: a locked slot is never given away.
         match operation {
             Operation::Command { db, args } => {
                 let command = Command::parse(*db, args).ok_or_else(|| too_new("a prepared command".to_owned()))?;
@@ -202,7 +202,7 @@ impl Execution<'_, '_> {
                 if !spec.is_about_all_keys() && !owns_keys(self.store, spec, args, false) {
                     reply.error(NOT_OWNED);
                 } else if command.is_write() {
-                    // Count downwards from the entry's seed, because the entry's own commands count upwards.
+                    // Derive seeds downwards from the entry's seed, because the entry's own commands count upwards.
                     let seed = self.header.seed.wrapping_sub(self.operations);
                     self.change(part, spec, *db, args, seed, reply)?;
                 } else if let Some(client) = reader.filter(|_| self.shard.queue.is_own(&self.header)) {

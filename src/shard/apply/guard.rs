@@ -53,8 +53,8 @@ pub struct Needs {
     /// The slots to which commands on all keys are restricted. If set, the other slot fields are unused.
     scope: Option<SlotSet>,
     only_whole: bool,
-    /// The lock names of the commands' keys; computed only while the shard has locks on keys. If not empty, locks on
-    /// other keys in the same slots do not stop the commands.
+    /// The lock names of the commands' keys; computed only while the shard has, or recently had, locks on keys. If not
+    /// empty, locks on other keys in the same slots do not stop the commands.
     pub(in crate::shard) names: Vec<LockName>,
     /// Set on a standalone server, where a guard for all slots is logged as one for all *owned* slots. The log may be
     /// replayed after the server has become a cluster, whose shards own fewer slots.
@@ -109,7 +109,7 @@ impl Needs {
         store.serves_all() || (!self.is_all && self.slots.iter().all(|&slot| store.serves(slot)))
     }
 
-    /// Like `are_served`, but ignores the locks on other keys if the names are known.
+    /// Like `are_served`, but if `names` is filled in, locks on other keys of the same slots do not count.
     pub(in crate::shard) fn are_free(&self, store: &Store, locks: &Locking) -> bool {
         self.are_served(store) || (self.names_keys() && locks.are_free(store, self.names.iter().copied()))
     }
@@ -250,7 +250,8 @@ pub(in crate::shard) fn refusal_in_script(
 }
 
 impl Shard {
-    /// Returns the batch's slots that the shard does not own, if any. Always `None` on a follower, which may lag.
+    /// Returns the batch's slots that the shard does not own, if any. Returns `None` on a follower, which may lag, and
+    /// for an unscoped write to all keys below level 4.
     pub fn moved(&self, batch: &CommandBatch) -> Option<Moved> {
         if batch.has_unscoped_write() && !self.knows_migrations() {
             return None;

@@ -103,7 +103,8 @@ impl Execution<'_, '_> {
                 Ok(engine) if !self.may_replay((spec, db, args), Some(engine)) => return Err(Abort::Left),
                 Ok(engine) if self.store.is_ahead(engine) => return Err(Abort::Ended(STOPPED_UNKNOWN)),
                 Ok(_) => {}
-                // So far the script has written to only one engine, so a replay may safely end it earlier.
+                // The script needs a second engine, so undo it and hand it back. A replay may safely end the script
+                // earlier, because it has written to only one engine so far.
                 Err(error) if self.undo.is_some() && OneEngine::has_refused(&error) => return Err(Abort::Left),
                 Err(error) => return Ok(CommandOutcome::Failed(error)),
             }

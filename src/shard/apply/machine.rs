@@ -92,7 +92,7 @@ impl StateMachine for Machine {
 
     fn restore(&mut self, index: LogIndex, term: u64, body: &Path, body_offset: u64) -> io::Result<()> {
         self.guarded("restoring a snapshot", |shard| {
-            // Block reads while the store is partly restored.
+            // Serve no reads while the store is partly restored.
             shard.lifecycle.suspend_service();
             shard.outcomes.note_gap(index);
             shard.events.feeds().end("a snapshot has replaced a replica of this node");

@@ -234,7 +234,8 @@ fn execute(
         shard.reads.note_disk_reads(&store);
         shard.time.note_applied(header.now);
         if shard.queue.is_own(&header) {
-            // Raft reports the entry as applied only later, possibly after its clients have sent their next reads.
+            // Stop capping the time of reads at this entry's time now. Raft reports the entry as applied only later,
+            // possibly after its clients have sent their next reads.
             shard.time.entries().forget(header.sequence);
         }
         shard.note_applied(index);
@@ -271,7 +272,7 @@ pub(super) struct Execution<'a, 'p> {
     is_captured: bool,
     /// The result of the entry's migration step.
     answer: Option<Answer>,
-    /// The calls whose transaction steps have not been executed yet.
+    /// The calls from transaction drivers whose steps are in this entry and have not been executed yet.
     calls: VecDeque<PendingSteps>,
     /// The calls whose steps have been executed. They get their responses after the whole entry is applied.
     executed_calls: Vec<PendingSteps>,
@@ -280,7 +281,7 @@ pub(super) struct Execution<'a, 'p> {
     /// The number of command records executed or skipped so far. Each command derives its own random seed from it, so
     /// skipping one in a replay (because its engine is ahead) does not affect the others.
     ordinal: u64,
-    /// The scope of the most recent guard.
+    /// The slots to which the most recent guard restricts commands on all keys, such as FLUSHALL.
     scope: Option<SlotSet>,
     /// Whether `scope` has too many keys to be flushed one by one.
     only_whole: bool,
@@ -301,7 +302,7 @@ pub(super) struct Execution<'a, 'p> {
     /// The mailboxes of those blocked clients. Empty except on the proposing leader.
     offers: &'a [Offer],
     labelled: Labelled<'p>,
-    /// The clients to wake once the store is unlocked.
+    /// The clients to wake once the store is unlocked, or earlier if the store's commit may wait for the disk.
     wakers: &'a mut Vec<Waker>,
     /// Set while a transaction's commit executes, because its effects must reach Redis replicas as one unit.
     is_committing: bool,
@@ -330,7 +331,7 @@ impl<'p> Execution<'_, 'p> {
         }
     }
 
-    /// Executes the records before the next command. They must run outside the savepoint, as they do in a replay.
+    /// Executes the records before the next command, so that they run outside its savepoint, as they do in a replay.
     fn run_up_to_command(&mut self) -> StorageResult<()> {
         while let Some(record) = self.commands.next_internal(self.store)? {
             self.internal(record)?;

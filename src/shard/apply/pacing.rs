@@ -19,8 +19,8 @@ const TURN_NS: u64 = 10_000_000;
 /// The size of values that a command can process in a few milliseconds.
 const SMALL_VALUES_MAX_BYTES: usize = 1 << 20;
 const FEW_ARGUMENTS_MAX: usize = 1024;
-/// With a disk engine, each command needs a probe: a check that its rows are in memory. Above this entry size, one
-/// thread switch is cheaper than the probes.
+/// With a disk engine, a command may stay on raft's thread only if a probe finds its rows in memory. Above this entry
+/// size, one thread switch is cheaper than the probes.
 const PROBED_ENTRY_MAX_BYTES: usize = 2048;
 
 /// Returns whether the whole entry must run in `block_in_place`.
@@ -59,8 +59,8 @@ fn is_quick(store: &Store, (spec, db, args): Write<'_>) -> bool {
     is_bounded_by_values(spec) && args.len() <= FEW_ARGUMENTS_MAX && bytes() <= SMALL_VALUES_MAX_BYTES
 }
 
-/// Returns whether a command is always short and a probe finds its rows in memory. A disk engine cannot get a value's
-/// size without reading it.
+/// Returns whether a command is always short and a probe finds its rows in memory. Unlike `is_quick`, this ignores the
+/// size of the values, because a disk engine would have to read them to learn it.
 fn is_quick_on_disk(store: &Store, (spec, db, args): Write<'_>) -> bool {
     // Probes do not cover streams, random members or commands that move values.
     let mut is_quick = spec.is_short_with(args)
@@ -82,7 +82,7 @@ impl Execution<'_, '_> {
         let Some(pacing) = &self.pacing else { return false };
         let is_late = || Tick::now().nanos_since(pacing.begun) > TURN_NS;
         if spec.flags.has(Flags::SCRIPT) {
-            // The commands inside a read-only script are not checked here individually.
+            // A read-only script always counts as slow, because its commands are not checked one by one.
             return !spec.is_write() || is_late();
         }
         if self.store.has_files() {

@@ -1,4 +1,5 @@
-//! Fills the outcome table. Replicas without a waiting client compute the leader's replies from the entry's labels.
+//! Fills the outcome table, from which a node can recover a lost reply. Replicas without a waiting client recompute the
+//! leader's replies from the entry's `Label`s, which give each request's ID, protocol and reads.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -78,7 +79,6 @@ impl<'p> Execution<'_, 'p> {
         }
     }
 
-    /// Records replies that are in separate buffers.
     pub(super) fn record_each(&self, id: RequestId, replies: Option<&[impl AsRef<[u8]>]>, channels: &Channels) {
         let (mut buffer, mut ends) = (ReplyBuffer::default(), Vec::new());
         let replies =
@@ -184,7 +184,7 @@ impl<'p> Execution<'_, 'p> {
         Ok(())
     }
 
-    /// Executes a read without counting hits or misses and without publishing. Only the leader does those.
+    /// Executes a read without counting hits or misses and without publishing, both of which are left to the leader.
     pub(super) fn read_uncounted(
         &mut self,
         spec: &'static CommandSpec,

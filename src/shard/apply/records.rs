@@ -95,7 +95,7 @@ impl Execution<'_, '_> {
             }
         };
         self.store.for_each_engine(|kind, engine| {
-            // A limit that was reduced for a slow disk engine must not delay the expiry of in-memory keys.
+            // The leader may have reduced the limit for a slow disk engine. In-memory keys get the full limit.
             let is_memory = kind == EngineKind::Hash && level >= Level::VALUE_CONDITIONS;
             let limit = if is_memory && limit > 0 { limit.max(EXPIRE_SWEEP_MAX_KEYS as usize) } else { limit };
             let begun = (kind != EngineKind::Hash).then(clock::instant);

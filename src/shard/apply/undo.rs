@@ -5,9 +5,10 @@
 //! [`Marker`]s record which commands belong to the request and to its batch, so followers and replays skip the same
 //! commands as the leader.
 //!
-//! In a replay, a script whose engine is ahead of the log ends at its first command, so it is not undone again. That is
-//! harmless if all the commands to be skipped use the same engine. The hash engine is never ahead. So with several
-//! engines, a request with a script on a disk engine is handed back as soon as a rollback could affect a second engine.
+//! In a replay, a script whose engine is ahead of the log ends at its first command, so it is not undone again, and the
+//! commands that should be skipped run. That is harmless if they all use the same engine, which ignores them. The hash
+//! engine is never ahead. So with several engines, a request with a script on a disk engine is handed back as soon as a
+//! rollback could affect a second engine.
 
 use std::sync::atomic::Ordering::Relaxed;
 

@@ -1,7 +1,7 @@
 //! Serves blocked clients immediately after the request that made their key ready.
 //!
-//! Since level 5, an entry carries the commands of the blocked clients that it may serve, and the writes after which to
-//! check them. Since level 6, they are also checked after a commit and between its requests.
+//! Since level 5, an entry carries the commands of the blocked clients that it may serve, and lists the writes after
+//! which to check those clients. Since level 6, they are also checked after a commit and between its requests.
 //!
 //! Which clients are served depends only on the entry and the store. A key counts as changed based on the write's
 //! declaration, not its result, because an engine that is ahead of the log gives different results in a replay.
@@ -53,7 +53,7 @@ pub(super) struct Waiters<'p> {
     positions: BTreeMap<(Db, &'p [u8]), usize>,
     /// Indexes into `keys` of the changed keys, ordered by first change.
     changed: VecDeque<usize>,
-    /// Whether the clients are checked next: after a write in `points`, or after a commit's operations.
+    /// Set after a write in `points` or a commit's operations, so that the next `serve_waiters` checks the clients.
     is_due: bool,
 }
 

@@ -1,8 +1,8 @@
 //! Clients that are blocked until a key has data to pop or read.
 //!
 //! Blocked clients wait in the leader's memory and are not replicated. When one of a client's keys changes, the leader
-//! proposes the client's command as an ordinary write. So waiting costs a few hundred bytes, and nothing is logged
-//! until the client may be served.
+//! proposes the client's command as an ordinary write, or executes it as a read if it is an XREAD. So waiting costs a
+//! few hundred bytes, and nothing is logged until the client may be served.
 //!
 //! # Order
 //! The clients of a key are served in arrival order. While a client is being served, its write is in the shard's queue
@@ -15,16 +15,16 @@
 //!
 //! # Migrating slots
 //! When the shard gives a slot away, the clients that wait for its keys are redirected with their queue positions. At
-//! the target they wait for the hand-over to finish. They are registered before waiting writes are executed.
+//! the target they wait for the hand-over to finish, and register again before the writes that waited for it run.
 //!
 //! # Locks
 //! A client whose command hits a lock keeps its position and its right to an element. It takes a ticket in the waiting
 //! line of [`locks`](crate::shard::locks), and its command is resubmitted when the lock is released.
 //!
 //! # No lost wake-ups
-//! A client is registered under the store's read lock, after a check that the store has no data for it. The state
-//! machine records changes under the write lock. If a key changes while a client is being served, the client's keys are
-//! checked again before it resumes waiting.
+//! A client is registered under the store's read lock, and its keys are checked under the same lock or afterwards. The
+//! state machine records changes under the write lock. If a key changes while a client is being served, the client's
+//! keys are checked again before it resumes waiting.
 
 pub(in crate::shard) mod claims;
 pub(in crate::shard) mod offers;
@@ -69,7 +69,7 @@ struct BlockedClient {
     batch: CommandBatch,
     /// The command, if the client reads streams.
     reads: Option<Step>,
-    /// Replaces `batch` after the first attempt.
+    /// For XREADGROUP: the form of the command that replaces `batch` after the first attempt.
     later: Option<CommandBatch>,
     keys: Vec<(Db, Vec<u8>)>,
     kind: Kind,
@@ -82,7 +82,7 @@ struct BlockedClient {
     given: Arc<Notify>,
     /// Whether the command is a read, which is not logged.
     is_read: bool,
-    /// Whether a key changed while the client was being served.
+    /// Whether a key changed while the client was being served, so that its keys must be checked again.
     again: bool,
     /// Whether the client's command was submitted without knowing that there is data for it.
     is_speculative: bool,
@@ -133,14 +133,13 @@ pub struct BlockedClients {
     count: AtomicUsize,
     state: Mutex<State>,
     has_claims: AtomicBool,
-    /// Set when a client could not be served because the queue was full.
+    /// Set when a full queue or an import kept a client from being served. The ticker then checks all keys again.
     retry: AtomicBool,
-    /// Held in shared mode by clients that wait for a slot's hand-over, until they are registered.
+    /// Read-locked by clients that wait for a slot's hand-over, until they are registered. Writes wait for them.
     pub(in crate::shard) arriving: tokio::sync::RwLock<()>,
 }
 
 impl BlockedClients {
-    /// Records a changed key for `Shard::serve_changed`.
     fn note_change(&self, db: Db, key: &[u8]) {
         self.state.lock().note_change(db, key);
     }
@@ -189,8 +188,8 @@ impl BlockedClients {
         self.remove(&mut self.state.lock(), order)
     }
 
-    /// Removes a client and returns true, unless it is being served. In that case a popped element would be lost, so
-    /// the client is only marked as leaving.
+    /// Removes a client and returns true, unless it is being served. Removing it then could lose a popped element, so
+    /// it is only marked as leaving.
     fn leave_unless_served(&self, order: u64) -> bool {
         let mut state = self.state.lock();
         if let Some(client) = state.clients.get_mut(&order).filter(|client| client.stage == Stage::Served) {

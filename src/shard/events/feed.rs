@@ -1,7 +1,7 @@
 //! Feeds: the effects of applied entries, queued for Redis replicas.
 //!
-//! Until it ends, a feed has every change since its initial images, except to keys that the replica cannot load. The
-//! state machine never blocks on a feed.
+//! Until it ends, a feed has every change since the replica's full synchronization, except to keys that the replica
+//! cannot load. The state machine never blocks on a feed.
 
 mod joining;
 

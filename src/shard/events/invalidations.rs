@@ -1,7 +1,7 @@
 //! Invalidates client-side caches when keys change.
 //!
 //! Only a shard's leader reports changes, so each is reported once. `cluster::relay::invalidations` handles leader
-//! changes. The keys of a command batch are reported together, before its client gets the replies.
+//! changes. The keys that a command batch has changed are reported before its client gets the replies.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -22,7 +22,7 @@ pub(in crate::shard) struct Invalidations {
     /// the entry, so it misses nothing.
     is_on: AtomicBool,
     changed: Mutex<Vec<Vec<u8>>>,
-    /// The tracker of the current batch.
+    /// The tracking ID of the client whose batch is being executed.
     writer: AtomicU64,
 }
 

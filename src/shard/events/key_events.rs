@@ -54,7 +54,7 @@ pub(in crate::shard) trait KeySubscriber {
 
 pub(in crate::shard) struct KeyBefore {
     was_there: bool,
-    /// The length of a stream, if the write cannot add entries.
+    /// The stream's length, if the write cannot add entries. If it stays the same, only metadata has changed.
     stream_length: Option<u64>,
     db: Db,
     key: Vec<u8>,
@@ -195,12 +195,11 @@ pub(in crate::shard) fn is_there(store: &Store, now: UnixMs, db: Db, key: &[u8])
 /// The keys that a write may change, according to its declaration and arguments.
 pub(crate) enum ChangedKeys<'a> {
     Keys(SmallVec<[(Db, &'a [u8]); 4]>),
-    /// Any key of these databases.
     Databases(SmallVec<[Db; 2]>),
     All,
 }
 
-/// Returns the keys that a write may change. A command without key arguments is assumed to change any key.
+/// Returns the keys that a write may change. Without key arguments, that is any key of the databases it may affect.
 pub(crate) fn changed_keys<'a>(spec: &CommandSpec, db: Db, databases: u16, args: &[&'a [u8]]) -> ChangedKeys<'a> {
     match spec.databases {
         Databases::Whole(which) => return ChangedKeys::Databases(which(db, args)),

@@ -209,7 +209,7 @@ impl Events {
         }
     }
 
-    /// Sends the message of a script's PUBLISH or SPUBLISH.
+    /// Sends the message of a PUBLISH or SPUBLISH that is part of a script or a MULTI block.
     pub(in crate::shard) fn publish_for_script(&self, spec: &CommandSpec, args: &[&[u8]]) {
         self.channels.publish_to(spec.is_sharded_message(), args[1], args[2]);
     }

@@ -84,7 +84,7 @@ fn derive(effects: &mut Effects, context: &WriteContext<'_>, spec: &CommandSpec,
             effects.push(db, args);
         }
         "SET" if args.len() > 3 => {
-            // Check the length too, because "KEEPTTL" could be the operand of a condition.
+            // Check the argument count too, because "KEEPTTL" could be the operand of a condition.
             let keeps_expiry = args.len() == 4 && find(3, b"KEEPTTL").is_some();
             string(effects, context, key, keeps_expiry)?;
         }

@@ -71,7 +71,7 @@ struct Watch {
 struct State {
     last_number: u64,
     watches: BTreeMap<u64, Watch>,
-    /// For each key, the watches that have not been marked by a change to it.
+    /// For each key, the watches on it. A key's entry is removed once a change to the key has marked them.
     keys: KeyIndex<BTreeSet<u64>>,
 }
 
@@ -93,7 +93,7 @@ impl Watches {
         held.unwrap_or(0) + keys.iter().map(|key| bytes_of(key)).sum::<usize>() <= WATCH_MAX_BYTES
     }
 
-    /// Creates a watch, or extends the watch `to`; `None` if that is unknown. The caller must hold the store's lock.
+    /// Creates a watch, or extends the watch `to`; `None` if `to` is unknown. The caller must hold the store's lock.
     pub(in crate::shard) fn watch<'k>(
         &self,
         to: Option<WatchId>,

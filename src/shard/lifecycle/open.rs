@@ -1,4 +1,4 @@
-//! Opens a shard: builds its parts, starts its raft group, then its tasks. A standalone server's shard can join a cluster later.
+//! Opens a shard: builds its parts, starts its raft group, then its tasks. Also lets a standalone shard join a cluster.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
@@ -146,7 +146,7 @@ impl Shard {
         self.note_conversion();
         self.queue.fence_entries();
         self.lifecycle.replicated.store(true, Ordering::Release);
-        // All entries without a fence must be applied before another replica can lead.
+        // Wait for an empty sweep, because the entries without a fence must be applied before another replica can lead.
         self.queue.submit_and_wait(|encoder| encoder.expire(UnixMs(i64::MIN), 0)).await;
         Ok(())
     }

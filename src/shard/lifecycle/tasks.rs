@@ -2,7 +2,6 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Keeps a second instance of a task from starting, until the guard is dropped.
 pub(in crate::shard) struct SingleFlightGuard<'a>(&'a AtomicBool);
 
 impl<'a> SingleFlightGuard<'a> {

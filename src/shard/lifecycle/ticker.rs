@@ -61,13 +61,13 @@ pub(super) async fn tick_forever(shard: Arc<Shard>) {
         shard.serve_again();
         shard.maintain_locks();
         if shard.queue.has_deciding() || (shard.time.is_ahead_of(clock::now()) && shard.is_leader()) {
-            // Pending decisions may have been waiting for the term's first entry to be applied.
+            // The proposer may be waiting for the term's first entry to be applied, or have to set the time back.
             shard.queue.wake_proposer();
         }
         start_snapshot_if_due(&shard);
         moving::start_if_due(&shard);
         search::start_if_due(&shard);
-        // Do not sleep after the first tick following an entry: it may have skipped work on a locked store.
+        // Do not sleep after the first tick that follows an entry: that tick may have skipped work on a locked store.
         if ticked.replace(applied) == Some(applied) && cut_off_since.is_none() {
             sleep_if_idle(&shard, applied, &mut leadership).await;
         }
@@ -84,8 +84,8 @@ fn time_out_stalled_log(shard: &Shard, stalled_since: &mut Option<Instant>) {
 }
 
 /// Releases waiting clients once a leader has had no lease for `QUORUM_TIMEOUT`. Proposed entries get an unknown
-/// outcome, and queued batches are retried at the current leader. Idle time as a follower does not count. A former
-/// leader with a stalled disk would never learn the outcomes, so it does not wait for the timeout.
+/// outcome, and queued batches are retried at the current leader. The timer does not run on a follower with an empty
+/// queue. A former leader with a stalled disk would never learn the outcomes, so it releases its clients at once.
 fn time_out_lost_quorum(shard: &Shard, cut_off_since: &mut Option<Instant>) {
     // Check the lease and not `leads`: a leader that has diverged is out of service, but has its own entries in flight.
     if !shard.is_replicated() || shard.group().has_lease() || (!shard.is_leader() && shard.queue.is_idle()) {

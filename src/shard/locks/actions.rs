@@ -1,4 +1,4 @@
-//! Runs actions outside the log: reads on the store, and writes on a fork of their keys.
+//! Runs a transaction's `Action`s outside the log: reads on the store, and writes on a private copy (fork) of the keys.
 
 mod all_keys;
 
@@ -59,7 +59,6 @@ impl Setting<'_> {
         read(&ReadContext { now: self.time, level: level(), touch: self.client.touch(), ..context })
     }
 
-    /// Executes a read, and returns its events.
     fn execute_read(
         &self,
         source: (&Store, Db),
@@ -94,7 +93,7 @@ impl Setting<'_> {
     }
 }
 
-/// Returns the feature level for a trial, which is also that of its commit.
+/// Returns the feature level for a trial. Like a commit, a trial runs at least at the level of transactions.
 fn level() -> Level {
     Level::in_force().max(Level::TRANSACTIONS)
 }
@@ -114,7 +113,7 @@ impl Trial {
         Self { rng: Rng::new(seed), fork: None, fetched_bytes: 0, reply_bytes: 0 }
     }
 
-    /// Runs pending actions for about `turn`, but at least one. After an error the trial must be discarded.
+    /// Runs at least one pending action, and more until `turn` has elapsed. After an error, discard the trial.
     pub(super) fn run(
         &mut self,
         setting: &Setting<'_>,
@@ -216,7 +215,6 @@ impl Trial {
         Ok(setting.store)
     }
 
-    /// Executes a read, and returns its events.
     fn read(
         &mut self,
         setting: &Setting<'_>,
@@ -279,7 +277,8 @@ impl Trial {
         tally.hits += context.hits;
         tally.misses += context.misses;
         conclude(result, false, reply, 0).map_err(failed)?;
-        // As in Redis, some changes are not `dirty`. And a key whose `expired` event is published must be removed.
+        // As in Redis, some changes do not count as `dirty`, but the commit must still make them. It must also remove a
+        // key whose `expired` event is published.
         let has_uncounted_change = context.store.may_have_changed()
             && (keys.iter().any(|&(db, key)| is_there(context.store, time, db, key))
                 || notifications.iter().any(|notification| notification.class == EventClass::Expired));

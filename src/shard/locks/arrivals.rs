@@ -1,7 +1,7 @@
 //! Sorts the ranked `Prepare` steps that reach a leader together, before they join the [line](super::line).
 //!
 //! A busy leader reads several steps at once, and sees its own node's step first. Unsorted, each shard would put a
-//! different transaction first, and all but the youngest would be outranked on some shard.
+//! different transaction first, and all but the youngest would be rejected with `Outranked` on some shard.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ struct State {
     waiting: BTreeMap<Rank, Arc<Notify>>,
 }
 
-/// Lets the next step proceed on drop.
+/// Dropping this lets the step with the next higher rank proceed.
 pub(super) struct Turn<'a>(&'a Arrivals, Rank);
 
 impl Drop for Turn<'_> {
@@ -42,7 +42,8 @@ impl Arrivals {
         self.0.lock().contended_at = Some(clock::instant());
     }
 
-    /// Waits until the steps of lower rank that have reached this node have taken their tickets.
+    /// Waits up to `WAIT_MAX` for the steps of lower rank on this node to take their tickets. Returns `None` at once if
+    /// there was no recent contention.
     pub(super) async fn turn(&self, rank: Rank) -> Option<Turn<'_>> {
         let wake = {
             let mut state = self.0.lock();

@@ -84,13 +84,13 @@ impl From<Step> for Call {
 pub struct Steps {
     pub steps: Vec<Step>,
     /// How long a `Lock`, or a `Prepare` without locks, waits in line. A timeout logs nothing, and gives `Busy` or
-    /// `Occupied`. A lone `Commit` waits this long to share another entry, unless a request is waiting or blocked.
+    /// `Occupied`. A lone `Commit` waits this long to share an entry, unless others wait for locks or are blocked.
     pub wait_ms: u64,
     /// The client that receives a `Commit`'s replies and counts as the writer for client-side caching.
     pub client: Client,
     /// The trial's notifications. They are published when a `Commit` or a `Release` answers `Done`.
     pub events: Vec<Event>,
-    /// Whether a `Prepare` may add data above `maxmemory`, as Redis allows for RENAME or a script that first deleted.
+    /// Whether a `Prepare` may exceed `maxmemory`, as Redis allows for RENAME or after a script's first write.
     pub is_admitted: bool,
 }
 
@@ -111,7 +111,6 @@ pub struct Try {
     /// How long to wait for entry `after` before responding with [`Response::Behind`].
     pub wait_ms: u64,
     pub time: UnixMs,
-    /// The client that receives the replies.
     pub client: Client,
     /// Limit on the combined size of the fork and all values that the run fetches from this shard.
     pub max_bytes: u64,
@@ -140,9 +139,9 @@ pub enum Outcome {
         reply: Vec<u8>,
         /// Whether the command changed its keys, by the rules of WATCH.
         has_changed: bool,
-        /// Whether the command must be prepared. This includes changes that WATCH ignores, such as a new consumer.
-        /// Other commands must not be prepared: one that failed because of `proto-max-bulk-len` would succeed in the
-        /// commit.
+        /// Whether the command must be part of the `Prepare`'s work. This includes changes that WATCH ignores, such as
+        /// a new consumer. Other commands must be left out: one that failed because of `proto-max-bulk-len` would
+        /// succeed in the commit.
         must_prepare: bool,
         /// The command's keyspace notifications.
         events: Vec<Event>,
@@ -214,7 +213,8 @@ pub enum Response {
         answers: Vec<Answer>,
         /// The index of the steps' entry.
         index: LogIndex,
-        /// One reply for each operation, if this call's `Commit` executed work with `answers` set. A put replies `+OK`.
+        /// The operations' replies, if this call's `Commit` executed work with `answers` set. A put replies `+OK`, and
+        /// `EndArrivals` and `KeepReplies` have no reply.
         replies: Vec<Vec<u8>>,
     },
     /// For each watch, its keys if it is still valid, otherwise `None`.
@@ -250,7 +250,7 @@ pub enum Response {
     Unknown,
     /// Since level 6: like `Busy`, but the transactions on this shard are making progress.
     Occupied,
-    /// Blocked clients are about to pop from some of the keys. The probes wait until they have.
+    /// Blocked clients are about to pop from some of the keys. Each probe, when run, returns after those pops.
     Claimed(Vec<Probe>),
     Awaited(Vec<(Db, Vec<u8>)>),
     /// If two of these responses are equal, the shard prepared only plain pipelines in between.

@@ -14,7 +14,7 @@ pub enum Decision {
     /// Send `Abort` to all shards. Nothing was written, so the driver may retry with a new ID. A pipeline retries only
     /// the parts that are [certainly aborted](is_aborted).
     Retry,
-    /// Send `Abort` to all shards and report an unknown outcome, because they may have committed and forgotten it.
+    /// Send `Abort` to all shards and report an unknown outcome: they may have committed and forgotten the transaction.
     Unknown,
     /// Send `Settle` to the shards that have not answered.
     AskAgain,

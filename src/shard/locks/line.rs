@@ -26,9 +26,9 @@ use super::step::Rank;
 pub(in crate::shard) enum Mode {
     /// For commands, which take no locks.
     Shared,
-    /// For steps that take locks.
+    /// For steps that take locks, and for migrations and moves between engines, which need their slots unlocked.
     Exclusive,
-    /// For a `Prepare` that locks keys. It does not wait for a key whose holder's `Commit` or `Abort` is queued.
+    /// For a multi-shard `Prepare` on keys. It does not wait for a key whose holder's `Commit` or `Abort` is queued.
     Ranked(Rank),
 }
 
@@ -52,7 +52,7 @@ struct Waiter {
 }
 
 impl Waiter {
-    /// Returns the highest rank that a later ticket waits for by waiting for this one.
+    /// Returns the highest rank that a later ticket would wait for, directly or not, if it queued behind this one.
     fn rank(&self) -> Rank {
         match self.mode {
             Mode::Shared if self.stage == Stage::Granted => Rank::LOWEST,
@@ -304,7 +304,7 @@ impl Drop for Ticket {
             return;
         }
         state.reserved.remove(self.number, &waiter);
-        // A shared ticket blocks only exclusive ones, and only the first in a line can be granted now.
+        // A shared ticket blocks only exclusive ones, of which only the first for each name can be granted now.
         state.advance(&waiter.names, if waiter.mode == Mode::Shared { 1 } else { usize::MAX });
     }
 }

@@ -74,7 +74,7 @@ use trials::Trials;
 
 #[derive(Default)]
 pub struct Locking {
-    /// Changed by the state machine under the store's write lock. `renew` changes only the timestamps.
+    /// Changed by the state machine under the store's write lock. `renew` updates timestamps without that lock.
     known: RwLock<Known>,
     arrivals: arrivals::Arrivals,
     line: Arc<Line>,
@@ -140,7 +140,7 @@ impl Locking {
         advanced_at.entry(id).and_modify(|at| *at = *renewed_at.insert(clock::instant()));
     }
 
-    /// Returns whether transactions are making progress and none is stuck. If so, commands keep waiting for locks.
+    /// Returns whether a transaction was recently renewed or committed and none is stuck. If so, commands keep waiting.
     pub(super) fn is_making_progress(&self) -> bool {
         let is_renewed = self.known.read().renewed_at.is_some_and(|at| at.elapsed() < DRIVER_SILENCE_MAX);
         (is_renewed || (self.has_recent_commit() && Level::LONG_TRANSACTIONS.is_in_force())) && !self.has_stuck_lock()
@@ -309,7 +309,7 @@ impl Shard {
         match phase.filter(|_| phase != before) {
             Some(Phase::Prepared) => known.votes += 1,
             Some(Phase::Revocable) => known.votes = known.votes.saturating_sub(1),
-            // End the feeds, which would otherwise wait for the other shards' parts that may never come.
+            // End the Redis replicas' feeds, which would wait for the other shards' parts that may never come.
             Some(Phase::CommittedAlone) => self.events.feeds().end("a shard has finished its part of a pipeline alone"),
             _ => {}
         }

@@ -72,7 +72,7 @@ impl LockName {
     }
 }
 
-/// A set of names. Whole slots are bits, because some requests name all of them.
+/// A set of names. Whole slots are stored in a bitmap, because some requests name all slots.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LockNames {
     slots: SlotSet,

@@ -1,4 +1,4 @@
-//! Lock-free reads that are validated afterwards, and the WATCH check of locked transactions.
+//! Reads across shards that take no locks and are validated afterwards, and the WATCH check of locked transactions.
 //!
 //! If the keys on all shards are unchanged and unlocked after the last of them was read, they all had those values at
 //! that moment, and no transaction on them was partly committed. Each shard reads at its own time, so validation checks
@@ -49,7 +49,7 @@ pub(super) async fn count_votes(shard: &Shard) -> Response {
     if !shard.read_barrier().await {
         return shard.not_leading();
     }
-    // Take the lock so as not to count in mid-entry, between a pipeline's `Prepare` and its `MarkPipeline`.
+    // Take the store's lock, so as not to count in mid-entry, between a pipeline's `Prepare` and its `MarkPipeline`.
     let Some(_store) = shard.wait_for_read().await else { return shard.not_leading() };
     Response::Votes { term, count: shard.locks.known.read().votes }
 }

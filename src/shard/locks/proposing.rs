@@ -102,7 +102,7 @@ async fn prepare_large_flush(shard: &Shard, steps: &mut [Step]) -> Option<bool> 
     Some(!store.has_given())
 }
 
-/// Returns what a commit among `steps` may supply to blocked clients.
+/// Returns how many blocked clients of each key a commit among `steps` may serve.
 fn supplies_of(shard: &Shard, steps: &[Step]) -> Supplies {
     if !shard.events.blocked().any() || shard.counters.planted.has(Bug::NoWakeAfterUnlock) {
         return Supplies::default();
@@ -265,7 +265,7 @@ impl StepAdmission<'_> {
         if has_room { Ok(encoded) } else { Err(Response::refused(shard.space.refusal())) }
     }
 
-    /// Returns `None` if a step is invalid. It must not be logged, because replicas cannot reject prepared work later.
+    /// Returns `None` if a step is invalid. Such a step must not be logged: replicas cannot reject prepared work later.
     fn check(&self) -> Option<Demand> {
         let mut demand = Demand::default();
         for step in self.steps {
@@ -345,7 +345,7 @@ impl StepAdmission<'_> {
         if !arriving.is_empty() && !shard.slots.wait_for_take(&arriving).await {
             return Err(shard.moved_slots(arriving));
         }
-        // Let the shard's time be set back first, which is possible only while nothing is locked.
+        // The shard's time is ahead of the clock and can be set back only while nothing is locked, so wait for that.
         while shard.time.is_ahead_of(clock::now()) {
             if clock::instant() >= until || !shard.is_leader() {
                 return Err(self.busy());
@@ -360,7 +360,7 @@ impl StepAdmission<'_> {
             return Err(if awaited == Rank::UNRANKED { self.busy() } else { Response::Outranked(awaited.number) });
         }
         let ticket = wait_for_turn(shard, ticket, mode, until).await.ok_or_else(|| self.busy())?;
-        // A hand-over may have been ahead in the line.
+        // A slot's hand-over may have been ahead in the line, so check ownership again.
         let given = lacking();
         if given.is_empty() { Ok(Some(ticket)) } else { Err(shard.moved_slots(given)) }
     }

@@ -48,7 +48,7 @@ pub(crate) struct Rank {
 
 impl Rank {
     pub(crate) const LOWEST: Self = Self { number: 0, origin: 0 };
-    /// The rank of a request that may wait for any transaction.
+    /// The rank of a request that may wait for any transaction. No ranked transaction may wait for such a request.
     pub(crate) const UNRANKED: Self = Self { number: u64::MAX, origin: u64::MAX };
 }
 
@@ -133,7 +133,6 @@ pub enum Step {
         id: TransactionId,
         /// The slots that the transaction reads or writes on this shard.
         slots: Vec<Slot>,
-        /// The precondition on this shard.
         basis: Basis,
         /// All the transaction's shards, including this one, each with the basis of its `Prepare`.
         shards: Vec<(ShardId, Basis)>,
@@ -141,16 +140,16 @@ pub enum Step {
         /// The earliest allowed commit time.
         not_before: UnixMs,
     },
-    /// Executes the prepared work and frees its locks. Answers `Done`, `Refused`, or `Committed` for a repeat.
+    /// Executes the prepared work and frees its locks. Answers `Done` or `Refused`, or `Committed` or `CommittedAlone`
+    /// if the work was already executed.
     Commit {
         id: TransactionId,
-        /// The transaction's time.
         time: UnixMs,
     },
-    /// Removes an uncommitted transaction. Answers `Done`, or `Committed` if it was already committed.
+    /// Removes an uncommitted transaction. Answers `Done`, or `Committed` or `CommittedAlone` if it is too late.
     Abort { id: TransactionId },
-    /// Queries the shard's vote: `Prepared` or `Committed`. If the shard has not voted, this drops the transaction's
-    /// locks, rules out a later `Prepare`, and answers `No` or `Forgotten`.
+    /// Queries the shard's vote: `Prepared`, `Committed` or `CommittedAlone`. If the shard has not voted, this drops
+    /// the transaction's locks, rules out a later `Prepare`, and answers `No` or `Forgotten`.
     Settle {
         id: TransactionId,
         /// The basis of the transaction's `Prepare` on this shard.
@@ -210,9 +209,7 @@ impl Step {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub enum Answer {
-    /// The step has taken effect.
     Done,
-    /// The transaction holds the locks.
     Locked {
         /// The time of the transaction's latest lock on this shard.
         time: UnixMs,
@@ -225,7 +222,6 @@ pub enum Answer {
     },
     /// The shard had already committed the transaction.
     Committed {
-        /// The transaction's time.
         time: UnixMs,
     },
     /// Another transaction holds a conflicting lock.

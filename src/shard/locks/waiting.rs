@@ -20,7 +20,7 @@ impl Shard {
         self.locks.has_locks() && self.locks.line.is_any_locked(&batch.lock_names()) && self.is_leader()
     }
 
-    /// Returns the slots that a conditional transaction's guard must include for its watch.
+    /// Returns the slots of a watch's keys, which the guard of the transaction's EXEC must include.
     pub(in crate::shard) fn watched_slots(&self, watch: WatchId) -> Vec<Slot> {
         if self.queue.takes_lock_steps() && !self.counters.planted.has(Bug::GuardWithoutWatches) {
             self.events.watches().slots(watch)
@@ -30,7 +30,7 @@ impl Shard {
     }
 
     /// Waits until the currently prepared transactions whose work `matters` have finished. Their clients may already
-    /// have replies, and a read of all keys ignores locks, so it would miss their writes. Returns false on timeout.
+    /// have replies, so a read that ignores locks must not miss their writes. Returns false on timeout.
     pub(in crate::shard) async fn wait_for_prepared(&self, matters: impl Fn(&Work) -> bool) -> bool {
         const POLL: Duration = Duration::from_millis(1);
         let until = clock::instant() + LOCK_WAIT_MAX;

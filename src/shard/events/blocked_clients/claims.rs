@@ -28,7 +28,7 @@ pub fn arrival_order() -> u64 {
 /// A client's position among the waiters of a key. Probes carry it over the bus.
 #[derive(Clone, Copy, Debug, Encode, Decode)]
 pub struct QueuePosition {
-    /// The client's node, which orders its own clients.
+    /// The ID of the client's node. A node orders its own clients, so its probes ignore its own claims.
     pub node: u64,
     /// The client's position from `arrival_order`, or [`Self::NOBODY`].
     pub order: u64,
@@ -99,7 +99,7 @@ impl BlockedClients {
     }
 
     /// Returns the earliest position of any client or claim that waits to take from a key, for any type or group.
-    /// Returns `NOBODY` if the key has no claim, because only claims make pipelines pause.
+    /// Returns `NOBODY` if the key has no claim: a pipeline pauses only for claims, not for clients that wait here.
     pub(super) fn first_waiter(&self, db: Db, key: &[u8]) -> u64 {
         let state = self.state.lock();
         let claimed = state.claims.0.get(&(db, key.to_vec())).into_iter().flatten().map(|claim| claim.turn.order).min();

@@ -54,7 +54,7 @@ fn may_serve(spec: &CommandSpec) -> bool {
     !matches!(spec.group, Group::String | Group::Hash | Group::Set | Group::Bitmap | Group::Hyperloglog)
 }
 
-/// The supply of an entry or a commit for each key that clients wait for.
+/// For each key that clients wait for, how many of them the writes of an entry or a commit may serve.
 #[derive(Default)]
 pub(in crate::shard) struct Supplies {
     by_key: BTreeMap<(Db, Vec<u8>), Supply>,
@@ -155,8 +155,8 @@ impl Proposer {
     /// Adds blocked clients to the entry that was just closed. Returns whether the next entry must wait until this one
     /// is applied.
     ///
-    /// If the entry `is_decided`, the clients run after all its transactions, because they might change keys that a
-    /// later transaction watches.
+    /// `is_decided` marks an entry that the proposer has checked against the store, such as one of WATCH transactions.
+    /// The clients then run after its last write, because they might change keys that a later transaction watches.
     pub(in crate::shard) fn offer_blocked_clients(&self, payload: &mut Vec<u8>, is_decided: bool) -> bool {
         let shard = &*self.shard;
         if !shard.events.blocked.any() || shard.counters.import.is_held() {
@@ -228,7 +228,7 @@ impl State {
                 client.stage = Stage::Served;
                 busy.insert(*order);
                 chosen.push(*order);
-                // Each client is chosen at most once, so cycles of moves terminate.
+                // A chosen BLMOVE may serve another client in turn. Cycles end because no client is chosen twice.
                 let moved = Supply { clients: 1, ..supply };
                 supplies.extend(client.batch.pushes().into_iter().map(|push| ((push.db, push.key), moved)));
             }

@@ -52,7 +52,7 @@ pub enum Finding {
     Nothing,
     /// The first probe of a stream found nothing. The command must wait for entries after this ID.
     NothingAfter(Vec<u8>),
-    /// The number of elements, at least one. For a stream this is `usize::MAX`, even if reading it fails.
+    /// The number of elements, at least one. For a stream this is `usize::MAX`: the command will return data or fail.
     Elements(usize),
     Error,
     /// The response to a probe with a claim: the number of elements, and the queue position of the first competing
@@ -156,7 +156,7 @@ impl Probe {
         Self { db, args: vec![key.to_vec()], is_first: false, wait_ms: 0 }
     }
 
-    /// Returns the consumer group of a read of only new entries. Pending entries, as with CLAIM, differ by consumer.
+    /// Returns the group of an XREADGROUP that reads only new entries. Consumers do not compete for pending ones.
     pub fn group(&self) -> Option<Vec<u8>> {
         let (step, ..) =
             parse(self).filter(|(step, ..)| step.args.last().is_some_and(|id| id == b">") && !may_claim(step))?;
@@ -167,14 +167,14 @@ impl Probe {
         parse(self).map(|(_, key, _)| slot_of(&key))
     }
 
-    /// Returns the claim that this probe left for `turn`, if it still exists.
+    /// Returns the claim that this probe created or moved with `turn.claim`, if it still exists.
     pub fn idle_claim(&self, shard: &Arc<Shard>, turn: QueuePosition) -> Option<IdleClaim> {
         let id = turn.claim?;
         IdleClaim::find(shard, (self.db, parse(self)?.1), id)
     }
 
-    /// Executes the probe on a replica of its shard. With a `turn`, elements are reported only after earlier clients
-    /// have been served. The future may be dropped at any time.
+    /// Executes the probe on a replica of its shard. `turn` is the client's queue position. If it is set, the probe
+    /// waits up to `PATIENCE` for earlier clients before it reports elements. The future may be dropped at any time.
     pub async fn answer(&self, shard: &Arc<Shard>, turn: Option<QueuePosition>) -> Probed {
         let [key] = &self.args[..] else { return self.find(shard, turn).await };
         if !shard.is_leader() {

@@ -84,14 +84,14 @@ struct Place<'a> {
     mailbox: Arc<Mailbox>,
     wake: Arc<Notify>,
     given: Arc<Notify>,
-    /// False for a stream reader that had data to read immediately, so its `$` was not resolved.
+    /// False for a stream read whose `$` was not resolved, because it had data to read at once or was going to fail.
     is_prepared: bool,
     /// Whether the command has been executed here at least once.
     has_run: AtomicBool,
 }
 
 impl Place<'_> {
-    /// A final attempt that ignores claims, so that a stale claim cannot cause a timeout while an element is available.
+    /// Tries the command once more, ignoring claims, so that a stale claim cannot cause a timeout while data is there.
     fn attempt_before_timeout(&self) {
         let blocked = &self.shard.events.blocked;
         if blocked.has_claims() {
@@ -224,7 +224,7 @@ impl<'a> BlockingRequest<'a> {
         drop((arriving, ticket));
         let blocked = self.wait_until_served(&place, leadership).await;
         if makes_consumer && !place.has_run.load(Ordering::Relaxed) {
-            // Clear the position, or the retry at the next shard or leader would not create the consumer either.
+            // The consumer was not created. Clear the position, so that a retry counts as new and creates it.
             *self.order = None;
         }
         blocked
@@ -264,8 +264,8 @@ impl<'a> BlockingRequest<'a> {
             if keys.first().is_some_and(|(_, key)| !store.owns(slot_of(key))) {
                 return Err(Blocked::Unserved(self.moved_away(&keys, false)));
             }
-            // Keys in several slots were accepted while one shard owned all slots. This also checks keys that are not
-            // waited for, such as BLMOVE's destination.
+            // A command with keys in several slots may have been accepted while one shard owned all slots. This check
+            // includes keys that are not waited for, such as BLMOVE's destination.
             if !self.batch.needs().are_owned(store) {
                 return Err(Blocked::Refused(CROSS_SLOT));
             }
@@ -433,7 +433,7 @@ impl<'a> BlockingRequest<'a> {
                 return Some(Blocked::Unserved(end));
             }
             if !place.is_prepared {
-                // The entries are gone again, and `$` has not been resolved yet, so start over.
+                // The entries seen at registration are gone, and `$` was never resolved, so start over.
                 return None;
             }
             if shard.events.blocked.set_idle(place.order) || is_refused {

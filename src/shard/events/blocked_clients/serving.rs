@@ -40,7 +40,8 @@ impl Shard {
         }
     }
 
-    /// Serves the clients blocked on `keys`, or `only` one, if data is available. Returns false if the queue is full.
+    /// Serves the clients blocked on `keys`, if data is available. With `only`, serves just the client at that
+    /// position, and earlier ones that compete for the elements. Returns false if the queue is full.
     pub(super) fn serve_keys(self: &Arc<Self>, keys: &[(Db, Vec<u8>)], only: Option<u64>) -> bool {
         if keys.is_empty() || !self.events.blocked.any() {
             return true;
@@ -94,7 +95,7 @@ impl Shard {
                 if is_idle && client.group.as_ref().is_some_and(|group| groups.contains(group)) {
                     continue;
                 }
-                // A new client also gets a reply for a wrong type, and a group's reader for a deleted stream.
+                // Idle clients wait for data, except that XREADGROUP gets an error once its stream is deleted.
                 let mut is_ready = || match &client.reads {
                     // A reader without a group keeps waiting if the stream was replaced by another type.
                     Some(step) => {
@@ -149,7 +150,7 @@ impl Shard {
                 busy.insert(*order);
                 client.is_speculative = true;
                 left -= 1;
-                // Each client is served at most once, so cycles of moves terminate.
+                // A served BLMOVE may serve another client in turn. Cycles end because no client is served twice.
                 pushes.extend(client.batch.pushes());
             }
         }

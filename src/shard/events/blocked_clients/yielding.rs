@@ -61,7 +61,7 @@ fn yields(spec: &CommandSpec, is_in_transaction: bool) -> bool {
 }
 
 impl BlockedClients {
-    /// Returns whether a batch may access a claimed element.
+    /// Returns whether the shard has any claim, and the batch has a command that would have to yield to one.
     #[inline]
     pub fn may_be_overtaken_by(&self, batch: &CommandBatch) -> bool {
         let mut has_transaction = false;
@@ -105,15 +105,15 @@ impl Contested {
         }
     }
 
-    /// Waits until the earlier clients have had their turn.
+    /// Waits until earlier blocked clients have popped from these keys, or until the wait times out.
     pub(in crate::shard) async fn outwait(self, shard: &Arc<Shard>) {
         let (turn, probes) = (QueuePosition::behind_all(), self.probes(shard, true).await);
         let waits = Vec::from_iter(probes.iter().map(|probe| probe.find(shard, Some(turn))));
         join_all(waits).await;
     }
 
-    /// Returns a probe for each claimed key that has an element. A probe completes once earlier clients have had their
-    /// turn. With `may_be_prepared`, any key counts while the shard has locks, because a commit may fill it.
+    /// Returns a probe for each claimed key that has an element. A probe completes once earlier clients have popped.
+    /// With `may_be_prepared`, empty keys count too while the shard has locks, because a commit may fill them.
     pub(in crate::shard) async fn probes(self, shard: &Shard, may_be_prepared: bool) -> Vec<Probe> {
         if self.0.is_empty() {
             return Vec::new();

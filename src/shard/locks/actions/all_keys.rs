@@ -41,7 +41,7 @@ impl Trial {
                 .and_then(|()| visit((fork.store(), db), &mut |_key| add(true)));
             return conclude(counted.map(|()| reply.integer(count)), false, reply, 0).map(drop).map_err(failed);
         }
-        // Add these keys to the fork, so that it has every key that can appear in the reply.
+        // Copy the stored keys of the range into the fork, so that it has every key that can appear in the reply.
         let mut missing = Vec::new();
         let visited = visit(stored, &mut |key| {
             let is_missing = !fork.has(db, key);

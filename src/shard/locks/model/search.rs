@@ -125,7 +125,7 @@ impl Search {
         }
     }
 
-    /// Returns whether an event can still occur after faults have stopped and the affected drivers have crashed.
+    /// Returns whether the search may rely on an event to free locks: a leader's timely `Settle`, or a healthy driver.
     fn is_reliable(&self, event: Event) -> bool {
         match event {
             Event::At(_, _, Action::Settle { is_late, .. }) => !is_late,

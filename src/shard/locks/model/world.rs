@@ -37,7 +37,7 @@ pub(super) enum Way {
     Direct,
     /// Locks, reads and writes.
     Locked,
-    /// Like `Direct`, but it withdraws its votes after a timeout, and repeats only confirmed aborts.
+    /// Like `Direct`, but it withdraws its votes after a timeout, and retries only the parts whose abort is confirmed.
     Pipeline,
     LockedRead,
     ValidatedRead,
@@ -57,7 +57,7 @@ pub(super) struct Plan {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Scenario {
     pub(super) clients: &'static [Plan],
-    /// The number of plain writes to the first slot.
+    /// The maximum number of non-transactional writes to the first slot.
     pub(super) writes: u8,
     /// Whether the first slot may migrate to the second shard.
     pub(super) migrates: bool,
@@ -166,7 +166,7 @@ pub(super) struct Attempt {
     pub(super) bases: [Option<Basis>; COUNT],
     /// Indexed by slot.
     pub(super) reads: [Option<Data>; COUNT],
-    /// The time of the first decision to commit.
+    /// The commit time: that of the latest lock for a driver that locks first, or else of the first decision to commit.
     pub(super) time: Option<UnixMs>,
     /// For each shard, a bit set of the requests in flight whose responses are no longer awaited.
     pub(super) late: [u16; COUNT],
