@@ -8,9 +8,9 @@ use super::stored::Stored;
 use super::{Address, EncodingSettings, Engine, EngineKind, KeyMeta, Kind, Object, StorageResult};
 use crate::types::{SlotSet, UnixMs};
 
-/// The fixed cost charged per key, because digesting a key takes several lookups.
+/// The fixed cost per key that is reported to the `Pace` callback, because digesting a key takes several lookups.
 const KEY_COST_BYTES: usize = 256;
-/// The fixed cost charged per field, member or element.
+/// The fixed cost per field, member or element that is reported to the `Pace` callback.
 const ELEMENT_COST_BYTES: usize = 32;
 /// For a larger collection, the digest covers the number of elements but not their contents. Digests must match those
 /// of other releases, so this limit must not change.
@@ -69,7 +69,7 @@ impl SlotDigest {
                 bytes += add_key(&mut digest, &engine, Address::new(db, key), now)?;
                 Ok(())
             })?;
-            // The copies count against `maxmemory`, so free them before pausing.
+            // The chunk and the temporary engine count against `maxmemory`, so free both before pausing.
             drop(chunk);
             engine = HashEngine::new(encoding.clone());
             pace(bytes, false)

@@ -41,7 +41,7 @@ pub use space::Footprint;
 /// The keys that commands have accessed in a scratch store.
 type AccessedKeys = BTreeSet<(Db, Vec<u8>)>;
 
-/// The engines of one shard and the placement that chooses among them.
+/// The storage engines of one shard, and the `Placement` that says which engine holds each key.
 pub struct Store {
     placement: Placement,
     /// The directory and options of the row engines.
@@ -59,7 +59,7 @@ pub struct Store {
     term: u64,
     /// Whether an engine was borrowed mutably since the current command began.
     is_changing: bool,
-    /// `Some` only in a scratch store.
+    /// The keys that have been accessed. Recorded only in a store created by `scratch`.
     asked: Option<Box<Mutex<AccessedKeys>>>,
     slots: slots::Visibility,
     observer: OnceLock<Arc<dyn Observer>>,
@@ -127,7 +127,7 @@ impl Store {
         self.hash.encoding_settings()
     }
 
-    /// Sets the encoding thresholds of all engines, except those that [`Self::begin_entry`] found to be ahead.
+    /// Sets the encoding thresholds of all engines, except those whose files already include the current entry.
     pub fn set_encoding(&mut self, encoding: &EncodingSettings) {
         let ahead = self.ahead;
         for kind in EngineKind::ALL.into_iter().filter(|&kind| !ahead[kind as usize]) {
@@ -180,7 +180,7 @@ impl Store {
         self.is_changing = false;
     }
 
-    /// Returns whether anything may have changed since `begin_command`.
+    /// Returns whether an engine was borrowed for writing since `begin_command`, so that data may have changed.
     pub fn may_have_changed(&self) -> bool {
         self.is_changing
     }
@@ -259,7 +259,7 @@ impl Store {
         self.lsm.iter().chain(&self.btree).any(RowEngine::has_garbage)
     }
 
-    /// Runs [`RowEngine::sweep`] on each row engine. Must be called between log entries.
+    /// Removes about `limit` rows of already deleted data from each row engine. Must be called between log entries.
     pub fn sweep(&mut self, limit: usize) -> StorageResult<()> {
         self.row_engines().try_for_each(|engine| engine.sweep(limit).map(|_removed| ()))
     }
@@ -302,7 +302,7 @@ impl Store {
         self.placement.engine_for(db, key) == EngineKind::Hash
     }
 
-    /// Returns the engine for a key, or the null engine if that engine is ahead of the log.
+    /// Returns the engine for a key, or an empty substitute if that engine's files already include the current entry.
     #[inline]
     pub fn engine(&self, db: Db, key: &[u8]) -> &dyn Engine {
         if let Some(asked) = &self.asked {
@@ -382,7 +382,7 @@ impl Store {
         EngineKind::ALL.into_iter().filter_map(|kind| Some((kind, self.engine_of_kind(kind)?)))
     }
 
-    /// Calls `act` on every open engine, except those that [`Self::begin_entry`] found to be ahead.
+    /// Calls `act` on every open engine, except those whose files already include the current entry.
     pub fn for_each_engine(
         &mut self,
         mut act: impl FnMut(EngineKind, &mut dyn Engine) -> StorageResult<()>,

@@ -37,7 +37,7 @@ pub struct StreamHead {
     pub first: StreamId,
     /// The last ID that was added, or set by XSETID.
     pub last: StreamId,
-    /// The largest ID removed by XDEL.
+    /// The largest ID that `StreamEdit::remove` has deleted, or the one that XSETID set.
     pub max_deleted: StreamId,
     /// Number of entries ever added.
     pub added: u64,
@@ -55,7 +55,7 @@ pub struct NodeMark {
     pub live: u32,
     /// Number of entries ever added to the node.
     pub total: u32,
-    /// The node's size in bytes in Redis, excluding its entry counters; see [`weight`].
+    /// The bytes that the node's listpack would take in Redis, without its live and deleted counts; see [`weight`].
     pub weight: u32,
 }
 
@@ -150,8 +150,8 @@ pub trait StreamView {
     /// Visits the pending entries of a range in ID order.
     fn pending(&self, owner: Owner, range: IdRange, visit: &mut VisitPending<'_>) -> StorageResult<()>;
     fn pending_bounds(&self, group: GroupId) -> StorageResult<Option<(StreamId, StreamId)>>;
-    /// Visits a group's pending entries: first the released ones by turn, then the others by delivery time and ID. Has
-    /// to sort all of them first, unless [`StreamEdit::index_pending`] was called.
+    /// Visits a group's pending entries: first those that XNACK released, in release order, then the others by delivery
+    /// time and ID. Has to sort all of them first, unless [`StreamEdit::index_pending`] was called.
     fn pending_by_rank(&self, group: GroupId, visit: &mut VisitPending<'_>) -> StorageResult<()>;
     /// Returns a value from the ordered table in which [`ProducerTable`] keeps its state.
     fn producer_row(&self, key: &[u8]) -> StorageResult<Option<Vec<u8>>>;
@@ -163,12 +163,12 @@ pub trait StreamView {
 pub trait StreamEdit: StreamView {
     /// Appends an entry. `fields` alternates between fields and values, and `id` must be greater than the last ID.
     fn append(&mut self, id: StreamId, fields: &[&[u8]]) -> StorageResult<()>;
-    /// After the last node has lost all its entries, lets the next entry join the preceding node if that has room. The
-    /// hash engine always does this. The row engines need this call, which is made from feature level 5 on.
+    /// If the last node has lost all its entries, lets the next entry join the preceding node if that has room. The
+    /// hash engine does so without this call. The row engines need it, and XADD makes it from feature level 5 on.
     fn reopen_last_node(&mut self) -> StorageResult<()> {
         Ok(())
     }
-    /// Removes an entry, for XDEL. Returns whether it existed.
+    /// Removes one entry, as XDEL does, and raises `max_deleted` to its ID. Returns whether the entry existed.
     fn remove(&mut self, id: StreamId) -> StorageResult<bool>;
     /// Removes entries from the front and returns how many.
     fn trim(&mut self, trim: &Trim) -> StorageResult<u64>;

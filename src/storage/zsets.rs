@@ -24,8 +24,8 @@ pub enum ZsetEdge<'a> {
     Last,
     /// Before all members with this score, or after them if `after` is set.
     Score { score: f64, after: bool },
-    /// Before `member`, or after it if `after` is set. Meant for sets in which all scores are equal. In other sets this
-    /// is the rank that the binary search of `partition_rank` finds.
+    /// Before `member`, or after it if `after` is set. Meant for sets in which all scores are equal. If scores differ,
+    /// the boundary is wherever the binary search of `partition_rank` ends.
     Lex {
         /// Need not be in the set.
         member: &'a [u8],

@@ -71,7 +71,7 @@ pub fn count(bytes: &[u8], first: u64, last: u64) -> u64 {
     u64::from(ends) + sums.iter().sum::<u64>() + rest
 }
 
-/// Returns the offset of the first bit equal to `on` in `first..=last`. Panics if that is reversed or out of bounds.
+/// Returns the offset of the first bit equal to `on` in `first..=last`. Panics on a reversed or out-of-bounds range.
 pub fn position(bytes: &[u8], on: bool, first: u64, last: u64) -> Option<u64> {
     // Searching for a clear bit is searching for a set bit in the complement.
     let flip = if on { 0 } else { 0xff };
@@ -117,7 +117,6 @@ pub fn combine(how: Combination, result: &mut Vec<u8>, string: &[u8]) {
     if result.len() < string.len() {
         result.resize(string.len(), 0);
     }
-    // The compiler vectorizes these loops.
     let (both, beyond) = result.split_at_mut(string.len());
     let pairs = both.iter_mut().zip(string);
     match how {

@@ -62,7 +62,7 @@ impl TreeKey for StreamId {
 
 pub struct Compaction {
     is_in_sparse_slab: fn(usize) -> bool,
-    /// The position in each of the nested loops.
+    /// Where the next step resumes: the position in each of the nested loops, outermost first.
     path: Vec<u128>,
     depth: usize,
     visits_left: usize,
@@ -185,7 +185,8 @@ impl Compaction {
         Arc::get_mut(shared)
     }
 
-    /// Decides whether to move the tree nodes that hold `keys`. Tolerates a few sparse nodes, as some always remain.
+    /// Decides whether to move the tree nodes that hold `keys`. They move only if at least 1 in 32 is in a sparse
+    /// slab, because a few such nodes remain even after a move.
     fn must_move_nodes<'k, K: 'k, V>(&mut self, keys: impl Iterator<Item = &'k K>) -> bool {
         let (mut expected, mut entries, mut nodes, mut sparse) = (0, 0, 0, 0);
         for address in keys.map(|key| std::ptr::from_ref(key).addr()) {
@@ -201,7 +202,7 @@ impl Compaction {
         self.note(entries * size_of::<(K, V)>(), must_move)
     }
 
-    /// Compacts a tree of up to `TREE_BATCH_ENTRIES` entries, ignoring longer ones. Moved entries go through `renew`.
+    /// Compacts a tree, unless it has over `TREE_BATCH_ENTRIES` entries. Passes each moved entry through `renew`.
     pub fn short_tree<K: Ord, V>(&mut self, tree: &mut BTreeMap<K, V>, renew: impl FnMut((K, V)) -> (K, V)) {
         if (1..=TREE_BATCH_ENTRIES).contains(&tree.len()) && self.must_move_nodes::<K, V>(tree.keys()) {
             *tree = std::mem::take(tree).into_iter().map(renew).collect();

@@ -1,9 +1,9 @@
 //! The 80-bit floating-point arithmetic of `INCRBYFLOAT` and `HINCRBYFLOAT`.
 //!
 //! Redis adds C `long double`s, which on x86 have a sign, a 15-bit exponent and a 64-bit mantissa, and prints them with
-//! `%.17Lf` without trailing zeros. That is why `0.1 + 0.2` returns `0.3`, and every digit is visible to clients. Rust
-//! has no such type, and replicas on different machines must agree, so [`LongDouble`] is emulated with integers. Each
-//! conversion or sum is the exact result rounded once, to nearest, ties to even.
+//! `%.17Lf` without trailing zeros. That is why `0.1 + 0.2` returns `0.3`, so clients would notice another precision.
+//! Rust has no such type, and replicas on different machines must agree, so [`LongDouble`] is emulated with integers.
+//! Each conversion or sum is the exact result rounded once, to nearest, ties to even.
 //!
 //! Typical numbers fit 128-bit integers. The others use `num_bigint`.
 
@@ -43,7 +43,6 @@ enum Magnitude {
 }
 
 impl LongDouble {
-    /// Positive zero.
     pub const ZERO: Self =
         Self { negative: false, magnitude: Magnitude::Finite { mantissa: 0, exponent: EXPONENT_MIN } };
 

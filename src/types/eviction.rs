@@ -10,7 +10,7 @@ pub enum Order {
     Lru,
     Lfu,
     Random,
-    /// The key that expires soonest first.
+    /// Evicts the key that expires soonest.
     Ttl,
 }
 
@@ -80,7 +80,7 @@ pub struct MeteredKeyspace {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Amount {
     pub keys: u64,
-    /// Includes values and indexes.
+    /// Memory of the keys and their values, including per-key overhead.
     pub bytes: u64,
 }
 

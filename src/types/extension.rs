@@ -53,7 +53,8 @@ pub enum RdbField<'a> {
 /// Reverts an edit of a head. All later edits must have been reverted first.
 pub type Undo<T = dyn AnyHead> = Box<dyn FnOnce(&mut T) + Send + Sync>;
 
-/// The head of a value. Snapshots, forks and COPY clone it, so a large head must share its parts with its clones.
+/// The head of an extension value: everything except its pages. Snapshots, forks and COPY clone it, so a large head
+/// must share its parts with its clones.
 pub trait Extension: Any + Clone + Debug + Send + Sync {
     const IDENTITY: Identity;
 
@@ -66,7 +67,7 @@ pub trait Extension: Any + Clone + Debug + Send + Sync {
     /// Approximate memory use, the same for equal heads. Called on every write, so it must not traverse the value.
     fn memory_bytes(&self) -> usize;
 
-    /// Returns how much less than `memory_bytes` this copy really uses. It may differ between replicas.
+    /// Returns the bytes of `memory_bytes` that this copy saves, such as by packing arrays. Replicas may differ here.
     fn saved_bytes(&self) -> usize {
         0
     }
@@ -108,7 +109,6 @@ pub trait Extension: Any + Clone + Debug + Send + Sync {
     }
 }
 
-/// An iterator over a module value's RDB fields.
 pub type RdbFields<'i, 'a> = dyn Iterator<Item = RdbField<'a>> + 'i;
 
 /// An entry of the registry, [`EXTENSIONS`](super::EXTENSIONS).

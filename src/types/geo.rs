@@ -7,8 +7,7 @@
 //! Distances are great-circle distances by the haversine formula, with Redis's order of operations. Sine, cosine and
 //! arcsine come from the `libm` crate, because the C library's last bits depend on its version and the CPU, and
 //! `GEOSEARCHSTORE … STOREDIST` must store the same distances on every replica. As a result, about one distance in a
-//! hundred differs from Redis's in the 17th digit. Only log entries of feature level 1 are executed with
-//! [`Functions::Native`].
+//! hundred differs from Redis's in the 17th digit. Only searches at feature level 1 still use [`Functions::Native`].
 
 mod polygon;
 

@@ -18,7 +18,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A pattern with more runs of stars matches nothing, as in Redis, where this limits the recursion depth.
+/// A match fails if it meets more runs of stars than this before the text ends. Redis has this limit on its recursion.
 const STARS_MAX: usize = 1000;
 
 /// Longer character classes are compiled to lookup tables.
@@ -195,7 +195,7 @@ impl LongClass {
     fn new(class: &[u8], next: usize, nocase: bool) -> Self {
         let (negated, mut rest) = members(class);
         let mut takes = [negated; 256];
-        // Skip duplicate members.
+        // Each member costs 256 tests, so skip repeated members.
         let mut known = BTreeSet::new();
         while let Some(member) = next_member(&mut rest) {
             if known.insert(member) {

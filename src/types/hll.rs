@@ -111,7 +111,7 @@ pub fn raise(bytes: &mut Vec<u8>, (index, value): (usize, u8), sparse_max_bytes:
     }
 }
 
-/// Returns whether the value was sparse. Fails, changing nothing, if the header or the runs are invalid.
+/// Converts to the dense encoding, and returns whether the value was sparse. Changes nothing if the value is corrupt.
 pub fn make_dense(bytes: &mut Vec<u8>) -> Result<bool, Corrupt> {
     if encoding(bytes).ok_or(Corrupt)? == Encoding::Dense {
         return Ok(false);

@@ -14,8 +14,8 @@
 //!
 //! # Invariants
 //! - **No I/O, no clock and no randomness.** Times and seeds are arguments, because every replica must compute the same
-//!   result from a log entry. For the same reason, floating-point functions come from the `libm` crate or are emulated
-//!   with integers. `geo` uses the C library only for entries of feature level 1.
+//!   result from a log entry. For the same reason, functions such as sine come from the `libm` crate, and `long double`
+//!   is emulated with integers. `geo` uses the C library only at feature level 1.
 //! - **A key's slot never changes.** The rules of `tag_prefixes` are fixed for a process, a data directory and a
 //!   cluster.
 //! - **Untrusted text is escaped where it is written** (`text`): in logs, INFO, metrics and the CLI.

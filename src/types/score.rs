@@ -10,7 +10,7 @@ pub fn parse_score_bound(text: &[u8]) -> Option<(f64, bool)> {
         [b'(', rest @ ..] => (rest, true),
         whole => (whole, false),
     };
-    // A C string ends at a NUL byte.
+    // Redis parses the bound as a C string, so it ignores everything from the first NUL byte on.
     let text = text.split(|&byte| byte == 0).next().unwrap_or_default();
     if text.is_empty() {
         return Some((0.0, excluded));

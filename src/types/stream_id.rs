@@ -92,7 +92,6 @@ pub enum NewId {
     Auto,
     /// `ms-*`: only the sequence number is generated.
     Time(u64),
-    /// An explicit ID.
     Exact(StreamId),
 }
 

@@ -29,7 +29,7 @@ pub fn auth_error(reply: &str) -> &str {
     reply.split(", with args beginning with").next().unwrap_or(reply)
 }
 
-/// Returns true for control characters, Unicode line separators, and bidirectional text controls.
+/// Returns true for control characters, Unicode line separators, and bidirectional embeddings, overrides and isolates.
 fn needs_escape(character: char) -> bool {
     character.is_control() || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
@@ -50,7 +50,7 @@ impl<W: Write> Write for Escaper<W> {
             written = at + character.len_utf8();
             match u8::try_from(character) {
                 Ok(byte @ ..0x20) => write!(self.out, "{}", byte.escape_ascii())?,
-                // These can appear unescaped in JSON, so use JSON's notation to keep it valid.
+                // `serde_json` leaves characters from U+007F on unescaped. JSON's notation keeps its output valid.
                 _ => write!(self.out, "\\u{:04x}", u32::from(character))?,
             }
         }

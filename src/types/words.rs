@@ -73,7 +73,6 @@ fn take_single_quoted<'a>(mut text: &'a [u8], unescaped: &mut Vec<u8>) -> Result
     }
 }
 
-/// A closing quote must end the word.
 fn after_quote(rest: &[u8]) -> Result<&[u8], UnbalancedQuotes> {
     match rest.first() {
         Some(byte) if !is_c_space(*byte) => Err(UnbalancedQuotes),

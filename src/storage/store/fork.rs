@@ -1,4 +1,4 @@
-//! Forks: private copies of some keys of a store, for trial runs of commands.
+//! Forks: private copies of some keys of a store, on which commands can run without changing the real data.
 
 use std::collections::BTreeMap;
 
@@ -44,7 +44,8 @@ impl Fork {
     /// Copies a key from the real store, unless it is already included. The key may be absent, expired or hidden there.
     ///
     /// # Errors
-    /// If an engine's files cannot be read, or the value is already included under a key that has since been renamed.
+    /// If an engine's files cannot be read, or if the fork already has this collection under another key, because the
+    /// real store has renamed it since.
     pub fn include(&mut self, real: &Store, db: Db, key: &[u8]) -> StorageResult<()> {
         let Some(origin) = self.origin(db).filter(|_| !self.has(db, key)) else { return Ok(()) };
         let (from, at) = (Address::new(origin, key), Address::new(db, key));
@@ -76,12 +77,12 @@ impl Fork {
         self.origins.get(&db).copied().unwrap_or(Some(db))
     }
 
-    /// Records a flush in the fork, so that it also applies to keys that are not included yet.
+    /// Records that `db` was flushed in the fork, so that `include` no longer copies its keys from the real store.
     pub fn note_flush(&mut self, db: Db) {
         self.origins.insert(db, None);
     }
 
-    /// Records a swap in the fork, so that it also applies to keys that are not included yet.
+    /// Records a SWAPDB in the fork, so that `include` copies further keys from the right real database.
     pub fn note_swap(&mut self, a: Db, b: Db) {
         let swapped = [(a, b), (b, a)].map(|(from, to)| (to, self.origin(from), self.included.remove(&from)));
         for (db, origin, included) in swapped {

@@ -7,7 +7,8 @@ use crate::types::{Db, SlotSet};
 
 /// Called under the store's write lock. Not called for keys or fields that the expiry sweep removes.
 pub trait Observer: Send + Sync {
-    /// Called before a key may change, while it has its old value. A migration calls it after loading the key.
+    /// Called before a key may change, while it has its old value. For a key that arrives with a slot migration, it is
+    /// instead called after the key has been loaded.
     fn before_write(&self, store: &Store, key: &[u8]);
     /// Called when any keys in these slots may have been added, removed or changed.
     fn slots_change(&self, slots: &SlotSet);

@@ -1,8 +1,8 @@
 //! Applies placement changes to a store, opening and removing engines as needed.
 //!
 //! The record that starts a change of keyspaces opens any new engine empty. After a restart, the last snapshot's
-//! placement decides which engines' files are valid. An engine that it does not use can only have been opened by a
-//! later record. Its files are deleted, and replaying the log since the snapshot rebuilds them.
+//! placement decides which engines' files are valid. An engine that this placement does not use can only have been
+//! opened by a later record. That engine's files are deleted, and replaying the log since the snapshot rebuilds them.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -63,7 +63,7 @@ impl Store {
         Ok(())
     }
 
-    /// Records that all keys below `position` have moved. Returns whether the change is complete.
+    /// Records that all keys below `position` are in their new engines. Returns whether the change is complete.
     pub fn reach(&mut self, position: Position) -> bool {
         self.placement.reach(position)
     }

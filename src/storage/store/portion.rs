@@ -1,4 +1,4 @@
-//! Selects the next values to move during a change of keyspaces.
+//! Selects the next values to move between engines after the list of keyspaces has changed.
 
 use super::Store;
 use crate::limits::DATABASES_MAX;
@@ -23,9 +23,9 @@ pub struct Moving {
 
 /// The values that one log entry moves.
 pub struct Portion {
-    /// All values below `until` that are not yet in the engine that the new list names.
+    /// The values of all keys with a position below `until` that are not yet in their engine under the new keyspaces.
     pub values: Vec<Moving>,
-    /// The position reached once these values have moved.
+    /// The position, in the order of slot and key hash, that the change reaches once these values have moved.
     pub until: Position,
 }
 

@@ -32,7 +32,8 @@ impl Store {
         self.lsm.iter().chain(&self.btree).any(|engine| engine.has_garbage() || engine.is_overlay_large())
     }
 
-    /// Returns whether writes outpace the B+ tree's commits, so the next entry should pause. Call again after a pause.
+    /// Returns whether the caller should pause before the next entry, because writes outpace the B+ tree's commits.
+    /// Each true result asks for one pause, so call again after pausing.
     pub fn asks_for_pause(&self) -> bool {
         self.btree.as_ref().is_some_and(RowEngine::asks_for_pause)
     }

@@ -1,7 +1,7 @@
 //! Savepoints, which can undo the writes of part of one log entry.
 //!
 //! A rollback restores each key's value, expiry and encoding, and the order of keys and elements. It may not restore
-//! access times. An engine that is ahead of the log is not written, so it has nothing to undo.
+//! access times. An engine whose files already include the entry is not written, so it has nothing to undo.
 
 use super::Store;
 use crate::storage::StorageResult;

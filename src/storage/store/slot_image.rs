@@ -27,7 +27,7 @@ pub type WithStore<'a> = dyn Fn(&mut dyn FnMut(&Store)) + 'a;
 
 /// A snapshot of the keys of some slots, including hidden and expired ones. It may be dropped before it is fully read.
 pub struct SlotImage {
-    /// The hash engine's part, until it has been serialised.
+    /// The hash engine's snapshot and where to resume in it. `None` once it has been serialised.
     hash: Option<(HashSnapshot, SlotCursor)>,
     /// Finished chunks of the hash engine.
     ready: Box<dyn Iterator<Item = Vec<u8>> + Send>,
@@ -109,7 +109,7 @@ impl Store {
     ///
     /// # Errors
     /// `Corrupt` if the chunk is damaged, or has a key that already exists, is in another slot, or belongs in another
-    /// engine here. The keys before that one stay loaded. `TooNew` for an unknown version. I/O can also fail.
+    /// engine here. The chunk's earlier keys stay loaded. `TooNew` for an unknown version. I/O can also fail.
     pub fn load_slots(&mut self, slots: &SlotSet, chunk: &[u8]) -> StorageResult<()> {
         let (body, kind) = unseal(chunk)?;
         if self.is_ahead(kind) {

@@ -1,5 +1,6 @@
-//! Tracks which slots the shard owns, which are locked, and which are hidden. Here a slot counts as *locked* if a
-//! transaction has locked it or any of its keys; `shard/locks` knows which keys.
+//! Tracks which slots the shard owns, which are locked, and which are hidden. A *hidden* slot is not owned but may
+//! still have keys, as during a migration. Here a slot counts as *locked* if a transaction has locked it or any of its
+//! keys; `shard/locks` knows which keys.
 
 use super::Store;
 use crate::storage::hidden::Hidden;
@@ -8,7 +9,6 @@ use crate::storage::{Address, Engine, EngineKind, SlotUsage, StorageResult};
 use crate::types::slot::slot_of;
 use crate::types::{Db, SLOT_COUNT, Slot, SlotSet, UnixMs};
 
-/// Called with a key and the engine that holds it.
 type VisitAddress<'v> = dyn FnMut(&dyn Engine, Address<'_>) -> StorageResult<()> + 'v;
 
 /// The state of the shard's slots, as set by the shard.
@@ -29,7 +29,8 @@ pub(super) struct Visibility {
     has_given: bool,
     has_arrivals: bool,
     arrivals: SlotSet,
-    /// The last key loaded from each arriving image. The next chunk may continue it, so the observer is not told yet.
+    /// The last key that each incoming migration has loaded. The next chunk may hold more of its value, so the observer
+    /// has not been notified of the key yet.
     loading: Vec<Vec<u8>>,
     is_in_cluster: bool,
 }
@@ -56,8 +57,9 @@ impl Default for Visibility {
 }
 
 impl Store {
-    /// Sets the slots that the shard owns, and the other slots that may have keys. `has_given` says that the shard may
-    /// own some of the hidden slots again. Changes no key, and also applies to engines that are ahead of the log.
+    /// Sets the owned slots, and the hidden ones: those that are not owned but may have keys. `has_given` means that a
+    /// migration to another shard is still open, so its slots may come back. Changes no key, and so also applies to
+    /// engines whose files already include the current entry.
     pub fn set_slots(&mut self, owned: SlotSet, hidden: SlotSet, has_given: bool) {
         self.note_ownership(&owned.difference(self.owned()), &self.owned().difference(&owned));
         if hidden != self.slots.hidden {
@@ -178,12 +180,12 @@ impl Store {
         self.slots.owns_all
     }
 
-    /// Returns whether `slots` is exactly the owned set, and no hidden slot may be owned again.
+    /// Returns whether `slots` is exactly the owned set, and no slots that were migrated away can still come back.
     pub fn is_whole(&self, slots: &SlotSet) -> bool {
         !self.has_given() && slots == self.owned()
     }
 
-    /// Returns whether hidden keys must be kept because their slots may be owned again.
+    /// Returns whether a migration to another shard is still open. Its slots may come back, so their keys must be kept.
     pub fn has_given(&self) -> bool {
         self.slots.has_given
     }
@@ -202,7 +204,6 @@ impl Store {
         self.rows().map(|engine| engine.sample_slot_bytes(slot)).sum()
     }
 
-    /// Returns a slot's bytes in the hash engine.
     pub fn slot_memory_bytes(&self, slot: Slot) -> u64 {
         self.hash.slot_usage(slot).bytes
     }

@@ -68,8 +68,8 @@ impl Store {
         self.lsm.iter().chain(&self.btree).any(RowEngine::has_waiting_batch)
     }
 
-    /// Completes the B+ tree's last batch, and writes any waiting rows. Must be called between log entries. Fails like
-    /// [`Self::commit`].
+    /// Completes the B+ tree's finished background write, and writes any rows that are waiting in memory. Must be
+    /// called between log entries. Fails like [`Self::commit`].
     pub fn advance_batches(&mut self) -> StorageResult<()> {
         self.lsm.iter_mut().chain(&mut self.btree).try_for_each(RowEngine::advance_batches)
     }
@@ -81,8 +81,8 @@ impl Store {
         self.lsm.as_ref()?.estimation_job()
     }
 
-    /// Returns whether the next entry should wait, without the lock, for the LSM engine's flushes and compactions. Only
-    /// the writer may call this.
+    /// Returns whether the next entry should wait for the LSM engine's flushes and compactions. Only the thread that
+    /// applies entries may call this, and it should wait without holding the store's lock.
     #[inline]
     pub(crate) fn is_behind(&self) -> bool {
         self.lsm.as_ref().is_some_and(RowEngine::is_behind)
@@ -103,8 +103,8 @@ impl Store {
         self.lsm.iter_mut().chain(&mut self.btree).for_each(|engine| engine.level = level);
     }
 
-    /// Returns whether every trim of the list or sorted set at a key would take bounded memory. In a row engine, a long
-    /// trim needs disk space for a copy of the remainder.
+    /// Returns whether every trim of the list or sorted set at a key would take bounded memory. A row engine does a
+    /// long trim by copying the remaining elements, so this is false if the disk lacks room for the copy.
     pub(crate) fn trims_in_bounded_memory(&self, at: Address<'_>) -> bool {
         self.row_engine_of(at).is_none_or(|engine| engine.removes_in_bounded_memory(at))
     }
@@ -135,7 +135,7 @@ impl Store {
         if self.lacks_engine { Err(std::io::Error::other("an engine could not be reopened").into()) } else { Ok(()) }
     }
 
-    /// Switches an engine to the copy of its files, if `prepare` returns that one is ready.
+    /// Reopens an engine on a compacted copy of its files, if `prepare` returns true to say that the copy is ready.
     fn replace_files(
         &mut self,
         kind: EngineKind,

@@ -5,9 +5,9 @@ use crate::storage::StorageResult;
 use crate::storage::rows::RowEngine;
 
 impl Store {
-    /// Returns a private store with this one's rows and slots, but none of the hash engine's keys. Writes to it stay in
-    /// its own memory. Drop it soon, because a B+ tree cannot reuse pages while it exists. Must be called between log
-    /// entries.
+    /// Returns a private store with the row engines' keys and the same slot state, but none of the hash engine's keys.
+    /// Writes to it stay in its own memory. Drop it soon, because a B+ tree cannot reuse pages while it exists. Must be
+    /// called between log entries.
     pub(crate) fn view(&self) -> StorageResult<Self> {
         Ok(Self {
             placement: self.placement.clone(),

@@ -39,7 +39,7 @@ impl StreamHead {
         if !self.max_deleted.is_zero() && self.max_deleted >= self.first {
             return None;
         }
-        // Decoding a stream does not check that `added` is at least the length.
+        // Saturate, because decoding a stream does not check that `added` is at least the length.
         let before_first = self.added.saturating_sub(self.len);
         match id.cmp(&self.first) {
             std::cmp::Ordering::Less => Some(before_first),

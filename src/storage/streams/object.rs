@@ -29,7 +29,7 @@ pub struct StreamObject {
     pub nodes: Vec<StreamNode>,
     /// The last generated ID, or the one that XSETID set.
     pub last_id: StreamId,
-    /// The largest ID that XDEL has removed.
+    /// The largest ID that was deleted individually, as by XDEL, or the one that XSETID set.
     pub max_deleted_id: StreamId,
     /// Number of entries ever added.
     pub entries_added: u64,
@@ -37,8 +37,8 @@ pub struct StreamObject {
     pub producers: Producers,
 }
 
-/// A run of entries that approximate trimming removes together. When an entry is added to a loaded node, its weight is
-/// computed against the field names of the node's first remaining entry; Redis uses the original first entry.
+/// Consecutive entries that approximate trimming removes together. After a node is loaded from this copy, a new entry's
+/// size is computed against the field names of the first remaining entry; Redis uses the original first entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StreamNode {
     /// The ID of the node's original first entry, which may have been deleted.
@@ -68,7 +68,7 @@ pub struct StreamGroup {
     /// Number of entries read up to `last_id`, if known.
     pub entries_read: Option<u64>,
     pub consumers: Vec<StreamConsumer>,
-    /// Pending entries that a consumer owns.
+    /// Pending entries that have an owning consumer, sorted by ID.
     pub pending: Vec<StreamPending>,
     /// Pending entries without an owner, in the order in which XNACK released them.
     pub released: Vec<StreamReleased>,

@@ -28,7 +28,6 @@ impl Pending {
         Self { holder: Holder::Consumer(consumer, at), deliveries }
     }
 
-    /// Returns the owning consumer, or `None` if the entry was released.
     pub fn consumer(&self) -> Option<ConsumerId> {
         match self.holder {
             Holder::Consumer(consumer, _) => Some(consumer),
@@ -50,8 +49,8 @@ impl Pending {
     }
 }
 
-/// A pending entry's sort key in claim order: first the released entries by `turn`, then the others by delivery time
-/// and ID. The disk engines store these bytes.
+/// A pending entry's sort key in claim order: first the entries that XNACK released, in release order (`turn`), then
+/// the others by delivery time and ID. The disk engines store these bytes.
 ///
 /// ```text
 /// rank := 0: u8 | turn: u64 | id   |   1: u8 | delivered at: i64 with its sign flipped | id             big-endian

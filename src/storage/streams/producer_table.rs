@@ -158,7 +158,7 @@ impl ProducerTable {
         Ok((producers, messages))
     }
 
-    /// Lists the producers by their first message's entry ID, while `takes` accepts that ID and the count so far.
+    /// Lists producers in order of their oldest message's entry ID, until `takes(id, number listed)` returns false.
     fn by_age(
         &self,
         view: &dyn StreamView,

@@ -61,7 +61,8 @@ pub fn empty_node<'f>(fields: impl ExactSizeIterator<Item = &'f [u8]>) -> u64 {
     NODE_BYTES + integer(fields.len() as i64) + fields.map(element_bytes).sum::<u64>() + integer(0)
 }
 
-/// Returns an entry's weight. `fields` alternates fields and values; `same_fields` means that it has the node's names.
+/// Returns an entry's size in a listpack. `fields` alternates fields and values. `same_fields` means that the entry has
+/// the same field names as the node's first entry.
 pub fn entry(id: StreamId, master: StreamId, fields: &[&[u8]], same_fields: bool) -> u64 {
     let pairs = (fields.len() / 2) as i64;
     let delta = |to: u64, from: u64| integer(to.wrapping_sub(from).cast_signed());

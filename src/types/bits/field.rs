@@ -30,7 +30,6 @@ impl FieldType {
         u64::from(self.bits)
     }
 
-    /// Returns the minimum and the maximum value.
     fn limits(self) -> (i128, i128) {
         if self.signed {
             let beyond = 1i128 << (self.bits - 1);

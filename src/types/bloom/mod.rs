@@ -2,7 +2,7 @@
 //!
 //! A filter is a sequence of sub-filters, and new items go into the last one. In kvorum's own layout each is a blocked
 //! Bloom filter (Putze, Sanders and Singler, 2007): all bits of an item are in one page, so a lookup reads one page per
-//! sub-filter, however large that is. A page that was never written is not stored, and reads as zeros.
+//! sub-filter, whatever the sub-filter's size. A page that was never written is not stored, and reads as zeros.
 //!
 //! ```text
 //! head       := version: u8 = 1 | error rate: f64 | expansion: u16 | items: u64 | sub-filter+        little-endian
@@ -100,8 +100,9 @@ impl Filter {
         Ok(filter)
     }
 
-    /// Adds a sub-filter. In kvorum's layout, the nth of a scaling filter gets 1 / (n (n + 1)) of the error rate. These
-    /// shares sum to 1, as 1 / 2^n would, but leave late sub-filters a higher rate, which needs far fewer bits.
+    /// Adds a sub-filter. In kvorum's layout, the nth sub-filter of a scaling filter gets 1 / (n (n + 1)) of the error
+    /// rate. These fractions sum to 1, like the usual 1 / 2^n, but allow late sub-filters a higher rate, which needs
+    /// far fewer bits.
     fn grow(&mut self, capacity: u64) -> Result<(), BloomError> {
         if let Some(layout) = &self.valkey {
             return self.push(capacity, layout.shape(self.sub_filters.len(), capacity, self.error_rate));
@@ -159,7 +160,6 @@ impl Filter {
         self.items
     }
 
-    /// Returns the total capacity of all sub-filters.
     pub fn capacity(&self) -> u64 {
         self.sub_filters.iter().map(|it| it.capacity).sum()
     }
@@ -269,7 +269,7 @@ impl Extension for Filter {
     }
 
     fn memory_bytes(&self) -> usize {
-        // Scripts can store this figure, so it must not depend on the structs' memory layout.
+        // A script can store this figure (from BF.INFO), so it must be equal on all replicas and cannot use `size_of`.
         48 + 24 * self.sub_filters.len()
     }
 

@@ -14,7 +14,7 @@ pub(super) struct Shape {
     pub(super) pages: u32,
     pub(super) page_bytes: u16,
     pub(super) item_bits: u16,
-    /// In Valkey's layout, the unused bytes of the last page.
+    /// In Valkey's layout, the unused bytes of the last page. `None` means kvorum's layout.
     pub(super) padding_bytes: Option<u16>,
 }
 
@@ -22,7 +22,7 @@ impl Shape {
     /// Computes the dimensions for a capacity and an error rate. The page count saturates instead of overflowing.
     pub(super) fn of(capacity: u64, error_rate: f64) -> Self {
         let rate = error_rate * MARGIN;
-        // Add a margin: false positives are not counted as items, and the fill of a small filter varies.
+        // Plan for extra items: a false positive is not counted against the capacity, and a small filter's fill varies.
         let items = capacity as f64 * (1.0 + rate / 2.0) + sqrt(capacity as f64);
         let item_bits = round(-log2(rate));
         let bits_per_item = -item_bits / log(1.0 - pow(rate, 1.0 / item_bits));

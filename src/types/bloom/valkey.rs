@@ -1,7 +1,7 @@
 //! Valkey's filter layout, in which an item's bits are spread over the whole sub-filter, and its RDB encoding.
 //!
 //! ```text
-//! filter     := sub-filters | expansion | error rate | tightening ratio | 1, or 0 for Valkey's fixed seed | sub-filter+
+//! filter     := sub-filters | expansion | error rate | tightening ratio | 1 (0: Valkey's fixed seed) | sub-filter+
 //! sub-filter := capacity | items, only in the last | bitmap
 //! bitmap     := 1: u8 | bytes: u64 | bits per item: u32 | seed: 32 bytes | bits            one string, little-endian
 //! ```
@@ -21,7 +21,7 @@ use crate::types::extension::{RdbField, RdbFields};
 pub const VALKEY_RDB: (&str, u16) = ("bloomfltr", 1);
 /// Limits a filter to 1 GiB, because DUMP must write all bits, including those of unwritten pages.
 pub(super) const PAGES_MAX: u32 = (1 << 30) / PAGE_MAX_BYTES as u32;
-/// More bits per item than the lowest error rate needs.
+/// Upper limit for the bits that one item sets. Even the smallest `f64` error rate needs fewer.
 pub(super) const ITEM_BITS_MAX: u16 = 1100;
 const BITMAP_VERSION: u8 = 1;
 const LARGEST_PRIME: u64 = u64::MAX - 58;

@@ -6,7 +6,6 @@ fn number(text: &str) -> LongDouble {
     LongDouble::parse(text.as_bytes()).unwrap_or_else(|| panic!("{text} is a number"))
 }
 
-/// Returns `2^power` in decimal.
 fn power_of_two(power: u32) -> String {
     (BigUint::from(1u32) << power).to_string()
 }

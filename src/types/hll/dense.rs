@@ -54,7 +54,6 @@ pub(super) fn histogram(registers: &[u8]) -> Histogram {
     all
 }
 
-/// Sets each register of `into` to the maximum of itself and the one in `registers`.
 pub(super) fn merge(registers: &[u8], into: &mut [u8; REGISTERS]) {
     for (bytes, into) in registers.chunks_exact(3).zip(into.chunks_exact_mut(4)) {
         for (register, value) in into.iter_mut().zip(four(bytes)) {

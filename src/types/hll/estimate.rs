@@ -5,7 +5,7 @@
 
 use super::{COUNTED_BITS, REGISTERS};
 
-/// The number of registers with each 6-bit value, although elements cannot produce the highest values.
+/// The number of registers with each 6-bit value. Values above `REGISTER_MAX` occur only in crafted strings.
 pub(super) type Histogram = [u32; 64];
 
 /// The limit of the constant alpha as the number of registers grows: 1 / (2 ln 2).

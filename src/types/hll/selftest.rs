@@ -8,7 +8,7 @@ const ELEMENTS: u64 = 200_000;
 /// Five times the standard error of 1.04 / √16384. About one correct estimate in two million is off by more.
 const ERROR_MAX: f64 = 5.0 * 0.008_125;
 
-/// The error describes the first failure.
+/// Runs all checks. The error describes the first one that fails.
 pub fn selftest() -> Result<(), String> {
     registers()?;
     estimates()

@@ -5,8 +5,8 @@
 //! 01nnnnnn nnnnnnnn   n + 1 registers are zero
 //! 1vvvvvnn            n + 1 registers are v + 1
 //! ```
-//! Raising a register splits its run, and then merges adjacent runs with the same value. Merging follows Redis exactly,
-//! so that the same elements produce the same bytes.
+//! Raising a register splits its run, and then merges adjacent runs with the same non-zero value. Merging follows Redis
+//! exactly, so that the same elements produce the same bytes.
 
 use super::estimate::Histogram;
 use super::{Corrupt, HEADER_BYTES, REGISTERS};
@@ -176,7 +176,7 @@ impl Pieces {
     }
 }
 
-/// Merges adjacent runs of the same value, among the next `JOINED_RUNS` from offset `at`.
+/// Merges adjacent runs of the same non-zero value if the result fits one run. Takes `JOINED_RUNS` steps from `at`.
 fn join(bytes: &mut Vec<u8>, mut at: usize) {
     for _ in 0..JOINED_RUNS {
         let Some(Ok(run)) = bytes.get(at).map(|_| Run::read(bytes, at)) else { return };

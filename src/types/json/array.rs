@@ -21,7 +21,7 @@ enum Elements {
 struct Contents {
     elements: Elements,
     precision: Precision,
-    /// Whether packed whole numbers are integers. JavaScript writes `0` where Python writes `0.0`.
+    /// Whether packed whole numbers read back as integers (`0`, as JavaScript writes) or floats (`0.0`, as in Python).
     has_integers: bool,
 }
 
@@ -29,7 +29,7 @@ fn number_value(number: f64, has_integers: bool) -> Value {
     if has_integers && number as i64 as f64 == number { Value::Int(number as i64) } else { Value::Float(number) }
 }
 
-/// Packs the elements if that is lossless. Also returns `has_integers`.
+/// Packs an array of at least `PACKED_LEN_MIN` numbers if that is lossless. Also returns `has_integers`.
 fn pack(values: &[Value]) -> Option<(Elements, bool)> {
     if values.len() < PACKED_LEN_MIN || values[0].as_f64().is_none() {
         return None;

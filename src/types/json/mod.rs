@@ -1,7 +1,7 @@
 //! JSON documents: values, their text and stored encodings, paths and edits.
 //!
 //! - A [`Document`] is always within the [`limits`], and tracks its size so that it need not traverse its value.
-//! - Clones share their contents, and an edit copies at most the containers on its path.
+//! - Clones share their contents, and an edit copies at most the containers on its path and the edited string.
 //! - A failed edit changes nothing.
 //! - No result depends on hashes, spare capacity, packing or sharing, so all replicas and engines agree.
 

@@ -24,7 +24,6 @@ enum Repr {
 }
 
 impl Text {
-    /// Returns `None` if the bytes are not UTF-8.
     #[inline]
     pub fn from_utf8(bytes: &[u8]) -> Option<Self> {
         if bytes.len() <= INLINE_BYTES && bytes.is_ascii() {

@@ -13,7 +13,7 @@ pub(super) const CONTAINER_BYTES: usize = 48;
 
 const _: () = assert!(size_of::<Value>() <= VALUE_BYTES);
 
-/// A JSON value. Clones share containers and long strings, and an edit copies only the shared containers on its path.
+/// A JSON value. Clones share containers and long strings, and an edit copies only the shared ones on its path.
 ///
 /// `==` ignores the order of members, and distinguishes an integer from a float of the same value.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -180,7 +180,7 @@ fn observable_state(replica: &mut Replica, (db, key): &(Db, Vec<u8>)) -> impl Pa
     (engine.object(at, EARLY).unwrap(), engine.encoding(at, EARLY).unwrap(), drawn)
 }
 
-/// Sweeps one key and one field at a time. Returns the removed ones, in order.
+/// Removes the expired keys and fields, one of each per log entry. Returns them in the order of removal.
 fn sweep(replica: &mut Replica, now: UnixMs) -> Vec<(Db, Vec<u8>, Vec<u8>)> {
     let mut gone = Vec::new();
     while replica.store.has_due(now) {
@@ -205,7 +205,7 @@ fn an_image_beside_writes_gives_the_values_of_its_moment() {
         source = source.restarted();
         let digest = digest_slots(&source.store, &slots, EARLY).unwrap();
         let looks: Vec<_> = keys.iter().map(|key| observable_state(&mut source, key)).collect();
-        // Make the target use versions that the source also uses.
+        // Give the target its own collections, whose version numbers in a row engine collide with the source's.
         let own = target.write(|engine| write_values(engine, Db(0), "{h}", 3, 2));
         assert!(!slots.contains(slot_of(&own[0])));
         let own_digest = digest_store(&target.store, EARLY).unwrap();
@@ -230,7 +230,7 @@ fn an_image_beside_writes_gives_the_values_of_its_moment() {
         for (key, looks) in keys.iter().zip(looks) {
             assert!(observable_state(&mut target, key) == looks, "{kind} {}", key.1.escape_ascii());
         }
-        // Reading the image counted the slots as of before the writes, and the counts must include those writes too.
+        // Reading the image counted each slot's keys as of the image. `slot_usage` must also count the later writes.
         let mut walked = 0;
         let mut count = |_: &dyn Engine, _: Address<'_>| {
             walked += 1;

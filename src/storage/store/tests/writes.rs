@@ -38,7 +38,7 @@ impl Writes {
         keys
     }
 
-    /// Replaces the first key of each type with a large value. `only` restricts this to one index of `TYPES`.
+    /// Gives the first key of each type in database 0 a large value. `only` restricts this to one index of `TYPES`.
     pub(super) fn fill(self, store: &mut Store, only: Option<u64>, now: UnixMs) {
         for (_, kind) in (0_u64..).zip(TYPES).filter(|(number, _)| only.is_none_or(|only| only == *number)) {
             let key = self.key(kind, 0);

@@ -1,7 +1,7 @@
 //! Limits the work and memory that the paths of one command may use.
 //!
-//! Charges depend only on the path and the document, so every replica rejects the same commands. Changing a charge
-//! therefore changes the outcome of existing log entries.
+//! Charges depend only on the paths, the documents and the feature level, so every replica rejects the same commands.
+//! Changing a charge therefore changes the outcome of existing log entries.
 
 use super::pattern::Patterns;
 use super::{MEMORY_MAX_BYTES, PathError, STEPS_MAX};

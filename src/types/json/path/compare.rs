@@ -65,7 +65,8 @@ fn contains(array: &Array, wanted: &Value, budget: &mut Budget) -> Limited<bool>
     any(array.iter(), |element| equal(&element, wanted, numbers::equal, budget))
 }
 
-/// Tests deep equality. Shared containers get no shortcut: sharing differs between replicas, and the cost must not.
+/// Tests deep equality. Compares the contents even if both sides share one allocation, because sharing differs between
+/// replicas and all replicas must charge the same steps.
 fn equal(left: &Value, right: &Value, same_number: fn(&Value, &Value) -> bool, budget: &mut Budget) -> Limited<bool> {
     budget.charge(1)?;
     Ok(match (left, right) {

@@ -88,7 +88,7 @@ impl<'v> Scope<'v> {
     }
 
     pub(super) fn query(self, origin: Origin, segments: &[Segment<'_>], budget: &mut Budget) -> Limited<Operand<'v>> {
-        // Classifying the segments reads them all, even if the first matches nothing.
+        // Charge for `is_static`, which may read all segments even if the first one matches nothing.
         budget.charge(segments.len() / 4)?;
         if walk::is_static(segments) {
             return Ok(Operand::single(walk::follow(segments, self.start(origin), budget)?));

@@ -1,4 +1,5 @@
-//! The functions of filters and projections. A call with the wrong type or number of arguments yields no value.
+//! The functions of filters and projections. A call with the wrong type or number of arguments yields no value, except
+//! that a set relation such as `subsetof` is false for the wrong type.
 
 use std::borrow::Cow;
 

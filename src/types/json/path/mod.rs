@@ -9,7 +9,7 @@
 //!
 //! Paths are evaluated when a log entry is applied, so:
 //!
-//! - Results and errors depend only on the path and the document, never on time, hash order or addresses.
+//! - Results and errors depend only on the path, the document and the budget, never on time, hash order or addresses.
 //! - All work and memory is charged to a [`Budget`], and all recursion is bounded.
 //! - No input causes a panic.
 //!

@@ -7,7 +7,7 @@ use super::Value;
 use super::syntax::{Aggregate, Arithmetic, Unary};
 use crate::types::json::Array;
 
-/// A floating-point remainder can take time proportional to the difference of the exponents.
+/// Steps charged for a floating-point `%`, which can take time proportional to the difference of the exponents.
 const FLOAT_REMAINDER_STEPS: usize = 200;
 
 pub(super) fn float(number: f64) -> Option<Value> {
@@ -83,7 +83,7 @@ pub(super) fn unary(function: Unary, value: &Value) -> Option<Value> {
     }
 }
 
-/// Returns `None` if the array is empty or has a non-numeric element.
+/// Returns `None` if the array is empty, if it has a non-numeric element, or if the result is not finite.
 pub(super) fn aggregate(function: Aggregate, elements: &Array) -> Option<Value> {
     let first = elements.get(0)?;
     let extreme = |wanted| {

@@ -23,8 +23,8 @@ pub(super) struct Operand<'v> {
 pub(super) enum Shape {
     /// At most one value. Never treated as an array's elements.
     Single,
-    /// The matches of a wildcard, union, slice or filter. Treated as an array if the operation does not apply to the
-    /// matches themselves.
+    /// The matches of a wildcard, `..`, union, slice or filter. Treated as an array if the operation does not apply to
+    /// the matches themselves.
     Matches,
     /// The result of `keys()` or `append()`. Always treated as an array.
     List,
@@ -49,7 +49,8 @@ impl<'v> Operand<'v> {
         Self { values: Matches::new(), shape, is_computed: false }
     }
 
-    /// Adds a value. A match costs less than a computed value, even if it comes out of a packed array.
+    /// Adds a value and charges for it. The charge depends on `is_computed`, not on whether `value` is owned: matches
+    /// from packed arrays are owned too, and packing differs between replicas.
     pub(super) fn push(&mut self, value: Cow<'v, Value>, is_computed: bool, budget: &mut Budget) -> Limited<()> {
         budget.allocate(VALUE_BYTES)?;
         budget.charge(if is_computed { CLONE_STEPS } else { 1 })?;

@@ -26,9 +26,9 @@ const STEPS_PER_SOURCE_BYTE: usize = 100;
 const UNICODE_CLASS_STEPS: usize = 50_000;
 /// Steps for looking up a compiled pattern and starting a search.
 const SEARCH_STEPS: usize = 10;
-/// If the first estimate exceeds this many steps per byte, `active_states` computes a tighter one.
+/// If `Cost::states` estimates more steps per byte of text than this, `active_states` computes a tighter estimate.
 const CHEAP_STEPS_PER_BYTE_MAX: usize = 32;
-/// Texts are grouped by the bit length of their size. The last class includes all longer texts.
+/// Matching costs are estimated per class of text length, one per power of two. The last class covers all longer texts.
 const LENGTH_CLASSES: usize = 12;
 const CODE_POINTS: usize = char::MAX as usize + 1;
 

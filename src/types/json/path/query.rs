@@ -67,8 +67,8 @@ impl<'p> Path<'p> {
         normalize(self.text, self.legacy)
     }
 
-    /// Splits a path that ends in `.name` or `["name"]` into its parent and the name. The parent's `text` is still that
-    /// of the whole path.
+    /// Splits a path that ends in `.name` or `["name"]`, but not in `..name`, into its parent and the name. The
+    /// parent's `text` is still that of the whole path.
     pub fn split_last_name(&self) -> Option<(Self, &str)> {
         match self.segments()? {
             [.., Segment::Descendants, _] => None,

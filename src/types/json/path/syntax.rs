@@ -43,7 +43,7 @@ pub(super) enum Expression<'p> {
     Arithmetic(Box<Self>, Vec<(Arithmetic, Self)>),
     /// A receiver and the calls applied to it in turn. `f(x, y)` is stored as `x.f(y)`.
     Calls(Box<Self>, Vec<(Function, Vec<Self>)>),
-    /// A function that was called without arguments.
+    /// A call with neither a receiver nor arguments, such as `length()`. It evaluates to no value.
     Nothing,
 }
 

@@ -48,7 +48,7 @@ pub(super) fn is_static(segments: &[Segment<'_>]) -> bool {
 }
 
 pub(super) fn member_position(object: &Object, name: &str, budget: &mut Budget) -> Limited<Option<usize>> {
-    // A small object is scanned linearly, and a lookup in the index of a very large one misses the cache.
+    // The charge depends on the size: a small object is scanned, and the index of a very large one misses the cache.
     budget.charge(match object.len() {
         members @ ..=32 => 1 + members * (1 + name.len() / 64) / 4,
         33..=4096 => 3,
@@ -120,7 +120,7 @@ impl<'v> Walk<'_, 'v> {
         }
     }
 
-    /// Applies `segments` to each child that `resolve` finds for a candidate.
+    /// Maps each candidate, such as a name or an index, to a child with `resolve`, and applies `segments` to the child.
     fn children<C>(
         &mut self,
         candidates: impl IntoIterator<Item = C>,
