@@ -173,7 +173,7 @@ impl KeyspaceRules {
         self.named.contains(&(engine, db)) || (engine == self.default && self.rule_for(db, b"").is_none())
     }
 
-    /// Returns whether both lists have the same default engine, and assign the same prefixes to the same engines.
+    /// Returns whether both rule lists have the same default engine, and assign the same prefixes to the same engines.
     /// Names, read policies and memory limits are ignored.
     pub fn places_as(&self, other: &Self) -> bool {
         let places = |rules: &Self| {
@@ -185,7 +185,7 @@ impl KeyspaceRules {
         self.default == other.default && places(self) == places(other)
     }
 
-    /// Appends the list in the format described in [`placement`](super::placement).
+    /// Appends the rule list in the format described in [`placement`](super::placement).
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.push(self.default as u8);
         push_varint(out, self.rules.len() as u64);
@@ -201,7 +201,7 @@ impl KeyspaceRules {
         Self::read(&mut Reader::new(bytes, "list of keyspaces"))
     }
 
-    /// Decodes a list. Read policies and memory limits are local to each node, so they are not encoded.
+    /// Decodes a rule list. Read policies and memory limits are local to each node, so they are not encoded.
     pub(crate) fn read(reader: &mut Reader<'_>) -> StorageResult<Self> {
         let engine = |number: u8| {
             let unknown = || StorageError::Corrupt { what: "list of keyspaces", detail: format!("engine {number}") };

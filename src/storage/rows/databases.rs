@@ -74,7 +74,8 @@ pub(super) struct Database {
     /// The position at which `clear_slots` resumes. The slot of this position has no keys at lower positions.
     pub(super) cleared_until: Option<Position>,
     earliest: Earliest,
-    /// The first row of the expiry index. `earliest` cannot skip all tombstones, as many rows may share a millisecond.
+    /// Where scans of the expiry index start. A time alone (`earliest`) would not skip the tombstones of the many rows
+    /// that may share its millisecond.
     expiries: Front,
     /// Like `earliest`, for hash fields. Exact and `i64::MAX` if no field has an expiry.
     earliest_field: Earliest,
@@ -215,8 +216,8 @@ impl Database {
         Some(at).filter(|&at| at < UnixMs(i64::MAX) || self.hidden.slots().is_none())
     }
 
-    /// Returns the earliest time in an index. If that is after `last`, may return any time between the two. On a read
-    /// error, returns the current lower bound.
+    /// Returns the earliest time in an expiry index or, if that time is after `last`, possibly just a lower bound that
+    /// is also after `last`. On a read error, returns the current lower bound.
     fn find_earliest(
         &self,
         earliest: &Earliest,
@@ -224,7 +225,7 @@ impl Database {
         walk: impl FnOnce(UnixMs, &mut VisitRow<'_>) -> StorageResult<()>,
     ) -> UnixMs {
         if !earliest.is_exact() && earliest.at_or_after() <= last {
-            // Limit the scan, so that hidden keys are skipped gradually as they expire instead of all at once.
+            // While slots are hidden, limit the scan, so that one call need not skip the rows of all hidden keys.
             let ahead_ms = if self.hidden.slots().is_some() { LOOK_AHEAD_MS } else { i64::MAX };
             let until = last.0.max(0).saturating_add(ahead_ms);
             let mut first = None;
@@ -341,7 +342,7 @@ impl Databases {
         if a == b {
             return;
         }
-        // Create a database that is missing. Otherwise the other database's old row would not be overwritten.
+        // Create a missing database as empty, so that after the swap it overwrites the stored row of the other number.
         for db in [a, b] {
             self.get_mut(db).dirty = true;
         }
@@ -357,7 +358,6 @@ impl Databases {
         }
     }
 
-    /// Clears the dirty flags after [`write`](Self::write).
     pub(super) fn written(&mut self) {
         for database in self.by_number.values_mut() {
             database.dirty = false;

@@ -12,7 +12,7 @@ use super::format::RowRange;
 use super::idle::IDLE_MIN_BYTES;
 use crate::storage::SyncJob;
 
-/// Smaller ranges are left to ordinary compactions.
+/// A deleted range smaller than this is left to ordinary compactions.
 const RANGE_MIN_BYTES: u64 = 64 << 10;
 /// A busy engine compacts once the dead bytes reach both this size and 1/`DEAD_MIN_FRACTION` of the files.
 const DEAD_MIN_BYTES: u64 = 4 << 20;

@@ -4,7 +4,8 @@
 //! Counting tombstones is not enough, because row sizes vary too much. So a sample of the deleted rows is looked up in
 //! the files.
 //!
-//! Overwrites are instead sampled by scanning the memtable of an idle engine, which adds no cost to writes.
+//! Space that overwrites would free is estimated too, by scanning the memtable while the engine is idle, so that writes
+//! pay nothing for it.
 
 use std::collections::BTreeMap;
 

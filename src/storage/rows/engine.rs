@@ -24,7 +24,7 @@ use crate::storage::{
 use crate::types::rng::Rng;
 use crate::types::{Db, UnixMs};
 
-/// Estimated overhead of each row of a key: its fixed fields, and the file format's own.
+/// Estimated overhead of each row that holds a key's name: its fixed fields, plus what the file format adds.
 const KEY_OVERHEAD_BYTES: usize = 48;
 /// Estimated overhead that the file format adds to an element row.
 const ROW_OVERHEAD_BYTES: usize = 12;

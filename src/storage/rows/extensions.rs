@@ -1,4 +1,5 @@
-//! Values of extension types as rows. A value is a collection whose elements are its pages and any long head.
+//! Values of extension types as rows. A value has a head and numbered pages (see `types::extension`). It is stored as a
+//! collection whose elements are the pages and, if it is long, the head.
 
 use super::RowEngine;
 use super::format::{
@@ -13,7 +14,7 @@ use crate::storage::{Address, Expiry, StorageError, StorageResult};
 use crate::types::UnixMs;
 use crate::types::extension::{AnyHead, ExtensionId, Head};
 
-/// A longer head gets its own row, so that SCAN, TYPE, EXPIRE and RENAME do not read it.
+/// A head longer than this gets its own row, so that SCAN, TYPE, EXPIRE and RENAME do not read it.
 const INLINE_HEAD_MAX_BYTES: usize = 4096;
 
 pub(super) fn head_row(version: u64) -> Vec<u8> {
@@ -167,7 +168,7 @@ impl ExtensionEngine for RowEngine {
         let Some(RowValue { known, layout, mut head, .. }) = self.extension_value(at, id, now)? else { return Ok(()) };
         let mut rows = RowEdit { engine: self, layout };
         let to_write = if rows.engine.heads.has(layout.version) {
-            // `head` shares containers with the cached head, and an edit would have to copy them.
+            // Drop this clone first: it shares containers with the cached head, so the edit would have to copy them.
             drop(head);
             let mut heads = std::mem::take(&mut rows.engine.heads);
             rows.engine.entry_open = true;

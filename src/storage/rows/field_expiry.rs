@@ -33,7 +33,7 @@ impl RowEngine {
         Ok(Some(at))
     }
 
-    /// Clears the expiries of fields that are about to be set. With `keep`, clears only those that have passed. Returns
+    /// Clears the expiries of fields that are about to be set. With `keep`, clears only expiries in the past. Returns
     /// how many of the fields had expired.
     pub(super) fn clear_field_expiries(
         &mut self,

@@ -76,7 +76,7 @@ impl FieldTimes {
         self.expiries + 1
     }
 
-    /// Returns the range of the time-ordered rows. It starts at `earliest`, which skips older tombstones.
+    /// Returns the range of the rows that order the fields by expiry. It starts at `earliest`, past older tombstones.
     pub(super) fn rows(&self) -> RowRange {
         let prefix = element_prefix(self.times());
         let end = after_prefix(&prefix);
@@ -97,7 +97,6 @@ impl FieldTimes {
     }
 }
 
-/// Maximum number of hashes in `FirstTimes`.
 const FIRST_TIMES_MAX: usize = 1 << 12;
 
 /// Maps a hash's [`FieldTimes::times`] to a lower bound for its first time-ordered row. Without the bound, if fields
@@ -107,7 +106,7 @@ const FIRST_TIMES_MAX: usize = 1 << 12;
 pub(super) struct FirstTimes(BTreeMap<u64, Vec<u8>>);
 
 impl FirstTimes {
-    /// Moves the start of `range` forward to the hash's bound.
+    /// Moves the start of `range` forward to the lower bound recorded for the hash, if there is one.
     pub(super) fn narrow(&self, times: u64, range: &mut RowRange) {
         if let Some(first) = self.0.get(&times).filter(|first| **first > range.start) {
             range.start.clone_from(first);

@@ -1,4 +1,4 @@
-//! Forks and views: private row engines that never flush their overlay.
+//! Private row engines that never flush their overlay: a *fork* has copies of chosen keys, a *view* sees all keys.
 //!
 //! A fork rewrites the row of each key that it includes, so it has its own databases, indexes and counters. The rows of
 //! a collection keep their version. Rows in the overlay of the forked (*real*) engine are copied, and the others are
@@ -61,7 +61,8 @@ impl RowEngine {
         let known = Known::of(&meta)?;
         let mut versions: Vec<u64> = known.collection.iter().map(|(version, _)| *version).collect();
         versions.extend(known.times.iter().flat_map(|times| [times.expiries, times.times()]));
-        // The value was already included under another key, and renamed since. Two keys must not share rows.
+        // If the fork already has this version, the value was included under another key and renamed since. Fail,
+        // because two keys must not share rows.
         if versions.iter().any(|&version| self.borrowed.has(version)) {
             return Err(outdated());
         }

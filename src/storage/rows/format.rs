@@ -1,35 +1,36 @@
 //! The on-disk format of rows.
 //!
-//! Integers are big-endian, so that they sort numerically. `part` is the piece of a row key that stands for a Redis key
-//! or field. It is the name itself or, for a name longer than [`NAME_MAX_BYTES`], its first 400 bytes and its SHA-256;
-//! such a name is *digested*, and the row's value holds it in full. This is needed because LMDB limits keys to 511
-//! bytes, while Redis allows 512 MiB. A part of 432 bytes is always digested, since a whole name has at most 400.
-//! RocksDB has no such limit, but uses the same format, so that one test covers both.
+//! Integers are big-endian, so that they sort numerically; a `time` is an i64 with its sign bit flipped. `part` is the
+//! piece of a row key that stands for a Redis key or field. It is the name itself or, for a name longer than
+//! [`NAME_MAX_BYTES`], its first 400 bytes and its SHA-256; such a name is *digested*, and the row's value holds it in
+//! full. This is needed because LMDB limits keys to 511 bytes, while Redis allows 512 MiB. A part of 432 bytes is
+//! always digested, since a whole name has at most 400. RocksDB has no such limit, but uses the same format, so that
+//! both engines share code and tests.
 //!
 //! ```text
-//! row key                                                        row value
-//! 'A'                                                            format u8, applied u64, next version u64, next physical u32,
-//!                                                                from format 2 on: term u64
-//! 'D' logical u16                                                physical u32, keys u64, keys with expiry u64
-//! 'K' physical u32  slot u16  hash u32  part     (LSM)           a key, see below
-//! 'K' physical u32  part                         (B+ tree)       a key, see below
-//! 'S' physical u32  slot u16  hash u32  part     (B+ tree)       slot index: the full name if digested, else empty
-//! 'J' number u64                                 (B+ tree)       deferred rows of the slot index, see `btree::journal`
-//! 'X' physical u32  expires_at i64 with its sign flipped  part   expiry index: the full name if digested, else empty
-//! 'Y' physical u32  due at i64 with its sign flipped  part       like 'X', for hashes by their earliest field expiry
-//! 'E' version u64   hash u32  part                               an element: [name length u32, name] if digested, then the value
-//! 'E' version u64   number u32                                   a page of a long string, see `strings`
-//! 'N' version u64   node u64                                     a node of a collection's tree, see `counted_btree`
-//! 'G' 0 version u64                                              garbage, a collection: elements u64
-//! 'G' 1 physical u32                                             garbage, a database: the row key to resume at
-//! 'G' 2 version u64  group u64                                   garbage, a stream's group: empty
-//! 'G' 3 version u64  id                                          garbage, a stream up to the ID: the row key to resume at
+//! row key                                                 row value
+//! 'A'                                                     format u8, applied u64, next version u64, next physical u32,
+//!                                                         from format 2 on: term u64
+//! 'D' logical u16                                         physical u32, keys u64, keys with expiry u64
+//! 'K' physical u32  slot u16  hash u32  part  (LSM)       a key, see below
+//! 'K' physical u32  part  (B+ tree)                       a key, see below
+//! 'S' physical u32  slot u16  hash u32  part  (B+ tree)   slot index: the full name if digested, else empty
+//! 'J' number u64  (B+ tree)                               deferred rows of the slot index, see `btree::journal`
+//! 'X' physical u32  expires_at time  part                 expiry index: the full name if digested, else empty
+//! 'Y' physical u32  due at time  part                     like 'X', for hashes by their earliest field expiry
+//! 'E' version u64   hash u32  part                        an element: [name length u32, name] if digested, the value
+//! 'E' version u64   number u32                            a page of a long string, see `strings`
+//! 'N' version u64   node u64                              a node of a collection's tree, see `counted_btree`
+//! 'G' 0 version u64                                       garbage, a collection: elements u64
+//! 'G' 1 physical u32                                      garbage, a database: the row key to resume at
+//! 'G' 2 version u64  group u64                            garbage, a stream's group: empty
+//! 'G' 3 version u64  id                                   garbage, a stream up to the ID: the row key to resume at
 //! ```
 //!
 //! The value of a key's row:
 //!
 //! ```text
-//! u8     bits 0-3: 0 string, 1 integer, 2 hash, 3 list, 4 set, 5 sorted set, 6 stream, 7 extension type, 8 paged string
+//! u8     bits 0-3: 0 string, 1 integer, 2 hash, 3 list, 4 set, 5 sorted set, 6 stream, 7 extension, 8 paged string
 //!        bit 4: expires   bit 5: edited, so reported as raw   bit 6: left the compact encoding   bit 7: digested name
 //! u8     the extension type's ID, only for an extension type
 //! i64    expires_at, if bit 4 is set
@@ -37,6 +38,7 @@
 //! …      string: its bytes    integer: i64    collection: version u64, elements u64, then depending on its kind:
 //!        paged string: its length u64; the element count is the number of pages, including missing ones
 //!        set: u8, 1 for an intset
+//!        list, sorted set, stream: see `counted_btree`, `zsets` and `stream::format`
 //!        hash that has had a field expiry: expiries u64, fields with an expiry u64, earliest expiry i64
 //!        extension type: its head, unless that is long and stored as the element with the empty name; the other
 //!        elements are its pages, named by their number as a u32
@@ -67,7 +69,7 @@ use crate::types::{Db, SLOT_COUNT, Slot, StreamId, UnixMs};
 pub(super) const FORMAT_VERSION: u8 = 2;
 /// The older format, whose state row has no term.
 const FORMAT_WITHOUT_TERM: u8 = 1;
-/// Longer names are digested in row keys.
+/// A name longer than this is *digested*: row keys hold only its prefix and its SHA-256.
 pub(super) const NAME_MAX_BYTES: usize = 400;
 const DIGEST_BYTES: usize = 32;
 const DIGESTED_PART_BYTES: usize = NAME_MAX_BYTES + DIGEST_BYTES;
@@ -298,7 +300,7 @@ fn push_position(row: &mut Vec<u8>, position: Position) {
     row.extend_from_slice(&position.to_be_bytes()[2..]);
 }
 
-/// Returns the rows in SCAN order from `position` to the end of the database.
+/// Returns the range of rows, in SCAN order, from `position` to the end of the database.
 pub(super) fn rows_from_position(order: KeyOrder, physical: Physical, position: Position) -> RowRange {
     let mut start = row_with(tag_of_positions(order), POSITION_HEADER_BYTES);
     push_physical(&mut start, physical);
@@ -307,7 +309,7 @@ pub(super) fn rows_from_position(order: KeyOrder, physical: Physical, position: 
     RowRange { start, end }
 }
 
-/// Splits a row key in SCAN order into its position and its `part`.
+/// Splits a row key in SCAN order into its position and its `part` (the name, possibly in digested form).
 pub(super) fn split_position(row: &[u8]) -> StorageResult<(Position, &[u8])> {
     if row.len() < POSITION_HEADER_BYTES {
         return Err(corrupt("slot row", row));
@@ -359,7 +361,7 @@ pub(super) fn key_prefix(physical: Physical) -> Vec<u8> {
     row
 }
 
-/// Returns the `part` of the row key of a Redis key.
+/// Strips the header from the row key of a Redis key. The rest (`part`) is the name, possibly in digested form.
 pub(super) fn key_part(order: KeyOrder, row: &[u8]) -> StorageResult<&[u8]> {
     let header = match order {
         KeyOrder::Slot => POSITION_HEADER_BYTES,
@@ -573,7 +575,7 @@ pub(super) fn expiry_row(physical: Physical, at: UnixMs, key: &[u8]) -> Vec<u8> 
     row
 }
 
-/// Splits a row key of an expiry index into its time and its `part`.
+/// Splits a row key of an expiry index into its time and its `part` (the name, possibly in digested form).
 pub(super) fn split_expiry(row: &[u8]) -> StorageResult<(UnixMs, &[u8])> {
     const WHAT: &str = "expiry row";
     if row.len() < EXPIRY_HEADER_BYTES {

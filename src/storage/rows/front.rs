@@ -17,12 +17,12 @@ use crate::storage::StorageResult;
 
 /// Maximum number of early rows. Beyond that, the bound moves back.
 const EARLY_MAX: usize = 1024;
-/// A larger row moves the bound back instead of being kept. A row's value holds any digested name in full.
+/// Maximum size of an early row; a larger one moves the bound back. A row can be large if its value holds a long key.
 const EARLY_MAX_BYTES: usize = 4096;
 
 #[derive(Debug, Default)]
 pub(super) struct Front {
-    /// Every row before this key is in `early`.
+    /// The bound at which scans start. Every visible row before it is in `early`.
     first: Mutex<Vec<u8>>,
     early: BTreeMap<Vec<u8>, Vec<u8>>,
 }

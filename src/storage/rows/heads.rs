@@ -1,5 +1,5 @@
-//! Caches large heads of extension types in decoded form, so that a small read or edit need not process the whole
-//! value.
+//! Caches large heads of extension types (such as JSON documents) in decoded form, so that a small read or edit need
+//! not process the whole value.
 //!
 //! A cached head takes precedence over its row. An edited head is encoded when the overlay is written, so the files
 //! still hold the state at the end of an entry. No result depends on which heads are cached.
@@ -30,7 +30,6 @@ pub fn limit_decoded_heads(maxmemory: u64) {
     LIMIT_BYTES.store(share.min(ALL_MAX_BYTES), Relaxed);
 }
 
-/// Subtracts its size from `USED_BYTES` when dropped.
 struct Counted(usize);
 
 impl Drop for Counted {
@@ -60,7 +59,7 @@ fn is_worth_caching(head: &Head) -> bool {
 
 #[derive(Default)]
 struct HeadUndo {
-    /// Whether the head was unwritten before its first edit. If not, its row has the old state and needs no journal.
+    /// Whether the head's row was already stale at the savepoint. If not, a rollback just rereads the row.
     was_unwritten: bool,
     edits: Vec<Undo>,
     /// A copy of the head after `edits`, made when journaling stops or the head leaves the cache.
@@ -112,7 +111,7 @@ impl Heads {
         copy
     }
 
-    /// Edits a cached head. Returns the head if it left the cache unwritten; the caller must then write its row.
+    /// Edits a cached head. If that evicts the head while its row is stale, returns it for the caller to write.
     pub(super) fn edit(&mut self, version: u64, edit: &mut dyn FnMut(&mut dyn AnyHead) -> bool) -> Option<Head> {
         let CachedHead { mut head, mut is_unwritten, .. } = self.kept.get_mut().remove(&version).expect("it is kept");
         let first = HeadUndo { was_unwritten: is_unwritten, ..HeadUndo::default() };
@@ -173,7 +172,7 @@ impl Heads {
         });
     }
 
-    /// Returns whether an idle head stays cached only because it has not been written yet.
+    /// Returns whether a long-unused head stays cached only because its edits have not been written to its row yet.
     pub(super) fn awaits_write(&self) -> bool {
         self.kept.lock().values().any(|kept| kept.is_unwritten && kept.idle_periods >= IDLE_PERIODS_MAX)
     }

@@ -1,4 +1,4 @@
-//! Detects when an engine is idle. It then reclaims amounts of space that would not be worth the work under load.
+//! Detects when an engine is idle. An idle engine reclaims even small amounts of disk space, which a busy one ignores.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 

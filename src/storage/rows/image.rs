@@ -37,7 +37,7 @@ const NEW_KEY: u8 = 0;
 const SAME_KEY: u8 = 1;
 const FIRST_TABLE: u8 = 2;
 const TABLES: u8 = 4;
-/// The weight added per row, which limits a chunk to 2,048 rows.
+/// Each row counts as this many extra bytes towards a chunk's size limit, which caps a chunk at about 2,048 rows.
 const ROW_WEIGHT_BYTES: usize = SLOT_CHUNK_BYTES / 2048;
 
 /// Returns the row prefix of one of a value's tables, or `None` if the value lacks that table.
@@ -60,7 +60,8 @@ struct Chunk {
 }
 
 impl Chunk {
-    /// Returns the size plus a fixed weight per row, since loading blocks the target's clients in proportion to rows.
+    /// Returns the size plus a fixed weight per row, because the time for which loading a chunk blocks the receiving
+    /// shard grows with its rows.
     fn weight(&self) -> usize {
         self.bytes.len() + self.rows * ROW_WEIGHT_BYTES
     }

@@ -16,7 +16,7 @@ use crate::types::UnixMs;
 
 /// Length of the version and element count that precede the tree's head in the body.
 const COLLECTION_BYTES: usize = 16;
-/// Emptying a longer list leaves its rows to the garbage sweep.
+/// When a list longer than this is emptied at once, its rows are left to the garbage sweep.
 const REMOVED_AT_ONCE_MAX: u64 = 4096;
 
 impl RowEngine {
@@ -56,7 +56,8 @@ impl RowEngine {
             return self.replace(at, emptied, None);
         }
         let body = tree.body();
-        // A list has no compact encoding here. From feature level 5 on, OBJECT ENCODING judges by the list's size.
+        // The row engines always mark a list as non-compact (`big`). From feature level 5 on, OBJECT ENCODING ignores
+        // the flag and derives the encoding from the list's size.
         let meta = Meta { expires_at, big: true, ..Meta::new(Shape::List, at.key, &body) };
         self.replace(at, old, Some(&meta))
     }

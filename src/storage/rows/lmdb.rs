@@ -8,7 +8,6 @@ use heed::{Env, EnvFlags, EnvOpenOptions, WithoutTls};
 use super::options::RowOptions;
 use crate::storage::StorageResult;
 
-/// Smallest map to fall back to.
 const MAP_MIN_BYTES: usize = 1 << 30;
 /// A map's size must be a multiple of the page size. This is a multiple of every page size in use.
 const MAP_UNIT_BYTES: usize = 64 << 10;

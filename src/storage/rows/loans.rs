@@ -16,7 +16,7 @@ use crate::storage::{StorageError, StorageResult};
 /// Maximum pins per engine; the oldest is dropped first. Each takes an LMDB reader slot, which snapshots also need.
 const PINS_MAX: usize = 256;
 
-/// The state of the files between two writes. `None` if it could not be pinned, or the engine was closed.
+/// Read access to the files as they were between two writes. `None` if pinning them failed, or the engine was closed.
 pub(super) struct Loan(Mutex<Option<Weak<dyn OrderedStore>>>);
 
 #[derive(Default)]
@@ -69,7 +69,7 @@ impl Borrowed {
         self.0.lock().contains_key(&version)
     }
 
-    /// Exposes the rows of a version.
+    /// Makes the rows of the collection with this version readable through `loan`.
     pub(super) fn add(&self, version: u64, loan: Arc<Loan>) {
         self.0.lock().insert(version, loan);
     }

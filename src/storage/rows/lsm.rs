@@ -5,9 +5,9 @@
 //! RocksDB's WAL is disabled, because the raft log replaces it.
 //!
 //! RocksDB would flush a full memtable at the start of a write, possibly before the raft log is durable. So its own
-//! threshold is set out of reach, and `LsmStore` triggers each flush after syncing the log. A snapshot triggers a flush
-//! in the same way while there are no writes, and then only waits for it. Later writes go to the next memtable, since
-//! the log may not have them on disk yet.
+//! threshold is set out of reach, and `LsmStore` triggers each flush after syncing the log. `sync_job` triggers a flush
+//! in the same way, between writes, and its job only waits for that flush. Later writes stay in the next memtable,
+//! since the log may not have them on disk yet.
 //!
 //! The row cache, block cache and write buffer budget are shared by all instances in the process, and fill only on use,
 //! so an idle shard costs little.
@@ -59,16 +59,16 @@ use crate::storage::{StorageError, StorageResult, SyncJob};
 const MEMTABLE_RANGES_MAX: u64 = 1024;
 /// A file with this fraction of tombstones is marked for compaction.
 const TOMBSTONES_MAX_SHARE: f64 = 0.5;
-/// Maximum time for which `compact_level_0` keeps the trigger lowered. A running compaction continues afterwards.
+/// Maximum time for which `compact_level_0` lowers the compaction trigger. A running compaction continues afterwards.
 const LOW_TRIGGER_MAX: Duration = Duration::from_secs(5);
 /// The row cache takes half of the cache budget, up to this limit.
 const ROW_CACHE_MAX_BYTES: usize = 16 << 30;
 /// Minimum size of a block cache shard. A block that is larger than its shard is never cached.
 const CACHE_SHARD_MIN_BYTES: usize = 8 << 20;
 const CACHE_SHARD_BITS_MAX: u32 = 6;
-/// Closes a block before a row that does not fit, once the block is 1% full. The default needs 90%, so small rows would
-/// share a block with a huge one, and reading them would read it too. A value of 100 disables the rule. The crate has
-/// no setter for this option.
+/// Closes a block before a row that does not fit, once the block is 1% full. With the default of 90%, small rows would
+/// share a block with a huge row, and be read together with it. A value of 100 disables the rule. The crate has no
+/// setter for this option.
 const LARGE_ROWS_APART: &str = "block_based_table_factory={block_size_deviation=99;}";
 const BLOOM_BITS_PER_KEY: f64 = 10.0;
 /// Size of a memtable's Bloom filter as a fraction of the memtable. The filter speeds up lookups of new keys.
@@ -76,9 +76,8 @@ const MEMTABLE_BLOOM_SHARE: f64 = 0.01;
 /// Small, because a lookup that misses the caches reads a whole block, rounded out to pages at both ends.
 const BLOCK_BYTES: usize = 4 << 10;
 const LOG_FILE_BYTES: usize = 1 << 20;
-/// The polling interval while waiting for memtables to be flushed.
 const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// Timeout for that wait, because RocksDB may have stopped flushing after an error.
+/// Timeout for a memtable flush, because RocksDB may have stopped flushing after an error.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// State shared by all instances in the process. The first instance creates it.
@@ -146,7 +145,7 @@ fn database_options(shared: &Shared, files_max: i32, geometry: Geometry) -> Stor
     options.set_compression_type(DBCompressionType::Lz4);
     options.set_level_compaction_dynamic_level_bytes(true);
     options.add_compact_on_deletion_collector_factory(0, 0, TOMBSTONES_MAX_SHARE);
-    // The default preallocates 4 MiB per shard, which the space planning for a nearly full disk does not allow for.
+    // By default, each shard's manifest would preallocate 4 MiB, which the disk reserve does not account for.
     options.set_manifest_preallocation_size(0);
     options.set_max_open_files(files_max);
     options.set_stats_dump_period_sec(0);
@@ -261,7 +260,8 @@ fn wait_until_flushed(
     }
 }
 
-/// Compacts level 0 by lowering its trigger. A manual compaction could flush new rows before the log is synced.
+/// Compacts level 0 by lowering the file count that triggers a compaction. Avoids a manual compaction, which could
+/// flush new rows before the log is synced.
 fn compact_level_0(db: &DB) -> StorageResult<()> {
     let set_trigger = |files: u64| db.set_options(&[("level0_file_num_compaction_trigger", &files.to_string())]);
     let (lowered, mut waited) = (set_trigger(1), Duration::ZERO);
@@ -394,7 +394,7 @@ impl OrderedStore for LsmStore {
             + self.property(properties::ESTIMATE_TABLE_READERS_MEM)
             + (self.shared.cache.get_usage() + self.shared.rows.used_bytes()) as u64 / sharers;
         let disk_bytes = self.property(properties::TOTAL_SST_FILES_SIZE);
-        // The deepest level has the most rows. A level without files reports -1.
+        // Use the compression ratio of the deepest non-empty level, which has the most rows. An empty one reports -1.
         let ratio_at =
             |level| self.db.property_value(properties::compression_ratio_at_level(level)).ok()??.parse().ok();
         let ratio = (0..=LAST_LEVEL).rev().filter_map(ratio_at).find(|ratio: &f64| *ratio > 0.0).unwrap_or(1.0);

@@ -18,7 +18,6 @@ pub(super) fn must_rebuild(directory: &Path) -> io::Result<bool> {
     directory.join(LOADING_FILE).try_exists()
 }
 
-/// Returns an error if [`must_rebuild`] is true.
 pub(super) fn check_trusted(directory: &Path) -> StorageResult<()> {
     if must_rebuild(directory)? {
         return Err(StorageError::Corrupt {

@@ -21,7 +21,7 @@
 //! Writes go to an in-memory `overlay` first. [`Engine::commit`] marks the end of a log entry. If the overlay is large
 //! by then, it is written as one atomic batch, together with the counters and the applied index. Except during a load
 //! or copy, the files therefore hold the state at the end of an entry, and that entry's index. A failed write leaves
-//! the overlay unchanged, and the next commit retries it. The B+ tree's batches are written in the background
+//! the overlay unchanged, and the next commit retries it. The B+ tree usually writes its batches in the background
 //! (`writer`).
 //!
 //! # Garbage
@@ -154,7 +154,8 @@ struct FlushLimits {
 struct Backlog {
     /// The committed index when a write first failed for lack of space.
     since: u64,
-    /// The overlay's size after the entries that may have been in flight at `since`. Only later growth is limited.
+    /// The overlay's size once the entries that may have been in flight at `since` are applied. `backlog_bytes` limits
+    /// only the growth beyond this size.
     bytes: usize,
 }
 
@@ -170,7 +171,7 @@ const LSM_FLUSH: FlushLimits = FlushLimits { rows: 256, bytes: 1 << 20, backlog_
 const BTREE_FLUSH: FlushLimits = FlushLimits { rows: 4096, bytes: 4 << 20, backlog_bytes: UNWRITTEN_ROWS_MAX_BYTES };
 /// Polling interval of a writer that waits for background flushes, compactions or commits.
 pub(crate) const BEHIND_POLL: Duration = Duration::from_millis(2);
-/// The `limit` of the sweep that a commit runs.
+/// Approximate number of rows of deleted data that each commit sweeps.
 const SWEEP_ROWS_PER_COMMIT: usize = 128;
 
 pub struct RowEngine {
@@ -181,7 +182,7 @@ pub struct RowEngine {
     shrinker: Option<shrink::Shrinker>,
     /// Declared before `files`, so that background reads end first.
     readable: Readable,
-    /// Outside the engine, only a batch in flight or a fork's running read holds a strong reference.
+    /// Shared with background threads and forks, none of which keeps the files open for long after the engine is gone.
     files: Arc<dyn OrderedStore>,
     /// In a fork, the collections that are readable through `files`.
     borrowed: Borrowed,
@@ -194,7 +195,7 @@ pub struct RowEngine {
     backlog: Option<Backlog>,
     databases: Databases,
     next_version: u64,
-    /// The index and term of the last entry in the files when they were opened.
+    /// The index and term of the last entry in the files when they were opened, or replaced by `end_copy`.
     opened_at: u64,
     opened_term: u64,
     /// The term of the last committed entry, or 0 if unknown.
@@ -208,7 +209,7 @@ pub struct RowEngine {
     entry_open: bool,
     /// Whether a snapshot is being loaded, in which case the overlay may be flushed in the middle of an entry.
     loading: bool,
-    /// The start of the garbage rows, which list the data to be swept.
+    /// Where the sweep starts to look for garbage rows, each of which names deleted data that still has rows.
     garbage: Front,
     /// The feature level, which limits the row formats that may be written.
     pub(super) level: Level,
@@ -250,7 +251,7 @@ impl RowEngine {
         Ok(markers::must_rebuild(path)?)
     }
 
-    /// Deletes the directory if [`must_rebuild`](Self::must_rebuild) is true. Only for data that another replica has.
+    /// Deletes the directory if [`must_rebuild`](Self::must_rebuild) is true. Another replica must have the data.
     pub fn discard_untrusted(path: &Path) -> StorageResult<()> {
         if Self::must_rebuild(path)? {
             std::fs::remove_dir_all(path)?;
@@ -379,7 +380,7 @@ impl RowEngine {
         Ok(())
     }
 
-    /// Returns the term of the last entry in the files when they were opened, or 0 if unknown.
+    /// Returns the term of the last entry in the files when they were opened or copied, or 0 if unknown.
     pub fn applied_term(&self) -> u64 {
         self.opened_term
     }
@@ -404,7 +405,7 @@ impl RowEngine {
         Merged::new(&self.overlay, &*self.files)
     }
 
-    /// Must be called after a log entry or a load changes rows.
+    /// Must be called after rows change. Marks the log entry as open and, during a load, flushes a large overlay.
     fn after_write(&mut self) -> StorageResult<()> {
         self.entry_open = true;
         if !self.loading {
@@ -414,7 +415,7 @@ impl RowEngine {
         self.flush_if_large()
     }
 
-    /// Returns whether the next entry should wait for flushes or compactions. Only the writer may call this.
+    /// Returns whether the next entry should wait for flushes or compactions. Call it only from the task that writes.
     pub(in crate::storage) fn is_behind(&self) -> bool {
         self.files.is_behind()
     }
@@ -469,7 +470,7 @@ impl RowEngine {
     fn complete_batch(&mut self) {
         self.encode_heads();
         self.databases.write(&mut self.overlay);
-        // Safe before the write, because the overlay keeps these rows until they are in the files.
+        // Clearing the dirty flags before the write is safe: the overlay keeps the rows until they are in the files.
         self.databases.written();
         self.overlay.put(STATE_ROW.to_vec(), self.state().encode());
         self.lender.before_write(&*self.files);

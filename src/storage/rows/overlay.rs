@@ -17,7 +17,7 @@ use super::long_rows::LongRows;
 use super::store::{OrderedStore, StoreView, VisitRow};
 use crate::storage::StorageResult;
 
-/// A scan checks for an interrupt after this many bytes, which is less than one disk read returns.
+/// Bytes that a scan reads between checks for an interrupt. Less than a disk block, so that each block gets a check.
 const UNCHECKED_MAX_BYTES: usize = 1024;
 
 /// For each row changed under a savepoint, its previous entry in the overlay, or `None` if it had none.
@@ -32,9 +32,9 @@ pub(super) struct Overlay {
     frozen: Option<Arc<Layer>>,
     /// Whether a row was deleted since the last batch started.
     has_removals: bool,
-    /// Range deletions. Nothing in these ranges is ever read or written again, so reads ignore this list.
+    /// Range deletions. No command reads or writes these ranges again, so `Merged` ignores this list.
     removed: Vec<RowRange>,
-    /// Facts about long rows in the files and the frozen layer. Reset when the next batch starts.
+    /// Cached existence and key attributes of long rows, to avoid rereading them. Reset when the next batch starts.
     long: LongRows,
     /// `Some` while a savepoint is open.
     journal: Option<Journal>,
@@ -187,7 +187,6 @@ impl<'a> Merged<'a> {
         Self { overlay, store, view: OnceCell::new() }
     }
 
-    /// Checks for an interrupt, and returns the view of the files.
     fn view(&self) -> StorageResult<&(dyn StoreView + 'a)> {
         interrupt::check()?;
         let view = match self.view.get() {
@@ -248,7 +247,7 @@ impl<'a> Merged<'a> {
         self.overlay.long.note(row, value, Some(known));
     }
 
-    /// Returns the cached facts about a long row, unless the overlay has changed the row.
+    /// Looks up a row in the `LongRows` cache. Returns `None` if it is not cached, or the overlay has changed it.
     pub(super) fn long_row(&self, row: &[u8]) -> Option<Option<Known>> {
         self.overlay.long.get(row).filter(|_| self.overlay.get(row).is_none())
     }

@@ -164,7 +164,7 @@ impl Probe<'_> {
                 (None, _) if self.heads.has(version) => Ok(()),
                 (None, _) => self.get(head_row(version), |_| Ok(())),
                 (Some(head), ValuePart::Member(item)) => {
-                    // A missing page must not end the probe.
+                    // Ignore errors, so that the probe collects all pages that are not in memory.
                     let mut probe = |number| drop(self.get(page_row(version, number), |_| Ok(())));
                     decode_head(id, head).map(|head| head.visit_pages_of(item, &mut probe))
                 }

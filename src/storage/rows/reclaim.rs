@@ -31,11 +31,11 @@ const COPY_BATCH_BYTES: usize = 4 << 20;
 const ROW_OVERHEAD_BYTES: u64 = 16;
 /// A copy must free at least this much.
 const GAIN_MIN_BYTES: u64 = 256 << 10;
-/// From this size on, files with few or no keys are replaced even if the disk has room.
+/// From this size on, mostly unused files are replaced even if the disk has room and the engine is busy.
 pub(super) const REPLACE_MIN_BYTES: u64 = 16 << 20;
 /// An overlay with deletions and at least this many rows is written soon, however small the files are.
 const WAITING_ROWS_MIN: usize = 128;
-/// Maximum number of garbage rows to sweep before measuring the live rows.
+/// Maximum number of rows of deleted data to sweep before measuring the live rows.
 const SWEEP_MAX_ROWS: usize = 100_000;
 
 /// Counts the background jobs and snapshots that use an engine's files, which cannot be replaced while there are any.
@@ -83,7 +83,7 @@ impl RowEngine {
 
     pub(super) fn can_be_replaced(&self) -> bool {
         let is_in_use = self.entry_open || self.loading || Arc::strong_count(&self.users.0) > 1;
-        // A replacement would lose the marker of an unfinished copy from another replica.
+        // During an unfinished copy from another replica, a replacement would lose the `loading` marker file.
         !is_in_use && matches!(Self::must_rebuild(&self.directory), Ok(false))
     }
 
@@ -145,7 +145,8 @@ impl RowEngine {
         Ok(self.users.during(self.files.compaction_job(self.is_idle())))
     }
 
-    /// Copies the live rows to `ENGINE.new` and returns true, if that frees enough space and fits in `room_bytes`.
+    /// Copies the live rows to `ENGINE.new`. Returns false instead if the files are in use, or if the copy would free
+    /// too little space, be too large to make offline, or exceed `room_bytes`.
     pub(in crate::storage) fn write_replacement(
         &mut self,
         options: &RowOptions,
@@ -164,7 +165,7 @@ impl RowEngine {
         }
         self.finish_batch()?;
         if !self.has_no_keys() {
-            // A corrupt page pointer may lead to stale rows with valid checksums, undetectable in the copy.
+            // Verify first: a corrupt page pointer may lead to stale rows, which would look valid in the copy.
             self.files.pin()?.verify_structure()?;
         }
         let path = self.directory.with_extension("new");

@@ -19,9 +19,9 @@ use crate::storage::StorageResult;
 const REMOVED_MIN: u64 = 512;
 /// Minimum ratio of removed to remaining elements, which amortises the move over the removals.
 const REMOVED_PER_ELEMENT: u64 = 4;
-/// A larger collection is not moved, because a scan soon finds a live element in it.
+/// A collection with more elements than this is not moved, because a scan soon finds a live element in it.
 const MOVED_MAX_ELEMENTS: u64 = 4096;
-/// A collection with more bytes is not moved.
+/// A collection whose rows exceed this size is not moved.
 const MOVED_MAX_BYTES: usize = 1 << 20;
 /// At this many tracked collections, all counts are halved, and those that reach zero are dropped.
 const COUNTED_MAX: usize = 1 << 14;

@@ -56,7 +56,7 @@ impl RowEngine {
         disk::free_bytes(&self.directory).is_none_or(|free| free >= 4 * item_bytes + ROOM_MIN_BYTES)
     }
 
-    /// Returns whether every removal from the list or sorted set at a key would take bounded memory.
+    /// Returns whether a trim of the list or sorted set at a key takes bounded memory: it is small, or can be copied.
     pub(in crate::storage) fn removes_in_bounded_memory(&self, at: Address<'_>) -> bool {
         let Ok(Some(Known { collection: Some((_, len)), .. })) = self.known(at) else { return true };
         let bytes = || self.memory_usage(at, 1, UnixMs(i64::MIN)).ok().flatten().unwrap_or(0) as u64;
@@ -97,9 +97,9 @@ impl RowEngine {
         }
     }
 
-    /// The variant of `rewrite` for a view. Writes run on a view only to measure the memory that they need, and a real
-    /// rewrite needs almost none. So only a short remainder is copied; with a long one, later commands see the tree
-    /// unchanged.
+    /// The variant of `rewrite` for a view, on which the leader runs a write only to measure its memory use. A real
+    /// rewrite needs almost no memory, but a view cannot write its copy to the files. So if many items remain, this
+    /// skips the removal and returns the tree unchanged.
     fn rewrite_in_view(
         &mut self,
         tree: &CountedBTree,

@@ -1,7 +1,7 @@
 //! Shrinks a B+ tree file while the engine is in use.
 //!
 //! A thread copies the rows to a *mirror* in `ENGINE.new`, to which every commit is also applied. Once complete, the
-//! mirror replaces the file as described in `reclaim`. Only this last step needs the store's lock.
+//! mirror replaces the file as described in `reclaim`. The thread copies without the store's lock.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,15 +17,14 @@ use super::{RowEngine, RowOptions};
 use crate::disk;
 use crate::storage::StorageResult;
 
-/// A file counts as sparse at this multiple of its rows' size. Copy-on-write alone makes a busy file three or four
+/// A file at least this many times as large as its rows is shrunk. Copy-on-write alone makes a busy file three or four
 /// times as large as its rows.
 const SPARSE_FACTOR: u64 = 8;
 /// The pause between two steps of a copy, which lets commits run.
 const STEP_PAUSE: Duration = Duration::from_millis(5);
-/// The pause after a copy has failed.
 const FAILURE_PAUSE: Duration = Duration::from_secs(300);
 
-/// The total size of the copies that this process is making, because they share the disk's free space.
+/// The expected total size of the copies in progress. Process-wide, because all shards share the disk's free space.
 static PLANNED_BYTES: AtomicU64 = AtomicU64::new(0);
 
 /// Owns the thread and the directory of a copy. Dropping it cancels the copy.
@@ -112,8 +111,8 @@ impl RowEngine {
         is_due && self.damage().is_none() && self.can_be_replaced()
     }
 
-    /// Starts or finishes the copy of a sparse file. Returns whether a copy is ready to replace the engine's directory,
-    /// in which case the engine must not be written to again.
+    /// Starts or finishes the copy of a file that has much unused space. Returns whether a copy is ready to replace the
+    /// engine's directory, in which case the engine must not be written to again.
     pub(in crate::storage) fn advance_shrinking(
         &mut self,
         options: &RowOptions,

@@ -1,8 +1,9 @@
 //! The number of keys in each slot of one database.
 //!
-//! The counts are in memory only, because a counter row per slot would double the rows written for a new key. In a
-//! database created by this process, all slots are *counted*. In one opened with keys none is, so that opening scans no
-//! keys. A slot becomes counted when it is scanned, and writes maintain its count from then on.
+//! The counts are in memory only, because a counter row per slot would double the rows written for a new key. A slot is
+//! *counted* if its count is known. All slots of a new database are. If a database already has keys when it is opened,
+//! its slots start uncounted, which avoids a scan. A slot becomes counted when it is scanned, and writes maintain its
+//! count from then on.
 
 use std::ops::{Add, Sub};
 
@@ -78,7 +79,7 @@ impl SlotCounts {
         }
     }
 
-    /// Like `set`, for a count as of the time when `then` was cloned from these counts.
+    /// Like `set`, but `count` dates from when `then` was cloned from `self`. The changes since then are added to it.
     pub(super) fn set_past(&mut self, slot: Slot, count: SlotCount, then: &Self) {
         self.set(slot, count + self.noted(slot) - then.noted(slot));
     }

@@ -158,7 +158,7 @@ impl RowEngine {
             }
             removed += keys.len();
             let Some(last) = keys.last().map(|key| Address::new(db, key)) else { continue };
-            // Let the next step start after this one's tombstones.
+            // Remember the position, so that the next call need not skip the tombstones of the keys just removed.
             let database = self.databases.get_mut(db);
             database.cleared_until = Some(position_of(last.slot, last.key));
             let mut counts = database.counts.lock();

@@ -20,7 +20,7 @@ pub(super) type VisitRow<'v> = dyn FnMut(&[u8], &[u8]) -> StorageResult<bool> + 
 pub(crate) struct Demand {
     /// Total size of the files that compactions rewrite.
     pub(crate) file_bytes: u64,
-    /// The free disk space needed now.
+    /// The free disk space that pending flushes and compactions need.
     pub(crate) free_bytes: u64,
     /// Background work is far behind and failing, so further writes would only increase the space that it needs.
     pub(crate) is_failing: bool,
@@ -48,11 +48,11 @@ pub(super) trait OrderedStore: Send + Sync {
     /// overlay covers. The exception is a prefetch's view, which may see any state and must keep the caches correct.
     fn view(&self) -> StorageResult<Box<dyn StoreView + '_>>;
     /// Atomically deletes the ranges and then applies `rows`. Views opened afterwards see the batch. In a B+ tree it
-    /// survives a process crash at once; in an LSM tree only after a sync job.
+    /// survives a process crash at once; in an LSM tree only once its memtable is flushed, as by a sync job.
     fn write(&self, rows: &Rows, removed: &[RowRange]) -> StorageResult<()>;
     /// Sets the feature level, which limits the formats that later writes may use.
     fn set_level(&self, _level: Level) {}
-    /// Returns a job that makes all writes so far durable; the log is synced first. Must not be called concurrently
+    /// Returns a job that makes all writes so far durable, but never ahead of the log. Must not be called concurrently
     /// with a write. The job itself needs no lock, and may run concurrently with reads and writes.
     fn sync_job(&self) -> SyncJob;
     /// Loads the cached copies of rows into the CPU caches. Only a hint.
@@ -108,7 +108,7 @@ pub(super) trait OrderedStore: Send + Sync {
     fn compaction_job(&self, _is_idle: bool) -> SyncJob {
         self.sync_job()
     }
-    /// Returns whether the next write should wait for background work. Only the writer may call this.
+    /// Returns whether the next write should wait for flushes or compactions. Call it only from the task that writes.
     fn is_behind(&self) -> bool {
         false
     }

@@ -18,9 +18,9 @@ use crate::types::UnixMs;
 
 /// Part of the on-disk format. With its checksum and LMDB's header, a page fits one 4 KiB page of the B+ tree.
 const PAGE_BYTES: usize = 4032;
-/// A longer string is paged when it is written whole. Up to this size, a single row is much cheaper for GET and SET.
+/// A string longer than this is split into pages when it is set. Below that, one row is much cheaper for GET and SET.
 const WHOLE_MAX_BYTES: usize = 1 << 20;
-/// A longer string is paged when a part of it is written.
+/// A string longer than this is split into pages by a partial write, such as SETRANGE.
 const PATCHED_MAX_BYTES: usize = 4 * PAGE_BYTES;
 
 static ZEROS: [u8; PAGE_BYTES] = [0; PAGE_BYTES];

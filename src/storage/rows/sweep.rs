@@ -13,10 +13,10 @@ use crate::storage::StorageResult;
 use crate::types::StreamId;
 use crate::types::slot::slot_of;
 
-/// A collection with more elements is removed with a range deletion, if the store makes that cheap. Each range deletion
-/// slows later LSM reads a little, so small collections are removed row by row.
+/// A collection with more elements than this is removed with a range deletion, if the store makes that cheap. Each
+/// range deletion slows later LSM reads a little, so small collections are removed row by row.
 const RANGE_MIN_ELEMENTS: u64 = 64;
-/// The same threshold for the items of a counted tree, whose nodes hold a few dozen items each.
+/// Like `RANGE_MIN_ELEMENTS`, for the items of a counted tree, whose nodes hold a few dozen items each.
 const RANGE_MIN_ITEMS: u64 = 4096;
 
 impl RowEngine {
@@ -104,7 +104,7 @@ impl RowEngine {
         Ok(removed.max(1))
     }
 
-    /// Never uses a range deletion, because XSETID can bring the trimmed IDs back into use.
+    /// Deletes row by row: a deleted range must never be written again, but XSETID can bring trimmed IDs back into use.
     fn sweep_trimmed(&mut self, version: u64, last: StreamId, resume: Vec<u8>, limit: usize) -> StorageResult<usize> {
         let garbage = Garbage::Trimmed(version, last);
         for mut range in rows_up_to(version, last) {

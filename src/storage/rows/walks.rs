@@ -25,10 +25,10 @@ const COUNTED_MAX: u64 = 64;
 /// In a larger database, a random key is one of this many that follow a random position. That reduces the bias from
 /// unequal gaps between positions.
 const RANDOM_WINDOW: usize = 16;
-/// Maximum rows scanned to fill that window, since expired keys do not count towards it.
+/// Maximum rows scanned to collect `RANDOM_WINDOW` live keys, since any number of expired keys may lie between them.
 const RANDOM_ROWS_MAX: usize = 256;
-/// Maximum number of random positions to try. A position is rejected if no key follows it in its slot. Otherwise the
-/// first keys after a gap, such as the slots of other shards, would be chosen far too often.
+/// Maximum number of random positions to try. Except on the last try, a position is rejected if no key follows it in
+/// its slot. Otherwise the first keys after a gap, such as the slots of other shards, would be chosen far too often.
 const RANDOM_POSITIONS_MAX: usize = 8;
 /// Maximum rows scanned for any live key after random sampling has found none.
 const RANDOM_FALLBACK_ROWS_MAX: usize = 100_000;
@@ -172,7 +172,7 @@ impl RowEngine {
         let mut next = ScanCursor::START;
         let (mut visited, mut last, mut stopped) = (0, None, false);
         self.walk_positions(&self.reads(), database.physical, from, &mut |position, key, meta| {
-            // No cursor refers to the last position, so its few keys are visited in this step.
+            // The cursor for the last position would not fit in 46 bits, so visit that position's keys in this step.
             let is_last = position + 1 == POSITION_COUNT;
             if !is_last && (stopped || (visited >= count.max(1) && last != Some(position))) {
                 next = ScanCursor(position + 1);

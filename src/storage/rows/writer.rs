@@ -20,7 +20,7 @@ use crate::storage::{StorageError, StorageResult, SyncJob};
 /// During a batch, new rows may accumulate up to this multiple of the normal flush limit. The factor is divided among
 /// the process's B+ trees, because LMDB keeps a buffer for each page that its largest commit touched.
 const ROWS_GROWTH_SHARED: usize = 8;
-/// The minimum row factor for one engine, and the factor for the byte limit.
+/// During a batch, new rows may reach this multiple of the byte limit, and at least this multiple of the row limit.
 const GROWTH_MIN: usize = 2;
 /// The overlay's capacity is divided into this many parts. Once it is half full, writes pause once for each further
 /// part that fills, so that they slow down gradually instead of stalling for a whole commit.
@@ -79,7 +79,7 @@ fn interrupted() -> StorageError {
 }
 
 impl RowEngine {
-    /// Returns whether writes should pause because the overlay is filling up. Each true result counts as one pause.
+    /// Returns whether writes should pause because the overlay is filling up. Each `true` is recorded as a pause taken.
     pub(in crate::storage) fn asks_for_pause(&self) -> bool {
         let Some(Writer(Some(batch))) = &self.writer else { return false };
         let count = |paused| (paused < batch.used_parts).then_some(paused + 1);

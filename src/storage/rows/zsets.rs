@@ -20,9 +20,8 @@ use crate::storage::zsets::{ScoreRule, ZaddOutcome};
 use crate::storage::{Address, Kind, StorageResult, ZsetEngine, ZsetRead};
 use crate::types::UnixMs;
 
-/// Emptying a larger set leaves its rows to the garbage sweep.
+/// When a set with more members than this is emptied at once, its rows are left to the garbage sweep.
 const REMOVED_AT_ONCE_MAX: u64 = 64;
-/// Number of members that `put_zset` encodes at a time.
 const FILL_MEMBERS: usize = 4096;
 
 fn is_negative_zero(score: f64) -> bool {

@@ -22,7 +22,7 @@ use crate::storage::{StorageError, StorageResult};
 const MAP_MIN_BYTES: usize = 16 << 20;
 /// Number of leaves on each side with which LMDB may merge an underfull leaf.
 const MERGED_LEAVES: usize = 2;
-/// For a value of at least this many pages, it pays to check the page cache and request them all at once.
+/// If a value of at least this many pages is not in the page cache, all its pages are requested at once.
 const LONG_VALUE_PAGES: u64 = 4;
 const CHECKSUM_MISMATCH: &str = "has a row that does not match its checksum";
 
@@ -85,8 +85,8 @@ impl Tree {
         })
     }
 
-    /// Reads the checksum marker, which is the first row. Fails if corruption seems to have hidden it, since checksums
-    /// would then be returned as part of the values.
+    /// Reads the marker row, which sorts first and says which rows have a checksum. Fails if corruption seems to have
+    /// hidden the marker, since checksums would then be returned as part of the values.
     fn with_coverage(self) -> StorageResult<Self> {
         let mut first = Vec::new();
         self.walk_all(&[], &[0xff], false, &mut |row, stored| {
@@ -111,12 +111,13 @@ impl Tree {
         self.header.row_pages.saturating_mul(self.header.page_bytes as u64)
     }
 
-    /// Not verified, so use it only for estimates.
+    /// Returns the row count from the meta page. The count is not verified, so use it only for estimates.
     pub(super) fn row_count(&self) -> u64 {
         self.header.row_count
     }
 
-    /// Converts a fault to an error that names the file. Also fails after a SIGBUS, as the result may stem from zeros.
+    /// Converts a fault to an error that names the file. Also fails once the map has raised a SIGBUS, because
+    /// unreadable pages then read as zeros.
     #[inline]
     fn checked<T>(&self, result: Result<T, Fault>) -> StorageResult<T> {
         if self.pages.map.has_faulted() {
@@ -196,7 +197,7 @@ impl Tree {
         self.checked(self.find(row).map(|value| value.into_iter().for_each(found)))
     }
 
-    /// Like [`get`](Self::get), but returns false at the first page that is not in memory. Does not report corruption.
+    /// Like [`get`](Self::get), but returns false if it finds a needed page not in memory. Does not report corruption.
     pub(super) fn get_from_memory(&self, row: &[u8], found: &mut dyn FnMut(&[u8])) -> bool {
         let (pages, root) = (&self.pages, self.header.rows);
         let mut descend = || {
@@ -236,7 +237,7 @@ impl Tree {
         while let Some(node) = next {
             let leaf = cursor.position().0;
             if node.key < start || node.key >= end {
-                // Corruption may have moved this key out of the range.
+                // Verify the key that ends the scan: it may lie outside the range only because it is corrupt.
                 return self.checked(self.verify_key(&leaf, &node));
             }
             match &mut ahead {

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! leaf   := item*                   item  := length: varint | length bytes
-//! inner  := entry*                  entry := node: varint | items in its subtree: varint | separator length: varint | separator
+//! inner  := entry*                  entry := node: varint | items below: varint | length: varint | separator
 //! head   := root: u64 | next node: u64 | levels of inner nodes: u8          in the key's row, after version and length
 //! ```
 //!
@@ -17,8 +17,8 @@
 //!
 //! # Separators
 //! In a bytewise tree, each entry of an inner node has a *separator*. All items in the entry's subtree are greater than
-//! or equal to it, and all items under earlier entries are less. It is the shortest prefix that distinguishes the two
-//! sides. The separator of a node's first entry is ignored. In a tree ordered by position, all separators are empty.
+//! or equal to it, and all items under earlier entries are less. A split picks the shortest prefix that tells them
+//! apart. The separator of a node's first entry is ignored. In a tree ordered by position, all separators are empty.
 //!
 //! # Limits
 //! A leaf with more than one item has at most [`NODE_MAX_BYTES`]; a larger item gets its own leaf. A node that becomes
@@ -42,12 +42,12 @@ use super::format::{collection_body, node_row};
 use super::overlay::Merged;
 use crate::storage::{StorageError, StorageResult};
 
-/// The size at which a node is split. With its key, the row then takes less than half an LMDB page; a larger one would
-/// need overflow pages.
+/// A node that exceeds this size is split. Up to this size, a node's row takes less than half an LMDB page, including
+/// its key; a larger row would need overflow pages.
 pub(super) const NODE_MAX_BYTES: usize = 1960;
 /// Maximum items in a leaf, which is searched linearly.
 const LEAF_MAX_ITEMS: usize = 128;
-/// A smaller node is merged with a neighbour, if the two fit together.
+/// A node that shrinks below this size may be merged with a neighbour.
 const NODE_SMALL_BYTES: usize = NODE_MAX_BYTES / 4;
 /// Maximum size of a merged node, which leaves room for further items.
 const JOINED_MAX_BYTES: usize = NODE_MAX_BYTES / 4 * 3;
@@ -83,7 +83,6 @@ impl CountedBTree {
         Self { order, version, len: 0, root: 0, next: 0, height: 0 }
     }
 
-    /// Returns an empty tree with the same order and a new version.
     pub(super) fn empty_under(&self, version: u64) -> Self {
         Self::new(version, self.order)
     }

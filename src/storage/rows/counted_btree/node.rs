@@ -27,9 +27,8 @@ fn take_run<'n>(rest: &mut &'n [u8]) -> Option<&'n [u8]> {
     Some(run)
 }
 
-/// Replaces a range of a node's bytes.
 pub(super) fn replace(node: &mut Vec<u8>, range: Range<usize>, new: &[u8]) {
-    // The overlay accounts for a row by its length, so a leaf that held a large item must not keep that allocation.
+    // Reallocate an oversized leaf even if it shrinks: the overlay counts a row's length, not its capacity.
     if new.len() > range.len() || node.len() > NODE_MAX_BYTES {
         *node = [&node[..range.start], new, &node[range.end..]].concat();
     } else {
@@ -255,18 +254,18 @@ pub(super) fn encode_entries(entries: &[Entry<'_>]) -> Vec<u8> {
 /// Where items are being inserted, which determines how to split a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Growth {
-    /// At the front of the tree: leave room only in the first part.
+    /// At the front of the tree: a split fills all resulting nodes but the first.
     Front,
-    /// At the end of the tree: leave room only in the last part.
+    /// At the end of the tree: a split fills all resulting nodes but the last.
     Back,
-    /// Elsewhere: leave room in both halves.
+    /// Elsewhere: a split makes two halves of similar size, if they fit.
     Middle,
 }
 
 #[derive(Clone, Copy)]
 pub(super) struct PartLimits {
     pub(super) items_max: usize,
-    /// Applies even if the part then exceeds `NODE_MAX_BYTES`.
+    /// Each node that a split produces gets at least this many items, even if it then exceeds `NODE_MAX_BYTES`.
     pub(super) items_min: usize,
 }
 
@@ -317,7 +316,7 @@ pub(super) fn partition(sizes: &[usize], limits: PartLimits, growth: Growth) -> 
     parts
 }
 
-/// Brings the last part up to `items_min` by taking items from the previous part, or by merging the two.
+/// Gives the last node of a split at least `items_min` items, by taking from the previous node or merging with it.
 fn complete_last(parts: &mut Vec<usize>, limits: PartLimits) {
     let [.., before, last] = &mut parts[..] else { return };
     let lacking = limits.items_min.saturating_sub(*last);

@@ -4,7 +4,7 @@ use super::node::{self, Child, Items};
 use super::{CountedBTree, LEAF_MAX_ITEMS, NodeRows, corrupt};
 use crate::storage::StorageResult;
 
-/// Estimated overhead of a node: its row key, its entry in its parent, and the file format's own.
+/// Estimated overhead of a node: its row key, its entry in its parent, and what the file format adds.
 const NODE_OVERHEAD_BYTES: usize = 32;
 
 /// Called with an item; returns whether to continue.

@@ -51,7 +51,6 @@ impl StoreView for Nothing {
     }
 }
 
-/// Counts the nodes that are read.
 struct CountedReads<'a> {
     rows: Merged<'a>,
     read: Cell<usize>,

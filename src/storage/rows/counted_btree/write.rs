@@ -145,7 +145,7 @@ impl CountedBTree {
         Ok(())
     }
 
-    /// Applies a change at `place`, and returns the index of that place.
+    /// Replaces `removed` items at `place` with the `added` encoded `items`. Returns the index of the first new item.
     fn splice(
         &mut self,
         rows: &mut NodeWriter<'_>,

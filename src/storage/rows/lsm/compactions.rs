@@ -1,8 +1,8 @@
 //! Tracks whether RocksDB's flushes and compactions keep up with the writes, and how much free space they need.
 //!
 //! RocksDB's own write stalls are effectively disabled. They would block with the store locked, and on a nearly full
-//! disk they never end. Instead, the state machine waits before it takes the lock, and only while the background work
-//! is not failing. If it fails, the node rejects writes.
+//! disk they never end. Instead, the state machine waits before it takes the lock, unless flushes or compactions are
+//! failing. In that case the node rejects writes.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -35,15 +35,15 @@ const RECLAIM_PERIOD_S: u64 = 2;
 enum Pace {
     KeepsUp,
     Behind,
-    /// Behind, and a flush or compaction has failed since the work last kept up.
+    /// Behind, and a flush or compaction has failed since the pace was last `KeepsUp`.
     Failing,
 }
 
 pub(super) struct Compactions {
     geometry: Geometry,
-    /// Set by each flush and cleared once the work keeps up, so that most entries need not query RocksDB.
+    /// Set by each flush and cleared once compactions keep up, so that most entries need not query RocksDB.
     may_be_behind: AtomicBool,
-    /// RocksDB's count of background errors when the work last kept up.
+    /// RocksDB's count of background errors when the pace was last `KeepsUp`.
     old_errors: AtomicU64,
     /// RocksDB's `ttl` while space is being reclaimed, otherwise `None`.
     ttl_s: Arc<Mutex<Option<u64>>>,
@@ -99,7 +99,7 @@ impl Compactions {
         if errors > self.old_errors.load(Relaxed) { Pace::Failing } else { Pace::Behind }
     }
 
-    /// Returns whether the next write should wait. Only the writer may call this.
+    /// Returns whether the next write should wait. Call it only from the task that writes.
     pub(super) fn are_behind(&self, db: &DB) -> bool {
         if !self.may_be_behind.load(Relaxed) {
             return false;
@@ -133,7 +133,7 @@ impl Compactions {
         let job = move || {
             let new = match fill {
                 Fill::Full => has_deletions(&db)?.then_some(1),
-                // Raise `ttl` as time passes, so that files written since the disk was full stay younger than it.
+                // Raise `ttl` as time passes, so that files written after the disk was full never reach that age.
                 Fill::Tight => old.filter(|_| is_compacting(&db)).map(|ttl_s| ttl_s + RECLAIM_PERIOD_S),
                 Fill::Roomy => None,
             };

@@ -17,7 +17,7 @@ const SPLITS_MAX: u8 = 8;
 
 struct Gap {
     end: Vec<u8>,
-    /// The splits minus the merges since a scan recorded the original range.
+    /// How often the gap was split by a written row, less how often it was merged again. Limited to `SPLITS_MAX`.
     splits: u8,
 }
 

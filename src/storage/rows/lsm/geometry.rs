@@ -26,8 +26,8 @@ impl Geometry {
         Self { room_bytes: (shaped_for_bytes / DISK_FRACTION).max(16 * MIB), fits_reserve }
     }
 
-    /// Returns whether a compaction fits into the space that the reserve can lend. If not, the engine asks for none,
-    /// because flushes would use it up and no compaction could return it.
+    /// Returns whether a compaction fits into the space that the reserve can lend. If not, the engine borrows no space,
+    /// because flushes would use it up and no compaction could free it again.
     pub(super) fn fits_reserve(self) -> bool {
         self.fits_reserve
     }
@@ -43,15 +43,15 @@ impl Geometry {
 
     /// Returns the number of level 0 files at which writes wait, chosen so that their compaction fits in `free_bytes`.
     ///
-    /// One compaction takes all of them together with the next level. RocksDB prefers it to that level's own
-    /// compaction, so the level can grow to (its target size + level 0's size) × files / `LEVEL_0_TRIGGER`.
+    /// One compaction merges all level 0 files into the next level. RocksDB runs it in preference to compacting that
+    /// next level, which can thus grow to (its target size + level 0's size) × files / `LEVEL_0_TRIGGER`.
     pub(super) fn level_0_files_max(self, free_bytes: u64) -> u64 {
         let fits = |files: &u64| {
             let bytes = files * self.memtable_bytes();
             !self.fits_reserve || bytes + (self.base_level_bytes() + bytes) * files / LEVEL_0_TRIGGER <= free_bytes
         };
-        // Stay above the trigger. At the trigger itself, all other levels are compacted first, so writes would wait for
-        // the whole backlog.
+        // Keep the limit above `LEVEL_0_TRIGGER`. With exactly that many files, RocksDB compacts all other levels
+        // first, so writes would wait for the whole backlog.
         let (least, most) = (LEVEL_0_TRIGGER + 1, (self.room_bytes / 4 * 3 / self.memtable_bytes()).min(36));
         (least..=most).rev().find(fits).unwrap_or(least)
     }

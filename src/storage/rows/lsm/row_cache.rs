@@ -15,8 +15,7 @@
 //! A record can also mark its row as absent. The write of a new key then need not repeat the search that its prefetch
 //! has just made.
 //!
-//! Pinned reads, such as the scrub's, bypass the cache. Rows in a deleted range stay cached, so their keys must not be
-//! reused.
+//! Reads from a snapshot bypass the cache. Rows in a deleted range stay cached, so their keys must not be reused.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -31,7 +30,7 @@ use crate::storage::rows::format::ROW_KEY_MAX_BYTES;
 
 /// Number of independently locked parts of the cache.
 const STRIPES: usize = 64;
-/// A smaller stripe would hold only a few of the largest records.
+/// The cache is disabled if its stripes would be smaller than this, as each would hold only a few large records.
 const STRIPE_MIN_BYTES: usize = 16 << 10;
 /// Maximum length of a cached value. Large enough for the nodes of counted trees.
 const VALUE_MAX_BYTES: usize = 2048;
@@ -102,7 +101,7 @@ impl RowCache {
 
     /// Prefetches the rows' buckets and then their records, so that the CPU cache misses overlap.
     pub(super) fn prefetch(&self, owner: Owner, rows: impl Iterator<Item = Vec<u8>>) {
-        // Only the hashes are needed.
+        // Prefetching uses only the hashes, so the row keys are left empty.
         let keys: SmallVec<[Key<'_>; LOOK_AHEAD_COMMANDS_MAX]> =
             rows.map(|row| Key { owner, row: &[], hash: Key::new(owner, &row).hash }).collect();
         for step in [Stripe::prefetch_bucket, Stripe::prefetch_record] {

@@ -1,4 +1,4 @@
-//! Reads from an LSM engine, sped up by the row cache and the gaps.
+//! Reads from an LSM engine, sped up by the row cache and by skipping known runs of tombstones (`gaps`).
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

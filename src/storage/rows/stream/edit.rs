@@ -1,4 +1,4 @@
-//! Edits the entries and nodes of a stream stored as rows.
+//! Edits the entries of a stream stored as rows, and its *nodes*: the groups of entries that Redis would pack together.
 
 use twox_hash::XxHash3_64;
 
@@ -89,7 +89,7 @@ impl<'e> RowStreamEdit<'e> {
         if node.live == 0 {
             self.state.head.nodes -= 1;
         }
-        // An empty tail is only a placeholder, although a real node may have the same master ID.
+        // A tail with `live == 0` means that there is no tail, so its master ID must not be matched against `node`.
         if self.state.tail.live > 0 && node.master == self.state.tail.master {
             self.state.tail = if node.live > 0 { *node } else { NodeMark::default() };
         } else if node.live > 0 {
@@ -150,7 +150,7 @@ impl TrimSteps for RowStreamEdit<'_> {
 
     fn trim_first_node(&mut self, node: &NodeMark, threshold: Threshold) -> StorageResult<u64> {
         let mut len = self.state.head.len;
-        // Stay within this node. It may lose all its live entries, if the threshold would keep only deleted ones.
+        // Remove entries only from this node. All its live entries may go, if those above the threshold are deleted.
         let mut left = node.live;
         let removed = self.remove_front(|id| {
             let goes = left > 0
@@ -204,7 +204,7 @@ impl StreamEdit for RowStreamEdit<'_> {
             return Ok(());
         }
         let Some(node) = self.view().node_of(self.state.head.last)? else { return Ok(()) };
-        // A node's row does not store its master fields, so use those of its first remaining entry.
+        // A node's row lacks the field names of its original first entry, so use those of its first remaining entry.
         let mut hash = 0;
         self.view().entries(IdRange::from(node.master), false, &mut |_, pairs| {
             let fields: Vec<&[u8]> = pairs.iter().flat_map(|&(field, value)| [field, value]).collect();

@@ -1,22 +1,23 @@
 //! The on-disk format of a stream's rows.
 //!
 //! All rows are under the stream's version, and the notation is that of [`crate::storage::rows::format`]. An ID is 16
-//! bytes that sort in ID order, and numbers are big-endian.
+//! bytes that sort in ID order, and numbers are big-endian. A *node* describes the entries that Redis would pack
+//! together (`NodeMark`), and the *tail* is the node that takes new entries.
 //!
 //! ```text
-//! row key, after 'E' version u64                          row value
-//! 0  id                                                   an entry: count varint, then length-prefixed fields and values
-//! 1  id                                                   a node other than the tail: last id, live u32, total u32, weight u32
-//! 2  part                                                 a group's name: group u64, the full name if digested
-//! 3  group u64  0                                         a group: last id, read u64 (all ones: unknown), pending u64, consumers u64,
-//!                                                         next consumer u64, first pending id
-//! 3  group u64  1  id                                     a pending entry: consumer u64, delivered at i64, deliveries u64
-//! 3  group u64  2  part                                   a consumer's name: consumer u64, the full name if digested
-//! 3  group u64  3  consumer u64                           a consumer: seen at i64, was active u8, active at i64, pending u64,
-//!                                                         first pending id, the name
-//! 3  group u64  4  consumer u64  id                       index of a consumer's pending entries: empty
-//! 3  group u64  5  rank                                   rank index, of pending entries in claim order: empty
-//! 4  key                                                  a value in the table of idempotent producers
+//! row key, after 'E' version u64      row value
+//! 0  id                               an entry: count varint, then length-prefixed fields and values
+//! 1  id                               a node other than the tail: last id, live u32, total u32, weight u32
+//! 2  part                             a group's name: group u64, the full name if digested
+//! 3  group u64  0                     a group: last id, read u64 (all ones: unknown), pending u64, consumers u64,
+//!                                     next consumer u64, first pending id
+//! 3  group u64  1  id                 a pending entry: consumer u64, delivered at i64, deliveries u64
+//! 3  group u64  2  part               a consumer's name: consumer u64, the full name if digested
+//! 3  group u64  3  consumer u64       a consumer: seen at i64, was active u8, active at i64, pending u64,
+//!                                     first pending id, the name
+//! 3  group u64  4  consumer u64  id   index of a consumer's pending entries: empty
+//! 3  group u64  5  rank               rank index, of pending entries in claim order: empty
+//! 4  key                              a value in the table of idempotent producers
 //! ```
 //!
 //! The last two kinds of row need feature level 5, as do these extensions:
@@ -207,10 +208,10 @@ pub(super) struct GroupRow {
     pub(super) next_consumer: u64,
     /// The smallest pending ID. Meaningless if nothing is pending.
     pub(super) first: StreamId,
-    /// `Some` if the group has a rank index: the first rank of each of its two queues, or the highest possible rank for
-    /// an empty queue.
+    /// `Some` if the group has a rank index: the first rank of each of its two queues (released entries, and entries
+    /// with a consumer), or the highest possible rank for an empty queue.
     pub(super) fronts: Option<[Rank; 2]>,
-    /// The number of pending entries that each queue of the index omits.
+    /// For each queue of the rank index, the number of pending entries that `unindex_pending` has removed from it.
     pub(super) omitted: [u64; 2],
 }
 

@@ -186,7 +186,6 @@ impl RowStreamEdit<'_> {
         Ok(true)
     }
 
-    /// Adds a group from an object, with its consumers and pending entries.
     pub(super) fn fill_group(&mut self, group: &StreamGroup) -> StorageResult<()> {
         let id = self.add_group(&group.name, group.last_id, group.entries_read)?;
         let mut consumers = Vec::with_capacity(group.consumers.len());

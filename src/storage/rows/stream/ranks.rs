@@ -1,5 +1,5 @@
 //! The rank index, which lists a group's pending entries in the order in which they are claimed. It has two queues:
-//! released entries, then entries with a consumer.
+//! entries released by XNACK, then entries with a consumer. A *rank* is an entry's sort key.
 
 use super::edit::RowStreamEdit;
 use super::format::{GroupRow, rank_of, rank_row, rank_rows};
@@ -15,7 +15,7 @@ fn queue_lengths(GroupRow { head, omitted, .. }: &GroupRow) -> [u64; 2] {
 }
 
 impl RowStream<'_> {
-    /// Visits the `left` ranks of one queue, starting at `front`. Returns false if `visit` stopped the scan.
+    /// Visits a queue that has `left` rows and starts at the rank `front`. Returns false if `visit` stopped the scan.
     fn walk_queue(
         &self,
         group: GroupId,

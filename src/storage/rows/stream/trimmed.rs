@@ -73,7 +73,7 @@ impl RowStreamEdit<'_> {
         Ok(())
     }
 
-    /// Marks the abandoned entries as garbage. Must be called at the end of each trim.
+    /// Marks the entries that `abandon_first_node` skipped as garbage. Must be called at the end of each trim.
     pub(super) fn note_abandoned(&mut self) {
         if let Some(IdRange { start, end }) = self.abandoned.take() {
             self.engine.note_garbage(Garbage::Trimmed(self.version, end), entry_row(self.version, start));

@@ -23,9 +23,9 @@ use crate::types::StreamId;
 pub(super) struct Changed {
     pub(super) groups: BTreeMap<GroupId, GroupRow>,
     pub(super) consumers: BTreeMap<(GroupId, ConsumerId), ConsumerRow>,
-    /// The groups and consumers whose first pending ID is only a lower bound.
+    /// The groups and consumers whose `first` is only a lower bound for their first pending ID, and must be recomputed.
     pub(super) stale: BTreeSet<(GroupId, Option<ConsumerId>)>,
-    /// Groups whose first ranks are only lower bounds.
+    /// The groups whose `fronts` are only lower bounds for the start of their rank index, and must be recomputed.
     pub(super) stale_fronts: BTreeSet<GroupId>,
 }
 
@@ -68,7 +68,7 @@ impl<'r> RowStream<'r> {
         self.reads.walk(&entry_rows(self.version, self.clip(range)), &mut |row, _| Ok(visit(id_of(row)?)))
     }
 
-    /// Returns the last node whose master ID is at most `id`.
+    /// Returns the last node whose master ID (that of the first entry ever added to it) is at most `id`.
     pub(super) fn node_of(&self, id: StreamId) -> StorageResult<Option<NodeMark>> {
         let tail = &self.state.tail;
         if tail.live > 0 && tail.master <= id {
