@@ -256,7 +256,7 @@ pub(crate) const FEW_ELEMENTS_MAX: u64 = 1000;
 pub const LSM_FILES_MAX: u64 = 1024;
 
 /// Maximum incoming bus connections from cluster members. Each member opens up to one for each `bus::Class`.
-pub const BUS_CONNECTIONS_MAX: usize = 5120;
+pub const BUS_CONNECTIONS_MAX: usize = 6 * 1024;
 /// How long an incoming bus connection may be silent before it no longer counts as alive.
 pub const BUS_INBOUND_SILENCE_MAX: Duration = Duration::from_secs(5);
 /// Maximum incoming bus connections that have not completed the handshake.
