@@ -142,10 +142,7 @@ pub enum Step {
     },
     /// Executes the prepared work and frees its locks. Answers `Done` or `Refused`, or `Committed` or `CommittedAlone`
     /// if the work was already executed.
-    Commit {
-        id: TransactionId,
-        time: UnixMs,
-    },
+    Commit { id: TransactionId, time: UnixMs },
     /// Removes an uncommitted transaction. Answers `Done`, or `Committed` or `CommittedAlone` if it is too late.
     Abort { id: TransactionId },
     /// Queries the shard's vote: `Prepared`, `Committed` or `CommittedAlone`. If the shard has not voted, this drops
@@ -225,11 +222,15 @@ pub enum Answer {
         time: UnixMs,
     },
     /// Another transaction holds a conflicting lock.
-    Busy { epoch: u64 },
+    Busy {
+        epoch: u64,
+    },
     /// The shard does not own one of the slots.
     NotOwned,
     /// Some other precondition failed.
-    Refused { epoch: u64 },
+    Refused {
+        epoch: u64,
+    },
     /// The shard will never vote for the transaction. It has not committed it either, unless the driver sent `Forget`.
     No,
     /// Like `No`, but the shard may have committed the transaction and forgotten it without the driver's knowledge.

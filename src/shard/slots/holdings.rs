@@ -62,11 +62,7 @@ pub enum Step {
     /// no other open migration to the target.
     Give { target: ShardId, migration: Migration },
     /// The target starts serving the slots, if it has received all parts.
-    Take {
-        source: ShardId,
-        id: MigrationId,
-        parts: u64,
-    },
+    Take { source: ShardId, id: MigrationId, parts: u64 },
     /// The target aborts the migration unless it has already taken the slots, and answers `Taken` or `NotTaken`.
     Settle { source: ShardId, id: MigrationId },
     /// The source ends a migration. If the slots were taken, they become leftover; otherwise it owns them again.
