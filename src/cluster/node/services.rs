@@ -99,7 +99,7 @@ pub(in crate::cluster) const KEY_TURN: u8 = SERVICE_FIRST_FREE + 125;
 pub(in crate::cluster) const AWAITED_KEYS: u8 = SERVICE_FIRST_FREE + 126;
 /// Returns the outcome of a write whose reply was lost; see `recovery`.
 pub(in crate::cluster) const RESOLVE: u8 = SERVICE_FIRST_FREE + 140;
-/// Withdraws the pauses that the sender's previous process issued; see `pauses`.
+/// Withdraws the pauses that the sender has issued so far. Sent when a node starts or shuts down; see `pauses`.
 pub(in crate::cluster) const WITHDRAW_PAUSES: u8 = SERVICE_FIRST_FREE + 141;
 /// Returns digests of a node's users and settings; see `fingerprints`.
 pub(in crate::cluster) const FINGERPRINT: u8 = SERVICE_FIRST_FREE + 142;

@@ -1,8 +1,8 @@
 //! Executes the writes of an import on the shards, wherever their leaders are.
 //!
-//! A chunk normally becomes one command batch per shard. So a transaction of the source is atomic on each shard, unless
-//! one of its commands has no keys, or spans engines or shards. A command that spans shards runs by itself, as a
-//! cross-shard transaction.
+//! A chunk normally becomes one command batch per shard, and a command such as MSET is split by key among the batches.
+//! So a transaction of the source is atomic on each shard, unless one of its commands has no keys, spans engines, or
+//! may span slots and cannot be split. A command of the last kind runs by itself, as a cross-shard transaction.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -18,8 +18,8 @@ pub struct Replayed {
     pub warnings: Vec<String>,
 }
 
-/// Loads every image of the shards in full backups, and replays the log up to the next image or to its end. Fails if
-/// the resulting keys, slots or transactions differ from the next image's. Blocks the calling task.
+/// For each shard in a full backup, loads the images from the oldest full backup on, and replays the log up to the next
+/// image or to its end. Fails if the resulting keys, slots or transactions differ from the next image's. Blocking.
 pub async fn verify_replay(
     archive: &Archive,
     work_dir: &Path,

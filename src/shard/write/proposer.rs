@@ -102,8 +102,9 @@ impl Proposer {
                 if shard.is_replicated()
                     && std::mem::replace(&mut outage_mark, shard.group().outage_mark()) != outage_mark
                 {
-                    // This leader has had an outage, so clients may have been told that their queued batches' outcomes
-                    // are unknown. Those batches must not run now, because reads wait only for entries in flight.
+                    // This leader was without a lease for a while, so the clients of queued batches may have been told
+                    // "outcome unknown", and may read to learn the outcome. Such a read waits for entries in flight,
+                    // not for queued batches. So these must not run: they could take effect after the read.
                     shard.queue.drain_waiting().into_iter().for_each(bounce);
                 }
                 let full_keyspaces = shard.counters.budget.full_keyspaces();

@@ -103,7 +103,7 @@ impl Changes {
         }
     }
 
-    /// Records that a hash is encoded as `listpackex`, before a write that may change the encoding.
+    /// Call before a write that may change a hash's encoding. If that is `listpackex`, lets a rollback restore it.
     pub(super) fn before_growth(&mut self, hash: &LargeHash) {
         self.note(|| hash.is_small().then_some(Change::Small));
     }

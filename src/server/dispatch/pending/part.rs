@@ -103,8 +103,8 @@ impl ShardBatch {
         outcome.is_some()
     }
 
-    /// Obtains the replies if the local replica did not execute the batch. The driver's part gets none here: it is
-    /// treated like a batch that was handed back entirely.
+    /// Obtains the replies of a batch that the local replica did not execute: forwards or retries the batch, or answers
+    /// each command with an error. Does nothing for the transaction driver's batch, which runs later.
     pub(super) async fn finish(&mut self, how: &How<'_>, mailbox: &Arc<Mailbox>) {
         let Place::Shard(position) = self.place else { return };
         let refusal = match (self.state, how.cluster) {
