@@ -59,7 +59,7 @@ struct Export<W: Write> {
 /// Runs the export. Returns the text to print, and `true` if no key was skipped.
 ///
 /// # Errors
-/// If the server or the file system fails. No partial file is left, and an existing file is unchanged.
+/// If the server or the file system fails. Existing files are not touched until the new one is complete.
 pub fn export(options: &ExportOptions) -> Result<(String, bool), AdminError> {
     let in_file = |error: std::io::Error| AdminError::File { path: options.file.clone(), message: error.to_string() };
     let is_piped = options.file.as_os_str() == "-" && !options.is_redis_dir;

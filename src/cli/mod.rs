@@ -46,8 +46,8 @@ pub const EXIT_OK: u8 = 0;
 pub const EXIT_ERROR: u8 = 1;
 /// Exit code for an invalid command line.
 pub const EXIT_USAGE: u8 = 2;
-/// Exit code of `kvorum cluster status` and `recover` if the cluster is unhealthy, of `drain` if the node must stay up,
-/// and of `kvorum backup status` unless the state is `ok`.
+/// Exit code of `kvorum cluster status` if the cluster is unhealthy, of `recover` if it times out, of `drain` if the
+/// node must stay up, and of `kvorum backup status` unless the state is `ok`.
 pub const EXIT_UNHEALTHY: u8 = 3;
 
 /// A node's address and credentials.

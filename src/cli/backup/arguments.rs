@@ -52,7 +52,7 @@ fn work_dir() -> Arg {
         .help("Where the replay keeps its files [default: TMPDIR]")
 }
 
-/// Declares a subcommand that is sent to one node.
+/// Declares a subcommand that takes `--node`.
 fn asking(name: &'static str, about: &'static str) -> Command {
     let node = Arg::new("node").long("node").value_name("HOST:PORT").env("KVORUM_NODE").default_value("127.0.0.1:6379");
     Command::new(name).about(about).arg(node.help("The server, or any node of the cluster"))

@@ -108,7 +108,7 @@ fn as_json(url: &str, catalog: &Catalog) -> Value {
     })
 }
 
-/// Verifies every object. With a `work_dir`, also verifies that replaying the log from each image yields the next one.
+/// Verifies every object. With a `work_dir`, also replays the log, and compares the results with later images.
 pub(super) fn verify(storage: &Storage, work_dir: Option<&PathBuf>) -> anyhow::Result<String> {
     let (runtime, archive) = storage.open()?;
     let work = work_dir.map(|parent| work_directory(parent)).transpose()?;

@@ -19,8 +19,8 @@ const UNITS: [(&[&str], i64); 4] = [
 
 /// Parses a date and time with a zone, a time relative to `now`, or `@` followed by Unix seconds.
 ///
-/// A future time is rejected: it would select the newest state, which contains the very mistake that the restore is
-/// meant to undo.
+/// A time more than `CLOCK_MARGIN_MS` in the future is rejected: it would select the newest state, which contains the
+/// very mistake that the restore is meant to undo.
 pub(super) fn parse(text: &str, now: UnixMs) -> Result<UnixMs, &'static str> {
     Some(instant(text, now)?).filter(|time| time.0 <= now.0 + CLOCK_MARGIN_MS).ok_or(FUTURE)
 }

@@ -7,8 +7,8 @@ use crate::cli::{AdminError, Node};
 use crate::resp::client::Value;
 use crate::types::{Db, human};
 
-/// Maximum bytes of requests to send before reading their replies. Smaller than the socket buffers, so that the two
-/// sides cannot deadlock, and smaller than Redis's smallest query buffer.
+/// Soft limit on the bytes of requests to send before reading their replies. Smaller than the socket buffers, so that
+/// the two sides cannot deadlock, and smaller than Redis's smallest query buffer.
 pub(super) const REQUEST_BYTES: usize = 12 * 1024;
 
 /// Parses a reply as a non-negative integer.
@@ -127,7 +127,7 @@ impl Peer {
         }
     }
 
-    /// Sends one command per key: the words `before`, the key, and the words `after`. The replies must be short.
+    /// Sends one command per key: `before`, the key, and `after`. With several keys, the replies must be short.
     pub(super) fn ask_each(
         &mut self,
         keys: &[impl AsRef<[u8]>],
