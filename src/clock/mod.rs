@@ -17,10 +17,10 @@
 //! jumps at once, because a machine without a battery boots with a wrong time.
 //!
 //! # In a cluster
-//! Nodes poll each other's wall clocks (`cluster::shared::clocks`), and follow the time on which a majority agrees
-//! within [`SKEW_MAX_MS`]. Until the first poll completes, a shard's time continues from its last entry at the rate of
-//! the monotonic clock, and new leaders wait briefly before they write. If no majority replies, a node falls back to
-//! its own clock.
+//! Nodes poll the wall clocks of the metadata group's voters (`cluster::shared::clocks`), and follow the time on which
+//! a majority agrees within [`SKEW_MAX_MS`]. Until the first poll completes, a shard's time continues from its last
+//! entry at the rate of the monotonic clock, and new leaders wait briefly before they write. If no majority has ever
+//! agreed and none replies, a node falls back to its own clock.
 //!
 //! If no majority of wall clocks agrees, the nodes keep the time that a majority has followed so far. So in a cluster
 //! of two, a jump on one node is ignored. If the two have differed since boot, shards continue from their last entries,

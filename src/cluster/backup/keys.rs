@@ -1,6 +1,6 @@
 //! Tracks which encryption keys the nodes use and have used. The metadata holds only the keys' IDs.
 //!
-//! A node records its key before it uploads anything. So the keys that the newest restorable point needs are known
+//! A node records its key before it uploads backup data. So the keys that the newest restorable point needs are known
 //! without reading the archive.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -62,7 +62,7 @@ impl StorageState {
 }
 
 pub(super) struct Fence {
-    /// The number of the last fencing take-over that this node has read, or 0 if no fence applies.
+    /// The number of the last fencing take-over that this node knows of, or 0 if no fence applies.
     pub(super) seen: AtomicU64,
     pub(super) is_up: AtomicBool,
 }

@@ -28,7 +28,7 @@ const FOREIGN_RENEWALS: u32 = 2;
 pub(super) struct Tokens {
     /// The token that was last seen in the archive, and all later ones.
     pub(super) known: Vec<u64>,
-    /// Set when another live writer was seen: the `Record::since` of the archive that this cluster has lost.
+    /// The `Record::since` of the archive that this cluster has lost, to a live writer or to a later take-over.
     pub(super) superseded: Option<UnixMs>,
 }
 
@@ -40,8 +40,8 @@ impl Tokens {
         }
     }
 
-    /// Drops the tokens that are older than `token`, which is in the archive. Another copy of this cluster may still
-    /// write with them, and must not be mistaken for this one.
+    /// Drops the tokens that are older than `token`, which is in the archive or about to be written there. Another copy
+    /// of this cluster may still write with them, and must not be mistaken for this one.
     pub(super) fn forget_before(&mut self, token: u64) {
         self.known.drain(..self.known.iter().position(|it| *it == token).unwrap_or(0));
     }

@@ -13,7 +13,7 @@
 //! # Invariants
 //! - A server's start never waits for the storage, and neither does a client's write.
 //! - From feature level 6, a node writes to an archive only for one lease period after it has read the record's ID and
-//!   its cluster's token there.
+//!   its cluster's token there. The `id` object and the lease's renewals are exempt.
 //! - Times never go back within a chain: a new chain begins instead.
 //! - The manifest of a full backup is written after everything that it needs.
 //! - Each step of a job is idempotent, so the next coordinator continues from the record.

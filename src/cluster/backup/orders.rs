@@ -1,4 +1,4 @@
-//! An operator's requests. Any node accepts them, and the coordinator executes them.
+//! An operator's requests. Any node with a `backup-url` accepts them, and the coordinator executes each `Order`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -160,7 +160,7 @@ impl Backups {
         Ok(if has_new_shard { Answer::NotYet } else { Answer::Pending(chain, mark.time) })
     }
 
-    /// Waits for the first check of the archive, which takes a whole lease period after a reboot or an upgrade.
+    /// Waits for the first check of the archive, which can take a whole lease period after a reboot or an upgrade.
     async fn wait_for_lease(&self) {
         let (found, deadline) =
             (|| self.record().and_then(|record| self.storage.found(&record)), Instant::now() + LEASE_TIMEOUT);

@@ -376,7 +376,7 @@ impl Backups {
         self.advance(Some(chain), |_, pending| marks.iter().for_each(|mark| pending.push(Point::of(mark))));
     }
 
-    /// Records how much log this node keeps only because it is not archived.
+    /// Records how much of this node's log is not archived yet.
     pub fn note_held_bytes(&self, bytes: u64) {
         self.held_bytes.store(bytes, Relaxed);
     }

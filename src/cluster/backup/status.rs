@@ -34,7 +34,7 @@ pub struct BackupStatus {
     pub gap: Option<String>,
     /// The newest restorable point or the last full backup is much older than the settings intend.
     pub is_stale: bool,
-    /// The size of the log that this node keeps only because it is not archived.
+    /// The size of the log entries that this node has and that are not archived yet.
     pub held_log_bytes: u64,
     /// Why backups are failing. [`Self::coded_problems`] adds failed retention and a take-over by another cluster.
     pub problems: Vec<String>,

@@ -52,7 +52,7 @@ pub(super) struct Claim {
     has_place: bool,
     /// This process has been allowed to write.
     has_written: bool,
-    /// The term of the metadata, and the last renewals that this coordinator has sent in it.
+    /// The term of the metadata, and the last renewals that this coordinator has sent or accepted in it.
     renewals: (u64, Vec<u64>),
     /// The last term in which this process rewrote `id`. A rewrite in each term encrypts it with the current key.
     rewritten_in: Option<u64>,

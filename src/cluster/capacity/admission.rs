@@ -1,4 +1,4 @@
-//! Handles the requests for space that a migration's source sends to every replica of its target.
+//! Handles the requests for space that a migration's source sends to its target's replicas.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;

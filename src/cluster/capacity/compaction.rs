@@ -17,7 +17,7 @@ use crate::runtime::block_in_place;
 use crate::shard::{Shard, begin_reclaiming, disk_demand};
 use crate::{clock, disk, runtime};
 
-/// A compaction's expected gain must be at least the spare disk space divided by this.
+/// Unless it includes an LSM tree, a compaction's expected gain must be at least the spare disk space divided by this.
 const GAIN_DIVISOR: u64 = 4;
 const GAIN_MIN_BYTES: u64 = 256 << 10;
 /// After a compaction that freed little, pause for this multiple of its duration.

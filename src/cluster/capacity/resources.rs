@@ -7,7 +7,7 @@ use crate::ordered::VecMap;
 use crate::types::ShardId;
 
 /// The *overdraft* is the memory by which a split may exceed a node's limit: the limit divided by this, or
-/// `OVERDRAFT_MIN_BYTES` if that is more. The minimum fits a few empty replicas.
+/// `OVERDRAFT_MIN_BYTES` if that is more, up to half the available memory. The minimum fits a few empty replicas.
 const OVERDRAFT_DIVISOR: u64 = 8;
 const OVERDRAFT_MIN_BYTES: u64 = 16 << 20;
 

@@ -6,8 +6,8 @@
 //! 3. With all responses in, it sends `Resume`, and the leaders return their positions again.
 //! 4. The mark is valid if both positions are equal for every shard, and the list of shards is unchanged.
 //!
-//! Only the equal positions make a mark correct. The hold merely makes them likely, so it may end early, and needs no
-//! state on the nodes. `cut` runs these rounds; finished marks wait in the `outbox` until `upload` writes them.
+//! Only the equal positions make a mark correct. The hold merely makes them likely, so it may end early, and the nodes
+//! keep only its deadline. `cut` runs these rounds; periodic marks wait in the `outbox` until `upload` writes them.
 
 mod agreement;
 mod cut;

@@ -58,7 +58,7 @@ fn check(backups: &Backups) -> Result<(), MarkError> {
     metadata.get(RESTORE).map_or(Ok(()), |_| Err(MarkError::Restoring))
 }
 
-/// Returns a mark of an instant after `asked`. Concurrent callers share one mark.
+/// Returns a mark of an instant after `asked`. Callers that asked before a mark began share it.
 async fn attempt(backups: &Backups, asked: Instant, cause: Cause) -> Result<Taken, MarkError> {
     let mut taker = backups.marks.taker.lock().await;
     if let Some((_, mark)) = taker.last.as_ref().filter(|(began, _)| *began > asked) {
