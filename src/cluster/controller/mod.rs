@@ -11,7 +11,7 @@
 //! | `keyspaces` | the shards apply the cluster's keyspace rules |
 //! | `surplus` | replicas that have moved away are deleted |
 //! | `founding`, `membership` | each raft group has the members that the metadata assigns to it |
-//! | routes | the routing table covers every shard, with or without a local replica |
+//! | routes | the routing table covers every shard that owns slots, with or without a local replica |
 //! | `migration` | the shards led by this node own the slots that the ring assigns to them |
 //! | `leaders` | each shard is led by its preferred node |
 //! | `settings` | this node applies the cluster-wide settings |

@@ -2,8 +2,8 @@
 //!
 //! A replica that fails to open does not block the others. It is recorded with the reason (`closed`), shown in `cluster
 //! status`, and retried with backoff. A replica that stops with an error is closed and reopened in the same way. It is
-//! rebuilt from another replica (`recovery`) if its files are corrupt, or if it stops again soon after opening, as it
-//! does when its log conflicts with the leader's.
+//! rebuilt from another replica (`recovery`) if its files are corrupt, if it has diverged from the leader, or if it
+//! stops again soon after opening.
 
 use std::sync::Arc;
 use std::time::Duration;

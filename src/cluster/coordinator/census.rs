@@ -45,7 +45,7 @@ struct Standing {
 type Standings = VecMap<ShardId, Standing>;
 
 impl Census {
-    /// Collects only the information that the current metadata calls for, which is usually none.
+    /// Collects only the information that the current metadata calls for.
     pub(in crate::cluster) async fn take(node: &ClusterNode, state: &ClusterState) -> Self {
         if state.level < Level::SLOTS {
             return Self::default();

@@ -11,7 +11,7 @@ use crate::types::{NodeId, ShardId};
 
 /// The most time that one round adds to a node's silence or a replica's stall, however long the round took.
 const ROUND_MAX_MS: i64 = 2000;
-/// The length of a probation, during which a node that has returned leads no shard, in node timeouts.
+/// The length of a probation, during which a node that has returned is not allowed to lead, in node timeouts.
 const PROBATION_TIMEOUTS: i64 = 6;
 /// A silence of at least the node timeout divided by this counts as an absence.
 const ABSENCE_DIVISOR: i64 = 5;

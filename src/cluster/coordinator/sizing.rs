@@ -69,13 +69,13 @@ pub(super) fn choose(state: &mut ClusterState, survey: &Survey) {
     let Some(before) = state.sharding.count.choice() else { return };
     let facts = facts(state, survey);
     // Without cross-shard transactions, a second shard makes multi-slot requests fail. The first split then happens
-    // only when an operator changes the nodes.
+    // only when the number of nodes changes.
     if facts.nodes != before.nodes || (is_stable(state, survey) && (before.shards > 1 || survey.has_transactions)) {
         state.set_shard_count(ShardCount::Chosen(facts.decide_now(before)));
     }
 }
 
-/// Replaces the sizing rule of level 6 with the current one. Called only for an operator's order, because an upgrade
+/// Replaces the sizing rule of level 6 with the current one. Called only for an `Order`, because an upgrade
 /// alone must not migrate slots.
 pub(super) fn adopt(state: &mut ClusterState) {
     if let ShardCount::OnDemand(split) = state.sharding.count

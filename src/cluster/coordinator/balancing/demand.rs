@@ -29,7 +29,7 @@ use crate::types::{NodeId, ShardId};
 /// A MULTI/EXEC block is assumed to contain this many requests.
 const REQUESTS_PER_BLOCK: u64 = 10;
 
-/// A node's counters since it started; see [`NodeDemand`].
+/// A node's cumulative counters; see [`NodeDemand`].
 #[derive(Clone, Copy, Encode, Decode)]
 struct Requests {
     plain: u64,
@@ -130,8 +130,8 @@ impl DemandRounds {
         }
         match count {
             ShardCount::Chosen(choice) => ShardCount::Chosen(self.sizer.decide(&facts, choice, demand.half_lives)),
-            // `OnDemand`, the sizing rule of feature level 6, never merges shards, and splits only by size or load. For
-            // load, it estimates the fraction of cross-slot requests from the command counts.
+            // For `OnDemand`, the rule of feature level 6, only splits by size or load are decided here. For load, the
+            // fraction of cross-slot requests is estimated from the command counts.
             ShardCount::OnDemand(_) => {
                 let crossing = Some(demand.total(|it| it.compound) / demand.total(|it| it.requests).max(1.0));
                 let crossing = crossing.filter(|_| facts.load.is_none_or(|load| load.shards_by_size <= facts.shards));

@@ -7,7 +7,7 @@
 //! # Invariants
 //! - A cluster is created only if *every* listed peer has said that it is not a member of one. A majority is not
 //!   enough: two of three nodes that lost their disks would create an empty cluster beside the third node's data.
-//! - No cluster is created while the first listed name resolves to several nodes, or while an unlisted member of an
+//! - No creation begins while the first listed name resolves to several nodes, or while an unlisted member of an
 //!   existing cluster is trying to connect to the creator.
 //! - An empty node at a member's address is not added. The coordinator replaces the member, if `replace-wiped-nodes`
 //!   allows it.
