@@ -46,7 +46,7 @@ pub fn decode<T: Decode<()>>(bytes: &[u8]) -> io::Result<T> {
     decode_within(bytes, if bytes.len() <= 1 + SHORT_BYTES { SHORT_MEMORY_MAX_BYTES } else { MEMORY_MAX_BYTES })
 }
 
-/// Decodes a value of any size. Use only for bytes that a node has encoded and that have passed a checksum.
+/// Decodes a value of any size. Use only for bytes that a node has encoded, from the bus or with a valid checksum.
 pub fn decode_large<T: Decode<()>>(bytes: &[u8]) -> io::Result<T> {
     if bytes.len() > 1 + MEMORY_MAX_BYTES / 64 { decode_within(bytes, usize::MAX) } else { decode(bytes) }
 }

@@ -14,7 +14,7 @@ pub enum CommandError {
     Text(String),
     #[error("{0}")]
     Storage(#[from] StorageError),
-    /// A script used a key outside the slots of its declared keys. It is undone and handed back to the client's node.
+    /// A request with a script is undone and handed back to the client's node, as when it leaves its declared slots.
     #[error("TRYAGAIN the script needs keys that it has not declared; the command was not executed")]
     Left,
 }

@@ -141,7 +141,7 @@ impl CommandSpec {
     pub(crate) fn holds_many_elements(&self, args: &[&[u8]]) -> bool {
         let position = |word: &str| args.iter().skip(2).position(|arg| arg.eq_ignore_ascii_case(word.as_bytes()));
         let has = |word| position(word).is_some();
-        // A count of 0 means no limit. So does a negative count, except for LREM.
+        // A count of 0 can mean no limit. So can a negative count, except for LREM.
         let is_few =
             |count: i64| (count > 0 || (count < 0 && self.name == "LREM")) && count.unsigned_abs() <= FEW_ELEMENTS_MAX;
         let is_many = |count: &&[u8]| parse_i64(count).is_some_and(|count| !is_few(count));

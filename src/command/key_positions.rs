@@ -76,7 +76,7 @@ fn add_positions(spec: &KeySpec, args: &[&[u8]], positions: &mut KeyPositions) -
 /// values: in `SORT key GET store STORE to` the first `store` is a pattern, and in `SORT key STORE store` the second is
 /// a key.
 fn keyword(word: &str, args: &[&[u8]], from: usize, last: bool) -> Option<usize> {
-    /// The options of commands with keyword key specs, and the number of arguments that each takes.
+    /// The options whose values are skipped, and the number of arguments that each takes.
     const OPTIONS: &[(&str, usize)] = &[
         ("AUTH", 1),
         ("AUTH2", 2),

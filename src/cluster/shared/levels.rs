@@ -29,7 +29,7 @@ impl ClusterNode {
         common.filter(|&common| common > state.level)
     }
 
-    /// The nodes that keep this build's highest level from becoming active, each with the highest that it supports.
+    /// The nodes that keep this node's highest level from becoming active, each with the highest that it supports.
     pub fn held_back_by(&self, state: &ClusterState) -> Vec<(NodeId, Option<Level>)> {
         if state.level >= Level::newest() {
             return Vec::new();

@@ -33,7 +33,7 @@ pub(super) fn info(entry: &Entry, reply: &mut Reply<'_>) {
     reply.array(10);
     reply.bulk(entry.name.as_bytes());
     reply.integer(i64::from(entry.arity.0));
-    // The flags of a container such as XGROUP are only used for routing. Clients see those of its subcommands.
+    // The flags of a container such as XGROUP are only used internally. Clients see those of its subcommands.
     let only_contains = !entry.subcommands.is_empty() && !entry.arity.accepts(1);
     let flags = FLAG_NAMES.iter().filter(|(flag, _)| entry.flags.has(*flag) && !only_contains).map(|&(_, name)| name);
     flag_set(&flags.collect::<Vec<_>>(), reply);
