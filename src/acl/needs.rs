@@ -1,7 +1,7 @@
 //! The permissions that a request needs besides the one for its command.
 //!
 //! Most follow from the command's declaration. This file lists the commands that access more than their declared keys.
-//! An argument that cannot be parsed, such as a bad database number, needs no permission: the handler rejects it.
+//! A database number or key count that cannot be parsed needs no permission: the handler rejects it.
 
 use smallvec::SmallVec;
 
@@ -11,8 +11,8 @@ use crate::limits::DATABASES_MAX;
 use crate::types::Db;
 use crate::types::number::parse_i64;
 
-/// The access to a key that a pattern allows or a request needs. With neither right, a request learns only the key's
-/// existence, type or size.
+/// The access to a key that a pattern allows or a request needs. With neither right, a request learns only facts
+/// such as the key's existence, type or size, or whether it has a given member.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Rights {
     pub(super) read: bool,

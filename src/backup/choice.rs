@@ -50,8 +50,8 @@ pub struct Plan {
 }
 
 impl Archive {
-    /// Finds the mark for `target`, and checks that all objects that it needs exist. Adds a warning if the mark is
-    /// older than requested.
+    /// Finds the mark for `target`, and checks that all objects that it needs exist. Adds warnings if the state may
+    /// be older than the operator expects.
     pub async fn choose(&self, target: &Target) -> Result<Plan> {
         self.choose_in(target, Scope::default()).await
     }
@@ -243,7 +243,7 @@ impl Archive {
             if let Some((oldest, newest)) = chain.fulls.first().zip(chain.fulls.last()).filter(|_| key == FLUSH_KEY)
                 && let Some(last) = self.batches(chain.id, newest.mark.time).await?.pop()
             {
-                // Each batch names the newest flush label. If that label is lost, fail rather than pick an older one.
+                // A batch names its writer's newest flush label. If that is lost, fail rather than pick an older one.
                 let flush = self.batch(chain.id, last).await?.trail.flush;
                 found.extend(flush.filter(|it| it.time >= oldest.mark.time).map(|it| (it, chain)));
             }
@@ -293,7 +293,7 @@ impl Archive {
             if chain.id != newest.id {
                 return Ok(None);
             }
-            // Only warn: an idle cluster takes no marks, so the archive may be complete although it ends before `time`.
+            // Only warn: an idle cluster uploads no marks, so an archive may be complete even if it ends before `time`.
             warnings.push(format!("the archive ends at {}; any later write is not in it", utc(best.time)));
         }
         Ok(Some((chain, best)))

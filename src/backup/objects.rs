@@ -55,7 +55,7 @@ pub struct ImageHeader {
     pub last: EntryId,
     /// The slots that the shard owned before its first entry.
     pub first_slots: SlotSet,
-    /// Whether this is the server's only shard.
+    /// Whether the server is standalone with one shard, or its cluster was converted from such a server.
     pub one_shard: bool,
     pub in_cluster: bool,
     pub databases: u16,
@@ -117,7 +117,7 @@ pub struct Manifest {
     pub started: UnixMs,
     /// The log index of the image of each shard in `mark`.
     pub images: BTreeMap<ShardId, LogIndex>,
-    /// The stored size of all these images.
+    /// The stored size of the full backup's images.
     pub bytes: u64,
     /// A mark at or after all of the images.
     pub mark: Mark,

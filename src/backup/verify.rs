@@ -1,4 +1,4 @@
-//! Reads every object of an archive, and checks that none is missing.
+//! Reads every object of an archive's chains, and checks that no needed one is missing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -94,7 +94,7 @@ impl Archive {
                 let (before, fetched) = (verified.bytes, ahead.next().await.expect("there is one for each object"));
                 let report = |done, _| progress(before + done, total);
                 match async { self.verify_object(object.name, fetched?, &mut links, &report).await }.await {
-                    // Retention has deleted the object since the listing. If it is needed, `verify_links` reports that.
+                    // Retention has deleted the object since the listing.
                     Ok(()) | Err(ArchiveError::Missing(_)) => {}
                     Err(error @ ArchiveError::Storage { .. }) => return Err(error),
                     Err(error) => verified.note(error),

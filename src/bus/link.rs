@@ -199,8 +199,8 @@ impl Link {
         state.lost_requests_at = None;
     }
 
-    /// Returns whether a connection ended with requests in flight, and the peer has shown no sign of life since. An old
-    /// loss counts only while a request is pending, because an unused link has no way to show that it has recovered.
+    /// Returns whether a connection ended with requests in flight, and the peer has not responded or dialled since. An
+    /// old loss counts only while a request is pending, because an unused link cannot show that it has recovered.
     pub(super) fn is_losing_requests(&self) -> bool {
         let state = self.state.lock();
         state.lost_requests_at.is_some_and(|at| !state.pending.is_empty() || at.elapsed() < 2 * BACKOFF_MAX)
@@ -214,7 +214,7 @@ impl Link {
         self.state.lock().connected.map(|(since, peer)| (since.elapsed(), peer))
     }
 
-    /// Returns the node that responded to the last connection attempt, if it was not the expected one.
+    /// Returns the last unexpected node found at the peer's address, if the last dial failed in the handshake.
     pub(super) fn wrong_node(&self) -> Option<NodeId> {
         let state = self.state.lock();
         let is_current = state.connected.is_none() && matches!(state.last_error, Some(BusError::Stranger(_)));

@@ -1,4 +1,4 @@
-//! The cluster bus: request/response messaging between nodes. It knows nothing about raft or the cluster's state.
+//! The cluster bus: request/response messaging between nodes. It does not depend on raft or the cluster's state.
 //!
 //! # Connections
 //! A node dials one TCP connection per peer and [`Class`] of messages, so that a heartbeat never waits behind bulk
@@ -574,7 +574,7 @@ impl Bus {
         self.snapshot_rate.store(bytes_per_second.max(1), Relaxed);
     }
 
-    /// Waits until the rate limit allows `bytes` of a snapshot to be sent.
+    /// Waits until the rate limit allows `bytes` of a snapshot or a migration's image to be sent.
     pub(super) async fn take_snapshot_turn(&self, bytes: u64) {
         let duration = Duration::from_nanos(bytes.saturating_mul(1_000_000_000) / self.snapshot_rate());
         let turn = {

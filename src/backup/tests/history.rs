@@ -11,7 +11,7 @@ enum Event {
     SecondWriter,
 }
 
-/// Writes a history to the archive. Returns the time of each chain's named mark, and all objects, oldest first.
+/// Writes a history to the archive. Returns the time of each chain's named mark, and the objects to expire, in order.
 async fn play(sample: &Sample, history: [Event; 2]) -> (Vec<i64>, Vec<Name>) {
     let (mut now, mut times, mut objects) = (5000, Vec::new(), Vec::new());
     for (number, event) in (0..).zip(history.map(Some).into_iter().chain([None])) {
