@@ -1,4 +1,4 @@
-//! Planner tests. Each applies plans to a view, and checks the result.
+//! Planner tests. Most apply plans to a view, and check the result.
 
 use std::collections::BTreeSet;
 

@@ -26,7 +26,7 @@ const CONFIRMATION: Duration = Duration::from_millis(500);
 const LINGER: Duration = Duration::from_millis(1500);
 /// The shortest time for which leadership stays away from a node after its problem has ended.
 const HOLD_MIN: Duration = Duration::from_secs(5);
-/// A peer's process is dropped from `Reachability::processes` if it has sent no probe for this long.
+/// A peer's process is dropped from `Reachability::processes` if it has not called for this long.
 const PROCESS_SILENCE_MAX: Duration = Duration::from_secs(3);
 /// Two processes of one node count as duplicates if their calls overlap for this long.
 const OVERLAP_MIN: Duration = Duration::from_secs(1);
@@ -100,7 +100,7 @@ pub(super) enum Evidence {
     Confirmed,
     /// Also problems that have just begun or ended. Used for a potential successor.
     Suspected,
-    /// Also problems within the hold time, and a nearly full disk. Used for a transfer that only balances the leaders.
+    /// Also problems within the hold time, and a nearly full disk. Used to balance leaders and to rank successors.
     Recent,
 }
 

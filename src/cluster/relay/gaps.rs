@@ -16,7 +16,7 @@ const ROUND: Duration = Duration::from_millis(500);
 const CUT_OFF_ROUNDS: u32 = 20;
 
 impl ClusterNode {
-    /// Makes all nodes disconnect the subscribers that may have missed a message or notification from a failed leader.
+    /// Makes all nodes disconnect the subscribers that may have missed a message or notification from a failed node.
     pub fn report_unsent(&self, channels: &Channels) {
         let (pubsub, gap) = (&self.factory.pubsub, Gap::until_now(Missed::Events));
         if !channels.0.is_empty() {

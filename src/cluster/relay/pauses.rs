@@ -1,7 +1,7 @@
 //! CLIENT PAUSE and UNPAUSE across nodes.
 //!
-//! A paused write waits on its client's node. Each PAUSE or UNPAUSE (a `PauseOrder`) is resent until every node has
-//! confirmed it. Meanwhile, the shard leaders hold back the writes from a node that has missed the PAUSE.
+//! A paused write waits on its client's node. Each PAUSE or UNPAUSE (a `PauseOrder`) is resent until it is confirmed or
+//! obsolete. Meanwhile, the shard leaders hold back the writes from a node that has missed the PAUSE.
 //!
 //! As in Redis, a pause ends with the process that received the command. A node withdraws its pauses when it stops and,
 //! in case it crashed, when it starts.

@@ -1,5 +1,5 @@
 //! The cluster-wide part of Redis's replication commands: the replica counts for WAIT and WAITAOF, and the *hold*
-//! during a live import, which blocks clients' writes and keeps the shards' time from passing the import's.
+//! during a live import, which rejects clients' writes and keeps the shards' time from passing the import's.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -26,7 +26,7 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 enum Request {
     /// Apply the newest metadata, and advance the import's time to this Unix time in ms.
     ImportTime(i64),
-    /// Return the status of the node's replicas after syncing the log. A node without persistence returns none.
+    /// Sync the log, and return the replicas' status from before the sync. A node without persistence returns none.
     Sync,
 }
 
