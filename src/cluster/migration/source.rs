@@ -1,7 +1,8 @@
 //! The source side: a shard's leader migrates the slots that the ring assigns elsewhere, some at a time.
 //!
 //! No part is sent twice. A reply that is lost before `Give` aborts the attempt, and the next attempt starts over.
-//! After `Give`, only the target's reply to `Settle` can return the slots to the source, however long that takes.
+//! After `Give`, only the target's reply to `Settle`, or its retirement, can return the slots to the source, however
+//! long that takes.
 
 mod planted;
 

@@ -117,8 +117,8 @@ impl Closed {
         }
     }
 
-    /// Records that a replica's files seem corrupt. Returns whether they did at the last attempt too, since a disk
-    /// error may be transient.
+    /// Records that a replica's files seem corrupt. Returns whether they already did since it was last open,
+    /// because a disk error may be transient.
     pub(in crate::cluster) fn is_damaged_again(&self, id: ShardId) -> bool {
         let mut replicas = self.replicas.lock();
         replicas.get_mut(&id).is_some_and(|attempts| std::mem::replace(&mut attempts.was_damaged, true))

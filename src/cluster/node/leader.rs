@@ -1,4 +1,4 @@
-//! Finds a shard's leader for a request. All kinds of requests share these rules for which node to try next, and when.
+//! Finds a shard's leader for a request. Most kinds of requests share these rules for which node to try, and when.
 
 use std::borrow::Cow;
 use std::sync::Arc;

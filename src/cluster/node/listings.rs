@@ -69,7 +69,7 @@ impl Listings {
         *self.bound.read()
     }
 
-    /// Must be called before the first connection is accepted.
+    /// Must be called before these ports accept their first connection.
     pub fn set_bound(&self, ports: MemberPorts) {
         *self.bound.write() = ports;
     }

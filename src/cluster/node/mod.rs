@@ -313,7 +313,7 @@ impl ClusterNode {
         node != self.number && self.peers.is_away(node) && (is_silent() || !self.bus.is_connected(node))
     }
 
-    /// Returns when another node last responded or called, in ms since the Unix epoch.
+    /// Returns when another node last answered a liveness poll, or sent or answered a probe, in Unix ms.
     pub fn last_heard_ms(&self, node: NodeId) -> Option<i64> {
         self.peers.last_heard_ms(node)
     }

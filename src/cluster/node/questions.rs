@@ -60,7 +60,7 @@ pub enum Question {
     },
     /// To a shard's leader: returns the digest of some slots. Since level 4.
     DigestOfSlots { shard: u32, slots: SlotSet },
-    /// Returns whether a replica has at least `count` fully built search indexes. Since level 6.
+    /// Returns whether a replica has at least `count` search indexes that run at about full speed. Since level 6.
     HasIndexes { shard: u32, count: usize },
 }
 
@@ -77,7 +77,7 @@ pub enum Reply {
     /// The watch to add keys to no longer exists, or there are too many watches.
     WatchIsGone,
     Done,
-    /// Nothing was executed. Holds the leader's ID, or 0 if it is unknown.
+    /// Nothing was executed, except possibly a `Setting`. Holds the leader's ID, or 0 if it is unknown.
     NotLeader(u64),
     /// Another metadata change came first. Nothing was changed.
     Conflict,

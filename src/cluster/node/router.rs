@@ -4,10 +4,11 @@
 //! slots, nothing is computed: that shard executes every command. Otherwise:
 //!
 //! - a command whose keys are in one slot goes to the slot's shard;
-//! - MGET, MSET, DEL, UNLINK, EXISTS and TOUCH are split by shard, and their replies are merged;
+//! - MGET, MSET, DEL, UNLINK, EXISTS and TOUCH are split by shard, and the caller merges the replies, unless it runs
+//!   the command as a transaction instead;
 //! - commands on all keys go to all shards, except those like SCAN, which visit shards in turn and have no route here;
-//! - any other command with keys in different slots has no route here. The caller runs it as a transaction, or rejects
-//!   it.
+//! - any other command with keys in different slots has no route here. The caller runs it on the shard that has all its
+//!   keys, runs it across shards, or rejects it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};

@@ -43,7 +43,7 @@ pub(in crate::cluster) const EVICTION: u8 = SERVICE_FIRST_FREE + 15;
 pub(in crate::cluster) const REPLICATION: u8 = SERVICE_FIRST_FREE + 16;
 /// Returns a node's core count; see `census`.
 pub(in crate::cluster) const CORES: u8 = SERVICE_FIRST_FREE + 29;
-/// Retires shards, and returns the open hand-overs of a node's shards; see `census`.
+/// Retires shards, and returns the open hand-overs of the shards that a node leads; see `census`.
 pub(in crate::cluster) const RETIRE: u8 = SERVICE_FIRST_FREE + 30;
 /// Returns a node's load since the previous call; see `balancing`.
 pub(in crate::cluster) const LOAD: u8 = SERVICE_FIRST_FREE + 27;
@@ -91,7 +91,7 @@ pub(in crate::cluster) const ADMIT: u8 = SERVICE_FIRST_FREE + 121;
 pub(in crate::cluster) const PAUSE: u8 = SERVICE_FIRST_FREE + 122;
 /// Returns a node's client request counts; see `balancing`.
 pub(in crate::cluster) const REQUESTS: u8 = SERVICE_FIRST_FREE + 123;
-/// A request about a node's clients or cached scripts; see `clients`.
+/// A request to a node's server, such as a CLIENT command or a part of a search; see `clients`.
 pub(in crate::cluster) const CLIENTS: u8 = SERVICE_FIRST_FREE + 124;
 /// Like [`KEY_PROBE`], with the client's position in the wait queue.
 pub(in crate::cluster) const KEY_TURN: u8 = SERVICE_FIRST_FREE + 125;

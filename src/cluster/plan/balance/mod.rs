@@ -30,7 +30,7 @@ pub use model::{AIM, Action, Decision, HOT, OVERLOAD, Plan, Policy, SlotLoad, Sl
 
 /// How long a node must be overloaded before leaders change, in units of [`Policy::half_life_ms`].
 pub const LEADERS_AGE: u64 = 2;
-/// How long a node must be overloaded before data moves, in units of [`Policy::half_life_ms`].
+/// How long a node must be overloaded before data moves to relieve it, in units of [`Policy::half_life_ms`].
 pub const DATA_AGE: u64 = 5;
 /// How long a migration must keep failing before its source withdraws it, in units of [`Policy::half_life_ms`].
 pub const WITHDRAWAL_AGE: u32 = 5;
