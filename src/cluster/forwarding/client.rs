@@ -320,6 +320,7 @@ fn log_here(node: &ClusterNode, entry: Relayed, mailbox: &Mailbox) {
 }
 
 /// Returns whether the metadata no longer has the shard, or assigns one of the batch's slots to another shard.
+/// The slots of a batch with an unscoped write do not count.
 fn is_outdated(node: &ClusterNode, shard: ShardId, batch: &CommandBatch) -> bool {
     let state = node.state().unwrap_or_default();
     let is_elsewhere = |slot| state.owners.of(slot).is_some_and(|owner| owner != shard);

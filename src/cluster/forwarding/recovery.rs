@@ -1,8 +1,8 @@
 //! Asks a shard's leader for the outcome of a write whose reply was lost; see [`outcomes`](crate::shard::outcomes).
 //!
 //! If no leader responds in time, the client gets an error. A background task then keeps asking, and until it has an
-//! answer this node sends the shard no client request. So the write cannot take effect after a later command, even one
-//! on another connection.
+//! answer this node sends the shard no client request except stale reads. So the write cannot take effect after a later
+//! command, even one on another connection.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};

@@ -49,7 +49,7 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
             if writes && node.import_excludes(incoming.node) {
                 return Ok(answer(Executed::Refused(IMPORTING)));
             }
-            // Reads that may wait for a disk, and large batches, must not delay the connection's other requests.
+            // Reads that may wait for a disk or take long must not delay the connection's other requests.
             let is_quick =
                 || batch.is_short() && batch.bytes() <= QUICK_READS_MAX_BYTES && !shard.keyspaces.has_row_engines();
             let is_short = if writes { !shard.executes_alone(&batch) } else { is_quick() };

@@ -7,7 +7,8 @@
 //! request  version u8 = 1 | RESP version u8 | flags u8: 1 lookups touch keys, 2 lookups are counted, 4 sender
 //!          understands code 3, 8 (since level 5) sender understands code 6
 //!          read policy u8 | with flag 64, script sources: count varint | for each: length varint, bytes
-//!          commands: varint | for each: kind u8 (0 write, 1 read) | for a read: database varint
+//!          commands: varint | for each: kind u8 (0 write, 1 read, 2 MULTI block, 3 watched block) | for a read:
+//!          database varint | for a block: its commands varint | if watched: the watch's origin u64, number u64
 //!          length varint, records of the writes | length varint, records of the reads
 //!          with flag 128: the client's tracker u64
 //!          with flag 32, since level 4, the slots that all-keys commands apply to: length varint, a `SlotSet`
@@ -407,7 +408,6 @@ mod tests {
         let mut replies = ReplyBuffer::default();
         let mut ends = Vec::new();
         for length in [10, 5000, 20, 3000, 0] {
-            // Each reply spans several chunks.
             replies.push(format!("${length}\r\n").into_bytes());
             replies.push([&vec![b'x'; length][..], b"\r\n"].concat());
             ends.push(replies.len());

@@ -34,7 +34,7 @@ const RANGES_MAX: usize = 8;
 ///
 /// The response is little-endian: a u8 that says whether this node is over its memory limit, then the number (u32) and
 /// term (u64) of each shard that it leads. Since level 7, a non-empty request also gets each shard's applied index
-/// (u64). Older builds send an empty response.
+/// (u64). The response may also be empty.
 pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
     let (weak, screen) = (Arc::downgrade(node), Screen::of(&node.bus));
     node.bus.serve(

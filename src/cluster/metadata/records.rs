@@ -235,7 +235,7 @@ pub struct NodeDetails {
     pub suspect_since_ms: Option<i64>,
     /// Whether the node has been suspect for `replica-replacement-delay`. Its replicas are then rebuilt elsewhere.
     pub is_lost: bool,
-    /// The end of the probation after an outage or flapping. No leadership is transferred to the node until then.
+    /// The end of the probation after an outage or flapping. Until then, the node is a last resort as a leader.
     pub probation_until_ms: Option<i64>,
     /// The node's replicas that are closed or making no progress, and since when.
     pub broken_since_ms: BTreeMap<ShardId, i64>,
@@ -312,7 +312,7 @@ pub enum JobKind {
     AddNode,
     /// Moves all replicas off the node, then removes it.
     RemoveNode,
-    /// Moves all of the node's replicas to the given node, then removes it.
+    /// Moves all replicas off the node, to the given node where possible, then removes it.
     Replace(NodeId),
     /// Keeps the node from leading until it restarts. Holds the random ID of the node's current process.
     Drain(u64),

@@ -108,7 +108,8 @@ pub struct ClusterState {
     pub restore: Option<RestoreRecord>,
     pub shards: BTreeMap<ShardId, ShardRecord>,
     pub sharding: Sharding,
-    /// The shards that have had a leader. An empty replica of one has lost its data, and must not bootstrap again.
+    /// The shards that have had a leader. An empty replica of one has lost its data, and must not bootstrap again
+    /// unless it is the shard's only replica.
     pub founded: BTreeSet<ShardId>,
     /// Which shard should own which slot.
     pub ring: Ring,
@@ -297,7 +298,7 @@ impl ClusterState {
         self.running_job(Some(node), JobKind::is_departure).is_some()
     }
 
-    /// Returns whether leadership may be transferred to a node. An election can still make any voter the leader.
+    /// Returns whether a node may be chosen to lead. Others can still win an election, or take over as a last resort.
     pub fn may_lead(&self, node: NodeId) -> bool {
         let details = self.details(node);
         details.suspect_since_ms.is_none()

@@ -6,7 +6,8 @@
 //! therefore kept as small as possible while the lag still shrinks at a good rate.
 //!
 //! A *stall* is a period in which full-size parts barely reduce the lag. Each stall raises the lag at which the
-//! hand-over may start, so clients wait longer during it. Too many stalls without a new minimum lag abort the attempt.
+//! hand-over may start, up to a limit, so clients wait longer during it. Too many stalls without a new minimum lag
+//! abort the attempt.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Reserves space on every replica of a migration's target, and limits the migration to the slots that fit.
+//! Reserves space on the reachable replicas of a migration's target, and limits the migration to the slots that fit.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -104,7 +104,7 @@ impl Placing<'_> {
             }
             let nodes_left = i64::from(if node < nodes { nodes - node } else { nodes_max - node });
             let piece = ((lacking + nodes_left / 2) / nodes_left).max(1);
-            // A donor that has only single-slot arcs may be unable to give, so fall back to the next.
+            // Stop if no shard has a slot to spare.
             if !self.donors().into_iter().any(|donor| self.take(donor, node, piece)) {
                 break;
             }
