@@ -313,7 +313,7 @@ impl<W: Write + Seek> Export<W> {
 
     fn reread_until_stable(&mut self, key: &[u8]) -> Result<(), AdminError> {
         for _ in 0..ATTEMPTS_MAX {
-            let replies = self.read(&[key])?.remove(0);
+            let replies = self.read_alone(key)?;
             if self.store(key, replies)? {
                 return Ok(());
             }
