@@ -41,8 +41,8 @@ pub(super) fn field_of<'f>(fields: &'f [(Vec<u8>, Vec<u8>)], name: &[u8]) -> Opt
 }
 
 impl Content {
-    /// Returns the value of a hash field or JSON path. If a path has several matches, returns the first, or a JSON
-    /// array of all if `as_array` is set.
+    /// Returns the value of a hash field or JSON path. A path yields its first match or, with `as_array`, a JSON array
+    /// of all its matches.
     pub(super) fn value(&self, path: &[u8], as_array: bool) -> Result<Value> {
         let root = match self {
             Self::Hash(fields) => return Ok(field_of(fields, path).map_or(Value::Absent, |it| Value::Text(it.into()))),

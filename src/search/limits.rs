@@ -8,7 +8,7 @@ pub(crate) struct Limits {
     pub(crate) memory_bytes: usize,
     pub(crate) search_results: usize,
     pub(crate) aggregate_results: usize,
-    /// A prefix or suffix query shorter than this matches nothing.
+    /// A prefix, suffix or infix query shorter than this matches nothing.
     pub(crate) affix_min_bytes: usize,
 }
 

@@ -1,4 +1,4 @@
-//! Tests of indexes, mostly against models that scan all documents.
+//! Tests of indexes, queries and vector distances.
 
 use std::collections::{BTreeMap, BTreeSet};
 

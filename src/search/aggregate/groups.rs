@@ -1,4 +1,4 @@
-//! GROUPBY and its reducers. Each shard reduces its own rows, and the client's node merges the partial states.
+//! GROUPBY and its reducers. Where possible, each shard reduces its own rows, and the client's node merges the results.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};

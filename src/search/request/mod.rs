@@ -108,7 +108,7 @@ impl Request {
                 ("SCORER", _) => scorer = args.choice(&word, SCORERS)?,
                 ("TIMEOUT", _) => timeout = Some(milliseconds(args, &word, TIME_MAX)?),
                 ("FORMAT", _) => args.choice(&word, &[("STRING", ())])?,
-                // Ignored, because the count is always exact.
+                // Ignored, because all matches are counted anyway.
                 ("WITHCOUNT" | "WITHOUTCOUNT", _) => {}
                 ("ADDSCORES", _) if !is_search => adds_scores = true,
                 ("WITHCURSOR", _) if !is_search => cursor = Some((CURSOR_ROWS_DEFAULT, CURSOR_IDLE_MAX)),

@@ -46,8 +46,8 @@ impl Rows<'_> {
         Ok(())
     }
 
-    /// Adds the rows of `documents` to `part`. If `next`, the first step that needs all shards, is a GROUPBY or a sort,
-    /// groups or trims the rows in advance. With `only_ranks`, rows keep only the values that `next` sorts by.
+    /// Adds the rows of `documents` to `part`. Unless the query has KNN, groups or trims them in advance for `next`,
+    /// the first step that needs all shards. With `only_ranks`, rows keep only the values that `next` sorts by.
     pub(super) fn collect(
         &self,
         documents: &[u32],

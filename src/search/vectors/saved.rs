@@ -24,8 +24,8 @@ impl Vectors {
         (0..if self.options.has_graph { self.nodes.end() } else { 0 }).map(saved).collect()
     }
 
-    /// Restores the saved links, dropping those to vectors that no longer exist. A node that loses a third or more of
-    /// its links is relinked.
+    /// Restores the saved links, dropping those to vectors that no longer exist. A node that loses about a third or
+    /// more of its links is relinked.
     pub(in crate::search) fn load(&mut self, graph: SavedGraph) {
         let mut by_hash: HashMap<u64, u32> = self.unlinked.iter().map(|node| (self.stable_hash(node), node)).collect();
         let current = |(hash, links): &(u64, Box<[u32]>)| by_hash.remove(hash).filter(|_| links.last() == Some(&END));

@@ -69,7 +69,8 @@ pub(in crate::server) struct Entry {
     event: Event,
     who: String,
     command: String,
-    /// Only the command's first two words. Logged unless it succeeds, because an operand may be a mistyped secret.
+    /// The command's first two words. They replace `command` unless it succeeds or is a submitted flush, because an
+    /// operand may be a mistyped secret.
     name: String,
 }
 

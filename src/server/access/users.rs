@@ -229,7 +229,7 @@ fn may_run(client: &Client, user: &User, args: &[&[u8]]) -> bool {
     find(args[0]).is_some_and(|spec| user.permissions().check(spec, Db(client.db.load(Relaxed)), args).is_ok())
 }
 
-/// Returns whether a client receives data without sending further requests.
+/// Returns whether a client is subscribed, blocked or tracking keys, and so receives data without further requests.
 fn is_receiving(client: &Client) -> bool {
     client.inbox.is_subscribed() || client.waits.load(Relaxed) || client.tracker.lock().is_some()
 }
