@@ -151,9 +151,9 @@ impl RequestParser {
         self.parse_bulks(buffer, limits)
     }
 
-    /// The fast path: parses the next request if it is a complete array of short arguments within the limits, and
-    /// appends their ranges to `out`. If it returns false, nothing has changed, and the caller must use
-    /// [`parse`](Self::parse).
+    /// The fast path for authenticated clients: parses the next request if it is a complete, short array of short
+    /// arguments within the limits, and appends their ranges to `out`. If it returns false, nothing has changed, and
+    /// the caller must use [`parse`](Self::parse).
     #[inline]
     pub fn parse_usual(&mut self, buffer: &[u8], limits: &ParseLimits, out: &mut Vec<Range<usize>>) -> bool {
         if self.args_left > 0 || !limits.authenticated || buffer.get(self.consumed) != Some(&b'*') {
@@ -183,7 +183,7 @@ impl RequestParser {
         true
     }
 
-    /// Returns the number of arguments of the last request, including the command's name.
+    /// Returns the number of arguments of the request that [`parse`](Self::parse) found, including the command's name.
     pub fn arg_count(&self) -> usize {
         if self.args_left > 0 { 0 } else { self.args.len() }
     }

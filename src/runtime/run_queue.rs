@@ -24,7 +24,8 @@ use tokio::io::{Interest, unix::AsyncFd};
 use tokio::runtime::Handle;
 use tokio::task::coop::has_budget_remaining;
 
-/// A runner splits its queue above this many tasks, or if their last polls took more than `UNSHARED_MAX_US` in total.
+/// With several threads, a runner splits its queue above this many tasks, or if their last polls took more than
+/// `UNSHARED_MAX_US` in total.
 const UNSHARED_TASKS_MAX: usize = 8;
 const UNSHARED_MAX_US: u32 = 250;
 /// After a runner has run this long, the tasks that it wakes go to the inbox, so that the sockets are polled first.

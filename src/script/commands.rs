@@ -67,7 +67,7 @@ pub(super) struct Commands<'c> {
     slot: Option<Slot>,
     /// The slots of the declared keys if `Invocation::is_undoable` is set, and otherwise empty.
     declared: DeclaredSlots,
-    /// Set if a call that may cross slots has accessed a slot outside `declared`.
+    /// Set if an undoable call that may cross slots has accessed a slot outside `declared`.
     pub(super) has_left: bool,
     /// The call is undoable and may be in the log, so even a read-only script must behave identically on all replicas.
     must_be_deterministic: bool,

@@ -16,7 +16,7 @@ pub enum Abort {
     Memory,
     /// The host aborted the script, with this error for the client.
     Ended(&'static str),
-    /// The script accessed a slot that it has not declared, and [must be undone](super::Invocation::is_undoable).
+    /// The script needs an undeclared slot or another engine, and [must be undone](super::Invocation::is_undoable).
     Left,
     /// A local failure that other replicas would not have.
     Storage(StorageError),

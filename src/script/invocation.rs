@@ -77,10 +77,11 @@ pub struct Invocation<'a> {
     /// The script may access the slots of its declared keys. Unless `may_cross_slots` is set, accessing any other slot
     /// aborts the script, and its request is undone and run again by the transaction driver.
     pub is_undoable: bool,
-    /// Commands that add to a full keyspace are rejected, unless the script has already removed data.
+    /// Commands that add to a full keyspace are rejected, unless the script has already removed data. The transaction
+    /// driver also checks `maxmemory` for the script's first write only if this is set.
     pub obeys_keyspace_limits: bool,
     pub source: SourceId,
-    /// The function's 1-based number in its library.
+    /// The function's 1-based number in its library, or 0 for a script.
     pub function: usize,
     pub budget: Budget,
     /// The name of the calling user, if that user has restrictions or the script may flush. In the latter case, a space

@@ -26,8 +26,8 @@
 //! - Running scripts share memory pools (`memory`). A full pool delays a script, but never aborts it.
 //!
 //! # Caveats
-//! Unlike a command, a script that fails keeps its earlier writes. The exception is a script that leaves the slots of
-//! its declared keys, which is undone and run again by the driver (`docs/internals/cross-shard.md`).
+//! Unlike a command, a script that fails keeps its earlier writes. The exception is an undoable call that leaves its
+//! declared slots or its storage engine: it is undone and run again by the driver (`docs/internals/cross-shard.md`).
 
 mod analysis;
 mod catalog;

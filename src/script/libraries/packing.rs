@@ -14,7 +14,8 @@ enum Kind {
     Unsigned,
     Float,
     Padding,
-    /// A fixed number of bytes. Size 0 means the whole string in `pack`, and the size just unpacked in `unpack`.
+    /// A fixed number of bytes. With size 0, `pack` takes the whole string, and `unpack` uses the previous value
+    /// as the size.
     Bytes,
     /// A NUL-terminated string.
     Terminated,
