@@ -11,7 +11,7 @@ use crate::limits::FLUSH_TIMES_KEPT;
 pub(super) struct Flushes(Mutex<VecDeque<(u64, Instant)>>);
 
 impl Flushes {
-    /// Records that the entries up to `last` are now as durable as the policy requires.
+    /// Records that the entries up to `last` are now as durable as the policy requires, or have failed.
     pub(super) fn note(&self, last: u64) {
         let mut flushes = self.0.lock();
         // The log may have been truncated since the earlier appends.

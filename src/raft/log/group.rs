@@ -101,8 +101,8 @@ pub(super) struct GroupInner {
     pub(super) doubt: PossibleLoss,
     /// The highest index that was found to be unreadable in its segment.
     unreadable: Option<u64>,
-    /// The total size of the entries appended since the log was opened or the group was reset, including truncated
-    /// ones. `purged_bytes` is the part up to the last purged entry.
+    /// The total size of the entries recovered or appended since the log was opened or the group was reset, including
+    /// truncated ones. `purged_bytes` is the part up to the last purged entry.
     total_bytes: u64,
     purged_bytes: u64,
 }
@@ -459,7 +459,7 @@ impl GroupInner {
         low
     }
 
-    /// Returns whether the group may still need a segment in which its last entry has the index `top`. `life` is the
+    /// Returns whether the group may still need a segment in which its highest index is `top`. `life` is the
     /// group's reset count when that entry was written.
     pub(super) fn needs(&self, top: u64, life: u64) -> bool {
         self.life == life && !self.is_empty() && self.first <= top

@@ -13,7 +13,7 @@
 //! # Invariants
 //! - The log contains a prefix of the queued records: if a crash loses a record, it also loses all later ones.
 //! - A vote is durable before [`GroupLog`] reports it as saved, whatever the fsync policy.
-//! - Segment syncs never overlap, and after one has failed, no later sync counts as successful.
+//! - Syncs of segments in use never overlap, and after one has failed, no later sync counts as successful.
 //! - Only the last segment can have a torn tail. An unreadable record in any other segment, or before the last known
 //!   sync, is corruption. If a group may have lost data and no other node has a replica, the log refuses to open.
 //!   Otherwise each affected group recovers separately (`damage`).
@@ -96,7 +96,8 @@ pub enum FsyncPolicy {
     /// `appendfsync no`: when the operating system has it; the operating system decides when to sync.
     No = 2,
     /// `appendonly no`: immediately. Entries stay in memory until they are purged, and are lost when the process exits.
-    /// Votes and purges are still written. Switching to another policy writes the entries that are in memory.
+    /// Votes and the purges after a snapshot are still written. Switching to another policy writes the entries that are
+    /// in memory.
     Memory = 3,
 }
 
@@ -288,7 +289,7 @@ struct Shared {
     syncing: Mutex<()>,
     /// The next sync must include the directory, because the last segment's rename is not durable yet.
     has_unsynced_name: AtomicBool,
-    /// Held while old segments are released. Lock it before `writer`.
+    /// Keeps the sync thread and a closing log from releasing segments at the same time. Lock it before `writer`.
     collecting: Mutex<()>,
     reserve: Reserve,
     stats: Counters,

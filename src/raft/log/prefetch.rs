@@ -1,4 +1,4 @@
-//! Bounds the memory of entries that wait for the state machine. openraft prefetches 1,024 of them, whatever their size.
+//! Bounds the memory of entries that wait for the state machine. openraft prefetches 1,024 of them, of any size.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;

@@ -1,8 +1,8 @@
 //! Aligns the proposals of the groups that a node leads, so that their entries share syncs and bus writes.
 //!
 //! A *round* is a set of entries that were proposed together. Later proposals wait until the round is applied, for at
-//! most `ROUND_MAX`, so a stuck entry delays the other groups only once. A group does not wait for itself, so a single
-//! shard can keep several entries in flight.
+//! most `ROUND_MAX`, so a stuck entry delays the other groups only once. A group that is alone in the round does not
+//! wait, so a single shard can keep several entries in flight.
 
 use std::time::Duration;
 

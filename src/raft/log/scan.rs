@@ -31,11 +31,12 @@ pub(super) struct Scan {
     pub(super) is_previous_truncated: bool,
     /// The end offset of the last unreadable page in the current segment.
     pub(super) unreadable: u64,
-    /// Each group's last entry in the current segment.
+    /// Each group's highest entry index in the current segment.
     pub(super) tops: LastEntries,
     /// The value of the latest `early` record.
     pub(super) is_early: Option<bool>,
-    /// The latest record says that everything before it is synced, as the last record of a clean shutdown does.
+    /// The latest record says that everything before it is synced. In a log without `early` records, this marks a clean
+    /// shutdown.
     pub(super) is_closed: bool,
     /// The unreadable parts, in order; see `damage`.
     pub(super) holes: Vec<LogError>,

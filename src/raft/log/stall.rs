@@ -12,7 +12,7 @@ use crate::raft::clock::boottime_ns;
 /// large value must not count as a stall.
 const ALLOWANCE_NS_PER_BYTE: u64 = 30;
 
-/// The deadlines of the operations in flight. At most one write and one sync run at a time.
+/// The deadlines of the operations in flight. At most one write and one sync are timed at once.
 #[derive(Default)]
 pub(super) struct DiskTimer {
     /// When the running write should finish (`boottime_ns`), or 0 if there is none.

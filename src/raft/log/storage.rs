@@ -425,7 +425,7 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
             for entry in entries {
                 must_sync |= match &entry.payload {
                     EntryPayload::Normal(payload) => (self.must_sync)(&payload.0),
-                    // Memberships are as critical as votes, and as rare, so they are always synced.
+                    // Memberships are as critical as votes, and as rare, so they are synced too.
                     other => matches!(other, EntryPayload::Membership(_)),
                 };
                 inner.push(entry)?;

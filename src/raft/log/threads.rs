@@ -31,7 +31,7 @@ pub(super) enum Close {
 pub(super) struct Orders {
     /// The queue has records for the writer thread.
     pub(super) work: bool,
-    /// A group has purged entries, so segments may no longer be needed.
+    /// Some segments may no longer be needed, for example after a purge.
     pub(super) collect: bool,
     /// The writer thread has asked the sync thread to release the unneeded segments.
     collect_in_background: bool,
@@ -161,7 +161,7 @@ fn run_orders(shared: &Shared, was_stalled: bool) -> Option<bool> {
     Some(stalled)
 }
 
-/// Releases the unneeded segments while writes continue. Returns false if the disk is too full to do so.
+/// Releases the unneeded segments while writes continue. Returns false if the log is stalled.
 fn collect(shared: &Shared) -> io::Result<bool> {
     let count = shared.with_writer(|writer| writer.count_unneeded(shared))?;
     if count == 0 {

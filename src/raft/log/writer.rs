@@ -64,7 +64,7 @@ impl Closed {
     }
 }
 
-/// The last entry of each group in a segment.
+/// The highest entry index of each group in a segment.
 #[derive(Default)]
 pub(super) struct LastEntries(HashMap<u32, Top>);
 
@@ -99,7 +99,7 @@ pub(super) struct Writer {
     /// The length of the file. Writes beyond it extend the file.
     pub(super) allocated: u64,
     pub(super) spares: Spares,
-    /// Each group's last entry in the current segment.
+    /// Each group's highest entry index in the current segment.
     pub(super) tops: LastEntries,
     pub(super) closed: VecDeque<Closed>,
     /// The next write must start a new segment: this one was sealed or has an old format, or a failed rotation may
@@ -387,7 +387,8 @@ impl Writer {
         Ok(count)
     }
 
-    /// Turns up to `count` of the oldest segments into spares, or deletes them. The caller must sync the directory.
+    /// Deletes up to `count` of the oldest segments, or keeps them as spares or, if corrupt, for diagnosis. The caller
+    /// must sync the directory.
     pub(super) fn give_up(&mut self, shared: &Shared, count: usize) -> io::Result<()> {
         self.spares.are_unsynced = true;
         let given_up =
