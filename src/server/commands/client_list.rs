@@ -67,7 +67,7 @@ fn filtered(call: &Call<'_>, now_ms: i64) -> Result<Vec<Arc<Client>>, CommandErr
 }
 
 /// Counts the current request in the client's query buffer size, as Redis does. The connection itself updates its
-/// buffer sizes only when it waits.
+/// buffer sizes only between turns.
 fn note_own_request(call: &Call<'_>) {
     let header = |number: usize| number.to_string().len() + 3;
     let framing: usize = call.args.iter().map(|arg| header(arg.len()) + 2).sum();
@@ -77,7 +77,7 @@ fn note_own_request(call: &Call<'_>) {
     client.argument_bytes.store(arguments, Relaxed);
 }
 
-/// Appends a `CLIENT LIST` line. With `is_executing`, `tot-cmds` omits the client's last command, which still runs.
+/// Appends a `CLIENT LIST` line. `tot-cmds` omits the last command if `is_executing`, or if that command is blocked.
 pub(super) fn describe(text: &mut String, client: &Client, now_ms: i64, is_executing: bool) {
     let (flags, redirect) = (client.flags(), client.redirect());
     let commands = client.commands.load(Relaxed).saturating_sub((is_executing || client.waits.load(Relaxed)).into());

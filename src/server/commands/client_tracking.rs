@@ -122,7 +122,7 @@ fn turn_on(call: &mut Call<'_>, options: TrackingOptions) -> Executed {
     }
     let mut is_listening = tracking.is_listening.subscribe();
     Ok(Some(Box::pin(async move {
-        // Reply only once this node is subscribed to the shard leaders' invalidations. If the subscription started
+        // Wait until this node is subscribed to the shard leaders' invalidations. If the subscription started
         // after the reply, the client would be told to flush its cache.
         let _ = tokio::time::timeout(TRACKING_SILENCE_MAX, is_listening.wait_for(|is| *is)).await;
         tracker.has_begun.store(true, Relaxed);

@@ -162,7 +162,7 @@ fn known(call: &Call<'_>, node: &ClusterNode) -> Result<NodeId, CommandError> {
 }
 
 /// Visits up to `most` keys of a slot in the local replica, and returns their number. A client that follows redirects
-/// and has not sent READONLY sees no keys unless this node leads the shard or has it in `Server::own_shards`.
+/// and does not read from replicas sees no keys unless this node leads the shard or has it in `Server::own_shards`.
 fn keys_in_slot(
     server: &Server,
     session: &Session,

@@ -206,7 +206,7 @@ impl View {
     }
 }
 
-/// Calls `write` once the ports of all live nodes are known. The view is `None` if this node is not in a cluster yet.
+/// Calls `write` once no live node's member port is still awaited. The view is `None` until this node is in a cluster.
 fn answer(call: &mut Call<'_>, write: impl FnOnce(Option<View>, &mut Reply<'_>) + Send + 'static) -> Executed {
     let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
     let is_tls = server.is_tls_client(&call.session.client);

@@ -1,7 +1,7 @@
 //! `KEYSPACE`: reports which engine stores which keys.
 //!
-//! In addition to the configured keyspaces, each database has a default one for the keys that match no rule. Its name
-//! is `default:<database>`, which is not a valid name for a configured keyspace.
+//! In addition to the configured keyspaces, a database has a default one for the keys that match no rule, unless a rule
+//! covers all its keys. Its name is `default:<database>`, which is not a valid name for a configured keyspace.
 
 use std::sync::Arc;
 

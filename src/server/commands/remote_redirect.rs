@@ -22,7 +22,7 @@ use crate::server::connection::clients::Client;
 use crate::types::NodeId;
 use crate::{clock, runtime};
 
-/// Maximum interval between two messages of a relay.
+/// How long a relay waits for invalidations before it sends an empty message.
 const HEARTBEAT: Duration = Duration::from_secs(1);
 /// How long the target's node waits for a relay's next message before it tells the target to flush its cache. By then
 /// the tracker's node has closed the tracking connection, which therefore cannot refill the cache.

@@ -118,7 +118,7 @@ pub(super) fn failover(call: &mut Call<'_>) -> Executed {
     })
 }
 
-/// `ROLE`: lists the [`connected_followers`]. Offsets are in log entries.
+/// `ROLE`. As a master, lists the [`connected_followers`], with offsets in log entries.
 pub(super) fn role(call: &mut Call<'_>) -> Executed {
     let is_tls = call.server.is_tls_client(&call.session.client);
     let (server, mut reply) = (call.server, call.reply());

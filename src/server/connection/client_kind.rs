@@ -17,7 +17,7 @@ impl ClientKind {
         Self { is_member, ..Self::default() }
     }
 
-    /// Returns whether the node acts as a member of a Redis Cluster for this client.
+    /// Returns whether the client counts as cluster-aware.
     #[inline]
     pub(in crate::server) fn is_member(&self) -> bool {
         self.is_member

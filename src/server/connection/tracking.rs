@@ -61,8 +61,8 @@ impl Session {
         self.has_opted &= self.transaction.is_some() || name.eq_ignore_ascii_case(b"client");
     }
 
-    /// Schedules the invalidation of the keys read by a transaction that has itself turned tracking on. Its reads began
-    /// before tracking did, so their keys are not in the tracking table.
+    /// Schedules the invalidation of the keys read by a transaction after its own CLIENT TRACKING or CACHING. Its reads
+    /// began before that command took effect, so their keys may be missing from the tracking table.
     pub(super) fn track_late(&mut self, commands: &[Queued]) {
         let Some(tracker) = &self.tracker else { return };
         let turns_on = |queued: &Queued| {

@@ -23,7 +23,7 @@ impl Waiter {
         self.call_off.is_off()
     }
 
-    /// Returns whether the wait ended with a reply to the command.
+    /// Returns whether the blocked command was served, and did not time out, fail or get cancelled.
     pub fn is_served(&self) -> bool {
         self.is_served.load(Ordering::Relaxed)
     }

@@ -60,7 +60,7 @@ impl Connection {
         if self.session.closing { Err(End::Closed) } else { Ok(()) }
     }
 
-    /// Waits until a client pause may be over.
+    /// Waits until a suspended request may be able to proceed, such as after a client pause.
     pub(super) async fn wait_unpaused(&mut self) -> Result<(), End> {
         self.note_buffers();
         let server = Arc::clone(&self.server);

@@ -52,7 +52,8 @@ pub(super) struct History {
 }
 
 impl History {
-    /// Adds a point for the interval since the last call. Adds none on the first call, or after `CONFIG RESETSTAT`.
+    /// Adds a point for the interval since the last call. Adds none on the first call, or if `CONFIG RESETSTAT` has
+    /// lowered a counter.
     pub(super) fn record(&mut self, now: Totals) {
         self.points.extend(self.last.as_ref().and_then(|before| Point::between(before, &now)));
         if self.points.len() > CONSOLE_HISTORY_POINTS {

@@ -83,8 +83,8 @@ fn problems(out: &mut Writer, scope: &str, problems: &Problems) {
     }
 }
 
-/// Collects the problems of all nodes. Only `INFO problems` without other sections does this, so that an unresponsive
-/// node cannot delay other INFO requests.
+/// Collects the problems of all nodes. Only `INFO problems` without other sections does this, so that other INFO
+/// requests do not wait long for an unresponsive node.
 fn problems_of_cluster(call: &Call<'_>) -> Executed {
     let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
     Ok(Some(Box::pin(async move {
