@@ -43,13 +43,12 @@ pub struct ClusterOptions {
     pub timing: Timing,
     /// Enables pre-vote, so that a partitioned node does not depose the leader when it returns.
     pub pre_vote: bool,
-    /// After a restart, do not vote until any lease that relies on this voter has expired. Only tests disable this, to
-    /// show that it is needed.
+    /// After a restart, do not vote until any lease that relies on this voter has expired. Only tests disable this.
     pub quiet_after_start: bool,
     /// Acknowledged entries may be missing in a way that the log cannot detect, for example because it was deleted. The
     /// voter is then untrusted until it has caught up with a leader. Only tests set this.
     pub may_have_lost: bool,
-    /// The number of entries before the snapshot that are kept for slightly lagging replicas.
+    /// The maximum number of entries before the snapshot that are kept for slightly lagging replicas.
     pub log_tail_entries: u64,
 }
 
@@ -70,7 +69,7 @@ pub struct GroupOptions {
     /// The shard that the group replicates. Also identifies the group in the shared log.
     pub id: ShardId,
     pub node: NodeId,
-    /// The directory for the group's snapshots. Created if it does not exist.
+    /// The directory for the group's snapshots and marker files. Created if it does not exist.
     pub dir: PathBuf,
     pub log: Arc<SharedLog>,
     /// `None` makes this node the only member, until [`Group::join`](super::Group::join) is called.

@@ -54,8 +54,8 @@ pub(crate) struct Member {
 }
 
 impl Member {
-    /// Marks the log as trusted once this node is the leader and has applied an entry of its term. From then on, it has
-    /// every committed entry.
+    /// Marks the log as trusted once this node is the leader, holds the lease and has applied an entry of its term.
+    /// From then on, it has every committed entry.
     pub(super) async fn trust_as_leader(member: Weak<Self>, gate: Arc<Gate>) {
         loop {
             let changed = gate.changed.notified();
@@ -256,7 +256,7 @@ fn text(error: impl Display) -> String {
 pub(crate) struct Registry {
     /// Weak references, so that the registry does not keep a dropped group alive.
     members: RwLock<HashMap<u32, Weak<Member>>>,
-    /// Groups whose last attempt to open failed because their files are damaged.
+    /// The groups that `note_damage` has recorded as too damaged to open.
     damaged: Mutex<BTreeSet<u32>>,
     screen: Screen,
     windows: Mutex<VecMap<NodeId, Arc<AtomicUsize>>>,

@@ -2,8 +2,8 @@
 //!
 //! # Lost entries
 //! The log drops the group's entries but keeps its vote. The voter is untrusted until it has caught up with a leader
-//! (`votes`). Its data is discarded permanently, so the caller must first check that another node leads the group: a
-//! leader elected by the other voters has every committed entry.
+//! (`votes`). Its data is discarded permanently, so the caller must first check that the group can do without it.
+//! Usually that means that another node leads: a leader elected by the other voters has every committed entry.
 //!
 //! # Lost votes
 //! If the log itself was deleted, the votes are lost too. The replica may have voted for a candidate, and could now
@@ -12,7 +12,8 @@
 //!
 //! However, a candidate persists its own vote before it requests others, so every promise that this replica made is
 //! known to another node. Once *every* other voter has reported its vote, the highest of these is at least as high as
-//! any lost vote, and the replica adopts it. Until then its group stays closed.
+//! any lost vote, and the replica adopts it. Until then a voter's group stays closed, unless an operator accepts
+//! data loss.
 //!
 //! A voter that has also lost its votes has nothing to report. If the whole majority that elected some leader has lost
 //! its votes, those voters are all untrusted, so the next election needs an operator anyway (`tally`).

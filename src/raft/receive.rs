@@ -1,7 +1,7 @@
 //! Receives a snapshot from the leader.
 //!
 //! The file arrives in chunks and is written under a temporary name in the group's snapshot directory. An interrupted
-//! transfer of the same snapshot can resume, unless this process has restarted. A file is installed only if it is
+//! transfer of the same snapshot can resume, unless the group was reopened since. A file is installed only if it is
 //! complete and its checksums match.
 
 use std::fs::File;
@@ -111,7 +111,7 @@ impl Receiver {
             if is_sync_due { file.sync_data() } else { Ok(()) }
         });
         if let Err(error) = written.await? {
-            // The transfer must not resume in this file: after a failed sync the next one succeeds without the lost pages.
+            // Do not resume in this file: after a failed sync, the next sync succeeds without the lost pages.
             self.current = None;
             return Err(error);
         }

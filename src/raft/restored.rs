@@ -1,8 +1,9 @@
 //! Recovery of a replica whose files were restored from an older copy.
 //!
 //! Such a replica may have lost votes, acknowledged entries and memberships. It is marked, and stays closed until the
-//! caller has queried the other voters. It is then either emptied (`rebuild`), or kept if the others need its log to
-//! elect a leader. A kept replica votes like one that lost the tail of its log (`tally`).
+//! caller has queried the other voters. It is then either emptied (`rebuild`), or kept if it is the only replica or
+//! the others need its log to elect a leader. Among other voters, a kept replica votes like one that lost the tail of
+//! its log (`tally`).
 
 use std::fs;
 use std::io;
@@ -58,7 +59,7 @@ pub fn is_marked(dir: &Path) -> io::Result<bool> {
     dir.join(MARKER).try_exists()
 }
 
-/// Raises the replica's vote to at least `promise`, the highest vote of the other voters, and marks its log as
+/// Raises the replica's vote to at least `promise`, normally the highest vote of the other voters, and marks its log as
 /// untrusted. The group must not be open.
 pub async fn raise_vote(log: &Arc<SharedLog>, id: ShardId, promise: Promise) -> io::Result<()> {
     let group = log.group_when_free(id).await?;

@@ -30,7 +30,7 @@ const LOG_WAITS: usize = 4;
 struct Abstention<'a>(&'a Member);
 
 impl<'a> Abstention<'a> {
-    /// Returns `None` if the replica has already abstained for the leader of `term`, so that a leader that keeps
+    /// Returns `None` if the replica has already abstained for `term` or a later term, so that a leader that keeps
     /// retrying cannot block all elections.
     fn once(member: &'a Member, term: u64) -> Option<Self> {
         let mut is_first = false;

@@ -24,7 +24,7 @@ use crate::types::ShardId;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 /// The groups spread when the bus's thread is busy for this share of the time.
 const SPREAD_LOAD: f64 = 0.5;
-/// The groups return to the bus's thread after `CALM_SAMPLES` samples with a total load below this many cores.
+/// The groups return to the bus's thread after `CALM_SAMPLES` samples in a row below this total load, in cores.
 const CALM_LOAD: f64 = 0.3;
 const CALM_SAMPLES: u32 = 10;
 

@@ -76,8 +76,8 @@ impl RaftTypeConfig for TypeConfig {
     type ErrorSource = openraft::impls::BoxedErrorSource;
 }
 
-/// Runs a callback with the outcome of a proposal, directly on the task that applied it, which avoids a channel and a
-/// wake-up. If there is no outcome, the callback is dropped without being called.
+/// Runs a callback with the outcome of a proposal, directly on the task that applied or rejected it, which avoids a
+/// channel and a wake-up. If there is no outcome, the callback is dropped without being called.
 pub struct ProposalResponder<T>(Box<dyn FnOnce(T) + Send>);
 
 impl<T> ProposalResponder<T> {

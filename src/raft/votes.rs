@@ -13,7 +13,8 @@
 //! The voter is trusted again when an append request succeeds that reaches the leader's commit index, and the entry at
 //! that index is from the leader's own term. Such a leader has every committed entry that still exists, whereas a
 //! commit index from an earlier term may be stale. The voter's acknowledgements count in the meantime. That is safe,
-//! because acknowledging an entry implies having all earlier entries.
+//! because acknowledging an entry implies having all earlier entries. A voter that is elected is trusted again once it
+//! holds the lease and has applied an entry of its term.
 //!
 //! If the log was deleted, more than the unsynced tail may be missing. A marker file in the group's directory records
 //! this until the voter is trusted again. Until then, even a unanimous vote elects no leader, unless half of the voters

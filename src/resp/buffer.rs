@@ -140,7 +140,7 @@ impl ReplyBuffer {
         self.closed.limit = bytes;
     }
 
-    /// Returns whether data was dropped because of the limit, so that the replies are incomplete.
+    /// Returns whether the buffer has hit its limit, so that the replies may be incomplete.
     #[inline]
     pub fn is_cut(&self) -> bool {
         self.closed.is_cut
@@ -281,7 +281,7 @@ impl ReplyBuffer {
         &self.closed.chunks.front().unwrap_or(&self.open)[self.sent..]
     }
 
-    /// Returns whether [`first`](Self::first) is all the unsent data.
+    /// Returns whether there is only the open chunk, so that [`first`](Self::first) is all the unsent data.
     #[inline]
     pub fn is_one_chunk(&self) -> bool {
         self.closed.chunks.is_empty()

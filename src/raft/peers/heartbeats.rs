@@ -49,6 +49,7 @@ impl Member {
     }
 
     /// Returns the last entry and the followers, if this replica leads an idle group whose members all have that entry.
+    /// Returns `None` without followers, and in a joint configuration.
     fn idle(&self, now: Instant) -> Option<(LogId, Vec<u64>)> {
         let last = self.gate.applied_id().filter(|id| id.leader_id.node_id == self.node.0)?;
         if !self.gate.leads_in(last.leader_id.term)

@@ -43,7 +43,7 @@ pub(super) struct World {
     pub(super) replicas: Mutex<BTreeSet<u64>>,
     /// The number of replicas that were deleted or emptied.
     pub(super) wipes: AtomicU64,
-    /// The nodes that have started at least once.
+    /// The nodes that have opened a replica at least once.
     pub(super) known: Mutex<BTreeSet<u64>>,
     pub(super) policy: FsyncPolicy,
     /// The nodes that lost power and have not restarted since.
@@ -106,8 +106,8 @@ impl World {
         self.writing.store(false, Ordering::Relaxed);
     }
 
-    /// Returns whether clients are between two bursts of writes, and avoid operations that send raft messages. The
-    /// first burst is longer, because there may be no leader yet.
+    /// Returns whether clients are between two bursts of writes, so that the group can quiesce. The first burst is
+    /// longer, because there may be no leader yet.
     pub(super) fn is_lull(&self) -> bool {
         self.has_lulls && now().as_millis().checked_sub(2500).is_some_and(|ms| ms % 6000 < 5000)
     }
