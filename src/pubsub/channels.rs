@@ -60,7 +60,7 @@ struct State {
     topics: [HashMap<Vec<u8>, Topic>; 3],
     peers: BTreeMap<NodeId, Arc<Peer>>,
     remote: RemoteTopics,
-    /// The hard output limit of subscribers; 0 for none.
+    /// The hard output limit of subscribers; 0 for `INBOX_MAX_BYTES`.
     limit_bytes: usize,
     /// A scratch buffer for the push that is being delivered.
     encoded: Vec<u8>,
@@ -77,7 +77,8 @@ impl PubSub {
         self.state.lock().publish(if is_sharded { SHARD_MESSAGE } else { MESSAGE }, channel, message)
     }
 
-    /// Publishes a keyspace notification. On other nodes, [local](Inbox::is_local) subscribers do not get it.
+    /// Publishes a keyspace notification. From feature level 6, other nodes' [local](Inbox::is_local) subscribers do
+    /// not get it.
     pub fn publish_event(&self, channel: &[u8], message: &[u8]) {
         self.state.lock().publish(if Level::ALL_CLIENTS.is_in_force() { EVENT } else { MESSAGE }, channel, message);
     }

@@ -34,7 +34,8 @@ pub struct Overflow;
 /// The subscriptions of a client, and the pushes that its connection has not taken yet.
 pub struct Inbox {
     pub(super) id: u64,
-    /// The client gets only this node's keyspace notifications, because it subscribes on each node separately.
+    /// The client gets only this node's keyspace notifications and `BCAST` invalidations, because it subscribes on each
+    /// node separately.
     pub is_local: AtomicBool,
     state: Mutex<State>,
     /// Changed only while `state` is locked.
@@ -52,7 +53,7 @@ struct State {
     bytes: Vec<u8>,
     protocol: Protocol,
     loss: Option<Loss>,
-    /// The start of the client's current uninterrupted period of having a subscription.
+    /// The start of the client's latest uninterrupted period of having a subscription.
     subscribed_at: Option<Instant>,
 }
 

@@ -12,7 +12,7 @@ use crate::types::rng::Rng;
 #[derive(Clone, Copy)]
 pub(super) struct KeyReader {
     pub(super) tracker: TrackerId,
-    /// The number of writes that the client had started before its first read of the key.
+    /// The number of writes that the client had started before its first read of the key; 0 if a script read it.
     pub(super) writes: u64,
 }
 

@@ -49,7 +49,7 @@ pub struct Tracker {
     pub id: TrackerId,
     pub(super) inbox: Arc<Inbox>,
     pub(super) options: Mutex<TrackingOptions>,
-    /// The number of writes that the client has started.
+    /// The number of writes and scripts that the client has started.
     pub(super) writes: AtomicU64,
     /// Tracking has been confirmed to the client, so it may have a cache.
     pub has_begun: AtomicBool,

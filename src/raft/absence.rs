@@ -15,12 +15,13 @@ impl Group {
         self.absence.shared_max_bytes.store(shared_max_bytes, Relaxed);
     }
 
-    /// Whether the last purge stopped early for an absent voter. If so, the caller should trim again soon.
+    /// Whether the last trim stopped early for an absent voter. If so, the caller should trim again soon.
     pub(crate) fn is_held_for_absent(&self) -> bool {
         self.absence.is_held.load(Relaxed)
     }
 
     /// Lowers `kept`, the first index that a purge keeps, to the first index that a voter lacks, within size limits.
+    /// Retains nothing in an in-memory log.
     pub(super) async fn keep_for_absent(&self, kept: u64) -> Result<u64, SnapshotError> {
         let own_max_bytes = self.absence.own_max_bytes.load(Relaxed);
         let mut lacked = self.first_lacked();

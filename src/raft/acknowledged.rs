@@ -1,7 +1,7 @@
 //! Tracks which of the leader's requests each voter has acknowledged. The lease is computed from this record.
 //!
 //! openraft's own record is not usable for the lease: its clock stops while the machine is suspended, and it does not
-//! see coalesced heartbeats. The sending side records each response with the send time of the matching request.
+//! see coalesced heartbeats. The sending side records each acknowledgement with the send time of its request.
 //!
 //! A response counts whether the follower accepted the entries or reported a conflict. In both cases the follower has
 //! heard from this leader, no earlier than the send time, and votes for no other node for one election timeout.

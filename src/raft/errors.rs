@@ -63,7 +63,7 @@ pub enum ProposeError {
     TooLarge,
 }
 
-/// Why no snapshot was taken. A failed snapshot does not stop the group.
+/// Why a snapshot, a purge or an access to the state machine failed. A failed snapshot does not stop the group.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
     #[error("a snapshot is in progress")]

@@ -101,7 +101,7 @@ impl Group {
     /// Corrupt files are reported and left unchanged.
     pub async fn open(options: GroupOptions, machine: impl StateMachine) -> Result<Self, GroupError> {
         let Some(cluster) = &options.cluster else { return Self::open_here(options, machine).await };
-        // The group's tasks inherit this thread, so that a slow command cannot delay their messages to peers.
+        // The group's tasks inherit the thread that opens it. On a worker, a slow command would delay their messages.
         let (path, bus) = (options.dir.clone(), Arc::clone(&cluster.bus));
         let opened = spawn_for(options.id, &bus, Self::open_here(options, machine)).await;
         // A panic is reported as an I/O error, because it is no evidence of corrupt files.
@@ -344,9 +344,9 @@ impl Group {
     /// Returns whether a local read is linearizable now: this node is the leader, it has applied the first entry of its
     /// term and thus all earlier commits, and no other node can be the leader.
     ///
-    /// For a sole voter the check is a few atomic loads. With more voters it also compares the lease with the clock
-    /// (see `lease`). After an *outage*, which is more than a second without a lease, it returns false until the
-    /// entries that were in flight have completed.
+    /// The check is a few atomic loads. Unless this node is exempt as the sole voter, it also compares the lease with
+    /// the clock (see `lease`). After an *outage*, which is more than a second without a lease, it returns false until
+    /// the entries that were in flight have completed.
     pub fn read_gate(&self) -> bool {
         self.gate.admits_reads()
     }
@@ -362,7 +362,7 @@ impl Group {
         self.gate.proposals.generation()
     }
 
-    /// Returns about how long this leader takes to reach a quorum and back. Zero without followers.
+    /// Returns about how long this leader takes to reach a quorum and back. Zero until a follower has responded.
     pub(crate) fn round_trip(&self) -> std::time::Duration {
         self.gate.acknowledged.round_trip()
     }

@@ -17,7 +17,7 @@
 //! The last condition fails if a host pauses a virtual machine together with its clocks. The guest cannot detect this,
 //! so the manual documents the case. A read index does not depend on clocks.
 //!
-//! Every response to an append request extends the lease, including the coalesced heartbeats of an idle group
+//! Every acknowledged append request counts towards the lease, including the coalesced heartbeats of an idle group
 //! (`quiescence`). Under load, responses are evaluated in batches, about twelve times per lease period.
 
 use std::collections::BTreeMap;
@@ -98,7 +98,7 @@ pub(super) struct Gate {
     pub(super) quiescence: Quiescence,
     /// The last term in which this node gave up its lease, or 0.
     given_up_term: AtomicU64,
-    /// The vote of the newest leader that has sent a request. openraft reports a leader only once that vote is on disk.
+    /// The vote of the newest known leader. openraft reports a leader only once that vote is on disk.
     heard_leader: watch::Sender<Option<Vote>>,
     /// A purge of the entries before this index has been requested.
     pub(super) purge_before: AtomicU64,
@@ -225,7 +225,7 @@ impl Gate {
         self.given_up_term.store(term, SeqCst);
     }
 
-    /// Records the vote in a leader's request, so that clients are routed to it even while the local disk stalls.
+    /// Records a leader's vote, so that clients are routed to that leader even while the local disk stalls.
     pub(super) fn note_leader(&self, vote: Vote) {
         if vote.committed && *self.heard_leader.borrow() < Some(vote) {
             self.heard_leader.send_replace(Some(vote));
