@@ -12,7 +12,7 @@
 //! # Handlers
 //! A handler takes a context, the request's arguments and a reply buffer. There are three kinds:
 //!
-//! - A read gets a [`ReadContext`] and runs under the shard's read lock.
+//! - A read gets a [`ReadContext`] and needs only the shard's read lock.
 //! - A write gets a `WriteContext` and runs on every replica when its log entry is applied. It also records its number
 //!   of changes, its keyspace events (`events`) and, if Redis replicas need them, its effects (`effects`).
 //! - A server command needs the session, the settings or the process. It is only declared here, and the server layer
@@ -24,7 +24,8 @@
 //! # Invariants
 //! - A handler parses, then checks, then changes. A command that returns an error has changed nothing, except for a
 //!   script, and for a BF.INSERT that outgrows a filter with Valkey's layout.
-//! - A read cannot change the store, because [`ReadContext`] only has a shared reference to it.
+//! - A read cannot change data, because [`ReadContext`] only has a shared reference to the store. It may update a key's
+//!   LRU or LFU statistics.
 //! - Handlers are synchronous and deterministic. They use no clock, network or source of randomness: the time and the
 //!   random generator come from the context.
 //!

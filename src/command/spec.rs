@@ -18,7 +18,7 @@ use crate::types::number::parse_i64;
 pub struct CommandSpec {
     /// In upper case.
     pub name: &'static str,
-    /// The version of Redis, Valkey or kvorum that introduced the command.
+    /// The version of Redis, a Redis module, Valkey or kvorum that introduced the command.
     pub since: &'static str,
     /// The feature level that introduced the command. A cluster rejects the command until all nodes support that level.
     pub level: Level,
@@ -100,7 +100,7 @@ impl CommandSpec {
             && self.growth.bytes(args) <= SHORT_WRITE_MAX_BYTES as u64
     }
 
-    /// Returns whether the command takes a count of elements to pop, like LPOP.
+    /// Returns whether the command replies with stored values and takes a `count`, like LPOP or XAUTOCLAIM.
     fn pops_a_count(&self) -> bool {
         self.flags.has(Flags::ANSWERS_VALUE) && self.args.iter().any(|arg| arg.name == "count")
     }
@@ -216,7 +216,7 @@ impl Growth {
         match self {
             Self::Arguments => 0,
             Self::Offset(per_byte) => {
-                // Skip the last argument: it is a value, even if it looks like an offset.
+                // Skip the last argument: it is a value, or the offset of a BITFIELD GET, which adds nothing.
                 let offsets = args.iter().skip(2).rev().skip(1).filter_map(offset);
                 offsets.max().unwrap_or(0) / u64::from(per_byte)
             }
@@ -492,7 +492,8 @@ pub enum KeySpec {
     Keyword {
         /// In upper case.
         word: &'static str,
-        /// The index at which the keyword search starts. A negative index, used only by MIGRATE, counts from the end.
+        /// The index at which clients start to search for the keyword. A negative index, used only by MIGRATE, counts
+        /// from the end. `keys_of` starts here only if `limit` is 0.
         from: i16,
         /// The keys are the first 1/`limit` of the arguments after the keyword. 0 means an optional keyword with a
         /// single key, where the last occurrence wins.

@@ -196,8 +196,8 @@ static IN_TRANSACTION: LazyLock<Vec<CommandSpec>> = LazyLock::new(|| {
 });
 
 impl CommandSpec {
-    /// For an `FT.*` read, returns the spec to use in MULTI blocks and scripts, which is declared as a read of all
-    /// keys. Returns any other command unchanged.
+    /// For an `FT.*` read other than FT.CURSOR, returns the spec to use in MULTI blocks and scripts, which is declared
+    /// as a read of all keys. Returns any other command unchanged.
     #[inline]
     pub fn in_transaction(&'static self) -> &'static Self {
         if self.group != Group::Search {

@@ -59,7 +59,7 @@ impl<'a> Pattern<'a> {
         }
     }
 
-    /// Returns whether the pattern names no key outside the slot of `key`: it has no `*`, or a hash tag before it.
+    /// Returns whether the pattern has no `*`, or has a hash tag before the `*` that selects the slot of `key`.
     pub(super) fn stays_in_slot_of(&self, key: &[u8]) -> bool {
         let Parts::Key { prefix, .. } = self.0 else { return true };
         let open = prefix.iter().position(|&byte| byte == b'{');

@@ -106,7 +106,7 @@ struct Delivery {
     /// The reply is over its size limit, so skip reading entries: a request may name one stream thousands of times.
     is_reply_discarded: bool,
     entries: Gathered,
-    /// The entries now pending for the consumer, with their delivery counts.
+    /// The entries that this read made or kept pending for the consumer, with their new delivery counts.
     pending: Vec<(StreamId, u64)>,
 }
 

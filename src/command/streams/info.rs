@@ -37,7 +37,7 @@ pub(super) fn xinfo(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>
     }
 }
 
-/// Parses `[FULL [COUNT count]]`. Returns the maximum length of each list, or `None` for the short form.
+/// Parses `[FULL [COUNT count]]`. Returns the limit for each list of entries, or `None` for the short form.
 fn full_count(args: &[&[u8]]) -> Result<Option<usize>, CommandError> {
     let is = |index: usize, word: &str| args[index].eq_ignore_ascii_case(word.as_bytes());
     match args.len() {

@@ -119,7 +119,7 @@ pub(super) fn trim(
         let (mut step, mut is_final) = (TRIM_STEP_ENTRIES.min(wanted - remover.removed), false);
         if level >= Level::REDIS_8 {
             // Redis trims node by node. It does not start a node that would exceed the limit, and stops after the first
-            // node that cannot be removed entirely.
+            // node that has more entries than are left to trim.
             let Some(&first) = ids(&*stream, IdRange { start, end }, 1)?.first() else { break };
             step = stream.node(first)?.map_or(1, |node| node.live.into());
             if remover.removed + step > limit {

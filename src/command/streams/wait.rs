@@ -63,8 +63,8 @@ pub fn has_work(ctx: &ReadContext<'_>, args: &[&[u8]]) -> bool {
     has_available_entries(ctx, args, Look::ForProposal).unwrap_or(true)
 }
 
-/// Returns whether a non-blocking XREADGROUP would reply with nil, and its only change would be to move the consumer's
-/// seen time by less than `NEGLIGIBLE_MS`.
+/// Returns whether an XREADGROUP has neither `BLOCK` nor `CLAIM`, would reply with nil, and would only move the
+/// consumer's seen time by less than `NEGLIGIBLE_MS`.
 pub fn is_empty_poll(ctx: &ReadContext<'_>, args: &[&[u8]]) -> bool {
     const NEGLIGIBLE_MS: u64 = 50;
     let Ok(ReadArgs { block_ms: None, claim_ms: None, group: Some((group, consumer)), keys, .. }) =

@@ -152,7 +152,8 @@ impl<'a> Options<'a> {
     }
 }
 
-/// `INCREX key [BYINT increment|BYFLOAT increment] [LBOUND bound] [UBOUND bound] [SATURATE] [EX|PX|EXAT|PXAT time|PERSIST] [ENX]`
+/// `INCREX key [BYINT increment|BYFLOAT increment] [LBOUND bound] [UBOUND bound] [SATURATE]
+/// [EX|PX|EXAT|PXAT time|PERSIST] [ENX]`
 pub(super) fn increx(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let options = Options::parse(args)?;
     match options.increment.unwrap_or(Increment::Integer(1)) {

@@ -1,4 +1,4 @@
-//! MEMORY USAGE as a single-key read, for transactions and scripts. The server layer runs the other subcommands.
+//! MEMORY USAGE as a single-key read, for transactions and scripts. Otherwise, the server layer runs MEMORY.
 
 use super::MEMORY;
 use crate::command::context::ReadContext;
