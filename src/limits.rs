@@ -30,7 +30,7 @@ pub const ACL_USERS_MAX_BYTES: usize = 1024 * 1024;
 pub const ACL_CHANGES_KEPT: usize = 256;
 /// Maximum buffered input of an unauthenticated client (Redis: 1 MiB).
 pub const UNAUTHENTICATED_QUERY_MAX_BYTES: usize = 1024 * 1024;
-/// Unsent reply bytes at which an unauthenticated client is disconnected, as in Redis.
+/// Unsent reply bytes above which an unauthenticated client is disconnected, as in Redis.
 pub const UNAUTHENTICATED_OUTPUT_MAX_BYTES: usize = 1024;
 
 /// How long a command waits for its shard to have a leader before it fails.
@@ -137,7 +137,7 @@ pub const ARGUMENTS_KEPT_MAX: usize = 1024;
 pub const BATCH_HEAVY_AT_FIRST: usize = 16;
 /// Target execution time of a batch with expensive commands, during which the shard serves no other client.
 pub const BATCH_WORK_MAX_NS: u64 = 10_000_000;
-/// Bytes a connection reads from its socket at a time.
+/// Minimum free space in a connection's input buffer for a socket read.
 pub const READ_CHUNK_BYTES: usize = 16 * 1024;
 /// For a large argument, the input buffer grows to at most this multiple of the bytes received so far.
 pub const INPUT_ROOM_FACTOR: usize = 8;
@@ -238,7 +238,7 @@ pub const PROPOSAL_QUEUE_MAX: u64 = 16 * 1024;
 pub const BUS_FRAME_MAX_BYTES: usize = LOG_PAYLOAD_MAX_BYTES + 1024 * 1024;
 /// Bytes queued for one bus connection above which senders wait.
 pub const BUS_QUEUE_MAX_BYTES: usize = 64 * 1024 * 1024;
-/// Bytes a bus connection reads from its socket at a time.
+/// Usual step by which a bus connection's read buffer grows. For a large frame, it grows by up to 16 steps at once.
 pub const BUS_READ_CHUNK_BYTES: usize = 64 * 1024;
 /// Maximum time that a heartbeat or its response is delayed to be batched with others.
 pub const BUS_GATHER_US: u64 = 2000;
@@ -330,7 +330,7 @@ pub const HOT_KEYS_TRACKED_MAX: usize = 4096;
 pub const SAMPLED_KEYS_TRACKED_MAX: usize = 256;
 /// The busiest sampled keys that a node reports.
 pub const SAMPLED_KEYS_REPORTED_MAX: usize = 16;
-/// Keys that KEYSPACE HOT lists.
+/// Maximum keys that KEYSPACE HOT and the console list.
 pub const HOT_KEYS_SHOWN_MAX: usize = 16;
 /// HOTKEYS and the balancer truncate the keys that they track to this length.
 pub const HOT_KEY_MAX_BYTES: usize = 1024;
@@ -340,9 +340,9 @@ pub const FLUSH_TIMES_KEPT: usize = 2 * PROPOSALS_IN_FLIGHT_MAX;
 pub const NODE_MOVES_MAX: usize = 2;
 /// Maximum shards in a cluster, excluding those that are being retired.
 pub const SHARDS_MAX: usize = 1024;
-/// Read size of a live import, and the approximate size of the batches that it executes.
+/// Read size and approximate batch size of a live import, and of loading an RDB or append-only file.
 pub const IMPORT_CHUNK_BYTES: usize = 256 * 1024;
-/// Maximum chunks queued between two stages of a live import.
+/// Maximum chunks queued between two stages of a live import, or of loading a file.
 pub const IMPORT_CHUNKS_MAX: usize = 4;
 /// Maximum size of a reply that MIGRATE and a live import accept from another server.
 pub const REMOTE_REPLY_MAX_BYTES: usize = 4 * 1024 * 1024;

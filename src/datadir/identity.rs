@@ -49,8 +49,8 @@ impl DataDir {
     /// Gives a copied directory a new ID, to separate it from its original. Returns the new and the former ID.
     /// Blocking.
     ///
-    /// The copies of all nodes of a cluster get the same ID from the same `label`. Until such a node starts, a repeated
-    /// call replaces the earlier label.
+    /// The copies of all nodes of a cluster get the same ID from the same `label`. On a node that has peers and has not
+    /// started since, a repeated call replaces the earlier label.
     pub fn renew_identity(&self, label: &str) -> Result<(u128, u128), DataDirError> {
         let (cluster, has_not_started) = (self.cluster_id()?, is_restored(&self.path)?);
         let former = match (renewed_identity(&self.path)?, cluster) {

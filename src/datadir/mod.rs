@@ -49,7 +49,7 @@
 //! - `BOOT`: the machine's boot ID at the last start.
 //! - `CLEAN` (only between a clean shutdown and the next start): the machine's boot ID.
 //!
-//! Each file except `cluster-id`, `history`, `cluster-users` and `kvorum-*` has at most one line.
+//! Each file except `cluster-id`, `cluster-secret`, `history`, `cluster-users` and `kvorum-*` has at most one line.
 
 mod contents;
 mod identity;

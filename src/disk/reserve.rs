@@ -7,10 +7,10 @@
 //!
 //! | use | may reduce the reserve to |
 //! |---|---|
-//! | compaction of shards that have keys | 3/8 |
+//! | compaction, if any shard has keys | 3/8 |
 //! | deletions by clients | 1/4 |
 //! | any other write to the log: flushes, metadata, votes, replicated entries | 1/8 |
-//! | compaction of empty shards, and records that let the log drop segments | 0 |
+//! | compaction if all shards are empty, records that let the log drop segments, and the log's shutdown | 0 |
 //!
 //! So deletions can never use up the space needed to log a flush and reclaim its data.
 //!
@@ -44,7 +44,7 @@ const AMPLE_BYTES: i64 = 1 << 30;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
-    /// Snapshots and engine files of shards that have keys.
+    /// Snapshots and engine files.
     Compaction,
     Log,
     /// Work that is certain to free more space than it uses, and the log's last writes at shutdown.
@@ -81,7 +81,7 @@ pub struct Reserve {
     free_bytes: AtomicU64,
     /// The bytes that ordinary writes may add before the next refresh.
     headroom_bytes: AtomicI64,
-    /// The size of the last write that was rejected for lack of headroom.
+    /// The size of the last write that `admit` rejected while space was tight, capped at the target size.
     refused_bytes: AtomicU64,
     /// The size of the free pages inside engine files.
     reusable_bytes: AtomicU64,

@@ -181,7 +181,7 @@ fn check_args(name: &str, args: &[Arg], key_specs: usize) -> usize {
     keys
 }
 
-/// Checks that every key spec has at least one documented key argument. It may have several, as in LCS.
+/// Checks that there are at least as many documented key arguments as key specs. A spec may have several, as in LCS.
 fn check_documented(name: &str, args: &[Arg], specs: &[KeySpec]) {
     let keys = check_args(name, args, specs.len());
     if let [KeySpec::Range { access: Access::Channel, .. }] = specs {
