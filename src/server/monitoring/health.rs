@@ -79,8 +79,8 @@ impl Source for Health {
         self.server.get().filter(|_| !self.is_ending.load(Relaxed)).and_then(|server| why_broken(server))
     }
 
-    /// A single leaderless shard does not make a node unready: that would remove all nodes from a load balancer at
-    /// once.
+    /// One leaderless shard among several does not make a node unready: that would remove all nodes from a load
+    /// balancer at once.
     fn why_not_ready(&self) -> Option<String> {
         let Some(server) = self.server.get() else { return Some("the dataset is loading".to_owned()) };
         let router = server.router();

@@ -1,4 +1,4 @@
-//! Supplies the users, scripts, libraries and settings that are recorded with each mark (restore point) of a backup.
+//! Supplies the metadata, such as users, scripts and settings, recorded with each mark (restore point) of a backup.
 
 use std::io;
 use std::sync::Arc;

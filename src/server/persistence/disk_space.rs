@@ -37,7 +37,7 @@ const IDLE_PERIOD: Duration = Duration::from_secs(10);
 const IDLE_BYTES_PER_ENTRY: u64 = 256 << 10;
 /// The pause after a round that left the log and the snapshots outdated.
 const FUTILE_PAUSE: Duration = Duration::from_secs(300);
-/// The log deletes purged segments within this time.
+/// How long to wait for the log to delete purged segments.
 const PURGE_DELAY: Duration = Duration::from_millis(500);
 
 /// Runs for the life of the process. `alone` is the metadata of a standalone server.

@@ -42,8 +42,8 @@ pub(in crate::server) async fn follow_snapshots(server: Arc<Server>, alone: Opti
             // A stopped shard is reported elsewhere.
             drop(shard.group().trim_log().await);
         }
-        // Force no snapshot while the log is kept for a replica that receives one: the shared log could not shrink.
         let absence_bytes = if any_group(&server, Group::is_held_for_absent) { absence_max_bytes } else { 0 };
+        // Force no snapshot while the log is kept for a replica that receives one: the shared log could not shrink.
         if !any_group(&server, Group::holds_log)
             && let Some(shard) = straggler(&server, absence_bytes)
             && let Err(error) = shard.snapshot().await
@@ -79,8 +79,8 @@ fn own_log_bytes(server: &Server) -> u64 {
     server.sum(|shard| own.max(shard.stats.snapshot_bytes()))
 }
 
-/// Returns the shard that has gone longest without a snapshot, if the log has outgrown its bound. The bound covers the
-/// shards' own limits and, in a cluster, the entries kept for lagging or absent replicas.
+/// Returns the shard that has gone longest without a snapshot, if several share the log and it has outgrown its bound.
+/// The bound covers the shards' own limits and, in a cluster, the entries kept for lagging or absent replicas.
 fn straggler(server: &Server, absence_bytes: u64) -> Option<Arc<Shard>> {
     let replicas = server.replicas();
     let tails = if server.cluster.is_some() { 2 } else { 1 };

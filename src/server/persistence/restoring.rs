@@ -201,7 +201,7 @@ impl Server {
         Ok(self.restore_record())
     }
 
-    /// Sets or removes the record. If `owner` is given, fails unless the current record belongs to that owner.
+    /// Sets or removes the record. If `owner` is given, changes only a record that belongs to that owner.
     async fn change_restore_record(
         &self,
         owner: Option<&str>,

@@ -41,7 +41,7 @@ pub(in crate::server) enum Role {
     Parent,
 }
 
-/// Forks if `daemonize` is set. Must be called before the program starts any thread.
+/// Forks if `daemonize` is set, except under systemd or in a restarted daemon. Must be called before any thread starts.
 pub(in crate::server) fn detach(settings: &Settings) -> Result<Role, DaemonError> {
     if !settings.bool(Setting::Daemonize) {
         return Ok(Role::Server);

@@ -3,7 +3,7 @@
 //! | the directory | what is loaded |
 //! |---|---|
 //! | is used for the first time | with `appendonly yes` the append-only files, if any; otherwise `dbfilename` |
-//! | belonged to a cache, and is now durable | `dbfilename` |
+//! | belonged to a cache, and is now durable | `dbfilename`; or changed append-only files, if the cache left no save |
 //! | belongs to a cache that is configured in Redis's format | `dbfilename`, at every start |
 //! | has its own data, but Redis has rewritten its files since | depends on `changed-redis-files` |
 //! | has a log, or belongs to any other cache | nothing |

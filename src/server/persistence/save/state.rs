@@ -42,7 +42,7 @@ pub struct Saves {
     pub expired_keys: AtomicU64,
     pub(super) started_ms: i64,
     tried_ms: AtomicI64,
-    /// The change counter at the start of the last successful save.
+    /// The value of the change counter up to which changes count as saved.
     pub(super) changes: AtomicU64,
     /// Held while an RDB file for a Redis replica is written.
     pub(super) copying: Arc<tokio::sync::Mutex<()>>,
