@@ -39,7 +39,7 @@ use crate::storage::KeyspaceRules;
 use crate::types::Db;
 use crate::types::ReadPolicy;
 
-/// Settings that connections read on the hot path. They are copied from [`Settings`] on every change.
+/// Settings that connections read on the hot path. Copied from [`Settings`] or the users on every change.
 #[derive(Default)]
 pub struct HotLimits {
     /// `proto-max-bulk-len`

@@ -29,7 +29,6 @@ pub enum SettingError {
     /// The setting cannot be changed, or the value is invalid.
     #[error("ERR CONFIG SET failed (possibly related to argument '{name}') - {reason}")]
     Failed {
-        /// The setting's name as the client wrote it.
         name: String,
         reason: String,
     },
@@ -38,7 +37,7 @@ pub enum SettingError {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Place {
     File {
-        /// The path as it was given.
+        /// The path as it was given; absolute for an included file.
         path: Arc<Path>,
         /// One-based.
         line: usize,
@@ -60,7 +59,7 @@ impl fmt::Display for Place {
 pub enum LoadError {
     #[error("cannot read the configuration file {}", path.display())]
     Unreadable { path: PathBuf, source: io::Error },
-    /// A line is malformed, or requests a feature that kvorum lacks.
+    /// A line is malformed, an `include` fails, or a line requests a feature that kvorum lacks.
     #[error("{place}: {message}")]
     Syntax { place: Place, message: String },
     #[error("{place}: unknown setting '{name}'{hint}")]

@@ -1,7 +1,7 @@
 //! The rows of the settings table that have an effect only in Redis or Valkey.
 //!
-//! kvorum checks, stores and reports them, so that files and tools written for Redis 6.2 to 8.8 and Valkey 9 keep working. A setting
-//! that gets an effect moves to `table.rs`.
+//! kvorum checks, stores and reports them, so that files and tools written for Redis 6.2 to 8.8 and Valkey 9 keep
+//! working. A setting that gets an effect moves to `table.rs`.
 
 /// Calls `settings!` with the given groups, and these rows after them.
 macro_rules! with_ignored_settings {

@@ -1,7 +1,7 @@
 //! Structured settings: their syntax, canonical text and typed views.
 //!
-//! Each has a function that validates and normalizes its text, which the table refers to. Where code uses the setting,
-//! a second function parses the canonical text.
+//! Each has a function that validates and normalizes its text, which the table refers to. Some have a second function
+//! that parses the canonical text.
 
 use super::bytes;
 use super::spec::parse_integer;
@@ -85,7 +85,7 @@ pub fn minute_of_day(text: &str) -> Option<u16> {
     Some(number(hour, 24)? * 60 + number(minute, 60)?)
 }
 
-/// Validates one or two cluster secrets, separated by white space. The error never quotes a secret.
+/// Validates up to two cluster secrets, separated by white space. The error never quotes a secret.
 pub fn cluster_secret(_current: &str, asked: &str) -> Result<String, String> {
     let words: Vec<&str> = asked.split_whitespace().collect();
     if words.len() > 2 {

@@ -25,8 +25,8 @@ const SETTLE_MAX: Duration = Duration::from_secs(1);
 pub(in crate::server) enum SaveRequirement {
     /// The process exits only if the file was written (`SHUTDOWN SAVE`).
     Always,
-    /// The file is not required if the shards are incomplete, migrating or cannot be locked. The cluster has the data,
-    /// and the last nodes to stop have no majority to confirm that their replicas are complete.
+    /// The file is not required if the shards are incomplete, unavailable, migrating or cannot be locked. The cluster
+    /// has the data, and the last nodes to stop have no majority to confirm that their replicas are complete.
     IfComplete,
     /// The process exits even if the save fails (`FORCE`).
     Never,

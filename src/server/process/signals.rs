@@ -1,5 +1,5 @@
-//! Signal handling. The handlers are installed first of all, because PID 1 of a container has no default signal actions
-//! and would ignore signals while it loads its data.
+//! Signal handling. The handlers are installed before the data is loaded, because PID 1 of a container has no default
+//! signal actions and would ignore signals meanwhile.
 
 use std::io;
 use std::sync::Arc;

@@ -14,7 +14,7 @@ pub enum RestoreError {
     /// A local file or directory cannot be written.
     #[error("{}: {error}", path.display())]
     File { path: PathBuf, error: io::Error },
-    /// A shard cannot be loaded, replayed or read.
+    /// A shard cannot be loaded, replayed or read, or its keys cannot be written.
     #[error("shard {} at log entry {}: {error}", shard.0, index.0)]
     Shard { shard: ShardId, index: LogIndex, error: io::Error },
     /// The shards' states at a mark (restore point) contradict each other.

@@ -23,7 +23,7 @@ impl From<CommandError> for SearchError {
     }
 }
 
-/// Returns the catalog with the metadata changes since epoch `since` applied, or `None` if there are none.
+/// Returns the catalog with the metadata changes since epoch `since` applied, or `None` if known to be unchanged.
 fn updated_catalog(catalog: &Catalog, metadata: &Metadata, since: u64) -> Option<Catalog> {
     let (mut next, records) = match metadata.changed_since(since, RECORDS) {
         Some(changed) if changed.is_empty() => return None,

@@ -71,7 +71,8 @@ impl FanOut<'_> {
         Err(SearchError::TimedOut)
     }
 
-    /// Sends the task to the shards, covering each slot once. With `checks`, a shard whose stamp has changed skips it.
+    /// Sends the task to the shards, covering each slot once. With `checks`, a shard whose stamp has changed skips it,
+    /// unless that shard has all the index's slots.
     pub(super) async fn round(&self, task: &Arc<Task>, checks: bool) -> Result<Vec<Output>> {
         let (id, slots, stamps) = (self.index.id, self.index.slots(), &self.server.search.stamps);
         let known = stamps.lock().get(&id).cloned().unwrap_or_default();
