@@ -20,7 +20,8 @@ fn evictable_bytes(client: &Client) -> usize {
 }
 
 impl Server {
-    /// Applies the eviction settings that [`Self::sample_memory`] does not read.
+    /// Sets up access tracking for the eviction policies, and applies `maxmemory-clients`. [`Self::sample_memory`]
+    /// applies `maxmemory`.
     pub(super) fn apply_eviction_settings(&self) {
         let settings = &*self.settings;
         let of_keyspaces = self.counters.budget.keyspaces().iter().filter_map(|keyspace| keyspace.limit.policy);

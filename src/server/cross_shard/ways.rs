@@ -25,7 +25,7 @@ use crate::shard::locks::Client;
 use crate::stats::planted::Bug;
 use crate::types::{ShardId, Slot, SlotSet};
 
-/// All slots are locked after this many runs have used unlocked slots.
+/// All slots are locked after this many runs have used unlocked slots although their predictions were correct.
 const RUNS_MAX: u32 = 4;
 /// After this many failed attempts, locks are always taken before `Prepare`.
 const OPTIMISTIC_ATTEMPTS_MAX: u32 = 2;

@@ -6,8 +6,8 @@ use super::request::{Command, Request};
 use crate::command::{CommandError, Handler};
 use crate::types::ReadPolicy;
 
-/// A read for a shard that prefetches from disk joins the pending batches only while they have fewer reads and heavy
-/// writes than this. A batch builds all its replies at once, so the output buffer's backpressure cannot limit them.
+/// A read for a shard that prefetches from disk joins that shard's batch only while fewer reads and heavy writes than
+/// this are pending. A batch builds all its replies at once, so the output buffer's backpressure cannot limit them.
 const PREFETCHED_READS_MAX: usize = 32;
 
 impl Dispatcher<'_> {

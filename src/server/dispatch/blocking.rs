@@ -12,9 +12,9 @@
 //!
 //! A leader that steps down reports that, and its clients keep waiting at the next leader. If the connection to the
 //! leader is lost instead, this node first asks whether the client was served. If the outcome remains unknown, the
-//! client is disconnected.
+//! client is disconnected. With `cluster-routing redirect`, a client gets an error instead of moving to a new leader.
 //!
-//! A client with keys in several slots waits on its own node instead: see `across_slots`.
+//! With several shards, a client with keys in several slots waits on its own node instead: see `across_slots`.
 
 mod across_slots;
 mod at_leader;

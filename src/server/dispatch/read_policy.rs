@@ -23,6 +23,7 @@ impl Dispatcher<'_> {
     }
 
     /// Returns the connection's read policy, or else the strictest of the keys' keyspaces, or else the node's.
+    /// Makes it stricter where a write, WATCH or client-side caching requires.
     #[inline(always)]
     pub(super) fn chosen_policy(&self, session: &Session, command @ (spec, ..): Command<'_>) -> ReadPolicy {
         let policy = match session.read_policy {

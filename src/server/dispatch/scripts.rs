@@ -243,8 +243,8 @@ impl Server {
         Ok(Prepared { spec, invocation: invocation.encode(), program, reach })
     }
 
-    /// Returns whether a command must be rejected inside MULTI for lack of memory: a script that declares writes, or a
-    /// FUNCTION subcommand that adds libraries.
+    /// Returns whether a command must be rejected inside MULTI for lack of memory: a script that declares writes but
+    /// not `allow-oom`, or a FUNCTION subcommand that adds libraries.
     pub(super) fn lacks_memory_in_transaction(&self, spec: &CommandSpec, args: &[&[u8]]) -> bool {
         let is_full = || self.counters.budget.is_full();
         if spec.flags.has(Flags::SCRIPT) && spec.is_write() && is_full() {

@@ -6,9 +6,9 @@
 //! pipelined like any write.
 //!
 //! The connection itself executes commands about the session or the process (PING, SELECT, CONFIG, INFO …), in order.
-//! Those that precede the first read or write run before the block, all others after it. If keys are watched, the block
-//! runs first, because it decides whether anything is executed. It also runs first if only SELECT, PING and ECHO
-//! precede it.
+//! Those that precede the first read, write or message run before the block, all others after it. If keys are watched,
+//! the block runs first, because it decides whether anything is executed. It also runs first if only SELECT, PING, ECHO
+//! and messages precede it.
 //!
 //! - PUBLISH and SPUBLISH are normally included in a block that writes, and are sent where it commits. Otherwise they
 //!   follow the block.

@@ -67,7 +67,7 @@ pub struct Transaction {
     pub(super) selected: Option<Db>,
     /// A queued command changes indexes after the block has run, so later searches must run after the block too.
     pub(super) changes_indexes: bool,
-    /// A queued command reads an index outside the block, so it would see writes that are queued after it.
+    /// A queued command reads or drops an index outside the block, so it would see writes that are queued after it.
     pub(super) has_searched: bool,
 }
 
@@ -157,7 +157,7 @@ pub(in crate::server) struct Block {
     pub(in crate::server) batch: CommandBatch,
     /// The watches, for the driver.
     pub(in crate::server) watches: Vec<Watched>,
-    /// The strictest policy of its reads.
+    /// The strictest read policy that its commands and watches need.
     pub(in crate::server) policy: ReadPolicy,
 }
 

@@ -128,8 +128,8 @@ fn without_trim_limit(mut args: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
     args
 }
 
-/// Moves the `FIELDS count …` block, which has `width` arguments per field, to the end, and drops repeated options. A
-/// malformed command is returned unchanged, for its handler to reject.
+/// Moves the `FIELDS count …` block, which has `width` arguments per field, to the end, and drops an option that
+/// repeats the previous one. A malformed command is returned unchanged, for its handler to reject.
 fn options_first(mut args: Vec<Vec<u8>>, width: usize) -> Vec<Vec<u8>> {
     // Only keywords and numbers can stand between the key and the block, so the first `FIELDS` starts it.
     let Some(start) = (2..args.len()).find(|&at| args[at].eq_ignore_ascii_case(b"FIELDS")) else { return args };

@@ -1,8 +1,8 @@
 //! Prevents a write with an unknown outcome from being executed after later writes.
 //!
-//! A request that has failed on the bus may still reach its shard. So each batch is a transaction that executes only
-//! while a WATCH of no keys, the fencing token, exists on the shard's leader. Once the leader confirms that the watch
-//! is gone, the batch is either in the log or never will be.
+//! A request that has failed on the bus may still reach its shard. So in a cluster, each batch is a transaction that
+//! executes only while a WATCH of no keys, the fencing token, exists on the shard's leader. Once the leader confirms
+//! that the watch is gone, the batch is either in the log or never will be.
 
 use crate::cluster::node::ask::{Question, Reply};
 use crate::cluster::node::router::Target;

@@ -148,7 +148,7 @@ impl Wait<'_> {
                     self.last_seen_at_leader = clock::instant();
                 }
             }
-            // A redirected client is unblocked with an error, as in Redis. A stopping node disconnects it instead.
+            // With `cluster-routing redirect`, fail the command as Redis does. A stopping node disconnects instead.
             if server.limits.redirects.load(Relaxed) && !server.cluster.as_ref().is_some_and(|node| node.is_ending()) {
                 return Ok(End::Failed(LEADER_LOST.to_owned()));
             }

@@ -1,4 +1,4 @@
-//! Executes a command that splits by key, such as MGET or MSET, without the driver.
+//! Executes a command that splits into one part per shard, such as MGET or MSET, without the driver.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;

@@ -33,7 +33,7 @@ pub(super) enum State {
 pub(in crate::server::dispatch) struct ShardBatch {
     pub(super) place: Place,
     pub(super) batch: CommandBatch,
-    /// The strictest policy of its reads.
+    /// The strictest read policy that its commands have demanded.
     pub(super) policy: ReadPolicy,
     /// The mailbox for the replies. The first part uses the client's own.
     pub(super) mailbox: Option<Arc<Mailbox>>,

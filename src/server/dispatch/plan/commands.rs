@@ -17,7 +17,7 @@ pub struct Footprint<'a> {
     pub spec: &'static CommandSpec,
     pub args: &'a [&'a [u8]],
     pub reach: Reach,
-    /// The command's keys are in different engines.
+    /// The command may read one engine and change another.
     pub spans_engines: bool,
     /// The command flushes the database on which search indexes exist.
     pub drops_indexes: bool,

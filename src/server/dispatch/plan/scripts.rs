@@ -18,7 +18,7 @@ pub struct ScriptCall<'a> {
     pub program: &'a Program,
     pub has_keys: bool,
     pub is_in_block: bool,
-    /// The call may write, or its block does.
+    /// The call is logged as a write.
     pub is_logged: bool,
     /// The script may flush, and search indexes exist.
     pub may_drop_indexes: bool,
