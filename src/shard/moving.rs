@@ -159,7 +159,7 @@ impl Shard {
     }
 }
 
-/// Starts or resumes moving keys if a change is pending and this replica leads.
+/// Starts or resumes moving keys if a change is pending, this replica leads and its disk is not full.
 pub(super) fn start_if_due(shard: &Arc<Shard>) {
     let keyspaces = &shard.keyspaces;
     if keyspaces.settled.load(Ordering::Relaxed)
@@ -194,7 +194,7 @@ pub(super) fn start_if_due(shard: &Arc<Shard>) {
 }
 
 enum Step {
-    /// All keys are already in the right engine.
+    /// No change is running, and none is pending or allowed to begin.
     Settled,
     /// The new list was logged.
     Begun,

@@ -27,7 +27,7 @@ use crate::storage::rows::RowOptions;
 use crate::storage::{EncodingSettings, EngineKind, KeyspaceRules};
 use crate::types::{Db, LogIndex, NodeId, ShardId, SlotSet};
 
-/// Parameters that affect the results of a shard's entries but are stored neither in entries nor in snapshots.
+/// The parameters that are needed, besides a snapshot and the log, to recreate a shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Origin {
     pub id: ShardId,

@@ -62,7 +62,7 @@ pub(super) async fn wait_for_turn(shard: &Shard, ticket: Ticket, mode: Mode, unt
     if ticket.is_granted() {
         return Some(ticket);
     }
-    // Only shared waiters extend their wait. An exclusive waiter may hold other locks, so it times out and retries.
+    // Only shared waiters extend their wait. Any other waiter may hold locks, so it times out and retries.
     let is_patient = || mode == Mode::Shared && shard.locks.is_making_progress();
     if clock::instant() >= until && !is_patient() {
         return None;

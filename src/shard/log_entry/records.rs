@@ -17,9 +17,9 @@ pub enum Record<'a> {
         db: Db,
     },
     Expire {
-        /// Only keys that expire before this time are removed.
+        /// Only keys and hash fields that expire before this time are removed.
         until: UnixMs,
-        /// The maximum number of keys to remove from each engine. The hash engine may use a higher limit.
+        /// The maximum number of keys, and of hash fields, to remove per engine. The hash engine may use a higher one.
         limit: u32,
     },
     /// Creates or replaces a key with a whole value.
@@ -103,7 +103,7 @@ impl Guard<'_> {
             .map_err(|error| StorageError::Corrupt { what: ENTRY, detail: error.to_string() })
     }
 
-    /// Returns the slots that the shard must own, or `None` for all slots. Meaningful only if there is no scope.
+    /// Returns the slots that the shard must own, or `None` for all (or all owned) slots. Meaningless with a scope.
     #[inline]
     pub fn slots(&self) -> Option<impl Iterator<Item = Slot>> {
         // The slot is the last two bytes of a little-endian lock name.

@@ -42,6 +42,6 @@ pub enum Resolution {
     Fenced(Fate),
     /// The leader is still executing the attempt.
     Running,
-    /// This replica is not the leader. Contains the leader, if known.
+    /// This replica is not the leader, or could not confirm that it is. Contains the leader, if another one is known.
     NotLeader(Option<NodeId>),
 }

@@ -138,7 +138,8 @@ impl Outcomes {
         table.complete_after = table.complete_after.max(index);
     }
 
-    /// Starts an attempt. Returns false if `fence` has ruled it out, or may have done so in a lane that was dropped.
+    /// Starts an attempt. Returns false if it was already started or fenced, or if the table has a gap after
+    /// `sent_after`: its fence may have been dropped with its lane.
     fn begin(&self, id: RequestId, sent_after: LogIndex, call_off: Option<Arc<CallOff>>) -> bool {
         let mut table = self.table.lock();
         let is_recent = sent_after >= table.complete_after;

@@ -22,7 +22,7 @@ use writes::Writes;
 pub(crate) enum Op {
     /// A write. Its arguments are in the next command record of the entry.
     Write { spec: &'static CommandSpec },
-    /// A read that must see the preceding writes. It runs with the batch, but has no command record in the entry.
+    /// A read. It sees the batch's preceding writes, but has no command record in the entry.
     Read { spec: &'static CommandSpec, db: Db },
     /// Starts a MULTI block. The replies of its commands form one array.
     Transaction {
@@ -76,7 +76,7 @@ pub struct CommandBatch {
     pub(in crate::shard) watched_slots: Vec<Slot>,
     /// Whether the submitter needs the end offset of each reply.
     pub(crate) wants_ends: bool,
-    /// Whether the batch is only part of a MULTI block, whose remaining commands run elsewhere afterwards.
+    /// Whether the batch has a MULTI block that publishes messages, or whose remaining commands run elsewhere.
     pub(in crate::shard) is_part: bool,
     /// The client's ID for client-side caching, for a forwarded or blocked batch that gets a mailbox of its own.
     pub(crate) tracker: TrackerId,
@@ -124,9 +124,9 @@ impl CommandBatch {
         self.wants_ends = true;
     }
 
-    /// Marks the batch as part of a MULTI block whose remaining commands run outside the shard. Clients blocked on keys
-    /// that it pushes to are then served after its entry rather than within it, unless the batch carries the block's
-    /// pub/sub messages.
+    /// Marks the batch as having a MULTI block that publishes messages, or whose remaining commands run outside the
+    /// shard. Clients blocked on keys that it pushes to are then served after its entry rather than within it, unless
+    /// the batch carries the block's pub/sub messages.
     pub fn be_part(&mut self) {
         self.is_part = true;
     }

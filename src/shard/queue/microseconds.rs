@@ -18,7 +18,7 @@ pub(super) struct Microseconds {
     latest: AtomicI64,
 }
 
-/// Returns `micros` as an offset from `now`, or 0 if `now` is later or was set back.
+/// Returns `micros` as an offset from `now`, or 0 if that is negative or exceeds 16 bits (`now` was set back).
 fn offset(micros: &AtomicI64, now: UnixMs) -> u64 {
     u16::try_from(micros.load(Relaxed).saturating_sub(now.0.saturating_mul(1000))).map_or(0, u64::from)
 }

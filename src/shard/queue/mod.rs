@@ -143,7 +143,7 @@ pub(crate) struct Queue {
     in_flight: AtomicUsize,
     /// The next sweep's limit of keys per engine. The hash engine may use a higher one.
     sweep_max_keys: AtomicU32,
-    /// Notified when work is queued or an entry finishes.
+    /// Wakes the proposer when work is queued, or when an entry finishes while work is waiting.
     changed: Notify,
     room: Notify,
     /// Whether the queue rejects all new work. Set with `waiting` and `deciding` locked.

@@ -29,8 +29,8 @@ pub(in crate::shard) struct Push {
     pub(in crate::shard) key: Vec<u8>,
     /// The type that the key's value will have.
     pub(in crate::shard) kind: Kind,
-    /// The number of blocked clients to serve directly after the command. If the command adds more elements than this,
-    /// further clients are served after its entry is applied.
+    /// Below level 5: the number of blocked clients to queue right after the batch. If the command adds more elements
+    /// than this, further clients are served after its entry is applied.
     pub(in crate::shard) elements_max: usize,
 }
 
