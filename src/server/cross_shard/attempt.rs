@@ -132,7 +132,7 @@ impl Attempt {
         self.deadline = self.deadline.max(clock::instant() + LOCK_WAIT_MAX);
     }
 
-    /// Aborts the attempt. A shard without a leader gets its `Abort` in the background, so it delays no request.
+    /// Aborts the attempt. Waits at most `ABORT_WAIT_MAX`; a slower shard gets its `Abort` in the background.
     pub(super) async fn abort(self) {
         let Self { routes, id, abortable, .. } = self;
         if abortable.is_empty() {

@@ -54,7 +54,7 @@ impl From<Vec<u8>> for Answered {
 pub(super) struct Member {
     pub(super) request: Request,
     pub(super) watches: Vec<Watched>,
-    /// The slots of the declared and watched keys, in ascending order.
+    /// The slots of the declared and watched keys, in ascending order; all slots for a command on all keys.
     pub(super) slots: Vec<Slot>,
     /// The locks that the request needs, in ascending order: on its keys if `locks_keys`, else on `slots`.
     pub(super) names: Vec<LockName>,
@@ -75,7 +75,7 @@ pub(super) struct Member {
     pub(super) caller: Option<Arc<Caller>>,
     /// No retry starts after this time.
     pub(super) deadline: Instant,
-    /// The seed for `math.random`, so that a script draws the same numbers, and thus finds the same keys, in each run.
+    /// The random seed, so that a script draws the same numbers, and thus finds the same keys, in each run.
     pub(super) seed: u64,
     /// The slots that have [migrated](super::colocation) for this request; `None` if no further migration is allowed.
     pub(super) migrated: Option<Vec<Slot>>,

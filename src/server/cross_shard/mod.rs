@@ -24,7 +24,8 @@
 //!
 //! # Invariants
 //! - A request is retried only if it is certain that nothing of it was written.
-//! - `Abort` is sent only before any `Prepare`, or after the votes have ruled out a commit.
+//! - `Abort` is sent only before any `Prepare`, after the votes have ruled out a commit, or after a shard has answered
+//!   `Forgotten`.
 //! - A `Lock` waits at a shard only while all its transaction's locks are on shards with lower numbers. A direct
 //!   `Prepare` that waits at several shards waits only for older prepared or preparing transactions. So there is no
 //!   deadlock.
@@ -105,7 +106,7 @@ pub(in crate::server) struct Driver {
     random: u64,
     attempts: ids::AttemptNumbers,
     groups: Mutex<Groups<Vec<Member>>>,
-    /// The last lock epoch that each shard has reported.
+    /// The lock epoch that each shard reported when it last refused locks.
     epochs: Mutex<VecMap<ShardId, u64>>,
     gathering: gathering::Gathering<Vec<Member>>,
     /// Merges concurrent jobs that lock only keys. Pipelines that need no trial are merged by `gathering` instead.

@@ -284,8 +284,8 @@ async fn run(guard: &mut GroupGuard, mut pending: VecDeque<Member>, width: Optio
     // A stack of size limits for the next batches, after a failure that batching may have caused.
     let mut counts_max: Vec<usize> = Vec::new();
     let mut is_first = true;
-    // Once several clients have timed out, deadlines are no longer renewed. Otherwise each client that needs a stuck
-    // lock would delay the rest again.
+    // Once a batch has timed out and been split, deadlines are no longer renewed. Otherwise each part that needs a
+    // stuck lock would delay the rest again.
     let mut is_late = false;
     while !pending.is_empty() {
         if server.driver.is_ending.load(Relaxed) {

@@ -23,7 +23,8 @@ use crate::types::{ReadPolicy, ShardId};
 const CONFLICTS_MAX: u32 = 2;
 
 impl Server {
-    /// Returns a value that changes whenever one of the shards prepares a transaction, or `None` if one has no leader.
+    /// Returns a value that changes whenever one of the shards prepares a transaction other than a plain pipeline, or
+    /// `None` if one has no leader.
     pub(in crate::server) async fn count_votes(
         self: &Arc<Self>,
         shards: &[ShardId],

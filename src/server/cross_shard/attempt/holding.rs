@@ -11,7 +11,7 @@ use crate::server::cross_shard::routes::{Rounds, Routes};
 use crate::shard::Shard;
 use crate::types::{ShardId, Slot, SlotSet};
 
-/// The locks on all slots of some shards, or `None` if no locks are needed.
+/// The locks on a set of slots, or `None` if no locks are needed.
 pub(in crate::server) struct Hold(Option<Attempt>);
 
 impl Hold {

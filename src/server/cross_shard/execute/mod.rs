@@ -3,7 +3,7 @@
 //! | commands | file | method |
 //! |---|---|---|
 //! | one key, divisible by key, all keys on one shard, XREAD | `plan.rs` | parts that the shards execute |
-//! | moves of an element, pops over several keys, XREADGROUP, JSON.MSET | `recipes.rs` | probes, then parts |
+//! | moves of an element, pops over several keys, XREADGROUP, JSON.MSET | `recipes.rs` | probes if needed, then parts |
 //! | intersections, differences, stored ranges | `narrowing.rs`, `sets.rs` | as in `whole.rs`, on fewer elements |
 //! | unions and differences that replace their large source | `in_place.rs` | the same; writes only the changes |
 //! | all others with keys | `whole.rs` | the handler runs here, on copies of the values |
@@ -98,7 +98,7 @@ pub(super) struct TrialExecutor {
     pub(super) has_replaced_databases: bool,
     /// Replacements and removals not yet sent to the shards. Each is sent before the next action on its key.
     noted: BTreeMap<Key, Action>,
-    /// The size of each replaced value. Fetches of these keys are not predicted: each new value would cost a rerun.
+    /// The new size of each replaced key. Fetches of these keys are not predicted: each new value would cost a rerun.
     replaced: BTreeMap<Key, usize>,
     overlay: Overlay,
     read_ahead: Option<ReadAhead>,

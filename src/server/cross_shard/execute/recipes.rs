@@ -1,7 +1,7 @@
 //! Multi-key commands that need only a few elements of their values.
 //!
-//! Internal reads find the keys' types. The command's own handler then runs on *stand-ins*, tiny values of those types,
-//! so it reports errors in its usual order. Single-key commands then produce any effect and its events.
+//! Single-key commands produce the effects and their events. For moves and XREADGROUP, the command's own handler first
+//! runs on *stand-ins*, tiny values of the keys' types, so that it reports errors in its usual order.
 
 use super::parts::{Part, kind_of};
 use super::plan::{Direct, key_positions};
