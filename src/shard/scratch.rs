@@ -45,8 +45,8 @@ impl Scratch {
         self.store.take_asked()
     }
 
-    /// Runs a read or a write that uses no randomness, and returns its keyspace notifications of all classes. Command
-    /// errors are written to `reply`.
+    /// Runs a read or a write that uses no randomness, and returns its keyspace notifications of the classes `A`, `m`
+    /// and `n`, and of any others that are enabled. Command errors are written to `reply`.
     pub fn run(
         &mut self,
         (spec, db, args): (&CommandSpec, Db, &[&[u8]]),

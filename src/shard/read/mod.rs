@@ -36,7 +36,7 @@ pub struct Reads {
 }
 
 impl Reads {
-    /// Wakes waiting readers after the state machine has released the store.
+    /// Wakes waiting readers once the store is free again.
     #[inline]
     pub(super) fn note_free(&self) {
         if self.busy.load(Ordering::Relaxed) {

@@ -62,8 +62,7 @@ pub enum Executed {
     /// Nothing was or will be executed, and the batch must be routed again: the shard lacks a slot, the batch's scope
     /// is outdated, or a write combines migrating keys with other keys (`Shard::turns_away`).
     Moved(Moved),
-    /// The batch may or may not be in the log after this index. Returned only for a batch with an attempt ID, by which
-    /// its outcome can be queried.
+    /// The batch may or may not be in the log after this index. Its outcome can be queried if it has an attempt ID.
     Lost(LogIndex),
 }
 
@@ -245,7 +244,7 @@ impl Shard {
     }
 
     /// Executes a batch on this replica, and waits for its replies. If a transaction has locked its keys, the batch
-    /// waits for them on the leader, and is not executed on a follower.
+    /// waits for them on the leader, and is not executed on a follower. Stale reads ignore locks.
     pub async fn execute(
         self: &Arc<Self>,
         batch: &mut CommandBatch,

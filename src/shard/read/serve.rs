@@ -1,7 +1,7 @@
 //! Executes reads on a replica's store.
 //!
-//! A client's read on one shard goes through [`Shard::serve_read`], or through the state machine if it must see earlier
-//! writes of its batch. The caller must ensure that the replica may serve reads.
+//! A client's read on one shard usually goes through [`Shard::serve_read`], or through the state machine if it must see
+//! earlier writes of its batch. The caller must ensure that the replica may serve reads.
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -50,8 +50,9 @@ impl Shard {
         }
     }
 
-    /// Executes a read and records its statistics. Returns its outcome, end time and duration in nanoseconds. A script
-    /// that accesses slots other than those of its keys gets no reply, and is [handed back](Mailbox::take_handed_back).
+    /// Executes a read and records its statistics. Returns its outcome, end time and duration in nanoseconds. An
+    /// undoable script that accesses slots other than those of its keys gets no reply, and is
+    /// [handed back](Mailbox::take_handed_back).
     #[inline]
     pub fn serve_read(
         &self,

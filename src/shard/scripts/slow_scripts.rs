@@ -163,7 +163,7 @@ impl LoggedScript<'_> {
             if is_near_limit {
                 return Err(StorageError::Io(error).into());
             }
-            // `Left` means that the script left its declared keys' slots. Keep it, because every replica must undo it.
+            // Keep `Left`, which hands the script back, because every replica must undo the script.
             if !matches!(ran.result, Err(CommandError::Left)) {
                 return Err(CommandError::Static(NOT_NOTED));
             }

@@ -69,7 +69,7 @@ fn of_hash(
 #[derive(Clone)]
 pub(super) enum Image {
     Kept(Option<Record>),
-    /// The document was too large or unreadable. A query that needs it restarts.
+    /// The document was too large or unreadable, or the snapshot is outdated. A query that needs it restarts.
     Lost,
 }
 

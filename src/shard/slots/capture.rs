@@ -289,7 +289,7 @@ impl Capture {
         self.given_at
     }
 
-    /// Removes and returns fragments up to `MIGRATION_PART_BYTES` or `args_max` arguments, and the bytes still queued.
+    /// Takes fragments until they reach `MIGRATION_PART_BYTES` or `args_max` arguments. Also returns the bytes left.
     pub(super) fn take(&mut self, args_max: usize) -> Result<(Vec<Vec<u8>>, usize), CopyEnded> {
         self.check()?;
         let (mut fragments, mut bytes, mut args) = (Vec::new(), 0, 0);

@@ -11,7 +11,8 @@
 //! The source's leader drives the migration, and follows these rules:
 //! - It sends `Take` only after its own state machine has applied `Give`, and every part was answered with `Done`.
 //! - It closes a migration as taken after the answer `Taken`, and as not taken only after `NotTaken`, which only
-//!   `Settle` returns. A refused or unanswered `Take` proves nothing, because a duplicate of it may still succeed.
+//!   `Settle` returns. A refused or unanswered `Take` proves nothing, because a duplicate of it may still succeed. If
+//!   the target is retired, the claims in the metadata give the answer instead.
 //! - If it finds an open migration that it did not start, it sends `Settle`.
 //!
 //! Nothing here depends on the engines' contents, because their files may be ahead of the entry being replayed.
@@ -69,7 +70,7 @@ pub enum Step {
     Close {
         target: ShardId,
         id: MigrationId,
-        /// Whether the target answered `Taken`.
+        /// Whether the target took the slots.
         is_taken: bool,
     },
     /// The engines delete some keys of leftover slots.

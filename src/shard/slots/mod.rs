@@ -192,14 +192,14 @@ impl Slots {
         self.is_copying.load(Relaxed)
     }
 
-    /// Aborts all migrations that have not reached the hand-over, because an operation affects all keys.
+    /// Aborts incoming migrations, and the copy unless its slots were given, because an operation affects all keys.
     #[cold]
     pub(super) fn end_copies(&self, store: &mut Store, why: &'static str) {
         self.with_capture(|capture| capture.abort_copy(why));
         self.decline_arrivals(store);
     }
 
-    /// Aborts the incoming migrations that have not reached the hand-over.
+    /// Aborts all incoming migrations, even those whose source has already given the slots.
     #[cold]
     pub(super) fn decline_arrivals(&self, store: &mut Store) {
         if self.holdings.read().arrivals().next().is_some() {

@@ -5,7 +5,7 @@
 //! the sum.
 //!
 //! - The network keeps every request forever. It may deliver a request at any time, any number of times, or never, and
-//!   may lose the response.
+//!   may lose the response. The exception is `Expect`, whose duplicates are limited by the budget.
 //! - A leader may crash or be deposed at any time, which loses its queue. A deposed driver keeps running, but cannot
 //!   give slots.
 //! - The driver sends `Take` together with the last part. This covers all event orders of a driver that waits between
