@@ -35,7 +35,7 @@ pub struct Settings {
     numbers: Box<[AtomicI64]>,
     /// Indexed by [`Setting`]; empty for numeric settings.
     texts: Box<[RwLock<Arc<str>>]>,
-    /// Serializes changes.
+    /// Serializes `set_many` and `enable_cluster`.
     change: Mutex<()>,
     generation: AtomicU64,
     /// Whether the cluster was converted from a standalone server with one shard.
@@ -372,8 +372,7 @@ impl Settings {
     /// are rolled back, and `apply` must undo its own side effects. It runs under the change lock, so it must not call
     /// this function.
     ///
-    /// A start-only setting may be set to its current value. That is a no-op, which keeps scripts working that write
-    /// back what they read.
+    /// A start-only setting may be set to its current value. That keeps scripts working that write back what they read.
     pub fn set_many(
         &self,
         pairs: &[(&str, &str)],
@@ -433,7 +432,7 @@ impl Settings {
     }
 
     /// Turns on `cluster-enabled` after a standalone server was converted to a cluster node. `appendfsync` gets the
-    /// cluster default, unless it was set explicitly.
+    /// cluster default, unless it is in the configuration or differs from its default.
     pub fn enable_cluster(&self) {
         let _changing = self.change.lock();
         let fsync = Setting::Appendfsync;

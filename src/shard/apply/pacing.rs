@@ -1,7 +1,7 @@
 //! Decides which work may block raft's thread.
 //!
 //! Raft groups share their threads, so during long work another thread must take over and send the heartbeats. That
-//! thread switch costs more than most entries. It is therefore made only for a command that may be slow, or once an
+//! thread switch costs more than most entries. It is therefore made only for work that may be slow, or once an
 //! entry has run for a long time. A running script checks its own elapsed time (`scripts/run.rs`).
 
 use super::Execution;
@@ -51,7 +51,7 @@ fn is_bounded_by_values(spec: &CommandSpec) -> bool {
         && !spec.flags.has(Flags::UNBOUNDED_TIME)
 }
 
-/// Returns whether a command's run time is bounded by its values, and those are currently small.
+/// Returns whether a command's run time is bounded by its values, those are small, and it has few arguments.
 fn is_quick(store: &Store, (spec, db, args): Write<'_>) -> bool {
     let size_of = |key| store.engine(db, key).memory_usage(Address::new(db, key), 1, UnixMs(i64::MIN)).ok()?;
     let bytes =

@@ -1,5 +1,5 @@
-//! Undoes a request whose script accesses slots other than those of its keys, and hands it back with the rest of its
-//! batch.
+//! Undoes a request whose script accesses slots other than those of its keys, needs a second engine, or flushes or
+//! swaps databases, and hands it back with the rest of its batch.
 //!
 //! The request runs under a savepoint, and all notifications of its writes are held back until it ends. The entry's
 //! [`Marker`]s record which commands belong to the request and to its batch, so followers and replays skip the same

@@ -6,8 +6,9 @@
 //!
 //! # Order
 //! The clients of a key are served in arrival order. While a client is being served, its write is in the shard's queue
-//! or in flight. Apart from speculative attempts, no more clients of a key are served at once than it has elements. If
-//! another client takes the element first, the write returns nil, and the client keeps its position.
+//! or in flight. Apart from first attempts, speculative attempts and offers, no more clients of a key are served at
+//! once than it has elements. If another client takes the element first, the write returns nil, and the client keeps
+//! its position.
 //!
 //! Redis serves a blocked client immediately after the request that made its key ready. To match that, a log entry
 //! carries the commands of the clients that its writes may serve (`offers`), and the state machine replies to stream
@@ -162,7 +163,7 @@ impl BlockedClients {
         std::mem::take(&mut state.changed)
     }
 
-    /// Registers a client at the end of the queue, or at its previous position `order`. Returns the position.
+    /// Registers a client at its previous position `order` if that is free, or else last. Returns the position.
     fn enter(&self, client: BlockedClient, order: Option<u64>) -> u64 {
         let mut state = self.state.lock();
         let fresh = claims::arrival_order().max(state.last_order + 1);

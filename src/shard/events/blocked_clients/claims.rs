@@ -1,8 +1,9 @@
 //! Claims: the queue positions of clients that wait for keys in several slots.
 //!
 //! Such a client waits on its own node. For each key, that node holds a *claim* with the arrival time of its first
-//! client. Clients that arrived later get no element until the claim is moved, is withdrawn or expires. Claims only
-//! determine the order, so a stale or lost claim can cause a short delay or a skipped turn, but never a lost element.
+//! client. Clients that arrived later get no element until the claim is moved, is withdrawn or expires, or until they
+//! have waited too long. Claims only determine the order, so a stale or lost claim can cause a short delay or a skipped
+//! turn, but never a lost element.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use crate::shard::Shard;
 use crate::storage::Kind;
 use crate::types::Db;
 
-/// Maximum time to wait for an earlier client while an element is available.
+/// Maximum time to wait for an earlier client while an element is available. Also the time to renew a claim.
 pub const PATIENCE: Duration = Duration::from_secs(1);
 
 /// Returns the queue position of a client that arrives now. Comparable across nodes as far as their clocks agree.
@@ -40,7 +41,7 @@ impl QueuePosition {
     /// The position behind all clients. Moving a claim to this position withdraws it.
     pub const NOBODY: u64 = u64::MAX;
 
-    /// Returns the position of a non-blocking command that arrives now.
+    /// Returns the position of a command that arrives now and is in no queue.
     pub fn behind_all() -> Self {
         Self { node: u64::MAX, order: arrival_order(), claim: None }
     }

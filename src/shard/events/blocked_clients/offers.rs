@@ -22,7 +22,8 @@ use crate::shard::queue::{Offer, Proposal};
 use crate::shard::write::proposer::Proposer;
 use crate::types::Db;
 
-/// The number of clients offered for a write whose arguments do not show how many elements it adds, or to which keys.
+/// The number of clients offered per key for a write whose arguments do not show how many elements it adds. A write to
+/// unknown keys is assumed to fill every awaited key, if there are at most this many.
 const GUESSED_CLIENTS: usize = 16;
 
 /// How many of a key's clients some writes may serve. For a stream, the number applies to each consumer group.

@@ -32,7 +32,7 @@ use crate::types::slot::slot_of;
 use crate::types::{Db, NodeId, Slot};
 
 pub const PROBE_WAIT_MAX: Duration = Duration::from_secs(5);
-/// Polling interval for a key that may become ready without a write.
+/// Polling interval for a key that may become ready without a write, or that an earlier client waits for.
 const RECHECK: Duration = Duration::from_millis(100);
 
 /// A request to the leader of a key's shard. Requests and responses are sent over the bus.
@@ -56,15 +56,15 @@ pub enum Finding {
     Elements(usize),
     Error,
     /// The response to a probe with a claim: the number of elements, and the queue position of the first competing
-    /// client. The node may serve its clients that are before that position.
+    /// client, or `NOBODY` if `PATIENCE` ran out. The node may serve its clients that are before that position.
     Granted(usize, u64),
-    /// The response to [`Probe::of_claims`]: the earliest position that is still waiting.
+    /// The response to [`Probe::of_claims`]: the earliest waiting position, or `NOBODY` if the key has no claim.
     FirstWaiter(u64),
 }
 
 #[derive(Clone, Debug, Encode, Decode)]
 pub enum Probed {
-    /// The key was checked while it was unlocked.
+    /// The probe's result. A key's value is checked only while it is unlocked.
     Found(Finding),
     /// This replica is not the leader. Contains the leader, if known.
     NotLeader(Option<NodeId>),

@@ -37,7 +37,7 @@ pub enum Unserved {
     Moved {
         /// The shard to try next.
         sent_to: SentTo,
-        /// Whether the shard owned the slot when the client arrived.
+        /// Whether the shard owned the slot when the client registered.
         has_waited: bool,
     },
 }
@@ -91,7 +91,7 @@ struct Place<'a> {
 }
 
 impl Place<'_> {
-    /// Tries the command once more, ignoring claims, so that a stale claim cannot cause a timeout while data is there.
+    /// If there are claims, makes a final attempt that ignores them, so that a stale claim cannot cause a timeout.
     fn attempt_before_timeout(&self) {
         let blocked = &self.shard.events.blocked;
         if blocked.has_claims() {
@@ -213,7 +213,7 @@ impl<'a> BlockingRequest<'a> {
             Some(Err(blocked)) => return Some(blocked),
             None => return Some(self.not_leader()),
         };
-        // An idle client's keys were empty when it registered. Other clients' keys have not been checked yet.
+        // An idle client had nothing to read when it registered. Other clients' keys have not been checked yet.
         if stage == Stage::New {
             let until = clock::instant() + FORWARD_TIMEOUT;
             while !shard.serve_keys(&place.keys, Some(place.order)) && !call_off.is_off() && clock::instant() < until {
