@@ -25,8 +25,8 @@ use joining::{Joining, Requests, bytes_of};
 const SKIPPED_MAX_KEYS: usize = 1000;
 /// Maximum lag behind another node's writes at which a feed still counts as current.
 const CURRENT_WITHIN: Duration = Duration::from_secs(2);
-/// Searching the held changes for complete transactions blocks the shards. After a search that takes longer than this,
-/// the next one starts no sooner than `RELEASE_PAUSE_FACTOR` times its duration.
+/// Searching the held changes for complete transactions blocks the shards. If a search takes longer than this and
+/// changes remain held, `take` starts the next one no sooner than `RELEASE_PAUSE_FACTOR` times its duration.
 const SLOW_RELEASE: Duration = Duration::from_micros(200);
 const RELEASE_PAUSE_FACTOR: u32 = 10;
 
@@ -63,7 +63,7 @@ struct State {
     /// The database of the stream's last SELECT.
     db: Option<Db>,
     end: Option<String>,
-    /// Descriptions of the keys that were not sent to the replica.
+    /// Descriptions of the keys that were not sent to the replica, up to `SKIPPED_MAX_KEYS`.
     skipped: BTreeSet<String>,
 }
 
@@ -166,7 +166,7 @@ impl Feed {
         state.taken_bytes + (state.bytes.len() + state.joining.bytes) as u64
     }
 
-    /// Appends a change. A skipped key is reported once.
+    /// Appends a change. A skipped key is reported at most once.
     pub fn add(&self, change: &Change) {
         self.change(|state| state.add(change, self.is_relayed));
     }

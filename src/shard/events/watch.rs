@@ -9,9 +9,9 @@
 //! entry being gathered. It waits in a separate queue until no entry is in flight
 //! ([`Queue::take_conditional`](crate::shard::queue::Queue::take_conditional)). The marks are then final, and all
 //! waiting transactions are decided together. A transaction whose watch is marked gets nil and is not logged. The
-//! others form one entry, except that a transaction waits for the next entry if an earlier one writes a key that it
-//! watches. So transactions on different keys do not wait for each other, and of several that watch and write one key,
-//! only the first succeeds.
+//! others form one entry, except that a transaction waits for the next entry if this one is full, or if an earlier
+//! transaction writes a key that it watches. So transactions on different keys do not wait for each other, and of
+//! several that watch and write one key, only the first succeeds.
 //!
 //! # Leader changes
 //! The marks reflect only the entries that this replica has applied, not those of a newer leader. A watch is therefore
@@ -42,7 +42,7 @@ use crate::types::{Db, Slot, SlotSet};
 pub struct WatchId {
     /// A random number that the leader chose when it opened the shard.
     pub origin: u64,
-    /// A counter that restarts with the leader, so it is unique only within one `origin`.
+    /// A counter that restarts when the shard is opened, so it is unique only within one `origin`.
     pub number: u64,
 }
 
@@ -195,7 +195,7 @@ impl Watches {
     }
 
     /// Returns whether the watch exists, began in `term`, and none of its keys has changed. `is_there` returns whether
-    /// a key exists now. The caller must hold the store's lock, and no entry may be in flight.
+    /// a key exists now. The caller must hold the store's lock. Entries in flight are not taken into account.
     pub(in crate::shard) fn holds(&self, id: WatchId, term: u64, is_there: impl Fn(Db, &[u8]) -> bool) -> bool {
         let state = self.state.lock();
         let watch = state.watches.get(&id.number).filter(|_| id.origin == self.origin);

@@ -41,7 +41,7 @@ impl Shard {
         self.lifecycle.is_stopped() || self.leadership().borrow().role == Role::Stopped
     }
 
-    /// Closes the shard while the process keeps running. Releases its memory and engine files even if handles to it remain.
+    /// Closes the shard while the process keeps running. Releases its memory and engine files even if handles remain.
     pub async fn close(&self) {
         self.shutdown().await;
         let empty = Store::scratch(self.store.read().encoding());

@@ -98,7 +98,8 @@ pub struct Steps {
 ///
 /// A trial ignores locks, so its results are valid only if the transaction holds its locks until its `Prepare` or
 /// `Release`. The calls of a run go to one replica, one at a time. A trial ends when any step of its transaction other
-/// than `Lock` is applied, when a call fails, or when it has been idle long enough to be overdue.
+/// than `Lock` is applied, when a call fails other than with `Behind`, when it has been idle long enough to be overdue,
+/// or when the replica's data is replaced.
 #[derive(Clone, Debug, PartialEq, Encode, Decode)]
 pub struct Try {
     pub id: TransactionId,
@@ -207,11 +208,11 @@ impl Client {
 /// The result of a [`Call`]. After any failure except `Unknown`, no step of the call is or will be in the log.
 #[derive(Clone, Debug, PartialEq, Encode, Decode)]
 pub enum Response {
-    /// The steps were applied on the leader, or all timed out with `Busy`.
+    /// The steps were applied on the leader, or nothing was logged and all answers are `Busy`.
     Stepped {
         /// One answer for each step. An applied `Keys` step has none.
         answers: Vec<Answer>,
-        /// The index of the steps' entry.
+        /// The index of the steps' entry, or the applied index if nothing was logged.
         index: LogIndex,
         /// The operations' replies, if this call's `Commit` executed work with `answers` set. A put replies `+OK`, and
         /// `EndArrivals` and `KeepReplies` have no reply.
@@ -240,7 +241,7 @@ pub enum Response {
     /// The call was rejected with this error for the client, such as `OOM …` or [`SLOTS_LOCKED`].
     Refused(String),
     /// The call exceeded its `max_bytes`, or the size limit of a log entry or watch. `Observe` also returns this for
-    /// hashes with expiring fields.
+    /// hash commands if a key has expiring fields.
     TooLarge,
     /// The trial or watch that the call continues no longer exists. The run must restart.
     Lost,

@@ -13,7 +13,7 @@
 //! - The locks depend only on the log. The waiting line and the trials are in memory and only advisory.
 //! - A locked key is changed only by the holder's commit, unless the key had expired by the transaction's time.
 //! - The store treats a slot with any lock as locked, so a check that ignores the names of keys errs on the safe side.
-//! - Only `stale` reads, reads of all keys and trials ignore locks. Reads of all keys first wait for prepared
+//! - Only `stale` reads, trials, searches and reads of all keys ignore locks. The last two first wait for prepared
 //!   transactions.
 //! - While anything is locked, the shard's time does not go back, and no key moves to another engine.
 
@@ -79,7 +79,7 @@ pub struct Locking {
     arrivals: arrivals::Arrivals,
     line: Arc<Line>,
     trials: Trials,
-    /// Notified when a request starts to wait for a lock.
+    /// Notified by `hasten_commits`, for example when a request starts to wait for a lock.
     awaited: Notify,
 }
 
@@ -94,7 +94,7 @@ struct Known {
     committed_at: Option<Instant>,
     /// Incremented by each commit and each restored snapshot.
     commits: u64,
-    /// Counts the transactions that this replica has prepared, excluding plain pipelines.
+    /// Incremented by each prepared transaction other than a plain pipeline, and by each restored snapshot.
     votes: u64,
 }
 
@@ -109,7 +109,7 @@ pub struct OpenTransaction {
     pub time: UnixMs,
     /// The slots in which it holds locks.
     pub slots: Vec<Slot>,
-    /// Time since this process last saw the transaction take a lock, change phase or get renewed.
+    /// Time since the transaction last took a lock, was renewed or changed phase here. `Promised` does not count.
     pub age: Duration,
 }
 

@@ -6,10 +6,10 @@
 //!    └───── Prepare in an epoch ──────┘
 //! ```
 //!
-//! `Release`, `Settle` and `Abort` remove a locked transaction; only `Abort` removes a prepared one. No record of a
-//! removed transaction is kept. Two numbers replace such records. The lock epoch is a counter: a `Prepare` without
-//! locks names its value, so raising it rejects a late `Prepare`. The epoch in which a leader last forgot a commit
-//! tells a driver whether a missing record proves that nothing was written.
+//! `Release`, `Settle`, `Withdraw` and `Abort` remove a locked transaction; only `Abort` removes a prepared one. No
+//! record of a removed transaction is kept. Two numbers replace such records. The lock epoch is a counter: a `Prepare`
+//! without locks names its value, so raising it rejects a late `Prepare`. The epoch in which a leader last forgot a
+//! commit tells a driver whether a missing record proves that nothing was written.
 //!
 //! A *plain pipeline* has only simple commands, with one slot per request (see `docs/reference/errors.md`). It needs
 //! ordering but not atomicity, so it has two ways to finish when another shard does not respond:

@@ -204,7 +204,7 @@ pub(super) struct Client {
     pub(super) unknown: Set,
     /// Indexed by shard.
     pub(super) awaited: [Option<Request>; COUNT],
-    /// Indexed by shard; reset with each stage.
+    /// Indexed by shard; reset with each stage, except from `Locking` to `Reading`.
     pub(super) answers: [Option<Answer>; COUNT],
     pub(super) attempts: [Attempt; ATTEMPTS],
 }
