@@ -36,7 +36,7 @@ pub struct Stats {
     /// Largest `used_memory` seen, in bytes.
     pub peak_memory: AtomicU64,
     rates: Mutex<[Rate; 3]>,
-    /// Rate-limits log messages about unauthenticated clients.
+    /// Rate-limits log messages about unauthenticated clients and HTTP requests.
     pub strangers: Seldom,
 }
 

@@ -11,7 +11,7 @@ use crate::acl::Denial;
 use crate::command::CommandSpec;
 use crate::types::{Db, ShardId};
 
-/// Callbacks for the actions of scripts. Called while the script's store is locked.
+/// Callbacks for the actions of scripts. May be called while the script's store is locked.
 pub trait ScriptObserver: Send + Sync {
     fn executed(&self, spec: &'static CommandSpec, db: Db, args: &[&[u8]]);
 
@@ -65,12 +65,12 @@ impl RunningScripts {
         self.count.load(Relaxed) > 0
     }
 
-    /// Returns the long-running scripts, oldest first.
+    /// Returns the long-running scripts, in the order in which they became long-running.
     pub fn long(&self) -> Vec<Arc<LongScript>> {
         self.long.lock().clone()
     }
 
-    /// Kills the oldest long-running function if `is_function`, or else the oldest such script. Skips logged ones.
+    /// Kills the first long-running function if `is_function`, or else the first such script. Skips logged ones.
     pub fn kill(&self, is_function: bool) -> Kill {
         let mut outcome = Kill::NotBusy;
         for script in self.long.lock().iter() {

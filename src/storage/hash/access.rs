@@ -49,7 +49,7 @@ thread_local! {
     static IS_IGNORING: Cell<bool> = const { Cell::new(false) };
 }
 
-/// While this guard lives, the current thread updates no clock (`CLIENT NO-TOUCH`). Do not hold it across an await.
+/// While this guard lives, the current thread records no access (`CLIENT NO-TOUCH`). Do not hold it across an await.
 pub struct IgnoredAccesses(());
 
 impl IgnoredAccesses {

@@ -15,7 +15,7 @@ use crate::storage::hash::record::{Payload, Record};
 use crate::storage::hash::slot_table::Large;
 use crate::types::{Slot, UnixMs};
 
-/// A record of at least this size is saved only at its first overwrite since the savepoint began.
+/// An inline record of at least this size is saved only once in a series of overwrites with inline values.
 const COPIED_ONCE_MIN_BYTES: usize = 256;
 
 /// A change to the key at a position, with its previous state.
