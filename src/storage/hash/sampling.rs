@@ -91,7 +91,8 @@ impl HashEngine {
         }
     }
 
-    /// Samples about one in `stride` visible keys of the wanted classes, and assigns each an eviction rank.
+    /// Samples about one in `stride` visible keys of the wanted classes, and assigns each an eviction rank. In each
+    /// database, stops at the first sample after looking at `EVICTION_LOOKS_MAX` keys.
     pub fn sample(
         &self,
         is_wanted: impl Fn(KeyClass<'_>) -> bool,

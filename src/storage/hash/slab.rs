@@ -193,7 +193,8 @@ unsafe fn put_back(blocks: &[*mut u8; SPARE_MAX], size: usize) {
     }
 }
 
-/// Moves an allocation if its slab is sparse or, above `BLOCK_MAX_BYTES`, if `compaction` says so. Returns its address.
+/// Moves an allocation if its slab is sparse and not the first of set 0, or, above `BLOCK_MAX_BYTES`, if `compaction`
+/// says so. Returns its address.
 ///
 /// # Safety
 /// `memory` must come from [`allocate`] with the same `bytes`. Nothing else may use it, and only the result may be used

@@ -8,11 +8,11 @@ use crate::storage::hidden::Hidden;
 use crate::storage::{Address, SlotUsage, StorageResult};
 use crate::types::{Db, Slot, SlotSet};
 
-/// Cleared values of at least this total size are freed on a background thread.
+/// Cleared large values of at least this total size are freed on a background thread.
 const LAZY_FREE_MIN_BYTES: usize = 1 << 20;
 
 impl HashEngine {
-    /// Replaces the set of hidden slots, whose keys counts and scans skip.
+    /// Replaces the set of hidden slots. Counts and scans skip the keys in those slots.
     pub(in crate::storage) fn hide(&mut self, hidden: &Hidden) {
         self.databases.hidden = hidden.clone();
         self.databases.iter_mut().flatten().for_each(|database| database.hide(hidden));

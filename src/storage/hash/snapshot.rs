@@ -84,7 +84,7 @@ impl Part {
         occupied.into_iter().chain(changed).min()
     }
 
-    /// Serializes the next keys of `slot`, which `next_slot` must have returned. Returns the bytes written.
+    /// Serializes the next keys of `slot`, which `next_slot` must have returned. Returns the work done, in bytes.
     fn serialise(&self, slot: Slot, table: Option<&SlotTable>) -> usize {
         let mut changed = self.changed.lock();
         let mut originals = changed.remove(&slot).or_else(|| table.map(Originals::of)).expect("the slot had keys");
@@ -169,7 +169,7 @@ impl HashSnapshot {
     }
 
     /// If `whole` is true, no value except a list is split across chunks, so that builds before feature level 4 can
-    /// read the snapshot. Must be called before the engine changes.
+    /// read the snapshot. Must be called before the first `serialise_slot`.
     #[must_use]
     pub fn with_whole_values(self, whole: bool) -> Self {
         self.shared.writer.lock().whole_values = whole;
@@ -202,7 +202,7 @@ impl HashSnapshot {
 impl Drop for HashSnapshot {
     fn drop(&mut self) {
         self.shared.over.store(true, Ordering::Relaxed);
-        // The engine drops the parts only on later writes, so free their contents now.
+        // The engine drops the parts lazily, so free their contents now.
         self.shared.writer.lock().take();
         for part in &self.parts {
             part.retired.lock().take();

@@ -5,8 +5,8 @@
 //! ```
 //!
 //! Pushes fill a chunk up to the limit that `list-max-listpack-size` sets for a Redis quicklist node. An element above
-//! that limit gets its own chunk. Pushes and pops move no elements, except to make room in a chunk or copy it on write.
-//! Access by index sums the chunk counts from the nearer end, and then scans one chunk.
+//! that limit gets its own chunk. Pushes and pops move elements only to make room in a chunk, to shrink a full one, or
+//! to copy a shared one. Access by index sums the chunk counts from the nearer end, and then scans one chunk.
 
 mod chunk;
 #[cfg(test)]

@@ -120,6 +120,7 @@ pub(super) struct Group {
     released: u64,
     next_turn: u64,
     /// The pending entries, ordered by `Rank` for XREADGROUP's CLAIM option. Built on demand by `index_pending`.
+    /// Omits the entries that `unindex_pending` has removed.
     pub(super) ranks: Option<SharedMap<Rank, ()>>,
 }
 

@@ -109,7 +109,7 @@ impl Node {
         self.bytes.len()
     }
 
-    /// Releases spare capacity and makes the node shareable. Called when the node takes no more entries.
+    /// Releases spare capacity and makes the node shareable. Called when it is full or loaded; `push` reopens it.
     pub(super) fn close(&mut self) {
         if let SharedBytes::Own(bytes) = &mut self.bytes {
             bytes.shrink_to_fit();
