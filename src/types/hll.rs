@@ -93,7 +93,7 @@ pub fn would_change_dense(bytes: &[u8], (index, value): (usize, u8)) -> bool {
 }
 
 /// Raises a register to at least `value`, and returns whether it changed. Converts to the dense encoding if the size,
-/// including the header, would exceed `sparse_max_bytes`, or if the value is too large for the sparse encoding.
+/// including the header, would grow beyond `sparse_max_bytes`, or if `value` is too large for the sparse encoding.
 ///
 /// # Errors
 /// [`Corrupt`] if the header or a run that it reads is invalid. The contents of `bytes` are then unspecified.

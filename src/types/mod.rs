@@ -19,7 +19,8 @@
 //! - **A key's slot never changes.** The rules of `tag_prefixes` are fixed for a process, a data directory and a
 //!   cluster.
 //! - **Untrusted text is escaped where it is written** (`text`): in logs, INFO, metrics and the CLI.
-//! - **Nothing observable depends on `keyed_hash`**, whose secret differs between processes.
+//! - **Nothing observable depends on `keyed_hash`**, whose secret differs between processes, except a search's random
+//!   sample.
 //!
 //! # Caveats
 //! The output of `rng`, the JSON limits and the costs of JSON paths determine the outcome of logged commands. Changing

@@ -1,7 +1,7 @@
 //! Parses and formats numbers exactly as Redis does.
 //!
-//! Clients rely on which strings Redis accepts as numbers, so these parsers neither trim nor guess: they accept what
-//! the C library accepts, except for what Redis additionally rejects.
+//! Clients rely on which strings Redis accepts as numbers, so these parsers accept what the C library accepts,
+//! except for what Redis additionally rejects.
 
 mod float_text;
 mod grisu;

@@ -1,9 +1,9 @@
-//! Finds the prefixes of a key in a sorted set, without scanning the whole set.
+//! Finds the prefixes of a key in an ordered set of strings, without scanning the whole set.
 
 use super::ids::Db;
 use crate::ordered::ColdSort;
 
-/// Iterates over the members of a sorted set that are prefixes of `key`, longest first.
+/// Iterates over the members of an ordered set that are prefixes of `key`, longest first.
 ///
 /// `floor` returns the greatest member that is less than or equal to its argument, with its value.
 pub fn prefixes_of<'p, T>(

@@ -10,7 +10,7 @@ fn power_of_two(power: u32) -> String {
     (BigUint::from(1u32) << power).to_string()
 }
 
-// The expected strings in this file were printed by a C program with `strtold` and `%.17Lf` on x86-64.
+// The expected strings come from a C program with `strtold` and `%.17Lf` on x86-64, trimmed as Redis trims them.
 
 #[test]
 fn numbers_are_read_and_written_as_by_c() {

@@ -115,8 +115,8 @@ impl Document {
         edited.map(|()| results)
     }
 
-    /// Removes the values at `locations`, except the root. Returns their number, not counting duplicates or values
-    /// inside another removed value.
+    /// Removes the values at `locations`, or nothing if the root is among them. Returns the number removed, not
+    /// counting duplicates or values inside another removed value.
     pub fn remove(&mut self, mut locations: Vec<Location>) -> usize {
         locations.cold_sort();
         locations.dedup_by(|later, earlier| later.starts_with(earlier));

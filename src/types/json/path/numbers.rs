@@ -45,7 +45,8 @@ pub(super) fn binary_steps(left: &Value, operator: Arithmetic, right: &Value) ->
     if operator == Arithmetic::Remainder && !integers { FLOAT_REMAINDER_STEPS } else { 2 }
 }
 
-/// Applies an operator. Two `i64`s give an integer, except on division or overflow.
+/// Applies an operator. Two `i64`s give an integer, except on division or overflow. Returns `None` if an
+/// operand is not a number, or if the result is undefined or infinite.
 pub(super) fn binary(left: &Value, operator: Arithmetic, right: &Value) -> Option<Value> {
     if let (&Value::Int(left), &Value::Int(right)) = (left, right) {
         let exact = match operator {

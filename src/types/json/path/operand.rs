@@ -23,8 +23,8 @@ pub(super) struct Operand<'v> {
 pub(super) enum Shape {
     /// At most one value. Never treated as an array's elements.
     Single,
-    /// The matches of a wildcard, `..`, union, slice or filter. Treated as an array if the operation does not apply to
-    /// the matches themselves.
+    /// The matches of a wildcard, `..`, union, slice or filter. Treated as an array unless there are none, or
+    /// `for_operator` or `for_function` finds that the operation applies to them directly.
     Matches,
     /// The result of `keys()` or `append()`. Always treated as an array.
     List,

@@ -26,7 +26,7 @@ const STEPS_PER_SOURCE_BYTE: usize = 100;
 const UNICODE_CLASS_STEPS: usize = 50_000;
 /// Steps for looking up a compiled pattern and starting a search.
 const SEARCH_STEPS: usize = 10;
-/// If `Cost::states` estimates more steps per byte of text than this, `active_states` computes a tighter estimate.
+/// From `Level::JSON_REPETITIONS` on, `active_states` tightens an estimate of more steps per byte of text than this.
 const CHEAP_STEPS_PER_BYTE_MAX: usize = 32;
 /// Matching costs are estimated per class of text length, one per power of two. The last class covers all longer texts.
 const LENGTH_CLASSES: usize = 12;
