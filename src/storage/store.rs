@@ -54,7 +54,7 @@ pub struct Store {
     lacks_engine: bool,
     /// For each engine, whether its files already include the entry being applied.
     ahead: [bool; 3],
-    /// The highest log index that any engine's files included when they were opened.
+    /// The highest log index that any engine's files included when they were opened; 0 once the log has passed it.
     ahead_until: u64,
     term: u64,
     /// Whether an engine was borrowed mutably since the current command began.

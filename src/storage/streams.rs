@@ -164,7 +164,7 @@ pub trait StreamEdit: StreamView {
     /// Appends an entry. `fields` alternates between fields and values, and `id` must be greater than the last ID.
     fn append(&mut self, id: StreamId, fields: &[&[u8]]) -> StorageResult<()>;
     /// If the last node has lost all its entries, lets the next entry join the preceding node if that has room. The
-    /// hash engine does so without this call. The row engines need it, and XADD makes it from feature level 5 on.
+    /// hash engine does so without this call. The row engines need it, and XADD calls it from feature level 5 on.
     fn reopen_last_node(&mut self) -> StorageResult<()> {
         Ok(())
     }

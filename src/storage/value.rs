@@ -36,7 +36,7 @@ impl<'a> StringValue<'a> {
     }
 }
 
-/// The position at which a `SCAN` resumes. Always below 2^53, so that clients can hold it in a double.
+/// The position at which a `SCAN` resumes. Returned cursors are below 2^53, so clients can hold them in a double.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScanCursor(pub u64);
 

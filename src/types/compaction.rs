@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use super::StreamId;
 
-/// Larger allocations get their own pages from the allocator, and are never moved.
+/// Larger allocations get their own pages from the allocator, and are moved only to shrink their capacity.
 pub const SLAB_OBJECT_MAX_BYTES: usize = 14 * 1024;
 /// Moving this many bytes costs about as much as visiting one item.
 const BYTES_PER_VISIT: usize = 128;
@@ -66,7 +66,7 @@ pub struct Compaction {
     path: Vec<u128>,
     depth: usize,
     visits_left: usize,
-    /// Number of allocations moved.
+    /// Number of allocations moved. A batch of tree nodes counts as one, here and in `kept`.
     pub moved: u64,
     pub moved_bytes: u64,
     /// Number of allocations left in place.

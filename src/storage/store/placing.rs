@@ -90,7 +90,7 @@ impl Store {
         Ok(())
     }
 
-    /// Recomputes `ahead_until`. Must be called after an engine's files were opened or replaced.
+    /// Recomputes `ahead_until`. Must be called after opening or installing files that may be ahead of the log.
     pub fn note_files(&mut self) {
         self.ahead_until = self.engines().filter_map(|(_, engine)| engine.applied()).max().unwrap_or(0);
     }

@@ -29,8 +29,8 @@ pub(super) struct Visibility {
     has_given: bool,
     has_arrivals: bool,
     arrivals: SlotSet,
-    /// The last key that each incoming migration has loaded. The next chunk may hold more of its value, so the observer
-    /// has not been notified of the key yet.
+    /// The last key of database 0 that each incoming migration has loaded. The next chunk may hold more of its value,
+    /// so the observer has not been notified of the key yet.
     loading: Vec<Vec<u8>>,
     is_in_cluster: bool,
 }

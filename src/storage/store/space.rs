@@ -118,8 +118,9 @@ impl Store {
         self.lsm.as_mut().map(RowEngine::prepare_compaction).transpose()
     }
 
-    /// Replaces each row engine's files with a copy of its live rows, if that frees space and the copy fits into
-    /// `room_bytes`. An engine without keys needs no room. Must be called between log entries.
+    /// Replaces each row engine's files with a copy of its live rows, if they are not in use, that frees enough space,
+    /// and the copy is small and fits into `room_bytes`. An engine without keys needs no room. Must be called between
+    /// log entries.
     ///
     /// # Errors
     /// If an engine was closed and cannot be reopened. The store must not be used afterwards.

@@ -1,7 +1,7 @@
 //! Valkey's filter layout, in which an item's bits are spread over the whole sub-filter, and its RDB encoding.
 //!
 //! ```text
-//! filter     := sub-filters | expansion | error rate | tightening ratio | 1 (0: Valkey's fixed seed) | sub-filter+
+//! filter     := sub-filters | expansion | error rate | tightening ratio | is seed random: 0 or 1 | sub-filter+
 //! sub-filter := capacity | items, only in the last | bitmap
 //! bitmap     := 1: u8 | bytes: u64 | bits per item: u32 | seed: 32 bytes | bits            one string, little-endian
 //! ```

@@ -163,7 +163,7 @@ fn write_small(replica: &mut Replica) -> Vec<(Db, Vec<u8>)> {
     keys
 }
 
-/// Writes values that each span several chunks, in the slot of `{t}`.
+/// Writes values, most of which span several chunks, in the slot of `{t}`.
 fn write_large(replica: &mut Replica) -> Vec<(Db, Vec<u8>)> {
     let keys = replica.write(|engine| write_values(engine, Db(0), "{t}", 1000, 600));
     keys.into_iter().map(|key| (Db(0), key)).collect()
