@@ -205,7 +205,7 @@ pub struct RowEngine {
     /// The index of the last entry that was written to the files.
     flushed: u64,
     activity: idle::Activity,
-    /// Whether anything was written since the last commit.
+    /// Whether a log entry has written anything since the last commit.
     entry_open: bool,
     /// Whether a snapshot is being loaded, in which case the overlay may be flushed in the middle of an entry.
     loading: bool,
@@ -405,7 +405,7 @@ impl RowEngine {
         Merged::new(&self.overlay, &*self.files)
     }
 
-    /// Must be called after rows change. Marks the log entry as open and, during a load, flushes a large overlay.
+    /// Call after a log entry changes rows. Marks the entry as open and, during a load, flushes a large overlay.
     fn after_write(&mut self) -> StorageResult<()> {
         self.entry_open = true;
         if !self.loading {

@@ -63,7 +63,7 @@ pub struct RowOptions {
 }
 
 impl Default for RowOptions {
-    /// A 512 GiB map leaves room for 256 engines in a 47-bit address space.
+    /// A 47-bit address space has room for just under 256 maps of 512 GiB.
     fn default() -> Self {
         Self {
             lsm_block_cache_bytes: 64 << 20,

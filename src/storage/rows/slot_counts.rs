@@ -40,7 +40,7 @@ impl Sub for SlotCount {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct SlotCounts {
-    /// For a counted slot, its count. For any other, the change since the files were opened. Empty while all are zero.
+    /// For a counted slot, its count. For any other, the change since the files were opened. Empty until a change.
     by_slot: Vec<SlotCount>,
     /// Whether each slot is uncounted. Empty if all slots have always been counted.
     uncounted: Vec<bool>,

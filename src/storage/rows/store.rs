@@ -28,7 +28,7 @@ pub(crate) struct Demand {
     pub(crate) is_reclaiming: bool,
     pub(crate) backlog_bytes: u64,
     pub(crate) level_0_files: u64,
-    /// Memtables are queued for flushing and the flushes are not failing, so further writes would pile up in memory.
+    /// Too many memtables await flushing and the flushes are not failing, so further writes would pile up in memory.
     pub(crate) has_full_memtables: bool,
     /// Number of flushes and compactions that have failed since the files were opened.
     pub(crate) errors: u64,
@@ -52,8 +52,8 @@ pub(super) trait OrderedStore: Send + Sync {
     fn write(&self, rows: &Rows, removed: &[RowRange]) -> StorageResult<()>;
     /// Sets the feature level, which limits the formats that later writes may use.
     fn set_level(&self, _level: Level) {}
-    /// Returns a job that makes all writes so far durable, but never ahead of the log. Must not be called concurrently
-    /// with a write. The job itself needs no lock, and may run concurrently with reads and writes.
+    /// Returns a job that makes all writes so far durable, but never ahead of the log. In an LSM tree, do not call this
+    /// concurrently with a write. The job itself needs no lock, and may run concurrently with reads and writes.
     fn sync_job(&self) -> SyncJob;
     /// Loads the cached copies of rows into the CPU caches. Only a hint.
     fn prefetch(&self, _rows: &mut dyn Iterator<Item = Vec<u8>>) {}
@@ -130,7 +130,7 @@ pub(super) trait OrderedStore: Send + Sync {
     fn lacks_checksums(&self) -> bool {
         false
     }
-    /// Atomically adds checksums to about `bytes_max` bytes of rows. Must not run concurrently with reads or writes.
+    /// Atomically adds checksums to about `bytes_max` bytes of rows. Must not run concurrently with a write.
     fn add_checksums(&self, _bytes_max: usize) -> StorageResult<()> {
         Ok(())
     }

@@ -21,7 +21,7 @@ const RANGE_MIN_ITEMS: u64 = 4096;
 
 impl RowEngine {
     /// Removes about `limit` rows of deleted data, counting a range deletion as one. Returns roughly that count, or 0
-    /// if no garbage is left. Call it periodically between log entries. Replicas need not sweep in step.
+    /// if there was no garbage. Call it periodically between log entries. Replicas need not sweep in step.
     pub fn sweep(&mut self, limit: usize) -> StorageResult<usize> {
         let mut done = 0;
         while done < limit {

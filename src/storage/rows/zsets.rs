@@ -52,7 +52,7 @@ impl RowEngine {
         self.replace(at, old, Some(&meta))
     }
 
-    /// Estimates the size of a sorted set's tree; see [`CountedBTree::sampled_bytes`].
+    /// Estimates the size of a sorted set's tree; see `CountedBTree::sampled_bytes`.
     pub(super) fn sampled_order_bytes(&self, at: Address<'_>, samples: usize, now: UnixMs) -> StorageResult<usize> {
         match self.zset(at, now)? {
             Some(ZsetRead::Rows(zset)) => zset.head.tree.sampled_bytes(&zset.reads, samples),

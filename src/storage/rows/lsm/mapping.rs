@@ -29,7 +29,7 @@ impl Mapping {
     }
 
     pub(super) fn bytes_mut(&mut self) -> &mut [u8] {
-        // SAFETY: the range is mapped until `drop`, was initialised by the kernel, and is reachable only through `self`.
+        // SAFETY: the range is mapped until `drop`, was zeroed by the kernel, and is reachable only through `self`.
         unsafe { std::slice::from_raw_parts_mut(self.start.as_ptr(), self.bytes) }
     }
 }
