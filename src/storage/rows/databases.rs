@@ -77,7 +77,7 @@ pub(super) struct Database {
     /// Where scans of the expiry index start. A time alone (`earliest`) would not skip the tombstones of the many rows
     /// that may share its millisecond.
     expiries: Front,
-    /// Like `earliest`, for hash fields. Exact and `i64::MAX` if no field has an expiry.
+    /// Like `earliest`, for hash fields. `i64::MAX` means that no visible field has an expiry.
     earliest_field: Earliest,
     field_dues: Front,
     dirty: bool,
@@ -262,7 +262,7 @@ impl Database {
     }
 }
 
-/// All logical databases that have ever been written to.
+/// All logical databases that have ever been written to or swapped.
 #[derive(Debug)]
 pub(super) struct Databases {
     by_number: BTreeMap<Db, Database>,
@@ -312,7 +312,7 @@ impl Databases {
         physical
     }
 
-    /// Returns `None` if the database has never been written to.
+    /// Returns `None` if the database has never been written to or swapped.
     pub(super) fn get(&self, db: Db) -> Option<&Database> {
         self.by_number.get(&db)
     }

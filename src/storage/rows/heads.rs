@@ -40,7 +40,7 @@ impl Drop for Counted {
 
 struct CachedHead {
     head: Head,
-    /// The head was edited, so its row is stale.
+    /// The head was edited or copied into a fork, so its row may be stale.
     is_unwritten: bool,
     idle_periods: u32,
     bytes: Counted,

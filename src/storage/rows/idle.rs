@@ -20,7 +20,7 @@ impl RowEngine {
         self.activity.previous.store(self.activity.current.swap(self.committed, Relaxed), Relaxed);
     }
 
-    /// Returns whether no entry has been committed since the start of the previous period.
+    /// Returns whether the engine has committed entries, but none since the start of the previous period.
     pub(super) fn is_idle(&self) -> bool {
         self.committed > 0 && self.activity.previous.load(Relaxed) == self.committed
     }

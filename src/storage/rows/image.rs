@@ -236,8 +236,8 @@ impl RowEngine {
         Ok(Some(RowImage { pinned: self.pin()?, slots: slots.clone(), walks }))
     }
 
-    /// Loads a chunk. A key that `admits` rejects, or that already exists, is reported as corruption. The records
-    /// before an error stay loaded.
+    /// Loads a chunk. A key that `admits` rejects, or a new key that already exists, is reported as corruption. The
+    /// records before an error stay loaded.
     pub(in crate::storage) fn load_admitted(
         &mut self,
         chunk: &[u8],

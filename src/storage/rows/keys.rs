@@ -41,8 +41,8 @@ impl RowEngine {
         self.reads().known(&key_row(self.order, database.physical, at.slot, at.key))
     }
 
-    /// Like `read_live`, for a key that should hold a collection. Caches the attributes of long strings, so that
-    /// repeated `WrongType` errors do not reread their rows.
+    /// Like `read_live`, for a key that should hold a collection. Caches the attributes of a string whose row is
+    /// long, so that repeated `WrongType` errors do not reread that row.
     pub(super) fn read_collection<T>(
         &self,
         reads: &Merged<'_>,

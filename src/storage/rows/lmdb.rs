@@ -12,8 +12,8 @@ const MAP_MIN_BYTES: usize = 1 << 30;
 /// A map's size must be a multiple of the page size. This is a multiple of every page size in use.
 const MAP_UNIT_BYTES: usize = 64 << 10;
 
-/// Opens or creates the environment in a directory. Halves the configured map size until it can be mapped, because
-/// containers may limit a process's address space.
+/// Opens or creates the environment in a directory. Halves the configured map size until it can be mapped, but not
+/// below `MAP_MIN_BYTES`, because containers may limit a process's address space.
 pub(super) fn open_environment(path: &Path, options: &RowOptions) -> StorageResult<Env<WithoutTls>> {
     let mut map_bytes = options.btree_map_bytes.next_multiple_of(MAP_UNIT_BYTES);
     loop {
@@ -23,8 +23,8 @@ pub(super) fn open_environment(path: &Path, options: &RowOptions) -> StorageResu
         // it needs, and evict the pages that the next lookups need.
         let flags = EnvFlags::NO_READ_AHEAD | if options.durable { EnvFlags::NO_META_SYNC } else { EnvFlags::NO_SYNC };
         // SAFETY: with `NO_META_SYNC`, a machine crash may lose the last commit, which is in the raft log, but cannot
-        // corrupt the file. `NO_SYNC` is used only for a cache, whose files are deleted instead of being reopened.
-        // `NO_READ_AHEAD` is only advice to the kernel. `WRITE_MAP` and `NO_LOCK` are not set.
+        // corrupt the file. `NO_SYNC` is used only for temporary files and for a cache, which are not reopened after a
+        // crash. `NO_READ_AHEAD` is only advice to the kernel. `WRITE_MAP` and `NO_LOCK` are not set.
         unsafe { builder.flags(flags) };
         // SAFETY: nothing else modifies the mapped file. The node holds a lock on its data directory, and heed refuses
         // to open an environment twice in one process.

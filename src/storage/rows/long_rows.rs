@@ -16,7 +16,7 @@ const LONG_ROW_BYTES: usize = 64 << 10;
 /// The cache is cleared when it reaches this many rows.
 const KEPT_MAX: usize = 1024;
 
-/// Long rows that exist in the files, each with its attributes if it is the row of a key.
+/// Long rows known to exist. The row of a string key may also have its attributes cached.
 #[derive(Default)]
 pub(super) struct LongRows {
     is_used: AtomicBool,

@@ -42,8 +42,8 @@ use super::format::{collection_body, node_row};
 use super::overlay::Merged;
 use crate::storage::{StorageError, StorageResult};
 
-/// A node that exceeds this size is split. Up to this size, a node's row takes less than half an LMDB page, including
-/// its key; a larger row would need overflow pages.
+/// A node that exceeds this size is split, unless it has too few items or entries. Up to this size, a node's row takes
+/// less than half an LMDB page, including its key; a larger row would need overflow pages.
 pub(super) const NODE_MAX_BYTES: usize = 1960;
 /// Maximum items in a leaf, which is searched linearly.
 const LEAF_MAX_ITEMS: usize = 128;
