@@ -174,8 +174,8 @@ pub trait Engine:
     fn set_expiry(&mut self, at: Address<'_>, expires_at: Option<UnixMs>, now: UnixMs) -> StorageResult<bool>;
     /// Creates or replaces a key with the whole value.
     fn put_object(&mut self, at: Address<'_>, object: Object, expires_at: Option<UnixMs>) -> StorageResult<()>;
-    /// Copies a live value, with its expiry and encoding, to another key of this engine, replacing any value there.
-    /// With `take`, the source key is removed. Returns whether the source existed.
+    /// Copies a live value, with its expiry, to another key of this engine, replacing any value there. With `take`, the
+    /// source key is removed. The encoding is kept unless a copy has to be rebuilt. Returns whether the source existed.
     fn transfer(&mut self, from: Address<'_>, to: Address<'_>, take: bool, now: UnixMs) -> StorageResult<bool>;
     /// Removes up to `limit` keys whose expiry is before `now`, earliest first, and passes each to `removed`. Returns
     /// how many were removed. The result is deterministic.

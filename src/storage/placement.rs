@@ -142,7 +142,7 @@ impl Placement {
     }
 }
 
-/// The lists of keyspaces that may be in effect on a shard. Used to plan commands without locking the store.
+/// The lists of keyspaces that may be in effect on a shard or a node. Used to plan commands without locking the store.
 #[derive(Clone, Debug)]
 pub struct KeyspaceLists(Vec<Arc<KeyspaceRules>>);
 
@@ -155,7 +155,7 @@ impl KeyspaceLists {
         Self(lists)
     }
 
-    /// Iterates over the lists, oldest first.
+    /// Iterates over the lists. A shard's come oldest first.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<KeyspaceRules>> {
         self.0.iter()
     }

@@ -10,6 +10,7 @@
 //!             | 247 module: length | parts                      module data that belongs to no key
 //!             | 245 code: string                                a function library
 //!             | 244 slot: length | keys: length | keys with an expiry: length
+//!             | 243 …                                           see `OP_KEY_METADATA`
 //! ```
 
 mod read;

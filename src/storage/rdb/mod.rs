@@ -63,7 +63,7 @@ const FOOTER_BYTES: usize = 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RestoreError {
-    /// The checksum does not match, or the version is unknown.
+    /// The footer is missing, the checksum does not match, or the version is not accepted.
     #[error("payload version or checksum are wrong")]
     Footer,
     /// The footer is valid, but the body is not.
@@ -86,8 +86,8 @@ pub fn dump_for(dialect: Dialect, object: &Object, options: SaveOptions<'_>) -> 
     with_footer(value)
 }
 
-/// Re-encodes a payload for a server of the given dialect. Returns `None`, without validating the payload, if that
-/// server can use it as it is.
+/// Re-encodes a payload for a server of the given dialect. Returns `None`, without validating the payload, if its
+/// type has no better encoding for that server.
 pub fn convert(payload: &[u8], dialect: Dialect) -> Result<Option<Vec<u8>>, RestoreError> {
     let is_foreign = match payload.first().copied().unwrap_or_default() {
         kinds::STREAM_3 => dialect == Dialect::Redis70,

@@ -85,7 +85,7 @@ impl Run {
         .unwrap();
     }
 
-    /// Writes to a random key. One key of each type grows large, and half of the other writes go to the same slot.
+    /// Writes to a random key. One key per collection type grows large, and half of the other writes go to one slot.
     fn write(&mut self) {
         let (kind, choice) = (self.rng.below(KINDS), self.rng.below(100));
         let key = match choice {
