@@ -1,7 +1,7 @@
 //! The node's memory budget: compares its replicas' data with the limits of the node and of its keyspaces.
 //!
-//! Shards report their data after each entry. The budget then decides whether keys must be evicted, whether writers
-//! must wait for that, and whether eviction cannot help. See `docs/internals/memory.md`.
+//! If there is a limit, shards report their data after each entry. The budget then decides whether keys must be
+//! evicted, whether writers must wait for that, and whether eviction cannot help. See `docs/internals/memory.md`.
 //!
 //! A *scope* is the set of keys that a limit bounds. With N keyspaces, keyspace i has scope i for each i below N.
 //! Keyspace N stands for the keys outside all keyspaces, whereas scope N is the whole node.

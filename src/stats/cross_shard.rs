@@ -14,9 +14,9 @@ use crate::limits::{CROSS_SHARD_MAX_MS_DEFAULT, DRIVER_SILENCE_MAX};
 pub struct CrossShard {
     /// Requests that were read without locks and then validated.
     pub validated: AtomicU64,
-    /// Requests that took their locks with `Prepare` itself, without an earlier round trip.
+    /// Completed requests that took their locks with `Prepare` itself, without an earlier round trip.
     pub direct: AtomicU64,
-    /// Requests that took their locks before `Prepare`.
+    /// Completed requests that took their locks before `Prepare`.
     pub locked: AtomicU64,
     /// Transactions that this node's driver has committed.
     pub commits: AtomicU64,
@@ -26,7 +26,7 @@ pub struct CrossShard {
     pub aborts: AtomicU64,
     /// Attempts that hit another transaction's lock or failed validation.
     pub conflicts: AtomicU64,
-    /// Commands and transactions that waited for locks at this node's leaders.
+    /// Times that a command, a transaction or a slot hand-over waited for locks at this node's leaders.
     pub lock_waits: AtomicU64,
     /// Times that a script was run again, because it needed more locks or a predicted reply was wrong.
     pub reruns: AtomicU64,

@@ -71,7 +71,7 @@ const COMMIT_POLL: Duration = Duration::from_millis(2);
 
 pub(in crate::shard) struct Job {
     shard: Arc<Shard>,
-    /// `None` with an in-memory log, where no keys are written.
+    /// `None` with an in-memory log, where only a whole body contains keys.
     snapshot: Option<HashSnapshot>,
     now_ms: i64,
     engines: u8,
@@ -142,7 +142,7 @@ fn placement_of(store: &Store) -> Vec<u8> {
     placement
 }
 
-/// Freezes the state including the row engines' rows, for another replica. Must be called between two entries.
+/// Freezes the state including all rows, as for another replica or a backup. Must be called between two entries.
 pub(in crate::shard) fn begin_whole(shard: &Arc<Shard>) -> StorageResult<Job> {
     let mut store = shard.lock_for_machine();
     store.check_open()?;
@@ -273,8 +273,8 @@ pub(in crate::shard) fn depends_on_engine_files(body: &Path, body_offset: u64) -
     Ok(!header[0].is_multiple_of(2) && header[9] != 0)
 }
 
-/// Restores the shard's state from a snapshot body. The row engines are replaced if the body includes their rows, and
-/// must otherwise have reached its index.
+/// Restores the shard's state from a snapshot body. If the body includes rows, they replace those of the row engines
+/// that do not have them yet. Otherwise the row engines must have reached its index.
 pub(in crate::shard) fn restore(
     shard: &Shard,
     (index, term): (LogIndex, u64),

@@ -8,7 +8,7 @@
 //! with the leader's term ([`log_entry`](crate::shard::log_entry)).
 //!
 //! Waiting commands run in sequence on the same scratch store, so each sees the effects of the earlier ones, and they
-//! share one entry. Their clients get their replies when that entry is applied.
+//! share one entry. Their clients get their replies when that entry is applied, or at once if there are no effects.
 //!
 //! The scratch store has only a hash engine, and holds only the keys that the commands access. If a command looks up a
 //! key that is not loaded yet, the key is loaded and the dry run restarts with the same time and seed. So every

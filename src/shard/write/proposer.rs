@@ -23,7 +23,7 @@ const SLOW_SYNC: Duration = Duration::from_millis(1);
 const JOIN_ROUNDS_MAX: usize = 8;
 /// After an entry with more batches than this, the proposer yields first: more requests have probably arrived.
 const FEW_BATCHES_MAX: usize = 4;
-/// Maximum time that an entry waits for more commands.
+/// Time limit for each of the two waits for more commands: `yield_to_connections` and `gather`.
 const GATHER_MAX: Duration = Duration::from_millis(1);
 /// Polling interval while a row engine applies backpressure. Waiting in the proposer does not block readers.
 const WRITE_PAUSE: Duration = Duration::from_millis(1);
@@ -39,7 +39,7 @@ pub(in crate::shard) struct Proposer {
     pub(super) turn: usize,
     /// Set if the last entry has commands of blocked clients that may stay blocked. The next entry then waits for it.
     holds_clients: bool,
-    /// When the last entry of commands was proposed.
+    /// When the last ordinary entry was proposed. Entries that result from decisions do not count.
     proposed_at: Instant,
 }
 
