@@ -170,6 +170,8 @@ impl Server {
         tls: Arc<Tls>,
         startup_memory: u64,
     ) -> Arc<Self> {
+        // A node without replicas has opened no shard, but hashes its clients' input too.
+        crate::types::keyed_hash::draw_secret(clock::entropy());
         let random = [clock::entropy(), clock::entropy(), clock::entropy()];
         let run_id = format!("{:016x}{:016x}{:08x}", random[0], random[1], random[2] as u32);
         // The changes that were replayed from the log at startup.

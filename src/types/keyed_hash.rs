@@ -1,8 +1,8 @@
 //! The hash function of in-memory tables: XXH3 with a per-process secret.
 //!
 //! An attacker who knows the secret can craft colliding keys, which make a table take quadratic time. So the secret is
-//! chosen at random when the process opens its first shard. Nothing that is stored, sent, or compared between replicas
-//! may depend on this hash, including iteration orders and cursors. The exception is a search's random sample.
+//! chosen at random, before the first shard opens or client connects. Nothing that is stored, sent, or compared between
+//! replicas may depend on this hash, including iteration orders and cursors. The exception is a search's random sample.
 
 use std::sync::OnceLock;
 
