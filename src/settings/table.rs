@@ -162,7 +162,7 @@ with_ignored_settings! {
         /// does, and cluster clients must start from a member port.
         ClusterIdentity: "cluster-identity", Kind::Enum(&["cluster", "standalone"]), "cluster", CLUSTER_WIDE;
         /// Whether RDB files and `INFO keyspace` cover all keys, or only the node's replicas. `auto` means `cluster`,
-        /// unless the cluster was created below feature level 6.
+        /// unless the cluster was created below feature level 6. `cluster-routing redirect` always implies `node`.
         ClusterDataScope: "cluster-data-scope", Kind::Enum(&["auto", "cluster", "node"]), "auto", CLUSTER_WIDE;
         /// Time that a transaction across shards may run while it holds its locks, in milliseconds. Beyond it, the
         /// transaction fails with nothing written.
