@@ -304,7 +304,7 @@ pub const SHORT_WRITE_MAX_BYTES: usize = 4 << 20;
 /// Maximum concurrent client TLS handshakes. A further one evicts the oldest from the address that has the most.
 pub const TLS_HANDSHAKES_MAX: u64 = 1024;
 pub const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum bytes of a connection's replies that are encrypted before the socket accepts them.
+/// Maximum encrypted reply bytes that a connection buffers while it waits for the socket.
 pub const TLS_OUTPUT_MAX_BYTES: usize = 64 * 1024;
 /// Maximum connections to the HTTP port. A further one evicts the oldest from the address that has the most.
 pub const HTTP_CONNECTIONS_MAX: usize = 32;

@@ -385,7 +385,7 @@ with_ignored_settings! {
         /// Maximum number of client connections. Further connections are refused with an error. It is lowered at
         /// startup if the open file limit is too low.
         Maxclients: "maxclients", Kind::Int { min: 1, max: u32::MAX as i64 }, "10000", RUNTIME;
-        /// Disconnect a client after this many idle seconds. 0 disables the timeout.
+        /// Disconnect a client after this many idle seconds, except subscribers, monitors and replicas. 0 means never.
         Timeout: "timeout", SMALL_COUNT, "0", CLUSTER_WIDE;
         /// How long a script may run before other clients get BUSY, in milliseconds. 0 disables BUSY replies.
         BusyReplyThreshold: "busy-reply-threshold" | "lua-time-limit", COUNT, "5000", CLUSTER_WIDE;

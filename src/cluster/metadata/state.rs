@@ -102,7 +102,7 @@ pub struct ClusterState {
     pub jobs: BTreeMap<u64, Job>,
     /// Whether an operator has stopped new replica moves and slot migrations from starting.
     pub is_paused: bool,
-    /// The node at which most requests enter. It should lead all shards that it holds.
+    /// The node at which most requests enter, which leaders prefer. With sites, it represents the busiest zone.
     pub client_node: Option<NodeId>,
     pub import: Option<ImportRecord>,
     pub restore: Option<RestoreRecord>,

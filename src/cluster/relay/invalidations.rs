@@ -134,7 +134,7 @@ struct Source {
     heard_at: Instant,
 }
 
-/// The receiving side. Exists while this node has tracking clients.
+/// The receiving side. Exists while this node has tracking clients, and for `LINGER` afterwards.
 struct Listener {
     node: Arc<ClusterNode>,
     sources: Mutex<VecMap<ShardId, Source>>,

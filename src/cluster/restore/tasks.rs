@@ -15,7 +15,7 @@ use crate::raft::restored;
 use crate::runtime;
 use crate::types::NodeId;
 
-/// The interval between comparisons with a peer, and between new positions while the log grows.
+/// How often a node compares histories with each peer, and advances its own history position if its log has grown.
 const ROUND: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_millis(250);
 /// The number of initial comparisons with a peer that are only `RETRY` apart. Meeting a peer advances this directory's

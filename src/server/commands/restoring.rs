@@ -54,7 +54,7 @@ fn begin(call: &Call<'_>) -> Executed {
     )
 }
 
-/// `RESTORING END [USERS acl-file]`
+/// `RESTORING END [USERS acl-text]`
 fn end(call: &Call<'_>) -> Executed {
     let users = match call.args.len() {
         2 => None,

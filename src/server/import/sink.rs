@@ -29,7 +29,7 @@ use crate::shard::{Admission, CommandBatch, ExecuteOptions, Mailbox, Moved};
 use crate::storage::rdb;
 use crate::types::{Db, ReadPolicy, SlotSet};
 
-/// Maximum number of attempts to reach a shard that has no leader.
+/// Maximum attempts to deliver a write, or to revoke one whose outcome is unknown.
 const ATTEMPTS_MAX: usize = 20;
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(200);
 

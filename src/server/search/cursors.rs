@@ -156,7 +156,7 @@ impl Cursors {
     }
 
     /// Returns the bytes in which a new unsorted cursor may hold all its rows; 0 once cursors use half of their memory
-    /// limit. The other half is left for sorted cursors, which cannot be streamed.
+    /// limit. This leaves room for sorted cursors, which cannot be streamed.
     pub(super) fn room_for_snapshot(&self, max_bytes: usize) -> usize {
         let used_bytes = self.bytes();
         if used_bytes > Limits::current().memory_bytes / 2 { 0 } else { max_bytes.saturating_sub(used_bytes) }

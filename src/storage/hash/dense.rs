@@ -253,7 +253,7 @@ impl DenseTable {
     /// Reserves index capacity for `more` records, to avoid repeated rehashing while they are added.
     pub(super) fn reserve(&mut self, more: usize) {
         let records = self.entries.len() + more;
-        // A segmented index grows one segment at a time, so it needs no reservation.
+        // Above `FEW_SEGMENTS_MAX` the segments grow one at a time, so the index needs no reservation.
         let is_segmented = self.entries.len() > FEW_SEGMENTS_MAX;
         if !is_segmented && records > self.positions.capacity().min(self.positions.limit()).max(TAGS_MAX) {
             self.rebuild_index(records);

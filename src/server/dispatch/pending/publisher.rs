@@ -1,4 +1,4 @@
-//! Keeps the messages that a connection, its scripts and its blocks publish in order.
+//! Preserves the order of the messages that a connection publishes directly, from scripts and from MULTI blocks.
 
 use crate::cluster::node::ClusterNode;
 use crate::shard::CommandBatch;
