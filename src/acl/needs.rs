@@ -1,6 +1,7 @@
 //! The permissions that a request needs besides the one for its command.
 //!
 //! Most follow from the command's declaration. This file lists the commands that access more than their declared keys.
+//! Search commands are not listed: they check their index's prefixes with `Permissions::check_prefixes`.
 //! A database number or key count that cannot be parsed needs no permission: the handler rejects it.
 
 use smallvec::SmallVec;

@@ -13,7 +13,7 @@ pub const DEFAULT_USER: &[u8] = b"default";
 pub struct User {
     name: Vec<u8>,
     is_enabled: bool,
-    /// Whether any password is accepted.
+    /// Whether every password is accepted.
     nopass: bool,
     /// The SHA-256 of each password, in hexadecimal.
     hashes: Vec<String>,

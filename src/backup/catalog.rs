@@ -47,7 +47,7 @@ pub struct Chain {
     pub fulls: Vec<Manifest>,
     /// The times of the first and last restorable mark.
     pub restorable: Option<(UnixMs, UnixMs)>,
-    /// When and why the chain ended, if it did.
+    /// When and why the chain broke. `None` if it is intact, even if it has ended because archiving is not continuous.
     pub broken: Option<Break>,
     /// The newest restorable marks with a label, oldest first.
     pub labelled: Vec<Mark>,

@@ -32,8 +32,9 @@ pub struct Scope {
     pub is_keys_only: bool,
 }
 
-/// If a second chain has a mark this soon after the requested time, the time is ambiguous and the restore fails. A
-/// later mark gives only a warning, because that chain's clock may have jumped past the requested time.
+/// The requested time is ambiguous, and the restore fails, if a second chain has a full backup before that time and a
+/// mark or its break this soon after it. A later mark or break gives only a warning, because that chain's clock may
+/// have jumped past the requested time.
 const OVERLAP_CERTAIN_MS: i64 = 3_600_000;
 
 /// A mark, and everything needed to restore it.
@@ -45,13 +46,13 @@ pub struct Plan {
     pub manifest: Manifest,
     /// One plan for each shard of the mark, in shard order.
     pub shards: Vec<ShardPlan>,
-    /// Reasons why the restored state may be older than the operator expects.
+    /// Reasons why the restored state may not be the one that the operator expects.
     pub warnings: Vec<String>,
 }
 
 impl Archive {
     /// Finds the mark for `target`, and checks that all objects that it needs exist. Adds warnings if the state may
-    /// be older than the operator expects.
+    /// not be the one that the operator expects.
     pub async fn choose(&self, target: &Target) -> Result<Plan> {
         self.choose_in(target, Scope::default()).await
     }

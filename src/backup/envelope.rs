@@ -6,7 +6,7 @@
 //! header         format version u32 = 1 | build: run | feature level u8 | architecture: run
 //!                | object name: run | attributes
 //! header check   SHA-256 of all preceding bytes
-//! blocks         for each: length u32, 1 to 1 MiB | stored length u32
+//! blocks         for each: length u32, 1 byte to 1 MiB | stored length u32
 //!                | an LZ4 block, or the bytes if the lengths are equal
 //! end            u32 = 0
 //! check          SHA-256 of all preceding bytes

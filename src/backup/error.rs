@@ -14,7 +14,7 @@ pub enum ArchiveError {
     /// There is neither an `id` object nor a chain.
     #[error("there is no backup archive at {0}")]
     NoArchive(String),
-    /// The storage is unreachable or has rejected a request.
+    /// The storage is unreachable or has rejected a request, or this process may not write to the archive now.
     #[error("cannot {action} {object}: {cause}")]
     Storage { action: &'static str, object: String, cause: String },
     #[error("{0} is missing from the archive")]

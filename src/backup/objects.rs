@@ -17,7 +17,7 @@ pub struct ArchiveId(pub u64);
 pub struct Writer {
     /// A random number that identifies the writer, from its cluster's metadata.
     pub token: u64,
-    /// A new random number for each renewal.
+    /// A new random number for each renewal. A take-over writes 0.
     pub renewal: u64,
     /// The writer stops if it cannot renew the lease for this long.
     pub lease_ms: u64,
@@ -59,7 +59,7 @@ pub struct ImageHeader {
     pub one_shard: bool,
     pub in_cluster: bool,
     pub databases: u16,
-    /// The setting `hash-tag-prefixes`. Images written below feature level 6 lack this field.
+    /// The setting `hash-tag-prefixes`. It needs feature level 6, and is stored only if it is not empty.
     pub tag_prefixes: String,
 }
 
@@ -83,13 +83,13 @@ pub struct Segment {
 /// Identifies a stored copy of the users, functions and settings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct MetaId {
-    /// The time of the upload.
+    /// The time of the mark for which this copy was stored.
     pub time: UnixMs,
     /// A hash of the content.
     pub digest: u64,
 }
 
-/// The reason for a mark that is not periodic.
+/// The reason for a mark that is neither periodic nor taken for a full backup.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Label {
     /// An operator gave the mark this name.
@@ -102,7 +102,7 @@ pub enum Label {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Mark {
     pub time: UnixMs,
-    /// `None` for a periodic mark.
+    /// `None` for a periodic mark, and for the mark of a full backup.
     pub label: Option<Label>,
     /// Every shard that existed at that instant.
     pub shards: BTreeMap<ShardId, EntryId>,
@@ -113,7 +113,7 @@ pub struct Mark {
 /// The record that completes a full backup.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Manifest {
-    /// When the backup started. Part of the manifest's name.
+    /// The backup's ID: when it was requested or started, raised to exceed earlier IDs. Part of the manifest's name.
     pub started: UnixMs,
     /// The log index of the image of each shard in `mark`.
     pub images: BTreeMap<ShardId, LogIndex>,

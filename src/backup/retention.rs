@@ -30,7 +30,8 @@ pub struct Removed {
 pub struct Window {
     /// The setting `backup-retention`.
     pub length: Duration,
-    /// The most that one interval between full backups adds to their age. A longer one means an outage or a clock jump.
+    /// The most that one interval between full backups, or since the last, adds to their age. This keeps an outage or a
+    /// clock jump from counting in full.
     pub step_max: Duration,
 }
 
