@@ -18,9 +18,9 @@
 //!
 //! # In a cluster
 //! Nodes poll the wall clocks of the metadata group's voters (`cluster::shared::clocks`), and follow the time on which
-//! a majority agrees within [`SKEW_MAX_MS`]. Until the first poll completes, a shard's time continues from its last
-//! entry at the rate of the monotonic clock, and new leaders wait briefly before they write. If no majority has ever
-//! agreed and none replies, a node falls back to its own clock.
+//! a majority agrees within [`SKEW_MAX_MS`]. Until a majority first agrees, a shard's time continues from its last
+//! entry at the rate of the monotonic clock, and a newly opened shard waits briefly before it writes. If too few voters
+//! reply during that time, a node falls back to its own clock.
 //!
 //! If no majority of wall clocks agrees, the nodes keep the time that a majority has followed so far. So in a cluster
 //! of two, a jump on one node is ignored. If the two have differed since boot, shards continue from their last entries,
@@ -28,7 +28,7 @@
 //!
 //! Nodes also exchange their expiry clocks. A node that differs from a majority by more than [`SKEW_MAX_MS`] adopts
 //! their time at once: the likely cause is a pause of its virtual machine, which stopped its monotonic clock. So after
-//! the next poll, a change of leader shifts no TTL by more than `SKEW_MAX_MS`.
+//! the next poll, every node is within `SKEW_MAX_MS` of that time, which bounds how far a change of leader shifts TTLs.
 //!
 //! # Entries from the future
 //! A shard's time pauses while its last entry is ahead of [`now`], and a new leader writes nothing until it has applied
@@ -161,8 +161,7 @@ pub fn cluster_time_us() -> Option<i64> {
     Some(steady_us() + offset)
 }
 
-/// Returns the time to show to users: the machine's wall clock, or that of the cluster's majority. Unlike [`now`], it
-/// follows a jump at once.
+/// Returns the machine's wall clock, or that of the cluster's majority. Unlike [`now`], it follows a jump at once.
 pub fn wall() -> UnixMs {
     UnixMs(now().0.saturating_add(pending_step_ms()))
 }
@@ -274,7 +273,7 @@ pub fn set_alone(is_alone: bool) {
     IS_ALONE.store(is_alone, Ordering::Relaxed);
 }
 
-/// Returns whether new entries can be timestamped: the time is known, or no majority is expected to respond soon.
+/// Returns whether writes need not wait for a poll: the time is known, or no majority is expected to respond soon.
 pub fn is_settled_on() -> bool {
     is_known() || IS_ALONE.load(Ordering::Relaxed)
 }
@@ -351,7 +350,7 @@ pub fn now_micros() -> i64 {
     i64::try_from(since_epoch.as_micros()).unwrap_or(i64::MAX)
 }
 
-/// Returns the monotonic time, for measuring durations.
+/// Returns an instant for measuring durations. Unlike [`steady_us`], it excludes time spent suspended.
 pub fn instant() -> std::time::Instant {
     std::time::Instant::now()
 }

@@ -42,7 +42,7 @@ struct Jobs {
     ended: Option<ChainId>,
     /// The last full backup as of the last retention run, and when retention is due again.
     retained: Option<(FullJob, Instant)>,
-    /// When the last full backup was last found in the archive.
+    /// When `step` last ran `check_last_full` without an error.
     checked: Option<Instant>,
     retaining: Option<JoinHandle<Result<(), BackupError>>>,
 }

@@ -12,7 +12,7 @@ use crate::backup::ArchiveId;
 use crate::codec::{Decode, Encode};
 use crate::types::UnixMs;
 
-/// How often the task that checks the archive looks for changes.
+/// How often the task that checks the archive looks for changes in the metadata.
 pub(super) const POLL: Duration = Duration::from_millis(200);
 pub(super) const FENCE_FILE: &str = "kvorum-backup-fence";
 /// How long uploads stay urgent after the last call of `hurry`.
@@ -26,7 +26,7 @@ pub(super) enum Found {
     Diverged(ArchiveId),
     /// The ID matches, but another copy of this server or cluster may hold the lease.
     Leased,
-    /// Another copy was seen to hold the lease.
+    /// Another copy was seen to hold the lease, or an operator has made another server or cluster the writer.
     Superseded,
     /// The archive is encrypted, and this node has no key.
     Encrypted,

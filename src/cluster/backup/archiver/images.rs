@@ -75,7 +75,7 @@ impl Archiver {
     }
 }
 
-/// Writes a frozen state at the allowed rate. `upload` has no owner once the upload is abandoned. Blocks the thread.
+/// Writes a frozen state at the allowed rate. `upload` has no strong reference once the upload is abandoned. Blocking.
 fn write(backups: &Backups, shard: &Shard, frozen: Frozen, upload: Weak<()>, out: &mut dyn Write) -> io::Result<()> {
     let dir = backups.settings.dir();
     let free_bytes = move || disk::free_bytes(&dir).unwrap_or(0);

@@ -32,7 +32,7 @@ use crate::shard::Shard;
 use crate::types::{LogIndex, ShardId};
 pub(super) use peers::serve;
 
-/// A segment of this size is uploaded before its interval has passed. Only a single large entry can exceed it.
+/// The maximum size of a segment, unless it has only one entry. This many unarchived bytes also start an upload early.
 const SEGMENT_BYTES: u64 = 16 << 20;
 /// How often the shards are polled. Polling does not wake a quiescent shard.
 const TICK: Duration = Duration::from_millis(50);

@@ -49,7 +49,7 @@ impl Archiver {
             Err(error) if error.is_damage() => return Err(Setback::Broken(error.to_string())),
             listed => listed?,
         };
-        // Confirm leadership first. Otherwise a newer leader's uploads would be mistaken for a diverged history.
+        // Confirm leadership after listing, or a newer leader's uploads would be mistaken for a diverged history.
         self.confirm_leadership().await?;
         let Some(end) = found else {
             *self.end.lock() = End::Nothing;

@@ -6,7 +6,8 @@ use std::time::Duration;
 use crate::backup::EntryId;
 use crate::types::ShardId;
 
-/// Bounds on the time limit of a hold, which pauses a leader's state machine for one round trip of up to 250 ms.
+/// Bounds on the time limit of a hold. A hold pauses a leader's state machine for one round trip, and the longest
+/// supported round trip is 250 ms.
 const LIMIT_MIN: Duration = Duration::from_millis(20);
 const LIMIT_MAX: Duration = Duration::from_millis(320);
 
@@ -51,7 +52,8 @@ impl Backoff {
         self.limit
     }
 
-    /// Returns the time until the next periodic mark. Only failures delay it: a successful hold ends early.
+    /// Returns the time until the next periodic mark. It grows with the limit only after a failure, because a
+    /// successful hold ends before its limit.
     pub(super) fn interval(self, configured: Duration, has_failed: bool) -> Duration {
         if has_failed { configured.mul_f64(self.limit.div_duration_f64(LIMIT_MIN * 2).max(1.0)) } else { configured }
     }

@@ -95,8 +95,8 @@ async fn ask(
     round
 }
 
-/// Why a mark is taken. A requested mark waits only for the pause after earlier requested holds, so that a slow
-/// periodic mark cannot make a flush miss its mark.
+/// Why a mark is taken. A requested mark observes `RUN_PER_HOLD` only after a requested hold, because the wait after a
+/// slow periodic hold could make a flush miss its mark.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Cause {
     Periodic,

@@ -11,7 +11,7 @@ use crate::types::{NodeId, UnixMs};
 /// Limit on the total number of shard positions in the waiting marks. `WAITING_MIN` marks may wait regardless.
 const WAITING_POSITIONS_MAX: usize = 32 * 1024;
 const WAITING_MIN: usize = 16;
-/// Limit on the size of the users, functions, scripts and settings in waiting marks.
+/// Limit on the size of the users, functions, scripts and settings in waiting marks, once `WAITING_MIN` marks wait.
 const WAITING_META_MAX_BYTES: usize = 32 << 20;
 /// Limit on the marks that wait for a label.
 const OFFERS_MAX: usize = 64;

@@ -44,7 +44,7 @@ pub(super) struct Cutter {
     /// The earliest time at which a periodic mark may pause writes again. `take_forever` sleeps until then without
     /// holding this struct's lock.
     pub(super) next_periodic_hold: Option<Instant>,
-    /// How long the last hold took, as measured by the coordinator.
+    /// How long the last hold took, as measured by the coordinator and capped at the hold's time limit.
     pub(super) pause: Duration,
 }
 

@@ -11,7 +11,7 @@ use crate::backup::{ArchiveError, ChainId, Mark};
 use crate::clock;
 use crate::cluster::backup::state::Backups;
 
-/// The minimum pause between uploads, so that labelled marks in quick succession share one object.
+/// The minimum pause in `upload_forever`, so that the marks of flushes in quick succession share one batch.
 const SPACING: Duration = Duration::from_millis(50);
 /// The delay after a failed upload of labelled marks.
 const RETRY: Duration = Duration::from_secs(1);
@@ -21,8 +21,8 @@ fn place_of(backups: &Backups, chain: ChainId) -> (ChainId, u64) {
 }
 
 impl Uploader {
-    /// Ends the chain if a new coordinator's clock is behind the last one's. Otherwise the marks' times would be out of
-    /// order.
+    /// Ends the chain if a new coordinator's clock is so far behind the last one's that the marks' times would be out
+    /// of order.
     async fn check_order(&self, backups: &Backups, chain: ChainId, batch: &[Taken]) -> Result<(), ArchiveError> {
         if self.0.as_ref().is_some_and(|stored| stored.place == place_of(backups, chain)) {
             return Ok(());
@@ -110,8 +110,8 @@ pub(super) async fn upload_forever(backups: Arc<Backups>) {
         if is_urgent && backups.chain().is_some() {
             backups.hurry();
         }
-        // Upload errors are shown in the status.
         let is_unverified = backups.chain() != backups.recorded_chain();
+        // Upload errors are shown in the status.
         if (upload(&backups, None).await.is_err() || is_unverified) && is_urgent {
             sleep(RETRY).await;
             backups.marks.labelled.notify_one();

@@ -1,4 +1,4 @@
-//! Models one mark, while two shards apply their logs and change their leaders.
+//! Models one mark, while two shards apply their logs and one of them may change its leader.
 //!
 //! A hold may end at any moment, even at once, so holds are not modelled. A deposed leader keeps its last position, and
 //! may be asked at any later time.
