@@ -21,7 +21,7 @@ pub(in crate::cluster) struct ControllerState {
     /// The moves that this node completed as leader. Each is kept until the metadata records its end.
     pub(super) finished: Mutex<Finished>,
     pub(super) is_recording_founded: AtomicBool,
-    /// Whether this node has taken over the identity of a lost node.
+    /// Whether this node had just taken over a lost node's identity when it started; see `DataDir::is_newly_adopted`.
     pub(super) is_adopted: AtomicBool,
     /// When an operator's acceptance of lost entries and votes expires.
     pub(super) losses_accepted_until: Mutex<Option<Instant>>,

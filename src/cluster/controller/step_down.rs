@@ -1,4 +1,4 @@
-//! Transfers leadership away from a leader that cannot serve all clients.
+//! Transfers leadership away from a leader that cannot serve all clients or reach all running replicas.
 //!
 //! The leader decides this itself, based on `reachability`: the coordinator may be the partitioned node, and an
 //! unreachable node receives no metadata. A leader steps down only for a strictly better voter, so leadership does not
@@ -58,7 +58,8 @@ fn better_voters(node: &ClusterNode, state: &ClusterState, group: &Group) -> Opt
     let reachability = node.reachability.lock();
     let impairment = |voter, evidence| reachability.impairment(voter, id, &members, evidence);
     let own = impairment(node.number, Evidence::Confirmed);
-    // If this disk is stalled, skip voters that stalled recently, or leadership would rotate among slow disks.
+    // If this disk is stalled, skip voters whose disk was recently slow or nearly full. Otherwise leadership would
+    // rotate among slow disks.
     let is_as_slow = |voter| node.log.is_disk_stalled() && impairment(voter, Evidence::Recent).refuses_writes;
     voters.retain(|voter| {
         reachability.is_running(*voter)

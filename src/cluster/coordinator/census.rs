@@ -34,7 +34,7 @@ pub(super) struct Census {
     pub(super) droppable: BTreeSet<ShardId>,
 }
 
-/// A leader's report on its shard. A majority confirmed the leader after the request arrived.
+/// A leader's report on its shard. The leader passed a read barrier after the request arrived.
 #[derive(Clone, Debug, Default, Encode, Decode)]
 struct Standing {
     is_retired: bool,
@@ -45,7 +45,7 @@ struct Standing {
 type Standings = VecMap<ShardId, Standing>;
 
 impl Census {
-    /// Collects only the information that the current metadata calls for.
+    /// Collects the information that the current metadata calls for, and retires the outgoing shards without slots.
     pub(in crate::cluster) async fn take(node: &ClusterNode, state: &ClusterState) -> Self {
         if state.level < Level::SLOTS {
             return Self::default();

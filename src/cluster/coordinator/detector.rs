@@ -22,7 +22,7 @@ const BUSY_TIMEOUTS: i64 = 30;
 /// Each this many bytes of shard data add one millisecond to the time that `BUSY_TIMEOUTS` allows.
 const BUSY_BYTES_PER_MS: u64 = 4000;
 
-/// The history of earlier rounds. Reset when this node loses the metadata leadership.
+/// The history of earlier rounds. Reset when this node loses the metadata leadership, or only its lease.
 #[derive(Default)]
 pub(super) struct Detector {
     nodes: VecMap<NodeId, NodeHistory>,

@@ -21,7 +21,7 @@ use crate::level::Level;
 use crate::limits::SHARDS_MAX;
 use crate::types::NodeId;
 
-/// The timeout for committing an order to the metadata.
+/// The timeout for a whole order: reading the metadata, inviting the new nodes and committing.
 const TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY: Duration = Duration::from_millis(100);
 /// The minimum length of a name prefix that identifies a node.

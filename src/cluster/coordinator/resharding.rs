@@ -2,7 +2,7 @@
 //! metadata.
 //!
 //! ```text
-//! record ──► coming ── founded, all replicas healthy ──► in the ring ──► going ── retired ──► no record
+//! record ──► coming ── founded, all replicas current ──► in the ring ──► going ── retired ──► no record
 //!               └── not needed, or a node fails ──► no record
 //! ```
 //!

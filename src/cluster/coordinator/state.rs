@@ -11,7 +11,7 @@ pub(in crate::cluster) struct CoordinatorState {
     pub(super) evidence: Mutex<Option<Evidence>>,
     /// The balancer's latest measurements. Set only while balancing is automatic.
     pub(super) load: Mutex<Option<Load>>,
-    /// Held during an attempt to join or create a cluster.
+    /// Held while this node takes a cluster ID or a lost member's identity, but not for the rest of a creation.
     pub(super) joining: tokio::sync::Mutex<()>,
     /// With `cluster-peers`: why this node has not yet joined and caught up since it started.
     pub(super) waiting: Mutex<Option<String>>,

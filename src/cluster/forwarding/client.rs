@@ -2,7 +2,7 @@
 //!
 //! # Retry rules
 //! - A batch that was certainly not executed (it was never sent, or the receiver is not the leader) is retried on the
-//!   next leader until the client's timeout.
+//!   next leader until the `LeaderSearch` times out.
 //! - A batch of reads is retried if its response was lost, but not if it panicked. If its cost depends on the data and
 //!   it ran for a long time, it is retried only once, because it may have caused the failure.
 //! - A batch whose shard does not own its slots was not executed. [`reroute`] sends its commands to the owners.
@@ -187,7 +187,7 @@ struct Delivery<'a> {
     options: ExecuteOptions,
     /// Whether to include the scripts' source code in the request.
     has_texts: bool,
-    /// Whether an earlier attempt got no response.
+    /// Whether an earlier attempt of a write, or of a slow read (see `SHORT_READ`), got no response.
     was_lost: bool,
     /// Whether the client gave up on an attempt in flight. That does not count as a failure of the leader.
     is_cancelled: bool,

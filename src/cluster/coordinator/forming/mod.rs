@@ -274,7 +274,7 @@ async fn create(node: &ClusterNode, list: &PeerList, peers: Vec<Standing>) -> Re
     Ok(())
 }
 
-/// Succeeds if every group with a replica on this node has a leader, and that replica is healthy.
+/// Fails while this node is replacing another, or while one of its replicas is unhealthy or has no leader.
 async fn check_caught_up(node: &ClusterNode) -> Result<(), Waiting> {
     if node.log.is_disk_full() || node.shards.all().iter().any(|shard| shard.space.is_full()) {
         return Err(Waiting::DiskFull);

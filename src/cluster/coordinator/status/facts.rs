@@ -36,7 +36,7 @@ const DELAYS_SHOWN_MAX: usize = 8;
 /// Why a machine must not be rebooted.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum StayReason {
-    /// The node reports a problem with this code.
+    /// A node on the machine reports a problem with this code. For `IndexBuilding`, another voter reports it.
     Problem(&'static str),
     /// Without the machine, no voter of this group could reach a majority of healthy voters.
     Majority(ShardId),

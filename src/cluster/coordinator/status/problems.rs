@@ -260,7 +260,7 @@ fn missing_voters(facts: &Facts) -> Vec<String> {
     lines.collect()
 }
 
-/// Describes the unhealthy replicas on responding nodes, except those explained by a full or stalled disk.
+/// Describes the unhealthy replicas on responding nodes. Those on a full or stalled disk count only if marked broken.
 fn unhealthy_replicas(facts: &Facts) -> Vec<String> {
     let (state, reports) = (&facts.state, facts.reports());
     let (mut lines, mut behind) = (Vec::new(), VecMap::<NodeId, usize>::new());
