@@ -251,8 +251,7 @@ impl Store {
         }
     }
 
-    /// Reads a value and the optional extension that feature level 6 appends. Returns `None` if the object does not
-    /// exist.
+    /// Reads a value and the optional extension after it. Returns `None` if the object does not exist.
     pub(super) async fn extended<T: Decode<()>, E: Decode<()>>(&self, name: Name) -> Result<Option<(T, Option<E>)>> {
         match self.get(name).await {
             Err(ArchiveError::Missing(_)) => Ok(None),

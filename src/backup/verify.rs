@@ -74,7 +74,8 @@ struct Fetched {
 
 impl Archive {
     /// Verifies all checksums, and that no object needed for a restore is missing. `progress` receives the bytes read
-    /// and the total. Corruption is reported in the result, not as an error.
+    /// and the total. Corruption is reported in the result, not as an error. The loss of a manifest or of the newest
+    /// batch of marks is not detected.
     pub async fn verify(&self, progress: impl Fn(u64, u64) + Send + Sync) -> Result<Verified> {
         let mut verified = Verified::default();
         match self.existing_id().await {
@@ -216,7 +217,8 @@ impl Archive {
             // Look for the manifest after listing the segments. Retention deletes a manifest before its segments, so if
             // the manifest still exists, a gap in the listing is real damage.
             let Some(base) = self.oldest_existing(chain, &links.fulls).await? else { break };
-            // A shard that is not in the oldest full backup is restored from its own images, if at all.
+            // If the oldest full backup lacks the shard, check the log from the shard's first image. Skip such a shard
+            // if it has no image, or is in a kept mark from before that backup.
             let image = match base.images.get(&shard) {
                 Some(&index) => Some(ImageRef { chain, shard, index }),
                 None if kept.iter().any(|it| it.mark.time < base.mark.time && it.images.contains_key(&shard)) => None,

@@ -8,7 +8,7 @@ pub enum BusError {
     /// The node's address is unknown. The request was not sent.
     #[error("the address of node {0} is not known")]
     NoAddress(u64),
-    /// The handshake failed, or a different node is at the address. The request was not sent.
+    /// One side rejected the other in the handshake, or a different node is at the address. The request was not sent.
     #[error("handshake failed: {0}")]
     Stranger(String),
     /// The connection broke. Whether the request was handled is unknown.
@@ -17,7 +17,8 @@ pub enum BusError {
     /// No response arrived in time. Whether the request was handled is unknown.
     #[error("the request timed out")]
     Timeout,
-    /// The peer's handler returned an error, or a response that is too large.
+    /// The peer's handler returned an error, or a response that is too large. Some callers also use this for a response
+    /// that they cannot decode.
     #[error("refused: {0}")]
     Refused(String),
     /// The peer's handler panicked. Whether the request had any effect is unknown.

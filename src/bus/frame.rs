@@ -7,7 +7,7 @@
 //!  0  length    u32   bytes that follow
 //!  4  version   u8    = 1
 //!  5  kind      u8    see `Kind`
-//!  6  service   u8    selects the handler; 0 for kinds without one, except in `stand_in::PONG`
+//!  6  service   u8    selects the handler, and is echoed in the response; otherwise 0, except in `stand_in::PONG`
 //!  7  reserved  u8    = 0
 //!  8  group     u32   raft group, or a service-specific value
 //! 12  request   u64   request ID, chosen by the caller and echoed in the response

@@ -12,7 +12,7 @@
 //! connection.
 //!
 //! **Levels.** Each side states its range of feature levels (`crate::level`), from the level in force to the newest
-//! that its build supports. The handshake fails if the ranges do not overlap. No level may change this format, except
+//! that it supports. The handshake fails if the ranges do not overlap. No level may change this format, except
 //! by appending fields to a payload, which older builds ignore.
 //!
 //! **Proofs.** A proof is an HMAC-SHA-256, keyed with a cluster secret, over: the sender's role, the TLS channel
@@ -67,7 +67,7 @@ pub(super) struct Peer {
     pub(super) class: Class,
     /// Both nodes are in the same cluster. If false, at least one is not in a cluster yet.
     pub(super) is_member: bool,
-    /// The newest feature level that the peer's build supports.
+    /// The newest feature level that the peer supports: its build's, unless `max-feature-level` lowers it.
     pub(super) newest_level: Level,
 }
 

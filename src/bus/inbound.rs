@@ -38,8 +38,8 @@ use crate::types::NodeId;
 
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
-/// The interval of unsolicited pongs. They are sent while the peer's pings cannot be read: behind a backlog of data, or
-/// while the limit on requests in flight is reached.
+/// The interval of unsolicited pongs. They are sent while the peer's pings cannot be read: behind a backlog of data,
+/// while the limit on requests in flight is reached, or while the workers are blocked (`stand_in`).
 pub(super) const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(250);
 /// How long unsolicited pongs are sent while the limit on requests in flight is reached.
 const FULL_MAX: Duration = Duration::from_secs(10);
@@ -155,8 +155,8 @@ impl Bus {
         self.shared.inbound.lock().iter().filter(|it| it.class == Class::Forward).filter_map(age).max()
     }
 
-    /// Closes the incoming forwarding connections of nodes that have sent nothing, on any connection, during the last
-    /// `calls` calls of this method.
+    /// Closes the incoming forwarding connections of nodes that have sent nothing, on any incoming connection, during
+    /// the last `calls` calls of this method.
     pub fn end_forwarding_of_silent_nodes(&self, calls: u32) {
         let all = self.shared.inbound.lock();
         let heard = all.iter().filter(|it| it.silent_checks.fetch_add(1, Relaxed) < calls);

@@ -76,7 +76,7 @@ struct State {
     retry_at: Option<Instant>,
     failures: u32,
     last_error: Option<BusError>,
-    /// When a connection last ended with requests in flight. Cleared when the peer responds or dials this node.
+    /// When a connection or a dial last ended with requests pending. Cleared by a response, and by `retry_now`.
     lost_requests_at: Option<Instant>,
     /// The last unexpected node that was found at the peer's address.
     wrong_node: Option<NodeId>,
@@ -191,7 +191,7 @@ impl Link {
         }
     }
 
-    /// Clears the backoff, so that the next call dials at once.
+    /// Clears the backoff, so that the next call dials at once, and forgets any loss of requests.
     pub(super) fn retry_now(&self) {
         let mut state = self.state.lock();
         state.retry_at = None;
@@ -199,8 +199,8 @@ impl Link {
         state.lost_requests_at = None;
     }
 
-    /// Returns whether a connection ended with requests in flight, and the peer has not responded or dialled since. An
-    /// old loss counts only while a request is pending, because an unused link cannot show that it has recovered.
+    /// Returns whether a connection or a dial ended with requests pending, and the peer has not responded or dialled
+    /// since. An old loss counts only while a request is pending, because an unused link cannot show its recovery.
     pub(super) fn is_losing_requests(&self) -> bool {
         let state = self.state.lock();
         state.lost_requests_at.is_some_and(|at| !state.pending.is_empty() || at.elapsed() < 2 * BACKOFF_MAX)
@@ -327,7 +327,7 @@ impl Link {
         }
         let stream = within_step(BusStream::dialled(socket, shared.tls.as_ref())).await;
         let stream = stream.map_err(|error| match error.kind() {
-            // The peer does not use TLS, or its certificate is from another CA.
+            // For example, the peer does not use TLS, or its certificate is from another CA.
             io::ErrorKind::InvalidData => handshake_error(format!("{address}: {error}")),
             _ => unreachable(error),
         })?;

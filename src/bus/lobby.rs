@@ -1,4 +1,5 @@
-//! A bounded pool of places for unauthenticated or guest connections, each with a time limit.
+//! A bounded pool of places for unauthenticated or guest connections, each with a time limit. The TLS client port and
+//! the HTTP server use it too.
 //!
 //! Every new connection is admitted, so a flood of unauthenticated peers cannot lock a node out. A full lobby evicts
 //! the oldest connection from the address that has the most connections.

@@ -7,8 +7,8 @@
 //! describes the wire format. Outgoing frames wait in a bounded queue, and are written in batches (`outbox`). The
 //! dialling side detects a dead peer with its own pings, because TCP would take minutes.
 //!
-//! The bus runs on raft's threads, except that forwarding connections run on the *workers*, the threads that serve
-//! clients. While a slow command blocks the workers, `stand_in` tells the peers that the node is alive.
+//! The bus runs on one of raft's threads, except that forwarding connections run on the *workers*, the threads that
+//! serve clients. While a slow command blocks the workers, `stand_in` tells the peers that the node is alive.
 //!
 //! # Delivery
 //! Nothing is sent twice. When a connection breaks, a request may or may not have been handled:
@@ -282,7 +282,7 @@ impl Shared {
     }
 
     /// Handles a dial that reached the node `found` at the address of `wanted`. Replaces any known address of `found`
-    /// with it, unless there is already a connection to `found` or the address is an override.
+    /// with it, unless there is already an outgoing connection to `found` or the address is an override.
     fn note_found_instead(&self, found: NodeId, wanted: NodeId, address: &str) {
         let target = Target::Node(found);
         let is_reachable = self.links.read().iter().any(|((to, _), link)| *to == target && link.connected().is_some());
@@ -321,7 +321,7 @@ impl Shared {
 pub struct Bus {
     shared: Arc<Shared>,
     local_address: SocketAddr,
-    /// The rate limit for sending snapshots, in bytes per second.
+    /// The rate limit for sending snapshots and migrations' images, in bytes per second.
     snapshot_rate: AtomicU64,
     snapshot_bytes: AtomicU64,
     /// When the rate limit allows the next snapshot chunk.
@@ -555,7 +555,7 @@ impl Bus {
         self.link(target, class).is_connected()
     }
 
-    /// Returns whether a connection of `class` recently ended with requests in flight, and the peer has neither
+    /// Returns whether a connection or a dial of `class` recently ended with requests pending, and the peer has neither
     /// responded nor dialled since.
     pub(crate) fn is_losing_requests(&self, node: NodeId, class: Class) -> bool {
         self.shared.links.read().get(&(node.into(), class)).is_some_and(|link| link.is_losing_requests())
@@ -565,7 +565,7 @@ impl Bus {
         self.link(target, class).poll_room(context)
     }
 
-    /// Returns the rate limit for all snapshots that this node sends, in bytes per second.
+    /// Returns the rate limit for all snapshots and migrations' images that this node sends, in bytes per second.
     pub fn snapshot_rate(&self) -> u64 {
         self.snapshot_rate.load(Relaxed)
     }

@@ -21,7 +21,7 @@ impl Default for RejectionLog {
 
 impl Shared {
     /// Logs a rejected connection, once per address and reason. After `BUS_STRANGERS_LOGGED_MAX` such pairs, logs
-    /// nothing until an hour has passed since the last reset.
+    /// nothing until the set of pairs is an hour old, and then starts a new set.
     pub(super) fn log_rejection(&self, address: &str, why: &str) {
         const HOUR: Duration = Duration::from_secs(3600);
         const WHY_MAX_CHARS: usize = 400;

@@ -9,7 +9,7 @@ use crate::level::Level;
 use crate::ordered::IntoTree;
 use crate::types::NodeId;
 
-/// Statistics of one connection, for INFO and CLUSTER. Outgoing counters accumulate across reconnects.
+/// Statistics of one connection, for INFO and CLUSTER. An outgoing link's counters accumulate across reconnects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerStats {
     /// The peer. `None` for a disconnected link to a [`Target::Address`].
@@ -77,7 +77,7 @@ impl Bus {
         stats.into_values().chain(inbound).collect()
     }
 
-    /// Returns the newest feature level that a node's build supports, or `None` without an outgoing connection to it.
+    /// Returns the newest feature level that a node supports, or `None` without an outgoing connection to it.
     pub fn newest_level_of(&self, node: NodeId) -> Option<Level> {
         let links = self.shared.links.read();
         let of_node = links.iter().filter(|((target, _), _)| *target == Target::Node(node));
@@ -93,7 +93,8 @@ impl Bus {
         of_node.peek().is_some() && of_node.all(|(_, link)| link.connected().is_none())
     }
 
-    /// Returns the other node that the last dial of `class` found at `node`'s address, if any.
+    /// Returns the last unexpected node that a dial of `class` found at `node`'s address, if the last dial failed in
+    /// the handshake.
     pub fn found_instead_of(&self, node: NodeId, class: Class) -> Option<NodeId> {
         self.shared.links.read().get(&(Target::Node(node), class))?.wrong_node()
     }

@@ -1,4 +1,4 @@
-//! TLS certificates and keys, shared by the client port, the cluster bus and the CLI.
+//! TLS certificates and keys, shared by the client port, the cluster bus, live imports, S3 backups and the CLI.
 //!
 //! [`Identity`] is a certificate chain with its private key, and [`Authorities`] is a CA file. Both are read from PEM
 //! files (`pem`), and errors name the setting, the file and the cause. `Failure` classifies failed handshakes in terms
@@ -45,7 +45,7 @@ pub struct FileError {
     problem: Problem,
 }
 
-/// The reason why a file cannot be used. Messages never quote the file, because it may contain a key.
+/// The reason why a file cannot be used. Messages never quote the file's content, which may include a key.
 #[derive(Debug, thiserror::Error)]
 enum Problem {
     #[error("{0}")]
