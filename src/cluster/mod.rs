@@ -31,14 +31,15 @@
 //! archive gets a gap. An archive has one writer, which holds a lease stored in the archive.
 //!
 //! # Safeguards
-//! - A restored data directory is never trusted. [`restore`] detects one before any replica opens, and raft
-//!   communicates with a peer only after the two have compared their histories.
+//! - A restored data directory is not trusted, unless it is a file-level copy and the node knows no peers. [`restore`]
+//!   checks for one before any replica opens, and raft communicates with a peer only after the two have compared their
+//!   histories.
 //! - Only a majority overrules a replica. [`scrub`] reads stored data in the background, and compares replicas at one
 //!   log entry.
 //! - An impaired leader steps down by itself (`controller/step_down.rs`), based on all nodes' probes (`reachability`),
 //!   because the coordinator may be the node that is cut off.
 //! - Data moves only to where it fits (`docs/internals/capacity.md`). The coordinator accounts for the moves in flight,
-//!   and a migration reserves space on every replica of its target.
+//!   and a migration reserves space on every reachable replica of its target.
 //!
 //! # Layering
 //! Each part may import only the parts before it in this list: [`metadata`], [`plan`], `reachability`, [`node`] (bus,

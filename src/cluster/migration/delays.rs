@@ -1,4 +1,4 @@
-//! Reports why migrations are delayed, and withdraws the balancer's migrations that keep failing.
+//! Reports why migrations are delayed, and withdraws those that keep failing, except during resharding.
 //!
 //! A withdrawal changes only the ring, on which safety does not depend. The source makes it between attempts, and only
 //! for slots that it still owns. Slots that it has given stay assigned to the target until the migration is settled.

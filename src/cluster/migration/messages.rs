@@ -21,10 +21,11 @@ use crate::shard::slots::{Answer, MigrationId, Step};
 use crate::storage::digest::Digest;
 use crate::types::{NodeId, ShardId, SlotSet};
 
-/// The response timeout. It is short because clients wait while the slots are frozen for the hand-over.
+/// The timeout for a response, and for a migration's other waits, such as for a sync or the metadata. It is short
+/// because clients wait while the slots are frozen for the hand-over.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
-/// The timeout for a part of the copy, for which no client waits. After this long without a part, the target declines
-/// the migration anyway.
+/// The timeout for a part of the image or the catch-up, for which no client waits. After this long without a part, the
+/// target declines the migration anyway.
 const COPY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout grows by one second for this many bytes of data.
 const SLOWEST_BYTES_PER_SECOND: u64 = 4 << 20;
@@ -34,7 +35,7 @@ const RELAYS_MAX: usize = 2;
 /// A request. Times are Unix times in milliseconds.
 #[derive(Clone, Debug, Encode, Decode)]
 pub(super) enum Message {
-    /// To the target's leader: apply this step with the request's data, once its time has reached `not_before_ms`.
+    /// To the target's leader: apply this step with the request's data, once the target's time is `not_before_ms`.
     Step { step: Step, not_before_ms: i64 },
     /// To the target's leader: the hand-over is starting, and the source's time is `now_ms`.
     Announce { id: MigrationId, now_ms: i64 },

@@ -2,8 +2,9 @@
 //! Chooses the size of each *part* (one message of writes), and decides when the catch-up ends.
 //!
 //! The *lag* is the size of the captured writes that have not been sent yet. Parts are sent one at a time, so small
-//! parts cost round trips. The target executes a part under its lock, so large parts delay its clients. Parts are
-//! therefore kept as small as possible while the lag still shrinks at a good rate.
+//! parts cost round trips. The target executes a part under its lock, so large parts delay its clients. With a
+//! disk engine, parts therefore start small, and grow only if the lag shrinks too slowly. Without one, they are always
+//! full-size.
 //!
 //! A *stall* is a period in which full-size parts barely reduce the lag. Each stall raises the lag at which the
 //! hand-over may start, up to a limit, so clients wait longer during it. Too many stalls without a new minimum lag
@@ -20,7 +21,7 @@ const PERIOD: Duration = Duration::from_secs(1);
 const GOOD_GAIN_PERCENT: usize = 20;
 /// A period makes almost no progress if the lag shrinks by less than this percentage of the bytes sent.
 const LEAST_GAIN_PERCENT: usize = 5;
-/// Parts grow by doubling, but shrink only to this percentage, so that few periods use parts that are too small.
+/// After a period, parts may double but shrink only to this percentage of their size, so they are rarely too small.
 const SMALLER_PART_PERCENT: usize = 88;
 const STALLS_MAX: u32 = 20;
 

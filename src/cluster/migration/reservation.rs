@@ -22,7 +22,8 @@ use crate::raft::FsyncPolicy;
 use crate::runtime::{join_all, spawn_on};
 use crate::types::{NodeId, ShardId, Slot, SlotSet};
 
-/// The nodes' space is checked again once the bytes sent reach the smallest spare space divided by this.
+/// The nodes' space is checked again once the bytes sent since the last check reach the smallest spare space divided by
+/// this.
 const CHECK_DIVISOR: u64 = 8;
 /// The most bytes sent between checks, because clients use up space too.
 const CHECK_MAX_BYTES: u64 = 16 << 20;
@@ -70,9 +71,9 @@ fn prefixes(leader: &Leader, slots: &SlotSet, error_factor: u64) -> Vec<Prefix> 
     let index_bytes = leader.shard.search.summary().bytes / store.owned().len().max(1) as u64;
     let prefix = |(index, last): (usize, Slot)| {
         let (memory_bytes, mut bytes) = (store.slot_memory_bytes(last), store.slot_usage(last).bytes);
-        // Sample the first slot. The estimate divides the engine's files among the remaining keys, so a source's last
-        // slot would seem as large as all its former slots together. An overestimate of a later slot only shortens the
-        // migration, but one of the first slot blocks it.
+        // Sample the first slot. The estimate divides the engine's files among the remaining keys, so a source's only
+        // remaining slot would seem as large as all its former slots together. An overestimate of a later slot only
+        // shortens the migration, but one of the first slot blocks it.
         if index == 0 && bytes > memory_bytes {
             let sampled = crate::runtime::block_in_place(|| store.sample_slot_row_bytes(last));
             bytes = sampled.map_or(bytes, |row_bytes| bytes.min(memory_bytes + row_bytes));

@@ -83,7 +83,8 @@ async fn take_back(leader: &Leader, target: ShardId, migration: &Migration) -> R
             step = if Level::INTEGRITY.is_in_force() {
                 Step::Reclaim { target, id, passed_on }
             } else {
-                // Older builds close a migration only as a whole, so the target gets the other slots without keys.
+                // Older builds close a migration only as a whole. If all its slots are claimed, the target gets the
+                // other slots without keys.
                 Step::Close { target, id, is_taken: is_claimed(&state, migration) }
             };
         }

@@ -23,8 +23,8 @@ use crate::types::{ShardId, UnixMs};
 /// The timeout for finding a shard's leader.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// How far the source's time may be ahead of the target's when a hand-over starts. Clients wait until the target's time
-/// has caught up. After a wall clock step, the nodes slew their clocks for ten times the length of the step, and may
-/// differ by less than this limit meanwhile.
+/// has caught up. The limit is this high because the nodes' clocks may differ while they slew after a wall clock step,
+/// which takes about ten times as long as the step.
 const TIME_AHEAD_MAX_MS: i64 = clock::SKEW_MAX_MS;
 
 pub(super) fn serve(node: &Arc<ClusterNode>) {

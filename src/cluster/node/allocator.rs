@@ -18,7 +18,7 @@ pub struct AllocatorUsage {
 }
 
 /// Returns jemalloc's current statistics, with 0 for any that cannot be read. `allocated` excludes the hash engine's
-/// spare capacity, and the data that its snapshots have yet to write.
+/// spare capacity, and the memory that only its snapshots keep alive.
 pub fn allocator() -> AllocatorUsage {
     let _ = epoch::advance();
     let allocated = stats::allocated::read().unwrap_or_default();

@@ -33,9 +33,9 @@ pub(in crate::cluster) struct Closed {
 struct Attempts {
     is_busy: bool,
     failures: u32,
-    /// How many times the replica has stopped soon after opening.
+    /// The stops in quick succession whose remedy is a rebuild. Divergence sets this to `STOPS_MAX`.
     stops: u32,
-    /// Whether the previous attempt found corruption.
+    /// Whether an attempt has found corruption since the replica was last open.
     was_damaged: bool,
     /// The time of the next retry, or when the replica was opened.
     at: Instant,
@@ -124,7 +124,7 @@ impl Closed {
         replicas.get_mut(&id).is_some_and(|attempts| std::mem::replace(&mut attempts.was_damaged, true))
     }
 
-    /// Returns whether a replica keeps stopping. If so, resets its count of stops.
+    /// Returns whether a replica keeps stopping or has diverged. If so, resets its count of stops.
     pub(in crate::cluster) fn take_keeps_failing(&self, id: ShardId) -> bool {
         let mut replicas = self.replicas.lock();
         let Some(attempts) = replicas.get_mut(&id).filter(|attempts| attempts.stops >= STOPS_MAX) else { return false };

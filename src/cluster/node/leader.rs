@@ -13,13 +13,13 @@ use crate::shard::Shard;
 use crate::shard::outcomes::{Attempt, Position};
 use crate::types::NodeId;
 
-/// The initial backoff. A leadership transfer takes a few of these.
+/// The backoff before the second retry; the first is immediate. A leadership transfer takes a few of these.
 const FIRST_RETRY: Duration = Duration::from_millis(1);
 /// The backoff doubles up to [`FORWARD_RETRY`], then grows to the total so far divided by this, up to `PAUSE_MAX`.
 const PAUSE_DIVISOR: u32 = 32;
 const PAUSE_MAX: Duration = Duration::from_millis(100);
-/// A failed attempt that took longer than this restarts the search's timeout. It exceeds a quorum round, so the time
-/// probably went on waiting in a queue, for a lock or for an index, not on finding a leader.
+/// The first failed attempt that took longer than this restarts the timeout of a `for_client` search. This exceeds a
+/// quorum round, so the time probably went on waiting in a queue, for a lock or for an index, not on finding a leader.
 const LEADERLESS_ANSWER_MAX: Duration = Duration::from_millis(2500);
 
 #[derive(Clone)]
@@ -52,7 +52,7 @@ pub struct LeaderSearch<'a> {
 
 impl<'a> LeaderSearch<'a> {
     /// Starts a search. It finds no leader while a write that this node has abandoned could still take effect, so that
-    /// the write cannot follow the new request.
+    /// the write cannot take effect after the new request.
     pub fn new(node: Option<&'a ClusterNode>, target: &'a Target, until: Instant) -> Self {
         let target = Cow::Borrowed(target);
         Self { node, target, until, waits_for_fences: true, missed: (None, None), paused: None, asked_at: None }
@@ -65,7 +65,7 @@ impl<'a> LeaderSearch<'a> {
         Self { asked_at: Some(now), ..Self::new(node, target, now + FORWARD_TIMEOUT) }
     }
 
-    /// Like `new`, but does not wait for abandoned writes. For the request that fences one, and for internal requests.
+    /// Like `new`, but does not wait for abandoned writes. For requests for a write's outcome, and for migrations.
     pub(in crate::cluster) fn ignoring_fences(node: &'a ClusterNode, target: &'a Target, until: Instant) -> Self {
         Self { waits_for_fences: false, ..Self::new(Some(node), target, until) }
     }

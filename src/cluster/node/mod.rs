@@ -78,7 +78,7 @@ pub struct ClusterNode {
     pub port: u16,
     pub bus_port: u16,
     pub bus: Arc<Bus>,
-    /// The runtime on which commands execute. The bus has its own.
+    /// The runtime on which commands execute. The bus has its own, but serves `Class::Forward` connections on this one.
     pub(crate) workers: Handle,
     pub(crate) factory: ShardFactory,
     pub(super) log: Arc<SharedLog>,

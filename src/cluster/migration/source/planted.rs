@@ -12,7 +12,7 @@ use crate::shard::slots::{Answer, Migration, Step};
 use crate::stats::planted::Bug;
 use crate::types::{ShardId, SlotSet, UnixMs};
 
-/// The length of the window in which a planted bug can do harm.
+/// How long `TakeEarly` lets both shards serve the slots, and how long `TakeBackOnTimeout` waits for the target.
 const BUG_WINDOW: Duration = Duration::from_millis(300);
 
 pub(super) fn mistake(leader: &Leader) -> Option<Bug> {

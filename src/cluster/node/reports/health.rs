@@ -61,7 +61,7 @@ pub(in crate::cluster) struct StuckLocks {
     pub(in crate::cluster) slots: BTreeSet<Slot>,
     /// The other shards whose votes decide these transactions.
     pub(in crate::cluster) waits_for: BTreeSet<ShardId>,
-    /// The longest time for which one of them has made no progress.
+    /// The longest time for which one of these transactions has made no progress.
     pub(in crate::cluster) age_ms: u64,
 }
 
@@ -111,11 +111,11 @@ pub(in crate::cluster) struct Disk {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(in crate::cluster) struct ReplicaHealth {
-    /// The memory of the replica's engines, including their buffers and caches.
+    /// The memory of the replica's engines, including their buffers and caches, and of its search indexes.
     pub(in crate::cluster) memory_bytes: u64,
     /// The engines' files, the snapshot, and the replica's part of the log.
     pub(in crate::cluster) disk_bytes: u64,
-    /// The memory of the hash engine.
+    /// The memory of the hash engine and the search indexes.
     pub(in crate::cluster) hash_bytes: u64,
     /// The size of the LSM engine's files.
     pub(in crate::cluster) lsm_bytes: u64,
