@@ -14,7 +14,7 @@ use crate::resp::client::Value;
 use crate::types::NodeId;
 use crate::types::text::lines;
 
-/// Timeout for a query.
+/// Timeout for a query, and for BALANCE, ADOPT and ACCEPT-LOSS.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for creating a cluster or submitting a change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(90);
@@ -22,7 +22,7 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Added to the poll interval for each node, because each poll queries all nodes.
 const POLL_INTERVAL_PER_NODE: Duration = Duration::from_millis(3);
-/// How often job progress or a watched status is redrawn.
+/// How often job progress or a watched status is redrawn. Also the poll interval of `recover`.
 const REDRAW: Duration = Duration::from_secs(1);
 
 /// The parsed arguments of `kvorum cluster`.
@@ -124,8 +124,8 @@ impl ClusterOptions {
             .map_err(|error| AdminError::Strange { address: self.node.clone(), message: error.to_string() })
     }
 
-    /// Refreshes the output until stdout is closed. Connection errors are displayed but not fatal, because the node may
-    /// be rebooting.
+    /// Refreshes the output until stdout is closed. After the first output, errors are displayed but not fatal, because
+    /// the node may be rebooting.
     fn watch(&self, subcommand: &str, json: bool) -> Result<(String, u8), AdminError> {
         let mut out = std::io::stdout();
         let (before, after) = match (json, out.is_terminal()) {
@@ -209,7 +209,7 @@ impl ClusterOptions {
             let is_current = all.last().and_then(|job| job["job"].as_u64()).as_ref() >= numbers.iter().max();
             if mode == Mode::NoWait || (is_current && !any_is("running")) {
                 let must_stay = |node| answer["must_stay"].as_array().is_some_and(|nodes| nodes.contains(node));
-                // Fail, so that `drain && reboot` cannot cost a shard its majority.
+                // Fail, so that `drain && reboot` spares a node that is still needed, e.g. for a shard's majority.
                 if own.iter().any(|job| job["state"] == "drained" && must_stay(&job["node"])) {
                     return Ok((text, EXIT_UNHEALTHY));
                 }

@@ -2,8 +2,8 @@
 //!
 //! `arguments` parses the command line into an `Invocation`. For `kvorum server` that yields only the sources of the
 //! settings, whose flags are generated from the settings table. The tools `kvorum cluster`, `backup`, `restore`,
-//! `import` and `export` are ordinary clients that speak the Redis protocol, with the same credentials and TLS options
-//! as redis-cli.
+//! `import` and `export` are ordinary clients that speak the Redis protocol, with TLS options named as in
+//! redis-cli.
 //!
 //! Most subcommands of `cluster` and `backup` only send a command to a node and print its progress. The nodes do the
 //! work, so it continues if the tool is interrupted. `backup list`, `backup verify` and `restore` read the archive
@@ -11,7 +11,7 @@
 //!
 //! `import` and `export` move data themselves, over pipelined connections (`pipeline`). Both read a running server's
 //! keys through `keys/`. That server may be a Redis close to its `maxmemory`, or allow the user only a few commands, so
-//! **`keys/` measures values before it requests them, and never takes an error reply to mean that there are no keys.**
+//! **`keys/` measures values before it requests them, and never takes a failed SCAN or DUMP to mean "no keys".**
 //!
 //! Text from servers and files is untrusted, so `terminal` escapes control characters in it. `secrets` keeps passwords
 //! out of the process list and out of usage errors. Scripts can rely on the exit codes below.

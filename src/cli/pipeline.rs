@@ -12,7 +12,7 @@ use crate::resp::error_kind::ErrorKind;
 const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
 /// The maximum length of a string in a reply.
 const STRING_MAX_BYTES: u64 = 8 << 30;
-/// Maximum number of attempts after transient errors.
+/// Bounds the retries of a request after transient errors, redirects and unknown outcomes.
 pub(super) const ATTEMPTS_MAX: usize = 150;
 pub(super) const ATTEMPT_PAUSE: Duration = Duration::from_millis(200);
 

@@ -121,7 +121,8 @@ fn fill(mut connection: Pipeline, node: &Node, dump: &Dump<'_>, is_cluster: bool
     let Definitions { users, settings, scripts, indexes, keeps_libraries } = &dump.definitions;
     let indexes = indexes.clone().map_or_else(|| crate::cli::indexes::definitions(&mut connection), Ok)?;
     empty(&mut connection)?;
-    // Define the indexes before the long load. If it is interrupted, the next attempt then finds them on the target.
+    // FLUSHALL drops the indexes. Define them before the long load, so that if it is interrupted, a repeated
+    // `--keys-only` restore still finds the target's own.
     let indexed = crate::cli::indexes::replace(&mut connection, &indexes);
     if !keeps_libraries {
         connection.call_with_retry(&[b"FUNCTION", b"FLUSH"], true)?;

@@ -107,7 +107,7 @@ impl Input {
         if let Ok(mut reader) = FileReader::new(&header[..]) {
             while let Ok(Some(Record::Aux(name, value))) = reader.next_record() {
                 is_append_only |= aof::marks_start(&name, &value);
-                // A base file with the extension `.aof` is complete: Redis 7 loads it without a manifest.
+                // A base file renamed to, say, `appendonly.aof` is complete: Redis 7 loads it without a manifest.
                 tally.is_aof_part |= aof::marks_base(&name, &value) && !has_extension("aof");
             }
         }

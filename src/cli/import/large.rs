@@ -119,8 +119,8 @@ impl Builder<'_> {
         Ok(())
     }
 
-    /// Sends one command. If it exceeds the target's request size limits, raises them with CONFIG SET for this command:
-    /// the source had the value, so the restore must not fail on it.
+    /// Sends one command. If an argument may exceed `proto-max-bulk-len`, raises the `LIMITS` with CONFIG SET for this
+    /// command: the source had the value, so the restore must not fail on it.
     fn call(&mut self, args: &[Vec<u8>], decompressed_bytes: usize) -> Result<(), AdminError> {
         let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
         let mut raised = Vec::new();
@@ -142,7 +142,7 @@ impl Builder<'_> {
     }
 }
 
-/// Sends the commands as one transaction, if the user may run MULTI. Otherwise one XADD could fail while a later one
+/// Sends the commands as one transaction, if the user may run MULTI. Without it, one XADD could fail while a later one
 /// succeeds, and the stream would then reject the retry, because entry IDs must increase.
 fn send_block(node: &mut Pipeline, commands: &[Command]) -> Result<(), AdminError> {
     node.push(&[b"MULTI"]);

@@ -1,8 +1,8 @@
 //! Sends keys and libraries to a server or a cluster.
 //!
-//! Each key is sent as a RESTORE with the file's bytes unchanged, and the server validates them. Any node of a cluster
-//! either accepts a key or redirects it. Up to two batches are in flight to each node, so that neither side waits for
-//! the other.
+//! Each key is sent as a RESTORE of its RDB-encoded value, which the server validates. Any node of a cluster either
+//! accepts a key or redirects it. Up to two batches are in flight to each node, so that neither side waits for the
+//! other.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -52,7 +52,7 @@ impl Tally {
         self.progress = Progress::begin(bytes, Unit::Bytes);
     }
 
-    /// Accounts for a record that has nothing to store.
+    /// Accounts for a record that is not imported, such as a key with an unsupported value.
     pub(super) fn skip(&mut self, record: &Record<'_>) {
         match record {
             Record::Unsupported(db, key, what) => {

@@ -43,7 +43,7 @@ impl Source {
             |part: &str| (!part.is_empty()).then(|| percent_decode_str(part).decode_utf8_lossy().into_owned());
         let has_query_password = url.query_pairs().any(|(name, _)| name == "password");
         let (user, password) = match (decoded(url.username()), url.password().and_then(decoded).or(given.password)) {
-            // As in redis-cli, a single word before the `@` is the password.
+            // As in redis-cli, a single word before the `@` is the password, unless one is given in another way.
             (password, None) if !has_query_password => (None, password),
             both => both,
         };

@@ -15,7 +15,7 @@ use crate::types::{Db, UnixMs, text};
 
 /// The reply of PTTL and PEXPIRETIME for a key that does not exist.
 const MISSING: &[u8] = b"-2";
-/// The largest measured value to DUMP from a server that rejects INFO, so that its free memory is unknown. A server
+/// The largest measured value to DUMP from a server that rejects INFO, and whose free memory is thus unknown. A server
 /// with less free memory than this would evict keys for the connection's own buffers anyway.
 const UNCHECKED_MAX_BYTES: u64 = 256 << 10;
 

@@ -36,7 +36,8 @@ pub(in crate::cli) struct Shortfall {
     db: Db,
     listed: u64,
     counted: u64,
-    /// Whether the count changed in the meantime, so that concurrent writes may be the cause.
+    /// Whether the count changed in the meantime, so that concurrent writes may be the cause. Always `true` for
+    /// Kvrocks, which has no count from before the scan.
     pub(in crate::cli) has_changed: bool,
 }
 

@@ -14,7 +14,8 @@ const SIZE_COMMANDS: [(Words, Words); 3] =
     [(&[b"MEMORY", b"USAGE"], &[b"SAMPLES", b"0"]), (&[b"MEMORY", b"USAGE"], &[]), (&[b"STRLEN"], &[])];
 /// The protocol overhead of the requests for one key, and of their replies.
 const FRAMING_BYTES: usize = 64;
-/// One key in this many is measured. If none exceeds `SAMPLE_MAX_BYTES`, the largest size is assumed for all keys.
+/// On a kvorum cluster, one key in this many is measured first. If none exceeds `SAMPLE_MAX_BYTES`, the largest size is
+/// assumed for all keys.
 const SAMPLE_STRIDE: usize = 16;
 const SAMPLE_MAX_BYTES: u64 = 8 << 10;
 

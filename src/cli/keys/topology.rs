@@ -22,7 +22,7 @@ pub(in crate::cli) enum Reach {
     All,
     /// A node that redirects clients, and lists only its own keys.
     Part,
-    /// The user's permissions do not allow finding out.
+    /// The probe failed with an error other than a redirect, usually for lack of permissions.
     Unknown,
 }
 
