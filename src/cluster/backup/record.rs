@@ -23,7 +23,7 @@ pub struct Record {
     pub chain: Option<(ChainId, UnixMs)>,
     /// The last break, until a later chain has a full backup.
     pub gap: Option<Gap>,
-    /// The newest restorable point of the chains that broke.
+    /// The newest restorable point of the chains that broke. `Backups::begin_chain` does not update it.
     pub restorable_before_gap: Option<UnixMs>,
     /// The number of chains that have broken in quick succession (see `LASTING_MS`). It delays the next full backup.
     pub breaks: u32,

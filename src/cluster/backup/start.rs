@@ -9,7 +9,7 @@ use crate::cluster::node::ClusterNode;
 use crate::runtime;
 
 impl Backups {
-    /// Starts backups on a server whose shards are loaded. Does not wait for the storage.
+    /// Starts backups. A standalone server's shards must already be open. Does not wait for the storage.
     pub fn start(Configured { archive, options }: Configured, parts: Parts) -> Arc<Self> {
         let backups = Arc::new(Self::new(archive, options, parts));
         let weak = Arc::downgrade(&backups);

@@ -29,7 +29,7 @@ use crate::shard::Shard;
 use crate::stats::Counters;
 use crate::types::{LogIndex, ShardId, UnixMs};
 
-/// How long a change of the record is retried.
+/// How long a change of the record, or of another metadata value, is retried.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The parts of a server that backups use.
@@ -70,7 +70,7 @@ pub struct Backups {
     pub log: Arc<SharedLog>,
     pub(super) dir: PathBuf,
     cluster: OptionalNode,
-    /// Cleared at the conversion to a cluster, after which replicas may leave this node.
+    /// Cleared at the conversion to a cluster, so that it does not keep alive the replicas that later leave this node.
     standalone: Mutex<Option<Standalone>>,
     /// The record, and the metadata epoch at which it was read.
     cached: Mutex<(u64, Option<Arc<Record>>)>,
@@ -190,17 +190,17 @@ impl Backups {
         cached.1.clone()
     }
 
-    /// Returns the record, if this node may write to the archive.
+    /// Returns the record, if the last successful check of the archive allowed this node to write.
     fn active(&self) -> Option<Arc<Record>> {
         self.record().filter(|record| Level::BACKUP.is_in_force() && self.storage.is_verified(record))
     }
 
-    /// Returns the current chain, if this node may write to the archive.
+    /// Returns the current chain, if the last successful check of the archive allowed this node to write.
     pub fn chain(&self) -> Option<ChainId> {
         self.active()?.chain_id()
     }
 
-    /// Returns the current chain, even if this node cannot reach the storage.
+    /// Returns the current chain, even if this node is not allowed to write to the archive.
     pub(super) fn recorded_chain(&self) -> Option<ChainId> {
         self.record().filter(|_| Level::BACKUP.is_in_force())?.chain_id()
     }
@@ -230,7 +230,8 @@ impl Backups {
         Ok(())
     }
 
-    /// Ends the chain `old` if it is current, and starts the next at once. Marks up to `end` stay restorable.
+    /// If `old` is the current chain, ends it and requests a full backup, which begins the next chain without backoff.
+    /// Marks up to `end` stay restorable.
     pub(super) async fn begin_chain(&self, old: Option<ChainId>, why: &str, end: UnixMs) -> Result<(), BackupError> {
         let restart = |record: &mut Record| {
             if record.chain_id() == old {
@@ -371,7 +372,7 @@ impl Backups {
         *uploaded = (job, bytes + if uploaded.0 == job { uploaded.1 } else { 0 });
     }
 
-    /// Records marks, oldest first, that have been uploaded together with their `meta` objects.
+    /// Records marks, oldest first, that have been uploaded with their `meta` objects or repeat such a mark's state.
     pub fn note_marks(&self, chain: ChainId, marks: &[Mark]) {
         self.advance(Some(chain), |_, pending| marks.iter().for_each(|mark| pending.push(Point::of(mark))));
     }

@@ -18,7 +18,7 @@ use crate::backup::{ArchiveError, ArchiveId};
 use crate::level::Level;
 use crate::{clock, datadir};
 
-/// How long an upload error is shown, in addition to two upload intervals.
+/// How long the error of an upload of marks is shown, in addition to two upload intervals.
 const ERROR_DISPLAY_TIME: Duration = Duration::from_secs(60);
 /// A check that takes longer counts as failed, even if retries are left.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -185,7 +185,7 @@ async fn check(backups: &Backups, record: &Record, claim: &mut Claim) -> Result<
     Ok(())
 }
 
-/// Switches to the coordinator's `backup-url`, unless a responding node has a different one or none.
+/// Creates or resets the record for the coordinator's `backup-url`. Fails if a responding node has another URL or none.
 pub(super) async fn adopt_url(backups: &Backups) -> Result<(), BackupError> {
     let url = &backups.options.url;
     let reports = backups.reports(None).await;

@@ -24,7 +24,7 @@ const FIRST_RENEWAL: u64 = 0;
 /// How many of its own renewals a coordinator remembers. One that seemed to fail may still reach the archive.
 const RENEWALS_MAX: usize = 16;
 const PLACE: &str = "kvorum-backup-place";
-/// The archive is checked at the upload interval, within these bounds.
+/// The archive is checked at the upload interval, within these bounds. A node that may not write uses the minimum.
 pub(super) const CHECK_MIN: Duration = Duration::from_secs(1);
 const CHECK_MAX: Duration = Duration::from_secs(10);
 /// A lease lasts two check intervals plus this long.
@@ -147,7 +147,7 @@ impl Claim {
         Ok(Found::Own)
     }
 
-    /// Renews the lease. `found` is the writer in the archive, with the newest token of the metadata.
+    /// Renews the lease. `found` pairs the archive's writer with the newest token in the metadata.
     async fn renew(
         &mut self,
         backups: &Backups,

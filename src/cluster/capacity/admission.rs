@@ -17,8 +17,8 @@ use crate::types::ShardId;
 
 /// Memory set aside for the migration's parts (chunks of keys) in flight, and for the target's cached log entries.
 const PARTS_MEMORY_BYTES: u64 = 1 << 20;
-/// A node that is full but may evict keys grants one migration its memory limit divided by this. The next migration
-/// reuses the memory that was evicted or freed in the meantime.
+/// During a resharding, a full node that evicts keys or has an overdraft counts its memory limit divided by this as
+/// spare, and a migration normally gets half of that. The next one reuses the memory that was evicted or freed.
 const STEP_DIVISOR: u64 = 32;
 /// How long a released reservation waits for the local replica to apply the migration's parts.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);

@@ -18,6 +18,7 @@ use crate::shard::{Shard, begin_reclaiming, disk_demand};
 use crate::{clock, disk, runtime};
 
 /// Unless it includes an LSM tree, a compaction's expected gain must be at least the spare disk space divided by this.
+/// A compaction has freed little if it freed less than its expected gain divided by this.
 const GAIN_DIVISOR: u64 = 4;
 const GAIN_MIN_BYTES: u64 = 256 << 10;
 /// After a compaction that freed little, pause for this multiple of its duration.

@@ -39,7 +39,7 @@ fn data_sizes(nodes: &Nodes) -> Sizes {
     sizes
 }
 
-/// Returns, for each node, the space that the replicas moving to it still need.
+/// Returns, for each node, the space still needed by the replicas that are moving to it or are closed on it.
 pub(in crate::cluster) fn moving_in(state: &ClusterState, reports: &Reports) -> VecMap<NodeId, Space> {
     let nodes = resources(state, reports);
     rest_of_moves(state, reports, &nodes, &data_sizes(&nodes))

@@ -20,9 +20,9 @@ pub(in crate::cluster) struct Request {
     pub(in crate::cluster) least: Space,
     /// The space needed for all slots.
     pub(in crate::cluster) most: Space,
-    /// The space that replicas moving to the node still need. Only the source knows their sizes.
+    /// The space that replicas moving to the node still need. The source computes it from all nodes' reports.
     pub(in crate::cluster) moving_in: Space,
-    /// Whether the node may evict keys to make space. Set while a resharding job is running.
+    /// Whether the node may evict keys or use its overdraft. Set while a resharding job is running.
     pub(in crate::cluster) may_evict: bool,
 }
 
@@ -30,7 +30,7 @@ pub(in crate::cluster) struct Request {
 pub(in crate::cluster) enum Admission {
     /// The migration may use `space` out of `spare`.
     Granted { space: Space, spare: Space },
-    /// Space is about to be freed, so the source should retry.
+    /// Space is reserved for other migrations or is about to be freed, so the source should retry.
     Busy,
     /// The node has too little space.
     Lacks { needed: Space, spare: Space },

@@ -104,6 +104,7 @@ impl<'a> SnapshotRound<'a> {
 }
 
 /// Purges the log entries that snapshots cover, including the tail that is normally kept for lagging replicas.
+/// Entries that a responsive follower lacks are kept, and so are unarchived ones while the disk has room.
 pub async fn release_log(node: &ClusterNode) {
     SnapshotRound::of(node).release_log().await;
 }

@@ -16,7 +16,7 @@ use crate::raft::{Group, GroupStatus, MembershipError, Role};
 use crate::runtime::{self, join_all};
 use crate::types::{NodeId, ShardId};
 
-/// How long a leader waits before it transfers leadership to the preferred node.
+/// How long a leader waits before each attempt to transfer leadership to the preferred node.
 const SETTLED: Duration = Duration::from_secs(5);
 /// Replaces `SETTLED` on a node that is not allowed to lead.
 const RETRY: Duration = Duration::from_secs(1);

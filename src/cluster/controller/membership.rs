@@ -29,10 +29,10 @@ const RETRY: Duration = Duration::from_millis(500);
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout for a membership change. The next step discovers the outcome.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The most entries by which a new voter's log may lag. Commits may have to wait until it has caught up.
+/// The most entries by which a `healthy` member's log may lag. Commits may have to wait for a new voter to catch up.
 const NEW_VOTER_LAG_MAX_ENTRIES: u64 = 256;
 
-/// Starts a task for each group led by this node that has a move, or other members than the metadata lists.
+/// Starts a task for each group led by this node that has a move, or whose members do not match the metadata.
 pub(in crate::cluster) fn follow(node: &Arc<ClusterNode>, state: &ClusterState) {
     node.controller
         .finished
@@ -56,7 +56,7 @@ pub(in crate::cluster) fn follow(node: &Arc<ClusterNode>, state: &ClusterState) 
     }
 }
 
-/// Returns the desired voters, those allowed to lead first, and the nodes that must be members, voting or not.
+/// Returns the desired voters (those allowed to lead come first), and the nodes that must be members, voting or not.
 fn wanted_members(state: &ClusterState, id: ShardId, voters: &BTreeSet<NodeId>) -> (Vec<NodeId>, BTreeSet<NodeId>) {
     let mut wanted = match (state.shards.get(&id), state.moves.get(&id)) {
         (Some(shard), None) => shard.replicas.clone(),
@@ -163,6 +163,7 @@ async fn healthy(node: &ClusterNode, group: &Group, nodes: BTreeSet<NodeId>) -> 
 }
 
 /// A leader's answer to whether a node belongs to its shard. A majority confirmed the leader after the request arrived.
+/// For a retired shard, any node answers, without that confirmation.
 #[derive(Clone, Copy, Debug, Encode, Decode)]
 pub(super) struct Membership {
     /// Whether the node is a member, or the metadata assigns it a replica.

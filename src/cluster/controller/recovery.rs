@@ -210,7 +210,7 @@ impl ClusterNode {
         known.flatten().map(NodeId).into_set()
     }
 
-    /// Waits until the other voters have every entry that the group has committed so far, and returns their leader.
+    /// Waits until enough other voters have every entry that the group has committed so far, and returns their leader.
     async fn wait_for_others(
         &self,
         group: ShardId,
@@ -218,8 +218,8 @@ impl ClusterNode {
         voters: &BTreeSet<NodeId>,
     ) -> Result<NodeId, StillNeeded> {
         let begun = clock::instant();
-        // The end of the leader's log at the first poll. Later entries are committed without this node's
-        // acknowledgement, so the others have them anyway.
+        // The end of the leader's log at the first poll. A replica is closed before its data is discarded, so later
+        // entries are then committed without its acknowledgement, and the others have them anyway.
         let mut end = None;
         loop {
             let answers = self.ask_all(replicas, &ask::Question::Replicas).await;
@@ -348,7 +348,7 @@ fn have_everything(others: &Others<'_>, end: u64, voters: &BTreeSet<NodeId>, lef
     count * 2 > voters.len() || (voters.len() == 2 && count == 1)
 }
 
-/// Reopens the metadata on a node that has lost it, retrying until the other nodes make recovery possible.
+/// Opens metadata that is lost, corrupt or restored from a copy, retrying until the other nodes make recovery possible.
 pub(in crate::cluster) async fn open_metadata(node: Arc<ClusterNode>) {
     let dir = node.factory.dir.join("metadata");
     let mut was_damaged = false;

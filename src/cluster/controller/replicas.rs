@@ -3,7 +3,7 @@
 //! A replica that fails to open does not block the others. It is recorded with the reason (`closed`), shown in `cluster
 //! status`, and retried with backoff. A replica that stops with an error is closed and reopened in the same way. It is
 //! rebuilt from another replica (`recovery`) if its files are corrupt, if it has diverged from the leader, or if it
-//! stops again soon after opening.
+//! stops again soon after opening, with an error that a rebuild may fix.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +26,7 @@ use crate::types::{NodeId, ShardId, SlotSet};
 
 /// When several replicas of one shard must close for a rebuild, each waits this much longer than the previous one.
 const REBUILD_STAGGER: Duration = Duration::from_secs(1);
-/// A node that has just joined waits this long for the metadata's leader before it reports an error.
+/// How long `is_founded` waits for the metadata's leader, which a node that has just joined may not know yet.
 const ELECTION_WAIT: Duration = Duration::from_secs(2);
 const ELECTION_POLL: Duration = Duration::from_millis(50);
 
