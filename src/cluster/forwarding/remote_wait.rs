@@ -66,7 +66,7 @@ const MOVED: u8 = 6;
 /// The delay before resending a cancellation to an unreachable leader.
 const CANCEL_RETRY: Duration = Duration::from_millis(100);
 
-/// How long the response may take after the wait has ended.
+/// How much longer than `REMOTE_WAIT_MAX` the response may take.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) fn serve(node: &Arc<ClusterNode>) {

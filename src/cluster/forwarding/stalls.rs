@@ -7,7 +7,7 @@ use crate::clock;
 use crate::cluster::node::ClusterNode;
 
 const TICK: Duration = Duration::from_millis(250);
-/// A longer gap between ticks is a stall. By then the other nodes start to replace this node's leaders.
+/// A longer gap between ticks is a stall. Equals raft's `election_max_ms`, after which a leader may be replaced.
 const GAP_MAX_US: i64 = 600_000;
 /// How long a stall stays flagged afterwards, to cover the requests that were waiting in sockets.
 const BACKLOG_TIME: Duration = Duration::from_millis(500);

@@ -35,7 +35,7 @@ struct Probe {
     /// The sender's client port.
     port: u16,
     gossip: Gossip,
-    /// `None` until the sender has opened its member ports.
+    /// `None` until the sender has first listed itself, with or without member ports.
     listing: Option<Listing>,
 }
 

@@ -56,7 +56,7 @@ pub enum MetadataError {
     /// A write failed, or its outcome is unknown.
     #[error("metadata group: {0}")]
     Raft(String),
-    /// Another node leads the group; nothing was changed.
+    /// This node does not lead the group; nothing was changed.
     #[error("another node leads the metadata group")]
     NotLeader {
         /// The leader, if known.

@@ -17,7 +17,7 @@ pub struct NodeRecord {
     pub name: String,
     /// The host at which clients and other nodes reach the node.
     pub host: String,
-    /// The client port with which the node was added. It may be a plain or a TLS port.
+    /// The client port, which may be a plain or a TLS port.
     pub port: u16,
     pub bus_port: u16,
 }
@@ -86,7 +86,7 @@ pub enum ShardCount {
     Pinned(u16),
     /// Follows the number of nodes and their cores. The meaning of `auto` before level 6.
     Automatic,
-    /// The fewest shards that the nodes and the last split require. The meaning of `auto` at level 6.
+    /// Grows only as far as the nodes and the last split require. The meaning of `auto` at level 6.
     OnDemand(Option<Split>),
     /// Follows the nodes, their free space and the traffic. Requires feature level 7.
     Chosen(Choice),
@@ -112,9 +112,10 @@ pub struct Choice {
     pub withheld: Option<Split>,
     /// The number of nodes at the time of the choice.
     pub nodes: usize,
-    /// The time of the last automatic change in milliseconds, and whether it was a merge.
+    /// The time of the last automatic change in ms, and whether it was a merge. Cleared when `nodes` changes.
     pub last_change: Option<(i64, bool)>,
     /// How long the conditions for a merge must last, in units of `cluster-balance-half-life`, if above the default.
+    /// Does not apply while `cause` is [`SplitCause::Nodes`].
     pub merge_age: u32,
     /// Like `merge_age`, for a split that spreads the data onto nodes that hold none.
     pub spread_age: u32,
@@ -234,6 +235,7 @@ pub struct NodeDetails {
     /// When the node's current silence reached `node-timeout`.
     pub suspect_since_ms: Option<i64>,
     /// Whether the node has been suspect for `replica-replacement-delay`. Its replicas are then rebuilt elsewhere.
+    /// No node is declared lost while more than a third of the nodes are silent.
     pub is_lost: bool,
     /// The end of the probation after an outage or flapping. Until then, the node is a last resort as a leader.
     pub probation_until_ms: Option<i64>,
@@ -318,7 +320,7 @@ pub enum JobKind {
     Drain(u64),
     /// Rebuilds the node's lost or broken replicas elsewhere.
     Repair,
-    /// Spreads replicas evenly.
+    /// Covers all other replica moves, such as those for the replication factor, for zones, or to even out the nodes.
     Balance,
     /// Changes the number of shards and migrates the slots accordingly.
     Reshard,

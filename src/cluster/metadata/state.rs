@@ -10,7 +10,7 @@
 //! | `backup/…` | the state of backups, see `backup` |
 //! | `claims/NNNN` | a shard's [`Claims`] to slots; NNNN as for `shard` |
 //! | `cluster/client-node` | the number of the node at which most requests enter |
-//! | `cluster/data-scope` | empty; present if RDB files have covered the whole cluster since its creation |
+//! | `cluster/data-scope` | empty; present if the cluster was created at level 6 or later |
 //! | `cluster/first-ring` | the cluster's initial ring, once `cluster/ring` differs from it |
 //! | `cluster/id` | the cluster ID, 16 bytes |
 //! | `cluster/import` | an [`ImportRecord`], during a live import |
@@ -88,9 +88,10 @@ pub struct ClusterState {
     pub epoch: u64,
     /// The active feature level, which the builds of all nodes support.
     pub level: Level,
-    /// Whether the cluster has had member ports since its creation, so that firewalls can be expected to allow them.
+    /// Whether the cluster was created at a level with member ports, so that firewalls can be expected to allow them.
     pub began_with_member_ports: bool,
-    /// Whether a node's RDB file has always held the whole cluster's keys, so no tool expects only that node's keys.
+    /// Whether the cluster was created at a level where a node's RDB file holds the whole cluster's keys by default,
+    /// so no tool expects only that node's keys.
     pub began_with_cluster_scope: bool,
     pub nodes: BTreeMap<NodeId, NodeRecord>,
     /// The coordinator's record of each node. [`ClusterState::details`] supplies a default for missing entries.
@@ -102,7 +103,7 @@ pub struct ClusterState {
     pub jobs: BTreeMap<u64, Job>,
     /// Whether an operator has stopped new replica moves and slot migrations from starting.
     pub is_paused: bool,
-    /// The node at which most requests enter, which leaders prefer. With sites, it represents the busiest zone.
+    /// The node at which most requests enter. It is preferred as a leader. With sites, it represents the busiest zone.
     pub client_node: Option<NodeId>,
     pub import: Option<ImportRecord>,
     pub restore: Option<RestoreRecord>,
@@ -187,7 +188,7 @@ impl ClusterState {
     }
 
     /// Returns the changes that turn `before` into this state. Covers the nodes, shards, ring, claims, moves, jobs and
-    /// related flags, but not the level, settings, keyspaces, import or restore.
+    /// related flags, but not the level, settings, keyspaces, import, restore or additions to `founded`.
     pub fn changes_since(&self, before: &Self) -> io::Result<Changes> {
         let mut changes = changed_records(NODE, &before.nodes, &self.nodes)?;
         changes.extend(changed_records(DETAILS, &before.details, &self.details)?);
@@ -306,7 +307,8 @@ impl ClusterState {
             && self.running_job(Some(node), |kind| kind.is_departure() || kind.is_drain()).is_none()
     }
 
-    /// Returns whether the zones count as sites: each node has one, and there are enough of them for a replica in each.
+    /// Returns whether the zones count as sites: each node has a zone, there are at least two, and each replica of a
+    /// shard can have its own.
     pub(crate) fn has_sites(&self) -> bool {
         let zones = self.nodes.keys().map(|node| &self.details(*node).zone[..]).into_set();
         !zones.contains("") && zones.len() >= self.replication_factor.max(2)

@@ -13,10 +13,10 @@
 //! - If the ring has shards, every slot has exactly one owner, and every shard owns at least one slot.
 //! - Adding a shard moves slots only to that shard.
 //! - Removing a shard moves only that shard's slots (module `dissolve`).
-//! - With equal weights, 64 virtual nodes and up to 64 shards, no shard owns more than 1.05 times the mean.
+//! - Adding up to 64 shards with equal weights and 64 virtual nodes leaves none with more than 1.05 times the mean.
 //!
-//! A shard's weight sets its relative share: twice the weight, twice the slots. Its number of virtual nodes sets how
-//! many ranges it takes, and so from how many shards.
+//! A shard's weight sets its relative share: twice the weight, twice the slots. In `place`, its number of virtual
+//! nodes sets how many ranges it takes, and so from how many shards.
 
 mod dissolve;
 mod format;

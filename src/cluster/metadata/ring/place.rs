@@ -21,8 +21,8 @@ use crate::types::{SLOT_COUNT, ShardId};
 
 const CANDIDATES: u32 = 32;
 
-/// A donor may fall below its share by up to that share divided by this. Without this slack, the new shard would get
-/// too few slots when there are more donors than tokens.
+/// A cut may aim to leave a donor below its share by up to that share divided by this. Without this slack, the new
+/// shard would get too few slots when there are more donors than tokens.
 const DONOR_SLACK_DIVISOR: i64 = 32;
 
 /// Returns `tokens` plus new ones for `shard`, which must be a member without any. `None` if no slot can be spared.
@@ -153,7 +153,7 @@ impl Placing<'_> {
     /// Gives the new shard a token that takes about `piece` slots from the donor. `false` if it can spare none.
     fn take(&mut self, donor: ShardId, node: u32, piece: i64) -> bool {
         let arcs: Vec<Arc> = arcs(&self.tokens).filter(|arc| arc.shard == donor).collect();
-        // Take over a whole arc if the donor has more tokens than its share of slots, or no arc long enough to cut.
+        // Allow taking a whole arc if the donor has more tokens than its share of slots, or no arc long enough to cut.
         let token_count = arcs.len() as u64;
         let too_many = token_count.cast_signed() > self.target(donor) || token_count == self.slots[&donor];
         let may_take_whole = token_count > 1 && too_many;
