@@ -78,7 +78,7 @@ struct State {
     last_error: Option<BusError>,
     /// When a connection or a dial last ended with requests pending. Cleared by a response, and by `retry_now`.
     lost_requests_at: Option<Instant>,
-    /// The last unexpected node that was found at the peer's address.
+    /// The node found at the peer's address instead of the peer, if that is why the last failed handshake failed.
     wrong_node: Option<NodeId>,
 }
 
@@ -214,7 +214,7 @@ impl Link {
         self.state.lock().connected.map(|(since, peer)| (since.elapsed(), peer))
     }
 
-    /// Returns the last unexpected node found at the peer's address, if the last dial failed in the handshake.
+    /// Returns the node that the last dial found at the peer's address instead of the peer.
     pub(super) fn wrong_node(&self) -> Option<NodeId> {
         let state = self.state.lock();
         let is_current = state.connected.is_none() && matches!(state.last_error, Some(BusError::Stranger(_)));
@@ -317,7 +317,8 @@ impl Link {
     ) -> Result<(FrameReader<tokio::io::ReadHalf<BusStream>>, tokio::io::WriteHalf<BusStream>, Peer), BusError> {
         let unreachable = |error: io::Error| BusError::Unreachable(format!("{}: {error}", self.target));
         let address = shared.address_of(&self.target)?;
-        let handshake_error = |why: String| {
+        let handshake_error = |why: String, wrong_node: Option<NodeId>| {
+            self.state.lock().wrong_node = wrong_node;
             shared.log_rejection(&address, &why);
             BusError::Stranger(why)
         };
@@ -328,7 +329,7 @@ impl Link {
         let stream = within_step(BusStream::dialled(socket, shared.tls.as_ref())).await;
         let stream = stream.map_err(|error| match error.kind() {
             // For example, the peer does not use TLS, or its certificate is from another CA.
-            io::ErrorKind::InvalidData => handshake_error(format!("{address}: {error}")),
+            io::ErrorKind::InvalidData => handshake_error(format!("{address}: {error}"), None),
             _ => unreachable(error),
         })?;
         let own = shared.own(stream.binding().map_err(unreachable)?);
@@ -337,16 +338,15 @@ impl Link {
         let greeted = greeting::greet(&mut reader, &mut writer, &own, self.class).await;
         let peer = greeted.map_err(|error| match error {
             GreetingError::Io(error) => unreachable(error),
-            GreetingError::Refused(why) => handshake_error(why),
+            GreetingError::Refused(why) => handshake_error(why, None),
         })?;
         if let Target::Node(wanted) = self.target
             && wanted != peer.node
         {
-            self.state.lock().wrong_node = Some(peer.node);
             if peer.is_member {
                 shared.note_found_instead(peer.node, wanted, &address);
             }
-            return Err(handshake_error(format!("{address} is node {}, not {}", peer.node.0, wanted.0)));
+            return Err(handshake_error(format!("{address} is node {}, not {}", peer.node.0, wanted.0), Some(peer.node)));
         }
         reader.set_limit(peer.frame_max_bytes());
         Ok((reader, writer, peer))

@@ -93,8 +93,7 @@ impl Bus {
         of_node.peek().is_some() && of_node.all(|(_, link)| link.connected().is_none())
     }
 
-    /// Returns the last unexpected node that a dial of `class` found at `node`'s address, if the last dial failed in
-    /// the handshake.
+    /// Returns the node that the last dial of `class` found at `node`'s address instead of `node`.
     pub fn found_instead_of(&self, node: NodeId, class: Class) -> Option<NodeId> {
         self.shared.links.read().get(&(Target::Node(node), class))?.wrong_node()
     }

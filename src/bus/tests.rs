@@ -135,6 +135,13 @@ async fn clusters_and_nodes_do_not_mix() {
     a.set_address(NodeId(3), &b.local_address().to_string());
     let wrong = a.call(&NodeId(3).into(), Class::Raft, ECHO, 0, Bytes::new(), SOON).await;
     assert!(matches!(wrong, Err(BusError::Stranger(_))), "{wrong:?}");
+    assert_eq!(a.found_instead_of(NodeId(3), Class::Raft), Some(NodeId(2)));
+    // That node does not hide the cause of a later rejection.
+    b.set_identity(8, NodeId(3));
+    a.dial_again(&NodeId(3).into());
+    let foreign = a.call(&NodeId(3).into(), Class::Raft, ECHO, 0, Bytes::new(), SOON).await;
+    assert!(matches!(foreign, Err(BusError::Stranger(_))), "{foreign:?}");
+    assert_eq!(a.found_instead_of(NodeId(3), Class::Raft), None);
     assert_eq!(a.call(&NodeId(9).into(), Class::Raft, ECHO, 0, Bytes::new(), SOON).await, Err(BusError::NoAddress(9)));
 }
 
