@@ -7,7 +7,7 @@ use crate::limits::FEW_ELEMENTS_MAX;
 use crate::types::number::parse_i64;
 
 impl CommandSpec {
-    /// Whether the command only adds the elements in its arguments to a list, a sorted set or a stream.
+    /// Whether the command adds its arguments as elements to a list, a sorted set or a stream, creating it if needed.
     #[inline]
     pub fn is_plain_push(&self) -> bool {
         self.flags.has(Flags::PLAIN_PUSH)
@@ -54,7 +54,7 @@ impl CommandSpec {
         self.moves_value() || self.multi_key == MultiKey::Copy
     }
 
-    /// Whether the command's options can make it access keys in another database, or keys named by a pattern.
+    /// Whether the command's arguments can make it access keys in another database, or keys named by a pattern.
     #[inline]
     pub fn reaches_undeclared_keys(&self) -> bool {
         self.is_sort() || matches!(self.databases, Databases::Destination(_))
@@ -126,7 +126,7 @@ impl CommandSpec {
         self.name == "LTRIM" || self.name.starts_with("ZREMRANGE")
     }
 
-    /// Whether `holds_many_elements` can be true for the command, given suitable arguments.
+    /// A quick filter for writes: if it returns false, so does `holds_many_elements`, whatever the arguments.
     #[inline]
     pub(crate) fn may_hold_many_elements(&self) -> bool {
         matches!(self.growth, Growth::Copy)
@@ -137,7 +137,8 @@ impl CommandSpec {
     }
 
     /// Whether a write's memory use grows with an unbounded number of stored elements. A stream trim counts only with
-    /// DELREF or ACKED: otherwise the disk engines delete the entries in the background.
+    /// DELREF or ACKED: otherwise the disk engines delete the entries in the background. Callers check
+    /// `trims_range` separately.
     pub(crate) fn holds_many_elements(&self, args: &[&[u8]]) -> bool {
         let position = |word: &str| args.iter().skip(2).position(|arg| arg.eq_ignore_ascii_case(word.as_bytes()));
         let has = |word| position(word).is_some();

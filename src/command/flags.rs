@@ -35,7 +35,7 @@ impl Flags {
     pub const ANSWERS_VALUE: Self = Self(1 << 21);
     /// Every argument after the key is a list element. Not shown to clients.
     pub const PUSHES: Self = Self(1 << 22);
-    /// The arguments may contain patterns that can name any key. Not shown to clients.
+    /// A write whose arguments may contain patterns that can name any key. Not shown to clients.
     pub const READS_BY_PATTERN: Self = Self(1 << 23);
     /// An administrator needs the command to diagnose and fix a fault, so it is allowed on connections beyond
     /// `maxclients`. Not shown to clients.
@@ -44,7 +44,8 @@ impl Flags {
     /// could execute, or a write could go to the wrong database. AUTH is not stateful, because without it the later
     /// commands are rejected too. Not shown to clients.
     pub const STATEFUL: Self = Self(1 << 25);
-    /// `CLIENT PAUSE WRITE` delays the command even if it is not a write, as with PUBLISH. Not shown to clients.
+    /// `CLIENT PAUSE WRITE` delays the command and read-only scripts may not call it, even if it is not a write, as
+    /// with PUBLISH. Not shown to clients.
     pub const MAY_REPLICATE: Self = Self(1 << 26);
     /// The command pops or consumes elements, and needs no log entry if there are none (`shard/write/polls.rs`).
     pub const POLLS: Self = Self(1 << 27);

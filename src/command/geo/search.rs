@@ -254,7 +254,7 @@ impl<'a> Query<'a> {
                 found.len() < limit
             })?;
         }
-        // COUNT without ANY returns the nearest members, so it implies ascending order.
+        // COUNT without ANY returns the nearest members unless DESC is given.
         let order = self.order.or((self.count > 0 && !self.any).then_some(Order::Nearest));
         match order {
             Some(Order::Nearest) => found.sort_by(|a, b| a.meters.total_cmp(&b.meters)),

@@ -15,7 +15,7 @@ use crate::command::context::ReadContext;
 use crate::storage::placement::{Position, position, slot_at};
 use crate::storage::{Engine, EngineKind, Kind, StorageResult};
 
-/// A step returns at least 1/`GATHERED_SHARE` of the keys that it had to collect.
+/// A step visits about 1/`GATHERED_SHARE` of the keys that it had to collect, or more.
 const GATHERED_SHARE: usize = 16;
 
 struct CollectedKey {

@@ -8,8 +8,8 @@
 //! terminates.
 //!
 //! Across shards, the client's node first asks the owner of the cursor's slot for the key, and then asks all shards for
-//! a step from that key. These internal requests and replies carry a *bound*, which is [`BOUND`] followed by the key,
-//! instead of a cursor.
+//! a step from that key. The key is sent in place of the cursor, in requests and replies, as a *bound*: [`BOUND`]
+//! followed by the key.
 
 use std::ops::Bound::{Excluded, Included, Unbounded};
 

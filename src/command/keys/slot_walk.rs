@@ -25,14 +25,14 @@ use crate::types::{SLOT_COUNT, Slot, SlotSet};
 /// The position after all keys.
 pub(super) const END: Position = 1 << ENGINE_CURSOR_BITS;
 const SLOT_POSITIONS: Position = END / SLOT_COUNT as Position;
-/// The tag in a cursor's upper bits for a slot-ordered scan whose lower bits are a hash engine cursor.
+/// The tag of a cursor whose payload is a hash engine cursor, in a scan across shards.
 const IN_HASH_ENGINE: u64 = POSITIONS + 1;
 /// The short form of an even position is this base plus half the position.
 const SHORT_POSITIONS: u64 = END / 2;
 /// The short form of a hash engine cursor is this base plus the cursor.
 const SHORT_HASH: u64 = END / 4;
 
-/// Rounds a position down to one that a cursor can encode. Keys with the same result are returned by the same step.
+/// Rounds a position down to one that a client's cursor can encode. Keys with the same result belong to the same step.
 pub fn step_start(position: Position, level: Level) -> Position {
     if level >= Level::SCAN_CURSORS { position & !1 } else { position }
 }
@@ -136,8 +136,8 @@ pub struct Step {
 }
 
 impl Step {
-    /// Parses the arguments of SCAN, with the same errors as a shard. A valid cursor from a scan that is not in slot
-    /// order, such as a disk engine's own cursor, restarts the scan.
+    /// Parses the arguments of SCAN, with the same errors as a shard. For an engine's own cursor, or one from
+    /// `prefix_walk`, `from` is the first position.
     pub fn parse(args: &[&[u8]]) -> Result<Self, CommandError> {
         let cursor = parse_cursor(args[1], Level::REDIS_8)?.0;
         let options = Options::of_scan(args, Level::REDIS_8)?;

@@ -2,8 +2,9 @@
 //!
 //! A SCAN cursor has a 46-bit payload and, above it, a tag. The tag is either an index into [`EngineKind::ALL`], if the
 //! payload is that engine's cursor, or `POSITIONS`, if the payload is a position. Positions are used to scan a database
-//! that spans several engines (see `merged`). Cursor 0 starts and ends a scan. An engine's cursor restarts the scan if
-//! that engine no longer holds all keys of the database.
+//! that spans several engines (see `merged`) and, from feature level 6 on, one that is in a single disk engine. Cursor
+//! 0 starts and ends a scan. An engine's cursor restarts the scan if that engine no longer holds all keys of the
+//! database.
 //!
 //! `slot_walk` defines the cursors of a scan that is restricted to certain slots, and the short form of a position.
 //! `prefix_walk` defines those of a scan in key order.
