@@ -27,7 +27,7 @@ const FILES: &str = "BOOT CACHE CLEAN IMPORT LOCK RDB-IDS RDB-LOADING REPLACED R
                      kvorum-instance kvorum-memory-checked kvorum-redis-files kvorum-tag-prefixes node-id ADOPTED \
                      SETTING-ASIDE";
 
-/// Returns whether a server may create, replace or delete an entry with this name in its data directory.
+/// Returns whether `name` is reserved in a data directory, for one of `FILES`, a data folder or an unfinished RDB file.
 pub fn is_reserved(name: &str) -> bool {
     FILES.split(' ').any(|own| own == name.strip_suffix(".tmp").unwrap_or(name))
         || is_data_folder(name)

@@ -46,8 +46,8 @@ impl DataDir {
         Ok(is_marked)
     }
 
-    /// Gives a copied directory a new ID, to separate it from its original. Returns the new and the former ID.
-    /// Blocking.
+    /// Gives a copied directory a new cluster ID and backup archive ID, to separate it from its original. A standalone
+    /// server gets only the latter, and `node-id` never changes. Returns the new and the former ID. Blocking.
     ///
     /// The copies of all nodes of a cluster get the same ID from the same `label`. On a node that has peers and has not
     /// started since, a repeated call replaces the earlier label.

@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! port 6379
-//! aof "appendonlydir/appendonly.aof"     only with appendonly yes
+//! aof "appendonlydir/appendonly.aof"     only with Persistence::AppendOnly
 //! rdb "dump.rdb"                         dbfilename at the last start
 //! rdb "other.rdb"                        other values of dbfilename, newest first
 //! ```
@@ -27,7 +27,7 @@ use crate::disk::{self, own_files};
 const RECORD: &str = "kvorum-instance";
 /// The number of `dbfilename` values that are remembered. Bounded, because a backup script may set a new one every day.
 const RDB_NAMES_MAX: usize = 16;
-/// How often a starting server tries to lock `dir`. Bounded, because any other program may hold a lock on a directory.
+/// How many times a starting server tries to lock `dir`. Bounded, because any other program may hold a lock on it.
 const TURN_ATTEMPTS: u32 = 500;
 const TURN_PAUSE: Duration = Duration::from_millis(10);
 
@@ -52,7 +52,7 @@ enum Match {
     /// Only `appendonly` has changed.
     SameRdbName,
     EarlierRdbName,
-    /// The directory was last used by a release before 0.6.0, which recorded no names.
+    /// The directory has no `kvorum-instance`, for example because releases before 0.6.0 wrote none.
     Unrecorded,
     Renamed,
 }
@@ -165,7 +165,7 @@ impl Instance {
         let position = record.lines().filter(|it| it.starts_with("rdb ")).position(|it| it == own_rdb);
         let is_same_aof = aof.zip(own_aof.as_deref()).map(|(recorded, own)| recorded == own);
         // In kvorum's own configuration format, data in `dir` itself is this server's even under other file names,
-        // unless the new `dbfilename` names an existing file.
+        // unless a new `dbfilename` names an existing file and no append-only file name matches.
         let owns_dir = is_dir_itself && !self.is_redis_format;
         match (position, is_same_aof) {
             (Some(_), Some(false)) => owns_dir.then_some(Match::Renamed),

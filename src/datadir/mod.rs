@@ -22,7 +22,7 @@
 //! - `cluster-id` (only in a cluster): its ID in 32 hexadecimal digits, then a line for each node with its number in 16
 //!   hexadecimal digits and its bus address.
 //! - `cluster-secret` (optional, created by an operator): the bus secret, unless a setting gives one.
-//! - `cluster-users` (only in a cluster whose users were changed): a copy of them (`cluster/shared/users.rs`).
+//! - `cluster-users` (only in a cluster whose metadata has users): a copy of them (`cluster/shared/users.rs`).
 //! - `history` (only in a cluster): distinguishes a restored copy of the directory from the original
 //!   (`cluster/restore`).
 //! - `RESTORED` (until the next start): the directory is an older copy.
@@ -39,8 +39,8 @@
 //! - `kvorum-identity` (only after `kvorum repair --new-identity`): the new and the former ID, in 32 hexadecimal digits
 //!   each.
 //! - `kvorum-instance`: the names of the RDB and append-only files by which a server finds this directory.
-//! - `kvorum-memory-checked` (only at the feature level of 0.6.0): the start since which the data is known to fit
-//!   `maxmemory` (`server/process/upgrade.rs`).
+//! - `kvorum-memory-checked` (written only at the feature level of 0.6.0): the latest start that passed the upgrade's
+//!   memory check or did not need it (`server/process/upgrade.rs`).
 //! - `kvorum-redis-files`: the state of Redis's files when they were loaded or ignored
 //!   (`server/persistence/save/known.rs`).
 //! - `kvorum-tag-prefixes` (only with `hash-tag-prefixes`): the value with which the stored keys were assigned to
@@ -92,9 +92,9 @@ const NODE_ID_DIGITS: usize = 40;
 pub enum Persistence {
     /// The server is a cache.
     None,
-    /// Save points, with `appendonly no`.
+    /// A standalone server with save points and `appendonly no`.
     SavePoints,
-    /// `appendonly yes`.
+    /// `appendonly yes`, or a cluster node with save points.
     AppendOnly,
 }
 
@@ -153,7 +153,7 @@ pub enum DataDirError {
          the setting, or start with an empty data directory and import the data"
     )]
     TagPrefixesChanged { stored: String, configured: String },
-    /// A new rule looks like a mistake, and could not be changed later.
+    /// A new `hash-tag-prefixes` rule looks like a mistake. It is rejected, because rules are fixed once there is data.
     #[error(
         "hash-tag-prefixes has {rule:?} as a prefix; put a comment on a line of its own, and leave out the quotes. To join a \
          cluster or restore a backup that has these prefixes, first write them into {}",
@@ -519,7 +519,7 @@ fn is_hex(text: &str, digits: usize) -> bool {
     text.len() == digits && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
 
-/// Returns a random node ID or run ID: 40 hexadecimal digits.
+/// Returns 40 random hexadecimal digits, for example for a node ID or a replication ID.
 pub fn random_id() -> io::Result<String> {
     let mut bytes = [0; NODE_ID_DIGITS / 2];
     File::open("/dev/urandom")?.read_exact(&mut bytes)?;

@@ -8,7 +8,7 @@
 //! | use | may reduce the reserve to |
 //! |---|---|
 //! | compaction, if any shard has keys | 3/8 |
-//! | deletions by clients | 1/4 |
+//! | deletions by clients, expiry and eviction | 1/4 |
 //! | any other write to the log: flushes, metadata, votes, replicated entries | 1/8 |
 //! | compaction if all shards are empty, records that let the log drop segments, and the log's shutdown | 0 |
 //!
@@ -83,7 +83,7 @@ pub struct Reserve {
     headroom_bytes: AtomicI64,
     /// The size of the last write that `admit` rejected while space was tight, capped at the target size.
     refused_bytes: AtomicU64,
-    /// The size of the free pages inside engine files.
+    /// The size of the free pages inside engine files. 0 unless the disk is nearly full.
     reusable_bytes: AtomicU64,
     growth: Mutex<Option<Growth>>,
     compaction_bytes: AtomicU64,
@@ -160,7 +160,7 @@ impl Reserve {
         self.space().is_none_or(|space| space.free_bytes >= bytes as u64 + self.size_bytes())
     }
 
-    /// Returns whether enough of the reserve is left to log deletions by clients.
+    /// Returns whether enough of the reserve is left to log deletions by clients, expiry and eviction.
     pub fn covers_deletions(&self) -> bool {
         !self.is_low() || self.held_bytes() >= self.peak_bytes.load(Relaxed) / 4
     }
@@ -184,7 +184,8 @@ impl Reserve {
         false
     }
 
-    /// Releases space after a write of `bytes` has failed on a full disk. Returns whether any was released. Blocking.
+    /// Releases space after a write of `bytes` has failed on a full disk, and marks the node as low on disk if it has a
+    /// reserve. Returns whether any space was released. Blocking.
     pub fn draw(&self, bytes: u64, purpose: Purpose) -> bool {
         let mut file = self.file.lock();
         self.set_low(self.size_bytes() > 0);
@@ -226,8 +227,8 @@ impl Reserve {
         self.growth.lock().iter_mut().for_each(|growth| growth.set_lsm_bytes(bytes));
     }
 
-    /// Records how much free space compactions need now. The reserve lends any shortfall. `None` means that compactions
-    /// are failing: they then get their full share, and the node is low on disk.
+    /// Records how much free space compactions need now. The reserve lends the shortfall, up to their share. `None`
+    /// means that compactions are failing: they then get their full share, and the node is low on disk.
     pub(crate) fn set_compaction_bytes(&self, bytes: Option<u64>) {
         self.compaction_bytes.store(bytes.unwrap_or(u64::MAX), Relaxed);
     }

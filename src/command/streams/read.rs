@@ -129,13 +129,14 @@ impl<'a> ReadArgs<'a> {
     }
 }
 
-/// Returns the `BLOCK` timeout of an XREAD or XREADGROUP (0 for no timeout), or `None` if non-blocking or invalid.
+/// Returns the `BLOCK` timeout of an XREAD or XREADGROUP (0 for no timeout), or `None` if it has no `BLOCK` or its
+/// options are invalid.
 pub(in crate::command) fn block_ms(args: &[&[u8]]) -> Option<u64> {
     // Parse with time 0 and all options allowed. Executing the request reports errors due to the real time or level.
     ReadArgs::parse(args, UnixMs(0), Level::REDIS_8).ok()?.block_ms
 }
 
-/// Returns whether an XREAD or XREADGROUP has `BLOCK` and is valid at this feature level.
+/// Returns whether an XREAD or XREADGROUP has `BLOCK`, and its options are valid at this feature level.
 pub fn asks_to_wait(args: &[&[u8]], level: Level) -> bool {
     ReadArgs::parse(args, UnixMs(0), level).is_ok_and(|read| read.block_ms.is_some())
 }
