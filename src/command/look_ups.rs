@@ -1,4 +1,4 @@
-//! Predicts from a command's declaration which data a request will read, for prefetching.
+//! Predicts from a command's declaration which data a request will read, to prefetch it or check that it is in memory.
 
 use super::bitmaps::first_field_byte;
 use super::key_positions::keys_of;

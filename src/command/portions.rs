@@ -1,9 +1,8 @@
 //! Batches lookups across several collections.
 //!
 //! Commands such as SINTER iterate over one collection and look up each item in the others. On a disk engine, each open
-//! collection holds a read view, and views are limited: LMDB has a fixed reader table, and a command that finds it full
-//! stops the shard. So at most two collections are open at a time, however many keys the command names. Items are
-//! collected in portions, and each of the other collections is opened once per portion.
+//! collection holds a read view. To bound the views, at most two collections are open at a time, however many keys the
+//! command names. Items are collected in portions, and each of the other collections is opened once per portion.
 
 use crate::storage::StorageResult;
 

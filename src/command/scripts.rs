@@ -6,7 +6,7 @@ use crate::level::Level;
 use crate::types::number::parse_i64;
 
 /// The error of the placeholder handlers. The shard executes commands with [`Flags::SCRIPT`] itself, and their
-/// `Handler` variant only determines whether they go through the log.
+/// `Handler` variant only says whether they may write.
 const NO_HANDLER: CommandError = CommandError::Static("ERR a script cannot run here");
 
 const CALLS: Flags = Flags::SCRIPT

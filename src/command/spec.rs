@@ -121,7 +121,8 @@ pub enum Shards {
     All(Combine),
     /// The shards execute the command one after another, and the cursor says which is next. Used by SCAN.
     InTurn,
-    /// The command covers all keys, but runs in one place: RANDOMKEY on one shard, a search on the transaction driver.
+    /// The command covers all keys, but one place supplies the reply: a randomly chosen shard for RANDOMKEY, the
+    /// transaction driver for a search.
     AnyOne,
 }
 
@@ -448,7 +449,7 @@ impl Group {
 pub enum Access {
     /// `RO ACCESS`
     Read,
-    /// `RO` without reading the value (EXISTS, TYPE, STRLEN).
+    /// `RO` without `ACCESS`: returns none of the stored data (EXISTS, STRLEN, SISMEMBER).
     ReadMeta,
     /// `RW ACCESS UPDATE`
     ReadWrite,

@@ -10,7 +10,8 @@ const SUBSCRIBES: Flags = LOOKS.or(Flags::NOSCRIPT);
 const PUBLISHES: Flags = LOOKS.or(Flags::FAST).or(Flags::MAY_REPLICATE);
 
 /// PUBLISH or SPUBLISH inside a MULTI block. It is declared as a read, so it goes to the leader with its block but is
-/// not a write. The handler's reply of -1 tells the client's node that the message has not been sent.
+/// not a write. A logged block publishes the message when it is applied. The handler runs only outside the log, and its
+/// reply of -1 tells the client's node that the message has not been sent.
 const IN_BLOCK: CommandSpec = CommandSpec {
     group: Group::Pubsub,
     arity: Arity::exactly(3),

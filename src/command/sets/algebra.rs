@@ -157,7 +157,8 @@ fn reply_members(members: &[Vec<u8>], reply: &mut Reply<'_>) {
     members.iter().for_each(|member| reply.bulk(member));
 }
 
-/// Orders the members of a set that will replace `key`, so that an SSCAN in progress misses no member of both sets.
+/// Orders the members of a set that will replace `key`, so that an SSCAN in progress still returns every member that is
+/// in both the old and the new set.
 pub(super) fn arrange(ctx: &WriteContext<'_>, key: &[u8], members: &mut [Vec<u8>]) -> CommandResult {
     let at = ctx.at(key);
     if ctx.level >= Level::VALUE_CONDITIONS

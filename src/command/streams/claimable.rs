@@ -2,7 +2,7 @@
 //! entries in claim order: first those released by XNACK, then the others by delivery time.
 //!
 //! An entry that was deleted from the stream stays pending. The first XREADGROUP that skips it removes it from the
-//! claim index, unless its ID is above the stream's last ID, so that XADD could add it again. Replicas may differ in
+//! claim index. An ID above the stream's last ID stays indexed, because XADD could add it again. Replicas may differ in
 //! which deleted entries their indexes omit. This does not affect which entries are claimed.
 
 use crate::storage::StorageResult;
