@@ -91,7 +91,7 @@ pub enum FailPoint {
     DriverAllPrepared,
     /// The driver has the first response to a `Commit`.
     DriverFirstCommitted,
-    /// All shards have committed, but the driver has not replied to its client.
+    /// All shards have committed, but the driver has sent no `Forget`. Its client may already have an early reply.
     DriverAllCommitted,
 }
 

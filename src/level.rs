@@ -19,7 +19,7 @@
 //! - Conditions on a string's value: `SET key value IFEQ value` and `DELIFEQ`.
 //! - Size limits on the values that RESTORE and `SORT … STORE` create.
 //! - Stored distances that are identical on all machines. A set that overwrites another keeps its order.
-//! - The limit of an expiry sweep applies to the disk engines.
+//! - If the leader lowers an expiry sweep's key limit, that applies only to the disk engines.
 //!
 //! Level 3 adds:
 //!

@@ -33,23 +33,25 @@ pub const UNAUTHENTICATED_QUERY_MAX_BYTES: usize = 1024 * 1024;
 /// Unsent reply bytes above which an unauthenticated client is disconnected, as in Redis.
 pub const UNAUTHENTICATED_OUTPUT_MAX_BYTES: usize = 1024;
 
-/// How long a command waits for its shard to have a leader before it fails.
+/// How long a command waits for its shard to have a leader before it fails. Also the timeout of other waits for a shard
+/// or a node.
 pub const FORWARD_TIMEOUT: Duration = Duration::from_secs(5);
-/// A request that has waited this long is dropped if its client disconnects. This is shorter than clients' timeouts,
-/// and longer than a leadership transfer.
+/// A request that has waited this long is dropped if its client then disconnects. This is shorter than clients'
+/// timeouts, and longer than a leadership transfer.
 pub(crate) const REQUEST_DELAYED_AFTER: Duration = Duration::from_millis(100);
-/// Pause between attempts to find a shard's leader.
+/// Usual pause between retries. The backoff of a search for a shard's leader starts lower and may grow beyond it.
 pub const FORWARD_RETRY: Duration = Duration::from_millis(10);
 /// Maximum size of the replies that replicas keep for one request, so that its client still gets them after a leader
 /// failure. Also limits the read commands that are logged so that followers can compute those replies.
 pub const KEPT_REPLIES_MAX_BYTES: usize = 8 * 1024 * 1024;
 /// Once the replies that a process keeps for use after a leader failure take this much memory, it adds only short ones.
 pub const OUTCOME_TABLES_MAX_BYTES: usize = 64 * 1024 * 1024;
-/// Minimum time for which replicas keep the outcome of a request.
+/// Minimum time for which replicas keep the outcome of a request, unless its sender no longer needs it.
 pub const OUTCOME_RETENTION: Duration = Duration::from_secs(30);
 /// How long a request waits at a migration's target for the imminent hand-over of its slot, before it tries the source.
 pub const TAKE_WAIT_MAX: Duration = Duration::from_millis(50);
 /// How long a command waits for keys or slots that a transaction has locked, before it fails with a retryable error.
+/// The wait may be extended while transactions make progress.
 pub const LOCK_WAIT_MAX: Duration = Duration::from_secs(5);
 pub const CROSS_SHARD_MAX_MS_DEFAULT: u64 = 3_600_000;
 /// Maximum time without progress or lock renewal after which a cross-shard transaction counts as abandoned.
@@ -62,17 +64,20 @@ pub const LOCK_STEPS_MAX_BYTES: usize = LOG_PAYLOAD_MAX_BYTES / 2;
 pub const PROPOSAL_QUEUE_MAX_BYTES: usize = 64 * 1024 * 1024;
 /// Maximum log entries of one shard in flight. It is reached only on a long link; see `shard/write/pacing.rs`.
 pub const PROPOSALS_IN_FLIGHT_MAX: usize = 6;
-/// Maximum memory, including overhead, of the commands that a client queues between MULTI and EXEC.
+/// Maximum memory, including overhead, of the commands that a client queues between MULTI and EXEC. Also limits a
+/// command or transaction in a live import.
 pub const TRANSACTION_MAX_BYTES: usize = 512 * 1024 * 1024;
 /// Maximum memory of the keys that one client watches in a shard.
 pub const WATCH_MAX_BYTES: usize = 32 * 1024 * 1024;
-/// From this size on, the buffer of a batch or an entry is shared instead of copied.
+/// From this size on, the buffer of a batch or an entry is shared instead of copied. Such writes also proceed one at a
+/// time after waiting for a search index.
 pub const LARGE_WRITE_BYTES: usize = 32 * 1024;
 /// Size at which a log entry is closed even if more commands are waiting.
 pub const ENTRY_TARGET_BYTES: usize = 1024 * 1024;
 /// Maximum cross-engine commands whose results go into one log entry; see `shard/write/cross_engine.rs`.
 pub const DRY_RUN_MAX_COMMANDS: usize = 256;
-/// Keys per engine and database that a keyspace change examines for one log entry. Writes wait during that step.
+/// Keys per engine and database that a keyspace change examines for one log entry, rounded up to whole slots. Writes
+/// wait during that step.
 pub const KEYSPACE_STEP_MAX_KEYS: usize = 4096;
 /// Maximum keys that one expiry sweep removes from each engine. Replicas must agree on this, so changing it needs a
 /// feature level.
@@ -95,7 +100,8 @@ pub const EVICTION_HOLD: Duration = Duration::from_millis(100);
 pub const CLIENTS_MEMORY_MIN_BYTES: u64 = 128 * 1024;
 /// Bytes per client that `maxmemory-clients` does not count, so that an administrator's short commands always succeed.
 pub const CLIENT_UNCOUNTED_BYTES: usize = 1024;
-/// Commands that are parsed ahead, so that their keys' memory is prefetched in one pass.
+/// Commands that are parsed ahead, so that their keys' memory is prefetched in one pass. Also the group size in which
+/// one command's keys or members are prefetched.
 pub const LOOK_AHEAD_COMMANDS_MAX: usize = 16;
 /// Rows of deleted values that are removed per acquisition of the store's lock.
 pub const GARBAGE_STEP_ROWS: usize = 512;
@@ -113,7 +119,7 @@ pub const MEMORY_LOG_MIN_BYTES: u64 = 128 * 1024;
 /// Size up to which an in-memory log may be retained, for example for a replica that is receiving a snapshot.
 pub const MEMORY_LOG_HELD_MAX_BYTES: u64 = 4 * MEMORY_LOG_MAX_BYTES;
 /// Memory limit for a value that a short command can expand to. RESTORE expands a compact payload, and SORT stores a
-/// string once for each element that refers to it.
+/// string once for each element that refers to it. RESTORE may also use a multiple of its payload's size.
 pub const EXPANDED_VALUE_MAX_BYTES: usize = 4 << 30;
 /// Maximum `CLUSTER SLOT-STATS` requests that wait for their scan of the keys.
 pub const SLOT_STATS_WAITING_MAX: usize = 16;
@@ -121,7 +127,8 @@ pub const SLOT_STATS_WAITING_MAX: usize = 16;
 pub const HELD_REPLIES_MAX_BYTES: usize = 4 * 1024;
 /// Unsent reply bytes at which a connection pauses execution, sends its output and enforces its output limit.
 pub const OUTPUT_TURN_BYTES: usize = 1024 * 1024;
-/// Size at which a chunk of unsent replies is closed and a new one started.
+/// Size at which a chunk of unsent replies is closed and a new one started. A chunk that would have to grow may be
+/// closed at half this size.
 pub const OUTPUT_CHUNK_BYTES: usize = 64 * 1024;
 /// Maximum chunks of replies per socket write.
 pub const OUTPUT_CHUNKS_PER_WRITE: usize = 64;
@@ -135,7 +142,7 @@ pub const REPLY_ORDER_KEPT_MAX: usize = 1024;
 pub const ARGUMENTS_KEPT_MAX: usize = 1024;
 /// Initial limit on expensive commands per batch. The limit then adapts to their measured work and reply sizes.
 pub const BATCH_HEAVY_AT_FIRST: usize = 16;
-/// Target execution time of a batch with expensive commands, during which the shard serves no other client.
+/// Target execution time of a batch with expensive commands, which delays the shard's other clients.
 pub const BATCH_WORK_MAX_NS: u64 = 10_000_000;
 /// Minimum free space in a connection's input buffer for a socket read.
 pub const READ_CHUNK_BYTES: usize = 16 * 1024;
@@ -147,9 +154,10 @@ pub const POOLED_BUFFER_MAX_BYTES: usize = 64 * 1024;
 pub const POOLED_BUFFERS_MAX: usize = 64;
 /// Maximum pooled buffers per thread that are larger than `READ_CHUNK_BYTES`.
 pub const POOLED_GROWN_BUFFERS_MAX: usize = 4;
-/// Commands that a connection executes before it yields to the worker's other tasks.
+/// Commands that a connection executes before it yields to the worker's other tasks, or batches before it submits them.
 pub const COMMANDS_PER_TURN_MAX: usize = 4096;
-/// Execution time after which a connection yields to the worker's other tasks. A single command may take longer.
+/// Execution time after which a connection yields to the worker's other tasks, and a batch of reads or a transaction's
+/// trial releases the store's lock. A single command may take longer.
 pub const TURN_MAX_NS: u64 = 2_000_000;
 /// How long a closing connection waits for a client that reads none of its final replies.
 pub const FAREWELL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -165,7 +173,7 @@ pub const EFFECTS_MAX_BYTES: usize = 128 << 20;
 /// Longest DEBUG SLEEP of a script. Each replica and each replay sleeps too.
 pub const SCRIPT_SLEEP_MAX: Duration = Duration::from_millis(100);
 
-/// Maximum bytes of push messages queued for a client, unless an output limit is configured.
+/// Maximum bytes of push messages queued for a client. For published messages, a configured output limit replaces it.
 pub const INBOX_MAX_BYTES: usize = 1 << 30;
 /// Maximum bytes of published messages, or of invalidations, queued for another node. Further ones are dropped.
 pub const PEER_QUEUE_MAX_BYTES: usize = 32 * 1024 * 1024;
@@ -208,7 +216,8 @@ pub const LOG_DAMAGED_KEPT: usize = 2;
 pub const LOG_GROW_MAX_BYTES: u64 = 1024 * 1024;
 /// Capacity that the log's buffers keep between batches, in bytes.
 pub const LOG_BUFFER_KEEP_BYTES: usize = 1024 * 1024;
-/// Bytes of recent entries that a group keeps in memory; older ones are read back from segments.
+/// Bytes of recent entries that a group keeps in memory, or less if there are many groups. Older entries are read back
+/// from segments.
 pub const LOG_CACHE_MAX_BYTES: usize = 1024 * 1024;
 /// Bytes of a log segment between two of the positions that a raft group's in-memory index records.
 pub const LOG_INDEX_STRIDE_BYTES: u64 = 16 * 1024;
@@ -344,7 +353,7 @@ pub const SHARDS_MAX: usize = 1024;
 pub const IMPORT_CHUNK_BYTES: usize = 256 * 1024;
 /// Maximum chunks queued between two stages of a live import, or of loading a file.
 pub const IMPORT_CHUNKS_MAX: usize = 4;
-/// Maximum size of a reply that MIGRATE and a live import accept from another server.
+/// Maximum length of a line or bulk string in a reply that MIGRATE and a live import accept from another server.
 pub const REMOTE_REPLY_MAX_BYTES: usize = 4 * 1024 * 1024;
 /// Finished jobs that stay in the metadata for operators to inspect.
 pub const ENDED_JOBS_KEPT: usize = 20;
@@ -402,14 +411,16 @@ pub const IMAGES_MAX_BYTES: usize = 16 << 20;
 pub const LIBRARY_IMAGES_MAX_BYTES: usize = 4 * LIBRARIES_MAX_BYTES;
 /// Interpreters that are kept between calls.
 pub const IDLE_INTERPRETERS_MAX: usize = 16;
-/// Maximum read batches with scripts that a process executes concurrently.
+/// Maximum read batches with scripts that a process executes concurrently. Reads that a leader runs directly for its
+/// own clients are exempt.
 pub const READING_SCRIPTS_MAX: usize = 16;
 /// Memory that a running script may use without claiming it from the shared pool.
 pub const SCRIPT_ALLOWANCE_BYTES: usize = 2 << 20;
-/// Size of the pool from which running scripts claim memory beyond `SCRIPT_ALLOWANCE_BYTES`. The shards share one pool,
-/// and the transaction driver has another. One script at a time may bypass a pool, bounded only by its own budget.
+/// Size of the pool from which the shards' scripts claim memory beyond `SCRIPT_ALLOWANCE_BYTES`. One script at a time
+/// may bypass a pool, bounded only by its own budget.
 pub const SCRIPT_POOL_BYTES: usize = 96 << 20;
-/// Read-only scripts wait when this much of the pool is in use.
+/// Scripts that run as reads may fill the pool only up to this size. Also the size of the transaction driver's separate
+/// pool.
 pub const SCRIPT_POOL_FOR_READS_BYTES: usize = 32 << 20;
 /// If a command's reply to a read-only script exceeds this, the script claims memory for it and repeats the command.
 pub const SCRIPT_UNCLAIMED_REPLY_BYTES: usize = 4 << 20;

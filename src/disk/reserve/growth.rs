@@ -13,7 +13,8 @@ const DISK_FRACTION: u64 = 20;
 /// The reserve grows to this multiple of the LSM files' size, so that the five eighths that it lends suffice for a full
 /// compaction of a small tree.
 const LSM_FACTOR: u64 = 2;
-/// The growth takes at most 1/`FREE_FRACTION` of the space that is available beyond the reserve's base size.
+/// Growth stops at 1/`FREE_FRACTION` of the space that is available beyond the reserve's base size. It does not shrink
+/// when the disk then fills up.
 const FREE_FRACTION: u64 = 4;
 const STEP_BYTES: u64 = 16 << 20;
 
