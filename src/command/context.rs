@@ -24,7 +24,8 @@ pub struct Shared {
     /// `proto-max-bulk-len`: the maximum length of a string that a command may build.
     pub bulk_max_bytes: i64,
     /// Whether this is a standalone server with one shard, or a cluster that was converted from such a server. If so, a
-    /// command may access undeclared keys as long as its shard owns all slots.
+    /// command may access undeclared keys as long as its shard owns all slots. From feature level 5 on, any cluster
+    /// allows that; see `has_all_keys`.
     pub one_shard: bool,
     /// `notify-keyspace-events`. It may differ between replicas, so it must not affect the store.
     pub events: EventFilter,
@@ -36,7 +37,8 @@ pub struct ReadContext<'a> {
     pub db: Db,
     /// The time against which expiry is checked.
     pub now: UnixMs,
-    /// The feature level that determines the reply: the log entry's in a logged script, otherwise the active one.
+    /// The feature level that determines the reply. Normally the active one, but the log entry's if the read can affect
+    /// a write, as in a logged script.
     pub level: Level,
     pub shared: &'a Shared,
     /// Random generator for reads such as RANDOMKEY. In a logged script, it is the same on every replica.
@@ -45,7 +47,7 @@ pub struct ReadContext<'a> {
     pub misses: Cell<u64>,
     /// Whether lookups update the access time that OBJECT IDLETIME reports. `CLIENT NO-TOUCH` turns this off.
     pub touch: bool,
-    /// Set by a stream read or RANDOMKEY that found nothing.
+    /// Set by XREAD or RANDOMKEY if it found nothing.
     pub found_nothing: Cell<bool>,
     /// Restricts a command over all keys, such as SCAN, to these slots. The shard owns them, and may own others too.
     pub scope: Option<&'a SlotSet>,
@@ -182,7 +184,8 @@ pub struct WriteContext<'a> {
     pub rng: &'a mut Rng,
     /// Set by a multi-key command that changed only this key. With `None`, all declared write keys count as changed.
     pub only_changed: Option<Vec<u8>>,
-    /// Number of changes made, for `rdb_changes_since_last_save` and for key events.
+    /// Number of changes made, for `rdb_changes_since_last_save`. If it is 0, the write causes no key events, and
+    /// a command on keys is not propagated to Redis replicas unless it records `effects`.
     pub dirty: u64,
     pub hits: u64,
     pub misses: u64,

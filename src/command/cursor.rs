@@ -32,7 +32,7 @@ impl<'a> Cursor<'a> {
         parse_i64(self.required()?).ok_or(NOT_INTEGER)
     }
 
-    /// Consumes the next argument and returns true if it equals `word`, ignoring case.
+    /// If the next argument equals `word`, ignoring case, consumes it and returns true.
     pub fn accept(&mut self, word: &str) -> bool {
         let matched = self.args.get(self.next).is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()));
         self.next += usize::from(matched);

@@ -14,7 +14,8 @@ pub enum CommandError {
     Text(String),
     #[error("{0}")]
     Storage(#[from] StorageError),
-    /// A request with a script is undone and handed back to the client's node, as when it leaves its declared slots.
+    /// The request contains a script, and must be undone and handed back to the client's node, for example because the
+    /// script accessed a key outside its declared slots.
     #[error("TRYAGAIN the script needs keys that it has not declared; the command was not executed")]
     Left,
 }
@@ -52,7 +53,7 @@ impl CommandOutcome {
 }
 
 pub const SYNTAX: CommandError = CommandError::Static("ERR syntax error");
-/// The error for a command that may need more memory, while memory usage is above `maxmemory`.
+/// The error for a command that may need more memory, while usage is above `maxmemory` or its keyspace is full.
 pub const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 pub const NOT_INTEGER: CommandError = CommandError::Static("ERR value is not an integer or out of range");
 pub const NOT_FLOAT: CommandError = CommandError::Static("ERR value is not a valid float");
@@ -81,7 +82,7 @@ pub fn not_between(min: i64, max: i64) -> CommandError {
     CommandError::Text(format!("ERR value is out of range, value must between {min} and {max}"))
 }
 
-/// The maximum number of bytes of client input that an error message quotes, as in Redis.
+/// As in Redis, an error message quotes at most this many bytes of a name, and about as many of the arguments.
 const QUOTED_MAX_BYTES: usize = 128;
 
 /// Returns the error for an unknown command. As in Redis, it quotes the first arguments.

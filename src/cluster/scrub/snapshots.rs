@@ -18,7 +18,7 @@ use crate::stats::Counters;
 use crate::stats::scrub::Topic;
 use crate::types::ShardId;
 
-/// The timeout for committing a no-op entry.
+/// The timeout for committing a no-op entry to a cluster's metadata.
 const ADVANCE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, thiserror::Error)]

@@ -44,8 +44,8 @@ impl ClusterNode {
         Ok(self.current_state().await?.epoch)
     }
 
-    /// Commits a transaction, and waits until all responding nodes have applied it. Returns `false` after a conflict.
-    /// Fails at the deadline, and the outcome is then unknown.
+    /// Commits a transaction, and waits until all responding nodes have applied it. Returns `false` after a conflict,
+    /// which may be with an earlier attempt of this transaction. Fails at the deadline; the outcome is then unknown.
     pub async fn commit_everywhere(&self, transaction: Transaction, deadline: Instant) -> Result<bool, NodeError> {
         if !self.commit(transaction, deadline).await? {
             return Ok(false);

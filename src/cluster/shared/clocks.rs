@@ -13,12 +13,12 @@ use crate::types::NodeId;
 
 /// The interval between polls. After a virtual machine resumes from a pause, its time may be wrong until the next poll.
 const PERIOD: Duration = Duration::from_secs(1);
-/// The interval while no majority has agreed.
+/// The interval after a poll in which no majority agreed.
 const PERIOD_UNTIL_AGREED: Duration = Duration::from_millis(200);
 /// The response timeout. It also bounds the error of a measured clock offset.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a node waits for responses before it falls back to its own clock.
+/// How long a node waits for a majority to respond before it falls back to its own clock, if no time was agreed yet.
 const SILENCE: Duration = Duration::from_secs(3);
 
 pub(in crate::cluster) fn follow(node: &Arc<ClusterNode>) {

@@ -12,7 +12,7 @@ use crate::settings::SettingError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum SharedError {
-    /// A node has not recorded the next feature level in its data directory.
+    /// A node has not recorded the next feature level in its data directory, or has not reported its encoding settings.
     #[error("feature level {0} waits for node {1:016x}: {2}")]
     LevelWaits(Level, u64, NodeError),
     #[error("feature level {0} is not active yet: {1}")]

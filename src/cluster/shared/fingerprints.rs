@@ -25,7 +25,7 @@ const RECHECK_DELAY: Duration = Duration::from_millis(300);
 const USERS: &str = "users";
 const RENAMES: &str = "rename-command";
 
-/// The settings that change whether a client gets in, or the reply to a request.
+/// The settings to compare. Each can change whether a client is admitted, or the reply to a request.
 const OBSERVABLE: [Setting; 22] = [
     Setting::ProtectedMode,
     Setting::TlsAuthClients,
@@ -51,10 +51,10 @@ const OBSERVABLE: [Setting; 22] = [
     Setting::SearchMinPrefix,
 ];
 
-/// A digest for [`USERS`], [`RENAMES`] and each setting, by name, so that builds with other lists can be compared.
+/// A digest for [`USERS`], [`RENAMES`] and each setting. Keyed by name, because [`OBSERVABLE`] may differ by build.
 type Fingerprint = VecMap<String, u32>;
 
-/// Returns an empty fingerprint until the node serves clients.
+/// Returns an empty fingerprint until `ClusterNode::serve` has been called.
 fn fingerprint(node: &ClusterNode, salt: u64) -> Fingerprint {
     let Some(server) = node.server.get().and_then(Weak::upgrade) else { return Fingerprint::new() };
     let digest = |(name, value): (&str, Vec<u8>)| {

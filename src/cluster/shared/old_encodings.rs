@@ -54,8 +54,8 @@ pub(super) fn covers(setting: Setting, level: Level) -> bool {
     setting.spec().cluster_wide && !setting.spec().is_shared_at(level)
 }
 
-/// Changes settings in every shard's log. Returns `false` if the level rose in the meantime, in which case the change
-/// may have been missed.
+/// Changes settings in every shard's log. Returns `false` if the level reached 8 in the meantime, in which case the
+/// change may have been missed.
 pub(super) async fn set(
     node: &ClusterNode,
     state: &ClusterState,

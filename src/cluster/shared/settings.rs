@@ -25,7 +25,7 @@ use crate::shard::encoding;
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay between attempts to get the current metadata after a start.
 const CONFIRM_RETRY: Duration = Duration::from_millis(50);
-/// The settings that can be shared below [`Level::PROGRAMS`].
+/// The settings that can be shared below [`Level::PROGRAMS`], apart from the encoding settings.
 const BEFORE_PROGRAMS: [Setting; 3] = [Setting::ClusterRouting, Setting::ReadPolicy, Setting::SnapshotBytesPerSecond];
 const WITH_SLOTS: [Setting; 3] =
     [Setting::ClusterBalance, Setting::ClusterBalanceHalfLife, Setting::ClusterBalanceMinLoad];

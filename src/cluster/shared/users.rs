@@ -8,9 +8,9 @@
 //! stale list:
 //!
 //! - The node keeps a copy of the list in its data directory, and applies it before serving any client.
-//! - Commands wait until the metadata leader has confirmed that the list is current. They do not wait if no leader can
-//!   be elected, because an operator must be able to connect and fix that. A joining node serves no data until the list
-//!   is confirmed.
+//! - Commands wait until the metadata leader has confirmed that the list is current, for at most `CONFIRM_TIMEOUT`.
+//!   They do not wait if no leader can be elected, because an operator must be able to connect and fix that. A joining
+//!   node serves no data until the list is confirmed.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -57,7 +57,8 @@ impl List {
     }
 }
 
-/// Installs users on this node. The flag is set while the node catches up with changes that may be old.
+/// Installs users on this node. The flag is set until the list is confirmed: until then, a client may have
+/// authenticated with a password that the cluster had already removed.
 pub type Obey = Box<dyn Fn(Users, bool) + Send + Sync>;
 
 /// Keeps this node's users in sync with the cluster's list.

@@ -145,7 +145,7 @@ fn field_type(arg: &[u8]) -> Result<FieldType, CommandError> {
     parse_i64(bits).and_then(|bits| FieldType::new(signed, bits)).ok_or(TYPE)
 }
 
-/// `BITFIELD key [GET type offset | [OVERFLOW WRAP|SAT|FAIL] SET type offset value | INCRBY type offset increment ...]`
+/// `BITFIELD key [GET type offset | OVERFLOW WRAP|SAT|FAIL | SET type offset value | INCRBY type offset increment ...]`
 pub(super) fn bitfield(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let operations = Operation::parse_all(args, ctx.shared.bulk_max_bytes)?;
     let string = ctx.read_string(args[1])?;

@@ -33,7 +33,7 @@ const READ: CommandSpec = CommandSpec {
 const WRITE: CommandSpec = CommandSpec {
     flags: Flags::WRITE.or(Flags::DENYOOM),
     keys: &[KeySpec::one(1, Access::Insert)],
-    // Each item can create a page.
+    // Assume one new page per item. In Valkey's layout, an item can create one for each of its bits.
     growth: Growth::Estimated(|args| args.len() as u64 * NOMINAL_PAGE_BYTES),
     ..READ
 };
