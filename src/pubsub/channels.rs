@@ -244,7 +244,8 @@ impl PubSub {
         }
     }
 
-    /// Sets the size at which an inbox overflows; 0 for [`INBOX_MAX_BYTES`].
+    /// Sets the size above which a published message overflows an inbox; 0 for [`INBOX_MAX_BYTES`], which always
+    /// applies to other pushes.
     pub fn set_limit(&self, bytes: usize) {
         self.state.lock().limit_bytes = bytes;
     }

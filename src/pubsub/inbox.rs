@@ -34,8 +34,8 @@ pub struct Overflow;
 /// The subscriptions of a client, and the pushes that its connection has not taken yet.
 pub struct Inbox {
     pub(super) id: u64,
-    /// The client gets only this node's keyspace notifications and `BCAST` invalidations, because it subscribes on each
-    /// node separately.
+    /// The client gets only this node's keyspace notifications, `BCAST` invalidations and MONITOR lines, because it
+    /// subscribes on each node separately.
     pub is_local: AtomicBool,
     state: Mutex<State>,
     /// Changed only while `state` is locked.

@@ -1,4 +1,5 @@
 //! A short-lived cache of other nodes' subscriber counts for shard channels, so that SPUBLISH rarely has to query them.
+//! Consulted only below feature level 6; from that level on, nodes report their counts (`remote_topics`).
 
 use hashbrown::HashMap;
 use parking_lot::Mutex;

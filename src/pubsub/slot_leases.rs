@@ -159,8 +159,8 @@ impl HeldLease {
         held.is_needed || held.is_revoked || held.slots.as_ref().is_none_or(|slots| slots.contains(slot))
     }
 
-    /// Gets a new lease from `request` if a message was published after the last one expired, or before the first. Only
-    /// one task may call this.
+    /// Gets a new lease from `request` if a message was published while there was no unexpired lease. Only one task may
+    /// call this.
     pub async fn renew(&self, request: impl Future<Output = Option<SlotBits>>) {
         {
             let mut held = self.0.lock();
@@ -191,7 +191,7 @@ impl HeldLease {
         (held.is_revoked, held.is_retired) = (true, true);
     }
 
-    /// Releases the lease unless it includes `slot`, or all slots if that is `None`.
+    /// Releases the lease unless it includes `slot`. With `None`, the lease is kept only if it includes all slots.
     pub(super) fn revoke_unless_it_has(&self, slot: Option<Slot>) {
         let mut held = self.0.lock();
         let has = |slots: &SlotBits| slot.map_or_else(|| slots.0 == SlotBits::all().0, |slot| slots.contains(slot));

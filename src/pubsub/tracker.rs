@@ -53,7 +53,7 @@ pub struct Tracker {
     pub(super) writes: AtomicU64,
     /// Tracking has been confirmed to the client, so it may have a cache.
     pub has_begun: AtomicBool,
-    /// The client's current command has caused an invalidation, which must follow the reply.
+    /// The client's current command has changed keys on this node. If it is blocked, its pushes wait for the reply.
     pub holds_pushes: AtomicBool,
     /// Keys that the current command reads but the table cannot track; `None` stands for any key.
     untracked: Mutex<Vec<Option<Vec<u8>>>>,

@@ -40,8 +40,8 @@ impl Group {
 }
 
 impl Group {
-    /// Lowers `kept`, the first index that a purge keeps, to the first unarchived index, unless disk space (or memory,
-    /// for an in-memory log) is low. Writes take priority over the backup; the archiver then detects the gap.
+    /// Lowers `kept`, the first index that a purge keeps, to the first unarchived index, unless the log is too large or
+    /// the disk is full (`may_be_held`). Writes take priority over the backup; the archiver then detects the gap.
     pub(super) async fn keep_for_archive(&self, kept: u64) -> Result<u64, SnapshotError> {
         let Some(needed) = self.log.first_unarchived().filter(|needed| needed.0 < kept) else {
             self.is_held_for_archive.store(false, Relaxed);
@@ -53,7 +53,7 @@ impl Group {
         Ok(if is_held { needed.0 } else { kept })
     }
 
-    /// Whether the last purge stopped at an unarchived entry. If so, the caller should trim the log again soon.
+    /// Whether the last trim or `release` stopped at an unarchived entry. If so, the caller should trim again soon.
     pub fn is_held_for_archive(&self) -> bool {
         self.is_held_for_archive.load(Relaxed)
     }

@@ -59,7 +59,7 @@ pub(super) struct Tail {
     waiting: Option<JoinHandle<()>>,
 }
 
-/// Replaces the core in a standalone group. Lock `tail` before `machine`. Both are `None` once a core takes over.
+/// Replaces the core in a standalone group. Lock `tail` before `machine`. Both are `None` after a join or shutdown.
 pub(super) struct Direct {
     pub(super) tail: AsyncMutex<Option<Tail>>,
     pub(super) machine: AsyncMutex<Option<Adapter>>,

@@ -20,7 +20,7 @@ pub enum GroupError {
     /// A reset of the replica was interrupted (see `rebuild`).
     #[error("{dir} was only partly cleared for a rebuild")]
     HalfEmpty { dir: PathBuf },
-    /// The state machine failed, during replay or later.
+    /// The state machine failed while the group was starting, such as during replay. A later failure is `Stopped`.
     #[error("raft group {group}: {source}")]
     Machine { group: u32, source: io::Error },
     #[error("raft group {group} has stopped: {reason}")]

@@ -141,7 +141,7 @@ impl Group {
         catch_up.await.map_err(|source| GroupError::Io { path: dir.clone(), source })?;
         let votes = match &cluster {
             Some(cluster) => {
-                // Unlike a power loss, corruption or a reset can lose more than the unsynced tail of the log.
+                // Corruption or a reset can lose any entry, whereas a power loss affects only the log's unsynced tail.
                 let may_have_lost = cluster.may_have_lost || view.may_lack_entries() || view.has_begun_anew();
                 let doubts = votes::distrust_if_entries_lost(&dir, &log, may_have_lost).await;
                 doubts.map_err(|source| GroupError::Io { path: dir.clone(), source })?;

@@ -7,7 +7,7 @@
 //!
 //! This holds only if:
 //! - each acknowledgement is matched to the send time of its own request (`acknowledged`);
-//! - a restarted voter, which has forgotten its promise, does not vote for the same timeout (`votes`);
+//! - a restarted voter, which has forgotten its promise, waits out that timeout before it votes (`votes`);
 //! - a leadership transfer overrides only the promises made to the leader that requested it;
 //! - the leader gives up its lease *before* it requests a transfer, and for the rest of the term, because the request
 //!   may arrive arbitrarily late;
@@ -83,7 +83,8 @@ pub(super) struct Gate {
     pub(super) proposals: Arc<Proposals>,
     /// This node is the only voter, so no other node can become leader and the lease never expires.
     pub(super) only_voter: AtomicBool,
-    /// Adding voters was requested. From then on, `only_voter` stays false, so even a sole voter depends on its lease.
+    /// A change to a voter set that includes another node was requested. From then on, `only_voter` stays false, so
+    /// even a sole voter depends on its lease.
     may_grow: AtomicBool,
     /// A bug injected by tests: this node behaves as if it were the only voter.
     ignores_lease: AtomicBool,
@@ -266,7 +267,7 @@ impl Gate {
             let _changing = self.term_lock.lock();
             self.lease_end_ns.store(0, Release);
             self.leader_term.store(term, Release);
-            // The first entry of the next term decides the outcome of the proposals in flight.
+            // Reads now wait for the next term's first entry, which decides the outcome of the proposals in flight.
             self.proposals.release_reads();
         }
     }
