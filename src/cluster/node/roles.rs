@@ -2,7 +2,8 @@
 //!
 //! A node leads some shards and follows others, but clients allow one role per address. So a node is listed only as the
 //! *primary* of the shards that it leads. A node that leads none is listed as the *replica* of one primary, if it holds
-//! all of that primary's shards.
+//! all of that primary's shards. If every port serves all keys, CLUSTER NODES lists no replicas, and CLUSTER SLOTS and
+//! SHARDS may list a node in both roles.
 
 use std::collections::{BTreeMap, BTreeSet};
 

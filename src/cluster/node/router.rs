@@ -51,7 +51,8 @@ pub struct Heard {
     /// Whether the shard is moving to or from this node, or is not assigned to it. A local replica may then be empty,
     /// and not know the leader.
     is_in_transit: AtomicBool,
-    /// When a request last lost its response or found no leader, in `clock::steady_us` time.
+    /// When a request last failed to connect or waited long for a leader, or a transaction's call lost its response.
+    /// In `clock::steady_us` time.
     failed_us: AtomicI64,
     /// The lanes for the writes that this node sends to the shard.
     pub(crate) lanes: Arc<Lanes>,
@@ -271,7 +272,7 @@ impl Router {
     }
 
     /// Applies the multi-shard rules even though one shard still owns all slots. Used when more shards are about to get
-    /// slots, because a multi-slot command would abort any migration that covers only some of its slots.
+    /// slots, because a write with keys both inside and outside a migration may abort it, or make it send whole values.
     #[must_use]
     pub fn divided(self) -> Self {
         Self { is_undivided: false, ..self }

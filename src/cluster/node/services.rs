@@ -39,7 +39,7 @@ pub(in crate::cluster) const KILL_SCRIPT: u8 = SERVICE_FIRST_FREE + 12;
 pub(in crate::cluster) const USERS: u8 = SERVICE_FIRST_FREE + 13;
 /// Returns eviction candidates, or evicts keys; see `evictor`.
 pub(in crate::cluster) const EVICTION: u8 = SERVICE_FIRST_FREE + 15;
-/// Blocks a node's writes for an import, or syncs its log; see `replication`.
+/// Updates an import's write block and time on a node, or syncs the node's log; see `replication`.
 pub(in crate::cluster) const REPLICATION: u8 = SERVICE_FIRST_FREE + 16;
 /// Returns a node's core count; see `census`.
 pub(in crate::cluster) const CORES: u8 = SERVICE_FIRST_FREE + 29;
@@ -75,7 +75,7 @@ pub(in crate::cluster) const TRANSACT: u8 = SERVICE_FIRST_FREE + 60;
 pub(in crate::cluster) const BACKUP_PROGRESS: u8 = SERVICE_FIRST_FREE + 80;
 /// An operator's request about backups, to the coordinator.
 pub(in crate::cluster) const BACKUP_ORDER: u8 = SERVICE_FIRST_FREE + 79;
-/// Checks whether a key has an element for a blocked client; see `remote_probe`.
+/// A blocked client's long poll of its keys, at their leader; see `remote_probe`.
 pub(in crate::cluster) const KEY_PROBE: u8 = SERVICE_FIRST_FREE + 70;
 /// Returns the log positions of the shards that a node leads, and holds or resumes them; see `marks`.
 pub(in crate::cluster) const BACKUP_HOLD: u8 = SERVICE_FIRST_FREE + 83;

@@ -122,7 +122,7 @@ impl ShardFactory {
     }
 }
 
-/// Returns the number of log entries after which a shard takes a snapshot. A setting of 0 means never.
+/// Returns the number of log entries after which a shard takes a snapshot. A setting of 0 means no limit.
 pub fn snapshot_log_entries(settings: &Settings) -> u64 {
     match settings.unsigned(Setting::SnapshotLogEntries) {
         0 => u64::MAX,

@@ -16,7 +16,7 @@ use crate::{clock, runtime};
 
 /// The interval between checks during a wait. Most waits end sooner, and so cost no ping.
 pub(in crate::cluster) const CHECK_INTERVAL: Duration = Duration::from_millis(4);
-/// How long a node counts as slow after a late response, unless a prompt one follows.
+/// How long a node counts as slow after a late or failed ping, unless a prompt response follows.
 const SLOW_FOR: Duration = Duration::from_secs(1);
 const WARNING_PAUSE: Duration = Duration::from_secs(600);
 const PING_TIMEOUT: Duration = Duration::from_secs(5);

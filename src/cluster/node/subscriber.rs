@@ -17,8 +17,8 @@ use crate::types::{NodeId, ShardId};
 pub enum ClientQuestion {
     /// A CLIENT command. The response is its reply.
     Command(Vec<Vec<u8>>),
-    /// Script SHA-1s, and the marker of the last SCRIPT FLUSH. The response has the sources of those scripts that were
-    /// cached since that flush.
+    /// Script SHA-1s, and the marker of the last SCRIPT FLUSH. The response has the sources of those scripts that are
+    /// cached. It is empty if the receiver's marker differs.
     Scripts(Vec<Vec<u8>>, Option<Vec<u8>>),
     /// The sender has got its first MONITOR client.
     BeginMonitor,

@@ -11,7 +11,8 @@ use crate::types::NodeId;
 
 /// Below this many requests per second, the cluster counts as idle.
 pub(in crate::cluster) const REQUESTS_MIN: f64 = 100.0;
-/// A node gets the leaders if it receives this share of all requests, and keeps them down to [`KEEPING_SHARE`].
+/// A node gets the leaders if its `plain` requests are this share of all requests, and keeps them down to
+/// [`KEEPING_SHARE`].
 const GAINING_SHARE: f64 = 0.8;
 const KEEPING_SHARE: f64 = 0.6;
 /// A node with fewer remote requests per second than this gains nothing by leading.
@@ -20,7 +21,8 @@ const REMOTE_MIN: f64 = 10.0;
 const SITE_DISCOUNT: f64 = 0.05;
 /// A node that uses this share of its cores is saturated.
 pub(in crate::cluster) const SATURATED: f64 = 0.85;
-/// A node that lost the leaders by saturation regains them only once its request rate has fallen to this fraction.
+/// A node that lost the leaders by saturation regains them only once its request rate has fallen to this fraction of
+/// the rate at saturation.
 const RELIEVED: f64 = 0.7;
 
 /// A node's recent activity. Counts are per second.
@@ -32,7 +34,7 @@ pub(in crate::cluster) struct NodeDemand {
     pub(in crate::cluster) plain: f64,
     /// Forwarded batches and cross-shard requests.
     pub(in crate::cluster) remote: f64,
-    /// MULTI blocks, scripts and multi-key commands.
+    /// An estimate of the requests that may cross slots: those in MULTI blocks, scripts and some multi-key commands.
     pub(in crate::cluster) compound: f64,
     /// The fraction of its cores that the node uses.
     pub(in crate::cluster) cpu: f64,

@@ -24,7 +24,8 @@ pub enum Step {
 }
 
 /// Returns the next step for `leader`. `wanted` lists the desired voters, better leaders first. The nodes in
-/// `followers` must be members, voting or not. A `healthy` member responds, is trusted and is nearly caught up.
+/// `followers` must be members, voting or not. A `healthy` member responds, has lost no entries and is nearly
+/// caught up.
 pub fn next_step(
     leader: NodeId,
     now: &Members,

@@ -3,11 +3,11 @@
 //! Nothing here does I/O or reads a clock. So any node can show a plan, and a test can plan for a thousand nodes. The
 //! coordinator writes plans to the metadata, and each raft group's leader changes that group's members.
 //!
-//! The input is a `View` of the nodes and shards, with their memory and disk (`space`). `replicas`, `leaders` and
-//! `voters` spread their roles evenly by count, and `shortfalls` finds the moves that do not fit. `members` picks the
-//! next step that brings one raft group closer to its desired voters. [`balance`] then evens out the load recorded in
-//! `evidence`, and `demand` moves the leaders to the node that has most of the clients. `sizing` and `shards` choose
-//! the number of shards, and place or retire them.
+//! The input is a `View` of the nodes and shards, with their memory and disk (`space`). `replicas` and `leaders`
+//! spread their roles evenly by count, `voters` spreads the metadata's voters over zones, and `shortfalls` finds the
+//! moves that do not fit. `members` picks the next step that brings one raft group closer to its desired voters.
+//! [`balance`] then evens out the load recorded in `evidence`, and `demand` moves the leaders to the node that has most
+//! of the clients. `sizing` and `shards` choose the number of shards, and place or retire them.
 
 pub mod balance;
 pub(super) mod demand;

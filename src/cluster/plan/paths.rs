@@ -14,8 +14,9 @@ pub(super) struct Shift {
     pub(super) to: usize,
 }
 
-/// Returns the shortest chain of shifts from a node to one whose count is at least two lower. Nodes whose count is
-/// `None` are skipped. `shifts_from` lists the possible shifts from a node.
+/// Returns a chain of shifts, last shift first, from a node to one whose count is at least two lower. Searches breadth
+/// first, from the fullest nodes first. Nodes whose count is `None` are skipped. `shifts_from` lists the possible
+/// shifts from a node.
 pub(super) fn augmenting_path(
     counts: &[Option<usize>],
     shifts_from: impl Fn(usize) -> Vec<Shift>,

@@ -166,8 +166,8 @@ impl<'a> Layout<'a> {
     }
 
     /// Whether `node` would keep at least as much free memory as one of the shard's nodes has now, and either is the
-    /// successor of one of them or holds no shard that this peer lacks. It then needs no margin. Otherwise a nearly
-    /// full node could never be replaced by one of its size.
+    /// successor of one of them or holds no shard that this peer lacks. It then needs no memory margin. Otherwise a
+    /// nearly full node could never be replaced by one of its size.
     fn matches_a_peer(&self, shard: usize, node: usize) -> bool {
         let peers = || self.replicas[shard].iter().copied();
         let is_successor = peers().any(|peer| self.nodes[peer].successor == Some(self.ids[node]));
@@ -309,7 +309,8 @@ impl<'a> Layout<'a> {
             .filter(move |shift| !matches!(self.replicas[shift.shard][..], [first, _, ..] if first == from))
     }
 
-    /// Picks the replica to move to a node that has fewer, preferring the size that best evens the two out.
+    /// Picks the replica to move to a node that has fewer. Prefers one that has to move anyway, then the size that best
+    /// evens the two out.
     fn best_shift(&self, from: usize, to: usize) -> Option<Shift> {
         let ideal =
             self.sizes[from].saturating_sub(self.sizes[to]) / (self.held[from].len() - self.held[to].len()) as u64;

@@ -14,8 +14,8 @@ const PARTNERS: usize = 8;
 /// An exchange of replicas may copy up to this many times the bytes of an equivalent slot migration. It is preferred
 /// because it leaves the ring unchanged.
 const REPLICAS_PREFERENCE: u64 = 2;
-/// The sizes of exchanged replicas must differ by less than the node's data divided by this, or than `SLACK_BYTES`. The
-/// size planner would undo a larger difference.
+/// The sizes of exchanged replicas must differ by less than the busy node's data divided by this, or than
+/// `SLACK_BYTES`. The size planner might undo a larger difference.
 const SIZE_DIVISOR: u64 = 20;
 
 /// The busy node gives shard `there` to its partner, and gets shard `back` in return.

@@ -37,7 +37,7 @@ pub(super) struct Shard {
     pub(super) bytes: u64,
     /// The space that a node needs to receive a replica.
     pub(super) needs: Space,
-    /// Whether a replica is moving or planned to move. The plan then makes no other change to the shard.
+    /// Whether a replica is moving or planned to move. The plan then makes no further change to the shard.
     pub(super) is_moving: bool,
 }
 

@@ -31,6 +31,7 @@ pub use model::{AIM, Action, Decision, HOT, OVERLOAD, Plan, Policy, SlotLoad, Sl
 /// How long a node must be overloaded before leaders change, in units of [`Policy::half_life_ms`].
 pub const LEADERS_AGE: u64 = 2;
 /// How long a node must be overloaded before data moves to relieve it, in units of [`Policy::half_life_ms`].
+/// [`Balancer::plan_due`] also moves no data for size until the load has been observed for this long.
 pub const DATA_AGE: u64 = 5;
 /// How long a migration must keep failing before its source withdraws it, in units of [`Policy::half_life_ms`].
 pub const WITHDRAWAL_AGE: u32 = 5;
@@ -58,7 +59,7 @@ pub struct Balancer {
     migrating: Vec<(u16, ShardId)>,
     /// No slots migrate before this time, because a migration was withdrawn.
     pause_until_ms: u64,
-    /// No data moves before this time.
+    /// `plan_due` moves no data before this time.
     next_budget_ms: u64,
 }
 

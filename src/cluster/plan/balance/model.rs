@@ -10,7 +10,8 @@ use crate::types::{NodeId, ShardId};
 pub const OVERLOAD: f64 = 1.10;
 /// A plan relieves nodes down to this multiple of the mean load. The gap to [`OVERLOAD`] is the hysteresis.
 pub const AIM: f64 = 1.05;
-/// A key or slot is hot if it causes at least this fraction of the mean node load.
+/// A key or slot is hot if it causes at least this fraction of the mean node load. For a key, that mean counts as at
+/// least [`Policy::load_min`].
 pub const HOT: f64 = 0.25;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]

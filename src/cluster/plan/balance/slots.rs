@@ -16,13 +16,14 @@ const BLOCKS_PER_SHARD: usize = 32;
 /// `BUSY_PART_OF_NODE` of the most load that a node may be given.
 const BUSY_AMONG_SLOTS: f64 = 3.0;
 const BUSY_PART_OF_NODE: f64 = 0.001;
-/// Added to each piece's size, to account for the fixed cost of a migration.
+/// Added to each piece's size, to account for the fixed cost of a migration. Smaller pieces do not move for size.
 const PIECE_OVERHEAD_BYTES: u64 = 1 << 20;
 /// A piece whose load per byte is below this fraction of the cluster's is not worth migrating.
 const DENSITY_MIN: f64 = 0.1;
-/// The most shards that are tried as the target of a piece.
+/// The most shards that are tried as the target of a piece that moves for load.
 const TARGETS: usize = 32;
 /// A target may grow to this multiple of the mean shard size, or to `SLACK_BYTES` above the mean if that is more.
+/// An oversized shard gives pieces away until it is within the same limit.
 const GROWTH_MAX: f64 = 1.25;
 /// A shard is oversized if it exceeds this multiple of the mean size, and the mean by twice `SLACK_BYTES`.
 const OVERSIZE: f64 = 1.5;
