@@ -2,8 +2,8 @@
 //!
 //! Each additional shard splits batches further and makes more requests cross shards, so a cluster has as few as it
 //! needs. A shard applies its log on one thread, so the number of cores bounds how many shards are useful. Resharding
-//! copies slots to every replica, whereas a move makes only one copy, so the number is reduced only when it is far too
-//! high.
+//! copies slots to every replica, whereas a move makes only one copy, so [`wanted_shards`] reduces the number only when
+//! it is far too high. For `ShardCount::Chosen`, `sizing` decides the number instead.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -19,7 +19,7 @@ use crate::types::{NodeId, ShardId};
 /// The cores per shard: one applies its log, and one serves its clients.
 const SHARD_CORES: usize = 2;
 
-/// A node that is not leaving the cluster.
+/// A node that is neither leaving the cluster nor cordoned.
 #[derive(Clone, Copy, Debug)]
 pub struct Capacity<'a> {
     /// `None` for nodes on the loopback interface, which count as one machine here.

@@ -17,7 +17,7 @@ pub struct UnmetMove {
     pub spare: Space,
 }
 
-/// Returns the moves that are still wanted after `plan`, but for which no node has space.
+/// Returns the moves that are still wanted after `plan`, but whose receiver has no space.
 pub fn unmet_moves(view: &View, plan: &[Move]) -> Vec<UnmetMove> {
     let mut unlimited = view.clone();
     for node in unlimited.nodes.values_mut() {

@@ -18,13 +18,14 @@ use crate::limits::SHARDS_MAX;
 pub(in crate::cluster) const CROSSING_MAX: f64 = 0.1;
 /// A node that uses a larger fraction of its memory or disk needs relief.
 pub(in crate::cluster) const FULLNESS_MAX: f64 = 0.6;
-/// If every node holds all data, a merge may fill the nodes up to this fraction.
+/// If every node holds all data, a merge may fill the nodes up to this fraction, or completely if they evict keys.
 const MERGED_FULLNESS_MAX: f64 = 0.9;
-/// The most cores that one shard's writes may use.
+/// If one shard's writes use more cores than this, a split is due.
 const WRITES_MAX: f64 = 0.5;
 /// The default number of load-average half-lives for which the condition for a merge must last.
 const MERGE_AGE: u32 = 10;
-/// A change that lasts this many load-average half-lives, two weeks by default, is not part of a cycle.
+/// A change that lasts this many load-average half-lives, two weeks by default, is not part of a cycle. Also caps
+/// the waits that `learn` sets.
 const CYCLE_MAX: u32 = 14 * 24 * 60;
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -155,9 +156,9 @@ impl Facts {
         if self.nodes == before.nodes { self.learn(before, choice) } else { Choice { last_change: None, ..choice } }
     }
 
-    /// Records an automatic change in `choice`. If the change undoes the previous one, the wait before the cycle can
-    /// repeat grows to twice the cycle's duration. Of the two opposite changes, only the one that is not urgent is
-    /// delayed: merging, or spreading over idle nodes.
+    /// Records an automatic change in `choice`. If the change undoes the previous one, the wait before that one can
+    /// repeat grows to about twice the time for which its conditions held. Of the two opposite changes, only the one
+    /// that is not urgent is delayed: merging, or spreading over idle nodes.
     fn learn(&self, before: Choice, mut choice: Choice) -> Choice {
         if choice.shards == before.shards {
             return choice;

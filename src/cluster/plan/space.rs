@@ -113,7 +113,7 @@ impl DataSize {
         Space { memory_bytes: self.hash_bytes, disk_bytes: 2 * self.hash_bytes + self.row_bytes() }
     }
 
-    /// Returns the space that a node regains when the data migrates away. A B+ tree's file does not shrink.
+    /// Returns the space that a node regains when the data migrates away. A B+ tree's file is assumed not to shrink.
     pub fn released(self) -> Space {
         Self { btree_bytes: 0, ..self }.occupied()
     }
@@ -141,9 +141,11 @@ pub fn memory_to_load(hash_bytes: u64, row_bytes: u64) -> u64 {
 /// What space is needed for. Determines the margin that is left for clients' writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
-    /// A migration between two shards on the same node, which then regains the memory.
+    /// A migration between two shards on the same node, which then regains the memory. Also new shards and temporary
+    /// files.
     Temporary,
-    /// A repair, a move to spread replicas over zones, or a change that an operator has ordered.
+    /// A repair, a move to spread replicas over zones, a change that an operator has ordered, or a migration from a
+    /// shard that has no replica on the node.
     Required,
     /// Rebalancing. It must also leave space for pending slot migrations.
     Optional,
@@ -152,7 +154,7 @@ pub enum Purpose {
 /// A node's memory and disk capacity. The default is unlimited, and stands for a node whose figures are unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Room {
-    /// The free space, minus what the moves and migrations in flight will use.
+    /// The free space, minus what the next snapshot and, in a `View`, the moves and migrations in flight will use.
     pub free: Space,
     /// The memory limit, and the size of the disk.
     pub limit: Space,

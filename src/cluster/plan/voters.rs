@@ -6,7 +6,8 @@ use super::view::{NodeView, View};
 use crate::types::NodeId;
 
 pub const METADATA_VOTERS_MAX: usize = 5;
-/// A voter that should be evacuated is kept if fewer than this many would remain, because it may come back.
+/// The fewest voters that a plan aims for, if that many nodes stay. To reach this number, a voter that should be
+/// evacuated is kept, because it may come back.
 const VOTERS_KEPT: usize = 3;
 
 /// Returns the desired voters of the metadata group: spread over the zones, and keeping those in `now` where possible.

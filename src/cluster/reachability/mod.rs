@@ -20,7 +20,7 @@ const INTERVAL_MIN: Duration = Duration::from_millis(250);
 /// In a large cluster, the interval is this much per node, up to [`INTERVAL_MAX`].
 const INTERVAL_PER_NODE: Duration = Duration::from_millis(10);
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
-/// A link must stay broken this long before a leader acts on it. A node that has just started is briefly unreachable.
+/// A link must stay broken this long before a leader steps down. A node that has just started is briefly unreachable.
 const CONFIRMATION: Duration = Duration::from_millis(500);
 /// In choosing a new leader, a repaired link counts as broken for this long, as nodes notice repairs at varying times.
 const LINGER: Duration = Duration::from_millis(1500);
@@ -28,7 +28,8 @@ const LINGER: Duration = Duration::from_millis(1500);
 const HOLD_MIN: Duration = Duration::from_secs(5);
 /// A peer's process is dropped from `Reachability::processes` if it has not called for this long.
 const PROCESS_SILENCE_MAX: Duration = Duration::from_secs(3);
-/// Two processes of one node count as duplicates if their calls overlap for this long.
+/// Two processes of one node count as duplicates if their calls overlap for this long. An unknown peer is reported once
+/// it has been calling for as long.
 const OVERLAP_MIN: Duration = Duration::from_secs(1);
 
 /// With longer round trips, a lease expires before the response to the next heartbeat renews it.
@@ -98,9 +99,9 @@ pub(super) struct Impairment {
 pub(super) enum Evidence {
     /// Only current, confirmed problems. Used for a leader that considers stepping down.
     Confirmed,
-    /// Also problems that have just begun or ended. Used for a potential successor.
+    /// Also links that have just broken or been repaired. Used for a potential successor.
     Suspected,
-    /// Also problems within the hold time, and a nearly full disk. Used to balance leaders and to rank successors.
+    /// Also problems within the hold time, and a slow or nearly full disk. Used to balance leaders and rank successors.
     Recent,
 }
 

@@ -225,7 +225,7 @@ impl Evictor {
         let node = self.cluster.as_ref()?;
         let leader = target.leader(node.number, None)?.into();
         let payload = codec::encode(&(fingerprint(&self.counters.budget), request)).ok()?;
-        // Do not use the connection for forwarded commands: they may be waiting for the memory that this request frees.
+        // Avoid `Class::Forward`: forwarded commands may be waiting for the memory that this request frees.
         match node.bus.call(&leader, Class::Raft, services::EVICTION, target.id().0, payload, STEP_TIMEOUT).await {
             Ok(answer) => codec::decode(&answer).ok(),
             Err(error) => {

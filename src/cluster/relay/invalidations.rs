@@ -30,10 +30,11 @@ use crate::pubsub::{PeerQueue, Tracking};
 use crate::runtime;
 use crate::types::{NodeId, ShardId};
 
-/// A poll is answered after this time even if no key has changed.
+/// A poll is answered after this time even if no key has changed. Also the interval of the checks in `listen`.
 const HEARTBEAT: Duration = Duration::from_millis(250);
 const RETRY: Duration = Duration::from_millis(100);
-/// A feed is dropped after this time without a poll, and polling stops after this time without a tracking client.
+/// A feed is dropped after this time without a poll, and polling stops after this time without a tracking client. Also
+/// the timeout of a poll.
 const LINGER: Duration = Duration::from_secs(10);
 
 /// The changed keys that are queued for one other node.

@@ -68,7 +68,7 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
         let request = codec::decode(&incoming.payload).map_err(|error| error.to_string())?;
         let reply = match request {
             Request::Compare(claim, endpoint) => {
-                // Health probes normally record the caller's address, but a node without metadata sends none.
+                // Health probes normally record the caller's address, but a node without metadata sends no probes.
                 let (ip, now) = (incoming.address.ip(), crate::clock::instant());
                 node.reachability.lock().note_process(incoming.node, ip, endpoint.port, now);
                 let address = bus_address(&endpoint, ip);
@@ -107,7 +107,8 @@ pub(super) async fn compare_if_supported(node: &ClusterNode, peer: NodeId) {
     compare(node, peer).await;
 }
 
-/// Asks a connected peer about its replica of a group. A peer below feature level 5 cannot tell, and counts as trusted.
+/// Asks a connected peer about its replica of a group. A peer whose build predates feature level 5 cannot tell, and
+/// counts as trusted.
 pub(super) async fn ask_replica(node: &ClusterNode, peer: NodeId, group: ShardId) -> Option<PeerReplica> {
     if node.bus.newest_level_of(peer)?.min(Level::newest()) < Level::INTEGRITY {
         return Some(PeerReplica::default());

@@ -19,7 +19,7 @@
 //!
 //! # Invariants
 //! - Raft communicates with a peer only after the two have compared histories ([`Screen`]), unless the directory had no
-//!   history at startup.
+//!   valid history at startup.
 //! - A position is on disk before it is sent to a peer.
 //! - Every replica is marked as restored before the history begins a new era.
 
@@ -97,7 +97,7 @@ pub(super) async fn check_at_start(node: &Arc<ClusterNode>) -> anyhow::Result<bo
              connected"
         );
     }
-    // A node without any log is not considered trusted: it gets its votes and data from its peers (see `recovery`).
+    // A node without any log is not trusted: it gets its votes and data from its peers (`controller/recovery.rs`).
     let evidence = node.verifier.conclude(u64::try_from(clock::now().0).unwrap_or(0), !groups.is_empty());
     if let Some(evidence) = evidence {
         block_in_place(|| mark_replicas(node, &groups, &evidence))?;
