@@ -229,6 +229,8 @@ impl Level {
     pub(crate) const TAKE_OVERS: Self = Self(8);
     /// CLUSTER STATUS compares the nodes' users and settings.
     pub(crate) const FINGERPRINTS: Self = Self(8);
+    /// In a logged script, SORT_RO with a pattern uses all engines of its database, as SORT does.
+    pub(crate) const SORT_RO_PATTERNS: Self = Self(8);
 
     /// The newest level that this build implements. It may still change; all earlier levels are released.
     pub const OF_BUILD: Self = Self(8);

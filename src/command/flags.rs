@@ -35,7 +35,7 @@ impl Flags {
     pub const ANSWERS_VALUE: Self = Self(1 << 21);
     /// Every argument after the key is a list element. Not shown to clients.
     pub const PUSHES: Self = Self(1 << 22);
-    /// A write whose arguments may contain patterns that can name any key. Not shown to clients.
+    /// The arguments may contain patterns that can name any key. Not shown to clients.
     pub const READS_BY_PATTERN: Self = Self(1 << 23);
     /// An administrator needs the command to diagnose and fix a fault, so it is allowed on connections beyond
     /// `maxclients`. Not shown to clients.

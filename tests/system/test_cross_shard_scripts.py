@@ -175,6 +175,20 @@ def test_several_engines_replay_alike(server, tmp_path):
     assert node.start().call("MGET", *keys) == [b"3", b"2", b"2"]
 
 
+@pytest.mark.parametrize("sort", ["sort", "sort_ro"])
+def test_a_sort_pattern_into_another_engine_replays_alike(server, tmp_path, sort):
+    (tmp_path / "keyspaces.toml").write_text("[[keyspace]]\nname = 'disk'\nprefix = 'disk:'\nengine = 'btree'\n")
+    node = server({"appendfsync": "always", "config": tmp_path / "keyspaces.toml"})
+    client = node.client()
+    client.pipeline([["RPUSH", "{a}ids", 1], ["SET", "disk:1", "old"]])
+    text = f"return redis.call('set', KEYS[2], redis.call('{sort}', KEYS[1], 'get', 'disk:*')[1])"
+    client.call("EVAL", text, 2, "{a}ids", "{a}copy")
+    assert undone(client) == 1
+    client.call("SET", "disk:1", "new")
+    node.kill()
+    assert node.start().call("MGET", "{a}copy", "disk:1") == [b"old", b"new"]
+
+
 def test_replicas_skip_the_same_commands(cluster):
     nodes = cluster(shards=4, settings=ON)
     nodes.wait_leaders_at_home()

@@ -71,7 +71,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         since: "7.0.0",
         group: Group::Generic,
         arity: Arity::at_least(2),
-        flags: Flags::READONLY.or(Flags::MOVABLEKEYS).or(Flags::DANGEROUS),
+        flags: Flags::READONLY.or(Flags::MOVABLEKEYS).or(Flags::DANGEROUS).or(Flags::READS_BY_PATTERN),
         keys: &[KeySpec::one(1, Access::Read)],
         multi_key: MultiKey::Sort,
         summary: "Sorts the elements of a list, a set or a sorted set.",

@@ -99,7 +99,7 @@ impl Execution<'_, '_> {
             if let Some(error) = guard::refusal_in_script(self.store, spec, args, false) {
                 return Ok(CommandOutcome::Failed(error));
             }
-            match engine.admit(self.store, self.shared.databases, (spec, db, args)) {
+            match engine.admit(self.store, self.shared.databases, level, (spec, db, args)) {
                 Ok(engine) if !self.may_replay((spec, db, args), Some(engine)) => return Err(Abort::Left),
                 Ok(engine) if self.store.is_ahead(engine) => return Err(Abort::Ended(STOPPED_UNKNOWN)),
                 Ok(_) => {}

@@ -13,6 +13,7 @@ use crate::command::error::CommandResult;
 use crate::command::{
     CommandError, CommandOutcome, CommandSpec, Databases, Flags, FullKeyspaces, ReadContext, keys_of,
 };
+use crate::level::Level;
 use crate::limits::READING_SCRIPTS_MAX;
 use crate::pubsub::TrackerId;
 use crate::resp::Reply;
@@ -184,6 +185,7 @@ impl OneEngine {
         &mut self,
         store: &Store,
         databases: u16,
+        level: Level,
         (spec, db, args): (&CommandSpec, Db, &[&[u8]]),
     ) -> Result<EngineKind, CommandError> {
         let placement = store.placement();
@@ -195,7 +197,8 @@ impl OneEngine {
             let keys = keys_of(spec, args)?;
             engines.extend(keys.iter().map(|&(at, _)| placement.engine_for(db, args[at])));
             let has_pattern = || args[2..].iter().any(|arg| arg.contains(&b'*'));
-            if keys.is_empty() || (spec.flags.has(Flags::READS_BY_PATTERN) && has_pattern()) {
+            let patterns_count = spec.is_write() || level >= Level::SORT_RO_PATTERNS;
+            if keys.is_empty() || (spec.flags.has(Flags::READS_BY_PATTERN) && patterns_count && has_pattern()) {
                 engines.extend(placement.engines_of(db));
             }
             if let (Databases::Destination(of), Some(&(last, _))) = (spec.databases, keys.last()) {
