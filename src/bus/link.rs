@@ -346,7 +346,10 @@ impl Link {
             if peer.is_member {
                 shared.note_found_instead(peer.node, wanted, &address);
             }
-            return Err(handshake_error(format!("{address} is node {}, not {}", peer.node.0, wanted.0), Some(peer.node)));
+            return Err(handshake_error(
+                format!("{address} is node {}, not {}", peer.node.0, wanted.0),
+                Some(peer.node),
+            ));
         }
         reader.set_limit(peer.frame_max_bytes());
         Ok((reader, writer, peer))

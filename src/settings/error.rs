@@ -28,10 +28,7 @@ pub enum SettingError {
     Unknown(String),
     /// The setting cannot be changed, or the value is invalid.
     #[error("ERR CONFIG SET failed (possibly related to argument '{name}') - {reason}")]
-    Failed {
-        name: String,
-        reason: String,
-    },
+    Failed { name: String, reason: String },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
