@@ -1,4 +1,4 @@
-//! The time and memory limits of one query.
+//! The time and memory limits of a query. Each task on a shard, and each merge, has its own budget.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};

@@ -4,7 +4,7 @@ use parking_lot::RwLock;
 
 #[derive(Clone, Copy)]
 pub(crate) struct Limits {
-    /// The memory limit for the matches and rows of one query, and separately for all cursors of a node.
+    /// The memory limit of a query on each shard and in the merge, and separately of all cursors of a node.
     pub(crate) memory_bytes: usize,
     pub(crate) search_results: usize,
     pub(crate) aggregate_results: usize,

@@ -1,4 +1,5 @@
-//! Keeps numbers in results exact. As in Redis, a plain `Value::Number` rounds 64-bit IDs and prints only 12 digits.
+//! Keeps numbers in results exact. As in Redis, a plain `Value::Number` rounds 64-bit IDs, and prints fractions with
+//! only 12 digits.
 
 use std::cmp::Ordering;
 

@@ -40,7 +40,7 @@ const STEPS_PER_POLL: u64 = 150;
 /// The fixed cost of an allocation, in addition to the cost per byte.
 const ALLOCATION_STEPS: usize = 8;
 
-/// Near the memory limit, at least 1/`COLLECTION_GAP_DIVISOR` of the live data is allocated between two collections.
+/// Even near the memory limit, `pace_collector` waits for memory use to grow by 1/`COLLECTION_GAP_DIVISOR`.
 const COLLECTION_GAP_DIVISOR: usize = 32;
 
 /// A version of the interpreter's observable behavior. The feature level of a log entry selects the edition.
@@ -69,7 +69,7 @@ struct Core {
     /// The [`Context`] of the current call.
     context: Cell<*const c_void>,
     edition: Cell<Edition>,
-    /// The Lua state whose collections `pace_collector` schedules. Null while compiling and in `Edition::First`.
+    /// The Lua state whose collections `pace_collector` schedules. Null in `Vm::prepare` and in `Edition::First`.
     paced: Cell<*mut Global>,
     /// The collector's threshold as `pace_collector` last left it. A different value means that Lua has set a new one.
     threshold_bytes: Cell<usize>,

@@ -4,8 +4,8 @@
 //! no hook for the hash function. This file defines all three symbols of `lstring.c`, so the linker omits that object
 //! from Lua's static library. If the object were linked, the build would fail with duplicate symbols.
 //!
-//! The order of hash chains and of allocations determines addresses and the collector's pace. Both must match Lua
-//! 5.1.5.
+//! The order of hash chains and of allocations determines addresses and the collector's pace. Neither may change
+//! within an edition, and in the first edition both must match Lua 5.1.5.
 
 #![expect(unsafe_code, reason = "it replaces a part of a C library")]
 

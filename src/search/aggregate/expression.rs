@@ -175,7 +175,8 @@ impl Node {
     }
 }
 
-/// A missing value is neither less nor greater than another. Arithmetic on it gives null, or fails in an index filter.
+/// A missing value is neither less nor greater than another. Arithmetic on it gives null, except that
+/// `Value::Absent` is an error in an index filter.
 fn apply(operator: &str, left: &Value, right: &Value, rules: Rules) -> Result<Value> {
     let numbers = || Some((rules.round(left.exact()?), rules.round(right.exact()?)));
     let has_number = left.double().or(right.double()).is_some();

@@ -29,9 +29,10 @@ pub(in crate::search) struct Column {
     pub(in crate::search) terms: Terms,
     pub(in crate::search) numbers: Numbers,
     pub(in crate::search) vectors: Option<Box<Vectors>>,
-    /// The total number of words in this TEXT field across all documents.
+    /// The total number of words in this TEXT field across all documents, excluding stop words.
     pub(in crate::search) word_count: u64,
     /// For a SORTABLE field, the first text value, after a marker byte that tells an empty text from a missing one.
+    /// It is lower-cased unless the field is CASESENSITIVE or UNF.
     sort_keys: Lists<u8>,
     digests: Pages<Digest>,
     /// If a document's first number is an integer that a double might round, the integer minus its double. Takes no
@@ -54,7 +55,7 @@ impl Column {
         }
     }
 
-    /// Replaces a document's values. Returns whether the words of a TEXT field changed.
+    /// Replaces a document's values. Returns whether the text of an indexed TEXT field changed.
     pub(super) fn set(
         &mut self,
         definition: &Definition,

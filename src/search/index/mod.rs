@@ -58,7 +58,7 @@ pub(crate) struct Index {
     documents: Names<Document>,
     expiries: Sorted<(i64, u32)>,
     key_bytes: usize,
-    /// The documents that are visible to queries.
+    /// The indexed documents, which pass the filter and have valid values. Includes those in unowned slots.
     pub(super) live: RoaringBitmap,
     /// The documents that are not indexed because of an invalid value. `errors` has their messages.
     failed: RoaringBitmap,

@@ -4,7 +4,7 @@ use super::pages::Sorted;
 use super::slab::Lists;
 use crate::search::value::ordinal;
 
-/// The estimated memory per entry, assuming that the vectors inside `Sorted` are two thirds full.
+/// The estimated memory per entry, assuming that the runs of `Sorted` are two thirds full.
 const ENTRY_BYTES: usize = 24;
 
 #[derive(Clone, Default)]
@@ -23,7 +23,7 @@ impl Numbers {
         }
     }
 
-    /// Returns the documents with a number in an inclusive range of [ordinals](ordinal).
+    /// Returns the document of each number in an inclusive range of [ordinals](ordinal). Documents may repeat.
     pub(in crate::search) fn between(&self, (min, max): (u64, u64)) -> impl Iterator<Item = u32> {
         self.sorted.starting(move |entry| entry.0 < min).take_while(move |entry| entry.0 <= max).map(|entry| entry.1)
     }

@@ -14,14 +14,14 @@ const CANDIDATES_MAX: u64 = 256;
 /// The maximum length of a pattern or fuzzy word. One comparison can cost this length times the term's length.
 const PATTERN_MAX_BYTES: usize = 1024;
 
-/// Receives the name under which a term is scored, and the term's number. Terms found through one stem share a name.
+/// Receives the name under which a term is scored, and the term's number. Terms from `with_stem` are named `+<stem>`.
 pub(super) type Found<'f> = dyn FnMut(&[u8], u32) -> Result<()> + 'f;
 
 /// A field's terms, and optionally the candidate documents. Terms that occur in no candidate may be skipped.
 type Vocabulary<'v> = (&'v Terms, Option<&'v RoaringBitmap>);
 
 impl Term {
-    /// Calls `found` for each matching term. `language` is `None` for a field without stemming.
+    /// Calls `found` for each matching term, once per name. `language` is `None` for a field without stemming.
     pub(super) fn expand(
         &self,
         vocabulary @ (terms, _): Vocabulary<'_>,

@@ -91,11 +91,11 @@ impl Proximity {
 
 pub(in crate::search) struct Matcher<'q> {
     pub(in crate::search) index: &'q Index,
-    /// The documents to consider, or `None` for all.
+    /// The documents that scoring statistics cover, or `None` for all. Matching ignores it.
     pub(in crate::search) scope: Option<&'q RoaringBitmap>,
     pub(in crate::search) budget: &'q Budget,
     language: Language,
-    /// The indexes of the TEXT fields.
+    /// The schema positions of the TEXT fields.
     pub(super) texts: Vec<usize>,
     /// The names of the terms and stems that the query's words expand to, grouped by word.
     pub(super) expansions: Vec<Vec<u8>>,

@@ -22,7 +22,7 @@ type Fields = Arc<[usize]>;
 #[derive(Default)]
 pub(in crate::search) struct Options<'q> {
     pub(in crate::search) parameters: Parameters<'q>,
-    /// 0 means the default, dialect 1.
+    /// 0 if the command has no DIALECT, which means dialect 1.
     pub(in crate::search) dialect: usize,
     is_verbatim: bool,
     keeps_stop_words: bool,
