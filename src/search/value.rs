@@ -8,8 +8,8 @@ use crate::resp::Reply;
 use crate::types::geo::{LATITUDE_MAX, LONGITUDE_MAX, Point};
 use crate::types::number::parse_f64;
 
-/// A value in a row. Missing values sort first, then numbers, texts and lists. New variants must go at the end, because
-/// values are sent over the bus.
+/// A value in a row. `Ord` puts missing values first, then numbers, texts and lists. New variants must go at the end,
+/// because values are sent over the bus.
 #[derive(Clone, Debug, Default, Encode, Decode)]
 pub(crate) enum Value {
     /// The document lacks the field, which is then omitted from the reply.

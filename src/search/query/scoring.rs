@@ -41,7 +41,7 @@ pub(crate) struct Statistics {
     documents: u64,
     /// The total number of words in each field.
     words: BTreeMap<usize, u64>,
-    /// The number of documents with each term or stem.
+    /// The number of documents with each term or stem that the query's words expand to.
     frequencies: BTreeMap<Vec<u8>, u64>,
 }
 
@@ -152,7 +152,7 @@ impl<'s> Scoring<'s> {
         let children = matched.children.iter().filter(|child| child.documents.contains(document));
         let parts = terms.chain(children.map(|child| self.sum(child, document, length, hits)));
         match matched.node {
-            // As in Redis, `*` counts as a word that occurs once in each document.
+            // As in Redis, `*` contributes to the score. It adds a constant 1.
             Node::All | Node::Counted(_) => 1.0,
             Node::Weighted(_, weight) => weight * parts.sum::<f64>(),
             Node::Or(_) | Node::Word(..) if self.scorer == Scorer::DisMax => parts.fold(0.0, f64::max),

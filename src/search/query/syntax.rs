@@ -64,7 +64,7 @@ impl Node {
         }
     }
 
-    /// Returns the fields that this node reads directly.
+    /// Returns the fields that this node reads directly, except for the VECTOR field of `Within`.
     pub(super) fn fields(&self) -> &[usize] {
         match self {
             Self::Word(fields, _) => fields,

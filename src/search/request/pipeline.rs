@@ -16,7 +16,7 @@ use crate::search::query::scanner::{Parameters, Scanner};
 use crate::search::schema::definition::Definition;
 use crate::search::schema::field::{Flag, Kind};
 
-/// The default range of rows for a search without LIMIT, and for a SORTBY without LIMIT or MAX.
+/// The default range of rows for FT.SEARCH or FT.HYBRID without LIMIT, and for a SORTBY without LIMIT or MAX.
 pub(super) const PAGE_DEFAULT: Range<usize> = 0..10;
 const CLAUSES_MAX: usize = 256;
 /// The limit on the total length of all expressions.
@@ -104,7 +104,8 @@ pub(super) struct Pipeline {
 }
 
 impl Pipeline {
-    /// Returns whether steps read typed values. At feature level 6, they read the stored text.
+    /// Returns whether steps read typed values from the index and from JSON. At feature level 6, they read the stored
+    /// text, which is converted to a number for a NUMERIC field.
     pub(super) fn is_typed(&self) -> bool {
         self.level >= Level::LARGE_INDEXES
     }

@@ -9,7 +9,7 @@ use crate::search::arguments::name_in;
 use crate::search::text::{LANGUAGES, Language};
 use crate::search::vectors::distance::{ELEMENTS, METRICS};
 
-/// The fields of `gc_stats`. They are always 0, because a removal frees its memory immediately.
+/// The fields of `gc_stats`. They are always 0, because a removal updates the inverted indexes in place.
 const GC_STATS: [&str; 7] = [
     "bytes_collected",
     "total_ms_run",
@@ -206,7 +206,7 @@ fn push_counted(command: &mut Vec<Vec<u8>>, name: impl Into<Vec<u8>>, words: Vec
     command.extend(words);
 }
 
-/// The statistics that Valkey's FT.INFO lists among a field's options.
+/// The entries that Valkey's FT.INFO adds to a field's options: statistics, and the nested list `index`.
 const VALKEY_FIGURES: [&str; 4] = ["user_indexed_memory", "size", "capacity", "index"];
 
 /// Converts a field of Valkey's FT.INFO, which has nested lists and gives each flag a value.
@@ -235,7 +235,8 @@ fn in_redis_layout(field: &Value) -> Option<Vec<Vec<u8>>> {
     (head.len() >= 6).then(|| [head, options, flags].concat())
 }
 
-/// Rebuilds FT.CREATE from a RESP2 reply to FT.INFO. Keeps unsupported options, so that FT.CREATE rejects them by name.
+/// Rebuilds FT.CREATE from a RESP2 reply to FT.INFO. Keeps unsupported options other than `indexes_all`, so that
+/// FT.CREATE rejects them by name.
 pub(crate) fn command_from_info(info: &Value) -> Option<Vec<Vec<u8>>> {
     let part = |name: &str| elements(info).chunks_exact(2).find(|pair| pair[0].text() == name).map(|pair| &pair[1]);
     let words = |list: &Value| Vec::from_iter(elements(list).iter().map(bytes));

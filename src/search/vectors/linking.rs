@@ -1,5 +1,5 @@
 //! Inserts nodes into the graph and removes dead ones. Planning an edit is slow, but only reads the graph, so queries
-//! can continue. Applying it is quick.
+//! can continue. Applying it is quick, except at the start and the end of a sweep.
 
 use roaring::RoaringBitmap;
 

@@ -1,4 +1,4 @@
-//! The audit trail: logs failed logins, flushes, restores, and changes of users, settings or membership. Only failures
+//! The audit trail: logs flushes, restores, failed logins, and changes of users, settings or membership. Only failures
 //! are rate-limited: beyond `FAILURE_LINES_MAX` of one kind in a `WINDOW`, just their count is logged.
 
 use std::fmt::Display;

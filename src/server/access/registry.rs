@@ -14,7 +14,8 @@ pub struct UserRegistry {
     pub(in crate::server) users: RwLock<Arc<Users>>,
     /// Incremented under the lock of `users` when they change, and during a restore. Sessions then reload their user.
     pub(in crate::server) generation: AtomicU64,
-    /// Held while this process changes users or writes them to a file.
+    /// Held while a client changes the users, during ACL SAVE, and during the conversion to a cluster. Changes that
+    /// arrive from other nodes are applied without it.
     pub(in crate::server) changing: tokio::sync::Mutex<()>,
     /// The cluster's replicated user list. Unset on a standalone server.
     pub(in crate::server) shared: OnceLock<Arc<SharedUsers>>,

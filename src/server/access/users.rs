@@ -119,7 +119,7 @@ impl Server {
     }
 
     /// Kills a client that has just started to block or listen, if it may no longer do so. Its command was authorized
-    /// at `generation`, and a change of users since then may have checked the client too early.
+    /// at `generation`, and a change of users or a restore since then may have checked the client too early.
     pub(in crate::server) fn recheck_permissions(&self, client: &Client, generation: u64) {
         let users = self.acl.users.read();
         let is_closed = || client.waits.load(Relaxed) && self.restore_record().is_some();

@@ -26,7 +26,7 @@ use crate::{clock, runtime};
 pub(super) const NO_SUCH_CLIENT: &str = "ERR No such client";
 /// Long-poll timeout of a request for MONITOR lines.
 const LINES_WAIT: Duration = Duration::from_millis(100);
-/// How often the list of nodes to monitor is refreshed.
+/// How often the list of nodes to monitor is refreshed, and how often a peer's MONITOR lease is checked.
 const MONITOR_ROUND: Duration = Duration::from_secs(1);
 /// MONITOR lines are collected for a peer until this long after its last request.
 const MONITOR_LEASE_MS: i64 = 5000;
@@ -40,7 +40,7 @@ fn remote_client() -> Arc<Client> {
     client
 }
 
-/// Executes a CLIENT subcommand here and, if [`whole_cluster`] applies, on all other nodes. Merges the replies.
+/// Executes a CLIENT subcommand here and, if [`Server::whole_cluster`] applies, on all other nodes. Merges the replies.
 pub(super) fn everywhere(call: &mut Call<'_>, execute: fn(&mut Call<'_>) -> Executed) -> Executed {
     let Some(node) = call.server.whole_cluster(call.session) else { return execute(call) };
     let mut own = ReplyBuffer::default();
