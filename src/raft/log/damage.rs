@@ -16,8 +16,9 @@
 //! | votes | yes | the group keeps its entries, and stays closed until the others report their votes (`rebuild`) |
 //! | either | no | the group stays closed until an operator accepts the loss: [`GroupLog::accept_loss`] |
 //!
-//! Nothing is written before that decision. The corrupt segments stay in place, so that every start reaches the same
-//! result, until all groups have caught up and none needs them. They are then renamed and kept for diagnosis.
+//! The log does not record the loss before that decision. The corrupt segments stay in place, so that every start
+//! reaches the same result, until all groups have caught up and none needs them. They are then renamed and kept for
+//! diagnosis.
 //!
 //! The position known to have been synced distinguishes corruption from a torn tail. It comes from the lock file
 //! (`recovery`), from `synced` records, and from the fact that a segment's head is synced before its rename. A torn

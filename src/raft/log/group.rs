@@ -1,9 +1,10 @@
 //! The in-memory state of one group's log: its raft state, a cache of recent entries, and a sparse index of older
 //! entries.
 //!
-//! The index has one 32-byte *point* per [`LOG_INDEX_STRIDE_BYTES`] of log, or 2 KiB of memory per MiB of unpurged log.
-//! From each point to the next, the group's entries follow in order within one segment, interleaved with other groups'
-//! records. A truncation, a new segment or a jump in the indexes always starts a new point, which preserves this.
+//! A busy group's index has about one 32-byte *point* per [`LOG_INDEX_STRIDE_BYTES`] of the shared log, or 2 KiB per
+//! MiB. From each point to the next, the group's entries follow in order within one segment, interleaved with other
+//! groups' records. A truncation, a new segment or a jump in the indexes always starts a new point, which preserves
+//! this.
 
 use std::collections::VecDeque;
 use std::io;
@@ -30,7 +31,7 @@ static GROUPS: AtomicU64 = AtomicU64::new(0);
 pub(super) struct GroupState {
     pub(super) id: u32,
     pub(super) inner: Mutex<GroupInner>,
-    /// Acknowledged entries may be missing. Changed only while `inner` is locked.
+    /// Acknowledged entries may be missing. After recovery, changed only while `inner` is locked.
     pub(super) is_untrusted: AtomicBool,
     pub(super) is_owned: AtomicBool,
     /// The number of owners since the log was opened.
@@ -192,7 +193,7 @@ impl GroupInner {
         *self = Self { vote, life, was_reset: true, doubt, unplaced, point_forced: true, ..Self::new(cache_max_bytes) };
     }
 
-    /// Returns whether an entry has been written to a segment, even if it has since been purged.
+    /// Returns whether an entry has been written to a segment, or has been purged.
     pub(super) fn is_written(&self, index: u64) -> bool {
         index < self.written
     }
@@ -220,8 +221,8 @@ impl GroupInner {
         self.next
     }
 
-    /// Returns the size of the unpurged entries, including truncated ones. Up to one index stride too high if the last
-    /// purged entry was not cached.
+    /// Returns the size of the unpurged entries, including truncated ones. Up to two index strides too high if the
+    /// last purged entry was not cached.
     pub(super) fn live_bytes(&self) -> u64 {
         self.total_bytes - self.purged_bytes
     }
@@ -554,7 +555,7 @@ mod tests {
         assert_eq!(group.limit(4..10, 3 * one), 7);
         assert_eq!(group.limit(8..30, 3 * one), 10);
         assert_eq!(group.limit(5..10, 1), 6);
-        // For uncached entries the size comes from the index, and may be off by up to one stride.
+        // For uncached entries the size comes from the index, and may be off by up to two strides.
         group.place(0, 10, Position { segment: 1, offset: 32 }, 0);
         assert!((6..=10).contains(&group.limit(5..10, one)));
     }

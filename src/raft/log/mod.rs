@@ -15,7 +15,7 @@
 //! - A vote is durable before [`GroupLog`] reports it as saved, whatever the fsync policy.
 //! - Syncs of segments in use never overlap, and after one has failed, no later sync counts as successful.
 //! - Only the last segment can have a torn tail. An unreadable record in any other segment, or before the last known
-//!   sync, is corruption. If a group may have lost data and no other node has a replica, the log refuses to open.
+//!   sync, is corruption. If a group may have lost data and the node has no peers, the log refuses to open.
 //!   Otherwise each affected group recovers separately (`damage`).
 //! - A segment is deleted or reused only when no group needs its entries. Each segment starts with the state of all
 //!   groups, so no other records in older segments are needed.
@@ -24,8 +24,9 @@
 //! If only the process died, the operating system still has every write, in order. An invalid record followed by a
 //! valid one is then corruption.
 //!
-//! If the operating system crashed too (its boot ID has changed), unsynced pages may have reached the disk in any
-//! order. An invalid record after the last synced position is then the expected end of the log.
+//! If the operating system crashed too (its boot ID has changed), or the file system was remounted (`mount`), unsynced
+//! pages may have reached the disk in any order. An invalid record after the last synced position is then the expected
+//! end of the log.
 //!
 //! In neither case is anything truncated that the lock file records as synced (`recovery`), or that was written to a
 //! segment before it was renamed.
@@ -133,7 +134,7 @@ pub struct LogOptions {
     /// A group whose entries are always synced before they count as written, unless the policy is
     /// [`FsyncPolicy::Memory`]. Meant for a critical group with few writes.
     pub always_synced: Option<ShardId>,
-    /// Other nodes have replicas of the groups, so the log may be opened even if parts of it are unreadable.
+    /// Open the log even if groups may have lost data. Set if the node has peers, and by `kvorum repair`.
     pub has_copies: bool,
     /// Looks up each group's snapshot. Called only if part of the log is unreadable or its start is missing.
     pub snapshots: Snapshots,
@@ -464,7 +465,7 @@ impl SharedLog {
     }
 
     /// Writes and syncs everything but the entries of an in-memory log, and stops the log's threads. Later appends
-    /// fail, and the directory may be opened again. Blocking.
+    /// fail unless the log is in memory, and the directory may be opened again. Blocking.
     ///
     /// If the disk is full, pending appends fail. In that case, close the log before shutting down its groups, because
     /// a group that is waiting for the log cannot stop. Returns an error if anything could not be written.

@@ -172,8 +172,8 @@ impl GroupView {
         self.group.is_untrusted.load(Acquire)
     }
 
-    /// Marks the log as trusted, because it is complete again or an operator has accepted the loss. The record is not
-    /// synced: if a crash loses it, the group is merely untrusted again.
+    /// Marks the log as trusted, because it is complete again, this node is the only voter, or an operator has accepted
+    /// the loss. The record is not synced: if a crash loses it, the group is merely untrusted again.
     pub fn trust(&self) -> io::Result<()> {
         if !self.is_untrusted() {
             return Ok(());

@@ -2,7 +2,7 @@
 //!
 //! A *round* is a set of entries that were proposed together. Later proposals wait until the round is applied, for at
 //! most `ROUND_MAX`, so a stuck entry delays the other groups only once. A group that is alone in the round does not
-//! wait, so a single shard can keep several entries in flight.
+//! wait unless another group is waiting, so a single shard can keep several entries in flight.
 
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ pub struct Rounds {
 }
 
 impl Rounds {
-    /// Waits for the current round to end, unless it is empty or `group` is alone in it.
+    /// Waits for the current round to end, unless it is empty, or `group` is alone in it and no other group is waiting.
     pub async fn wait(&self, group: ShardId) {
         let ended = self.ended.notified();
         let (number, deadline) = {

@@ -357,7 +357,7 @@ mod tests {
         }
     }
 
-    /// The state at the head of a segment may be older than a vote in the previous segment.
+    /// Recovery keeps the highest vote, even if the head of a later segment has an older one.
     #[test]
     fn a_vote_is_never_taken_back() {
         let vote = |term, committed| Vote { leader_id: LeaderId { term, node_id: 1 }, committed };

@@ -56,7 +56,7 @@ impl GroupLog {
         Self { resumes_term: true, ..self }
     }
 
-    /// Records a commit in a one-member group. An in-memory log drops the entry at once, unless backups are on.
+    /// Records a commit in a group without a core. An in-memory log drops the entry at once, unless backups are on.
     pub(in crate::raft) fn commit_alone(&self, id: LogId) {
         let is_needed = self.shared().policy() != FsyncPolicy::Memory || self.log.archive_hold.read().is_some();
         let mut inner = self.group.inner.lock();

@@ -37,7 +37,7 @@ pub(super) struct Orders {
     collect_in_background: bool,
     /// The size of the zero-filled spare file to create.
     pub(super) spare: Option<u64>,
-    /// Bytes written under `everysec` since the last sync began.
+    /// Bytes written under `everysec` since the last periodic sync began.
     pub(super) unsynced_bytes: u64,
     pub(super) close: Option<Close>,
 }
