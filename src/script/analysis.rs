@@ -46,7 +46,7 @@ pub(super) fn keeps_to_declared_keys(text: &[u8]) -> bool {
 }
 
 /// Returns whether every call names its command with a literal that `is_fit` accepts. `is_fit` also gets the tokens
-/// after the command name.
+/// after the command name. Search commands are never accepted.
 fn only_calls(text: &[u8], mut is_fit: impl FnMut(&CommandSpec, &Tokens<'_>) -> bool) -> bool {
     let mut tokens = Tokens::of(text);
     while let Some(token) = tokens.next() {

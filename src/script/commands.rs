@@ -33,7 +33,7 @@ pub const OTHER_SLOT: CommandError =
 const NO_SLOT: CommandError = CommandError::Static(
     "ERR Script attempted to access a non local key in a cluster node: pass a key of its slot in KEYS",
 );
-/// The error for a search by a script that the dispatcher did not expect to search.
+/// The error for a search by a script that the dispatcher did not send to the transaction driver as a search.
 pub const NO_SEARCH: CommandError = CommandError::Static(
     "ERR to search, a script must name the command in its text or its arguments, and cross-shard-transactions must be on",
 );

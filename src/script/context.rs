@@ -24,7 +24,7 @@ pub(crate) struct Context<'c> {
     /// The settings of `cjson`, followed by those of each instance created by `cjson.new`.
     pub(super) json: RefCell<SmallVec<[JsonOptions; 1]>>,
     pub(super) memory_bytes: usize,
-    /// The call's share of the memory pool for all scripts.
+    /// The call's share of a script memory pool.
     pub(super) claim: Claim,
     /// The source position of the error that ended the script, formatted for the error message.
     pub(super) error_position: Cell<String>,

@@ -9,7 +9,7 @@ use crate::resp::Reply;
 use crate::storage::StorageError;
 use crate::types::{Db, UnixMs};
 
-/// Why a script is aborted. The script cannot catch an abort. On a shard, earlier writes persist except after `Left`.
+/// Why a script is aborted. The script cannot catch an abort. A logged script keeps its writes, except after `Left`.
 #[derive(Debug)]
 pub enum Abort {
     Steps,
@@ -71,7 +71,7 @@ pub struct Environment<'e> {
     /// Determines step costs and the interpreter's behavior. Commands of a later feature level are treated as unknown.
     pub level: Level,
     pub shared: Shared,
-    /// The keyspaces that were at their `maxmemory` on the leader.
+    /// The keyspaces that are at their `maxmemory`. A logged script gets the leader's, as recorded in the entry.
     pub full_keyspaces: &'e FullKeyspaces,
 }
 
@@ -99,7 +99,7 @@ pub trait Host {
         reply: &mut Reply<'_>,
     ) -> Result<CommandOutcome, Abort>;
 
-    /// Returns whether this script blocks the shard's writes, rather than just one client.
+    /// Returns whether the script runs on a shard's write path: in a log entry or a dry run.
     fn is_urgent(&self) -> bool;
 
     /// Returns true for the transaction driver, whose commands wait for shards and thus for the shards' own scripts.

@@ -36,7 +36,7 @@ impl Images {
         self.by_key.insert(key, image);
     }
 
-    /// Evicts the images of deleted or replaced libraries. A small cache keeps them, as a replay may call them.
+    /// Evicts the images of deleted or replaced libraries, but only above `IMAGES_MAX_BYTES`: a replay may call them.
     pub(super) fn evict_unloaded(&mut self) {
         if self.bytes > IMAGES_MAX_BYTES {
             self.by_key.retain(|(id, _), _| Source::find(id).is_some_and(|source| source.is_loaded()));

@@ -235,8 +235,8 @@ fn call(
 ) -> Result<(), Raise> {
     let is_function = invocation.kind.is_function();
     if is_function && lua.is_redis_8() {
-        // Look the function up by name. Its number may date from a load below feature level 5. From level 5 on the
-        // library sees Redis 8, and may register different functions.
+        // Look the function up by name. Its number comes from validating the library at `Level::PROGRAMS`. From level 5
+        // on the library sees another `redis.REDIS_VERSION`, and may register different functions.
         lua.field(CODE, &String::from_utf8_lossy(name).to_ascii_lowercase());
     } else if is_function {
         lua.element(CODE, invocation.function);

@@ -75,10 +75,11 @@ pub struct Invocation<'a> {
     /// The script may access keys of any slot, because one shard owns all slots or the transaction driver runs it.
     pub may_cross_slots: bool,
     /// The script may access the slots of its declared keys. Unless `may_cross_slots` is set, accessing any other slot
-    /// aborts the script, and its request is undone and run again by the transaction driver.
+    /// aborts the script, and its request is undone and run again by the transaction driver. So does using a second
+    /// storage engine in a log entry, even with `may_cross_slots`.
     pub is_undoable: bool,
-    /// Commands that add to a full keyspace are rejected, unless the script has already removed data. The transaction
-    /// driver also checks `maxmemory` for the script's first write only if this is set.
+    /// Commands that add to a full keyspace are rejected, unless the script has already removed data. Without this
+    /// flag, the transaction driver also skips the `maxmemory` check of the script's first write.
     pub obeys_keyspace_limits: bool,
     pub source: SourceId,
     /// The function's 1-based number in its library, or 0 for a script.

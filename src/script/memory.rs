@@ -28,7 +28,7 @@ static POOL_ACROSS_SHARDS: Pool = Pool::new();
 
 pub(super) type Poll<'p> = &'p mut dyn FnMut() -> Result<(), Abort>;
 
-/// A position in the wait queue: `(is not urgent, sequence number)`. The smallest ticket goes first.
+/// A position in the wait queue: `(is not urgent, sequence number)`. Only the smallest may become exclusive.
 type Ticket = (bool, u64);
 
 struct Pool {
@@ -53,7 +53,7 @@ impl Pool {
 /// The memory claimed by one call. Dropping the claim returns it to the pool.
 pub(super) struct Claim {
     pool: &'static Pool,
-    /// The call blocks writes, so it may use more of the pool and is queued ahead of reads.
+    /// Set on a shard's write path and for compilations. The call may use more of the pool, and is queued before reads.
     is_urgent: bool,
     heap_bytes: Cell<usize>,
     /// The size of the largest buffer outside the Lua heap so far.

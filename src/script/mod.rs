@@ -1,8 +1,8 @@
 //! Lua scripts and functions.
 //!
-//! A script that may write is a single command in a log entry. Every replica runs it, and so does every replay, so it
-//! must behave identically everywhere, even if it never terminates. `docs/internals/scripts.md` describes the design in
-//! full.
+//! A script that may write is normally a single command in a log entry. Every replica runs it, and so does every
+//! replay, so it must behave identically everywhere, even if it never terminates. `docs/internals/scripts.md` describes
+//! the design in full.
 //!
 //! # A call
 //! On the client's node, the dispatcher finds the request's [`Program`] in the [`Catalog`] or the function libraries.
@@ -26,8 +26,9 @@
 //! - Running scripts share memory pools (`memory`). A full pool delays a script, but never aborts it.
 //!
 //! # Caveats
-//! Unlike a command, a script that fails keeps its earlier writes. The exception is an undoable call that leaves its
+//! Unlike a command, a script that fails keeps its earlier writes. One exception is an undoable call that leaves its
 //! declared slots or its storage engine: it is undone and run again by the driver (`docs/internals/cross-shard.md`).
+//! A script that is killed or times out on the driver or in a dry run keeps no writes either.
 
 mod analysis;
 mod catalog;

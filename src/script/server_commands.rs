@@ -25,10 +25,10 @@ const TOO_MANY_CHANNELS: CommandError = CommandError::Static(
     "ERR too many channels have subscribers: PUBSUB in a script knows only those that are passed in KEYS or ARGV",
 );
 
-/// The subscriber counts of a node's channels.
+/// The subscriber counts of channels or patterns, as known to the client's node. They may include other nodes' clients.
 #[derive(Default)]
 pub struct Channels {
-    /// If true, channels that are not listed have no subscribers.
+    /// If true, channels that are not listed count as having no subscribers.
     pub is_complete: bool,
     pub subscribers: BTreeMap<Vec<u8>, usize>,
 }

@@ -1,7 +1,7 @@
 //! A Lua 5.1 tokenizer. It skips comments, whitespace and the shebang line.
 //!
-//! The tokens are exact for any source that compiles and has no NUL byte in a number. It runs in linear time on any
-//! input.
+//! Apart from splitting numbers such as `1.5`, it finds the same tokens as Lua in any source that compiles and has no
+//! NUL byte in a number. It runs in linear time on any input.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Token<'t> {

@@ -1,7 +1,7 @@
 //! Guesses from a script's string literals whether it may call INFO or PUBSUB, publish, search, or act on all keys.
 //!
 //! The client's node uses the guess to route the script and to prepare replies for it. A wrong guess wastes time or
-//! gives the script an error, but never makes replicas diverge.
+//! gives the script an error or an inexact reply, but never makes replicas diverge.
 
 use std::collections::BTreeSet;
 

@@ -29,7 +29,7 @@ const MERGE_MIN_BYTES: usize = 256 << 10;
 const RESIDENT_MAX_BYTES: usize = 16 * UNIT_BYTES;
 
 // The memory limit keeps scripts clear of two problems in Lua, which counts a source's bytes in an `int`
-// (CVE-2025-46819), and raises an error for a table with 2^27 fields.
+// (CVE-2025-46819), and raises an error for a table with more than 2^26 hash fields.
 const _: () = assert!(SCRIPT_MEMORY_MAX_BYTES < i32::MAX as usize);
 
 /// Called before the heap grows to the given size. It may block.
