@@ -33,7 +33,7 @@ static OTHERS: OnceLock<Box<[OnceLock<Option<Runtime>>]>> = OnceLock::new();
 static ARE_SPREAD: AtomicBool = AtomicBool::new(false);
 
 tokio::task_local! {
-    /// Set while a task of a group with a [`Seat`] is polled, so that the tasks that it spawns move with it.
+    /// Set while a task of a group with a [`Seat`] is polled, so that tasks started by `spawn_beside` move with it.
     static SEAT: Seat;
 }
 

@@ -2,8 +2,8 @@
 //!
 //! **After a restart.** A voter that hears from a leader promises to vote for no other node for a while, and the
 //! leader's lease depends on that promise (`lease`). A restart forgets the promise. So an existing voter has a *quiet
-//! period* of one maximum election timeout after its group opens, in which it does not vote. openraft renews the
-//! promise only for a stored vote, which a corrupt or restored log may lack.
+//! period* of one maximum election timeout after its group opens, in which it does not vote. openraft also renews the
+//! promise at startup, but only from the stored vote, which a corrupt or restored log may lack.
 //!
 //! **After a loss.** A machine crash can lose entries that were acknowledged but not synced. The voter could then help
 //! to elect a leader that lacks those entries. So it is *untrusted*: it reports this with each vote, which then counts
@@ -165,6 +165,7 @@ impl Votes {
 }
 
 /// Marks the log as untrusted if the caller sets `may_have_lost`, or an earlier version has left its marker file.
+/// `may_have_lost` also records that any entry may be missing, not only the unsynced tail.
 pub(super) async fn distrust_if_entries_lost(dir: &Path, log: &GroupLog, may_have_lost: bool) -> io::Result<()> {
     let marker = dir.join(OLD_MARKER);
     let is_marked = marker.try_exists()?;

@@ -8,9 +8,10 @@ use crate::limits::OUTPUT_CHUNK_BYTES;
 
 /// A queue of reply bytes, appended at one end and sent from the other.
 ///
-/// Bytes are appended to the *open* chunk, an ordinary vector. When that is full, it is closed and another is opened,
-/// so a large buffer grows without copying its contents and without much spare capacity. Short replies that the client
-/// reads promptly need only the open chunk. A large string ends its chunk, which is sized to fit.
+/// Bytes are appended to the *open* chunk, an ordinary vector. When a string does not fit and that chunk is not small,
+/// it is closed and another is opened. So a large buffer of strings grows without much copying or spare capacity. Other
+/// values just grow the open chunk. Short replies that the client reads promptly need only the open chunk. A large
+/// string ends its chunk, which is sized to fit.
 ///
 /// A buffer can have a [limit](Self::limit), which is checked when a string needs more capacity. A string that would
 /// exceed the limit is dropped: the buffer is then *cut*, and its replies must not be sent.
@@ -191,7 +192,8 @@ impl ReplyBuffer {
         self.closed.is_cut = was_cut;
     }
 
-    /// Returns the contents of the open chunk from offset `start` on. Meant for a short reply that began there.
+    /// Returns the open chunk's bytes from `start` on, an offset in the whole buffer. Meant for a short reply that
+    /// began in that chunk.
     pub fn since(&self, start: usize) -> &[u8] {
         self.open.get(start.saturating_sub(self.closed.bytes)..).unwrap_or_default()
     }

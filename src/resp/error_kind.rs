@@ -1,7 +1,8 @@
 //! Classifies an error reply that has arrived from a shard, another node or another server.
 //!
-//! RESP carries an error only as text. This module classifies that text by the codes and prefixes that
-//! `docs/reference/errors.md` promises to clients, and that released versions send and match. They must not change.
+//! RESP carries an error only as text. This module classifies that text by its code and, for some errors, by a prefix,
+//! a word or the whole text. None of these may change: released versions send and match them, and
+//! `docs/reference/errors.md` promises codes and prefixes to clients.
 
 use super::ReplyReader;
 

@@ -245,7 +245,7 @@ impl RequestParser {
     }
 
     /// Returns the missing bytes, including the line end, if the last call of [`parse`](Self::parse) stopped inside an
-    /// argument. The client has merely announced this length, so use it to size reads, not to reserve memory.
+    /// argument. The client has merely announced this length, so do not reserve it all in advance.
     pub fn wanted(&self) -> Option<usize> {
         self.wanted
     }

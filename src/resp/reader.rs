@@ -45,7 +45,7 @@ impl<'a> ReplyReader<'a> {
         &bulk[line_end(bulk) + LINE_END.len()..bulk.len() - LINE_END.len()]
     }
 
-    /// Reads a reply of any type, and returns it still encoded.
+    /// Reads a reply of any type except an attribute, and returns it still encoded.
     pub fn raw(&mut self) -> &'a [u8] {
         let (reply, rest) = self.rest.split_at(length(self.rest));
         self.rest = rest;

@@ -28,7 +28,7 @@ use tokio::task::coop::has_budget_remaining;
 /// `UNSHARED_MAX_US` in total.
 const UNSHARED_TASKS_MAX: usize = 8;
 const UNSHARED_MAX_US: u32 = 250;
-/// After a runner has run this long, the tasks that it wakes go to the inbox, so that the sockets are polled first.
+/// Once a runner has been waking tasks for this long, further ones go to the inbox, so that sockets are polled first.
 const RUN_MAX: Duration = Duration::from_micros(500);
 /// A runner yields after this many polls, which normally fit into tokio's cooperative budget. A task that finds the
 /// budget exhausted loses its position in the queue.
@@ -168,7 +168,7 @@ impl RunQueue {
 #[derive(Default)]
 struct Inbox {
     tasks: VecDeque<Ready>,
-    /// The thread that added the last task.
+    /// The thread that added the last task. `None` once a runner has taken the tasks.
     last_thread: Option<usize>,
     idle: Option<(tokio::task::Id, Waker)>,
 }

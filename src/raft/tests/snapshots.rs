@@ -75,7 +75,7 @@ async fn entries_follow_a_copy_that_was_sent_while_replication_backed_off() {
             numbers.clone()
         };
         cluster.agree_on(&write(&cluster).await).await;
-        // Purge while the follower is up. Backoff would delay a later purge, and it could catch up from the log.
+        // Purge while the follower is up. Backoff would delay a later purge, so the follower might need no snapshot.
         cluster.group(leader).snapshot().await.expect("written");
         eventually("the log is cut", || cluster.group(leader).status().purged_index.is_some()).await;
         cluster.stop(follower).await;

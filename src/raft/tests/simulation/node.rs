@@ -151,7 +151,7 @@ async fn read(world: Arc<World>, node: u64, group: Arc<Group>, machine: Machine)
         let invoked = now();
         let (how, may_read) = match chance::between(0, 3) {
             0 => ("lease", group.read_gate()),
-            // Between write bursts, mostly skip read indexes, so that only quiescence renews the leader's lease.
+            // Between write bursts, mostly skip this quorum check, so that only quiescence renews the leader's lease.
             1 if world.is_lull() && !chance::one_in(200) => continue,
             1 => {
                 let read = async {
