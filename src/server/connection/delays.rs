@@ -28,10 +28,11 @@ impl<'a> DelayWatch<'a> {
         Self { server, requester, due_us: None, timer: None }
     }
 
-    /// Returns false if the client has abandoned the last turn's requests, so its remaining input must be dropped.
+    /// Returns false if the client has hung up, and one of the last turn's requests hit a fault or was dropped. The
+    /// remaining input must then be dropped too.
     #[inline]
     pub(super) fn begin_turn(&mut self, session: &Session, router: &Router) -> bool {
-        // A standalone server with one shard never retries a request, so delays do not matter there.
+        // A standalone server with one shard never forwards or reroutes a request, so delays do not matter there.
         if self.server.cluster.is_none() && router.is_undivided() {
             return true;
         }

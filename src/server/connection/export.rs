@@ -31,7 +31,8 @@ use crate::shard::Feed;
 use crate::storage::rdb::functions;
 use crate::types::number::parse_i64;
 
-/// The interval between keepalives until the RDB file is ready, and then between checks for changed function libraries.
+/// The interval between keepalives until the RDB file is ready, and then between checks for changed function libraries
+/// and for a due PING. Also the back-off after a failed full sync.
 const TICK: Duration = Duration::from_secs(1);
 const ACK_LIMITS: ParseLimits = ParseLimits { max_args: 8, max_bulk_bytes: 64, authenticated: true };
 

@@ -34,7 +34,7 @@ enum Step {
     Submit,
     Wait(Pending),
     Exec(Box<Exec>),
-    /// Suspend the next command, such as for a client pause, a backup mark, a long script or the cluster's users.
+    /// The next command must wait, such as for a client pause, a backup mark, a long script or the cluster's ACL users.
     Paused,
     /// Wait for the prerequisite of the next command.
     Await(Prerequisite),

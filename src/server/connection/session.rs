@@ -161,7 +161,7 @@ impl Session {
         ExecuteOptions { protocol: self.protocol, touch: self.touch(), policy: ReadPolicy::Lease, count: true }
     }
 
-    /// Restores the state of a new connection (`RESET`).
+    /// Restores a new connection's state (`RESET`). The caller must end subscriptions, tracking, watches and MONITOR.
     pub fn reset(&mut self, authenticated: bool) {
         self.select(Db(0));
         self.set_protocol(Protocol::Resp2);

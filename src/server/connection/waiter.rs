@@ -23,7 +23,8 @@ impl Waiter {
         self.call_off.is_off()
     }
 
-    /// Returns whether the blocked command was served, and did not time out, fail or get cancelled.
+    /// Returns whether the blocked command was served, and did not time out, fail or get cancelled. Always false for
+    /// WAIT and WAITAOF.
     pub fn is_served(&self) -> bool {
         self.is_served.load(Ordering::Relaxed)
     }

@@ -1,7 +1,7 @@
 //! The load of the slots, and the hot keys.
 //!
-//! In a cluster both come from the coordinator, which samples continuously. A standalone server samples only while the
-//! console is open.
+//! In a cluster both come from the coordinator, which collects samples continuously unless `cluster-balance` is off.
+//! A standalone server samples only while the console is open.
 
 use std::sync::Arc;
 use std::time::Duration;

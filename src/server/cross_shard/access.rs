@@ -25,7 +25,7 @@ use crate::types::{LogIndex, SLOT_COUNT, ShardId, Slot, SlotSet, UnixMs};
 const LOCAL_WAIT_MS: u64 = 3;
 /// How long a new leader gets to apply the locks.
 const LEADER_WAIT_MS: u64 = 500;
-/// A slower read is assumed to have waited for a lock, so its duration does not count towards the run's time limit.
+/// Outside a trial, a slower read is assumed to have waited for a lock, and does not count towards the time limit.
 const READ_WAIT_MIN: Duration = Duration::from_millis(20);
 
 /// A read-only request is rerun under locks after this many calls, because local replicas can then serve its calls.
@@ -219,7 +219,7 @@ impl Access {
                 self.watches.insert(shard, watch);
                 Ok(outcomes)
             }
-            // The watch itself may be too large or unable to cover the keys. Retry as a trial, which needs no watch.
+            // The watch may be full, or the keys may have expiring fields, which it cannot cover. Retry under locks.
             (Response::TooLarge, None) => Err(Failure::NeedsMoreLocks(None)),
             (response, _) => Err(Failure::of(shard, response, self.limits.1)),
         }
@@ -355,7 +355,7 @@ impl Access {
         self.time
     }
 
-    /// Returns the time at which the run exceeds `cross-shard-max-ms`.
+    /// Returns the time at which the run exceeds its [time limit](Routes::limits), normally `cross-shard-max-ms`.
     pub(super) fn deadline(&self) -> Instant {
         self.deadline
     }
@@ -365,7 +365,7 @@ impl Access {
         Stop::Failed(Refusal::TooSlow(self.limits.0))
     }
 
-    /// `cross-shard-max-bytes`
+    /// Returns the run's [size limit](Routes::limits), normally `cross-shard-max-bytes`.
     pub(super) fn max_bytes(&self) -> u64 {
         self.limits.1
     }

@@ -34,7 +34,8 @@ struct Held {
     index: LogIndex,
 }
 
-/// An attempt ends with `commit` or [`abort`](Self::abort). If it is dropped instead, the shards' leaders finish it.
+/// An attempt ends with a successful `commit` and then `finish`, or with [`abort`](Self::abort). If it is dropped
+/// earlier, the shards' leaders settle it.
 pub(super) struct Attempt {
     pub(super) routes: Routes,
     pub(super) id: TransactionId,

@@ -23,9 +23,10 @@ use crate::shard::locks::{
 use crate::types::{ShardId, Slot, UnixMs};
 use crate::{runtime, shard};
 
-/// Minimum time to find a leader, even past the deadline, for a lost vote and again for `Commit`. Covers an election.
+/// Minimum time to find a leader, even past the deadline. Covers an election. Applies separately to lost votes,
+/// `Commit`, lost replies and `Forget`.
 const FINISH_MIN: Duration = Duration::from_secs(5);
-/// How long a `Prepare` waits for locks if the attempt has already locked all its shards but the highest-numbered one.
+/// Limit on a `Prepare`'s wait if the attempt holds locks, and lacks them at most on its highest-numbered shard.
 const PREPARE_WAIT_MAX: Duration = Duration::from_millis(20);
 /// How long a `Commit` that no request waits for may be delayed to share its shard's next entry.
 const COMMIT_DELAY_MS: u64 = 5;
@@ -155,7 +156,7 @@ impl Attempt {
         }
     }
 
-    /// Publishes the messages while the locks are held, so that they precede those of the next transaction.
+    /// Publishes the messages. A transaction that writes still holds its locks, so its messages precede the next one's.
     async fn publish(&self, messages: &[shard::Step]) {
         let server = &self.routes.server;
         for shard::Step { spec, args, .. } in messages {

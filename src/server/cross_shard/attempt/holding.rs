@@ -1,4 +1,4 @@
-//! Locks whole shards, so that a copy of their data, such as an RDB file, never contains only part of a transaction.
+//! Locks whole shards or slots, so that an RDB file or a search never sees only part of a transaction.
 
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ impl Hold {
 }
 
 impl Server {
-    /// Locks some shards, and waits until their local replicas have applied the locks. Returns `None` on failure.
+    /// Like `hold_slots`, for whole shards. Takes no locks for a single shard, or without transactions across shards.
     pub(in crate::server) async fn hold_shards(
         self: &Arc<Self>,
         ids: &[ShardId],
@@ -39,7 +39,7 @@ impl Server {
         self.hold_slots(slots, replicas).await
     }
 
-    /// Like `hold_shards`, for a set of slots.
+    /// Locks the slots, and waits until `replicas` have applied the locks. Returns `None` on failure.
     pub(in crate::server) async fn hold_slots(
         self: &Arc<Self>,
         slots: Vec<Slot>,
