@@ -35,8 +35,8 @@
 //!
 //! # Invariants
 //! - The log is purged only up to a snapshot that is on disk, unless the log is kept in memory.
-//! - A full disk never reaches openraft, which would stop the group. The log waits for space, and a failed snapshot is
-//!   reported to its caller.
+//! - On a full disk, the log waits for space and a failed snapshot is reported to its caller, because openraft would
+//!   stop the group. A failure to install a received snapshot does stop it.
 //! - Only the bus decides that a peer is gone. Snapshot transfers wait for a slow peer, and so do appends unless they
 //!   block a purge (`network::appends`).
 //!

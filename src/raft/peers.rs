@@ -222,7 +222,7 @@ impl Member {
         Err("this node has no connection to a majority".to_owned())
     }
 
-    /// Makes the bus reconnect: it dials only for a call, and followers do not otherwise call each other.
+    /// Makes the bus reconnect to `node`. The bus dials only for a call.
     fn dial(&self, node: NodeId) {
         let vote = Vote { leader_id: LeaderId { term: 0, node_id: self.node.0 }, committed: false };
         let question = wire::vote(&wire::VoteCall::new(vote, None)).into();

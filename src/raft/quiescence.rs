@@ -30,7 +30,7 @@ pub(super) struct Quiescence {
     state: Mutex<State>,
     /// This replica has quiesced as the leader, and has not renewed openraft's lease since.
     is_stale: AtomicBool,
-    /// Notified when the replica quiesces or wakes.
+    /// Notified when the replica quiesces, or is woken by `wake_leader`.
     pub(super) changed: Notify,
 }
 

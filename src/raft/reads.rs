@@ -231,9 +231,10 @@ impl Group {
     }
 
     /// Sets the source of the local state machine's time, in ms. Followers use the leader's time for their reads.
+    /// Has no effect without a bus, so it must be called again after [`Group::join`].
     pub fn set_time(&self, time: impl Fn() -> i64 + Send + Sync + 'static) {
         if let Some(member) = self.member() {
-            // Called only once, by the group's owner.
+            // A source that is already set is kept.
             let _ = member.reads.time.set(Box::new(time));
         }
     }

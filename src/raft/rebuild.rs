@@ -143,7 +143,8 @@ pub fn promise(log: &Arc<SharedLog>, id: ShardId) -> Promise {
     promised.map_or_else(Promise::default, |LeaderId { term, node_id }| Promise { term, node: node_id })
 }
 
-/// Adopts the highest promise of the other voters, in a group whose local votes were lost. The group must not be open.
+/// Raises the vote to at least `promise`, and marks the log as possibly lacking any entry. For a replica that has lost
+/// its votes, was deleted, or is the new target of a move. The group must not be open.
 ///
 /// Remaining entries are kept: they are valid regardless of the votes, and may be the only copies.
 pub async fn adopt_promise(log: &Arc<SharedLog>, id: ShardId, dir: &Path, promise: Promise) -> io::Result<()> {

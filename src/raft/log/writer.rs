@@ -1,9 +1,9 @@
 //! The writer. Whichever task or thread holds it writes the queued records of all groups.
 //!
 //! With `appendfsync everysec` or `no`, the caller of `append` takes the writer if it is free, which avoids a thread
-//! switch ("combining"). If the writer is taken, its holder writes the records. With `always`, the caller does so only
-//! while a sync is faster than the two thread switches that this saves. The writer thread handles everything that may
-//! block for long: slow syncs, votes, new segments and a full disk.
+//! switch ("combining"). If the writer is taken, its holder writes the records. With `always`, the caller takes the
+//! writer only while a sync is faster than the two thread switches that this saves. The writer thread handles
+//! everything that may block for long: slow syncs, votes, new segments and a full disk.
 //!
 //! Each batch gets one write and at most one sync. Only when it is as durable as required are the groups' indexes
 //! updated and the waiters notified.

@@ -24,8 +24,8 @@ use crate::raft::notices::announced_commit;
 use crate::raft::types::LogId;
 use crate::raft::wire;
 
-/// How long an unresponsive follower may block a purge. openraft purges no entry that is in flight, so the leader's
-/// disk would otherwise fill up.
+/// The interval between checks for an unresponsive follower that blocks a purge. Its requests fail after one to two
+/// intervals of silence. openraft purges no entry that is in flight, so the leader's disk would otherwise fill up.
 const PURGE_DELAY_MAX: Duration = Duration::from_secs(5);
 /// The extra time allowed per byte of a request, which corresponds to an 80 Mbit/s link.
 const BYTE_NS: u64 = 100;

@@ -67,7 +67,7 @@ impl Cluster {
         self.nodes[&node].log.view(GROUP).vote().expect("it has voted")
     }
 
-    /// Has node `from` pose as its leader, and send `entries` to node `to` as the start of the log.
+    /// Has node `from` pose as the leader, and send `entries` to node `to` as the start of the log.
     async fn feed(&self, from: u64, to: u64, entries: &[Entry]) {
         let request =
             wire::Append { vote: self.vote(from), prev_log_id: None, entries: entries.to_vec(), leader_commit: None };

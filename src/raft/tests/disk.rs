@@ -15,7 +15,8 @@ pub(super) struct Disk(Arc<(Mutex<bool>, Condvar)>);
 pub(super) struct HeldSyncs(Disk);
 
 impl Disk {
-    /// Returns the options for a cluster node's log on this disk.
+    /// Returns the options for a cluster node's log on this disk. Syncs do not run on raft's own task, which a held
+    /// sync would block.
     pub(super) fn log_options(&self) -> LogOptions {
         LogOptions { files: Arc::new(self.clone()), task_sync_max_us: 0, ..LogOptions::new(FsyncPolicy::Always) }
     }
@@ -62,7 +63,6 @@ impl LogFile for File {
     fn sync(&self) -> io::Result<()> {
         let (is_held, released) = &*self.disk.0;
         released.wait_while(&mut is_held.lock(), |is_held| *is_held);
-        // Take measurable time. The log would run instant syncs on raft's own task, which a held sync would block.
         std::thread::sleep(std::time::Duration::from_micros(100));
         Ok(())
     }
