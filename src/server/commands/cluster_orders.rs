@@ -16,7 +16,7 @@ use crate::runtime;
 use crate::settings::Setting;
 use crate::types::number::parse_i64;
 
-/// Maximum length of a DNS host name.
+/// Maximum length of a node's name and of its host. This is the limit for a DNS name.
 const HOST_MAX_BYTES: usize = 255;
 
 fn text(arg: &[u8]) -> String {

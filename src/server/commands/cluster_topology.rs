@@ -293,7 +293,7 @@ pub(super) fn info(call: &mut Call<'_>, node: &ClusterNode) -> Executed {
         (assigned, led, view.topology.state.nodes.len(), view.roles.shards.len(), view.topology.state.epoch)
     });
     let state = if assigned == u32::from(SLOT_COUNT) && led == assigned { "ok" } else { "fail" };
-    // `cluster_my_epoch` must change when the node gains a shard, so that a client scanning the node restarts.
+    // `cluster_my_epoch` must change when the node gains a shard, so that a client restarts its scan of the node.
     let terms: u64 = node.shards.all().iter().map(|shard| shard.leadership().borrow().term).sum();
     let uses_member_ports = view.is_some_and(|view| view.topology.uses_member_ports);
     let peers = node.bus.peers();

@@ -51,7 +51,7 @@ impl MemoryReport {
         }
         let engines: Vec<(EngineKind, u64)> =
             server.engine_usage().into_iter().map(|(kind, _, usage)| (kind, usage.memory_bytes)).collect();
-        // Disk engines keep their caches outside the measured allocator, so only the hash engine counts.
+        // Disk engines keep most of their caches outside the measured allocator, so only the hash engine counts.
         let dataset =
             engines.iter().find(|(kind, _)| *kind == EngineKind::Hash).map_or(0, |(_, bytes)| *bytes).min(used);
         Self {

@@ -2,7 +2,8 @@
 //!
 //! Redis blocks all clients during MIGRATE, but here other clients keep writing. So, unless COPY is given, the keys are
 //! watched before they are dumped, and deleted by a transaction that is conditional on the watch. If any key has
-//! changed, the keys are sent again. Keys in several slots are dumped and deleted by cross-shard transactions.
+//! changed, the keys are sent again. Keys in several slots are dumped and deleted by cross-shard transactions,
+//! unless one shard owns all slots.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;

@@ -108,7 +108,7 @@ pub(super) fn shutdown(call: &mut Call<'_>) -> Executed {
         match lossy(option).to_ascii_lowercase().as_str() {
             "save" => save = true,
             "nosave" => no_save = true,
-            // NOW has no effect: SHUTDOWN never waits for replicas.
+            // NOW has no effect: SHUTDOWN gives Redis replicas only a short, fixed time to catch up.
             "now" => now = true,
             "force" => force = true,
             "abort" => abort = true,

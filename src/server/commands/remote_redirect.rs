@@ -25,7 +25,8 @@ use crate::{clock, runtime};
 /// How long a relay waits for invalidations before it sends an empty message.
 const HEARTBEAT: Duration = Duration::from_secs(1);
 /// How long the target's node waits for a relay's next message before it tells the target to flush its cache. By then
-/// the tracker's node has closed the tracking connection, which therefore cannot refill the cache.
+/// the tracker's node has closed the tracking connection, which therefore cannot refill the cache, unless the response
+/// to the last message took longer than `HEARTBEAT`.
 const LEASE: Duration = HEARTBEAT.saturating_mul(2).saturating_add(TIMEOUT);
 
 /// Returns the client ID after REDIRECT in a CLIENT TRACKING command.

@@ -35,7 +35,7 @@ pub struct Client {
     pub db: AtomicU16,
     /// The RESP version: 2 or 3.
     pub protocol: AtomicU8,
-    /// The client has authenticated, or does not need to.
+    /// The client has authenticated, or no password was required when it connected or sent RESET.
     pub authenticated: AtomicBool,
     pub login: Mutex<Login>,
     pub no_evict: AtomicBool,
@@ -85,7 +85,7 @@ pub struct Client {
     pub replica: OnceLock<RedisReplica>,
     /// The client is loading a backup (`RESTORING BEGIN`), and is never redirected.
     pub restores: AtomicBool,
-    /// The client's SHUTDOWN has succeeded, so its connection stays open until the process exits.
+    /// The client's SHUTDOWN is past its final RDB save, so its connection stays open until the process exits.
     pub(in crate::server) awaits_exit: AtomicBool,
     killed: AtomicBool,
     pub labels: Mutex<Labels>,

@@ -92,7 +92,7 @@ fn hex(digest: &[u8]) -> String {
     })
 }
 
-/// `DEBUG DIGEST`: scans all data on a blocking thread.
+/// `DEBUG DIGEST`: a digest of all data. Each shard's leader scans its keys on a blocking thread.
 pub(super) fn digest(call: &mut Call<'_>) -> Executed {
     let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
     Ok(Some(Box::pin(async move {

@@ -248,7 +248,7 @@ pub(super) fn engines(out: &mut Writer, server: &Server) {
         "lsm_write_stall_ms",
         replicas.iter().map(|shard| shard.space.stalls().total().as_millis()).sum::<u128>(),
     );
-    // While keys move between engines, report the shard with the least progress.
+    // While keys move between engines, report the least progress among the shards that this node leads.
     let router = server.router();
     let leading = router.shards().filter(|shard| shard.leads());
     let progress = leading.filter_map(|shard| shard.keyspaces.progress()).min_by(|a, b| a.done.total_cmp(&b.done));

@@ -19,8 +19,8 @@ use crate::server::connection::session::Session;
 use crate::shard::Shard;
 use crate::types::{Db, NodeId, ShardId};
 
-/// How long to wait for other nodes if the section is requested by name. Otherwise the shorter `TIMEOUT` applies,
-/// because clients use a bare INFO as a health check.
+/// Timeout of every fetch from another node, including those for saves. INFO waits this long only if the section is
+/// requested by name. Otherwise it waits for the shorter `TIMEOUT`, because clients use a bare INFO as a health check.
 const NAMED_TIMEOUT: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_millis(100);
 
