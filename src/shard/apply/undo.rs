@@ -130,7 +130,8 @@ impl<'p> Execution<'_, 'p> {
     /// command. Returns false if a replay might fail to repeat a later rollback.
     pub(super) fn may_replay(&mut self, command: (&CommandSpec, Db, &[&[u8]]), of_script: Option<EngineKind>) -> bool {
         let Some(engines) = self.undo.as_mut().and_then(|undo| undo.engines.as_mut()) else { return true };
-        engines.may_be_several |= engines.only.admit(self.store, self.shared.databases, command).is_err();
+        let admitted = engines.only.admit(self.store, self.shared.databases, self.header.level, command);
+        engines.may_be_several |= admitted.is_err();
         engines.has_script_on_disk |= of_script.is_some_and(|engine| engine != EngineKind::Hash);
         !(engines.may_be_several && engines.has_script_on_disk)
     }
