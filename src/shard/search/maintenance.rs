@@ -117,7 +117,7 @@ fn pass(shard: &Shard, all: &[Arc<Indexed>]) -> Result<bool> {
         if shard.lifecycle.is_out_of_service() {
             return Err(SearchError::Outdated);
         }
-        shard.search.watcher.walk(&store).map_err(|error| SearchError::Unavailable(error.to_string()))?;
+        shard.search.watcher.walk(&store).map_err(|error| SearchError::Unavailable(format!("ERR {error}")))?;
     }
     for indexed in all {
         is_busy |= index_changes(shard, indexed)?;

@@ -65,7 +65,7 @@ impl Source for View<'_> {
                     Some(Image::Kept(record)) => record,
                     Some(Image::Lost) => return Err(SearchError::Outdated),
                     None => records::read(store, &self.definition, keys[next], fields, self.now)
-                        .map_err(|error| SearchError::Unavailable(error.to_string()))?,
+                        .map_err(|error| SearchError::Unavailable(format!("ERR {error}")))?,
                 };
                 bytes += record.as_ref().map_or(0, |record| record.content.bytes());
                 batch.push((next, record));
