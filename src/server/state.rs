@@ -136,7 +136,7 @@ pub struct Server {
     pub startup_memory: u64,
     /// Bytes in use, sampled ten times a second.
     pub used_memory: AtomicU64,
-    /// `port`, or `tls-port` if unencrypted TCP is disabled.
+    /// The bound port: `port`, or `tls-port` if unencrypted TCP is disabled. 0 if there is no TCP listener.
     pub port: u16,
     pub tls: Arc<Tls>,
     pub(super) client_memory: ClientMemory,
@@ -305,7 +305,7 @@ impl Server {
     }
 
     /// Wakes the clients that appear to be idle for longer than `timeout`, or above their soft output limit. Each
-    /// connection then checks the limits itself. A client that is blocked, paused or waiting for pushes is not idle.
+    /// connection then checks the limits itself. A client that is blocked, paused or `is_listening` is not idle.
     pub fn wake_silent_clients(&self) {
         let idle_ms = self.limits.idle_ms.load(Ordering::Relaxed);
         let soft_bytes = self.limits.normal_output.soft_bytes.load(Ordering::Relaxed);

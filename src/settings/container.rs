@@ -10,7 +10,7 @@ use super::table::Setting;
 
 /// The caches that `maxmemory` does not count, each with its maximum percentage of the container's limit.
 const CACHE_PERCENTS: [(Setting, u64); 2] = [(Setting::LsmBlockCacheBytes, 10), (Setting::LsmWriteBufferBytes, 5)];
-/// The minimum value of `lsm-write-buffer-bytes`.
+/// Neither cache is shrunk below this, the minimum value of `lsm-write-buffer-bytes`.
 const CACHE_MIN_BYTES: u64 = 1 << 20;
 
 impl Loader {

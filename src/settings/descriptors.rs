@@ -23,7 +23,8 @@ const SHARD: u64 = 4;
 const LSM_FILES_MIN: u64 = 32;
 /// The maximum number of open files for one LSM engine when descriptors are plentiful. Enough for 4 TiB.
 const LSM_SPARE_FILES_MAX: u64 = 1 << 16;
-/// At most the limit divided by this is reserved for the LSM engines, and at most as much for the bus.
+/// At most the limit divided by this is reserved for the LSM engines, as much for the bus, and half as much for TLS
+/// handshakes. The LSM engines also get this share of what `maxclients` leaves unused.
 const SHARE_DIVISOR: u64 = 4;
 /// The number of replicas that a cluster node is assumed to have.
 const CLUSTER_SHARDS: u64 = 16;

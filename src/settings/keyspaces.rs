@@ -27,7 +27,7 @@ impl KeyspaceRules {
 }
 
 fn table(rule: &KeyspaceRule) -> String {
-    // A JSON string is also a valid single-line TOML string.
+    // A JSON string is also a valid single-line TOML string, unless it contains DEL (0x7f).
     let quoted = |text: &str| serde_json::Value::from(text).to_string();
     let policy = Policy::NAMED.into_iter().find(|(_, policy)| Some(*policy) == rule.memory.policy);
     let values = [

@@ -183,7 +183,7 @@ impl Settings {
         })
     }
 
-    /// Returns the defaults with some settings changed. For tests and tools.
+    /// Returns the defaults with some settings changed. For tests.
     pub fn with(pairs: &[(&str, &str)]) -> Result<Self, LoadError> {
         let flags: Vec<_> = pairs.iter().map(|&(name, text)| (name.to_owned(), text.to_owned())).collect();
         Self::load(None, &flags)

@@ -14,9 +14,9 @@
 //! file in that format also gets Redis's defaults. A command-line flag is treated as one more line in that format.
 //!
 //! # Invariants
-//! - Every stored value has passed its row's validation, so readers never parse user input.
-//! - **`CONFIG SET` is all or nothing.** If it fails, every value is rolled back. Concurrent readers may briefly see
-//!   the rejected values.
+//! - Every stored value has passed its row's validation. [`Kind::String`] accepts any text, so its readers check it.
+//! - **[`Settings::set_many`] is all or nothing.** If it fails, every value is rolled back. Concurrent readers may
+//!   briefly see the rejected values. If `CONFIG SET` then fails to replicate a change, the values stay stored.
 //! - This module does not act on settings. The code that uses a setting reads it, or is notified by the caller of
 //!   [`Settings::set_many`].
 //! - `rename-command` is only stored here. **The new names are resolved where commands enter the server;** the log and

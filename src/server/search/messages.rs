@@ -62,7 +62,7 @@ impl Message {
     }
 }
 
-/// Asks the shard's other replicas, leader first. Used while the index is not built on this node.
+/// Asks the shard's other replicas, leader first. Used while this replica's index is not built, or is far behind.
 async fn ask_built_replica(node: &ClusterNode, shard: &Shard, question: &Arc<Question>) -> Option<Answer> {
     let mut others =
         Vec::from_iter(shard.status().voters.into_iter().filter(|it| *it != node.number && node.is_connected(*it)));

@@ -10,8 +10,8 @@ use crate::runtime::block_in_place;
 use crate::search::{Budget, Definition, Part, Portion, Request, Result, Results, Scale, SearchError, invalid};
 use crate::shard::search::{Output, Task};
 
-/// Above this many rows, or `QUICK_BYTES_MAX` bytes, merging and parsing run in `block_in_place`, so that other tasks
-/// are not delayed.
+/// Above this many rows, merging and writing the reply run in `block_in_place`, so that other tasks are not delayed.
+/// So do the merges of every aggregation, and the parsing of a command of more than `QUICK_BYTES_MAX` bytes.
 pub(super) const QUICK_ROWS_MAX: usize = 1000;
 const QUICK_BYTES_MAX: usize = 64 << 10;
 /// After this many failed attempts, a page at a large offset is loaded in one round, with all rows before it.

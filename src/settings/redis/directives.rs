@@ -21,8 +21,8 @@ const PATH_MAX_BYTES: usize = 4096;
 /// The modules that come with Redis 8, Redis Stack and Valkey 9. Ignoring them is safe: stock files load them whether
 /// or not they are used, and none of them restricts access or changes a built-in command.
 ///
-/// Each entry has the file name under which the module is reported, and its common names without the prefixes `lib`,
-/// `valkey` and `redis`.
+/// Each entry has the file name under which the module is reported, and its common names, which also match after the
+/// prefixes `lib`, `valkey` and `redis`.
 const BUNDLED_MODULES: [(&str, &[&str]); 7] = [
     ("redisbloom.so", &["bloom", "rebloom"]),
     ("redisearch.so", &["search", "redisearch"]),
