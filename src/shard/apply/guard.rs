@@ -25,18 +25,19 @@ use crate::storage::store::Store;
 use crate::types::slot::slot_of;
 use crate::types::{ShardId, Slot, SlotSet};
 
-/// Error for a script's or a commit's command on another shard's keys.
+/// Error for a script, a commit or a cross-engine command that uses another shard's keys.
 pub const NOT_OWNED: &str = "ERR Script attempted to access a non local key in a cluster node";
 
 /// Error for a script's command on an undeclared key in a locked slot.
 const LOCKED_IN_SCRIPT: &str = "TRYAGAIN Script attempted to access an undeclared key that a transaction has locked";
 
-/// Reports that a batch was not executed, and never will be, because the shard does not own its slots.
+/// Reports that a batch was not executed, and must be routed again. Usually the shard does not own its slots, but the
+/// batch may also have an outdated scope, or combine keys inside and outside the slots being copied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Moved {
     /// The shard that rejected the batch.
     pub shard: ShardId,
-    /// The slots that the shard does not own, each with the shard to which it last went. Empty if unknown.
+    /// The slots that the shard does not own, each with the shard to which it last went. May be empty.
     pub slots: Vec<(Slot, Option<ShardId>)>,
 }
 
@@ -54,7 +55,7 @@ pub struct Needs {
     scope: Option<SlotSet>,
     only_whole: bool,
     /// The lock names of the commands' keys; computed only while the shard has, or recently had, locks on keys. If not
-    /// empty, locks on other keys in the same slots do not stop the commands.
+    /// empty, only locks that conflict with these names stop the commands.
     pub(in crate::shard) names: Vec<LockName>,
     /// Set on a standalone server, where a guard for all slots is logged as one for all *owned* slots. The log may be
     /// replayed after the server has become a cluster, whose shards own fewer slots.
@@ -109,7 +110,7 @@ impl Needs {
         store.serves_all() || (!self.is_all && self.slots.iter().all(|&slot| store.serves(slot)))
     }
 
-    /// Like `are_served`, but if `names` is filled in, locks on other keys of the same slots do not count.
+    /// Like `are_served`, but if `names` is filled in, only locks that conflict with those names count.
     pub(in crate::shard) fn are_free(&self, store: &Store, locks: &Locking) -> bool {
         self.are_served(store) || (self.names_keys() && locks.are_free(store, self.names.iter().copied()))
     }

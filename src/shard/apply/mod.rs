@@ -308,7 +308,7 @@ pub(super) struct Execution<'a, 'p> {
     is_committing: bool,
     /// Undo state of the current request, if it is undoable.
     undo: Option<Undo>,
-    /// `None` unless the execution is occupying raft's thread.
+    /// `Some` only in a replicated shard, while the execution occupies raft's thread.
     pacing: Option<Pacing>,
 }
 

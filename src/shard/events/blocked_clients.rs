@@ -2,7 +2,7 @@
 //!
 //! Blocked clients wait in the leader's memory and are not replicated. When one of a client's keys changes, the leader
 //! proposes the client's command as an ordinary write, or executes it as a read if it is an XREAD. So waiting costs a
-//! few hundred bytes, and nothing is logged until the client may be served.
+//! few hundred bytes. Except for XREADGROUP's first attempt, nothing is logged until the client may be served.
 //!
 //! # Order
 //! The clients of a key are served in arrival order. While a client is being served, its write is in the shard's queue
@@ -11,8 +11,8 @@
 //! its position.
 //!
 //! Redis serves a blocked client immediately after the request that made its key ready. To match that, a log entry
-//! carries the commands of the clients that its writes may serve (`offers`), and the state machine replies to stream
-//! readers between requests (`readers`). All other clients are checked after the entry.
+//! carries the commands of the clients that its writes may serve (`offers`), and the state machine replies to XREAD
+//! clients between requests (`readers`). All other clients are checked after the entry.
 //!
 //! # Migrating slots
 //! When the shard gives a slot away, the clients that wait for its keys are redirected with their queue positions. At
@@ -85,7 +85,7 @@ struct BlockedClient {
     is_read: bool,
     /// Whether a key changed while the client was being served, so that its keys must be checked again.
     again: bool,
-    /// Whether the client's command was submitted without knowing that there is data for it.
+    /// Whether the command was queued right after a push that was not applied yet. Happens only below level 5.
     is_speculative: bool,
     /// Whether the client stopped waiting while it was being served, or is making a final attempt.
     is_leaving: bool,
@@ -96,7 +96,7 @@ struct BlockedClient {
 #[derive(Default)]
 struct State {
     clients: BTreeMap<u64, BlockedClient>,
-    /// The clients that are not idle. This set stays small however many clients wait.
+    /// The clients that are not idle. Usually few, however many clients wait.
     busy: BTreeSet<u64>,
     keys: KeyIndex<BTreeSet<u64>>,
     /// The keys changed by the entry being applied, ordered by first change.
@@ -109,9 +109,9 @@ struct State {
     readers: usize,
     /// Clients in XREADGROUP with CLAIM. They can become ready without a write, as pending entries become idle.
     claimers: BTreeSet<u64>,
-    /// Changed keys whose stream readers the state machine has not checked yet.
+    /// Changed keys whose XREAD clients the state machine has not checked yet.
     fresh: BTreeSet<(Db, Vec<u8>)>,
-    /// Keys whose stream readers have all been served during the current entry.
+    /// Keys whose XREAD clients have all been served during the current entry.
     drained: BTreeSet<(Db, Vec<u8>)>,
 }
 
@@ -136,7 +136,8 @@ pub struct BlockedClients {
     has_claims: AtomicBool,
     /// Set when a full queue or an import kept a client from being served. The ticker then checks all keys again.
     retry: AtomicBool,
-    /// Read-locked by clients that wait for a slot's hand-over, until they are registered. Writes wait for them.
+    /// Read-locked by clients that wait for a slot's hand-over, until they are registered. Batches that waited for a
+    /// hand-over take the write lock, so that they run after these clients.
     pub(in crate::shard) arriving: tokio::sync::RwLock<()>,
 }
 

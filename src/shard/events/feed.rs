@@ -1,7 +1,7 @@
 //! Feeds: the effects of applied entries, queued for Redis replicas.
 //!
 //! Until it ends, a feed has every change since the replica's full synchronization, except to keys that the replica
-//! cannot load. The state machine never blocks on a feed.
+//! cannot load. The state machine never waits for a slow replica.
 
 mod joining;
 
@@ -26,7 +26,7 @@ const SKIPPED_MAX_KEYS: usize = 1000;
 /// Maximum lag behind another node's writes at which a feed still counts as current.
 const CURRENT_WITHIN: Duration = Duration::from_secs(2);
 /// Searching the held changes for complete transactions blocks the shards. If a search takes longer than this and
-/// changes remain held, `take` starts the next one no sooner than `RELEASE_PAUSE_FACTOR` times its duration.
+/// changes remain held, `take` searches next only `RELEASE_PAUSE_FACTOR` times that duration after the search began.
 const SLOW_RELEASE: Duration = Duration::from_micros(200);
 const RELEASE_PAUSE_FACTOR: u32 = 10;
 
@@ -139,7 +139,7 @@ impl Feed {
         self.max_bytes
     }
 
-    /// Registers all shards that will append to the feed. Must be called before the first append.
+    /// Registers all shards that will append to the feed. Must precede the first append, unless the feed is relayed.
     pub fn begin(&self, shards: &[ShardId]) {
         self.state.lock().shards.extend(shards);
     }

@@ -17,7 +17,8 @@ use crate::shard::Shard;
 use crate::storage::Kind;
 use crate::types::Db;
 
-/// Maximum time to wait for an earlier client while an element is available. Also the time to renew a claim.
+/// Maximum time for which a probe waits for an earlier client while an element is available. Also the time allowed for
+/// renewing a claim, and for a client's probes or attempt before later clients on its node may overtake it.
 pub const PATIENCE: Duration = Duration::from_secs(1);
 
 /// Returns the queue position of a client that arrives now. Comparable across nodes as far as their clocks agree.

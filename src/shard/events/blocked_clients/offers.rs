@@ -50,7 +50,7 @@ impl Supply {
     }
 }
 
-/// Returns whether a write of this kind can unblock a client.
+/// Returns whether a write of this kind can produce data for a blocked client.
 fn may_serve(spec: &CommandSpec) -> bool {
     !matches!(spec.group, Group::String | Group::Hash | Group::Set | Group::Bitmap | Group::Hyperloglog)
 }

@@ -55,8 +55,8 @@ pub enum Finding {
     /// The number of elements, at least one. For a stream this is `usize::MAX`: the command will return data or fail.
     Elements(usize),
     Error,
-    /// The response to a probe with a claim: the number of elements, and the queue position of the first competing
-    /// client, or `NOBODY` if `PATIENCE` ran out. The node may serve its clients that are before that position.
+    /// Replaces `Elements` for a probe with a claim. Adds the queue position of the first competing client, or `NOBODY`
+    /// if there is none or `PATIENCE` ran out. The node may serve its clients that are before that position.
     Granted(usize, u64),
     /// The response to [`Probe::of_claims`]: the earliest waiting position, or `NOBODY` if the key has no claim.
     FirstWaiter(u64),

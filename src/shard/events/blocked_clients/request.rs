@@ -204,7 +204,7 @@ impl<'a> BlockingRequest<'a> {
             }
         }
         if call_off.is_off() {
-            // The client left while this replica was confirming its leadership.
+            // The client left during one of the waits above.
             return Some(Blocked::Unserved(Unserved::Cancelled));
         }
         let makes_consumer = self.order.is_none() && consumer_group(&step.borrowed()).is_some();
@@ -213,7 +213,7 @@ impl<'a> BlockingRequest<'a> {
             Some(Err(blocked)) => return Some(blocked),
             None => return Some(self.not_leader()),
         };
-        // An idle client had nothing to read when it registered. Other clients' keys have not been checked yet.
+        // An idle client had nothing to read when it registered. A `New` client must still be tried.
         if stage == Stage::New {
             let until = clock::instant() + FORWARD_TIMEOUT;
             while !shard.serve_keys(&place.keys, Some(place.order)) && !call_off.is_off() && clock::instant() < until {
