@@ -1,9 +1,10 @@
 //! `CONFIG REWRITE`: writes the current values to the configuration file.
 //!
-//! The file keeps its format (see `redis/rewrite.rs` for Redis's), its comments, its order, its keyspaces and any keys
-//! unknown to this version. A key is changed only if its value differs from the server's. A setting that the file lacks
-//! is added only if it is not at its default, or is pinned (`Settings::is_pinned`). The new file replaces the old one
-//! atomically.
+//! The new file has the old one's format, and replaces it atomically. See `redis/rewrite.rs` for Redis's format.
+//!
+//! A TOML file keeps its comments, its order, its keyspaces and any keys unknown to this version. A key is changed only
+//! if its value differs from the server's. A setting that the file lacks is added only if it is not at its default, or
+//! is pinned (`Settings::is_pinned`).
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, Write};
@@ -26,8 +27,8 @@ impl Settings {
         self.rewrite(self.config_file().ok_or(RewriteError::NoFile)?)
     }
 
-    /// Rewrites or creates a configuration file, so that it gives the current values over the same defaults. Start-only
-    /// secrets other than `users` are not added.
+    /// Rewrites or creates a configuration file, so that loading it with the same defaults yields the current values.
+    /// Start-only secrets other than `users` are not added.
     pub fn rewrite(&self, path: &Path) -> Result<(), RewriteError> {
         static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
         let _turn = ONE_AT_A_TIME.lock();

@@ -156,7 +156,8 @@ impl Traits {
 }
 
 impl SettingSpec {
-    /// Returns whether the setting is stored in the metadata and in backups at this feature level.
+    /// Returns whether the setting is stored in the metadata and in backups at this feature level. `CONFIG SET` may
+    /// need a higher level; see `ClusterNode::check_cluster_wide`.
     pub(crate) fn is_shared_at(&self, level: Level) -> bool {
         self.cluster_wide && (self.group != Group::Encodings || level >= Level::SHARED_ENCODINGS)
     }

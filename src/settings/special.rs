@@ -122,9 +122,9 @@ pub(super) fn parse_save(canonical: &str) -> Vec<SavePoint> {
 /// The output buffer size at which a client that does not read its replies is disconnected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OutputBufferLimit {
-    /// Disconnect immediately above this size; 0 means no limit.
+    /// Disconnect immediately above this size. With 0, built-in limits such as `FEED_MAX_BYTES` still apply.
     pub hard_bytes: u64,
-    /// Disconnect after [`soft_seconds`](Self::soft_seconds) above this size; 0 means no limit.
+    /// Disconnect after [`soft_seconds`](Self::soft_seconds) above this size; 0 means no limit. Unused for replicas.
     pub soft_bytes: u64,
     pub soft_seconds: u64,
 }

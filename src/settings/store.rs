@@ -56,9 +56,10 @@ pub struct Settings {
     pub(super) renames: Vec<Rename>,
     /// The location of each `user` line, keyed by its line number in the setting `users`.
     pub(super) user_places: BTreeMap<usize, Place>,
-    /// The names, as written, of the settings without effect that a configuration in Redis's format sets.
+    /// The names or aliases of the settings without effect that a configuration in Redis's format sets, and of modules'
+    /// settings.
     pub(super) ignored: BTreeSet<String>,
-    /// The file names of the modules that `loadmodule` lines name. Only modules that ship with Redis are accepted.
+    /// The modules that `loadmodule` lines name, by their file names in `BUNDLED_MODULES`. No others are accepted.
     pub(super) modules: BTreeSet<&'static str>,
     /// Overrides of the table's defaults, such as those from the `--defaults` file.
     pub(super) defaults: Vec<(Setting, Value)>,
@@ -235,8 +236,8 @@ impl Settings {
         self.unsigned(setting).max(if self.is_pinned(setting) { 0 } else { needed })
     }
 
-    /// Returns whether an operator has explicitly set a value that would otherwise be raised automatically. CONFIG
-    /// REWRITE must write such a value even if it is the default.
+    /// Returns whether an operator has explicitly set a value that `at_least_unless_pinned` would otherwise raise.
+    /// CONFIG REWRITE must write such a value even if it is the default.
     pub(super) fn is_pinned(&self, setting: Setting) -> bool {
         matches!(setting, Setting::LsmWriteBufferBytes | Setting::ScrubBytesPerSecond)
             && (self.is_configured(setting) || self.set_at_runtime.lock().contains(&setting))

@@ -79,7 +79,7 @@ impl Includes {
         Ok(paths)
     }
 
-    /// Returns the entries of the directories that match a pattern, by the shell's globbing rules.
+    /// Returns the directories' entries whose names match a pattern, by the shell's globbing rules.
     fn matching(&mut self, directories: &[PathBuf], pattern: &[u8]) -> Result<Vec<PathBuf>, IncludeError> {
         let mut pattern = pattern.to_vec();
         for at in 1..pattern.len() {

@@ -100,7 +100,8 @@ impl Execution<'_, '_> {
             _ => None,
         });
         if let Some((_, is_resp3)) = kept {
-            // The call may come from a leader that is settling the transaction and has no client information.
+            // Take the protocol from the log: followers have no call, and the call of a leader that is settling the
+            // transaction has no client information.
             let max_bytes = if call.is_some() { client.room_behind(0) } else { KEPT_REPLIES_MAX_BYTES };
             let protocol = if is_resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
             client = Client::new(protocol, client.touch(), client.tracker(), max_bytes);
