@@ -52,7 +52,7 @@ pub struct Scripts {
     known: RwLock<Known>,
     /// The metadata of a standalone server.
     alone: OnceLock<Arc<Metadata>>,
-    /// Serializes this node's metadata changes, so that they do not conflict with each other.
+    /// Serializes the calls of `change_metadata`, so that they do not conflict with each other.
     changing: tokio::sync::Mutex<()>,
     steps: AtomicU64,
     memory_bytes: AtomicUsize,

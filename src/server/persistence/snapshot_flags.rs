@@ -1,4 +1,4 @@
-//! Allows at most one RDB save and one snapshot of all shards at a time.
+//! Allows at most one RDB save and one requested snapshot of all shards at a time.
 
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -8,7 +8,7 @@ use crate::raft::SnapshotError;
 #[derive(Default)]
 pub(in crate::server) struct SnapshotFlags {
     saving: AtomicBool,
-    /// A snapshot of all shards is being taken.
+    /// `Server::snapshot` is running. Not set for the snapshots that follow an RDB save.
     rewriting: AtomicBool,
 }
 

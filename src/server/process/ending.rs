@@ -1,6 +1,6 @@
 //! Shutdown requests, and the final RDB file, for which client writes are paused.
 //!
-//! Several shutdowns can be in progress, each with its own file. Writes stay paused for as long as any of them needs
+//! Several shutdowns can be in progress, and they save one at a time. Writes stay paused as long as any of them needs
 //! it. `SHUTDOWN ABORT` cancels all of them, unless the process is already exiting.
 
 use std::sync::Arc;

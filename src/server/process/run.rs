@@ -57,7 +57,7 @@ const FATAL_ERROR_POLL_INTERVAL: Duration = Duration::from_millis(500);
 const REPLICA_DRAIN_DELAY: Duration = Duration::from_millis(50);
 /// Timeout for stopping the raft groups and for closing the log at shutdown, in case the disk hangs.
 const SHUTDOWN_STEP_MAX: Duration = Duration::from_secs(20);
-/// How long a node that rejoins its cluster waits to learn the shards' leaders before it admits clients.
+/// How long a node that rejoins its cluster waits to learn the shards' leaders and the users before it admits clients.
 const LEADERS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs the server until shutdown or a fatal error. `raft` is the runtime for a cluster's bus and raft groups.
@@ -333,7 +333,7 @@ async fn run_housekeeping(server: Arc<Server>) {
     }
 }
 
-/// Waits for a fatal error, and returns it. The supervisor should then restart the process.
+/// Waits for a fatal error, and returns it.
 async fn wait_for_fatal_error(server: &Server) -> anyhow::Error {
     loop {
         tokio::time::sleep(FATAL_ERROR_POLL_INTERVAL).await;

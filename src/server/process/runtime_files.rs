@@ -32,7 +32,8 @@ enum Created {
     Socket(PathBuf, File),
 }
 
-/// Makes all files and directories created from now on, even by a storage engine, accessible only to their owner.
+/// Makes all files and directories created from now on, even by a storage engine, accessible only to their owner. The
+/// PID file and the Unix socket set their own modes.
 pub fn restrict_umask() {
     INHERITED_UMASK.get_or_init(|| umask(OWNER_ONLY));
 }

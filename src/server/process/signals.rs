@@ -39,8 +39,8 @@ impl Signals {
         }
     }
 
-    /// Runs a step of loading the data. A signal during it exits the process immediately: no acknowledged write can be
-    /// lost, and nothing needs to be closed yet.
+    /// Runs a step of loading the data. SIGTERM or SIGINT during it exits the process immediately, without closing the
+    /// log. As in a crash of the process, a durable server loses no acknowledged write.
     #[expect(clippy::disallowed_methods, reason = "the log is still being read, so there is nothing to close")]
     pub(in crate::server) async fn exit_on_signal_during<T>(&mut self, loading: impl Future<Output = T>) -> T {
         tokio::select! {

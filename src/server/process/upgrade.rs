@@ -19,7 +19,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The check waits for the vector graphs for as long as they make progress within this interval.
 const LINKING_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Returns whether the previous start may have been by 0.6.0. If not, records that while at the level of 0.6.0.
+/// Returns whether the previous start may have been by 0.6.0. If not, updates [`CHECKED_FILE`], provided that the
+/// directory or this process is still at the feature level of 0.6.0.
 pub(super) fn is_check_due(data_dir: &DataDir) -> Result<bool, DataDirError> {
     let has_old_level = datadir::level(data_dir.path())? == Some(Level::SEARCH);
     if has_old_level && data_dir.read(CHECKED_FILE)?.is_none_or(|mark| Some(mark) != data_dir.previous_start_mark) {

@@ -70,7 +70,7 @@ pub(super) fn on_large_stack<T: Send>(work: impl FnOnce() -> io::Result<T> + Sen
 /// An open shard, and its files, which are deleted after it is closed.
 pub(super) struct Opened {
     pub(super) shard: OfflineShard,
-    /// Describes the shard's current state. Updated as entries are applied.
+    /// The image's header, except that `last` advances as entries are applied.
     pub(super) header: ImageHeader,
     pub(super) files: TempDir,
 }

@@ -38,7 +38,7 @@ pub(in crate::server) struct Command {
 }
 
 impl Server {
-    /// Returns the timeout of a search that has no TIMEOUT option.
+    /// Returns the timeout of a search that has no TIMEOUT option. It also bounds a transaction's wait for an index.
     pub(in crate::server) fn search_timeout(&self) -> Duration {
         let time = Duration::from_millis(self.settings.unsigned(Setting::SearchTimeout));
         if time.is_zero() { TIME_MAX } else { time.min(TIME_MAX) }

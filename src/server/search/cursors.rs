@@ -21,7 +21,8 @@ const RANDOM_BITS: u32 = 36;
 const CURSORS_MAX: usize = 10_000;
 /// A cursor that has been idle for this long may be dropped for the sake of a new one.
 const ABANDONED_AFTER: Duration = Duration::from_secs(1);
-/// Cursors may use `maxmemory` divided by this even if it is not free, because an evicting server is always full.
+/// The cursors' share is `maxmemory` divided by this. On a server that evicts, they may use it even if it is not free,
+/// because such a server is always full.
 const SHARE_DIVISOR: u64 = 16;
 
 fn mark(node: NodeId) -> u64 {

@@ -42,7 +42,7 @@ pub(super) struct RdbFiles {
     ids_marker: PathBuf,
 }
 
-/// Returns the name to save under while another program's file has the configured name.
+/// Returns the name to save under while a file that this server did not write has the configured name.
 pub(super) fn fallback_name(name: &str) -> String {
     format!("kvorum-{name}")
 }
@@ -113,7 +113,7 @@ impl RdbFiles {
         names.find(|name| self.writer(name) == Writer::ThisServer)
     }
 
-    /// Renames a finished file to `name`, or to the fallback if another program's file has it. Returns the name used.
+    /// Renames a finished file to `name`, or to the fallback if another writer's file has it. Returns the name used.
     pub(super) fn install(&self, file: File, temporary: &Path, name: &str) -> io::Result<String> {
         let fallback = fallback_name(name);
         let used = if self.rename_unless_taken(&file, temporary, name)? {

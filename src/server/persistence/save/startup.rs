@@ -117,7 +117,8 @@ impl Source {
 }
 
 impl InitialLoad {
-    /// Chooses and validates the files to load. Must be called before a cache's data is deleted. Blocking.
+    /// Chooses and validates the files to load, and sets the server's data aside if they replace it. Must be called
+    /// before a cache's data is deleted. Blocking.
     pub(in crate::server) fn plan(settings: &Settings, data_dir: &DataDir) -> Result<Self, StartError> {
         data_dir.check_persistence(settings.persistence())?;
         let files = RdbFiles::of(settings.dir(), data_dir);
@@ -275,7 +276,8 @@ fn redis_files(settings: &Settings, files: &RdbFiles, name: &str, is_new: bool) 
     if !settings.bool(Setting::Appendonly) {
         paths.retain(|path| is_older(path, &files.dir.join(name)));
     }
-    // A `kvorum export` of this or an unnamed server is listed only if it would be loaded, so it never blocks a start.
+    // A `kvorum export` of this server, or one that names no source, is listed only if it would be loaded, so that it
+    // does not block an ordinary restart.
     let would_load = is_new || settings.word(Setting::ChangedRedisFiles) == "load";
     let is_foreign = |path: &Path| !is_from_kvorum(path) && (would_load || files.is_own_export(path) == Some(false));
     paths.extend(Some(files.dir.join(name)).filter(|path| path.is_file() && is_foreign(path)));
@@ -323,7 +325,7 @@ fn warn_of_saves(settings: &Settings, files: &RdbFiles, name: &str, loads: bool)
     }
 }
 
-/// Chooses the RDB file with the newest data, and validates it.
+/// Chooses between the RDB file `name` and its fallback, preferring this server's own save, and validates the file.
 fn choose(settings: &Settings, files: &RdbFiles, name: &str) -> Result<Option<PathBuf>, StartError> {
     let fallback = fallback_name(name);
     let path = match (files.writer(name), files.writer(&fallback)) {

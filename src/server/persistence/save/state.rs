@@ -34,7 +34,8 @@ pub struct Saves {
     pub last_name: parking_lot::Mutex<String>,
     /// The number of slots that the last file covers.
     pub last_slots: AtomicU64,
-    /// Whether data is being loaded at startup. Clients may connect, but cannot access it.
+    /// Set at startup while Redis's files are loaded or an upgrade's memory check runs. This node's clients cannot
+    /// access the data, and `maxmemory` is suspended.
     pub is_loading: AtomicBool,
     /// The number of keys loaded from a file at startup.
     pub loaded_keys: AtomicU64,

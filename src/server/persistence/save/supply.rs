@@ -19,9 +19,10 @@ use crate::storage::rdb::file::{FileWriter, FragmentEnd};
 use crate::types::{ShardId, SlotSet};
 use crate::{clock, runtime};
 
-/// Either node abandons an export after this long without a message from the other.
+/// An export is abandoned after this long without a response, or without a [`Request::Changes`]. Also the most that a
+/// feed may lag.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(15);
-/// Long-poll timeout: after this long, a request gets an empty response.
+/// Long-poll timeout: after this long, a request gets an empty response. Also the interval of `watch_supply`.
 pub(super) const HEARTBEAT: Duration = Duration::from_millis(250);
 pub(super) const EXPORT_ABANDONED: &str = "it has given the export up";
 const PIECE_MAX_BYTES: usize = 1 << 20;

@@ -1,4 +1,4 @@
-//! Serves the requests of a node that writes an RDB file of all shards.
+//! Serves the requests of a node that fetches shards from this one for an RDB file or a full sync.
 
 use std::io;
 use std::sync::Arc;

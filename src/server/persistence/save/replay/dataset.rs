@@ -263,7 +263,7 @@ fn option(args: &[&[u8]], from: usize, words: &[&str]) -> Option<usize> {
     options.find(|&at| words.iter().any(|word| args[at].eq_ignore_ascii_case(word.as_bytes())))
 }
 
-/// Returns whether a command needs the real time: it sets or reads a relative TTL, or is a stream command.
+/// Returns whether a command needs the real time: it sets a relative TTL, reads a key's TTL, or is a stream command.
 fn needs_clock(spec: &CommandSpec, args: &[&[u8]]) -> bool {
     let has_ttl = |from| option(args, from, &["EX", "PX"]).is_some() && option(args, from, &["EXAT", "PXAT"]).is_none();
     match spec.name {
