@@ -45,8 +45,8 @@ impl Server {
         self.keyspaces.several_engines.load(Ordering::Relaxed)
     }
 
-    /// Returns whether a script may touch a disk engine: there are several engines, and the script declares either no
-    /// keys or a key that may be on disk.
+    /// Returns whether a script may touch a disk engine, because it declares either no keys or a key that may be on
+    /// disk. Always false with a single engine, even a disk engine.
     pub fn may_run_on_disk(&self, db: Db, args: &[&[u8]]) -> bool {
         let is_on_disk =
             |key: &&[u8]| self.keyspaces.lists.read().engines_for(db, key).with(EngineKind::Hash).are_several();

@@ -122,8 +122,8 @@ impl Server {
         *since = is_cut_off.then(|| since.unwrap_or_else(clock::instant));
     }
 
-    /// Returns `Some` if this node must not report the role of master to load balancers. The value is how long it has
-    /// reached no shard's leader, from `CUT_OFF_AFTER` on, or else zero if another cluster has replaced this one.
+    /// Returns `Some` if this node must not report the role of master to load balancers: it has reached no shard's
+    /// leader for at least `CUT_OFF_AFTER` (returns that time), or another cluster has replaced this one (returns 0).
     pub(in crate::server) fn cut_off_for(&self) -> Option<Duration> {
         let leaderless = self.leaderless_since.lock().map(|since| since.elapsed());
         leaderless.filter(|&time| time >= CUT_OFF_AFTER).or(self.is_fenced().then_some(Duration::ZERO))

@@ -127,7 +127,7 @@ pub fn start(settings: &Settings) -> Result<(), LoggingError> {
 }
 
 /// The message with which tokio panics in a task that returns from `block_in_place` after its runtime has shut down,
-/// and then awaits a timer. This is harmless: runtimes shut down only when everything is on disk.
+/// and then awaits a timer. This is harmless: runtimes shut down only once all writes are on disk or have failed.
 const RUNTIME_ENDED: &str = "A Tokio 1.x context was found, but it is being shutdown.";
 
 /// Installs a hook that reports panics to the log and to stderr. Rust's default hook would print any user data that a

@@ -15,8 +15,8 @@ const TURN_WAIT_MAX: Duration = Duration::from_millis(100);
 /// The window in which long waits are counted. They need not be consecutive: the clients of one log entry become ready
 /// together, so the backlog comes in bursts.
 const WINDOW: Duration = Duration::from_secs(5);
-/// Overload requires this many long waits in the window, totalling at least `LONG_WAITS_SUM_MIN`. A single slow command
-/// causes only one long wait.
+/// This many long waits in the window count as overload if they total at least `LONG_WAITS_SUM_MIN`. A single slow
+/// command causes only one long wait.
 const LONG_WAITS_MIN: usize = 3;
 const LONG_WAITS_SUM_MIN: Duration = Duration::from_secs(1);
 /// A backlog of forwarded requests or of waiting transactions counts as overload from this age on.

@@ -80,7 +80,7 @@ impl Server {
         found.into_iter().flatten().chain(failures::problems()).collect()
     }
 
-    /// Runs a SET through the real admission checks, so that every cause of rejected writes shows up as a problem.
+    /// Runs a keyless SET through the real admission checks, so that any general rejection of writes is reported.
     fn refusal_problem(&self) -> Option<Problem> {
         if self.answers_busy() {
             let text = "a script has run for longer than busy-reply-threshold, and requests get BUSY; wait, or send SCRIPT KILL";

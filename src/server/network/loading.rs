@@ -41,7 +41,7 @@ impl LoadingGate {
         (sender, Self { server, waiting: Arc::default(), clients_max })
     }
 
-    /// Returns the server, if it has loaded its data.
+    /// Returns the server once the gate is open. It may still be loading Redis's files, and then sends LOADING itself.
     pub(in crate::server) fn server(&self) -> Option<Arc<Server>> {
         self.server.borrow().clone()
     }

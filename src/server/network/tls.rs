@@ -106,7 +106,7 @@ impl Tls {
         Ok(Arc::new(tls))
     }
 
-    /// Returns the bus's TLS configuration, which reloads update too.
+    /// Returns a handle to the bus's TLS configuration. A reload updates it too.
     pub(in crate::server) fn of_nodes(&self) -> Option<bus::Tls> {
         self.bus.clone()
     }
@@ -202,7 +202,7 @@ impl Tls {
         }
     }
 
-    /// Counts a handshake towards the limit on pending handshakes at once, and returns the future that performs it.
+    /// Immediately counts a handshake towards the limit on pending handshakes, and returns the future that performs it.
     pub(in crate::server) fn accept(
         self: Arc<Self>,
         tcp: TcpStream,

@@ -112,8 +112,8 @@ mod groups {
         let name = CString::new(name).ok()?;
         let (mut group, mut found) = (MaybeUninit::<libc::group>::uninit(), std::ptr::null_mut());
         let mut strings = vec![0; ENTRY_MAX_BYTES];
-        // SAFETY: all pointers are valid for the call, and the length is that of the buffer. Afterwards `found` is null or
-        // points to `group`, which is then initialized.
+        // SAFETY: all pointers are valid for the call, and the length is that of the buffer. Afterwards `found` is
+        // null or points to `group`, which is then initialized.
         unsafe {
             libc::getgrnam_r(name.as_ptr(), group.as_mut_ptr(), strings.as_mut_ptr(), strings.len(), &raw mut found);
             found.as_ref().map(|group| group.gr_gid)

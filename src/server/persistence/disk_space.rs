@@ -142,7 +142,7 @@ fn snapshot_costs(shards: &[Arc<Shard>]) -> Vec<(Arc<Shard>, SnapshotCost)> {
 async fn compact(server: &Server, alone: Option<&Arc<Metadata>>) {
     let (round, reserve) = (round_of(server, alone), server.log.reserve());
     let are_empty = block_in_place(|| round.shards.iter().all(|shard| shard.footprint().is_empty));
-    // Only empty shards may use the last of the reserve, and not while the log is stalled: the log would consume it.
+    // Use the last of the reserve only if all shards are empty, and not while the log is stalled and would consume it.
     let is_sure = || are_empty && server.log.is_stalled().is_none();
     let room_bytes = || reserve.lend(if is_sure() { Purpose::Recovery } else { Purpose::Compaction });
     let costs = block_in_place(|| {

@@ -10,7 +10,8 @@ use crate::settings::Setting;
 use crate::settings::descriptors::Descriptors;
 use crate::shard::Shard;
 
-/// The log kept for an unreachable voter is limited to the shard's size divided by this. Then it needs a snapshot.
+/// The log kept for an absent voter is at most the shard's size divided by this. A voter further behind gets a
+/// snapshot.
 const ABSENCE_FRACTION: u64 = 4;
 /// Segments kept for absent voters are open files, and may use at most the file descriptor limit divided by this.
 const DESCRIPTOR_FRACTION: u64 = 8;

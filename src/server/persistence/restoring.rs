@@ -29,7 +29,7 @@ use crate::server::scripts::CommitError;
 use crate::settings::Setting;
 use crate::storage::EngineKind;
 
-/// Timeout for a change of the record, and for a sync of all logs.
+/// Timeout for reading or changing the record, and for a sync of all logs.
 const TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY: Duration = Duration::from_millis(50);
 

@@ -20,7 +20,7 @@ use crate::{clock, runtime};
 
 /// How long a stopping node tries to take images without locks.
 const STOPPING_TIMEOUT: Duration = Duration::from_millis(200);
-/// How long to keep retrying while slots or replicas are moving.
+/// How long to keep retrying if the routing table changes during each attempt.
 const MOVING_RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(in crate::server) enum Scope {
@@ -42,7 +42,7 @@ pub(super) struct Images {
 }
 
 impl Server {
-    /// Returns whether RDB files and `INFO keyspace` include other nodes' shards, for clients that are not redirected.
+    /// Returns whether saves and `INFO keyspace` include other nodes' shards, for clients that are not redirected.
     pub(in crate::server) fn covers_other_nodes(&self) -> bool {
         let Some(state) = self.cluster.as_ref().and_then(|node| node.state()) else { return false };
         match self.settings.word(Setting::ClusterDataScope) {
