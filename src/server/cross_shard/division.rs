@@ -13,7 +13,7 @@ use crate::shard::{Request, Step, adds_elements};
 use crate::types::slot::slot_of;
 use crate::types::{ShardId, Slot, SlotSet};
 
-/// The replies of each shard, one for each of its operations. A shard is missing if its replies were lost.
+/// The replies of each shard, one for each of its operations. If they were lost, the shard's entry is missing or empty.
 pub(super) type ShardReplies = VecMap<ShardId, Vec<Vec<u8>>>;
 
 /// Returns whether each shard can execute its part of a command independently.
@@ -81,7 +81,7 @@ impl Division {
         } else if step.spec.is_about_all_keys() {
             let shards: BTreeSet<ShardId> = SlotSet::all().iter().map(shard_of).into_set();
             parts.extend(shards.into_iter().map(|shard| (shard, step.args.clone())));
-            // All shards give the same reply.
+            // The first shard's reply stands for all.
             None
         } else {
             let keys = keys_of(step.spec, &args).unwrap_or_default();

@@ -38,11 +38,12 @@ pub(super) enum Failure {
     Moved(Moved),
     /// A shard's leader was not found, or did not respond.
     NoLeader(ShardId),
-    /// The run must be repeated with these slots locked too, or with all slots if `None`.
+    /// The run must be repeated with these slots locked too, or with all slots if `None`. A read without locks instead
+    /// starts over with locks on its declared keys or slots.
     NeedsMoreLocks(Option<Vec<Slot>>),
-    /// The transaction as a whole gets this error.
+    /// An error that is not attributed to one member. A batch of several members is then usually retried one by one.
     Refused(Refusal),
-    /// The member at this position gets this error.
+    /// The member at this position gets this error, unless a smaller batch may avoid it.
     Stopped(usize, Refusal),
     /// The member at this position has to wait for a [migration](super::colocation).
     NeedsMigration(usize, NeedsMigration),
@@ -50,7 +51,7 @@ pub(super) enum Failure {
     Claimed(Vec<Probe>),
     /// The client of a member has disconnected while its request was delayed.
     ClientLeft,
-    /// A pipeline must wait for a shard. A request may have run, unless its [stall](super::stalls) resolves to `Ok`.
+    /// A pipeline must wait for a shard. A request may have run if its [stall](super::stalls) resolves to an error.
     Stalled,
     /// The transaction may be committed, now or later.
     Unknown,

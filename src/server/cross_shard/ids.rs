@@ -1,5 +1,5 @@
-//! Numbers a driver's attempts by their start time. To rule out deadlock, a `Prepare` that takes its own locks may wait
-//! only for transactions with lower numbers. With these numbers, that is usually true of those that arrived before it.
+//! Numbers a driver's attempts by their start time. To rule out deadlock, a `Prepare` that queues at several shards at
+//! once may wait only for transactions with lower numbers. Those ahead of it in a queue have usually started earlier.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;

@@ -73,7 +73,7 @@ pub(super) struct Member {
     /// See [`Job::is_redirected`].
     pub(super) is_redirected: bool,
     pub(super) caller: Option<Arc<Caller>>,
-    /// No retry starts after this time.
+    /// Limits the wait for locks and leaders. It is postponed while transactions make progress.
     pub(super) deadline: Instant,
     /// The random seed, so that a script draws the same numbers, and thus finds the same keys, in each run.
     pub(super) seed: u64,

@@ -1,7 +1,8 @@
 //! Finds the first request of a trial that would see a pushed element before the client that is blocked on it.
 //!
 //! A trial computes all replies in advance, so a blocked client cannot pop between its requests. The transaction is cut
-//! off before such a request instead, unless it also pushes to the key: idle workers must not throttle their producers.
+//! off before such a request instead, unless the request itself appends to the key: idle workers must not throttle
+//! their producers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,11 +29,11 @@ fn appends(write: &Operation) -> bool {
 /// The pushes of one run, and the requests that follow them.
 #[derive(Default)]
 pub(super) struct Overtaking {
-    /// The keys that earlier requests have pushed to.
+    /// The keys that earlier requests have pushed to, and that no request has used since.
     pushed: BTreeSet<Key>,
     /// The pushed keys that the current request has used.
     used: Vec<Key>,
-    /// The position of the first request that has used each key after a push.
+    /// The position of the first request that has used each key after a push, without appending to it.
     first_users: BTreeMap<Key, usize>,
 }
 

@@ -4,15 +4,15 @@
 //! consider them abandoned, and all are retried. Requests beyond the bound wait without locks, and form large groups,
 //! which are far cheaper.
 //!
-//! The *width* of a group is the number of independent transactions into which it could split. A group occupies that
-//! many *places*.
+//! The *width* of a group estimates the number of independent transactions into which it could split: it counts the
+//! jobs that have added a new lock name, and merged pipelines count as one. A group occupies that many *places*.
 
 use std::time::{Duration, Instant};
 
 use crate::ordered::VecMap;
 
 const PLACES: usize = 64;
-/// A group of this width takes no further unrelated request.
+/// A group of this width takes no further job that needs a new lock name.
 pub(super) const WIDTH_MAX: usize = 256;
 const PATIENCE_MIN: Duration = Duration::from_millis(250);
 const PATIENCE_PER_WIDTH: Duration = Duration::from_millis(10);

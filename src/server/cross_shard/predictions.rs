@@ -20,6 +20,7 @@ use crate::types::ShardId;
 /// No reply is guessed until this many are known, because a short script runs faster by waiting than by reruns.
 const AWAITED_MIN: usize = 16;
 /// A run's initial limit on the guesses in a batch. Each batch that exceeds the limit multiplies it by [`GROWTH`].
+/// Also the number of calls in the first pause of a [`Link`].
 const FIRST_BATCH: usize = 64;
 const GROWTH: usize = 8;
 const BATCH_MAX_CALLS: usize = 1 << 16;

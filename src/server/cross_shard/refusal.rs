@@ -18,7 +18,7 @@ pub(super) enum Refusal {
     /// The driver's own reply exceeds the client's limit.
     #[error("ERR the reply is longer than client-output-buffer-limit allows; nothing was written")]
     ReplyTooLong,
-    /// A shard's replies exceed their share of the client's `client-output-buffer-limit`.
+    /// A shard's replies exceed their share of `client-output-buffer-limit` or, in a script, twice `script-max-memory`.
     #[error("{REPLIES_TOO_LONG}")]
     ShardRepliesTooLong,
     #[error("ERR Script killed by user with SCRIPT KILL...")]

@@ -81,8 +81,8 @@ impl TrialExecutor {
             before.extend(found(members, &reply)?);
         }
         // The fillers keep the destination the largest source, because the order by size affects how sums are rounded.
-        // Their two different scores show whether a weight or COUNT changes scores. They are too long for the compact
-        // encoding, which cannot store -0.
+        // Their two different scores show whether a weight or `AGGREGATE COUNT` changes scores. Their names are too
+        // long for the compact encoding, which cannot store -0.
         let seed = self.seeds.next_u64();
         let filler = |number| {
             (format!("{seed:064x} {number}").into_bytes(), if kind == Kind::Zset && number == 0 { 2.0 } else { 1.0 })

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | one key, divisible by key, all keys on one shard, XREAD | `plan.rs` | parts that the shards execute |
 //! | moves of an element, pops over several keys, XREADGROUP, JSON.MSET | `recipes.rs` | probes if needed, then parts |
-//! | intersections, differences, stored ranges | `narrowing.rs`, `sets.rs` | as in `whole.rs`, on fewer elements |
+//! | intersections, differences, stored ranges, SORT | `narrowing.rs`, `sets.rs` | `whole.rs`, on fewer elements |
 //! | unions and differences that replace their large source | `in_place.rs` | the same; writes only the changes |
 //! | all others with keys | `whole.rs` | the handler runs here, on copies of the values |
 //! | about all keys | `databases.rs` | the shards' stores, corrected by `overlay.rs` |
@@ -211,7 +211,7 @@ impl TrialExecutor {
         }
     }
 
-    /// Defers a PUBLISH or SPUBLISH until the commit. The caller replaces the reply with the number of receivers.
+    /// Defers a PUBLISH or SPUBLISH until the commit. The number of receivers replaces the reply later.
     fn publish_later(&mut self, (spec, db, args): Command<'_>) -> Result<Vec<u8>, Stop> {
         self.written_bytes += args.iter().map(|arg| arg.len() as u64).sum::<u64>();
         self.results.messages.push(Step { spec, db, args: args.iter().map(|arg| arg.to_vec()).collect() });

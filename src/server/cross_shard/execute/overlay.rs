@@ -28,7 +28,7 @@ pub(super) struct Overlay {
 }
 
 impl Overlay {
-    /// Returns true before the first write to a key. The caller must then [record](Self::set_stored_kind) its stored type.
+    /// Returns true before a key's first write. The caller must then [record](Self::set_stored_kind) its stored type.
     pub(super) fn is_first_write(&mut self, key: &Key) -> bool {
         let is_first = !self.written.contains_key(key);
         if is_first {

@@ -62,14 +62,15 @@ impl TrialExecutor {
             scratch.put(Address::new(db, key), object, None).map_err(failed)?;
         }
         let (ran, looked) = (self.run_on(&mut scratch, command)?, replies.swap_remove(2));
-        // Without locks, the source may change between two probes.
+        // The probes can disagree if the source is not locked, or if their replies were predicted.
         if !ran.changed_keys().is_empty() && (is_error(&looked) || ReplyReader::new(&looked).is_nil()) {
             return Err(Stop::Retry);
         }
         Ok((ran, looked))
     }
 
-    /// Executes a move's removal and insertion. Either can fail only if an unlocked key has changed since `try_move`.
+    /// Executes a move's removal and insertion. Either can fail only after a wrong prediction, or if an unlocked key
+    /// has changed since `try_move`.
     async fn complete_move(&mut self, halves: Vec<Part>) -> Result<(), Stop> {
         let replies = self.execute(halves, true).await?;
         if replies.iter().any(|reply| is_error(reply)) { Err(Stop::Retry) } else { Ok(()) }

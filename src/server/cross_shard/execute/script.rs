@@ -27,7 +27,7 @@ use crate::stats::scripts::LongScript;
 use crate::types::Db;
 use crate::types::slot::slot_of;
 
-/// After this time a script counts as long-running: FUNCTION STATS shows it, and it can be killed.
+/// After this time a script counts as long-running: it can be killed, and FUNCTION STATS shows it if it is a function.
 const LONG: Duration = Duration::from_millis(10);
 /// If a script has made no call for another node in this time, its predicted replies are checked (see `review`).
 const REVIEW_INTERVAL: Duration = Duration::from_millis(100);
