@@ -46,7 +46,8 @@ impl Renewals {
         Renewing(Arc::clone(&self.0), id)
     }
 
-    /// Stops renewing the transactions whose scope lists a blocked shard, so that their other shards can unlock.
+    /// Stops renewing the transactions whose scope lists `shard`, which a long script or a stalled disk blocks, so that
+    /// their other shards can unlock.
     pub(super) fn stop_on(&self, shard: ShardId) {
         self.0.lock().retain(|_, (scope, _)| !scope.as_ref().is_some_and(|it| it.contains(&shard)));
     }

@@ -70,7 +70,7 @@ impl Routes {
         Self { server: Arc::clone(server), router: server.router(), moved: BTreeMap::new(), policy: ReadPolicy::Lease }
     }
 
-    /// Sets the read policy for validating reads, which takes no log entry.
+    /// Sets the read policy for the calls that validate a read, which are not logged.
     pub(super) fn with_policy(self, policy: ReadPolicy) -> Self {
         Self { policy, ..self }
     }
@@ -94,8 +94,8 @@ impl Routes {
         (is_undivided && Level::ENGINE_TRANSACTIONS.is_in_force()).then(|| self.shard_of(Slot(0)))
     }
 
-    /// Returns a run's time and size limits. With one shard these are the maximums, because the driver then only takes
-    /// over requests from the shard's log, where the settings do not apply.
+    /// Returns a run's time and size limits. With one shard these are the maximums: no request then crosses shards, so
+    /// the `cross-shard-max-*` settings do not apply.
     pub(super) fn limits(&self) -> (Duration, u64) {
         self.only_shard().map_or_else(|| self.server.cross_shard_limits(), |_| ONLY_SHARD_LIMITS)
     }

@@ -79,7 +79,7 @@ fn hasten_commits(server: &Server) {
     server.router().shards().for_each(|shard| shard.locks.hasten_commits());
 }
 
-/// Returns the jobs of a gathering. The next gathering is delayed until the last job has its reply.
+/// Returns the jobs of a gathering. Their last member keeps the guard that delays the next gathering.
 async fn collect(gathering: &Gathering<Vec<Member>>) -> Vec<Vec<Member>> {
     let (mut jobs, guard) = gathering.collect().await;
     if let Some(last) = jobs.iter_mut().flatten().last() {
@@ -234,7 +234,7 @@ pub(super) fn is_overloaded(server: &Server) -> bool {
     replicas.iter().any(|it| it.locks.has_recent_commit()) && !replicas.iter().any(|it| it.locks.has_stuck_lock())
 }
 
-/// Starts waiters that are blocked only by stuck groups' use of the in-flight limit, or by clients merged with them.
+/// Frees the places of stuck groups (`places.rs`), splits merged waiters by client, and starts those that can now run.
 pub(super) fn unblock_waiters(server: &Arc<Server>) {
     let is_overloaded = is_overloaded(server);
     server.driver.groups.lock().reclaim_places(is_overloaded);

@@ -26,7 +26,7 @@ use crate::types::ShardId;
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// A driver gets at least this long for a step, however small `cross-shard-max-ms` is.
 const OVERDUE_MIN: Duration = Duration::from_millis(500);
-/// This many renewals must be lost or late before a running transaction is overdue.
+/// The renewal period is `overdue_after` divided by this, to leave time for a lost or late renewal.
 const RENEWALS_UNTIL_OVERDUE: u32 = 4;
 /// How long a leader tries to get a plain pipeline's votes before it commits alone, at the cost of the pipeline's
 /// order. Longer than a failover or a short stall.

@@ -19,7 +19,7 @@ const LAG_MAX: Duration = Duration::from_millis(250);
 pub(super) const STALLS_MAX: u8 = 8;
 /// The minimum time to search for a leader, even past the pipeline's deadline. The leader may only have been slow.
 const SEARCH_MIN: Duration = Duration::from_secs(2);
-/// How long to search for a leader that can confirm an abort. Covers a stall of four seconds plus an election.
+/// How long to search for a leader that can confirm an abort. Covers a four-second outage plus an election.
 const SEARCH_MAX: Duration = Duration::from_secs(6);
 
 /// Resolves to `Ok` when a shard's commands may be retried, or else to their error.
@@ -39,7 +39,8 @@ pub(super) fn probe(routes: Routes, shard: ShardId, deadline: Instant) -> Stall 
     })
 }
 
-/// Aborts a transaction on a shard, and waits until the shard confirms that it executed nothing. `begun` is its start.
+/// Aborts a transaction on a shard, and waits until the shard confirms that it executed nothing. `begun` is when the
+/// attempt started.
 pub(super) fn abort(routes: Routes, id: TransactionId, (shard, basis): (ShardId, Basis), begun: Instant) -> Stall {
     let call = Call::Steps(Steps { steps: confirmed_abort(id, basis).into(), ..Steps::default() });
     ask(routes, (shard, call), clock::instant() + SEARCH_MAX, move |response| {

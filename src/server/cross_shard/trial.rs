@@ -13,7 +13,7 @@ use crate::server::Server;
 use crate::shard::locks::WatchedKeys;
 use crate::types::Slot;
 
-/// A run starts no further member after 1/`TIME_SHARE` of the time in which leaders consider a transaction abandoned.
+/// A run starts no further member after 1/`TIME_SHARE` of the time that it takes a transaction to become overdue.
 const TIME_SHARE: u32 = 8;
 
 pub(super) struct Ran {

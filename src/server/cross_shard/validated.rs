@@ -19,7 +19,7 @@ use crate::server::Server;
 use crate::shard::locks::{Action, Call, Client, Event, Operation, Outcome, Response, WatchedKeys};
 use crate::types::{ReadPolicy, ShardId};
 
-/// The reads fall back to locks after this many failed validations.
+/// The reads fall back to locks after this many conflicts or void attempts.
 const CONFLICTS_MAX: u32 = 2;
 
 impl Server {

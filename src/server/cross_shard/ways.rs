@@ -1,4 +1,4 @@
-//! Runs requests as one transaction, which locks in `Prepare` or beforehand. Retries as long as nothing was written.
+//! Runs requests as one transaction, which locks in `Prepare` or beforehand. Retries only if nothing was written.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -31,9 +31,11 @@ const RUNS_MAX: u32 = 4;
 const OPTIMISTIC_ATTEMPTS_MAX: u32 = 2;
 /// After this many failed attempts, the duration of runs counts towards the deadline.
 const EXCUSED_ATTEMPTS_MAX: u32 = 16;
-/// A `Prepare` that may not wait for a newer transaction is retried this often with a new ID, before locking first.
+/// How often a `Prepare` that would have to wait for a newer transaction is retried with a new ID. After that, the
+/// transaction takes its locks first.
 const OUTRANKED_MAX: u32 = 8;
-/// After the first lost response, the deadline is at least this far away. Covers a reconnect and an election.
+/// After the first attempt that is void or gets no response from a leader, the deadline is at least this far away.
+/// Covers a reconnect and an election.
 const RETRY_TIME_MIN: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

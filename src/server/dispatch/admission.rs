@@ -19,7 +19,8 @@ impl Dispatcher<'_> {
             return Some(Outcome::FlushFirst);
         }
         if self.server.redirects(request.session) {
-            // This node can forward a batch to its leader, but drives transactions only on the slots that it leads.
+            // A tracking client's script must run at the leader. That needs a redirect only for a transaction: this
+            // node can forward a batch, but drives transactions only on the slots that it leads.
             let is_driven = matches!(plan, Plan::Transaction | Plan::Alone(Place::Driver));
             let policy = if is_driven { policy } else { self.chosen_policy(request.session, request.command()) };
             if let Some(error) = self.redirection(request.session, policy, spec, args) {

@@ -89,9 +89,10 @@ impl Single {
     }
 }
 
-/// Executes a batch at its shard, local or remote. An error is returned as the reply.
+/// Executes a batch at its shard, local or remote. Requests whose slots have migrated are rerouted.
 ///
-/// Requests whose slots have migrated are rerouted. Only a batch with an undoable script may get too few replies.
+/// A failure may yield a single error reply for the whole batch. Otherwise only a batch with an undoable script may get
+/// too few replies.
 pub(in crate::server) async fn execute_batch(
     server: &Server,
     target: &Target,

@@ -115,7 +115,8 @@ impl Blocking {
         }
     }
 
-    /// Probes the keys, or only those before the key that was `seen` to have an element. An error is for the client.
+    /// Probes the keys, or only those before the key that was `seen` to have an element. The error is the text for
+    /// the client.
     async fn survey(
         &self,
         command: &mut BlockingCommand,

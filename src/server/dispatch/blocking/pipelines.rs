@@ -91,8 +91,8 @@ impl Pushes {
     }
 }
 
-/// Returns whether the shard's leader itself delays this command until blocked clients have popped. It does not for a
-/// command that also pushes, such as LMOVE, whose destination key it would miss.
+/// Returns whether the shard's leader can be relied on to delay this command until blocked clients have popped.
+/// Commands that also push are excluded: BLMOVE, for example, is not delayed for its destination key.
 fn waits_at_leader(spec: &CommandSpec) -> bool {
     spec.flags.has(Flags::SCRIPT) || ((sees_elements(spec) || spec.waits.is_some()) && !adds_elements(spec))
 }

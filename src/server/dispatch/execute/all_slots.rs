@@ -44,7 +44,7 @@ impl Dispatcher<'_> {
         if !spec.is_write() {
             return self.timed(request).record_on_completion(args, executing);
         }
-        // A write continues even if its client disconnects. The shards count its parts.
+        // A write continues even if its client disconnects. The shards or the driver count it.
         let executing = runtime::spawn(executing);
         Outcome::Wait(Box::pin(async move {
             executing.await.unwrap_or_else(|_| LateReply::error(TASK_FAILED_ERROR, options.protocol))
