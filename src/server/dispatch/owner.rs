@@ -18,7 +18,8 @@ impl Server {
         router.find(shard).map(Cow::Borrowed).or_else(|| self.cluster.as_ref()?.newest_target(shard).map(Cow::Owned))
     }
 
-    /// Returns the shard to try next for a slot: from the hints, or else from `router`, which must not be empty.
+    /// Returns the shard to try next for a slot: from the hints, else from the cluster's metadata, else from `router`,
+    /// which must not be empty.
     pub(super) fn likely_owner<'r>(&self, router: &'r Router, hints: &Hints, slot: Slot) -> Cow<'r, Target> {
         let shard = self.cluster.as_ref().and_then(|node| hints.shard_of(&*node.state()?, slot));
         let by_table = || Cow::Borrowed(router.target(router.position_of(slot)));

@@ -1,7 +1,7 @@
 //! Client pauses: `CLIENT PAUSE`, and the hold on writes while the final RDB file is written.
 //!
-//! Keys do not expire during a pause. So every method that may begin or end one takes `replicas`, which lists the open
-//! replicas whose expiry it must suspend or resume.
+//! Expired keys are not swept during a pause, though reads still hide them. So every method that may begin or end a
+//! pause takes `replicas`, which lists the open replicas whose sweeps it must suspend or resume.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};

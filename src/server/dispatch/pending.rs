@@ -38,7 +38,7 @@ pub use publisher::LastPublisher;
 
 pub struct How<'a> {
     pub server: &'a Arc<Server>,
-    /// A request with several slots may go to the driver if a migration has put its slots on different shards.
+    /// If a migration has moved a batch's slots, rerouting may hand its requests back to the driver.
     pub may_transact: bool,
     /// Commands for different shards take effect in the order sent.
     pub keeps_order: bool,
@@ -288,8 +288,8 @@ impl PendingBatches {
     /// Submits all batches and appends their replies to `out`, in request order. Afterwards the client's mailbox has
     /// the execution time of the slowest batch.
     ///
-    /// If there is no batch, waits for the messages of earlier scripts, and for blocked clients to pop after earlier
-    /// pushes.
+    /// If there is no batch, waits for the messages of earlier scripts. With or without batches, if the pipeline was
+    /// interrupted after a push, then waits for blocked clients to pop.
     pub async fn execute(&mut self, how: &How<'_>, out: &mut ReplyBuffer) {
         if self.is_empty() {
             if let Some(node) = how.cluster {

@@ -24,7 +24,7 @@ impl Dispatcher<'_> {
         spec: &'static CommandSpec,
         args: &[&[u8]],
     ) -> Option<CommandError> {
-        // A command with invalid arguments is not redirected, because any shard can report the error.
+        // A command whose keys cannot be parsed is not redirected, because any shard can report the error.
         let keys = keys_of(spec, args).ok()?;
         let &(first, _) = keys.first()?;
         let slot = slot_of(args[first]);

@@ -223,7 +223,7 @@ impl Server {
             is_read_only,
             is_over_memory,
             may_debug: self.scripts.may_debug.load(Relaxed),
-            // Redirected clients expect the rules of Redis Cluster.
+            // With `cluster-routing redirect`, clients expect the rules of Redis Cluster even with one shard.
             may_cross_slots: router.is_undivided() && !(self.cluster.is_some() && self.limits.redirects.load(Relaxed)),
             is_undoable,
             obeys_keyspace_limits: !has(ScriptFlags::ALLOW_OOM) && Level::INTEGRITY.is_in_force(),
@@ -320,7 +320,8 @@ impl Server {
     }
 
     /// Returns the effect of long-running scripts on a command. A standalone server is blocked as a whole, as Redis is.
-    /// In a cluster, other shards are unaffected, and so is a node that only follows the script's shard.
+    /// In a cluster, a script blocks only the commands for its shard, and only on that shard's leader. An unlogged
+    /// script also blocks PING on the node that runs it.
     #[cold]
     fn busy(&self, router: &Router, spec: &'static CommandSpec, args: &[&[u8]]) -> Option<Busy> {
         let flags = args.get(1).and_then(|name| find_subcommand(spec, name)).map_or(spec.flags, |it| it.flags);

@@ -16,13 +16,14 @@ use crate::types::number::parse_u64;
 use crate::types::slot::slot_of;
 use crate::types::{SLOT_COUNT, Slot, SlotSet};
 
-/// A window is at most this many times as large as all earlier windows together.
+/// Before it is extended, a window is at most this many times as large as all earlier windows together.
 const GROWTH_MAX: usize = 8;
 /// A window is extended by up to this many slots if that involves no further shard.
 const FREE_SLOTS_MAX: usize = 512;
 /// A step in key order requests at least this many keys from each shard, unless COUNT is lower.
 const SHARE_MIN: usize = 16;
-/// A cursor that starts a scan like `0`, but in slot order, unless a single step completes the scan.
+/// A cursor that starts a scan in slot order, whereas `0` may start one in key order. A shard that can scan in key
+/// order and has few keys with the prefix still returns them all in one step.
 const RESTART: &[u8] = b"1";
 
 /// The start of the next step.

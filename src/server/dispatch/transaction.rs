@@ -46,7 +46,7 @@ impl Queued {
         size_of::<Self>() + args.iter().map(|arg| arg.len() + size_of::<(usize, &[u8])>()).sum::<usize>()
     }
 
-    /// Returns whether a shard executes the command, as part of the block.
+    /// Returns whether the command is one of the block's reads and writes. False for a message, even an included one.
     pub(in crate::server) fn is_in_block(&self) -> bool {
         !matches!(self.spec.handler, Handler::Server(_))
     }
@@ -204,7 +204,7 @@ impl WatchList {
             (Some(watch), None) => {
                 self.shards.push(ShardWatch { shard, slot: slot_of(keys[0].as_ref()), slots: slots.into_set(), watch });
             }
-            // After a migration, two parts of one WATCH may each have created a watch at the same shard.
+            // The watch is gone, or after a migration two parts of one WATCH each created a watch at the same shard.
             _ => self.lost = true,
         }
     }

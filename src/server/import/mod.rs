@@ -10,7 +10,7 @@
 //!
 //! # Invariants
 //! - **Every write of the source is executed exactly once, or the import does not report that it has caught up.** After
-//!   an unknown outcome the full sync restarts. After a permanent error the import stops.
+//!   an unknown outcome in the stream, the full sync restarts. After a permanent error the import stops.
 //! - **Only the import changes keys.** The import hold ([`ImportHold`](crate::stats::import_hold::ImportHold)) rejects
 //!   client writes, and keeps the shards' time from passing the point that the import has reached.
 //! - **Existing keys are deleted only after their replacement has arrived:** the complete RDB files of all masters.
@@ -149,7 +149,7 @@ impl Server {
         Ok(())
     }
 
-    /// Requests the switchover, and waits up to `repl-timeout` for the import to catch up and complete.
+    /// Requests the switchover, and waits for the import to end. Gives up if it has not caught up in `repl-timeout`.
     async fn wait_for_switchover(&self) {
         const LOOK: Duration = Duration::from_millis(5);
         let (asked, timeout) = (clock::instant(), Duration::from_secs(self.settings.unsigned(Setting::ReplTimeout)));

@@ -80,7 +80,8 @@ impl ShardBatch {
         start..self.ends[self.taken - 1]
     }
 
-    /// Returns whether the part has completed, but its last requests have no reply because they were not executed.
+    /// Returns whether the part's last requests have no reply because they were not executed. Also true for a part that
+    /// was never submitted, so that the driver gets all its requests.
     #[inline]
     pub(super) fn is_handed_back(&self) -> bool {
         self.ends.len() < self.batch.len() && is_whole(&self.replies, &self.ends)

@@ -86,7 +86,8 @@ pub fn block(
     }
     let (writes, searches) = (any(|it| it.spec.is_write()), any(|it| it.spec.is_driven_search()));
     let (has_scripts, spans_engines) = (any(|it| it.spec.flags.has(Flags::SCRIPT)), any(|it| it.spans_engines));
-    // A leader runs a block across engines before logging it, and there cannot undo a script or cover all keys.
+    // A leader evaluates a block across engines in a dry run, which cannot execute a command on all keys. With several
+    // engines, any script may use more than one of them.
     let has_scripts_across_engines = has_scripts && mode.has_several_engines;
     let position = if mode.crosses_shards() {
         if mode.level < Level::LONG_TRANSACTIONS && any(|it| it.spec.is_swap()) {
@@ -99,7 +100,8 @@ pub fn block(
         (!(is_wide && mode.may_transact() && mode.level >= Level::ENGINE_TRANSACTIONS)).then_some(0)
     } else {
         let is_wide = any(|it| it.spec.is_about_all_keys());
-        // Such a command was queued while transactions could still cross shards. In a cluster, the shard rejects it.
+        // Unless the client is redirected, such a command was queued while transactions could still cross shards. In a
+        // cluster, the block goes to the driver if `crosses_own_shards`, and otherwise the shard rejects it.
         if is_wide && !mode.is_cluster {
             return Err(CommandError::Static(CROSS_SLOT));
         }

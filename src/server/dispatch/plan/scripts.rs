@@ -6,7 +6,7 @@ use crate::script::{Habit, Program, ScriptFlags};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reach {
-    /// Only keys on the shards of its declared keys. Every command other than a script has this reach.
+    /// Only the slot of its declared keys, unless one shard owns all slots. Also used for commands other than scripts.
     Declared,
     /// Any keys. If the script leaves its declared slots or its engine, the shard undoes it and the driver runs it again.
     Undoable(Habit),

@@ -11,7 +11,8 @@ use crate::script::{Channels, Program, Subscriptions};
 use crate::server::connection::session::Session;
 use crate::server::{Server, commands};
 
-/// Limits on the channels of one kind that a call carries: their number, and the total length of their names.
+/// Limits on the number of channels of one kind, and on the total length of their names. They apply separately to the
+/// channels known to the node and to those among a call's keys and arguments.
 const CHANNELS_MAX: usize = 1024;
 const CHANNELS_MAX_BYTES: usize = 64 * 1024;
 const FEW_CHANNELS: usize = 16;
