@@ -236,10 +236,10 @@ impl Settings {
         self.unsigned(setting).max(if self.is_pinned(setting) { 0 } else { needed })
     }
 
-    /// Returns whether an operator has explicitly set a value that `at_least_unless_pinned` would otherwise raise.
+    /// Returns whether an operator has explicitly set a value that would otherwise grow with the data.
     /// CONFIG REWRITE must write such a value even if it is the default.
     pub(super) fn is_pinned(&self, setting: Setting) -> bool {
-        matches!(setting, Setting::LsmWriteBufferBytes | Setting::ScrubBytesPerSecond)
+        matches!(setting, Setting::LsmWriteBufferBytes | Setting::ScrubBytesPerSecond | Setting::DiskReserveBytes)
             && (self.is_configured(setting) || self.set_at_runtime.lock().contains(&setting))
     }
 

@@ -88,7 +88,7 @@ with_ignored_settings! {
         ProtectedMode: "protected-mode", Kind::Bool, "yes", RUNTIME;
         /// Length of the kernel's queue of connections waiting to be accepted.
         TcpBacklog: "tcp-backlog", SMALL_COUNT, "511", START;
-        /// Interval of TCP keepalive probes, in seconds. 0 disables them.
+        /// Idle seconds after which a client is sent TCP keepalive probes. 0 disables them.
         TcpKeepalive: "tcp-keepalive", SMALL_COUNT, "300", CLUSTER_WIDE;
         /// Number of threads that serve connections and run commands. 0 means the number of cores minus one (at least
         /// 1), which leaves a core for the log, the engines and the kernel.
@@ -308,8 +308,8 @@ with_ignored_settings! {
         /// the file system. 0 reserves none. If it is not set, the reserve grows with the `lsm` files, up to a
         /// twentieth of the file system or 8 GiB.
         DiskReserveBytes: "disk-reserve-bytes", Kind::Bytes { min: 0, max: i64::MAX }, "64mb", START;
-        /// Take a snapshot and truncate the log after at most this many bytes of log. Some replicas do so after two
-        /// thirds of it.
+        /// Take a snapshot and truncate the log after this many bytes of log, or the size of the last snapshot if that
+        /// is larger. Some replicas do so after two thirds of it.
         SnapshotLogBytes: "snapshot-log-bytes", Kind::Bytes { min: MIB, max: i64::MAX }, "64mb", RUNTIME;
         /// Take a snapshot after this many log entries, provided that the log has reached a quarter of its byte
         /// threshold. With 0, only the byte threshold applies.
@@ -414,7 +414,8 @@ with_ignored_settings! {
         ClientQueryBufferLimit: "client-query-buffer-limit", Kind::Bytes { min: MIB, max: i64::MAX }, "1gb",
             CLUSTER_WIDE;
         /// Output buffer limits at which a slow client is disconnected. Each class (`normal`, `replica`, `pubsub`) has
-        /// a hard limit, a soft limit, and the seconds for which the soft limit may be exceeded.
+        /// a hard limit, a soft limit, and the seconds for which the soft limit may be exceeded. For `replica`, only
+        /// the hard limit applies.
         ClientOutputBufferLimit: "client-output-buffer-limit",
             words(special::output_buffer_limits, "groups of class, hard limit, soft limit and seconds"),
             "normal 0 0 0 slave 256mb 64mb 60 pubsub 32mb 8mb 60", CLUSTER_WIDE;
