@@ -211,7 +211,7 @@ impl HashEngine {
         database.put(at, hash, position, expires_at, value, clock);
     }
 
-    /// Edits a string. If `ranges` is given, `edit` changes no existing bytes outside them.
+    /// Edits a string. If `ranges` is given, `edit` must not change existing bytes outside them.
     fn edit_bytes(
         &mut self,
         at: Address<'_>,

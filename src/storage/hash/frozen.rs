@@ -32,7 +32,8 @@ use crate::types::{Db, Slot};
 
 /// Minimum number of chunks for a list to be frozen.
 const FROZEN_MIN_CHUNKS: usize = 32;
-/// Maximum elements or keys in a part. Loading a part holds the write lock for a time proportional to their number.
+/// Maximum keys in a section, or elements in a part of any value except a string. Loading a part holds the write lock
+/// for a time proportional to their number.
 const PART_ITEMS_MAX: usize = 8192;
 
 /// Returns whether a value is large enough to be frozen instead of serialized under the lock.

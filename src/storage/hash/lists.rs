@@ -21,7 +21,7 @@ const SMALL_MAX_BYTES: usize = 1024;
 
 /// Free space in front of a small list in the scratch buffer, for pushes at the head.
 const SCRATCH_HEADROOM_BYTES: usize = 128;
-/// Maximum capacity of the scratch buffer that is retained between writes.
+/// `keep_scratch` frees the scratch buffer if its capacity exceeds this.
 const SCRATCH_KEPT_BYTES: usize = 64 * 1024;
 
 /// The location and form of a list that is about to be changed.

@@ -114,7 +114,8 @@ use super::{EncodingSettings, StorageResult};
 use crate::types::compaction::{Compaction, DONE, Step};
 use crate::types::{Db, SLOT_COUNT, Slot, SlotSet, UnixMs};
 
-/// A database, hash, set or sorted set with at least this many items is freed on a background thread.
+/// A database, hash, set, sorted set or stream with at least this many items is freed on a background thread. For a
+/// stream, the items are its allocations.
 const LAZY_FREE_MIN_ITEMS: usize = 4096;
 
 /// Longest string stored in its key's record. Longer ones are separate, so that changing the expiry does not copy them.
@@ -156,7 +157,7 @@ pub struct HashEngine {
     encoding: EncodingSettings,
     /// Time of a recent write or of `set_clock`, as an access clock. For operations that get no time, such as loading.
     clock: u32,
-    /// Reusable buffer for building compact encodings.
+    /// Reusable buffer for editing small collections and the pages of extension values.
     scratch: Vec<u8>,
     /// The large values that were moved to another key since the savepoint began.
     moves: Vec<Move>,

@@ -23,7 +23,7 @@ use crate::types::compaction::{Compaction, DONE, Step};
 pub(super) const PAGE_ITEMS: usize = 508;
 /// Maximum number of items without paging. A slot's table stays below it with a hundred million evenly spread keys.
 pub(super) const FLAT_MAX: usize = 16 * PAGE_ITEMS;
-/// Capacities up to this many items are not shrunk.
+/// A removal does not shrink a capacity of up to this many items.
 pub(super) const SHRINK_MIN: usize = 32;
 
 #[derive(Clone)]
@@ -230,7 +230,7 @@ impl<T: Keep> IndexMut<usize> for Paged<T> {
 /// A point-in-time view of a `Paged`, consumed from the front. Each page is released after its last item.
 pub(super) struct FrozenPages<T: Keep> {
     full: VecDeque<Frozen<[T; PAGE_ITEMS]>>,
-    /// The last page, which can be empty.
+    /// A copy of the items after the full pages: all items of a short vector. Can be empty.
     tail: Option<Frozen<Box<[T]>>>,
     /// Number of items consumed from the first page.
     taken: usize,

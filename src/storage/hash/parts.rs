@@ -2,8 +2,8 @@
 //!
 //! Between two parts, a value is an ordinary value with the elements loaded so far. So it can be snapshotted or
 //! removed, and loading can continue after a restart. Except in a list, each part states how many elements follow, so
-//! the first part can reserve capacity for all of them and later parts cause no rehash. After a restart, the next part
-//! reserves it again.
+//! the first part can reserve capacity for all of them, which avoids repeated rehashing. Later parts request that
+//! capacity again, because a restart loses it.
 
 use super::database::Database;
 use super::dense::hash_of;

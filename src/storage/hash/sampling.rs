@@ -1,8 +1,9 @@
 //! The hash engine's support for eviction: memory use by key class, and sampling of candidates.
 //!
-//! Sampling is systematic: from a random start, it takes evenly spaced runs of eligible keys in slot order. The
-//! `census` module counts each slot's keys by class (`KeyClass`), so sampling a few volatile keys among millions reads
-//! only the slots that contain them.
+//! Sampling is systematic: from a random start, it counts off evenly spaced runs of eligible keys in slot order. Each
+//! slot contributes as many keys as fall into the runs, picked at scattered positions. The `census` module counts each
+//! slot's keys by class (`KeyClass`), so sampling a few volatile keys among millions reads records only in the slots
+//! that contain them.
 
 use std::iter::successors;
 
