@@ -43,7 +43,7 @@ pub struct Change {
 
 #[derive(Clone, Copy, Default)]
 struct Scope {
-    /// The maximum size of the data in bytes; 0 for no limit.
+    /// The maximum size of the data in bytes; 0 for no limit. The node's is also 0 if no policy evicts.
     limit: u64,
     /// While the data shrinks to a lowered limit, writers wait only if the data is larger than this many bytes.
     grace: u64,

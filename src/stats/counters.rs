@@ -151,7 +151,7 @@ pub struct ShardStats {
     /// Changes since the shard was opened. Never reset.
     pub dirty: AtomicU64,
     pub entries: AtomicU64,
-    /// Batches of reads served, in a cluster.
+    /// Calls of `lock_for_read` in a cluster, which approximate the batches of reads.
     pub read_batches: StripedCounter,
     /// The size of the data when it was last measured.
     pub seen_bytes: AtomicU64,
@@ -265,8 +265,8 @@ impl Counters {
         self.track_latency.store(on, Ordering::Relaxed);
     }
 
-    /// Returns a seed for the random numbers of reads. The seed is itself random, because evenly spaced seeds could
-    /// yield overlapping sequences.
+    /// Returns a seed for the random numbers of reads, sampling and the like. The seed is itself random, because evenly
+    /// spaced seeds could yield overlapping sequences.
     pub fn next_read_seed(&self) -> u64 {
         thread_local! {
             /// Each thread counts from its own random start, so that no counter is shared.

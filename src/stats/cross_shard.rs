@@ -24,7 +24,7 @@ pub struct CrossShard {
     pub early_replies: AtomicU64,
     /// Attempts that were aborted with nothing written.
     pub aborts: AtomicU64,
-    /// Attempts that hit another transaction's lock or failed validation.
+    /// Times that an attempt hit another transaction's lock or failed validation.
     pub conflicts: AtomicU64,
     /// Times that a command, a transaction or a slot hand-over waited for locks at this node's leaders.
     pub lock_waits: AtomicU64,

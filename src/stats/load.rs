@@ -32,7 +32,7 @@ const SLOW_NANOS: u64 = 50_000;
 const REQUEST_NANOS: u64 = 2000;
 /// The assumed overhead of a write at a follower.
 const REPLAY_NANOS: u64 = 500;
-/// Caps the time of an O(1) command. If it took longer, its thread was descheduled.
+/// Caps the time of an O(1) command. If it took longer, its thread is assumed to have been descheduled.
 const CONSTANT_MAX_NANOS: u64 = 20_000;
 
 thread_local! {
@@ -56,7 +56,7 @@ pub struct Work {
 pub struct Samples {
     pub duration: Duration,
     pub slots: BTreeMap<u16, Work>,
-    /// The busiest keys, each with its slot and its time in nanoseconds. The times are lower bounds.
+    /// The busiest keys, each with its slot and its estimated time in nanoseconds since it last entered the ranking.
     pub keys: Vec<(u16, Vec<u8>, u64)>,
 }
 

@@ -22,9 +22,9 @@ bugs! {
     PanicInReads = "PANIC-IN-READS",
     /// The task that writes to the log panics.
     ProposerPanics = "PROPOSER-PANICS",
-    /// Commands on a chosen key panic before they change anything.
+    /// Writes whose first argument is a chosen key panic before they change anything.
     Panic = "PANIC",
-    /// Commands on a chosen key panic after a change.
+    /// Writes whose first argument is a chosen key panic after a change.
     PanicHalfWay = "PANIC-HALF-WAY",
     /// The expiry of a chosen key panics.
     PanicExpiry = "PANIC-EXPIRY",

@@ -26,7 +26,7 @@ pub struct Stats {
     pub output_limit_disconnections: AtomicU64,
     /// Clients closed because of `maxmemory-clients`.
     pub evicted_clients: AtomicU64,
-    /// Clients closed because their requests were too large.
+    /// Clients closed because their buffered input exceeded the query buffer limit.
     pub query_limit_disconnections: AtomicU64,
     pub auth_failures: AtomicU64,
     pub denied_commands: AtomicU64,

@@ -16,7 +16,8 @@ use crate::storage::store::Store;
 use crate::types::slot::slot_of;
 use crate::types::{Db, NodeId, UnixMs};
 
-/// How long a WATCH waits for a locked key. After that the watch starts anyway, and its EXEC may get nil.
+/// How long a WATCH waits for a locked key, extended while the shard's transactions make progress. After that the watch
+/// starts anyway, and its EXEC may get nil.
 const WATCH_WAIT_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
