@@ -22,9 +22,9 @@ const HOT_KEYS: u8 = 4;
 pub struct Traffic {
     /// A bit for each observer that is on.
     watchers: AtomicU8,
-    /// Commands with large requests, in bytes.
+    /// Commands with large requests. An entry's amount is the request's size in bytes.
     pub large_requests: CommandLog,
-    /// Commands with large replies, in bytes.
+    /// Commands with large replies. An entry's amount is the reply's size in bytes.
     pub large_replies: CommandLog,
     slots: OnceLock<Box<[[AtomicU64; 3]]>>,
     hot_keys: Mutex<Option<HotKeys>>,

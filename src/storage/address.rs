@@ -2,7 +2,7 @@
 
 use crate::types::{Db, Slot, slot::slot_of};
 
-/// A key with its database and hash slot, computed once per command.
+/// A key with its database and hash slot, so that engines need not compute the slot again.
 #[derive(Clone, Copy, Debug)]
 pub struct Address<'a> {
     pub db: Db,
@@ -27,7 +27,7 @@ impl<'a> Address<'a> {
         }
     }
 
-    /// Like `new`, but reuses the slot of `previous` if the key is equal, as in consecutive commands on a queue.
+    /// Like `new`, but reuses the slot of `previous` if the key is equal, as in consecutive pushes to one list.
     #[inline]
     pub fn after(previous: Option<&Self>, db: Db, key: &'a [u8]) -> Self {
         match previous {

@@ -178,7 +178,7 @@ fn finish(mut bytes: Vec<u8>, kind: Kind, (all, chain): (Unordered, &Chain)) -> 
     mix(Domain::Value, &bytes)
 }
 
-/// Returns the digest of the keys of one database and engine that are live at `now`.
+/// Returns the digest of the visible keys of one database and engine that are live at `now`.
 pub fn digest_engine(engine: &dyn Engine, db: Db, now: UnixMs) -> StorageResult<Digest> {
     let mut all = Digest::default();
     let mut failure: Option<StorageError> = None;

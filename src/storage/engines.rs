@@ -29,7 +29,7 @@ impl AnyEngine {
         }
     }
 
-    /// Sweeps all garbage and asserts that no collection has left rows behind.
+    /// Sweeps all garbage and asserts that no element, garbage or expiry rows remain. Tree nodes are not checked.
     pub(super) fn assert_no_elements(&mut self) {
         self.sweep_all();
         if let Self::Lsm(engine) | Self::BTree(engine) = self {

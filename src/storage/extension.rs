@@ -6,7 +6,8 @@ use crate::ordered::ColdSort;
 use crate::types::extension::{AnyHead, ExtensionId, ExtensionType, Head, Malformed};
 use crate::types::{EXTENSIONS, UnixMs};
 
-/// Maximum number of head edits that a savepoint journals individually.
+/// Maximum number of head edits that a savepoint journals individually: per database in the hash engine, and per head
+/// in a row engine.
 pub(super) const NOTED_EDITS_MAX: usize = 32;
 
 /// The size assumed for a page in estimates.

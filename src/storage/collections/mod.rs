@@ -1,4 +1,5 @@
-//! Collections as commands see them: for each type, a read view and its part of the [`Engine`](super::Engine) trait.
+//! Collections as commands see them: for each type, a read view and, except for hashes, its part of the
+//! [`Engine`](super::Engine) trait.
 //!
 //! A view is an enum over the engines' own views: `Native` for the hash engine, and `Rows` for the disk engines. Unlike
 //! a trait object, it needs no allocation and no dynamic dispatch.

@@ -65,7 +65,7 @@ impl Drop for IgnoredAccesses {
     }
 }
 
-/// Sets how all engines of the process track accesses, with `lfu-log-factor` and `lfu-decay-time`.
+/// Sets how all hash engines of the process track accesses, with `lfu-log-factor` and `lfu-decay-time`.
 pub fn track_accesses(tracking: Tracking, log_factor: u32, decay_minutes: u32) {
     LOG_FACTOR.store(log_factor, Relaxed);
     DECAY_MINUTES.store(decay_minutes, Relaxed);
@@ -77,7 +77,7 @@ pub fn counts_accesses() -> bool {
     TRACKING.load(Relaxed) == Tracking::Frequency as u8
 }
 
-/// Returns whether the eviction policy uses access clocks.
+/// Returns whether any eviction policy, the server's or a keyspace's, uses access clocks.
 pub(super) fn is_tracked() -> bool {
     TRACKING.load(Relaxed) != Tracking::Seconds as u8
 }

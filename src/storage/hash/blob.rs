@@ -92,7 +92,7 @@ impl Blob {
         Self { low, high }
     }
 
-    /// Moves the bytes out of a sparse slab, unless a clone shares them.
+    /// Moves the allocation if that reduces fragmentation (`slab::compact`), unless a clone shares it.
     pub(super) fn compact(&mut self, compaction: &mut Compaction) {
         // Acquire: reads by a dropped clone must happen before the memory is freed.
         if self.owners().is_none_or(|owners| owners.load(Ordering::Acquire) == 1) {

@@ -22,7 +22,7 @@ static CENSUSES: AtomicU64 = AtomicU64::new(0);
 
 pub(super) type Prefixes = Arc<PrefixList>;
 
-/// The metered prefixes, sorted and non-empty.
+/// The metered prefixes, sorted and distinct, without the empty prefix.
 #[derive(Default)]
 pub(super) struct PrefixList {
     list: Vec<Vec<u8>>,
@@ -70,7 +70,7 @@ pub(super) struct Census {
     pub(super) counted: Amount,
     pub(super) mark: Mark,
     /// Ring buffer of the most recently changed classes. Its length is a power of two and at least the number of
-    /// classes, so a reader that has missed more changes loses nothing by reading all classes instead.
+    /// classes, so once a reader has missed more changes than it holds, reading all classes is no more work.
     changed: Box<[u32]>,
 }
 

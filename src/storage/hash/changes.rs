@@ -206,8 +206,8 @@ impl Changes {
         }
     }
 
-    /// Edits the head of an extension value. While the log has fewer than `NOTED_EDITS_MAX` changes, each edit gets its
-    /// own undo record. After that the whole head is saved once, so that a loop of edits uses bounded memory.
+    /// Edits the head of an extension value. While fewer than `NOTED_EDITS_MAX` changes are recorded, each edit gets
+    /// its own undo record. After that the whole head is saved once, so that a loop of edits adds no more such records.
     pub(super) fn edit_head(&mut self, head: &mut Live<Head>, mut edit: impl FnMut(&mut dyn AnyHead, &mut Self)) {
         let address = |head: &Head| std::ptr::from_ref(head).addr();
         if self.is_open && self.list.len() < NOTED_EDITS_MAX {

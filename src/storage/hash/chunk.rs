@@ -6,7 +6,7 @@
 //! version := 1: whole keys
 //!            2: one key with a list that continues in the next chunk
 //!            3: one key with the last part of such a list
-//!            4: one key with a part of another value; `before` and `after` count the value's other elements
+//!            4: one key with a part of a non-list value; `before` and `after` count the value's other elements
 //!            5: some whole keys of a slot; `before` and `after` count the slot's other keys
 //! section := database: u16 | slot: u16 | count: u32 | count * record
 //! record  := length: varint | length bytes, laid out as in `record`
@@ -90,7 +90,7 @@ impl ChunkWriter {
         table: Option<&SlotTable>,
         originals: &mut Originals,
     ) -> usize {
-        // A slot with many keys gets its own chunks, whose headers let the loader preallocate the whole table.
+        // A slot with many keys gets its own chunks, whose headers let the loader preallocate the slot's index.
         let (before, is_part) = (originals.given, originals.len > FLAT_MAX && !self.whole_values);
         if is_part {
             self.close();
@@ -142,7 +142,8 @@ impl ChunkWriter {
 }
 
 /// Adds the keys of a chunk to `databases`, in order. Fails with `Corrupt` if the chunk is malformed, or contains a key
-/// that already exists or that `admits` rejects. The keys before the error stay loaded.
+/// that `admits` rejects or that already exists, unless the chunk continues that key's value. Fails with `TooNew` for
+/// an unknown extension type. The keys before the error stay loaded.
 pub(super) fn load(
     chunk: &[u8],
     clock: u32,

@@ -24,7 +24,7 @@ const CHUNK_BYTES: usize = 256 << 10;
 pub struct ClockCursor(u16, u16, usize);
 
 impl HashEngine {
-    /// Appends the next chunk of clocks for the keys in `slots`, if the eviction policy uses clocks. With LFU, omits
+    /// Appends the next chunk of clocks for the keys in `slots`, if any eviction policy uses clocks. With LFU, omits
     /// keys whose counter is that of a new key. Returns where to resume, or `None` at the end.
     pub fn write_clocks(&self, slots: &SlotSet, from: ClockCursor, out: &mut Vec<u8>) -> Option<ClockCursor> {
         let mut seen = 0;

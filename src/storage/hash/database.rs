@@ -379,7 +379,7 @@ impl Database {
         true
     }
 
-    /// Reserves capacity for `keys` more keys, if the slot has a table.
+    /// Reserves index capacity for `keys` more keys, if the slot has a table.
     pub(super) fn reserve_more(&mut self, slot: Slot, keys: usize) {
         if let Some(table) = self.slots.get_mut(slot) {
             table.table.reserve(keys);

@@ -15,7 +15,7 @@
 //! need not read the record that fills the gap.
 //!
 //! A large table stores its entries in pages that snapshots share (`paged`); snapshots do not need the positions. Its
-//! positions are split into segments, so that no single write rehashes all of them (`segmented`).
+//! positions are split into segments, so that above 65,536 records no write rehashes all of them (`segmented`).
 
 use super::allocation::allocated_bytes;
 use super::blob::Blob;
@@ -231,7 +231,7 @@ impl DenseTable {
     }
 
     /// Prefetches for removing the records at `positions`, including the last records, which will fill the gaps. Each
-    /// stage reads only memory that the previous stage prefetched.
+    /// stage prefetches memory for the next.
     pub(super) fn prefetch_removals(&self, positions: &[usize]) {
         positions.iter().for_each(|&position| self.entries.prefetch_for_write(position));
         let touched = (self.len() - positions.len()..self.len()).chain(positions.iter().copied());
@@ -239,7 +239,7 @@ impl DenseTable {
         touched.for_each(|position| self.prefetch_positions(hash_at(&self.entries, position)));
     }
 
-    /// Visits all records with this hash, in any order. In practice only keys crafted to collide give several.
+    /// Visits all records with this hash, in any order. The hash has 64 bits and is keyed, so several are very rare.
     pub(super) fn for_each_with_hash(&self, hash: u64, mut visit: impl FnMut(usize, Record<'_>)) {
         self.positions.find(hash, &self.entries, |position| {
             let record = self.record(position);
@@ -316,7 +316,8 @@ impl DenseTable {
         }
     }
 
-    /// Shrinks the index when three quarters of it are unused. An [`Index`] shrinks itself.
+    /// Switches to a smaller form once few enough records remain, and shrinks `Tags` when three quarters of it are
+    /// unused. An [`Index`] shrinks itself.
     fn shrink(&mut self) {
         let len = self.entries.len();
         match &mut self.positions {
@@ -348,7 +349,7 @@ impl DenseTable {
         position
     }
 
-    /// Compacts the table and its records. Calls `visit` after each record, which must not change the key.
+    /// Compacts the table and its records. Passes each compacted record to `visit`, which must not change the key.
     pub(super) fn compact(
         &mut self,
         compaction: &mut Compaction,
@@ -419,7 +420,7 @@ mod tests {
         let mut rng = Rng::new(11);
         let mut table = DenseTable::with_capacity(0);
         let mut list: Vec<Vec<u8>> = Vec::new();
-        // Grows past the limits of both index widths, then shrinks to empty.
+        // Grows through every form of `Positions`, then shrinks until almost empty.
         for (steps, growing) in [(80_000, 95), (200_000, 10)] {
             for _ in 0..steps {
                 if rng.below(100) < growing {
