@@ -14,7 +14,7 @@ pub struct ActiveExpiry {
     sweeping: AtomicBool,
     /// Whether the ticker proposes sweeps (`DEBUG SET-ACTIVE-EXPIRE`). Reads trigger sweeps regardless.
     is_on: AtomicBool,
-    /// No sweep is proposed before this Unix time in ms (`CLIENT PAUSE`).
+    /// No sweep is proposed before this Unix time in ms. Set by `CLIENT PAUSE`, and for the RDB file of a shutdown.
     paused_until: AtomicI64,
 }
 

@@ -23,7 +23,7 @@ pub(super) struct PlantedPanic {
 enum PanicWhen {
     /// Before a command changes anything.
     First,
-    /// After a command has changed something.
+    /// Before a command runs, but after a write to the key `half` that simulates a partial change.
     HalfWay,
     /// When a sweep removes the expired key.
     Expiry,

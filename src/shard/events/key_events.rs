@@ -2,7 +2,8 @@
 //!
 //! The state machine calls [`Events::before_write`] and [`Events::after_write`] around each write, and [`Events::tell`]
 //! for all other changes, while holding the store's write lock. So subscribers see changes in log order, and a
-//! subscription made under the read lock misses no change.
+//! subscription made under the read lock misses no change. An undoable request skips `after_write`: its changes go
+//! through `tell` if it is kept.
 //!
 //! # What counts as a change
 //! As in Redis, a write that changed anything counts as changing all keys that it declares as written. There are two

@@ -116,7 +116,8 @@ fn derive(effects: &mut Effects, context: &WriteContext<'_>, spec: &CommandSpec,
         "HSET" | "HMSET" | "HDEL" => effects.push(db, args),
         "HSETNX" | "HINCRBY" | "HINCRBYFLOAT" => field(effects, context, key, args[2])?,
         _ if spec.group == Group::Hash => {
-            // The remaining hash writes end with `FIELDS count …`.
+            // The remaining hash writes have `FIELDS count …`. Options after the fields are mistaken for field names,
+            // which is harmless because only each field's current state is propagated.
             let fields = args.iter().skip(find(2, b"FIELDS").map_or(2, |at| at + 2));
             let step = if spec.name == "HSETEX" { 2 } else { 1 };
             let mut seen = BTreeSet::new();

@@ -145,7 +145,7 @@ impl Watches {
         }
     }
 
-    /// Removes expired watches and those of other terms. They cannot succeed, and their clients may never remove them.
+    /// Removes expired watches, and those of other terms, which cannot succeed. Their clients may never remove them.
     pub(in crate::shard) fn forget_overdue(&self, term: u64) {
         if !self.any() {
             return;

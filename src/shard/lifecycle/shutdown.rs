@@ -10,7 +10,7 @@ use crate::shard::write::proposer;
 use crate::storage::StorageError;
 use crate::storage::store::Store;
 
-/// Maximum time for which a stopping shard keeps executing new commands.
+/// Maximum time for which a stopping shard waits for its queue to empty.
 const DRAIN_MAX: std::time::Duration = std::time::Duration::from_secs(2);
 /// The reply to commands that were in flight when the shard stopped.
 const ENDED_UNKNOWN: &str =

@@ -20,7 +20,7 @@ const ENGINE_RETRY: Duration = Duration::from_millis(500);
 const ENGINE_RETRY_PAUSE: u32 = 10;
 /// How long commands wait for a log that lacks disk space or file descriptors.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long commands in flight wait for a majority of the replicas.
+/// How long a replica may be without a lease before it releases the clients that wait for the log.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 
 const DISK_FULL_UNKNOWN: &str = "MISCONF the disk is full and the outcome of this command is unknown: it is not \

@@ -42,8 +42,8 @@ impl Arrivals {
         self.0.lock().contended_at = Some(clock::instant());
     }
 
-    /// Waits up to `WAIT_MAX` for the steps of lower rank on this node to take their tickets. Returns `None` at once if
-    /// there was no recent contention.
+    /// Waits up to `WAIT_MAX` for the steps of lower rank at this shard to take their tickets. Returns `None` at once
+    /// if there was no recent contention.
     pub(super) async fn turn(&self, rank: Rank) -> Option<Turn<'_>> {
         let wake = {
             let mut state = self.0.lock();

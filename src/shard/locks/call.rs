@@ -63,7 +63,8 @@ pub enum Call {
     YieldingSteps(Steps),
     /// Since level 6: asks the leader which of these keys have blocked clients. Returns [`Response::Awaited`].
     Awaited(Vec<(Db, Vec<u8>)>),
-    /// Since level 7: asks the leader how many transactions it has prepared. Returns [`Response::Votes`].
+    /// Since level 7: asks the leader how many transactions it has prepared, excluding plain pipelines. Returns
+    /// [`Response::Votes`].
     CountVotes,
 }
 
@@ -205,7 +206,7 @@ impl Client {
     }
 }
 
-/// The result of a [`Call`]. After any failure except `Unknown`, no step of the call is or will be in the log.
+/// The result of a [`Call`]. After any failure except `Unknown`, no step of the call was or will be applied.
 #[derive(Clone, Debug, PartialEq, Encode, Decode)]
 pub enum Response {
     /// The steps were applied on the leader, or nothing was logged and all answers are `Busy`.

@@ -65,7 +65,7 @@ impl Work {
 }
 
 impl Operation {
-    /// Returns the keys that the operation may change, or `None` for a flush or a swap.
+    /// Returns all keys of a write, including those that it only reads, or `None` for a flush or a swap.
     pub fn written_keys(&self) -> Option<Vec<(Db, &[u8])>> {
         match self {
             Self::Command { db, args } => match Command::parse(*db, args).filter(Command::is_write) {

@@ -36,7 +36,7 @@ pub fn decide(answers: impl IntoIterator<Item = Option<Answer>>) -> Decision {
         }
     }
     match latest {
-        // One definite refusal proves that no shard has committed.
+        // One definite refusal proves that no shard has committed, except by a pipeline's `CommitAlone`.
         _ if is_refused => Decision::Retry,
         _ if is_forgotten => Decision::Unknown,
         Some(time) if is_complete => Decision::Commit(time),

@@ -28,7 +28,7 @@ pub(in crate::shard) enum Mode {
     Shared,
     /// For steps that take locks, and for migrations and moves between engines, which need their slots unlocked.
     Exclusive,
-    /// For a multi-shard `Prepare` on keys. It does not wait for a key whose holder's `Commit` or `Abort` is queued.
+    /// For a multi-shard `Prepare` on keys. It does not wait for a key that is [released early](Line::release_early).
     Ranked(Rank),
 }
 
@@ -115,7 +115,7 @@ struct State {
     /// A granted ticket that is alone in the line. Its names, possibly thousands, are reserved only if another arrives.
     lone: Option<u64>,
     locked: LockNames,
-    /// The locks whose `Commit` or `Abort` is queued. A step that is queued later will find them free.
+    /// The locks that are released early. Their `Commit` or `Abort` is queued, so a later step will find them free.
     releasing: LockNames,
     overdue: LockNames,
 }

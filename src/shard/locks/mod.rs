@@ -211,7 +211,7 @@ impl Locking {
         self.known.read().locks.oldest()
     }
 
-    /// Drops all trials before the engines' files are replaced. The caller must hold the store's write lock.
+    /// Drops all trials before the store's data or files are replaced. The caller must hold the store's write lock.
     pub(super) fn drop_trials(&self) {
         self.trials.clear();
     }

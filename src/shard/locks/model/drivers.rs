@@ -125,7 +125,8 @@ impl Search {
         let is_moved = client.answers.contains(&Some(Answer::NotOwned));
         match client.stage {
             Stage::Aborting => self.continue_aborting(client, plan, shard),
-            // An `Abort` that overtakes a `Lock` or `Prepare` is safe, but leaves locks that only a timer frees.
+            // A client without faults has no timers, so it waits for all responses. An `Abort` that overtakes a `Lock`
+            // or `Prepare` is safe, but leaves locks that only a timer frees.
             _ if !is_complete && !plan.has_faults => {}
             Stage::Preparing | Stage::Withdrawing => return self.decide(client, plan),
             Stage::Reading | Stage::Confirming { .. } if has_failed => client.retry(plan),
