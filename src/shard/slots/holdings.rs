@@ -29,7 +29,7 @@ pub struct MigrationId(pub u64, pub u64);
 /// A shard's claim to a slot. The greater of two claims is the newer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct Claim {
-    /// Increases with each hand-over of the slot; 0 for its first owner.
+    /// Starts at 0, and increases each time the slot is handed over or taken back.
     pub generation: u64,
     pub owner: ShardId,
 }
@@ -45,7 +45,7 @@ pub struct Migration {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
 pub enum Step {
-    /// The target starts an incoming migration, if the slots are free. This aborts any older one from the same source.
+    /// The target aborts any incoming migration from the same source, and then starts this one if the slots are free.
     Expect {
         source: ShardId,
         slots: SlotSet,
@@ -80,7 +80,7 @@ pub enum Step {
     },
     /// Deletes any remaining keys of leftover slots, and marks the slots as free.
     Cleared { slots: SlotSet },
-    /// The shard adopts a newer claim from the metadata. Such a claim exists only if the shard has lost log entries.
+    /// The shard adopts a newer claim from the metadata. Needed only after this or another shard has lost log entries.
     Learn { slots: SlotSet, claim: Claim },
     /// The shard permanently stops accepting migrations, if it has no slots.
     Retire,

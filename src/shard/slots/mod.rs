@@ -172,7 +172,7 @@ impl Slots {
         arrivals.any(|migration| migration.slots.contains(slot) && self.announced.lock().contains(&migration.id))
     }
 
-    /// Returns a receiver that is notified of every later change to the holdings.
+    /// Returns a receiver that is notified of every later change to the holdings, except for received parts.
     pub fn holdings_changed(&self) -> watch::Receiver<()> {
         self.changed.subscribe()
     }

@@ -103,7 +103,7 @@ impl Record {
     }
 }
 
-/// A record that was sent to a shard but is not logged yet.
+/// A record in the network, with the shard to which it was sent.
 type Request = (Side, Record);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -335,7 +335,7 @@ impl Search {
     }
 
     fn write(world: &mut World, side: Side, slot: u8) {
-        // Choose an amount that no combination of earlier writes equals, even if they are duplicated.
+        // Choose an amount that no combination of earlier writes equals, even if each is applied twice.
         let amount = 2 * world.acknowledged[slot as usize] + 1;
         world.shards[side].sums[slot as usize] += amount;
         world.acknowledged[slot as usize] += amount;
@@ -547,7 +547,7 @@ struct Explored {
     came_back: bool,
 }
 
-/// Visits every reachable state. Initially, shard `n` owns slot `n`.
+/// Visits every reachable state. Initially, side `n` owns slot `n`.
 fn explore(slots: u8, budget: Budget, mistake: Option<Mistake>) -> Result<Explored, (Violation, Vec<Event>)> {
     let (holdings, facts, steps, networks) = (Numbered::new(), Vec::new(), HashMap::new(), Numbered::new());
     let mut search = Search { slots, mistake, holdings, facts, steps, networks };

@@ -1,7 +1,7 @@
 //! Buffers image chunks that were read but not yet sent, in an anonymous temporary file.
 //!
-//! While an image of a B+ tree is open, LMDB reuses no pages. So its file grows with each write, and never shrinks. An
-//! image can be read much faster than a target can load it, so spooling lets the image be closed sooner.
+//! While an image of a B+ tree is open, LMDB cannot reuse the pages that writes free. So its file grows, and LMDB never
+//! shrinks it. An image can be read much faster than a target can load it, so spooling lets the image be closed sooner.
 
 use std::collections::VecDeque;
 use std::fs::File;

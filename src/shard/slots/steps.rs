@@ -2,10 +2,10 @@
 //!
 //! ```text
 //! step = the proposer's term and the `Step`, encoded by `codec`
-//! data = of `Expect`, the source's list of keyspaces
-//!      | of `Part`, 0 | a chunk of the image
-//!      | of `Part`, 1 | captured writes
-//!      | of `Part`, 2 | access clocks
+//! data = the source's list of keyspaces     in an `Expect`
+//!      | 0 | a chunk of the image           in a `Part`
+//!      | 1 | captured writes                in a `Part`
+//!      | 2 | access clocks                  in a `Part`
 //! ```
 //!
 //! Invalid data from another shard does not stop this one. A part that fails still counts as received, because a replay
@@ -40,7 +40,7 @@ pub fn is_of_image(data: &[u8]) -> bool {
 }
 
 impl Shard {
-    /// Proposes a step as the leader of `term`, after all queued work. `None` means that it may or may not be applied.
+    /// Proposes a step as the leader of `term`, behind the queued entries. `None` means that its outcome is unknown.
     pub async fn take_step(&self, term: u64, step: &Step, data: &[u8]) -> Option<Answer> {
         let mut ticket = None;
         if let Step::Give { migration, .. } = step

@@ -20,7 +20,7 @@ const SOURCE: ShardId = ShardId(2);
 const OPTIONS: ExecuteOptions =
     ExecuteOptions { protocol: Protocol::Resp2, touch: false, policy: ReadPolicy::Lease, count: false };
 
-/// Returns the slot of all keys in these tests.
+/// Returns the slot of the hash tag `{t}`, which most of these tests migrate.
 fn slots() -> SlotSet {
     [slot_of(b"t")].into_iter().collect()
 }

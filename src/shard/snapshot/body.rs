@@ -10,7 +10,7 @@
 //!         | versions 11 and 12: like 9 and 10, plus `chunk | 0 u32` of the locks on keys after those; since level 8
 //! engines = bit 1: the LSM engine can hold keys, bit 2: the B+ tree engine can
 //! placement = length u32 | bytes        the assignment of keys to engines; see `storage::placement`
-//! chunk   = length u32 | bytes          written by the hash engine: a slot or a part of one
+//! chunk   = length u32 | bytes          for the hash engine's chunks, see `storage::hash::chunk`
 //!         | 2^32-1 u32 | length u64 | bytes
 //! rows    = engine u8 | chunk* | 0 u32  all rows of a row engine, as copied by `storage::rows`
 //! ```
@@ -58,7 +58,7 @@ const KEYED_BODY_VERSION: u8 = 11;
 const KEYED_WHOLE_BODY_VERSION: u8 = 12;
 const UNPLACED_BODY_VERSION: u8 = 1;
 const UNPLACED_WHOLE_BODY_VERSION: u8 = 2;
-/// Sanity limit on the size of a placement, larger than any configuration can produce.
+/// Sanity limit on the size of a placement, far above that of any realistic configuration.
 const PLACEMENT_MAX_BYTES: usize = 64 << 20;
 /// Replaces an engine number to mark the end of the rows.
 const END_OF_ROWS: u8 = 255;

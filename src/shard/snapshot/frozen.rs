@@ -35,8 +35,8 @@ impl Frozen {
         Ok(Self { last: last.ok_or_else(|| io::Error::other("no entry is applied yet"))?, origin, job })
     }
 
-    /// Writes a snapshot body that includes all rows. Blocks on I/O. Until it returns, concurrent writes retain the old
-    /// versions of their data in memory.
+    /// Writes a snapshot body that includes all rows. Blocks on I/O. Until it returns, the old versions of data that
+    /// is changed meanwhile are retained: in memory by the hash engine, and in their files by the row engines.
     pub fn write(self, out: &mut dyn io::Write) -> io::Result<()> {
         self.job.write(out)
     }

@@ -1,4 +1,5 @@
-//! A point-in-time image of a shard's values, read while the shard serves requests. SAVE and BGSAVE use it.
+//! A point-in-time image of a shard's values, read while the shard serves requests. SAVE, BGSAVE, live export
+//! and restores from a backup use it.
 //!
 //! The hash engine's slots are serialised as for a snapshot, and each chunk is loaded into a temporary engine from
 //! which the values are read. The row engines are read through a snapshot of their files.

@@ -1,8 +1,8 @@
 //! Decides whether a node has the memory and disk space for a write. A logged write cannot be rejected, so every write
 //! is checked here first.
 //!
-//! The client's node checks first. The shard's leader checks again for writes from other nodes and from transactions,
-//! and counts their bytes against the free disk space when it queues them (`full_disk.rs`).
+//! The client's node checks first. The shard's leader checks again for writes from other nodes and from transactions.
+//! It also counts each write's bytes against the free disk space when it queues the write (`full_disk.rs`).
 
 use std::time::Duration;
 
@@ -106,7 +106,7 @@ impl<'a> Admission<'a> {
         REQUEST_COPIES * request_bytes + value_bytes
     }
 
-    /// Returns the total stored size of a write's keys.
+    /// Estimates the total stored size of a write's keys. Returns 0 without a replica, or if its store stays locked.
     fn stored_bytes(self, (spec, db, args): Write<'_>) -> u64 {
         // Lock recursively, because the caller may already hold the read lock.
         let Some(store) = self.shard.and_then(|shard| shard.store.try_read_recursive_for(STORE_TIMEOUT)) else {

@@ -32,7 +32,7 @@ use crate::types::{Db, UnixMs};
 
 #[derive(Clone, Copy, Debug, crate::codec::Encode, crate::codec::Decode)]
 pub struct Inquiry {
-    /// The index of the full keyspace, or the number of keyspaces for the node; see [`budget`](crate::stats::budget).
+    /// The full keyspace's index, or the keyspace count if the node is full; see [`budget`](crate::stats::budget).
     pub scope: usize,
     /// Only keyspaces whose policies use this order are sampled.
     pub order: Order,
@@ -178,7 +178,8 @@ impl Shard {
 }
 
 impl Space {
-    /// Reports a search index's memory as usage of `prefix`'s keyspace. A pair is bytes of keys without and with a TTL.
+    /// Reports a search index's memory as usage of `prefix`'s keyspace. `before` and `after` each hold the index's
+    /// bytes for keys without a TTL, then for keys with one.
     pub(in crate::shard) fn report_index(&self, prefix: &[u8], before: [u64; 2], after: [u64; 2]) {
         let (budget, (usage, _)) = (&self.reported.counters.budget, &mut *self.reported.usage.lock());
         let keyspace = budget.keyspace_of(Db(0), prefix);

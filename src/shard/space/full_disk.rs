@@ -22,8 +22,8 @@ pub(crate) fn disk_demand(shard: &Shard) -> Demand {
     *demand
 }
 
-/// Makes compactions free the space of deleted values, from when the disk fills up until it has plenty of free space.
-/// Call this every few seconds. Blocks on I/O.
+/// Makes compactions free the space of deleted values, from when the disk fills up until they are done or it has
+/// plenty of free space. Call this every few seconds. Blocks on I/O.
 pub(crate) fn reclaim_deleted(shard: &Shard) {
     match shard.log.reserve().has_plenty() {
         _ if shard.space.is_full() => reclaim(shard, Fill::Full),
@@ -58,7 +58,8 @@ impl Shard {
         self.store.read().data_bytes()
     }
 
-    /// Rewrites row engine files that are mostly dead space, if their live rows fit into `room_bytes`. Blocks on I/O.
+    /// Rewrites a row engine's files if that frees enough space, and the copy is small and fits into `room_bytes`.
+    /// Blocks on I/O.
     pub fn shrink_files(&self, room_bytes: u64) {
         self.shrink_engines(|store| store.shrink_files(room_bytes));
     }

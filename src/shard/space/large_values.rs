@@ -119,7 +119,7 @@ pub(in crate::shard) async fn refusal(shard: &Shard, batch: &CommandBatch) -> Op
         PEAK_BYTES.set(thread_allocated_bytes());
         let fits = catch_unwind(AssertUnwindSafe(|| view.is_none_or(|view| fits(shard, batch, view))));
         if PEAK_BYTES.get() - thread_allocated_bytes() > PURGED_MIN_BYTES {
-            // Release the trial's memory, because the state machine allocates from another arena.
+            // Return the trial's memory to the system now, so that it counts as free again.
             purge_allocator();
         }
         // Admit a batch that panicked: the state machine has its own panic handling.

@@ -61,7 +61,7 @@ impl Space {
         self.engine_full.load(Ordering::Relaxed)
     }
 
-    /// Returns whether ordinary writes are rejected because the disk is full.
+    /// Returns whether ordinary writes are rejected because this node's disk is full or its log is stalled.
     #[inline]
     pub fn is_full(&self) -> bool {
         self.log.is_disk_full() || self.is_engine_full()

@@ -11,7 +11,8 @@ use crate::stats::Counters;
 use crate::types::UnixMs;
 use entry_times::EntryTimes;
 
-/// The interval at which expiry, snapshots and background sweeps are checked.
+/// The interval at which expiry, snapshots and background sweeps are checked. The proposer and transactions also poll
+/// at this interval, for example while they wait for the clock.
 pub(super) const TICK: Duration = Duration::from_millis(50);
 
 pub struct Time {

@@ -51,7 +51,7 @@ impl Shard {
         Ok(())
     }
 
-    /// Waits until the queue has free capacity, or for at most 100 ms.
+    /// Waits until work is next taken from the queue, or for at most 100 ms. The queue may still be full afterwards.
     pub async fn room(&self) {
         let _ = tokio::time::timeout(std::time::Duration::from_millis(100), self.queue.room()).await;
     }
@@ -67,7 +67,8 @@ impl Shard {
         applied.await
     }
 
-    /// On the leader, waits with a timeout until everything submitted so far is applied.
+    /// On the leader, waits with a timeout until the entries that are queued or in flight are applied. Work that is
+    /// still to be decided (`deciding.rs`) may be applied later.
     pub async fn apply_all(&self) {
         if self.is_leader() {
             self.queue.await_log_barrier().await;
