@@ -32,7 +32,7 @@ pub(crate) enum Op {
 }
 
 impl Op {
-    /// Returns the operations up to the end of the last request that writes, and the number of those requests. The
+    /// Returns the operations up to the end of the last request that writes, and the number of requests in them. The
     /// remaining operations are reads, which are safe to retry.
     pub(crate) fn up_to_last_write(ops: &[Self]) -> (&[Self], usize) {
         let (mut end, mut requests, mut found) = (0, 0, (0, 0));
@@ -62,7 +62,7 @@ pub struct CommandBatch {
     pub(in crate::shard) slots: Vec<Slot>,
     pub(crate) sources: Sources,
     source_bytes: usize,
-    /// The scripts that may access slots other than those of their keys, with their indexes in `ops`.
+    /// The scripts that are undone if they access other slots or a second engine, with their indexes in `ops`.
     undoable: Vec<(usize, HabitKey)>,
     /// Set if this process does not have the source of one of the scripts.
     pub(crate) lacks_source: bool,
@@ -126,7 +126,7 @@ impl CommandBatch {
 
     /// Marks the batch as having a MULTI block that publishes messages, or whose remaining commands run outside the
     /// shard. Clients blocked on keys that it pushes to are then served after its entry rather than within it, unless
-    /// the batch carries the block's pub/sub messages.
+    /// the batch carries the block's pub/sub messages. The mark is not forwarded to other nodes.
     pub fn be_part(&mut self) {
         self.is_part = true;
     }
@@ -181,7 +181,7 @@ impl CommandBatch {
         self.has_message() || (!self.is_read_only() && self.sources.values().any(|source| source.usage().may_publish))
     }
 
-    /// Returns whether a command may allocate memory, and so is rejected above `maxmemory`.
+    /// Returns whether a write is flagged `DENYOOM`, and so is rejected above `maxmemory`. Scripts do not count.
     pub fn takes_memory(&self) -> bool {
         self.ops.iter().any(|op| matches!(op, Op::Write { spec } if spec.flags.has(Flags::DENYOOM)))
     }

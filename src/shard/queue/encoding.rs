@@ -15,7 +15,7 @@ use crate::storage::EncodingSettings;
 const LOG_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Queue {
-    /// Adopts the values of another leader's entry, unless the node has set its own.
+    /// Adopts the values of another process's entry, unless the node has set its own.
     pub(in crate::shard) fn inherit_encoding(&self, encoding: &EncodingSettings) {
         let mut settings = self.settings.lock();
         if self.inherits_encoding.load(Ordering::Relaxed) {

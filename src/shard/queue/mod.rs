@@ -133,7 +133,7 @@ pub(crate) struct Queue {
     inherits_encoding: AtomicBool,
     /// Whether the encoding settings have changed since the last [`encoding::log_change`].
     has_new_encoding: AtomicBool,
-    /// The script sources contained in applied entries.
+    /// The script sources of recently applied entries.
     texts: Mutex<ScriptTexts>,
     waiting: Mutex<VecDeque<Waiting>>,
     last_sizes: Mutex<Sizes>,
@@ -373,7 +373,7 @@ impl Queue {
         self.proposals_in_flight.lock().is_empty() && self.is_empty()
     }
 
-    /// Returns how many batches, and requests with steps of transactions across shards, the next entry has so far.
+    /// Returns the number of batches and `submit_lock_steps` calls in the next entry so far.
     pub(crate) fn next_batches(&self) -> usize {
         self.waiting.lock().front().map_or(0, |entry| entry.proposal.batches.len() + entry.proposal.calls.len())
     }

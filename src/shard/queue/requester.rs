@@ -71,7 +71,7 @@ impl Requester {
         }
     }
 
-    /// Marks the request as disrupted if a shard that it needs last failed, at `at_us`, after the request was read.
+    /// Marks the request as disrupted if it was read by `at_us`, the time of the last failure of a shard that it needs.
     #[inline]
     pub(crate) fn note_failure(&self, at_us: i64) {
         if at_us >= self.began_us.load(Relaxed) {

@@ -27,7 +27,7 @@ use crate::storage::EngineKind;
 use crate::storage::rows::{Stop, interruptible};
 use crate::storage::store::Store;
 
-/// Limits the views in the process. Each needs a thread, and a copy of the rows that are not in the files yet.
+/// Limits the views that cold reads use. Each needs a thread, and a copy of the rows that are not in the files yet.
 pub(in crate::shard) static VIEWS: Semaphore = Semaphore::const_new(32);
 
 /// A read's outcome, end time and duration in nanoseconds.
@@ -129,7 +129,7 @@ pub(crate) fn serve_unless_cold(
     reply: &mut Reply<'_>,
     (tally, mailbox): (&mut Tally, &Mailbox),
 ) -> Option<Served> {
-    // A script is never interrupted, because it may already have published a message.
+    // A script is never interrupted, because it would still publish its `keymiss` events.
     if !context.store.has_files() || read.spec.flags.has(Flags::SCRIPT) {
         return Some(shard.serve_read(read, context, reply, tally, mailbox));
     }

@@ -48,7 +48,8 @@ pub struct ExecuteOptions {
     /// Whether lookups count as key accesses.
     pub touch: bool,
     pub policy: ReadPolicy,
-    /// Whether the commands are counted in statistics. False for internal commands and the parts of a split command.
+    /// Whether the commands are counted in statistics. False for internal commands and the parts of a split read. A
+    /// shard counts a batch with writes regardless.
     pub count: bool,
 }
 
@@ -125,7 +126,8 @@ impl Shard {
         Some(store)
     }
 
-    /// Returns [`Store::key_counts`], or `None` if this replica may not serve reads now, or its store is busy.
+    /// Returns [`Store::key_counts`], or `None` if this replica may not serve reads now or, in a cluster, if its
+    /// store is busy.
     pub fn keys(&self, db: Db) -> Option<(u64, u64)> {
         self.read().map(|store| store.key_counts(db))
     }

@@ -34,7 +34,8 @@ impl CommandBatch {
         })
     }
 
-    /// Returns the index and marker of each undoable request. The markers count from the start of the batch.
+    /// Returns the index and marker of each undoable request, up to the first refused one. The markers count from the
+    /// start of the batch.
     #[inline(never)]
     pub(in crate::shard) fn markers(&self) -> Vec<(usize, Marker)> {
         let writes_in = |ops: &[Op]| ops.iter().filter(|op| matches!(op, Op::Write { .. })).count() as u64;
