@@ -13,11 +13,11 @@
 //! A diverged replica serves nothing. It records its state in a marker file, because after a restart neither its
 //! engines nor the remaining log may show the divergence. The next step depends on which replica leads:
 //! - If another replica leads, this one is rebuilt from it ([`Shard::wants_rebuild`]).
-//! - If this replica leads, it transfers leadership to one that has not diverged. Its own state becomes authoritative
-//!   instead if all others report that they have diverged too, or if an operator accepts losing the data of those that
-//!   do not respond. It then fills the log with empty entries up to its engines' index, and logs a `rows-of` entry that
-//!   names itself. Every other replica that applies this entry counts as diverged. It receives a snapshot with the
-//!   rows, because the leader purges the log up to that entry.
+//! - If this replica leads, it transfers leadership to one that has not diverged. Unless it is damaged, its own state
+//!   becomes authoritative instead if all others report that they have diverged too, or if an operator accepts losing
+//!   the data of those that do not respond. It then fills the log with empty entries up to its engines' index, and logs
+//!   a `rows-of` entry that names itself. Every other replica that applies this entry counts as diverged. It receives a
+//!   snapshot with the rows, because the leader purges the log up to that entry.
 //! - If this replica leads although the log names another as authoritative, it transfers leadership to that one. Its
 //!   own state wins only if the transfer fails and an operator accepts the loss.
 
@@ -56,7 +56,7 @@ pub(in crate::shard) struct History {
     pub(super) is_foreign: AtomicBool,
     /// The node whose state the log names as authoritative, or 0.
     owner: AtomicU64,
-    /// The log up to this index does not reproduce the local state, and must not be sent to other replicas; 0 for none.
+    /// The log up to this index may not reproduce the local state, and must not be sent to other replicas; 0 for none.
     withheld: AtomicU64,
     loss_accepted_until: Mutex<Option<Instant>>,
     is_busy: AtomicBool,
@@ -161,7 +161,7 @@ impl Shard {
         self.set_diverged(true);
     }
 
-    /// On the leader, starts a reconciliation if one is due: one replica's state is chosen and copied to the others.
+    /// Tells raft whether this replica has diverged. On the leader, starts any due reconciliation or log purge.
     pub(in crate::shard) fn reconcile_if_due(self: &Arc<Self>) {
         let history = &self.recovery.history;
         self.group().set_unfit(history.is_foreign.load(Ordering::Relaxed));
@@ -230,12 +230,13 @@ impl Shard {
 }
 
 impl Recovery {
-    /// Returns whether this replica must not send snapshots: it has diverged, and is damaged or lacks `accept_loss`.
+    /// Returns whether this replica must not send snapshots. A diverged replica may send them only if it is not damaged
+    /// and an operator has accepted data loss.
     pub(in crate::shard) fn withholds_state(&self) -> bool {
         self.history.is_foreign.load(Ordering::Acquire) && (!self.history.accepts_loss() || self.damage().is_some())
     }
 
-    /// Ensures that while this replica leads, a follower that lacks entries up to `index` gets a snapshot instead.
+    /// Schedules a purge of the log up to `index` for when this replica leads, so that lagging replicas get a snapshot.
     pub(in crate::shard) fn withhold_up_to(&self, index: LogIndex) {
         self.history.withheld.fetch_max(index.0, Ordering::Relaxed);
     }
@@ -309,7 +310,7 @@ impl Reconciliation<'_> {
         if self.shard.queue.write_decided(say).await { Ok(()) } else { Err(LOST.to_owned()) }
     }
 
-    /// Purges the part of the log that does not reproduce the local state, so that lagging replicas get a snapshot.
+    /// Purges the part of the log that may not reproduce the local state, so that lagging replicas get a snapshot.
     async fn withhold_log(&self) -> Result<(), String> {
         let Self { shard, history } = *self;
         let upto = LogIndex(history.withheld.load(Ordering::Relaxed));

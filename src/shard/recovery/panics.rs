@@ -21,8 +21,8 @@
 //! Nothing may be skipped that a client was told had succeeded, as far as this replica can tell. That leaves:
 //! - A command that panicked on its first execution here, because its client was told that the outcome is unknown. A
 //!   command that was already in the log when the replica was opened may have been executed by the previous process.
-//! - A sweep of expired keys, which clients cannot see anyway. The replica then proposes no more sweeps. The file
-//!   `lasting-no-sweeps` records that, and survives a rebuild.
+//! - A sweep of expired keys, which clients cannot see anyway. The replica then proposes no more sweeps or evictions.
+//!   The file `lasting-no-sweeps` records that, and survives a rebuild.
 //!
 //! Anything else is retried at every start, and in a cluster the replica requests a rebuild at every second start.
 //! Until one of these succeeds, the replica stays closed.

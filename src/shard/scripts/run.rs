@@ -33,7 +33,7 @@ const TURN: Duration = Duration::from_millis(10);
 /// A script is stopped once its CPU time exceeds both this much per step of its budget and [`ESCAPE_MIN`].
 const ESCAPE_NS_PER_STEP: u64 = 60;
 pub(super) const ESCAPE_MIN: Duration = Duration::from_secs(10);
-/// A follower's CPU time limit is this many times the leader's, so that it finishes every acknowledged script.
+/// In a cluster, a replay gets this many times the leader's CPU time, so that it finishes every acknowledged script.
 const FOLLOWER_CPU_FACTOR: u32 = 2;
 /// Maximum number of arguments, and bytes of each, that FUNCTION STATS shows.
 const SHOWN_MAX: usize = 128;
@@ -58,7 +58,7 @@ pub(in crate::shard) enum Occasion {
     Read,
     /// An entry that this process proposed.
     OwnEntry,
-    /// A script whose outcome this replica has already recorded. No time limit applies.
+    /// A replay of a script that is known to have finished or been cut off. No time limit applies.
     Repetition,
     /// An entry from another process: on a follower, or after a restart.
     Replay,

@@ -50,7 +50,7 @@ impl Contents {
         Arc::make_mut(&mut self.index)
     }
 
-    /// Queues changed, stale and expired documents for indexing. Changed keys of slots not owned are deferred instead.
+    /// Queues changed, stale and expired documents for indexing, but defers changed and stale ones in slots not owned.
     pub(super) fn enqueue_changes(&mut self, Changes { definition, dirty, slots, now }: Changes) {
         let index = self.index_mut();
         let mut keys = slots.map(|(owned, stale)| index.set_owned_slots(&owned, &stale)).unwrap_or_default();

@@ -78,7 +78,7 @@ impl Backlog {
         }
     }
 
-    /// Marks whole slots to be read again, by the key scan numbered `walk`.
+    /// Marks the documents of whole slots to be read again. The index is incomplete until key scan `walk` has finished.
     pub(super) fn note_slots(&mut self, slots: &SlotSet, walk: u64) {
         self.is_building |= walk > self.walk;
         self.stale.get_or_insert_default().insert_all(slots);
@@ -106,7 +106,7 @@ impl Backlog {
         if self.is_building { self.dirty.len() > BUILDING_KEYS_MAX } else { self.waiting() > self.keys_max }
     }
 
-    /// Returns whether the index reflects all recorded changes and contains no expired documents.
+    /// Returns whether the index reflects all recorded changes, except deferred ones, and has no expired documents.
     pub(super) fn is_empty(&self, now: UnixMs) -> bool {
         let has_due = self.next_expiry.is_some_and(|at| at < now);
         self.dirty.is_empty() && self.stale.is_none() && self.summary.backlog == 0 && !has_due

@@ -20,7 +20,7 @@ use crate::{clock, runtime};
 const TURN: Duration = Duration::from_millis(10);
 /// Target duration of one step, for which a query may have to wait.
 const STEP_TIME: Duration = Duration::from_millis(3);
-/// How long maintenance waits for a query that is indexing keys itself.
+/// How long maintenance waits for a query to unlock an index. Also the polling interval of the pause after a failure.
 const LOCK_WAIT: Duration = Duration::from_millis(50);
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(5);
 /// An index with more changed keys than this, as on a slow follower, drops them and rereads all keys.
@@ -31,8 +31,8 @@ const SAVED_DOCUMENTS_MIN: u64 = 1000;
 /// Limits maintenance across all shards to half of the cores.
 static THREADS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(CORES.div_ceil(2)));
 
-/// Returns whether an index's build must wait for free memory. Only a first build does, not a rebuild of an index that
-/// has already served queries on any replica.
+/// Returns whether an index's build must wait for free memory. Only the first build after FT.CREATE does, and only on
+/// a replica that was open when the index was created.
 pub(super) fn is_out_of_memory(shard: &Shard, indexed: &Indexed) -> bool {
     shard.counters.budget.is_full() && indexed.backlog.lock().is_new
 }

@@ -48,7 +48,7 @@ use table::Watcher;
 const DELAY_MAX: Duration = Duration::from_secs(1);
 /// A replica whose backlog exceeds its limit by this factor leaves searches to the other replicas.
 const LAG_FACTOR_MAX: usize = 20;
-/// An index counts as built with this many vectors outside its graph, or a tenth of its documents if that is more.
+/// `built_count` allows an index this many vectors outside its graph, or a tenth of its documents if that is more.
 /// Scanning this many costs about one graph search.
 const UNLINKED_MAX: u64 = 2000;
 const DELAY_POLL: Duration = Duration::from_millis(2);

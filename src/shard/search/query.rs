@@ -22,7 +22,7 @@ pub(crate) const KEYS_PER_ANSWER: usize = 10_000;
 const UNLOCKED_ATTEMPTS_MAX: u32 = 2;
 /// If an index's last query took less than this, the next runs inline, to save a thread switch.
 const QUICK: Duration = Duration::from_micros(150);
-/// An inline query restarts on its own thread after this time.
+/// An inline query restarts on a blocking thread after this time.
 const INLINE_MAX: Duration = Duration::from_micros(500);
 /// Limits for inline queries, because parsing and listing all documents do not check the deadline.
 const INLINE_MAX_BYTES: usize = 1024;

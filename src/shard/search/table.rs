@@ -22,9 +22,9 @@ use crate::types::{Db, SlotSet, UnixMs};
 /// The reason why an index is incomplete, in order of increasing urgency.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Build {
-    /// The first build after FT.CREATE or FT.ALTER.
+    /// The first build of an index created while this replica was open, or the indexing of fields added by FT.ALTER.
     First,
-    /// A rebuild of an index that has already served queries, here or on another replica.
+    /// Any other key scan, as after a restart. The index has usually served queries, here or on another replica.
     Repeated,
 }
 

@@ -136,7 +136,7 @@ impl SlotCopy {
     }
 
     /// Returns the next part of captured writes, if any, and the number of bytes left. The part is closed once it has
-    /// `args_max` arguments. It must be sent after the whole image.
+    /// `args_max` arguments or `MIGRATION_PART_BYTES`. It must be sent after the whole image.
     pub fn next_of_captured(&self, args_max: usize) -> Result<(Option<Vec<u8>>, usize), CopyEnded> {
         let (mut fragments, left_bytes) = self.with_capture(|capture| capture.take(args_max))?;
         let part = (!fragments.is_empty()).then(|| {
