@@ -37,7 +37,8 @@
 //! A *fence* is the term of the leader that wrote the entry. That leader had applied all entries of earlier terms, so
 //! the entry's time is not earlier than theirs, and decisions based on the leader's state are valid. If the entry ends
 //! up in the log under a different term, other entries may have come in between, and all replicas skip it. In a cluster
-//! every entry has a fence. On a standalone server, only entries that depend on the leader's state have one.
+//! every entry has a fence. On a standalone server, only entries that depend on the leader's state have one. The
+//! proposer cancels an entry by giving it a fence that matches no term: 0 or `u64::MAX`.
 
 mod encoder;
 mod labels;
@@ -101,7 +102,7 @@ impl Header {
         entry[25..33].copy_from_slice(&self.sequence.to_le_bytes());
     }
 
-    /// Returns the header and the records. Fails if the header is truncated or its level is newer than this build.
+    /// Returns the header and the records. Fails if the header is truncated or its level is not supported.
     pub fn read(entry: &[u8]) -> StorageResult<(Self, Records<'_>)> {
         let mut reader = Reader::new(entry, ENTRY);
         let level = Level(reader.u8()?).known().map_err(|error| too_new(format!("it {error}")))?;

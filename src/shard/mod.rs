@@ -39,16 +39,16 @@
 //!   (`write/cross_engine.rs`).
 //! - One check decides whether a write fits, for commands, blocks, scripts, transactions and imports
 //!   (`space/admission.rs`).
-//! - Only migration steps in the log change which slots the shard holds (`slots/`). A step's answer does not depend on
-//!   which keys the engines contain.
+//! - In a cluster, only migration steps in the log change which slots the shard owns (`slots/`). A step's answer does
+//!   not depend on which keys the engines contain.
 //! - Only steps in the log lock and unlock keys and slots (`locks/`). Guards in the log keep other writes off locked
 //!   keys; the leader's queue of waiting requests only adds fairness.
 //! - A request that is answered without a log entry first passes `Shard::barrier` with its read policy. Under the lease
 //!   policy, a check of the leader's lease is enough.
 //! - No attempt of a write begins for a client that has abandoned it (`queue/requester.rs`).
 //! - A batch whose entry was lost in flight is reported as lost, never as failed.
-//! - A prefetch never changes a result. Rows that are not in memory are read on other threads, without the lock, before
-//!   their batch runs (`read/prefetch.rs`).
+//! - A prefetch never changes a result. It only reads a batch's rows from disk before the batch runs, on other threads
+//!   and without the lock (`read/prefetch.rs`).
 //! - One place determines which keys changed, and in which order (`events/key_events.rs`).
 //! - A damaged replica serves nothing and sends no copy while another replica exists (`recovery/integrity.rs`).
 //! - No blocking lock, such as the store's, is held across an await.
@@ -249,7 +249,7 @@ pub async fn wait_done(mailbox: &Mailbox, out: &mut ReplyBuffer) -> Option<Comma
     std::future::poll_fn(|cx| mailbox.poll_done(cx, out)).await
 }
 
-/// Maps Redis's `appendonly` and `appendfsync` settings to an fsync policy.
+/// Maps Redis's `appendfsync` setting to an fsync policy. `append_only` is set by `appendonly` or by save points.
 pub fn fsync_policy(append_only: bool, append_fsync: &str) -> FsyncPolicy {
     match (append_only, append_fsync) {
         (false, _) => FsyncPolicy::Memory,

@@ -290,7 +290,7 @@ impl Locks {
         names.iter().all(|name| self.holders.get(name) == Some(&id))
     }
 
-    /// Takes locks that conflict with no other transaction's, and returns the slots that had no lock before.
+    /// Takes locks, which must not conflict with another transaction's. Returns the slots that had no lock before.
     fn take(&mut self, id: TransactionId, mut names: Vec<LockName>, now: UnixMs) -> (Vec<Slot>, &mut Transaction) {
         let mut taken = Vec::new();
         // Building a map from sorted names is much faster than inserting them one by one.

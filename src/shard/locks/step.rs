@@ -145,14 +145,15 @@ pub enum Step {
     Commit { id: TransactionId, time: UnixMs },
     /// Removes an uncommitted transaction. Answers `Done`, or `Committed` or `CommittedAlone` if it is too late.
     Abort { id: TransactionId },
-    /// Queries the shard's vote: `Prepared`, `Committed` or `CommittedAlone`. If the shard has not voted, this drops
-    /// the transaction's locks, rules out a later `Prepare`, and answers `No` or `Forgotten`.
+    /// Queries the shard's vote: `Prepared`, `Committed` or `CommittedAlone`. A pipeline's vote then can no longer be
+    /// withdrawn. If the shard has not voted, this drops the transaction's locks, rules out a later `Prepare`, and
+    /// answers `No` or `Forgotten`.
     Settle {
         id: TransactionId,
         /// The basis of the transaction's `Prepare` on this shard.
         basis: Basis,
     },
-    /// Removes a transaction's record after all its shards have committed. Answers `Done` or `Refused`.
+    /// Removes a committed transaction's record after all its shards have finished it. Answers `Done` or `Refused`.
     Forget {
         id: TransactionId,
         /// Set if a leader proposes this on its own initiative, in which case the driver may still query the outcome.

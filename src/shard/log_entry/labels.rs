@@ -9,7 +9,7 @@
 //! shape   = length varint | varint*                                0: write, 1: read, 2 + n: MULTI with n commands
 //! reads   = length varint | command record*                        empty if too long
 //! reply   = length varint | bytes                                  empty if too long
-//! channels = length varint | bytes                                 those it publishes on; see `pubsub::Channels`
+//! channels = length varint | bytes                                 of all the entry's messages; see `pubsub::Channels`
 //! ```
 //!
 //! A shape ends with the batch's last request that writes. Labels never affect what an entry does to the store.

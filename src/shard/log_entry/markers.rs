@@ -1,4 +1,5 @@
-//! Markers identify the requests in an entry that are undone if a script accesses slots other than those of its keys.
+//! Markers identify the requests in an entry that may be undone, for example if a script accesses slots other than
+//! those of its keys. See `apply/undo.rs`.
 //!
 //! ```text
 //! markers = marker*                                       in entry order

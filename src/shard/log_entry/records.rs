@@ -40,7 +40,7 @@ pub enum Record<'a> {
         only_volatile: bool,
         key: &'a [u8],
     },
-    /// A setting that applies to this entry only.
+    /// A setting that applies to this entry only, or a pseudo-setting.
     Setting {
         name: &'a [u8],
         value: &'a [u8],

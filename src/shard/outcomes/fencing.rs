@@ -13,7 +13,7 @@ use crate::stats::planted::Bug;
 /// How long a query waits for an attempt that is still running.
 const RUNNING_WAIT: Duration = Duration::from_millis(200);
 
-/// Marks a forwarded attempt as running. It may be logged until this guard is dropped.
+/// Marks a forwarded attempt as running. It may be submitted to the queue until this guard is dropped.
 pub struct Admitted(Arc<Shard>, RequestId);
 
 impl Drop for Admitted {
