@@ -67,7 +67,7 @@ def test_one_live_field_keeps_the_hash(server, engine, expiry):
 
 
 def test_the_expiry_of_a_field_is_no_access_to_its_hash(server):
-    node = server({"maxmemory-policy": "allkeys-lfu", "lfu-log-factor": 0, "lfu-decay-time": 0})
+    node = server({"maxmemory-policy": "allkeys-lfu", "lfu-log-factor": 0, "lfu-decay-time": 0, "enable-debug-command": "yes"})
     with node.client() as client:
         client.call("DEBUG", "SET-ACTIVE-EXPIRE", 0)
         client.pipeline([("HSET", "h", "old", 1, "kept", 1), ("HPEXPIRE", "h", 50, "FIELDS", 1, "old")])
