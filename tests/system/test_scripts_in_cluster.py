@@ -1,7 +1,11 @@
 """What differs between nodes reaches a logged script alike on all replicas, and only from feature level 5."""
 
+import threading
+import time
+
 from clusters import wait_healthy
-from harness import wait_until
+from harness import raft_shards, wait_until
+from network import Network, make
 
 LEVEL_4 = ["env", "KVORUM_NEWEST_LEVEL=4"]
 OBSERVES = """
@@ -39,6 +43,32 @@ def test_messages_of_one_connection_keep_their_order(cluster):
             client.pipeline(requests)
         for subscriber in subscribers:
             assert [int(subscriber.read()[2]) for _ in requests] == list(range(len(requests)))
+
+
+def test_messages_of_forwarded_blocks_keep_their_order(cluster, request):
+    made = cluster(nodes=4, shards=4, replicas=1, settings={"cluster-slow-node-ms": 5000}, start=False)
+    network = Network(made.nodes)
+    request.addfinalizer(network.close)
+    make(made, network)
+    made.wait_leaders_at_home()
+
+    def holder(key):
+        slot = made.nodes[0].call("CLUSTER", "KEYSLOT", key)
+        (shard,) = (it for it in raft_shards(made.nodes[0]) if any(low <= slot <= high for low, high in it["ranges"]))
+        return [node.port for node in made.nodes].index(shard["nodes"][0][b"port"])
+
+    first, second = holder("a"), holder("b")
+    entry, listening = {0, 1, 2, 3} - {first, second}
+    with made.nodes[listening].client() as subscriber, made.nodes[entry].client() as client:
+        subscriber.call("SUBSCRIBE", "news")
+        network.cut([(first, listening)])
+        threading.Timer(0.1, network.heal).start()
+        begun = time.monotonic()
+        for key in "ab":
+            assert client.pipeline([["MULTI"], ["SET", key, 1], ["PUBLISH", "news", key], ["EXEC"]])[-1][0] == "OK"
+        # A leader waits for half a second at most, which a busy machine may need to heal the link.
+        may_have_given_up = time.monotonic() - begun >= 0.5
+        assert [subscriber.read()[2] for _ in "ab"] == [b"a", b"b"] or may_have_given_up
 
 
 def test_pubsub_among_many_channels_knows_those_that_are_passed(server):

@@ -171,9 +171,9 @@ impl CommandBatch {
         self.ops.iter().all(|op| matches!(op, Op::Write { spec } if spec.flags.has(Flags::POLLS)))
     }
 
-    /// Returns whether the batch is part of a MULTI block and carries its PUBLISH or SPUBLISH.
+    /// Returns whether the batch carries a MULTI block's PUBLISH or SPUBLISH.
     pub(super) fn has_message(&self) -> bool {
-        self.is_part && self.ops.iter().any(|op| matches!(op, Op::Read { spec, .. } if spec.is_message()))
+        self.ops.iter().any(|op| matches!(op, Op::Read { spec, .. } if spec.is_message()))
     }
 
     /// Returns whether the batch or one of its scripts may publish a message.
