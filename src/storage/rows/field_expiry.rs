@@ -1,7 +1,7 @@
 //! Hash field expiry in the row engines.
 //!
-//! Each expiring field has two rows: one that holds its expiry, and one that orders it by time. The hash has one more,
-//! in an index of hashes by their earliest field expiry. See [`format`](super::format).
+//! Each expiring field has two extra rows: one that holds its expiry, and one that orders it by time. The hash has one
+//! more, in an index of hashes by their earliest field expiry. See [`format`](super::format).
 //!
 //! The row of the hash's key also holds the earliest expiry, so reading a hash with no expired fields needs no extra
 //! lookups.

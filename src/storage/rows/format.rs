@@ -399,7 +399,7 @@ impl Shape {
         }
     }
 
-    /// Returns whether the value has further rows, stored under a version.
+    /// Returns whether the value may have further rows, stored under a version.
     pub(super) fn is_collection(self) -> bool {
         !matches!(self, Self::Bytes | Self::Int)
     }

@@ -1,7 +1,7 @@
 //! Tracks the start of an index whose first rows are constantly being deleted.
 //!
 //! A search for the first row of an LSM tree has to skip the tombstones of deleted rows. Starting at the first row
-//! found last time avoids that. A row added before this bound does not move it back, which would expose those
+//! found last time avoids that. Moving this bound back for a new row that sorts before it would expose those
 //! tombstones again. Instead, a limited number of such *early* rows are kept in a map. All of this is in memory only,
 //! and no result depends on it.
 

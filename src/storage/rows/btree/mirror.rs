@@ -1,6 +1,6 @@
 //! A *mirror*: a compact copy of the tree in a new file, made while the tree is in use.
 //!
-//! Rows are copied in key order, a few at a time, between commits. Each commit also applies its changes to the key
+//! Rows are copied in key order, in bounded steps between commits. Each commit also applies its changes to the key
 //! range that has already been copied. A complete mirror therefore has exactly the rows of the last commit. Any error
 //! discards the mirror and leaves the tree unaffected.
 

@@ -2,8 +2,8 @@
 //!
 //! ```text
 //! page     = number u64 | unused u16 | flags u16 | lower u16 | upper u16 | node offset u16 * | free space | node*
-//! branch   = child u48 | key length u16 | key                          the first node's key is ignored
-//! leaf     = value length u32 | flags u16 | key length u16 | key | value, or with flag 1 an overflow page u64
+//! node     = in a branch: child u48 | key length u16 | key             the first node's key is ignored
+//!            in a leaf: value length u32 | flags u16 | key length u16 | key | value, or overflow page u64 if flag 1
 //! overflow = number u64 | unused u16 | flags u16 | pages u32 | value
 //! ```
 //!

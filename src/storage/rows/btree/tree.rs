@@ -275,7 +275,7 @@ impl Tree {
 
     fn check_paths(&self, rows: &[Change<'_>]) -> Result<(), Fault> {
         let Some(mut cursor) = Cursor::new(&self.pages, self.header.rows)? else { return Ok(()) };
-        // The current leaf, a lower bound for the bytes left in it, and whether its neighbours have been checked.
+        // The current leaf, a lower bound for its used bytes after the writes, and whether its neighbours were checked.
         let (mut current, mut kept_bytes, mut has_neighbours) = (0, 0, false);
         for &(row, value) in rows {
             let found = cursor.seek(row)?;

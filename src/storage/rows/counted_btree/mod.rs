@@ -8,12 +8,12 @@
 //! ```
 //!
 //! A node is the row `'N' version node`. All leaves are at the same depth. An operation on one item accesses only the
-//! nodes on one path and their neighbours, so the number of rows grows with the logarithm of the length.
+//! nodes on one path and their neighbours, so the number of rows accessed grows with the logarithm of the length.
 //!
 //! # Rows are looked up, never scanned
 //! A list used as a queue keeps deleting the leaf at its head. In an LSM tree each such row leaves a tombstone, and an
 //! iterator from the front would skip all of them. Here, every node is looked up by its number, which its parent stores
-//! and which is never reused, so no read encounters a tombstone.
+//! and which is never reused, so no operation on the tree encounters a tombstone.
 //!
 //! # Separators
 //! In a bytewise tree, each entry of an inner node has a *separator*. All items in the entry's subtree are greater than
@@ -21,9 +21,9 @@
 //! apart. The separator of a node's first entry is ignored. In a tree ordered by position, all separators are empty.
 //!
 //! # Limits
-//! A leaf with more than one item has at most [`NODE_MAX_BYTES`]; a larger item gets its own leaf. A node that becomes
-//! small is merged with a neighbour if the two fit together, except after a removal at either end, where further
-//! removals will empty it anyway.
+//! A leaf with more than one item has at most [`NODE_MAX_BYTES`]; a larger item gets its own leaf. A node that a
+//! removal leaves small is merged with a neighbour if the two fit in three quarters of a node. The exception is a
+//! removal at either end of the tree, where further removals are likely to empty the node anyway.
 
 mod node;
 mod read;
@@ -43,7 +43,7 @@ use super::overlay::Merged;
 use crate::storage::{StorageError, StorageResult};
 
 /// A node that exceeds this size is split, unless it has too few items or entries. Up to this size, a node's row takes
-/// less than half an LMDB page, including its key; a larger row would need overflow pages.
+/// less than half an LMDB page, including its key. A row of more than half a page needs overflow pages.
 pub(super) const NODE_MAX_BYTES: usize = 1960;
 /// Maximum items in a leaf, which is searched linearly.
 const LEAF_MAX_ITEMS: usize = 128;

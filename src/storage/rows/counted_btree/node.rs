@@ -258,7 +258,7 @@ pub(super) enum Growth {
     Front,
     /// At the end of the tree: a split fills all resulting nodes but the last.
     Back,
-    /// Elsewhere: a split makes two halves of similar size, if they fit.
+    /// Elsewhere, or in any sorted `insert`: a split makes two halves of similar size, if they fit.
     Middle,
 }
 
@@ -316,7 +316,7 @@ pub(super) fn partition(sizes: &[usize], limits: PartLimits, growth: Growth) -> 
     parts
 }
 
-/// Gives the last node of a split at least `items_min` items, by taking from the previous node or merging with it.
+/// Gives the last of `parts` at least `items_min` items, by taking from the previous part or merging with it.
 fn complete_last(parts: &mut Vec<usize>, limits: PartLimits) {
     let [.., before, last] = &mut parts[..] else { return };
     let lacking = limits.items_min.saturating_sub(*last);
