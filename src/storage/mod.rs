@@ -156,6 +156,7 @@ pub trait Engine:
     /// Returns an engine-independent copy of the whole value, and its expiry.
     fn object(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<(Object, Option<UnixMs>)>>;
     /// Returns the `count` earliest expiry times of a database, for statistics. `count` must be at least 1.
+    /// The hash engine includes hidden keys.
     fn first_expiries(&self, db: Db, count: usize) -> StorageResult<Vec<UnixMs>>;
     /// Returns the earliest key expiry outside hidden slots.
     fn next_expiry(&self) -> Option<UnixMs>;
@@ -163,7 +164,7 @@ pub trait Engine:
     fn has_due(&self, now: UnixMs) -> bool {
         [self.next_expiry(), self.next_field_expiry()].into_iter().flatten().any(|at| at < now)
     }
-    /// Returns the engine's memory and disk usage, for INFO and KEYSPACE INFO.
+    /// Returns the engine's memory and disk usage.
     fn usage(&self) -> value::EngineUsage;
 
     // ---- keys: writing ----

@@ -18,6 +18,7 @@ use crate::types::UnixMs;
 use crate::types::compaction::{Compaction, DONE, Step};
 
 /// Snapshots share a value of at least this size instead of serializing it under the lock. Lists go by chunk count.
+/// An extension value of at least this size is also freed on a background thread.
 pub(super) const FROZEN_MIN_BYTES: usize = 256 * 1024;
 /// A list with at least this many chunks is freed on a background thread. Each chunk is a separate allocation.
 const LAZY_FREE_MIN_CHUNKS: usize = 256;

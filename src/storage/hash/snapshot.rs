@@ -1,6 +1,6 @@
 //! Point-in-time snapshots that run concurrently with writes, without forking the process or copying the data.
 //!
-//! Beginning a snapshot only registers a [`Part`] with each database, which has a *done* bit for every slot. The
+//! Beginning a snapshot only registers a [`Part`] with each database. A `Part` has a *done* bit for every slot. The
 //! snapshot's task then serializes the slots in order, in bounded steps under the shard's read lock
 //! ([`HashSnapshot::serialise_slot`]). A write first saves the one or two keys that it changes, unless they have been
 //! serialized already ([`Part::before_change`], `originals`).
@@ -24,7 +24,7 @@ use super::originals::Originals;
 use super::slot_table::SlotTable;
 use crate::types::{Db, SLOT_COUNT, Slot};
 
-/// A step ends after this many bytes, so that the lock is held only briefly.
+/// A step ends after this many bytes, so that the lock is held only briefly. It may overshoot by about one chunk.
 const STEP_BYTES: usize = 64 * 1024;
 
 #[derive(Default)]

@@ -99,7 +99,7 @@ pub(super) struct Consumer {
     pub(super) name: Box<[u8]>,
     /// Time of the last attempted read or claim.
     pub(super) seen_at: UnixMs,
-    /// Time of the last successful read or claim.
+    /// When a claim or a read with `>` last made an entry pending for this consumer.
     pub(super) active_at: Option<UnixMs>,
     /// The IDs of the consumer's pending entries.
     pub(super) pending: SharedMap<StreamId, ()>,

@@ -31,7 +31,7 @@ fn a_pop_by_position_takes_what_a_draw_and_a_removal_by_name_take() {
 #[test]
 fn ranks_are_removed_in_order_from_anywhere() {
     let (mut engine, mut rng, members) = (engine(), Rng::new(4), members());
-    // Many equal scores, so that some span several leaves.
+    // Few distinct scores, so that the members with one score span several leaves.
     let mut model: Vec<(&[u8], f64)> = members.iter().map(|it| (&it[..], rng.below(20) as f64)).collect();
     engine.zset_add(at("zset"), &model, ScoreRule::default(), NOW).unwrap();
     model.sort_by_key(|&(member, score)| (score as u64, member));
