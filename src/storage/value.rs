@@ -70,5 +70,5 @@ impl std::iter::Sum for SlotUsage {
 /// Called with a field and its value; returns whether to continue.
 pub type VisitField<'v> = dyn FnMut(&[u8], &[u8]) -> bool + 'v;
 
-/// The slow part of making an engine durable; see [`super::Engine::prepare_sync`].
+/// Slow work on an engine's files, such as a sync (see [`super::Engine::prepare_sync`]) or a compaction.
 pub type SyncJob = Box<dyn FnOnce() -> StorageResult<()> + Send>;

@@ -5,7 +5,7 @@
 //! Rust has no such type, and replicas on different machines must agree, so [`LongDouble`] is emulated with integers.
 //! Each conversion or sum is the exact result rounded once, to nearest, ties to even.
 //!
-//! Typical numbers fit 128-bit integers. The others use `num_bigint`.
+//! Sums use 128-bit integers. Parsing and formatting have a 128-bit fast path, and otherwise use `num_bigint`.
 
 use std::ops::{Add, Neg};
 

@@ -80,7 +80,7 @@ pub struct MeteredKeyspace {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Amount {
     pub keys: u64,
-    /// Memory of the keys and their values, including per-key overhead.
+    /// Memory of the keys and their values, including per-key overhead. The memory budget also counts search indexes.
     pub bytes: u64,
 }
 

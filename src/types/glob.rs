@@ -174,7 +174,7 @@ fn members(class: &[u8]) -> (bool, &[u8]) {
     class.strip_prefix(b"^").map_or((false, class), |class| (true, class))
 }
 
-/// Returns the length of the class at the start of `class`, including its `]`.
+/// Returns the length of a class, including its `]`. `class` is the rest of the pattern after the `[`.
 fn class_end(class: &[u8]) -> usize {
     let (_, mut rest) = members(class);
     while next_member(&mut rest).is_some() {}
@@ -219,7 +219,7 @@ fn in_range(from: u8, to: u8, byte: u8, nocase: bool) -> bool {
 }
 
 /// Returns the prefix of every case-sensitive match: the pattern up to its first `*`, `?` or `[`, with escapes
-/// resolved. An ordered engine scans only the keys with this prefix.
+/// resolved. An engine that orders keys bytewise scans only the keys with this prefix.
 pub fn literal_prefix(pattern: &[u8]) -> Vec<u8> {
     let mut prefix = Vec::new();
     let mut rest = pattern;

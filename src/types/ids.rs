@@ -21,7 +21,7 @@ pub struct UnixMs(pub i64);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Encode, Decode)]
 pub struct LogIndex(pub u64);
 
-/// Identifies a shard, and the raft group that replicates it.
+/// Identifies a shard, and the raft group that replicates it. 0 is the metadata group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct ShardId(pub u32);
 

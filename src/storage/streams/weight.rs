@@ -1,5 +1,5 @@
-//! Computes a node's *weight*: the size that it would have as a Redis listpack. The weight decides where nodes end; see
-//! [`super::NodeMark`].
+//! Computes a node's *weight*: the size that it would have as a Redis listpack, without its two entry counts. The
+//! weight decides where nodes end; see [`super::NodeMark`].
 //!
 //! A listpack element is an integer of 1 to 9 bytes, or a string with a header of 1, 2 or 5 bytes. It is followed by
 //! its length, for backward iteration. A node begins with its live and deleted entry counts and the field names of its

@@ -186,7 +186,7 @@ impl Filter {
     fn is_valid(&self) -> bool {
         let is_fraction = |number: f64| number > 0.0 && number < 1.0;
         let is_sound = |SubFilter { capacity, shape, .. }: &SubFilter| {
-            // Valkey allows error rates that give less than one bit per item.
+            // Valkey allows error rates at which a sub-filter has fewer bits than its capacity.
             (self.valkey.is_some() || *capacity <= shape.bytes() * 8)
                 && shape.bytes().min(*capacity) > 0
                 && shape.page_bytes <= PAGE_MAX_BYTES

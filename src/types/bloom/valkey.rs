@@ -1,7 +1,7 @@
 //! Valkey's filter layout, in which an item's bits are spread over the whole sub-filter, and its RDB encoding.
 //!
 //! ```text
-//! filter     := sub-filters | expansion | error rate | tightening ratio | is seed random: 0 or 1 | sub-filter+
+//! filter     := sub-filter count | expansion | error rate | tightening ratio | is seed random: 0 or 1 | sub-filter+
 //! sub-filter := capacity | items, only in the last | bitmap
 //! bitmap     := 1: u8 | bytes: u64 | bits per item: u32 | seed: 32 bytes | bits            one string, little-endian
 //! ```
@@ -37,7 +37,7 @@ pub struct ValkeyLayout {
 }
 
 impl ValkeyLayout {
-    /// The defaults for options that BF.INSERT omits.
+    /// Supplies the other value when BF.INSERT has only one of SEED and TIGHTENING.
     pub const DEFAULT: Self = Self { seed: *b"kvorum: the default seed of bits", tightening: 0.5 };
 
     pub(super) fn hash(&self, item: &[u8]) -> ItemHash {
