@@ -112,7 +112,7 @@ pub struct FloatString {
 }
 
 impl FloatString {
-    /// The longest output has 26 bytes: a sign, 18 digits and 7 zeros.
+    /// The longest output has 25 bytes: a sign, 17 digits and 7 zeros.
     const CAPACITY: usize = 32;
 
     fn new() -> Self {

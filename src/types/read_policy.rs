@@ -43,7 +43,7 @@ impl ReadPolicy {
     }
 
     /// Returns the policy that satisfies both. All policies except `Stale` are linearizable, so among them it picks the
-    /// one with the fewest assumptions: `Follower` also relies on another replica, and `Lease` on clocks.
+    /// one with the fewest assumptions: `Lease` relies on clocks, and `Follower` on both clocks and another replica.
     #[must_use]
     pub fn stricter(self, other: Self) -> Self {
         let trust = |policy| match policy {

@@ -54,7 +54,7 @@ impl TagPrefixes {
     }
 
     /// Installs these rules for the process, which must not hold any keys yet. Returns `false` if different rules are
-    /// already installed.
+    /// already installed. An empty list installs nothing, so a later call can still install rules.
     #[must_use]
     pub fn enforce(self) -> bool {
         if self.0.is_empty() {

@@ -3,7 +3,8 @@
 //! - A [`Document`] is always within the [`limits`], and tracks its size so that it need not traverse its value.
 //! - Clones share their contents, and an edit copies at most the containers on its path and the edited string.
 //! - A failed edit changes nothing.
-//! - No result depends on hashes, spare capacity, packing or sharing, so all replicas and engines agree.
+//! - No result depends on hashes, spare capacity, packing or sharing, so all replicas and engines agree. The
+//!   exception is memory accounting, which subtracts the bytes that packing saves.
 
 mod array;
 mod cbor;

@@ -10,7 +10,7 @@ use super::{Text, Value};
 use crate::types::compaction::{Compaction, DONE, Step};
 use crate::types::keyed_hash::keyed_hash;
 
-/// An object with more members than this gets a hash index. Smaller objects are searched linearly.
+/// An object gets a hash index once it has more members than this. Until then it is searched linearly.
 const LINEAR_MEMBERS_MAX: usize = 32;
 
 const MEMBER_BYTES: usize = 32;

@@ -1,6 +1,6 @@
 //! The floating-point formats of JSON.SET's `FPHA` option.
 
-/// A floating-point format. Numbers of every format are stored as the equal `f64`.
+/// A floating-point format. A `Value` holds a number of any format as the equal `f64`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Precision {
     F16,

@@ -72,7 +72,7 @@ impl Budget {
         self.charge(1 + text.len() / BYTES_PER_STEP)
     }
 
-    /// Charges for allocating and filling memory. Callers pass constants, because `size_of` varies between platforms.
+    /// Charges for allocating and filling memory. Callers must not use `size_of`, which varies between platforms.
     pub(super) fn allocate(&mut self, bytes: usize) -> Limited<()> {
         self.memory_bytes = self.memory_bytes.checked_sub(bytes).ok_or(Exceeded::Memory)?;
         self.charge(bytes / BYTES_PER_STEP)

@@ -18,15 +18,15 @@ use crate::level::Level;
 
 /// Limits nesting, because the regex compiler recurses over groups and repetitions.
 const PATTERN_NESTING_MAX: u32 = 32;
-/// Limits on the compiled size, tried in order so that a small pattern is charged little. Each byte costs one step,
-/// which also bounds the memory of a command's patterns.
+/// Limits on the compiled size, tried in order so that a small pattern is charged little. Each attempt costs one step
+/// per byte of its limit, which also bounds the memory of a command's patterns.
 const SIZE_LIMITS_BYTES: [usize; 5] = [4 << 10, 64 << 10, 256 << 10, 1 << 20, 4 << 20];
 const STEPS_PER_SOURCE_BYTE: usize = 100;
 /// Steps for building a class such as `\w` or `\p{Greek}` from the Unicode tables.
 const UNICODE_CLASS_STEPS: usize = 50_000;
 /// Steps for looking up a compiled pattern and starting a search.
 const SEARCH_STEPS: usize = 10;
-/// From `Level::JSON_REPETITIONS` on, `active_states` tightens an estimate of more steps per byte of text than this.
+/// From `Level::JSON_REPETITIONS` on, an estimate above this many steps per byte is refined with `active_states`.
 const CHEAP_STEPS_PER_BYTE_MAX: usize = 32;
 /// Matching costs are estimated per class of text length, one per power of two. The last class covers all longer texts.
 const LENGTH_CLASSES: usize = 12;

@@ -62,7 +62,7 @@ impl<'p> Path<'p> {
         self.text
     }
 
-    /// Returns the path in JSONPath syntax, as error replies quote it.
+    /// Returns the path in JSONPath syntax.
     pub fn normalized(&self) -> Cow<'p, str> {
         normalize(self.text, self.legacy)
     }

@@ -1,7 +1,8 @@
 //! The syntax tree of a path.
 //!
-//! Operators of equal precedence form a list, not a nested tree. The depth of the tree is therefore bounded by
-//! [`NESTING_MAX`](super::NESTING_MAX), and so is the recursion of evaluating, cloning and dropping it.
+//! Operators of equal precedence form a list, not a nested tree. The depth of the tree is therefore at most a small
+//! multiple of [`NESTING_MAX`](super::NESTING_MAX), and so is the recursion of cloning and dropping it. Evaluation also
+//! recurses into the document, so it has its own limit.
 
 use std::borrow::Cow;
 
