@@ -93,7 +93,8 @@ impl RowEngine {
     }
 
     /// Returns whether the overlay should be written although it is small. A few deletions or overwrites in it may make
-    /// most of a file obsolete, and every scan has to skip the deletions.
+    /// most of a file obsolete, and every scan has to skip the deletions. Also, an edited head in `heads` cannot be
+    /// evicted until it is written.
     fn has_waiting_rows(&self) -> bool {
         let may_write = || !self.entry_open && !self.loading && self.backlog.is_none();
         let has_removals = self.overlay.has_removals()

@@ -23,7 +23,8 @@ use crate::types::UnixMs;
 pub(super) const TOMBSTONE_BYTES: u64 = 256;
 /// Removing at most this many elements is never worth a copy.
 const REMOVED_MIN: u64 = 1 << 16;
-/// A copy is preferred if the tombstones would exceed the remaining items, or 1/`MEMORY_DIVISOR` of process memory.
+/// A copy is preferred if the tombstones would take more bytes than the remaining items, or more than
+/// 1/`MEMORY_DIVISOR` of process memory.
 const MEMORY_DIVISOR: u64 = 8;
 const SAMPLED_ITEMS: usize = 1024;
 const STEP_BYTES: usize = 1 << 20;

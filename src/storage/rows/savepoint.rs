@@ -1,8 +1,8 @@
 //! Savepoints in a row engine. No live row reaches the files during a log entry, so a rollback restores only the
 //! overlay and other in-memory state.
 //!
-//! After a rollback, allocated versions and physical numbers stay unused, and the counts of removed elements are not
-//! restored. Clients can observe neither.
+//! A rollback does not free allocated versions and physical numbers, or restore the counts of removed elements. Clients
+//! can observe neither.
 
 use super::RowEngine;
 use super::field_times::FirstTimes;

@@ -2,8 +2,8 @@
 //!
 //! The counts are in memory only, because a counter row per slot would double the rows written for a new key. A slot is
 //! *counted* if its count is known. All slots of a new database are. If a database already has keys when it is opened,
-//! its slots start uncounted, which avoids a scan. A slot becomes counted when it is scanned, and writes maintain its
-//! count from then on.
+//! its slots start uncounted, which avoids a scan. A slot becomes counted when a slot operation (not SCAN) counts its
+//! keys or finds none, and writes maintain its count from then on.
 
 use std::ops::{Add, Sub};
 

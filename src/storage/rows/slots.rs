@@ -86,7 +86,8 @@ impl RowEngine {
         Ok(bytes)
     }
 
-    /// Returns the approximate size of all rows. The size of the files is cached until they are next written.
+    /// Returns the size of the files, including free pages, plus that of the overlay. The size of the files is cached
+    /// until they are next written.
     fn stored_bytes(&self) -> u64 {
         *self.file_bytes.get_or_init(|| self.files.stored_bytes()) + self.overlay.bytes() as u64
     }

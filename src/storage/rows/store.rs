@@ -37,7 +37,7 @@ pub(crate) struct Demand {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fill {
     Full,
-    /// The disk accepts writes, but would soon be full again.
+    /// The disk is not full, but has little free space. Reclaiming may continue, but does not start.
     Tight,
     Roomy,
 }

@@ -746,7 +746,7 @@ fn replaying_a_log_gives_the_same_rows() {
 }
 
 /// Compares sample rows byte by byte with format version 2. The format is stored on disk, so a change needs a new
-/// version, and the old one must stay readable. `KEEP_FIXTURE=1` regenerates the fixtures, for a new version.
+/// version, and the old one must stay readable. `KEEP_FIXTURE=1` overwrites the `rows-v2` fixtures.
 #[test]
 fn the_rows_are_those_of_the_fixture() {
     for (name, open) in OPEN {

@@ -150,7 +150,7 @@ impl TrimSteps for RowStreamEdit<'_> {
 
     fn trim_first_node(&mut self, node: &NodeMark, threshold: Threshold) -> StorageResult<u64> {
         let mut len = self.state.head.len;
-        // Remove entries only from this node. All its live entries may go, if those above the threshold are deleted.
+        // Remove entries only from this node. It may become empty, if those that MINID would keep were already deleted.
         let mut left = node.live;
         let removed = self.remove_front(|id| {
             let goes = left > 0
