@@ -36,7 +36,7 @@ impl Object {
         }
     }
 
-    /// Returns the length of the longest string in the value: the value itself, or an element, member, field or name.
+    /// Returns the length of the longest string in the value. An extension's encoded head and pages count as strings.
     pub fn longest_string_bytes(&self) -> usize {
         let mut longest = 0;
         self.each_string(|string| longest = longest.max(string.len()));

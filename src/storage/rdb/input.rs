@@ -19,7 +19,7 @@ const RESERVED_MAX_ITEMS: usize = 1 << 16;
 /// Memory overhead of an item in addition to its bytes: a `Vec` and its allocation.
 const ITEM_BYTES: usize = 40;
 
-/// Memory allowed per payload byte, beyond a fixed allowance. Valid streams and lists of short items need nearly this.
+/// Memory allowed per payload byte, beyond a fixed allowance. Valid values made of tiny items need about this much.
 const MEMORY_PER_BYTE: usize = 32;
 
 /// The remaining memory budget for decoding one value. Without it, a malicious payload could expand thousands of times.

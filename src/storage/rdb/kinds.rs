@@ -38,7 +38,7 @@ pub(super) const VALKEY_HASH: u8 = 22;
 /// The types whose body is a count followed by that many items, except for hashes with expiring fields.
 pub(super) const COUNTED: [u8; 7] = [LIST, SET, ZSET, HASH, ZSET_2, LIST_QUICKLIST, LIST_QUICKLIST_2];
 
-/// Returns the oldest RDB version, at least 10, that supports a type.
+/// Returns the oldest RDB version, at least 10, that supports a type. Type 22 is taken to be `VALKEY_HASH`.
 pub(super) fn file_version(form: u8) -> u16 {
     match form {
         ..=STREAM_2 => 10,

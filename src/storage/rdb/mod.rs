@@ -118,7 +118,7 @@ pub fn is_valkey_filter(value: &[u8]) -> bool {
     module_id_of(value).is_some_and(module::is_valkey_filter)
 }
 
-/// Returns the value's extension type if only kvorum can load that type.
+/// Returns the value's extension type if Redis cannot load kvorum's encoding of that type.
 pub fn unportable_type(object: &Object) -> Option<&'static Identity> {
     let Object::Extension(object) = object else { return None };
     Some(object.head.identity()).filter(|identity| !identity.is_portable())

@@ -66,8 +66,8 @@ const FULL_DISK_BYTES: u64 = 8 << 20;
 const CONVERSION_RESERVE_BYTES: u64 = 256 << 20;
 /// In `add_checksums`, each row counts as this many bytes of work in addition to its own size.
 const CONVERSION_ROW_BYTES: usize = 64;
-/// The slot index's `journal` may grow to this many bytes per row of the tree. Moving it into the index then rewrites
-/// about eight bytes of index for each byte of journal.
+/// The slot index's `journal` starts moving into the index once it exceeds this many bytes per row of the tree. That
+/// rewrites about eight bytes of index for each byte of journal.
 const JOURNAL_ROW_BYTES: u64 = 4;
 /// A tree whose journal limit would be lower gets no journal: its slot index has too few pages to benefit.
 const JOURNAL_MIN_BYTES: u64 = 64 << 10;

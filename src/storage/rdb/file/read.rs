@@ -104,7 +104,7 @@ pub struct FileReader<R> {
     checksum: u64,
     offset: u64,
     db: Db,
-    /// The raw bytes of the current record.
+    /// The bytes of the current record. For a key, only its type byte and body, which may have been converted.
     taken: Vec<u8>,
     /// Why the value just read cannot be stored.
     unsupported: Option<&'static str>,

@@ -20,13 +20,13 @@ const BUFFER_FLUSH_BYTES: usize = 256 * 1024;
 /// Writes an RDB file. The header gets the oldest version that supports all values, so `finish` may rewrite it.
 pub struct FileWriter<W> {
     out: W,
-    /// `None` if checksums are disabled.
+    /// `None` in a fragment, or if checksums are disabled.
     checksum: Option<u64>,
     gathered: Vec<u8>,
     db: Option<Db>,
     version: u16,
     dialect: Dialect,
-    /// A description of the first object that only kvorum can load, and the number of such objects.
+    /// A description of the first object that Redis cannot load, and the number of such objects.
     unportable: Option<(String, u64)>,
 }
 
@@ -73,7 +73,7 @@ impl<W: Write> FileWriter<W> {
         }
     }
 
-    /// Sets the server for which [`object`](Self::object) encodes values.
+    /// Sets the server for which [`object`](Self::object) and `begin_items` encode values.
     #[must_use]
     pub fn with_dialect(self, dialect: Dialect) -> Self {
         Self { dialect, ..self }
@@ -84,7 +84,7 @@ impl<W: Write> FileWriter<W> {
         self.version
     }
 
-    /// Returns a warning if [`object`](Self::object) has written a value that only kvorum can load.
+    /// Returns a warning if [`object`](Self::object) has written a value that Redis cannot load.
     pub fn portability_warning(&self) -> Option<String> {
         let (first, count) = self.unportable.as_ref()?;
         Some(format!(

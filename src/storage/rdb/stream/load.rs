@@ -12,10 +12,10 @@ use crate::storage::streams::{
 };
 use crate::types::{StreamId, UnixMs};
 
-/// Counters are clamped to this. Redis may write a value that is one larger.
+/// Counters are clamped to this. Redis may write larger values.
 const COUNT_MAX: u64 = i64::MAX.unsigned_abs();
 const ID_BYTES: usize = 16;
-/// The smallest node is two empty strings.
+/// A node is two strings, each encoded in at least one byte.
 const NODE_MIN_BYTES: usize = 2;
 /// A pending entry has an ID, a delivery time and a delivery count.
 const PENDING_MIN_BYTES: usize = ID_BYTES + 8 + 1;

@@ -45,7 +45,7 @@ pub(super) struct Journal {
 
 #[derive(Clone)]
 struct Lap {
-    /// The deferred rows below this key have been moved in this lap.
+    /// The key at which the lap continues. Rows that are newly deferred below it wait for the next lap.
     cursor: Vec<u8>,
     /// The first piece written during this lap. Earlier pieces become obsolete when the lap ends.
     first_piece: u64,

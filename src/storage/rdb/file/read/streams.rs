@@ -1,4 +1,4 @@
-//! Reads a large stream in bounded memory.
+//! Reads the entries of a large stream in bounded memory.
 //!
 //! Only RESTORE can recreate a stream's groups exactly, but in the file they follow the entries. So the reader first
 //! skips the entries, and returns the key as a stream without them. It then reads the entries again and returns them as
