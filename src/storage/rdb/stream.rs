@@ -8,7 +8,8 @@
 //!             | count | count * (16 bytes | delivered at ms: i64 | deliveries: length)
 //!             | count | count * consumer | [count | count * 16 bytes: the IDs released by XNACK]
 //! consumer := name: string | seen at ms: i64 | [active at ms: i64] | count | count * 16 bytes
-//! producers := duration in s: length | max size: length | count | count * producer | added: length | duplicates: length
+//! producers := duration in s: length | max size: length | count | count * producer
+//!             | added: length | duplicates: length
 //! producer := name: string | count | count * (key: string | id)
 //! id       := ms: length | seq: length                          "16 bytes" is an ID as two big-endian u64
 //! ```
