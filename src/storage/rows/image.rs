@@ -132,8 +132,8 @@ struct Walk {
     /// The position and row key to resume at. The row key is needed because several keys may share a position.
     next: (Position, Vec<u8>),
     unfinished: Option<Unfinished>,
-    /// The live database's slot counts. The scan fills in its results, so that these slots need not be counted under
-    /// the shard's lock once they are hidden.
+    /// The live database's slot counts. The scan stores its own counts here, so that the image's slots need not be
+    /// counted under the shard's lock once they are hidden.
     counts: Arc<Mutex<SlotCounts>>,
     /// A copy of `counts` from when the image was taken.
     counts_then: SlotCounts,

@@ -12,8 +12,8 @@ const MAP_MIN_BYTES: usize = 1 << 30;
 /// A map's size must be a multiple of the page size. This is a multiple of every page size in use.
 const MAP_UNIT_BYTES: usize = 64 << 10;
 
-/// Opens or creates the environment in a directory. Halves the configured map size until it can be mapped, but not
-/// below `MAP_MIN_BYTES`, because containers may limit a process's address space.
+/// Opens or creates the environment in a directory. Containers may limit a process's address space, so the configured
+/// map size is halved until it can be mapped, but not below `MAP_MIN_BYTES`.
 pub(super) fn open_environment(path: &Path, options: &RowOptions) -> StorageResult<Env<WithoutTls>> {
     let mut map_bytes = options.btree_map_bytes.next_multiple_of(MAP_UNIT_BYTES);
     loop {

@@ -67,8 +67,8 @@ const ROW_CACHE_MAX_BYTES: usize = 16 << 30;
 const CACHE_SHARD_MIN_BYTES: usize = 8 << 20;
 const CACHE_SHARD_BITS_MAX: u32 = 6;
 /// Closes a block before a row that does not fit, once the block is 1% full. With the default of 90%, small rows would
-/// share a block with a huge row, and be read together with it. A value of 100 disables the rule. The crate has no
-/// setter for this option.
+/// share a block with a huge row, and be read together with it. The option is 100 minus that percentage, and setting
+/// it to 100 would disable the rule. The crate has no setter for it.
 const LARGE_ROWS_APART: &str = "block_based_table_factory={block_size_deviation=99;}";
 const BLOOM_BITS_PER_KEY: f64 = 10.0;
 /// Size of a memtable's Bloom filter as a fraction of the memtable. The filter speeds up lookups of new keys.

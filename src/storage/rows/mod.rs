@@ -395,7 +395,7 @@ impl RowEngine {
         self.garbage.may_have_any(format::GARBAGE_END)
     }
 
-    /// Retries a write that failed because the disk was full.
+    /// Completes a finished batch, and writes the overlay if it is large. Used to retry after a full disk.
     pub fn retry(&mut self) -> StorageResult<()> {
         // An entry that is still open here was aborted by a panic, and must never be written.
         if self.entry_open { Ok(()) } else { self.flush_if_large() }
@@ -420,7 +420,7 @@ impl RowEngine {
         self.files.is_behind()
     }
 
-    /// Blocks until `is_behind` is false. Only for loads and copies, during which there are no readers to block.
+    /// Blocks until `is_behind` is false. Only for loads and copies, which lock readers out anyway.
     fn wait_while_behind(&self) {
         while self.is_behind() {
             std::thread::sleep(BEHIND_POLL);

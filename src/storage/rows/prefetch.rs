@@ -31,7 +31,7 @@ const QUICK_ROWS_MAX_BYTES: usize = 256 << 10;
 /// The part of a value that a command reads, in addition to the key's row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ValuePart<'a> {
-    /// Only the key's row.
+    /// No particular part. Only the key's row is prefetched, although the command may read a whole paged string.
     Key,
     /// A field of a hash, a member of a set or sorted set, or an item of an extension type.
     Member(&'a [u8]),
@@ -102,7 +102,7 @@ struct Probe<'a> {
     heads: &'a Heads,
     view: Box<dyn StoreView + 'a>,
     missing: Cell<Option<Missing>>,
-    /// Total size of the values found so far.
+    /// Total size of the values found so far, plus the length of a paged string that the command may read whole.
     bytes: Cell<usize>,
 }
 

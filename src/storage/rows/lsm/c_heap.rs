@@ -1,6 +1,6 @@
 //! Tunes the C library's allocator, which RocksDB uses.
 
-/// RocksDB's default size for the allocation blocks of a memtable.
+/// RocksDB's default size for the allocation blocks of a memtable, if the write buffer size is at least 8 MiB.
 const MEMTABLE_BLOCK_BYTES: i32 = 1 << 20;
 /// Free bytes to keep at the top of a heap, so that allocations just below the block size cause no system calls.
 const KEPT_BYTES: i32 = 4 * MEMTABLE_BLOCK_BYTES;

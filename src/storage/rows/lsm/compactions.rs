@@ -1,8 +1,8 @@
 //! Tracks whether RocksDB's flushes and compactions keep up with the writes, and how much free space they need.
 //!
 //! RocksDB's own write stalls are effectively disabled. They would block with the store locked, and on a nearly full
-//! disk they never end. Instead, the state machine waits before it takes the lock, unless flushes or compactions are
-//! failing. In that case the node rejects writes.
+//! disk they never end. Instead, the state machine waits before it takes the lock, unless the disk is full, or
+//! flushes or compactions are failing. In those cases the node rejects writes.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -75,8 +75,8 @@ impl Compactions {
     }
 
     /// Limits the process's concurrent compactions to as many as fit on the disk. If several hit a full disk together,
-    /// RocksDB waits for enough space for all of them, which is more than the reserve holds. Opening a database resets
-    /// the limit.
+    /// RocksDB waits for enough space for all of them, which is more than the reserve holds. RocksDB lifts the limit
+    /// whenever a database is opened.
     pub(super) fn limit_threads(&self, db: &DB) {
         let fitting = i32::try_from(room_bytes(db) / self.geometry.compaction_bytes()).unwrap_or(i32::MAX);
         let jobs = background_jobs();
@@ -127,7 +127,7 @@ impl Compactions {
 
     /// Returns a job that, on a full disk, makes RocksDB compact tombstones down to the last level, where most of the
     /// rows that they delete are. The job lowers `ttl` to do so, because a manual compaction could flush rows before
-    /// the log is synced.
+    /// the log is synced. A later job restores `ttl`.
     pub(super) fn reclaim_job(&self, db: Arc<DB>, fill: Fill) -> Option<SyncJob> {
         let (state, old) = (Arc::clone(&self.ttl_s), *self.ttl_s.lock());
         let job = move || {
