@@ -17,7 +17,7 @@ pub struct Db(pub u16);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Encode, Decode)]
 pub struct UnixMs(pub i64);
 
-/// The position of an entry in a raft group's log. The first is 0 or 1, depending on how the group was created.
+/// The position of an entry in a raft group's log. Entry 0 is the group's initial membership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Encode, Decode)]
 pub struct LogIndex(pub u64);
 
