@@ -1,7 +1,7 @@
 //! Thresholds of the compact encodings, under Redis's names.
 
-/// The limits above which a value leaves its compact encoding. The defaults are Redis's, except for
-/// `hash_max_listpack_entries`, which is 512 in Redis and in `settings/table.rs`.
+/// The size limits of compact encodings and nodes, and a new stream's idempotency limits. The defaults are Redis's,
+/// except for `hash_max_listpack_entries`, which is 512 in Redis and in `settings/table.rs`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EncodingSettings {
     pub hash_max_listpack_entries: usize,

@@ -54,7 +54,7 @@ pub struct Store {
     lacks_engine: bool,
     /// For each engine, whether its files already include the entry being applied.
     ahead: [bool; 3],
-    /// The highest log index that any engine's files included when they were opened; 0 once the log has passed it.
+    /// The highest log index in any engine's files when they were opened or restored; 0 once the log has passed it.
     ahead_until: u64,
     term: u64,
     /// Whether an engine was borrowed mutably since the current command began.
@@ -216,9 +216,9 @@ impl Store {
         self.row_engines().try_for_each(RowEngine::retry)
     }
 
-    /// Returns the highest log index that an engine's files included when they were opened, or 0 once a later entry has
-    /// been applied. After a power loss, this index can lie beyond the *end* of the log. The log must then be filled
-    /// with empty entries up to this index before it takes an entry that has an effect.
+    /// Returns the highest log index that an engine's files included when they were opened or restored from a snapshot,
+    /// or 0 once a later entry has begun. After a power loss, this index can lie beyond the *end* of the log. The log
+    /// must then be filled with empty entries up to this index before it takes an entry that has an effect.
     pub fn ahead_until(&self) -> u64 {
         self.ahead_until
     }
@@ -341,7 +341,7 @@ impl Store {
         }
     }
 
-    /// Prefetches the first [`LOOK_AHEAD_COMMANDS_MAX`] keys of a multi-key command.
+    /// Prefetches the first [`LOOK_AHEAD_COMMANDS_MAX`] keys. Does nothing for a single key.
     pub fn prefetch_all<'k>(&self, db: Db, keys: impl Iterator<Item = &'k [u8]>) {
         let look_ups: SmallVec<[LookUp<'_>; LOOK_AHEAD_COMMANDS_MAX]> =
             keys.take(LOOK_AHEAD_COMMANDS_MAX).map(|key| LookUp { at: Address::new(db, key), member: None }).collect();

@@ -1,8 +1,9 @@
 //! Applies placement changes to a store, opening and removing engines as needed.
 //!
 //! The record that starts a change of keyspaces opens any new engine empty. After a restart, the last snapshot's
-//! placement decides which engines' files are valid. An engine that this placement does not use can only have been
-//! opened by a later record. That engine's files are deleted, and replaying the log since the snapshot rebuilds them.
+//! placement decides which engines' files are valid. An engine that this placement does not use was either emptied by
+//! an earlier change or filled by later records. Its files are deleted, and replaying the log since the snapshot
+//! rebuilds them if they are needed.
 
 use std::path::Path;
 use std::sync::Arc;

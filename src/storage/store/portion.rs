@@ -38,8 +38,8 @@ struct Found {
 }
 
 impl Store {
-    /// Returns the next portion of the change in progress, if there is one. Scans about `keys_max` keys per engine and
-    /// database, and copies about `bytes_max` bytes of values. A single value may exceed that.
+    /// Returns the next portion of the change in progress, if there is one. Scans `keys_max` keys per engine and
+    /// database, rounded up to whole slots. Copies about `bytes_max` bytes of values; a single value may exceed that.
     pub fn next_portion(&self, keys_max: usize, bytes_max: usize) -> StorageResult<Option<Portion>> {
         let Some((_, reached)) = self.placement.change() else { return Ok(None) };
         let mut until = POSITION_COUNT;

@@ -68,8 +68,8 @@ impl Store {
         self.lsm.iter().chain(&self.btree).any(RowEngine::has_waiting_batch)
     }
 
-    /// Completes the B+ tree's finished background write, and writes any rows that are waiting in memory. Must be
-    /// called between log entries. Fails like [`Self::commit`].
+    /// Completes the B+ tree's finished background write, and starts writing each engine's buffered rows if a write is
+    /// due. Must be called between log entries. Fails like [`Self::commit`].
     pub fn advance_batches(&mut self) -> StorageResult<()> {
         self.lsm.iter_mut().chain(&mut self.btree).try_for_each(RowEngine::advance_batches)
     }
@@ -118,9 +118,9 @@ impl Store {
         self.lsm.as_mut().map(RowEngine::prepare_compaction).transpose()
     }
 
-    /// Replaces each row engine's files with a copy of its live rows, if they are not in use, that frees enough space,
-    /// and the copy is small and fits into `room_bytes`. An engine without keys needs no room. Must be called between
-    /// log entries.
+    /// Replaces each row engine's files with a copy of its live rows. Skips an engine if its files are in use, or if
+    /// the copy would free too little space, be too large to make offline, or exceed `room_bytes`. An engine without
+    /// keys needs no room. Must be called between log entries.
     ///
     /// # Errors
     /// If an engine was closed and cannot be reopened. The store must not be used afterwards.

@@ -50,10 +50,11 @@ impl Pending {
 }
 
 /// A pending entry's sort key in claim order: first the entries that XNACK released, in release order (`turn`), then
-/// the others by delivery time and ID. The disk engines store these bytes.
+/// the others by delivery time and ID. The row engines store these bytes. Numbers are big-endian.
 ///
 /// ```text
-/// rank := 0: u8 | turn: u64 | id   |   1: u8 | delivered at: i64 with its sign flipped | id             big-endian
+/// released  := 0: u8 | turn: u64 | id
+/// delivered := 1: u8 | delivered at: i64 with its sign bit flipped | id
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::storage) struct Rank(pub(in crate::storage) [u8; 25]);

@@ -1,14 +1,14 @@
 //! The encoding of a stream's groups and producers, which follow its entries in objects and in hash engine snapshots.
 //!
 //! ```text
-//! tail      := count: varint | group*
-//!            | 2^32 - 1: varint | count: varint | (group | released)* | producers                from feature level 5 on
+//! tail      := count: varint | group*                                                first form
+//! tail      := 2^32 - 1: varint | count: varint | (group | released)* | producers    second form
 //! released  := count: varint | count * (id | deliveries: varint)
 //! producers := duration: varint | max size: varint | added: varint | duplicates: varint | count: varint | producer*
 //! producer  := name: run | count: varint | count * (id | idempotent ID: run)
 //! ```
 //! [`super::object`] describes groups and IDs. The second form is written only for a stream with released entries or
-//! producer state, which only commands of level 5 create.
+//! producer state, which only commands of feature level 5 create.
 
 use super::object::{read_count, read_id};
 use super::{Message, Producer, ProducerLimits, Producers, StreamGroup, StreamReleased};
