@@ -214,7 +214,7 @@ impl Level {
     pub(crate) const SWEPT_TRIMS: Self = Self(8);
     /// The disk engines store a long string in pages.
     pub(crate) const PAGED_STRINGS: Self = Self(8);
-    /// SCAN iterates over a prefix of the B+ tree in key order.
+    /// On the B+ tree, SCAN visits only the keys that have its MATCH pattern's prefix, in key order.
     pub(crate) const PREFIX_WALKS: Self = Self(8);
     /// The B+ tree's file has a journal of its slot index.
     pub(crate) const SLOT_JOURNAL: Self = Self(8);

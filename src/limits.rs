@@ -394,7 +394,8 @@ pub const ERROR_CODE_MAX_BYTES: usize = 64;
 pub const SCRIPT_LOG_LINE_MAX_BYTES: usize = 1024;
 /// Maximum total size of the texts in a node's script cache.
 pub const SCRIPT_CACHE_MAX_BYTES: usize = 16 << 20;
-/// Size at which a generation of a shard's script texts is full; see `shard/scripts/script_texts.rs`.
+/// Size at which a generation of a shard's script texts is full; see `shard/scripts/script_texts.rs`. From level 5,
+/// libraries are counted separately.
 pub const SCRIPT_GENERATION_BYTES: usize = 2 << 20;
 /// Maximum scripts that SCRIPT LOAD stores in the metadata.
 pub const SHARED_SCRIPTS_MAX: usize = 4096;

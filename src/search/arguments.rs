@@ -18,7 +18,7 @@ impl<'a> Arguments<'a> {
         self.next().map(|word| quoted(word).to_ascii_uppercase())
     }
 
-    /// Consumes the next argument and returns true if it equals `word`, ignoring case.
+    /// If the next argument equals `word`, ignoring case, consumes it and returns true.
     pub(crate) fn accept(&mut self, word: &str) -> bool {
         self.0.first().is_some_and(|it| it.eq_ignore_ascii_case(word.as_bytes())) && self.next().is_some()
     }

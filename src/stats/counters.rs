@@ -98,7 +98,7 @@ pub fn bucket_of(nanos: u64) -> usize {
     ((u64::BITS - above.leading_zeros()) as usize).min(BUCKETS - 1)
 }
 
-/// Returns a bucket's inclusive upper bound, in nanoseconds.
+/// Returns a bucket's inclusive upper bound, in nanoseconds. The last bucket also holds all longer durations.
 pub fn bucket_bound(bucket: usize) -> u64 {
     1 << (bucket as u32 + FIRST_BOUND_LOG2)
 }

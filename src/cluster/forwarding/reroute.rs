@@ -57,7 +57,7 @@ impl Hints {
         hint.or_else(|| state.owners.of(slot))
     }
 
-    /// Starts a round, after an exponential backoff.
+    /// Starts a round, with an exponential backoff after the first few.
     pub async fn next_round(&mut self) {
         if let Some(pauses) = self.rounds.checked_sub(ROUNDS_WITHOUT_PAUSE) {
             tokio::time::sleep(FORWARD_RETRY.min(Duration::from_millis(1 << pauses.min(8)))).await;

@@ -20,7 +20,7 @@ pub(in crate::search) struct Terms {
     pub(in crate::search) language: Option<Language>,
     /// `(hash of the stem, term)` for each term that differs from its stem.
     stems: Sorted<(u64, u32)>,
-    /// Each document's terms in order.
+    /// Each document's terms in order of occurrence, including repeats and `GAP` markers.
     pub(in crate::search) of_documents: Lists<u32>,
     /// The number of distinct (document, term) pairs.
     pub(super) records: usize,

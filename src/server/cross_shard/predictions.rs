@@ -92,7 +92,7 @@ pub(super) struct Predictions {
     links: HashMap<u64, Link>,
     /// Wrong predictions by key hash. `None` once the key's local copy has mispredicted, as with random members.
     wrong_calls: HashMap<u64, Option<u64>>,
-    /// The number of correct calls before a run's first wrong one, as of the last time that it doubled.
+    /// The best count of correct calls before a run's first wrong one. Updated only when a run more than doubles it.
     right_calls: usize,
     stalled_runs: u32,
 }

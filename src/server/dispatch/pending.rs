@@ -481,7 +481,7 @@ impl Pipeline for PendingBatches {
     }
 
     fn visible_order(&self) -> Option<Vec<usize>> {
-        // In an ordered pipeline, a split command is submitted alone. Stale reads guarantee no order.
+        // There is no order to keep among stale reads, or for a split command (`routes`), which is submitted alone.
         let is_stale = |part: &ShardBatch| part.policy == ReadPolicy::Stale && part.batch.is_read_only();
         let is_visible = self.active > 1 && self.routes.is_empty() && !self.parts[..self.active].iter().all(is_stale);
         is_visible.then(|| self.parts_in_order())

@@ -157,7 +157,8 @@ impl Shard {
         group.set_time(move || weak.upgrade().map_or(i64::MIN, |shard| shard.time.of_read(clock::now()).0));
     }
 
-    /// Records that later entries belong to a cluster's shard, which has different initial slots. Blocks on I/O.
+    /// Records that a backup must not replay past this point, because a cluster's shard has different initial slots.
+    /// Blocks on I/O.
     pub fn note_conversion(&self) {
         self.recovery.note_departure(LogIndex(self.applied_index().0 + 1), "the server became a cluster");
     }

@@ -1,7 +1,7 @@
 //! The rules by which the driver and settling leaders derive a transaction's outcome from the shards' votes.
 //!
-//! Except for plain pipelines, a transaction is committed exactly when all its shards have prepared it. The functions
-//! take one item per shard: its latest answer, or `None` if it has not answered.
+//! Except for plain pipelines, a transaction is committed exactly when all its shards have prepared it. A list of
+//! answers has one item per shard asked: its latest answer, or `None` if it has not answered.
 
 use super::state::Phase;
 use super::step::{Answer, Basis, Step, TransactionId};

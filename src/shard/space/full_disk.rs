@@ -22,8 +22,8 @@ pub(crate) fn disk_demand(shard: &Shard) -> Demand {
     *demand
 }
 
-/// Makes compactions free the space of deleted values, from when the disk fills up until they are done or it has
-/// plenty of free space. Call this every few seconds. Blocks on I/O.
+/// When the disk is full, makes compactions free the space of deleted values. Stops once the compactions finish or the
+/// disk has plenty of room. Call this every few seconds. Blocks on I/O.
 pub(crate) fn reclaim_deleted(shard: &Shard) {
     match shard.log.reserve().has_plenty() {
         _ if shard.space.is_full() => reclaim(shard, Fill::Full),

@@ -8,7 +8,7 @@ use crate::script::{Habit, Program, ScriptFlags};
 pub enum Reach {
     /// Only the slot of its declared keys, unless one shard owns all slots. Also used for commands other than scripts.
     Declared,
-    /// Any keys. If the script leaves its declared slots or its engine, the shard undoes it and the driver runs it again.
+    /// Any keys. If the script leaves its declared slots or its engine, the shard undoes it and the driver reruns it.
     Undoable(Habit),
     /// Any keys, and search indexes. Only the driver can run such a script.
     Indexes,

@@ -83,7 +83,7 @@ impl BlockedClients {
     }
 }
 
-/// The claimed keys among those that some commands use.
+/// Keys that pending commands use and blocked clients have claimed.
 #[derive(Default)]
 pub(in crate::shard) struct Contested(pub(in crate::shard) BTreeSet<(Db, Vec<u8>)>);
 
