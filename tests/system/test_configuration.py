@@ -185,7 +185,6 @@ def test_renames_are_those_of_the_clients_node(cluster, tmp_path):
         assert second.call("SET", key, "3", "GET") == b"2"
 
 
-@pytest.mark.peer
 @pytest.mark.parametrize("name", ["disk-reserve-bytes", "lsm-write-buffer-bytes", "scrub-bytes-per-second"])
 def test_rewrite_keeps_an_explicit_default_that_would_otherwise_grow(start, name):
     node = start("")
@@ -198,6 +197,7 @@ def test_rewrite_keeps_an_explicit_default_that_would_otherwise_grow(start, name
     assert name in node.file.read_text()
 
 
+@pytest.mark.peer
 def test_rewrite_keeps_users_and_redis_reads_the_result(start, tmp_path):
     (tmp_path / "users.conf").write_text("user shared on >one +get ~*\n")
     kept = f'# users\ninclude {tmp_path}/users.conf\nuser app on ">two words" "(~a:* +get)"\n'
