@@ -18,6 +18,7 @@ use std::io;
 use std::ptr::null_mut;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::task::Poll;
+use std::time::Duration;
 
 use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
 
@@ -30,11 +31,16 @@ pub use tasks::{spawn, spawn_blocking};
 /// The name of the threads that run the bus and the raft groups.
 pub const RAFT_THREADS: &str = "kvorum-raft";
 
+/// How long a thread for blocking work may be idle before it ends. tokio uses its idle threads in turn, so after a
+/// burst about as many remain as jobs arrive within this time, each with its stack and allocator cache.
+const IDLE_THREAD_LIFETIME: Duration = Duration::from_secs(1);
+
 pub fn start_threads(name: &str, threads: usize) -> io::Result<Runtime> {
     Builder::new_multi_thread()
         .worker_threads(threads)
         .thread_name(name)
         .thread_stack_size(THREAD_STACK_BYTES)
+        .thread_keep_alive(IDLE_THREAD_LIFETIME)
         .on_thread_park(flush_cache_if_asked)
         .enable_all()
         .build()
@@ -113,5 +119,35 @@ pub fn wait_for_relief() {
         let (begun, has_begun) = std::sync::mpsc::channel::<()>();
         spawn_blocking(move || drop(begun));
         let _ = has_begun.recv_timeout(TIMEOUT);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashSet;
+    use std::sync::{Arc, Barrier};
+    use std::thread;
+
+    use super::*;
+
+    #[test]
+    fn the_threads_of_a_burst_end_while_a_trickle_of_jobs_continues() {
+        const BURST: usize = 20;
+        let runtime = start_threads("test", 1).expect("starts");
+        let _inside = runtime.enter();
+        let barrier = Arc::new(Barrier::new(BURST));
+        let meet = |_| {
+            let barrier = Arc::clone(&barrier);
+            spawn_blocking(move || barrier.wait().is_leader())
+        };
+        for job in Vec::from_iter((0..BURST).map(meet)) {
+            runtime.block_on(job).expect("ends");
+        }
+        let trickle = |_| {
+            thread::sleep(Duration::from_millis(125));
+            runtime.block_on(spawn_blocking(|| thread::current().id())).expect("ends")
+        };
+        let threads: HashSet<_> = (0..BURST).map(trickle).collect();
+        assert!(threads.len() < BURST, "every thread of the burst is still in use");
     }
 }
