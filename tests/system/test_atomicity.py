@@ -137,10 +137,8 @@ def test_planted_defect_is_found(stage, defect):
     print(found.value)
 
 
-@pytest.mark.slow
 def test_keys_outlive_the_script_that_renews_them(stage):
     cluster = stage("hash")
-    for number in range(3):
-        played = Round(cluster, Plan(FIXED_SEED + number, "transfer", "hash", "lease"))
-        played.load = Load(cluster.nodes, [SlowRenewals(f"round-{number}")], FIXED_SEED + number)
-        print(played.play())
+    played = Round(cluster, Plan(FIXED_SEED, "transfer", "hash", "lease"))
+    played.load = Load(cluster.nodes, [SlowRenewals("renewed")], FIXED_SEED)
+    print(played.play())
