@@ -111,8 +111,9 @@ impl<'r> Values<'r> {
             "bit-offset" => self.bit_offset(),
             "field-offset" => self.field_offset(),
             "field-type" => self.field_type(),
-            "seconds" => self.rare_of(&["100", "5000", "100000"], &["0", "-1", "x", "9223372036854775807"]),
-            "milliseconds" => self.rare_of(&["100000", "5000000"], &["0", "-1", "x", "9223372036854775807"]),
+            // No lifetime may end during a round, which takes minutes on a slow cluster.
+            "seconds" => self.rare_of(&["2000", "5000", "100000"], &["0", "-1", "x", "9223372036854775807"]),
+            "milliseconds" => self.rare_of(&["2000000", "5000000"], &["0", "-1", "x", "9223372036854775807"]),
             "at" => self.rare_of(&["4102444800", "4200000000", "4300000000"], &["1000", "0", "-1", "x"]),
             "at-ms" => self.rare_of(&["4102444800000", "4200000000000", "4300000000000"], &["1000", "0", "-1", "x"]),
             "pattern" => self.pick(&["*", "?*", "s*", "[a-h]*", "*1", "n*", "[^a]?", "\\*", "zzz"]).to_owned(),
