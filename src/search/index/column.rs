@@ -32,7 +32,7 @@ pub(in crate::search) struct Column {
     /// The total number of words in this TEXT field across all documents, excluding stop words.
     pub(in crate::search) word_count: u64,
     /// For a SORTABLE field, the first text value, after a marker byte that tells an empty text from a missing one.
-    /// It is lower-cased unless the field is CASESENSITIVE or UNF.
+    /// The text is lower-cased unless the field is CASESENSITIVE or UNF.
     sort_keys: Lists<u8>,
     digests: Pages<Digest>,
     /// If a document's first number is an integer that a double might round, the integer minus its double. Takes no

@@ -128,7 +128,7 @@ pub enum Step {
     },
     /// Votes to commit and stores the work. Answers `Prepared`, `Busy`, `NotOwned` or `Refused`.
     ///
-    /// It is never resent once it may have been logged, so a refusal is final.
+    /// This step is never resent once it may have been logged, so a refusal is final.
     Prepare {
         id: TransactionId,
         /// The slots that the transaction reads or writes on this shard.

@@ -24,7 +24,7 @@ use crate::types::{Db, Slot};
 /// The queue position, behind all other clients, of those whose probes or attempts have run for over `PATIENCE`.
 pub(super) const OVERDUE: u64 = QueuePosition::NOBODY - 1;
 
-/// What clients wait for: a key and its expected type, and for a stream also the ID and any consumer group.
+/// The subject of a wait: a key and its expected type, and for a stream also the ID and any consumer group.
 pub(super) struct Topic {
     /// The database, and a blocking command that waits for this topic alone. Competing clients have the same name.
     pub(super) name: Name,
