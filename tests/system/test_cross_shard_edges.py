@@ -108,6 +108,24 @@ def test_swapdb_takes_effect_on_all_shards_at_once(server, engine, commands):
     assert set(node.start().call("MGET", *KEYS)) == {b"1"}
 
 
+def test_swapdb_is_atomic_while_some_shards_still_move_keys_between_engines(server, two_engines):
+    node = server({"config": two_engines, "shards": 4})
+    node.call("MSET", *(part for key in KEYS for part in (key, 1)))
+    # These keep one shard moving long after the others have finished.
+    node.call("EVAL", "for n = 1, 60 do redis.call('SET', 'd:{slow}' .. n, string.rep('x', 2^20)) end", 1, "d:{slow}")
+    node.stop()
+    two_engines.write_text("")
+    with node.start().client() as client:
+
+        def swap():
+            reply, left = client.pipeline([("SWAPDB", 0, 1), ("EXISTS", *KEYS)])
+            assert (reply, left) == ("OK", 0) or ("cannot be swapped" in str(reply) and left == len(KEYS))
+            return reply == "OK"
+
+        wait_until("the databases are swapped", swap)
+        assert client.pipeline([("DBSIZE",), ("SELECT", 1), ("DBSIZE",)]) == [0, "OK", 60 + len(KEYS)]
+
+
 def test_an_unused_engine_limits_no_block(server, two_engines):
     node = server({"config": two_engines, "cross-shard-max-bytes": 1 << 20})
     node.call("SETRANGE", "large", 4 << 20, "x")
