@@ -5,13 +5,15 @@ use std::path::Path;
 use sha2::{Digest, Sha256};
 
 use super::{
-    DataDir, DataDirError, NODE_ID, has_marker, is_restored, note_restored, read_line, remove_if_present,
-    set_cluster_id, write_file, write_marker,
+    DataDir, DataDirError, NODE_ID, RESTORED, has_marker, read_line, remove_if_present, set_cluster_id, write_file,
+    write_marker,
 };
 use crate::types::NodeId;
 
 const ADOPTED: &str = "ADOPTED";
 const RENAMED: &str = "kvorum-identity";
+/// The text of a `RESTORED` marker that [`DataDir::renew_identity`] has written. The next start removes the marker.
+const BY_RENEWAL: &str = "renewed";
 
 /// Gives an empty directory the identity of a lost node, from the next start on. Blocking.
 pub fn adopt_identity(
@@ -52,7 +54,8 @@ impl DataDir {
     /// The copies of all nodes of a cluster get the same ID from the same `label`. On a node that has peers and has not
     /// started since, a repeated call replaces the earlier label.
     pub fn renew_identity(&self, label: &str) -> Result<(u128, u128), DataDirError> {
-        let (cluster, has_not_started) = (self.cluster_id()?, is_restored(&self.path)?);
+        let (cluster, marker) = (self.cluster_id()?, read_line(&self.path.join(RESTORED))?);
+        let has_not_started = marker.is_some_and(|text| text == BY_RENEWAL);
         let former = match (renewed_identity(&self.path)?, cluster) {
             (Some((_, former)), _) if has_not_started => former,
             (_, Some(id)) | (Some((id, _)), None) => id,
@@ -62,7 +65,7 @@ impl DataDir {
         write_file(&self.path, RENAMED, &format!("{id:032x} {former:032x}"))?;
         if self.has_peers()? {
             // The nodes' directories were copied at different times, so mark each as a restored, possibly older copy.
-            note_restored(&self.path, true)?;
+            write_file(&self.path, RESTORED, BY_RENEWAL)?;
         }
         if cluster.is_some() {
             set_cluster_id(&self.path, id, &self.peers()?)?;

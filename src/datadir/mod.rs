@@ -25,7 +25,8 @@
 //! - `cluster-users` (only in a cluster whose metadata has users): a copy of them (`cluster/shared/users.rs`).
 //! - `history` (only in a cluster): distinguishes a restored copy of the directory from the original
 //!   (`cluster/restore`).
-//! - `RESTORED` (until the next start): the directory is an older copy.
+//! - `RESTORED` (until the next start): the directory is an older copy. It holds `renewed` if the directory has just got
+//!   a new identity.
 //! - `REPLACED` (until the next start): the node has left its cluster, and starts with a new identity.
 //! - `ADOPTED` (only after `kvorum cluster recover`): the node has taken the identity of a lost node.
 //! - `SETTING-ASIDE` (while the data is moved to `before-cache-N` or `before-load-N`): the name of that folder.

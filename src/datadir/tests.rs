@@ -54,6 +54,24 @@ fn a_cluster_is_remembered_with_its_nodes() {
 }
 
 #[test]
+fn a_new_identity_replaces_the_last_one_only_until_the_node_has_started() {
+    let root = directory();
+    let data = DataDir::open(root.path()).expect("open");
+    let peers = [(NodeId(1), "127.0.0.1:7001".to_owned()), (NodeId(2), "127.0.0.1:7002".to_owned())];
+    set_cluster_id(root.path(), 7, &peers).expect("write");
+    data.renew_identity("mistyped").expect("renew");
+    let (staging, former) = data.renew_identity("staging").expect("renew");
+    assert_eq!(former, 7);
+
+    // The node starts, and a later copy of its directory is marked as restored.
+    note_restored(root.path(), false).expect("unmark");
+    note_restored(root.path(), true).expect("mark");
+    let (copy, former) = data.renew_identity("staging").expect("renew");
+    assert_eq!(former, staging);
+    assert_ne!(copy, staging);
+}
+
+#[test]
 fn a_directory_that_needs_a_newer_build_is_refused() {
     let root = directory();
     drop(DataDir::open(root.path()).expect("open"));

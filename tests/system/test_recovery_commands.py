@@ -103,6 +103,7 @@ def renew(original, copy):
     shutil.copytree(original.directory, copy.directory, dirs_exist_ok=True)
     command = ("repair", "--dir", copy.directory, "--new-identity", "staging")
     kvorum(*command[:-1], f"mistyped-{copy.port}")
+    kvorum(*command[:3], "--restored")
     kvorum(*command)
 
 

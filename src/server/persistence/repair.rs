@@ -133,7 +133,10 @@ fn mark_restored(data_dir: &DataDir) -> anyhow::Result<String> {
     if data_dir.cluster_id()?.is_none() {
         return Ok("This is a standalone server, so --restored is not needed: start it as usual.\n".to_owned());
     }
-    datadir::note_restored(data_dir.path(), true)?;
+    // An existing marker may record a new identity that can still be corrected.
+    if !datadir::is_restored(data_dir.path())? {
+        datadir::note_restored(data_dir.path(), true)?;
+    }
     let next = if data_dir.has_peers()? {
         "Start the node: it rebuilds its replicas from the other nodes. If all nodes were restored, start all of them."
     } else {
