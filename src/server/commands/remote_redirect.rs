@@ -22,12 +22,13 @@ use crate::server::connection::clients::Client;
 use crate::types::NodeId;
 use crate::{clock, runtime};
 
-/// How long a relay waits for invalidations before it sends an empty message.
+/// How long after sending a message a relay sends an empty one, if there are no invalidations.
 const HEARTBEAT: Duration = Duration::from_secs(1);
 /// How long the target's node waits for a relay's next message before it tells the target to flush its cache. By then
-/// the tracker's node has closed the tracking connection, which therefore cannot refill the cache, unless the response
-/// to the last message took longer than `HEARTBEAT`.
-const LEASE: Duration = HEARTBEAT.saturating_mul(2).saturating_add(TIMEOUT);
+/// the tracker's node has closed the tracking connection, which therefore cannot refill the cache: the last response
+/// took less than `TIMEOUT`, and the call after it has timed out.
+const LEASE: Duration = TIMEOUT.saturating_mul(2);
+const _: () = assert!(HEARTBEAT.as_millis() <= TIMEOUT.as_millis());
 
 /// Returns the client ID after REDIRECT in a CLIENT TRACKING command.
 pub(in crate::server) fn named_target(args: &[&[u8]]) -> Option<u64> {
@@ -94,7 +95,7 @@ impl Relay {
     async fn send_all(&self, relay: u64) -> Option<()> {
         loop {
             let (is_last, pushes) = (!self.is_in_use(), self.inbox.take().ok()?);
-            let had_pushes = !pushes.is_empty();
+            let (had_pushes, next_due) = (!pushes.is_empty(), clock::instant() + HEARTBEAT);
             let message = ClientQuestion::Redirected(Redirected { target: self.target, relay, pushes, is_last });
             let is_target_gone = ask(&self.node, self.peer, &message).await?.is_empty();
             if is_target_gone || is_last {
@@ -106,7 +107,7 @@ impl Relay {
                 }
                 return Some(());
             }
-            let _ = tokio::time::timeout(HEARTBEAT, self.pushed.notified()).await;
+            let _ = tokio::time::timeout_at(next_due.into(), self.pushed.notified()).await;
         }
     }
 }
