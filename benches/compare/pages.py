@@ -19,9 +19,16 @@ SUMMARIZED = (*HEADLINES.values(), COMPARISONS["sharded"])
 # The README's rows.
 IN_PLAIN_WORDS = {
     "hash": "one server with its log on, against Redis or Valkey without persistence",
-    "lsm": "one server with its data on disk, against Kvrocks",
+    "lsm": "one server with the LSM engine and data that fits in memory, against Kvrocks",
     "plain": "three nodes, against Valkey with two asynchronous replicas",
     "sharded": "the same with eight shards, where scripts and pipelines cross shards",
+}
+# The performance page's names for the commands that redis-benchmark does not name.
+COMMANDS_IN_WORDS = {
+    "SET_ONE_CLIENT": "SET from one client",
+    "MGET_10": "MGET of ten keys",
+    "MSET_2": "MSET of two keys",
+    "SCRIPT_2": "a script on two keys",
 }
 MEMORY_SECTIONS = ("memory", "memory-disk")
 SIGNIFICANCE = (
@@ -143,7 +150,8 @@ def summary_parts(results: Results) -> list[str]:
         if rows := comparison.rows(results):
             by_depth = [[row.rate.value for row in rows if row.pipeline == depth] for depth in (1, 16)]
             worst, losses = min(rows, key=lambda row: row.rate.value), sum(row.rate.value < 1 for row in rows)
-            lowest = f"{worst.rate.value:.2f} ({worst.command}, pipeline {worst.pipeline})"
+            depth = f", pipeline of {worst.pipeline}" if worst.pipeline > 1 else ""
+            lowest = f"{worst.rate.value:.2f} ({COMMANDS_IN_WORDS.get(worst.command, worst.command)}{depth})"
             one_client = [row.rate.value for row in rows if row.command == "SET_ONE_CLIENT"]
             cells = [f"{median(ratios):.2f}" if ratios else "" for ratios in (one_client, *by_depth)]
             lines.append([comparison.title, *cells, f"{losses} of {len(rows)}", lowest])

@@ -108,7 +108,7 @@ def test_a_section_replaces_only_itself(measured, tmp_path):
 def test_the_pages_show_losses_and_origins(measured):
     files = pages.all_files(measured, ROOT)
     readme = files[ROOT / "README.md"]
-    assert "without persistence |  | 1.05 | 1.10 | 1 of 4 | 0.70 (SET, pipeline 16) |" in files[ROOT / "docs/reference/performance.md"]
+    assert "without persistence |  | 1.05 | 1.10 | 1 of 4 | 0.70 (SET, pipeline of 16) |" in files[ROOT / "docs/reference/performance.md"]
     assert re.search(r"without persistence \| 1\.[01] \| 0\.7 \|", readme)
     assert "take 120 MB of resident memory; Valkey needs 150 MB" in readme
     page = files[ROOT / pages.FOLDER / "RESULTS.md"]
