@@ -178,12 +178,7 @@ fn parse_pair(args: &[&[u8]], databases: u16) -> Result<(Db, Db), CommandError> 
 /// `SWAPDB index1 index2`
 fn swapdb(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let (a, b) = parse_pair(args, ctx.shared.databases)?;
-    if ctx.store.placement().lists().any(|rules| placement(rules, a) != placement(rules, b)) {
-        return Err(CommandError::Text(format!(
-            "ERR databases {} and {} cannot be swapped: their keyspaces keep keys in different engines",
-            a.0, b.0
-        )));
-    }
+    ctx.store.placement().lists().try_for_each(|rules| check_swap(rules, a, b))?;
     if a != b {
         ctx.store.note_replacement(a.min(b));
         ctx.store.for_each_engine(|_, engine| engine.swap_db(a, b))?;
@@ -191,6 +186,17 @@ fn swapdb(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> 
     ctx.dirty += 1;
     reply.ok();
     Ok(())
+}
+
+/// Fails if swapping two databases would leave keys in other engines than `rules` name.
+pub(crate) fn check_swap(rules: &KeyspaceRules, a: Db, b: Db) -> CommandResult {
+    if placement(rules, a) == placement(rules, b) {
+        return Ok(());
+    }
+    Err(CommandError::Text(format!(
+        "ERR databases {} and {} cannot be swapped: their keyspaces keep keys in different engines",
+        a.0, b.0
+    )))
 }
 
 /// Returns the sorted mapping from key prefix to engine for a database.

@@ -108,11 +108,13 @@ def test_swapdb_takes_effect_on_all_shards_at_once(server, engine, commands):
     assert set(node.start().call("MGET", *KEYS)) == {b"1"}
 
 
-def test_swapdb_is_atomic_while_some_shards_still_move_keys_between_engines(server, two_engines):
-    node = server({"config": two_engines, "shards": 4})
+@pytest.mark.parametrize("transactions", ["yes", "no"])
+def test_swapdb_is_atomic_while_some_shards_still_move_keys_between_engines(server, two_engines, transactions):
+    node = server({"config": two_engines, "shards": 4, "cross-shard-transactions": transactions})
     node.call("MSET", *(part for key in KEYS for part in (key, 1)))
     # These keep one shard moving long after the others have finished.
-    node.call("EVAL", "for n = 1, 60 do redis.call('SET', 'd:{slow}' .. n, string.rep('x', 2^20)) end", 1, "d:{slow}")
+    for number in range(60):
+        node.call("SETRANGE", f"d:{{slow}}{number}", 1 << 20, "x")
     node.stop()
     two_engines.write_text("")
     with node.start().client() as client:
