@@ -218,7 +218,7 @@ def headline_parts(results: Results) -> list[str]:
     lines, machines = [], dict[str, None]()
     for key, words in IN_PLAIN_WORDS.items():
         if ratios := [row.rate.value for row in COMPARISONS[key].rows(results)]:
-            lines.append([words, f"{median(ratios):.1f}", f"{min(ratios):.1f}"])
+            lines.append([words, f"{median(ratios):.2f}", f"{min(ratios):.2f}"])
             machines[results[COMPARISONS[key].section].origin.machine] = None
     text = f"Above 1, kvorum is faster. The load is {WORKLOAD}, with and without pipelines. Machine: {'; '.join(machines)}."
     return [table(["kvorum's requests per second", "typical command", "worst command"], lines), paragraph(text)] if lines else []

@@ -94,7 +94,7 @@ def main() -> None:
     alone, sharded = map(median, zip(*costs, strict=True))
     print(f"\nIn a script of {CALLS:,} HSET and HGET calls, each takes {alone:.1f} µs of CPU on one shard and {sharded:.1f} µs on eight.")
     first, second = map(median, zip(*jobs, strict=True))
-    print(f"\nWith 30 workers that wait for three queues, a job takes {first:.0f} µs of CPU in the first and {second:.0f} µs in the second.")
+    print(f"\nWith 30 workers that wait for three queues, a job takes {first:.0f} µs of CPU in the first queue and {second:.0f} µs in the second.")
 
 
 if __name__ == "__main__":

@@ -109,7 +109,7 @@ def test_the_pages_show_losses_and_origins(measured):
     files = pages.all_files(measured, ROOT)
     readme = files[ROOT / "README.md"]
     assert "without persistence |  | 1.05 | 1.10 | 1 of 4 | 0.70 (SET, pipeline of 16) |" in files[ROOT / "docs/reference/performance.md"]
-    assert re.search(r"without persistence \| 1\.[01] \| 0\.7 \|", readme)
+    assert "without persistence | 1.05 | 0.70 |" in readme
     assert "take 120 MB of resident memory; Valkey needs 150 MB" in readme
     page = files[ROOT / pages.FOLDER / "RESULTS.md"]
     assert "| SET | 1 | Redis | 100 / 100 | **1.00** | 0.90 to 1.10 | no | 4.00 / 5.00 | 2.00 / 1.00 | 1,000 |" in page
