@@ -17,6 +17,8 @@ class Machine:
             (folder / name).symlink_to(shutil.which(name))
         for name in ("cargo", "cc", "c++", "clang++", "make", "ar", "awk", "cmp", "xargs", "flock", "libclang.so.19"):
             self.add(name)
+        for name in ("redis-cli", "redis-benchmark", "git", "openssl", "strace"):
+            self.add(name)
         self.add("rustc", "echo rustc 1.200.0")
         self.add("id", "echo 1000")
 
