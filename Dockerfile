@@ -42,7 +42,7 @@ COPY --from=build /build/target/release/kvorum /usr/local/bin/kvorum
 COPY configs /etc/kvorum
 # In a container the volume and the published port are right, whichever of these files is named.
 RUN find /etc/kvorum -name '*.toml' ! -name container.toml \
-    -exec sed -i -E 's/^(bind|dir|protected-mode) = /# container.toml has it: &/' {} +
+    -exec sed -i -E 's/^(bind|dir) = /# container.toml has it: &/' {} +
 USER 999:999
 WORKDIR /data
 VOLUME /data

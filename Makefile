@@ -38,14 +38,12 @@ PREFIX ?= $(or $(CARGO_HOME),$(HOME)/.cargo)
 PORT ?= 6379
 # The number of shards of `make run-cluster`; empty for the cluster's own choice.
 SHARDS ?=
-# Whether `make test` skips a case whose tool, such as redis-cli, is not installed, instead of failing.
-SKIP_MISSING ?= yes
 # More arguments for the tool that a target runs, for example
 #   make bench ARGS="--only hash --commands SET,GET --pipelines 16"
 ARGS ?=
 
 # The commits of the releases from which tests upgrade, oldest first.
-RELEASES := 12815b5 e482f425 99a7d003 ef2a18c1
+RELEASES := 12815b5 e482f425 99a7d003 ef2a18c1 0d8e9393
 LAST_RELEASE_BIN := $(CACHE)/releases/$(lastword $(RELEASES))/kvorum
 # The release of feature level 4, whose B+ tree has no checksums.
 RELEASE_BIN := $(CACHE)/releases/12815b5/kvorum
@@ -109,7 +107,7 @@ run-cluster: build ## start a cluster of three nodes on ports 7001 to 7003 (SHAR
 
 .PHONY: test test-rest test-all
 test: setup-test build ## the quick suite: Rust tests, and system tests with failovers, splits and restores
-	KVORUM_SKIP_MISSING=$(SKIP_MISSING) $(QUEUE) tests -m quick $(ARGS)
+	$(QUEUE) tests -m quick $(ARGS)
 test-rest: setup build ## what CI runs after `make test`: lints, and all other system tests except the slow ones
 	$(QUEUE) tests -m "not quick and not slow" $(ARGS)
 test-all: setup build ## both of these in one queue

@@ -69,7 +69,7 @@ def under_callgrind(stack: contextlib.ExitStack, program: str, is_cluster: bool)
     # The balancer would move the leader to the client.
     settings = {"appendfsync": "everysec", "cluster-balance": "off"}
     cluster = Cluster(directory, nodes=3, shards=1, settings=settings) if is_cluster else None
-    servers = cluster.nodes if cluster else [Server("kvorum", directory / "data")]
+    servers = cluster.nodes if cluster else [Server("kvorum", directory / "data", settings)]
     for server in servers:
         output = f"--callgrind-out-file={server.directory}.callgrind"
         server.prefix = ["valgrind", "-q", "--tool=callgrind", *UNCOUNTED, output]

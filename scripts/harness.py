@@ -50,12 +50,6 @@ def refuse_in_quick_suite(needed: str) -> None:
     assert os.environ.get("KVORUM_SUITE") != "quick", f"this case needs {needed}: mark it `peer`"
 
 
-def skip_if_optional(missing: str) -> None:
-    """The quick suite installs no tool, and skips the cases that lack one."""
-    if os.environ.get("KVORUM_SKIP_MISSING") == "yes":
-        skip(f"needs {missing}, which `make test-rest` installs")
-
-
 def part_of(checks):
     """The argparse type of `--only`: a part of the name of one of these checks, which are functions or names."""
     names = [getattr(check, "__name__", check) for check in checks]
@@ -631,5 +625,4 @@ def require(*programs):
     """Ends with a clear message when a program is not installed."""
     missing = [program for program in programs if shutil.which(program) is None]
     if missing:
-        skip_if_optional(", ".join(missing))
         raise SystemExit(f"not installed: {', '.join(missing)}; run `make setup`")

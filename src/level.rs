@@ -102,6 +102,16 @@
 //! - An archive's take-overs and fences, and the renewals of its lease in `lease/`. The service `FINGERPRINT`, and the
 //!   problems that come from it and from lost files. The client's address in the invocation of a script that may flush.
 //!
+//! Level 9 adds:
+//!
+//! - The metadata has the users from the cluster's creation on, and `acl/revoked`. Fingerprints include the read
+//!   policy again, whose default has changed.
+//! - `cluster/import-loading` closes the data during an import's full sync. A data directory records its last saves.
+//! - Nodes confirm counted messages. A script's PUBLISH fails without a prepared count. FT.HYBRID matches loaded rows.
+//! - A script that exceeds one of kvorum's own limits is undone. Absolute times follow a clock step at once.
+//! - An archive's `takeover/`, and the writer's level in its `id`. The service `BACKUP_STOP`, and the request for a
+//!   last mark. `backup/last-flush` in the metadata and in `meta` objects, and the requests for reserved marks.
+//!
 //! `CONTRIBUTING.md` explains how to add a level.
 
 use std::fmt;
@@ -231,9 +241,33 @@ impl Level {
     pub(crate) const FINGERPRINTS: Self = Self(8);
     /// In a logged script, SORT_RO with a pattern uses all engines of its database, as SORT does.
     pub(crate) const SORT_RO_PATTERNS: Self = Self(8);
+    /// The metadata has the users from the cluster's creation on.
+    pub(crate) const SHARED_ACCESS: Self = Self(9);
+    /// A backup archive keeps each take-over in an object of its own.
+    pub(crate) const LASTING_FENCES: Self = Self(9);
+    /// The metadata's `cluster/import-loading` closes the data while a live import loads a full sync.
+    pub(crate) const CLOSED_IMPORTS: Self = Self(9);
+    /// A data directory records its last saves, to tell them from backups that were put in their place.
+    pub(crate) const LAST_SAVES: Self = Self(9);
+    /// A node confirms the messages that PUBLISH has counted for it.
+    pub(crate) const CONFIRMED_MESSAGES: Self = Self(9);
+    /// FT.HYBRID matches its documents again when it loads them.
+    pub(crate) const MATCHED_ROWS: Self = Self(9);
+    /// PUBLISH in a script fails if the number of its receivers was not prepared.
+    pub(crate) const KNOWN_RECEIVERS: Self = Self(9);
+    /// A script that exceeds one of kvorum's own limits is undone.
+    pub(crate) const UNDONE_LIMITS: Self = Self(9);
+    /// Absolute times follow a step of the wall clock at once.
+    pub(crate) const CLOCK_STEPS: Self = Self(9);
+    /// All nodes default to `read-policy read-index`.
+    pub(crate) const CONFIRMED_READS: Self = Self(9);
+    /// Stopping nodes request a last backup mark, and wait for each other.
+    pub(crate) const PLANNED_STOPS: Self = Self(9);
+    /// The metadata and the backups record the last flush, and a script that may flush gets a mark.
+    pub(crate) const RECORDED_FLUSHES: Self = Self(9);
 
     /// The newest level that this build implements. It may still change; all earlier levels are released.
-    pub const OF_BUILD: Self = Self(8);
+    pub const OF_BUILD: Self = Self(9);
 
     /// Returns the newest level that this process supports: [`Self::OF_BUILD`], unless `max-feature-level` or
     /// `KVORUM_NEWEST_LEVEL` lowers it.
@@ -311,6 +345,6 @@ mod tests {
         assert_eq!(Level::newest().known(), Ok(Level::newest()));
         assert!(Level(0).known().is_err());
         let why = Level(99).known().expect_err("not known").to_string();
-        assert_eq!(why, "needs feature level 99, and this build supports levels up to 8");
+        assert_eq!(why, "needs feature level 99, and this build supports levels up to 9");
     }
 }

@@ -28,6 +28,8 @@ pub const ACL_LOG_TEXT_MAX_BYTES: usize = 4096;
 pub const ACL_USERS_MAX_BYTES: usize = 1024 * 1024;
 /// Recent changes to a cluster's users whose IDs are kept, so that a node can check whether its change was applied.
 pub const ACL_CHANGES_KEPT: usize = 256;
+/// How many revoked passwords and permissions are remembered, so that an outdated configuration cannot restore them.
+pub const ACL_REVOCATIONS_KEPT: usize = 4096;
 /// Maximum buffered input of an unauthenticated client (Redis: 1 MiB).
 pub const UNAUTHENTICATED_QUERY_MAX_BYTES: usize = 1024 * 1024;
 /// Unsent reply bytes above which an unauthenticated client is disconnected, as in Redis.

@@ -2,7 +2,6 @@
 
 import json
 import os
-import shutil
 import tempfile
 import time
 from collections import defaultdict
@@ -10,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from cases import SEED
-from harness import alone, skip_if_optional
+from harness import alone
 from programs import run_program
 from progress import Progress
 from scheduling import Controller, Worker, read_times, write_times
@@ -19,8 +18,6 @@ CPU_BEFORE_S = pytest.StashKey[float]()
 SUMMARY = pytest.StashKey[list]()
 # A case belongs to the quick suite unless it has one of these marks.
 NOT_QUICK = ("heavy", "peer", "quiet", "root", "slow")
-# Programs that quick cases use, but `make test` does not install.
-OPTIONAL_TOOLS = ("git", "node", "openssl", "promtool", "redis-benchmark", "redis-cli", "strace")
 
 
 def pytest_addoption(parser):
@@ -62,16 +59,6 @@ def pytest_collection_modifyitems(items):
     return result
 
 
-def skipping_without_tool():
-    """Wraps a phase of a case."""
-    try:
-        return (yield)
-    except FileNotFoundError as error:
-        if error.filename in OPTIONAL_TOOLS and not shutil.which(error.filename):
-            skip_if_optional(error.filename)
-        raise
-
-
 def cpu_s():
     """The CPU time of this process, and of all that it has waited for."""
     return sum(os.times()[:4])
@@ -80,12 +67,7 @@ def cpu_s():
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_setup(item):
     item.stash[CPU_BEFORE_S] = cpu_s()
-    return (yield from skipping_without_tool())
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_call():
-    return (yield from skipping_without_tool())
+    return (yield)
 
 
 @pytest.hookimpl(wrapper=True)

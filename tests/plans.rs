@@ -137,9 +137,7 @@ impl Case<'_> {
             let footprint @ Footprint { spec, reach, .. } = self.footprint(args, false);
             let policy = self.policy(spec);
             let plan = plan::command(&self.mode, &footprint, policy);
-            if !pending.is_empty()
-                && !plan::may_join(&pending, &plan, (spec, args.len(), policy), HEAVY_MAX, || keeps_order)
-            {
+            if !pending.is_empty() && !plan::may_join(&pending, &plan, (spec, args.len()), HEAVY_MAX, || keeps_order) {
                 return "flush first".into();
             }
             match plan {

@@ -162,7 +162,6 @@ fn defaults_are_those_of_redis() {
         ("hash-max-listpack-entries", "512"),
         ("slowlog-log-slower-than", "10000"),
         ("latency-tracking-info-percentiles", "50 99 99.9"),
-        ("appendfsync", "everysec"),
         ("bind", "127.0.0.1 -::1"),
         ("maxmemory-clients", "0"),
         ("requirepass", ""),
@@ -402,22 +401,17 @@ engine = \"lsm\"
     assert_eq!(left.len(), 1, "no temporary files are left");
 }
 
-/// In a cluster a write is on disk before it is acknowledged, unless the user says that it need not be.
+/// `appendonly no` changes the default of `save`, so CONFIG REWRITE must write an empty `save`.
 #[test]
-fn a_cluster_syncs_always_by_default() {
-    let fsync = |pairs: &[(&str, &str)]| Settings::with(pairs).expect("valid").get(Setting::Appendfsync);
-    assert_eq!(fsync(&[]), "everysec");
-    assert_eq!(fsync(&[("cluster-enabled", "yes")]), "always");
-    assert_eq!(fsync(&[("appendfsync", "everysec"), ("cluster-enabled", "yes")]), "everysec");
-
-    let file = ConfigFile::new("cluster-enabled = true\n");
+fn a_cache_must_be_asked_for() {
+    let file = ConfigFile::new("appendonly = false\n");
     let settings = file.load();
-    assert_eq!(settings.get(Setting::Appendfsync), "always");
+    assert_eq!((settings.is_durable(), settings.save_points().len()), (true, 3));
     settings.rewrite_config_file().expect("nothing to change");
-    assert_eq!(file.text(), "cluster-enabled = true\n");
-    set(&settings, &[("appendfsync", "everysec")]).expect("valid");
+    assert_eq!(file.text(), "appendonly = false\n");
+    set(&settings, &[("save", "")]).expect("valid");
     settings.rewrite_config_file().expect("rewrite");
-    assert_eq!(file.load().get(Setting::Appendfsync), "everysec");
+    assert!(!file.load().is_durable());
 }
 
 #[test]
@@ -456,14 +450,14 @@ fn cache_keeps_nothing() {
 #[test]
 fn a_file_of_defaults_is_weaker_than_all_others() {
     let defaults = Path::new("configs/container.toml");
-    let file = ConfigFile::new("bind = \"127.0.0.1\"\nprotected-mode = true\n");
+    let file = ConfigFile::new("bind = \"127.0.0.1\"\nprotected-mode = false\n");
     let flags = [("port".to_owned(), "7000".to_owned())];
     let settings = Settings::load_over(Some(defaults), Some(&file.path), &flags).expect("valid");
     assert_eq!(settings.dir(), Path::new("/data"));
-    assert_eq!((value(&settings, "bind"), settings.bool(Setting::ProtectedMode)), ("127.0.0.1".to_owned(), true));
+    assert_eq!((value(&settings, "bind"), settings.bool(Setting::ProtectedMode)), ("127.0.0.1".to_owned(), false));
     assert_eq!(settings.int(Setting::Port), 7000);
     let alone = Settings::load_over(Some(defaults), None, &[]).expect("valid");
-    assert_eq!((value(&alone, "bind"), alone.bool(Setting::ProtectedMode)), ("0.0.0.0".to_owned(), false));
+    assert_eq!((value(&alone, "bind"), alone.bool(Setting::ProtectedMode)), ("0.0.0.0".to_owned(), true));
 }
 
 #[test]
@@ -472,9 +466,9 @@ fn what_differs_from_a_file_of_defaults_is_written_down() {
     let file = ConfigFile::new("port = 7000\n");
     let load = || Settings::load_over(Some(defaults), Some(&file.path), &[]).expect("valid");
     let settings = load();
-    settings.set_many(&[("protected-mode", "yes")], Origin::Local, |_| Ok(())).expect("allowed");
+    settings.set_many(&[("protected-mode", "no")], Origin::Local, |_| Ok(())).expect("allowed");
     settings.rewrite(&file.path).expect("written");
-    assert!(load().bool(Setting::ProtectedMode));
+    assert!(!load().bool(Setting::ProtectedMode));
     assert_eq!(load().dir(), Path::new("/data"));
 }
 
@@ -496,7 +490,7 @@ fn the_files_of_the_image_use_its_volume_and_its_port() {
         let settings = Settings::load_over(Some(defaults), Some(&file.path), &[]).expect("valid");
         assert_eq!(settings.dir(), Path::new("/data"), "{name}");
         assert_eq!(value(&settings, "bind"), "0.0.0.0", "{name}");
-        assert!(!settings.bool(Setting::ProtectedMode), "{name}");
+        assert!(settings.bool(Setting::ProtectedMode), "{name}");
     }
 }
 

@@ -31,7 +31,13 @@ async fn open(dir: &Path, rules: KeyspaceRules) -> Node {
         rules: Arc::new(rules),
         encoding: EncodingSettings::default(),
         rows: Default::default(),
-        shared: Shared { databases: 16, bulk_max_bytes: 1 << 29, one_shard: true, events: Default::default() },
+        shared: Shared {
+            databases: 16,
+            bulk_max_bytes: 1 << 29,
+            one_shard: true,
+            events: Default::default(),
+            clock_step: Default::default(),
+        },
         snapshot_log_bytes: u64::MAX,
         snapshot_log_entries: u64::MAX,
         counters: Arc::default(),
@@ -438,7 +444,7 @@ async fn time_goes_back_where_it_was_ahead_at_the_start() {
     }
 }
 
-/// The time of day was an hour behind until a moment ago, and the process ends while the clock still follows.
+/// The time of day was an hour behind until a moment ago, and the process ends with the expiry clock still behind.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restart_after_a_correction_of_the_time_lets_nothing_expire() {
     if crate::own_process::ran_in_own_process() {
@@ -464,7 +470,7 @@ async fn a_restart_after_a_correction_of_the_time_lets_nothing_expire() {
 
     clock::begin_anew();
     drop(ClockFile::resume(dir.path(), "another-boot".to_owned()));
-    assert!((clock::ahead_ms()).abs() < 1_000, "after a start of the machine, its time of day counts");
+    assert!(clock::own_error_ms().abs() < 1_000, "after a start of the machine, its time of day counts");
 }
 
 #[tokio::test(flavor = "multi_thread")]

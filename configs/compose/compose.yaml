@@ -15,14 +15,14 @@ x-node: &node
   environment:
     KVORUM_CLUSTER_SECRET: ${KVORUM_CLUSTER_SECRET:?set it to the output of openssl rand -hex 32}
     KVORUM_PASSWORD: ${KVORUM_PASSWORD:?set it to the password for clients}
-  # The password reaches the server through a pipe, so it is on no command line. The service's name is the node's host name.
+  # The service's name is the node's host name.
   entrypoint:
     - bash
     - -c
     - >-
       exec kvorum server --defaults /etc/kvorum/container.toml
       --cluster-enabled yes --cluster-peers node-1,node-2,node-3
-      --requirepass-file <(printenv KVORUM_PASSWORD) --http-port 9121 "$$@"
+      --http-port 9121 "$$@"
     - kvorum
   healthcheck:
     test:

@@ -103,6 +103,23 @@ impl CommandRules {
         self.allows_others && self.rules.iter().all(|&(allows, _)| allows)
     }
 
+    /// Returns whether these rules allow every command that `other` allows.
+    pub(super) fn include(&self, other: &Self) -> bool {
+        let firsts = || {
+            self.rules.iter().chain(&other.rules).filter_map(|(_, target)| match target {
+                Target::FirstArgument(_, first) => Some(&first[..]),
+                _ => None,
+            })
+        };
+        crate::command::table::all().all(|spec| {
+            let subcommands = spec.subcommands.iter().map(|it| it.name.as_bytes());
+            [&b""[..]].into_iter().chain(subcommands).chain(firsts()).all(|first| {
+                let (subcommand, args) = (find_subcommand(spec, first), [spec.name.as_bytes(), first]);
+                self.allow(spec, subcommand, &args) || !other.allow(spec, subcommand, &args)
+            })
+        })
+    }
+
     pub(super) fn allow(&self, spec: &CommandSpec, subcommand: Option<&Subcommand>, args: &[&[u8]]) -> bool {
         let last = self.rules.iter().rfind(|(_, target)| match target {
             Target::Category(category) => category.contains(spec, subcommand),

@@ -14,19 +14,23 @@
 //! - Only the SHA-256 of a password is stored, and [`Permissions`] does not contain even that.
 
 mod commands;
+mod declared;
 mod denial;
 mod log;
 mod needs;
 mod newer;
 mod permissions;
+mod revoked;
 mod rule;
 mod selector;
 mod user;
 mod users;
 
+pub use declared::Declared;
 pub use denial::{Denial, Reason};
 pub use log::{Context, DenialLog, LogEntry};
 pub use permissions::Permissions;
+pub use revoked::Revoked;
 pub use rule::{AclError, Channels};
 pub use selector::Selector;
 pub use user::{DEFAULT_USER, User};

@@ -110,6 +110,11 @@ impl Permissions {
         self.selectors.iter().any(|selector| selector.grants(Need::AllDatabases) && selector.grants(need))
     }
 
+    /// Returns true only if these permissions allow all that `other` does.
+    pub(super) fn include(&self, other: &Self) -> bool {
+        other.selectors.iter().all(|wanted| self.selectors.iter().any(|own| own.includes(wanted)))
+    }
+
     /// Returns whether a client may stay subscribed to a channel or a pattern.
     pub fn allows_subscription(&self, name: &[u8], is_pattern: bool) -> bool {
         let need = if is_pattern { Need::ChannelPattern(name) } else { Need::Channel(name) };

@@ -119,6 +119,15 @@ impl Selector {
         self.keys.iter().filter(move |(_, rights)| rights.or(needed) == *rights).map(|(pattern, _)| pattern)
     }
 
+    /// Returns true only if this selector allows all that `other` does. Patterns are compared by their text.
+    pub(super) fn includes(&self, other: &Self) -> bool {
+        let covers = |own: &Pattern, wanted: &Pattern| own.is_all() || own.text == wanted.text;
+        other.keys.iter().all(|(wanted, rights)| self.keys_with(*rights).any(|own| covers(own, wanted)))
+            && other.channels.iter().all(|wanted| self.channels.iter().any(|own| covers(own, wanted)))
+            && self.databases.as_ref().is_none_or(|own| other.databases.as_ref().is_some_and(|it| it.is_subset(own)))
+            && self.commands.include(&other.commands)
+    }
+
     fn has_all_keys(&self) -> bool {
         self.keys_with(Rights::BOTH).any(Pattern::is_all)
     }

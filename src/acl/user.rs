@@ -82,6 +82,30 @@ impl User {
         Ok(())
     }
 
+    /// Makes these the only passwords.
+    pub(super) fn set_hashes(&mut self, hashes: Vec<String>) {
+        (self.nopass, self.hashes) = (false, hashes);
+    }
+
+    pub(super) fn set_enabled(&mut self, is_enabled: bool) {
+        self.is_enabled = is_enabled;
+    }
+
+    pub(super) fn copy_passwords(&mut self, from: &Self) {
+        self.nopass = from.nopass;
+        self.hashes.clone_from(&from.hashes);
+    }
+
+    pub(super) fn copy_permissions(&mut self, from: &Self) {
+        self.permissions.clone_from(&from.permissions);
+    }
+
+    pub(super) fn has_same_passwords(&self, other: &Self) -> bool {
+        self.nopass == other.nopass
+            && self.hashes.len() == other.hashes.len()
+            && self.hashes.iter().all(|hash| other.hashes.contains(hash))
+    }
+
     pub fn name(&self) -> &[u8] {
         &self.name
     }
@@ -136,7 +160,7 @@ impl User {
     }
 }
 
-fn hash_of(password: &[u8]) -> String {
+pub(super) fn hash_of(password: &[u8]) -> String {
     format!("{:x}", Sha256::digest(password))
 }
 

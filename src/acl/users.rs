@@ -28,15 +28,20 @@ impl Default for Users {
 impl Users {
     /// Parses an ACL file. If it lacks the default user, that user gets all permissions and the password `requirepass`.
     pub fn parse(text: &[u8], channels: Channels, requirepass: &str) -> Result<Self, AclError> {
+        let mut users = Self::default();
+        users.set_default_password(requirepass);
+        users.0.extend(Self::parse_named(text, channels)?.0);
+        Ok(users)
+    }
+
+    /// Parses only the users that an ACL file names, so the result may lack the default user.
+    pub(super) fn parse_named(text: &[u8], channels: Channels) -> Result<Self, AclError> {
         let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
         let mut named = Self(BTreeMap::new());
         for (number, line) in (1..).zip(text.split(|&byte| byte == b'\n')) {
             named.add_line(line, channels).map_err(|why| AclError::Line { number, why })?;
         }
-        let mut users = Self::default();
-        users.set_default_password(requirepass);
-        users.0.extend(named.0);
-        Ok(users)
+        Ok(named)
     }
 
     fn add_line(&mut self, line: &[u8], channels: Channels) -> Result<(), String> {
@@ -72,6 +77,17 @@ impl Users {
         &self.0[DEFAULT_USER]
     }
 
+    /// Returns whether a connection is authenticated without a password.
+    pub fn is_open(&self) -> bool {
+        self.default_user().is_enabled() && self.default_user().is_nopass()
+    }
+
+    /// Returns whether some access needs a password or a client certificate.
+    pub fn are_protected(&self) -> bool {
+        let has_password = |user: &Arc<User>| !user.hashes().is_empty();
+        !self.is_open() || (!self.default_user().permissions().is_unrestricted() && self.all().any(has_password))
+    }
+
     /// Returns all users, sorted by name.
     pub fn all(&self) -> impl ExactSizeIterator<Item = &Arc<User>> {
         self.0.values()
@@ -93,6 +109,16 @@ impl Users {
         let user = self.get(name).map_or_else(|| User::new(name, channels), |user| User::clone(user));
         self.0.insert(name.to_vec(), Arc::new(user.with(rules, channels)?));
         Ok(())
+    }
+
+    pub(super) fn insert(&mut self, user: User) {
+        self.0.insert(user.name().to_vec(), Arc::new(user));
+    }
+
+    pub(super) fn edit_default(&mut self, edit: impl FnOnce(&mut User)) {
+        let mut default = User::clone(self.default_user());
+        edit(&mut default);
+        self.insert(default);
     }
 
     /// Copies a user from another list, if that list has it.

@@ -19,7 +19,7 @@ pub enum Target {
     At(UnixMs),
     /// The newest mark with this name.
     Named(String),
-    /// The newest mark that was taken before a flush.
+    /// The mark that was taken before the last flush.
     BeforeFlush,
 }
 
@@ -115,7 +115,11 @@ impl Archive {
             Target::Latest => self.newest_mark(newest, Reach::Ever).await?.map(|mark| (newest, mark)),
             Target::At(time) => self.mark_at(chains, newest, *time, None, &mut warnings).await?,
             Target::Named(name) => self.labelled(chains, name_key(name)).await?,
-            Target::BeforeFlush => self.labelled(chains, FLUSH_KEY).await?,
+            Target::BeforeFlush => {
+                let found = self.labelled(chains, FLUSH_KEY).await?;
+                self.check_is_last_flush(chains, found.as_ref().map(|(chain, mark)| (chain.id, mark.time))).await?;
+                found
+            }
         };
         let Some((chain, mut mark)) = found else { return Err(self.no_mark(target).await?) };
         let Some(manifest) = chain.fulls.iter().rfind(|full| full.mark.time <= mark.time).cloned() else {

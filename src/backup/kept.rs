@@ -22,9 +22,13 @@ impl Manifest {
             }
             Name::Meta(_, meta) => meta == self.mark.meta,
             Name::Kept(..) => true,
-            Name::Id | Name::Renewal(_) | Name::Manifest(..) | Name::Batch(..) | Name::Label(..) | Name::Break(_) => {
-                false
-            }
+            Name::Id
+            | Name::Renewal(_)
+            | Name::TakeOverAfter(..)
+            | Name::Manifest(..)
+            | Name::Batch(..)
+            | Name::Label(..)
+            | Name::Break(_) => false,
         }
     }
 

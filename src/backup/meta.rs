@@ -2,7 +2,9 @@
 
 use std::io;
 
+use super::objects::ChainId;
 use crate::codec::{self, Decode, Encode};
+use crate::types::UnixMs;
 
 /// The users, functions, scripts and settings at a mark. This encoding is stored in archives, so a change needs a new
 /// format version.
@@ -36,9 +38,29 @@ pub struct Details {
     pub indexes: Vec<Vec<Vec<u8>>>,
 }
 
+/// The last flush or swap before a mark. From feature level 9 on it follows [`Details`], so that a restore notices a
+/// flush that has no labelled mark.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct LastFlush {
+    pub chain: Option<ChainId>,
+    /// The time of the mark before the flush, or of the flush itself if it got no mark.
+    pub time: UnixMs,
+    pub command: String,
+    pub user: String,
+}
+
+impl LastFlush {
+    pub(super) fn in_meta(bytes: &[u8]) -> Option<Self> {
+        codec::decode::<(Meta, Details, Self)>(bytes).ok().map(|(_, _, flush)| flush)
+    }
+}
+
 impl Meta {
-    pub fn to_bytes(&self, details: &Details) -> io::Result<Vec<u8>> {
-        codec::encode(&(self, details))
+    pub fn to_bytes(&self, details: &Details, last_flush: Option<&LastFlush>) -> io::Result<Vec<u8>> {
+        match last_flush {
+            Some(flush) => codec::encode(&(self, details, flush)),
+            None => codec::encode(&(self, details)),
+        }
     }
 
     /// Decodes what [`to_bytes`](Self::to_bytes) wrote. The details are `None` in an object that lacks them.

@@ -42,6 +42,7 @@ mod locked;
 mod marks;
 mod meta;
 mod names;
+mod newest;
 mod objects;
 mod owner;
 mod retention;
@@ -58,7 +59,7 @@ pub use catalog::{Catalog, Chain, KeyNeed};
 pub use choice::{Plan, Scope, Target};
 pub use error::ArchiveError;
 pub use keys::Keys;
-pub use meta::{Details, Meta};
+pub use meta::{Details, LastFlush, Meta};
 pub use names::{ImageRef, SegmentRef};
 pub use objects::{
     ArchiveId, Break, ChainId, Entry, EntryId, ImageHeader, Label, Manifest, Mark, MetaId, Origin, Segment, Writer,

@@ -6,7 +6,7 @@
 
 use std::fmt;
 
-use super::objects::{ChainId, MetaId};
+use super::objects::{ArchiveId, ChainId, MetaId};
 use crate::codec::{Decode, Encode};
 use crate::types::{LogIndex, ShardId, UnixMs};
 
@@ -53,12 +53,15 @@ pub(super) struct RenewalRef {
 
 pub(super) const FLUSH_KEY: u64 = 0;
 pub(super) const LEASE_FOLDER: &str = "lease";
+const TAKE_OVER_FOLDER: &str = "takeover";
 
 /// The name of an object, relative to the archive's URL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Name {
     Id,
     Renewal(RenewalRef),
+    /// The take-over that followed the one with this number. The first take-over follows 0.
+    TakeOverAfter(ArchiveId, u64),
     Manifest(ChainId, UnixMs),
     Image(ImageRef),
     Segment(SegmentRef),
@@ -75,6 +78,7 @@ impl fmt::Display for Name {
         match self {
             Self::Id => f.write_str("id"),
             Self::Renewal(it) => write!(f, "{LEASE_FOLDER}/{:020}-{:016x}", it.number, it.value),
+            Self::TakeOverAfter(id, previous) => write!(f, "{TAKE_OVER_FOLDER}/{id}-{previous:020}"),
             Self::Manifest(chain, started) => write!(f, "{chain}/full/{:020}", started.0),
             Self::Image(it) => write!(f, "{}/image/{}/{:020}", it.chain, it.shard.0, it.index.0),
             Self::Segment(it) => write!(f, "{}/log/{}/{:020}-{:020}", it.chain, it.shard.0, it.last.0, it.first.0),
@@ -98,6 +102,11 @@ pub(super) fn parse_chain(text: &str) -> Option<ChainId> {
 }
 
 impl Name {
+    /// Returns whether the object says who may write to the archive.
+    pub(super) fn is_about_owner(self) -> bool {
+        matches!(self, Self::Id | Self::Renewal(_) | Self::TakeOverAfter(..))
+    }
+
     /// Returns `None` for a name that kvorum does not create. Such files are never read or deleted.
     pub(super) fn parse(text: &str) -> Option<Self> {
         if text == "id" {
@@ -109,6 +118,10 @@ impl Name {
         let words: Vec<&str> = text.split(['/', '-']).collect();
         if let [LEASE_FOLDER, number, value] = words[..] {
             let name = Self::Renewal(RenewalRef { number: number.parse().ok()?, value: hex(value)? });
+            return (name.to_string() == text).then_some(name);
+        }
+        if let [TAKE_OVER_FOLDER, id, previous] = words[..] {
+            let name = Self::TakeOverAfter(ArchiveId(hex(id)?), previous.parse().ok()?);
             return (name.to_string() == text).then_some(name);
         }
         let chain = ChainId(hex(words.first()?)?);

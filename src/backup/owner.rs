@@ -1,15 +1,21 @@
-//! The archive's owner: the `id` object, and the renewals of its writer's lease.
+//! The archive's owner: the `id` object, the renewals of its writer's lease, and operators' take-overs.
 //!
 //! A bucket with Object Lock keeps every version of an object, and services limit their number. So from feature level 8
 //! on, `id` is rewritten rarely: when its content or the coordinator changes, and about once a day. Each other renewal
 //! is an empty object in `lease/`, with all information in its name. The one with the highest number is current.
+//!
+//! A request can take effect long after it was sent, so a replaced writer may still overwrite `id`. From level 9 on,
+//! each take-over is therefore also an object in `takeover/`, which is never rewritten. It is named after the previous
+//! take-over, so a reader finds it without a listing.
+
+use object_store::PutMode;
 
 use super::archive::Archive;
 use super::error::{ArchiveError, Result};
 use super::names::{LEASE_FOLDER, Name, RenewalRef};
 use super::objects::{ArchiveId, Writer};
 use super::store::{decode_extended, encode};
-use crate::codec::{self, Decode, Encode};
+use crate::codec::{Decode, Encode};
 use crate::level::Level;
 
 /// `id` is rewritten after this many renewals, which take 23 hours by default. That keeps a bucket's expiry rule from
@@ -22,7 +28,7 @@ const DELETIONS_MAX: usize = 100;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct TakeOvers {
     pub(crate) last: u64,
-    /// The last take-over with FENCE, which makes earlier writers reject their clients' writes.
+    /// The last take-over with a fence, which makes earlier writers reject their clients' writes.
     pub(crate) last_fence: u64,
 }
 
@@ -42,6 +48,10 @@ pub(crate) struct Owner {
     pub(crate) id: ArchiveId,
     pub(crate) writer: Option<Writer>,
     extension: Option<Extension>,
+    /// The writer's feature level. `id` ends with it from level 9 on.
+    writer_level: Option<u8>,
+    /// The newest take-over, if `id` lacks it.
+    missed: Option<TakeOvers>,
     /// The number of the newest renewal.
     newest: u64,
     listed: Vec<RenewalRef>,
@@ -50,7 +60,7 @@ pub(crate) struct Owner {
 impl Owner {
     /// Describes an archive that has no writer.
     pub(crate) fn unclaimed(id: ArchiveId) -> Self {
-        Self { id, writer: None, extension: None, newest: 0, listed: Vec::new() }
+        Self { id, writer: None, extension: None, writer_level: None, missed: None, newest: 0, listed: Vec::new() }
     }
 
     pub(crate) fn can_be_fenced(&self) -> bool {
@@ -58,7 +68,17 @@ impl Owner {
     }
 
     pub(crate) fn take_overs(&self) -> TakeOvers {
-        self.extension.map(|it| it.take_overs).unwrap_or_default()
+        self.missed.or(self.extension.map(|it| it.take_overs)).unwrap_or_default()
+    }
+
+    /// Returns whether `id` is from before the newest take-over, so that `writer` has been replaced.
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.missed.is_some()
+    }
+
+    /// Returns whether the writer polls `takeover/`.
+    pub(crate) fn polls_take_overs(&self) -> bool {
+        self.writer_level.is_some_and(|level| Level(level) >= Level::LASTING_FENCES)
     }
 }
 
@@ -73,22 +93,57 @@ impl Archive {
         self.store.put_bytes(Name::Id, encode(&(id, writer))?).await
     }
 
-    /// Reads `id`. With `lists_renewals`, also lists `lease/`; without it, `Writer::renewal` may be out of date.
+    /// Reads `id` and the take-overs. With `lists_renewals`, also lists `lease/`; without it, `Writer::renewal` may be
+    /// out of date.
     pub(crate) async fn read_owner(&self, lists_renewals: bool) -> Result<Option<Owner>> {
-        let body = match self.store.get(Name::Id).await {
-            Err(ArchiveError::Missing(_)) => return Ok(None),
-            read => read?.0,
-        };
-        let (id, writer) = decode_extended(&body).map_err(|error| self.store.damaged(Name::Id, error))?;
-        let extension = codec::decode::<(ArchiveId, Writer, Extension)>(&body).ok().map(|(_, _, it)| it);
-        let mut owner = Owner { writer, extension, ..Owner::unclaimed(id) };
-        if lists_renewals && (extension.is_some() || Level::TAKE_OVERS.is_in_force()) {
+        let Some(mut owner) = self.read_id().await? else { return Ok(None) };
+        self.follow_take_overs(&mut owner).await?;
+        if lists_renewals {
             self.list_renewals(&mut owner).await?;
         }
         Ok(Some(owner))
     }
 
-    async fn list_renewals(&self, owner: &mut Owner) -> Result<()> {
+    /// The first step of `read_owner`.
+    pub(crate) async fn read_id(&self) -> Result<Option<Owner>> {
+        let body = match self.store.get(Name::Id).await {
+            Err(ArchiveError::Missing(_)) => return Ok(None),
+            read => read?.0,
+        };
+        let (id, writer) = decode_extended(&body).map_err(|error| self.store.damaged(Name::Id, error))?;
+        let extended = decode_extended::<(ArchiveId, Writer, Extension), u8>(&body).ok();
+        let (extension, writer_level) = extended.map_or((None, None), |((_, _, it), level)| (Some(it), level));
+        Ok(Some(Owner { writer, extension, writer_level, ..Owner::unclaimed(id) }))
+    }
+
+    /// The second step of `read_owner`.
+    pub(crate) async fn follow_take_overs(&self, owner: &mut Owner) -> Result<()> {
+        while let Some(next) = self.take_over_after(owner.id, owner.take_overs().last).await? {
+            owner.missed = Some(next);
+        }
+        Ok(())
+    }
+
+    /// Returns the take-over that followed the one with the number `previous`.
+    pub(crate) async fn take_over_after(&self, id: ArchiveId, previous: u64) -> Result<Option<TakeOvers>> {
+        let next = self.store.optional::<TakeOvers>(Name::TakeOverAfter(id, previous)).await?;
+        Ok(next.filter(|next| next.last > previous))
+    }
+
+    /// Records a take-over from `found`. Returns false if another take-over came first.
+    pub(crate) async fn put_take_over(&self, found: &Owner, take_overs: TakeOvers) -> Result<bool> {
+        let (previous, body) = (found.take_overs().last, encode(&take_overs)?);
+        self.store
+            .put(Name::TakeOverAfter(found.id, previous), PutMode::Create, move |out| out.write_all(&body))
+            .await?;
+        Ok(self.take_over_after(found.id, previous).await? == Some(take_overs))
+    }
+
+    /// The last step of `read_owner`.
+    pub(crate) async fn list_renewals(&self, owner: &mut Owner) -> Result<()> {
+        if owner.extension.is_none() && !Level::TAKE_OVERS.is_in_force() {
+            return Ok(());
+        }
         let content = owner.writer.zip(owner.extension);
         // List from the last known renewal, to skip the delete markers that a versioned bucket has for earlier ones.
         let known = self.newest_renewal.lock().filter(|(of, _)| Some(*of) == content).map(|(_, renewal)| renewal);
@@ -111,7 +166,8 @@ impl Archive {
     pub(crate) async fn renew(&self, found: &Owner, writer: Writer) -> Result<()> {
         let is_same_writer = found.writer.is_some_and(|it| Writer { renewal: writer.renewal, ..it } == writer);
         let is_fresh = found.extension.is_some_and(|it| found.newest - it.renewal_number < RENEWALS_PER_ID_MAX);
-        if !(is_same_writer && is_fresh && Level::TAKE_OVERS.is_in_force()) {
+        let is_current = !found.is_outdated() && found.polls_take_overs() == Level::LASTING_FENCES.is_in_force();
+        if !(is_same_writer && is_fresh && is_current && Level::TAKE_OVERS.is_in_force()) {
             return self.replace_writer(found, writer, found.take_overs()).await;
         }
         let renewal = RenewalRef { number: found.newest + 1, value: writer.renewal };
@@ -127,7 +183,12 @@ impl Archive {
             return self.put_owner(found.id, writer).await;
         }
         let extension = Extension { take_overs, renewal_number: found.newest + 1 };
-        self.store.put_bytes(Name::Id, encode(&(found.id, writer, extension))?).await?;
+        let body = if Level::LASTING_FENCES.is_in_force() {
+            encode(&(found.id, writer, extension, Level::in_force().0))?
+        } else {
+            encode(&(found.id, writer, extension))?
+        };
+        self.store.put_bytes(Name::Id, body).await?;
         self.delete_renewals(found, u64::MAX).await;
         Ok(())
     }

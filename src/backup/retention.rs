@@ -82,7 +82,12 @@ impl Floor {
             Name::Batch(_, batch) => batch.last < self.marks,
             Name::Label(_, label) => label.time < self.marks,
             Name::Meta(_, meta) => meta.time < self.meta,
-            Name::Id | Name::Renewal(_) | Name::Manifest(..) | Name::Break(_) | Name::Kept(..) => false,
+            Name::Id
+            | Name::Renewal(_)
+            | Name::TakeOverAfter(..)
+            | Name::Manifest(..)
+            | Name::Break(_)
+            | Name::Kept(..) => false,
         };
         objects.iter().map(|object| object.name).filter(is_unneeded).collect()
     }

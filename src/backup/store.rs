@@ -103,14 +103,13 @@ impl Store {
     }
 
     /// Fails if this process must not modify an object now, because of the encryption settings or an expired lease.
-    /// `id` and renewals may be written after the lease has expired, because they renew it.
+    /// The objects about the owner may be written without the lease, because they acquire or renew it.
     pub(super) fn check_writable(&self, name: Name) -> Result<()> {
-        let holds_lease = matches!(name, Name::Id | Name::Renewal(_));
         let cause = if !self.keys.is_empty() && !Level::ARCHIVE_WRITER.is_in_force() {
             format!("encryption requires feature level {}", Level::ARCHIVE_WRITER)
         } else if self.keys.is_empty() && self.is_encrypted.get().is_some_and(|is_encrypted| is_encrypted()) {
             "the archive is encrypted, and this server has no backup-encryption-key-file".to_owned()
-        } else if !holds_lease && self.lease_end.lock().is_some_and(|end| !end.elapsed().is_zero()) {
+        } else if !name.is_about_owner() && self.lease_end.lock().is_some_and(|end| !end.elapsed().is_zero()) {
             "this server has not been able to confirm that it is still the archive's writer".to_owned()
         } else {
             return Ok(());
@@ -200,9 +199,13 @@ impl Store {
         mode: PutMode,
         write: impl FnOnce(&mut dyn io::Write) -> io::Result<()> + Send + 'static,
     ) -> Result<u64> {
-        let keys = self.keys.clone();
+        let (keys, mut origin) = (self.keys.clone(), Origin::of_this_build());
+        if name.is_about_owner() {
+            // A build rejects objects of a later level, and a replaced writer with an older build must read its fence.
+            origin.level = origin.level.min(Level::TAKE_OVERS.0);
+        }
         let wrap = move || {
-            let mut encoder = Encoder::new(Vec::new(), &name.to_string(), &Origin::of_this_build(), &[], &keys)?;
+            let mut encoder = Encoder::new(Vec::new(), &name.to_string(), &origin, &[], &keys)?;
             write(&mut encoder)?;
             encoder.finish()
         };

@@ -133,7 +133,7 @@ impl Archive {
             Name::Id => drop(store.value::<ArchiveId>(name).await?),
             Name::Break(_) => drop(store.value::<Break>(name).await?),
             Name::Label(..) => drop(store.value::<Mark>(name).await?),
-            Name::Meta(..) | Name::Renewal(_) => drop(store.get(name).await?),
+            Name::Meta(..) | Name::Renewal(_) | Name::TakeOverAfter(..) => drop(store.get(name).await?),
             Name::Manifest(chain, _) => {
                 let full: Manifest = store.value(name).await?;
                 links.needed.insert(Name::Meta(chain, full.mark.meta));

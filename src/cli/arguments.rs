@@ -154,6 +154,7 @@ fn flag(spec: &'static SettingSpec) -> Arg {
         .help(first_sentence(spec.doc))
         .long_help(long_help(spec));
     match spec.setting {
+        Setting::Requirepass => arg.env(server::PASSWORD_VARIABLE).hide_env_values(true),
         Setting::ClusterSecret => arg.env(server::SECRET_VARIABLE).hide_env_values(true),
         _ => arg,
     }

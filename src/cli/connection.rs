@@ -1,6 +1,6 @@
 //! A blocking connection to a node.
 
-use std::io::{BufReader, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -74,13 +74,7 @@ impl Connection {
                         may_need_tls: !credentials.uses_tls,
                     };
                     if let Some(password) = &credentials.password {
-                        let args = ["AUTH"].into_iter().chain(credentials.user.as_deref()).chain([password.as_str()]);
-                        connection.call(&args.collect::<Vec<_>>()).map_err(|error| match error {
-                            AdminError::Refused { address, message } => {
-                                AdminError::Refused { address, message: text::auth_error(&message).to_owned() }
-                            }
-                            other => other,
-                        })?;
+                        connection.authenticate(credentials.user.as_deref(), password)?;
                     }
                     return Ok(connection);
                 }
@@ -134,6 +128,40 @@ impl Connection {
         self.stream.get_mut().write_all(requests).map_err(|error| self.io_error(error))
     }
 
+    /// Reads the line that precedes the RDB file after SYNC, and returns the rest of the connection.
+    pub(super) fn into_transfer(mut self) -> Result<impl Read, AdminError> {
+        let mut line = b"\n".to_vec();
+        // Empty lines are keepalives.
+        while line == b"\n" {
+            line.clear();
+            let read = (&mut self.stream).take(REPLY_LIMITS.line_max_bytes).read_until(b'\n', &mut line);
+            read.map_err(|error| self.io_error(error))?;
+        }
+        match line.split_first() {
+            Some((b'$' | b'+', _)) => Ok(self.stream),
+            Some((b'-', error)) => Err(self.refused(String::from_utf8_lossy(error.trim_ascii_end()).into_owned())),
+            _ => Err(self.strange("the reply to SYNC is not an RDB file")),
+        }
+    }
+
+    /// Logs in. Without a user, or if the server has no users, as Redis 5, sends only the password.
+    fn authenticate(&mut self, user: Option<&str>, password: &str) -> Result<(), AdminError> {
+        let reply = match self.call(&Vec::from_iter(["AUTH"].into_iter().chain(user).chain([password]))) {
+            Err(AdminError::Refused { message, .. })
+                if user == Some("default") && !message.starts_with("WRONGPASS") =>
+            {
+                self.call(&["AUTH", password])
+            }
+            reply => reply,
+        };
+        reply.map(drop).map_err(|error| match error {
+            AdminError::Refused { address, message } => {
+                AdminError::Refused { address, message: text::auth_error(&message).to_owned() }
+            }
+            other => other,
+        })
+    }
+
     /// Reads the next reply, which may be an error reply.
     pub(super) fn read(&mut self, limits: ReplyLimits) -> Result<Value, AdminError> {
         let reply = ReplyDecoder::new(limits).read_from(&mut self.stream);
@@ -155,8 +183,6 @@ impl Connection {
 
 #[cfg(test)]
 mod tests {
-    use std::io::Read;
-
     use super::*;
 
     #[test]

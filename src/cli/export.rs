@@ -1,29 +1,29 @@
 //! `kvorum export`: writes all keys of a server or a cluster to an RDB file.
 //!
-//! Keys are listed with SCAN and read with DUMP while clients keep writing. Each key is consistent in itself: its
-//! expiry is read before and after its value, and the key is read again if the expiry changed. The file as a whole is
-//! not a point-in-time snapshot; SAVE writes one that is.
+//! The server sends a snapshot in reply to SYNC. The command re-encodes its values for the server that is to load the
+//! file. An export that would lack anything writes no file, unless that loss is accepted.
 
 use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::fs::File;
-use std::io::{IsTerminal, Seek, Write};
+use std::io::{self, IsTerminal, Read, Seek, Write};
 use std::path::{Path, PathBuf};
 
-use super::keys::{Batch, Peer, Reach, Scan, Sizer, databases, number, reach};
+use super::indexes::{self, Listing};
+use super::keys::{Peer, Reach, reach};
+use super::pipeline::Pipeline;
 use super::progress::{Progress, Unit};
 use super::redis_dir::RedisDir;
 use super::{AdminError, Node, terminal};
 use crate::clock;
 use crate::resp::client::Value;
+use crate::resp::error_kind::ErrorKind;
 use crate::settings::inherit_permissions;
-use crate::storage::rdb::file::FileWriter;
+use crate::storage::rdb::file::{Entry, FileError, FileReader, FileWriter, Record};
 use crate::storage::rdb::{self, Dialect, value_of};
-use crate::types::{Db, UnixMs, human, text};
+use crate::types::{human, text};
 
-/// Maximum number of attempts to read a key whose expiry keeps changing.
-const ATTEMPTS_MAX: usize = 100;
-/// The commands that read one key.
-const READS: [&[u8]; 3] = [b"PEXPIRETIME", b"DUMP", b"PEXPIRETIME"];
+const RIGHTS: &str = "the user needs +sync, +replconf, %R~* and all databases";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExportOptions {
@@ -40,63 +40,45 @@ pub struct ExportOptions {
     pub dialect: Dialect,
     /// Also write the values that only kvorum can load.
     pub is_for_kvorum: bool,
+    /// Write the file even if it lacks data.
+    pub accepts_loss: bool,
 }
 
-struct Export<W: Write> {
-    peer: Peer,
-    sizer: Sizer,
-    writer: FileWriter<W>,
-    path: PathBuf,
-    dialect: Dialect,
-    is_for_kvorum: bool,
-    selected: Db,
+struct Export<'o> {
+    options: &'o ExportOptions,
+    writer: FileWriter<File>,
+    progress: Progress,
+    indexes: Vec<indexes::Command>,
     keys: u64,
-    skipped: u64,
+    losses: u64,
     /// The modules that Redis needs to load the file.
     modules: BTreeSet<&'static str>,
 }
 
-/// Runs the export. Returns the text to print, and `true` if no key was skipped.
+/// Runs the export. Returns the text to print, and `true`.
 ///
 /// # Errors
-/// If the server or the file system fails. Existing files are not touched until the new one is complete.
+/// If the server or the file system fails, or the file would lack data. Existing files are not touched until the new
+/// one is complete.
 pub fn export(options: &ExportOptions) -> Result<(String, bool), AdminError> {
-    let in_file = |error: std::io::Error| AdminError::File { path: options.file.clone(), message: error.to_string() };
+    let in_file = |error| options.in_file(error);
     let is_piped = options.file.as_os_str() == "-" && !options.is_redis_dir;
-    if is_piped && std::io::stdout().is_terminal() {
-        return Err(in_file(std::io::Error::other(
-            "the standard output is a terminal; redirect it to a file or a pipe",
-        )));
+    if is_piped && io::stdout().is_terminal() {
+        return Err(in_file(io::Error::other("the standard output is a terminal; redirect it to a file or a pipe")));
     }
     if !is_piped && !options.is_redis_dir && options.file.exists() && !options.force {
         let message = "the file already exists; use --force to overwrite it".to_owned();
         return Err(AdminError::File { path: options.file.clone(), message });
     }
-    let mut peer = Peer::open(options.node.clone())?;
-    let redis_dir =
-        options.is_redis_dir.then(|| RedisDir::new(&options.file, &mut peer.connection, options.force)).transpose()?;
-    let databases = match databases(&mut peer, options.db) {
-        // Treat a database that the server lacks as empty, so that a shell script can loop over all `--db` numbers.
-        Err(AdminError::Refused { message, .. })
-            if message.contains("out of range") || message.contains("in cluster mode") =>
-        {
-            Vec::new()
-        }
-        found => found?,
-    };
-    // Select the fullest database: `check_lists_all_keys` needs a key that the user may read.
-    databases.iter().max_by_key(|(_, keys)| keys).map_or(Ok(()), |&(db, _)| peer.select(db))?;
-    check_lists_all_keys(&mut peer)?;
-    let total: u64 = databases.iter().map(|(_, keys)| keys).sum();
-    let mut progress = Progress::begin(Some(total), Unit::Keys);
+    let mut node = Pipeline::open(&options.node.address, &options.node.credentials)?;
+    let redis_dir = options.is_redis_dir.then(|| RedisDir::new(&options.file, &mut node, options.force)).transpose()?;
     if is_piped {
         // Use a temporary file, because the RDB version in the header is known only at the end.
-        let (mut file, summary, is_complete) =
-            write(peer, tempfile::tempfile().map_err(in_file)?, options, &databases, &mut progress)?;
-        let mut out = std::io::stdout().lock();
-        file.rewind().and_then(|()| std::io::copy(&mut file, &mut out)).and_then(|_| out.flush()).map_err(in_file)?;
+        let (mut file, summary) = write(node, tempfile::tempfile().map_err(in_file)?, options)?;
+        let mut out = io::stdout().lock();
+        file.rewind().and_then(|()| io::copy(&mut file, &mut out)).and_then(|_| out.flush()).map_err(in_file)?;
         terminal::print_error(summary);
-        return Ok((String::new(), is_complete));
+        return Ok((String::new(), true));
     }
     let directory = options.file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let directory = if options.is_redis_dir { &options.file } else { directory };
@@ -106,73 +88,88 @@ pub fn export(options: &ExportOptions) -> Result<(String, bool), AdminError> {
     // The temporary file is created exclusively with mode 0600, and removed on an error.
     let part = tempfile::Builder::new().prefix("kvorum-export-").suffix(".part").tempfile_in(directory);
     let (file, part) = part.map_err(in_file)?.into_parts();
-    let (file, summary, is_complete) = write(peer, file, options, &databases, &mut progress)?;
+    let (file, summary) = write(node, file, options)?;
     inherit_permissions(&file, &options.file).and_then(|()| file.sync_all()).map_err(in_file)?;
     if let Some(redis_dir) = redis_dir {
-        return Ok((summary + &redis_dir.install(part).map_err(in_file)?, is_complete));
+        return Ok((summary + &redis_dir.install(part).map_err(in_file)?, true));
     }
     let renamed = if options.force { part.persist(&options.file) } else { part.persist_noclobber(&options.file) };
     renamed.map_err(|error| in_file(error.error))?;
     match crate::disk::sync_dir(directory) {
         // A directory that can be written but not read cannot be synced.
-        Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {}
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
         synced => synced.map_err(in_file)?,
     }
-    Ok((summary, is_complete))
+    Ok((summary, true))
 }
 
-/// Fails unless SCAN on this node covers all keys. A node that is configured to redirect clients lists only its own.
-fn check_lists_all_keys(peer: &mut Peer) -> Result<(), AdminError> {
-    let mut has = |name, value| peer.connection.setting(name).map(|found| found.is_some_and(|found| found == value));
-    let redirects = has("cluster-routing", "redirect")? && has("cluster-enabled", "yes")?;
-    let problem = match if redirects { Reach::Part } else { reach(peer)? } {
-        Reach::All => return Ok(()),
-        Reach::Part => {
-            "this node lists only its own keys. Use kvorum's main port; with cluster-routing redirect, export after \
-            'CONFIG SET cluster-routing proxy', and set it back afterwards. For a Redis Cluster, use 'kvorum import URL'"
+impl ExportOptions {
+    fn in_file(&self, error: io::Error) -> AdminError {
+        AdminError::File { path: self.file.clone(), message: error.to_string() }
+    }
+
+    /// Returns whether the export covers the database whose keys are indexed.
+    fn has_indexes(&self) -> bool {
+        self.db.unwrap_or(0) == 0
+    }
+}
+
+/// Prepares the connection for SYNC. Returns the search indexes that the snapshot will not contain.
+fn prepare(node: &mut Pipeline, options: &ExportOptions) -> Result<Option<Listing>, AdminError> {
+    match node.call_with_retry(&[b"REPLCONF", b"kvorum-export", b"1"], true) {
+        Err(AdminError::Refused { message, .. }) if ErrorKind::of(&message) == ErrorKind::Generic => {}
+        reply => return reply.map(|_| None),
+    }
+    // Redis, Valkey and earlier releases send only the keys that the port serves.
+    let mut peer = Peer::open(options.node.clone())?;
+    if peer.is_stale_replica() || reach(&mut peer)? != Reach::All {
+        let problem =
+            "it may send only its own keys, or be a replica that lacks some; use 'kvorum import URL' on its primary";
+        return Err(node.refused(problem.to_owned()));
+    }
+    node.ask(&[b"REPLCONF", b"capa", b"eof"])?;
+    node.ask(&[b"REPLCONF", b"rdb-only", b"1"])?;
+    if !peer.is_kvorum() {
+        // Valkey sends expiring fields only to a replica of this version.
+        node.ask(&[b"REPLCONF", b"version", b"9.0.0"])?;
+    }
+    Ok(Some(if options.has_indexes() { indexes::list(node)? } else { Listing::default() }))
+}
+
+/// Writes the RDB file. Returns the file, and the text to print.
+fn write(mut node: Pipeline, file: File, options: &ExportOptions) -> Result<(File, String), AdminError> {
+    let in_file = |error| options.in_file(error);
+    let with_rights = |error| match error {
+        AdminError::Refused { address, message } if ErrorKind::of(&message) == ErrorKind::NoPermission => {
+            AdminError::Refused { address, message: format!("{message}; {RIGHTS}") }
         }
-        Reach::Unknown => "cannot tell whether this node lists all keys of its cluster; the user needs +@read and %R~*",
+        other => other,
     };
-    Err(peer.connection.refused(problem.to_owned()))
-}
-
-/// Writes the RDB file. Returns the file, the text to print, and `true` if no key was skipped.
-fn write(
-    peer: Peer,
-    file: File,
-    options: &ExportOptions,
-    databases: &[(Db, u64)],
-    progress: &mut Progress,
-) -> Result<(File, String, bool), AdminError> {
-    let path = options.file.clone();
-    let in_file = |error: std::io::Error| AdminError::File { path: path.clone(), message: error.to_string() };
-    let (writer, dialect) = (FileWriter::new(file, true).map_err(in_file)?, options.dialect);
     let mut export = Export {
-        peer,
-        sizer: Sizer::default(),
-        writer,
-        path: path.clone(),
-        dialect,
-        is_for_kvorum: options.is_for_kvorum,
-        selected: Db(0),
+        options,
+        writer: FileWriter::new(file, true).map_err(in_file)?,
+        progress: Progress::begin(None, Unit::Keys),
+        indexes: Vec::new(),
         keys: 0,
-        skipped: 0,
+        losses: 0,
         modules: BTreeSet::new(),
     };
-    export.about().map_err(in_file)?;
-    export.peer.connection.libraries()?.iter().try_for_each(|text| export.writer.library(text)).map_err(in_file)?;
-    let indexes = super::indexes::definitions(&mut export.peer.connection).map_or_else(
-        |error| format!("the file has no search indexes, and they cannot be listed: {error}\n"),
-        |commands| super::indexes::note(&commands),
-    );
-    let written = databases.iter().try_for_each(|&(db, _)| export.database(db, progress));
-    progress.end();
-    written?;
-    let note = export.notes() + &indexes;
-    let file = export.writer.finish().map_err(in_file)?;
+    export.about(&mut node).map_err(in_file)?;
+    let listing = prepare(&mut node, options).map_err(with_rights)?;
+    let copied = export.copy(node.sync().map_err(with_rights)?, listing);
+    export.progress.end();
+    copied?;
+    if export.losses > 0 && !options.accepts_loss {
+        let other = if options.is_for_kvorum { "" } else { "use --format kvorum, or " };
+        let message =
+            format!("not written, because it would lack what is listed above; {other}pass --accept-data-loss");
+        return Err(AdminError::File { path: options.file.clone(), message });
+    }
+    let (notes, Export { writer, progress, keys, .. }) = (export.notes(), export);
+    let file = writer.finish().map_err(in_file)?;
     let bytes = human::bytes(file.metadata().map_err(in_file)?.len());
     let elapsed = human::duration(progress.elapsed().as_secs_f64());
-    Ok((file, format!("exported {} keys, {bytes}, in {elapsed}\n{note}", export.keys), export.skipped == 0))
+    Ok((file, format!("exported {keys} keys, {bytes}, in {elapsed}\n{notes}")))
 }
 
 /// Returns a line that says which servers can load this RDB version. Empty if Redis 7.0 can.
@@ -189,21 +186,20 @@ fn version_note(version: u16) -> String {
     format!("the file has RDB version {version} and needs at least {needed}. {advice}\n")
 }
 
-impl<W: Write + Seek> Export<W> {
-    /// Returns notes on which servers can load the file, and on skipped keys.
+impl Export<'_> {
+    /// Returns notes on which servers can load the file, and on what it lacks.
     fn notes(&self) -> String {
-        if self.is_for_kvorum {
-            return String::new();
+        let lacks = if self.losses > 0 { "INCOMPLETE: the file lacks what is listed above\n" } else { "" };
+        if self.options.is_for_kvorum {
+            return lacks.to_owned();
         }
         let modules = self.modules.iter().map(|name| format!("the target needs its {name} module to load the file\n"));
-        let skipped = (self.skipped > 0)
-            .then(|| format!("INCOMPLETE: {} keys were skipped; --format kvorum includes them\n", self.skipped));
-        std::iter::once(version_note(self.writer.version())).chain(modules).chain(skipped).collect()
+        version_note(self.writer.version()) + &String::from_iter(modules) + lacks + &indexes::note(&self.indexes)
     }
 
-    fn about(&mut self) -> std::io::Result<()> {
+    fn about(&mut self, node: &mut Pipeline) -> io::Result<()> {
         // Record the node and cluster IDs, so that a server that finds this file in its `dir` knows it as its own.
-        if let Ok(Value::Array(fields)) = self.peer.connection.call(&[b"CLUSTER", b"DESCRIBE"])
+        if let Ok(Value::Array(fields)) = node.call(&[b"CLUSTER", b"DESCRIBE"])
             && let [_, node, _, cluster, ..] = &fields[..]
         {
             self.writer.aux(b"kvorum-source", format!("{} {}", node.text(), cluster.text()).as_bytes())?;
@@ -214,113 +210,74 @@ impl<W: Write + Seek> Export<W> {
         self.writer.aux(b"kvorum-ver", crate::server::version::KVORUM_VERSION.as_bytes())
     }
 
-    fn in_file(&self, error: std::io::Error) -> AdminError {
-        AdminError::File { path: self.path.clone(), message: error.to_string() }
+    fn lose(&mut self, what: impl Display) {
+        self.losses += 1;
+        self.progress.end();
+        terminal::print_error(format_args!("{what}\n"));
     }
 
-    fn database(&mut self, db: Db, progress: &mut Progress) -> Result<(), AdminError> {
-        self.peer.select(db)?;
-        self.writer.select(db).map_err(|error| self.in_file(error))?;
-        self.selected = db;
-        let mut scan = Scan::begin(&mut self.peer)?;
-        while let Some(keys) = scan.step(&mut self.peer)? {
-            for batch in self.sizer.batches(&mut self.peer, &Vec::from_iter(keys.iter().map(Vec::as_slice)))? {
-                self.dump(batch)?;
-                progress.update(self.keys, self.keys);
-            }
-        }
-        // Only a warning: clients may have deleted keys during the scan.
-        if let Some(shortfall) = scan.finish(&mut self.peer)? {
-            terminal::print_error(format_args!("warning: {shortfall}\n"));
+    /// Copies the snapshot into the file. `listing` has the search indexes of a server that does not send them.
+    fn copy(&mut self, snapshot: impl Read, listing: Option<Listing>) -> Result<(), AdminError> {
+        let (options, is_listed) = (self.options, listing.is_some());
+        let unreadable = |error: FileError| AdminError::Strange {
+            address: options.node.address.clone(),
+            message: format!("cannot read the snapshot: {error}; the server's log may have the cause"),
+        };
+        let Listing { commands, missing } = listing.unwrap_or_default();
+        missing.iter().for_each(|what| self.lose(what));
+        commands.into_iter().try_for_each(|command| self.index(command)).map_err(|error| options.in_file(error))?;
+        // The connection may stay open after the checksum.
+        let mut reader = FileReader::preamble(snapshot).map_err(unreadable)?;
+        while let Some(record) = reader.next_record().map_err(unreadable)? {
+            let written = match record {
+                Record::Key(Entry { db, .. }) | Record::Unsupported(db, ..)
+                    if options.db.is_some_and(|it| it != db.0) =>
+                {
+                    Ok(())
+                }
+                Record::Key(entry) => self.key(&entry),
+                Record::Functions(code) => self.writer.library(&code),
+                Record::Index(command) if options.has_indexes() && !is_listed => self.index(command),
+                Record::ModuleData(data) if data.has_indexes() => Ok(()),
+                other => {
+                    other.loss().inspect(|what| self.lose(format_args!("skipped {what}")));
+                    Ok(())
+                }
+            };
+            written.map_err(|error| options.in_file(error))?;
         }
         Ok(())
     }
 
-    fn dump(&mut self, batch: Batch<'_>) -> Result<(), AdminError> {
-        let (keys, replies) = match batch {
-            Batch::Small(keys) => {
-                let replies = self.read(&keys)?;
-                (keys, replies)
-            }
-            Batch::Large(key, bytes) => {
-                self.peer.require_room(bytes, &format!("key {}", text::key(key)))?;
-                (vec![key], vec![self.read_alone(key)?])
-            }
-            Batch::Unmeasured(key) => (vec![key], vec![self.read_alone(key)?]),
-        };
-        for (key, replies) in keys.into_iter().zip(replies) {
-            if !self.store(key, replies)? {
-                self.reread_until_stable(key)?;
-            }
+    fn index(&mut self, command: indexes::Command) -> io::Result<()> {
+        if !self.options.is_for_kvorum && command[0] == b"FT.CREATE" {
+            self.lose(format_args!("only kvorum can load the search index {}", text::key(&command[1])));
         }
+        self.writer.index(&command)?;
+        self.indexes.push(command);
         Ok(())
     }
 
-    fn read(&mut self, keys: &[&[u8]]) -> Result<Vec<[Value; 3]>, AdminError> {
-        let connection = &mut self.peer.connection;
-        for key in keys {
-            READS.iter().for_each(|command| connection.push(&[command, key]));
-        }
-        connection.send()?;
-        keys.iter().map(|_| Ok([connection.reply()?, connection.reply()?, connection.reply()?])).collect()
-    }
-
-    /// Reads a key without pipelining. Redis evicts before a command, so none may run while a large reply is buffered.
-    fn read_alone(&mut self, key: &[u8]) -> Result<[Value; 3], AdminError> {
-        let mut ask = |command| {
-            self.peer.connection.push(&[command, key]);
-            self.peer.connection.send().and_then(|()| self.peer.connection.reply())
-        };
-        Ok([ask(READS[0])?, ask(READS[1])?, ask(READS[2])?])
-    }
-
-    /// Writes a key from its replies to [`READS`]. Returns `false`, and writes nothing, if its expiry changed during
-    /// the read.
-    fn store(&mut self, key: &[u8], [before, value, after]: [Value; 3]) -> Result<bool, AdminError> {
-        for reply in [&before, &value, &after] {
-            if let Value::Error(message) = reply {
-                return Err(self.peer.connection.strange(&format!("{}: {message}", key.escape_ascii())));
-            }
-        }
-        if before != after {
-            return Ok(false);
-        }
-        let Value::Bytes(value) = value else { return Ok(true) };
-        if let Some(identity) = rdb::extension_of(&value).filter(|_| !self.is_for_kvorum) {
-            let can_load = identity.is_portable() || (self.dialect == Dialect::Valkey && rdb::is_valkey_filter(&value));
+    fn key(&mut self, &Entry { db, ref key, expires_at, value, .. }: &Entry<'_>) -> io::Result<()> {
+        let dialect = self.options.dialect;
+        if let Some(identity) = rdb::extension_of(value).filter(|_| !self.options.is_for_kvorum) {
+            let can_load = identity.is_portable() || (dialect == Dialect::Valkey && rdb::is_valkey_filter(value));
             if !can_load {
-                let what = rdb::describe_unportable(self.selected, key, identity);
-                terminal::print_error(format_args!("skipped {what}\n"));
-                self.skipped += 1;
-                return Ok(true);
+                self.lose(format_args!("skipped {}", rdb::describe_unportable(db, key, identity)));
+                return Ok(());
             }
             self.modules.insert(identity.title);
         }
-        let invalid = |error| self.peer.connection.strange(&format!("the value of key {}: {error}", text::key(key)));
-        let converted = rdb::convert(&value, self.dialect).map_err(invalid)?;
-        if self.dialect == Dialect::Valkey && rdb::exceeds_valkey(&value) {
-            let key = text::key(key);
-            terminal::print_error(format_args!("warning: stream {key} is written without its XNACK and IDMP state\n"));
+        let shown = text::key(key);
+        if dialect == Dialect::Valkey && rdb::exceeds_valkey(value) {
+            self.lose(format_args!("skipped the XNACK and IDMP state of stream {shown} in database {}", db.0));
         }
-        let Some(value) = value_of(converted.as_ref().unwrap_or(&value)) else {
-            return Err(self.peer.connection.strange("the reply to DUMP is not a valid payload"));
-        };
-        let expires_at = number(&before).and_then(|at| i64::try_from(at).ok()).map(UnixMs);
-        self.writer.encoded(key, expires_at, value).map_err(|error| self.in_file(error))?;
+        let invalid = |error| io::Error::other(format!("the server sent an invalid value of key {shown}: {error}"));
+        let converted = rdb::convert(&rdb::payload(value), dialect).map_err(invalid)?;
+        self.writer.select(db)?;
+        self.writer.encoded(key, expires_at, converted.as_deref().and_then(value_of).unwrap_or(value))?;
         self.keys += 1;
-        Ok(true)
-    }
-
-    fn reread_until_stable(&mut self, key: &[u8]) -> Result<(), AdminError> {
-        for _ in 0..ATTEMPTS_MAX {
-            let replies = self.read_alone(key)?;
-            if self.store(key, replies)? {
-                return Ok(());
-            }
-        }
-        Err(self
-            .peer
-            .connection
-            .strange(&format!("the expiry of key {} changed during every attempt to read it", key.escape_ascii())))
+        self.progress.update(self.keys, self.keys);
+        Ok(())
     }
 }

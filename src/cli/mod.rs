@@ -9,7 +9,7 @@
 //! work, so it continues if the tool is interrupted. `backup list`, `backup verify` and `restore` read the archive
 //! directly, so they work without the cluster that wrote it (`docs/internals/backup.md`).
 //!
-//! `import` and `export` move data themselves, over pipelined connections (`pipeline`). Both read a running server's
+//! `import` and `export` move data themselves, over pipelined connections (`pipeline`). A copy reads a running server's
 //! keys through `keys/`. That server may be a Redis close to its `maxmemory`, or allow the user only a few commands, so
 //! **`keys/` measures values before it requests them, and never takes a failed SCAN or DUMP to mean "no keys".**
 //!

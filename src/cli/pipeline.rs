@@ -1,5 +1,6 @@
 //! A pipelined connection with binary-safe arguments and replies.
 
+use std::io::Read;
 use std::time::Duration;
 
 use super::connection::REPLY_LIMITS;
@@ -12,6 +13,7 @@ use crate::resp::error_kind::ErrorKind;
 const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
 /// The maximum length of a string in a reply.
 const STRING_MAX_BYTES: u64 = 8 << 30;
+const LIBRARY_COUNT: &str = "number_of_libraries";
 /// Bounds the retries of a request after transient errors, redirects and unknown outcomes.
 pub(super) const ATTEMPTS_MAX: usize = 150;
 pub(super) const ATTEMPT_PAUSE: Duration = Duration::from_millis(200);
@@ -45,11 +47,28 @@ impl Pipeline {
                     Some(Value::Array(libraries)) if !libraries.is_empty() => {
                         Err(self.refused(format!("it has function libraries, but FUNCTION DUMP fails: {message}")))
                     }
+                    _ if self.info_number("memory", LIBRARY_COUNT)?.is_some_and(|count| count > 0) => {
+                        Err(self.refused(format!("it has function libraries, but FUNCTION DUMP fails: {message}")))
+                    }
                     _ => Ok(Vec::new()),
                 }
             }
+            Err(AdminError::Refused { .. }) if self.info_number("memory", LIBRARY_COUNT)? == Some(0) => Ok(Vec::new()),
             Err(error) => Err(error),
         }
+    }
+
+    /// Returns a numeric field of INFO, or `None` if the node lacks it or denies access.
+    pub(super) fn info_number(&mut self, section: &str, name: &str) -> Result<Option<u64>, AdminError> {
+        let info = self.ask(&[b"INFO", section.as_bytes()])?.map(|reply| reply.text()).unwrap_or_default();
+        Ok(info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')?.parse().ok()))
+    }
+
+    /// Sends SYNC, and returns the connection at the first byte of the RDB file.
+    pub(super) fn sync(mut self) -> Result<impl Read, AdminError> {
+        self.push(&[b"SYNC"]);
+        self.send()?;
+        self.connection.into_transfer()
     }
 
     /// Returns the value of a setting, or `None` if the node lacks it or denies access.
@@ -153,7 +172,7 @@ impl Pipeline {
 
 #[cfg(test)]
 mod tests {
-    use std::io::{Read, Write};
+    use std::io::Write;
 
     use super::*;
 

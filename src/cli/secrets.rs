@@ -14,7 +14,10 @@ fn is_secret_flag(name: &[u8]) -> bool {
 }
 
 fn has_credentials(url: &[u8]) -> bool {
-    url.contains(&b'@') || String::from_utf8_lossy(url).to_ascii_lowercase().contains("password=")
+    let text = String::from_utf8_lossy(url).to_ascii_lowercase();
+    // The query may be percent-encoded, as in `auth%5B%5D=`.
+    let mut options = text.split(['?', '&', ',', ';']).filter_map(|part| part.split_once('='));
+    text.contains('@') || options.any(|(name, _)| name.contains("pass") || name.contains("auth"))
 }
 
 /// Finds the arguments that contain a secret. Returns the index of each, and the offset at which the secret starts.
@@ -66,7 +69,7 @@ pub fn without_passwords(error: impl std::fmt::Display, args: &[OsString]) -> St
             text = text.replace(password, ":(redacted)@");
         }
         let lower_case = arg.to_ascii_lowercase();
-        for name in ["password=", "password =", "requirepass ", "masterauth "] {
+        for name in ["password=", "password =", "pass=", "auth=", "auth[", "auth%5b", "requirepass ", "masterauth "] {
             if let Some(at) = lower_case.find(name).filter(|at| at + name.len() < arg.len()) {
                 text = text.replace(&arg[at..], &format!("{name}(redacted)"));
             }
@@ -163,6 +166,7 @@ mod tests {
         assert_eq!(secrets("import --user b --password a dump.rdb"), ["a"]);
         assert_eq!(secrets("import --source-password a redis://b redis://:c@d"), ["a", "://:c@d"]);
         assert_eq!(secrets("import other,Password=a"), [",Password=a"]);
+        assert_eq!(secrets("import redis://host?auth=a"), ["://host?auth=a"]);
         assert!(secrets("server --cluster-secret-file a --requirepass").is_empty());
     }
 }

@@ -24,9 +24,8 @@ Stop all writers first: later changes are not copied.
 
 Reads RDB and append-only files from Redis up to 8.8 and from Valkey 9. Of a directory, it reads the append-only files or the RDB
 file; if it has both, name one. Append-only files are replayed in memory first.
-Expired keys and auxiliary module data are skipped.
-Any other key or command that is not imported is listed with the reason.
-Exit codes: 0 if every key was imported, 1 if not or if the file is only one of several append-only files, 2 on a usage error.";
+Expired keys are skipped. Any other key, command, library or search index that the target lacks afterwards is listed.
+Exit codes: 0 if the target has everything, 1 if not, 2 on a usage error.";
 
 const EXPORT_AFTER: &str = "\
 Examples:
@@ -38,9 +37,9 @@ Examples:
 The file gets the oldest RDB version that holds its values; the command says so if Redis 7.0 or Valkey cannot load it.
 Redis and Valkey store expiring hash fields differently, so such data needs the right --format.
 The active times of stream consumers are kept only in the formats redis-7.2, valkey and kvorum.
-The format kvorum holds all Bloom filters, and valkey those in Valkey's layout. Any other filter is listed as skipped,
-and the exit code is 1.
-Each key is read atomically, but the file is not a point-in-time snapshot. 'kvorum restore --rdb' makes one from a backup.";
+Only the format kvorum holds search indexes and all Bloom filters. If the file would lack data, the command lists it,
+writes nothing, and exits with 1.
+The file is a point-in-time snapshot. The user needs +sync, +replconf and read access to all keys.";
 
 const FORMATS: [(&str, Dialect); 4] = [
     ("redis", Dialect::Redis70),
@@ -69,7 +68,11 @@ fn common(command: Command, file_help: &'static str) -> Command {
         .help("Client port");
     let db =
         Arg::new("db").long("db").value_name("N").value_parser(clap::value_parser!(u16)).help("Only this database");
-    command.arg(file).args([node, host, port, db]).args(Credentials::arguments())
+    let loss = Arg::new("accept-data-loss")
+        .long("accept-data-loss")
+        .action(ArgAction::SetTrue)
+        .help("Succeed without the data that cannot be transferred, which is listed");
+    command.arg(file).args([node, host, port, db, loss]).args(Credentials::arguments())
 }
 
 pub(super) fn import_command() -> Command {
@@ -90,7 +93,7 @@ pub(super) fn import_command() -> Command {
         "An RDB file, an append-only file, a manifest, a directory, a redis:// or rediss:// URL, or - for standard input",
     )
     .args([
-        flag("replace", "Overwrite existing keys"),
+        flag("replace", "Overwrite existing keys, libraries and search indexes"),
         flag("check", "Validate the source and all its values without connecting to the target"),
         rename,
         source("source-password", "PASSWORD", "Password of the source, if the URL has none")
@@ -163,7 +166,11 @@ fn source(matches: &ArgMatches) -> Result<(Option<Node>, Option<u16>), &'static 
         ignores_name: matches.get_flag("source-any-name"),
         ..Credentials::default()
     };
-    match url::parse(&operand.to_string_lossy(), given)? {
+    let (node, db, ignored) = url::parse(&operand.to_string_lossy(), given)?;
+    if !ignored.is_empty() {
+        super::terminal::print_error(format_args!("ignoring the client library's options {}\n", ignored.join(", ")));
+    }
+    match (node, db) {
         (_, Some(db)) if only.is_some_and(|only| only != db) => Err("the URL and --db name different databases"),
         (node, db) => Ok((Some(node), db.or(only))),
     }
@@ -180,6 +187,7 @@ pub(super) fn import_options(matches: &ArgMatches) -> Result<ImportOptions, clap
         db,
         replace: matches.get_flag("replace"),
         check: matches.get_flag("check"),
+        accepts_loss: matches.get_flag("accept-data-loss"),
     })
 }
 
@@ -194,6 +202,7 @@ pub(super) fn export_options(matches: &ArgMatches) -> Result<ExportOptions, clap
         node: node(matches)?,
         db: matches.get_one::<u16>("db").copied(),
         force: matches.get_flag("force"),
+        accepts_loss: matches.get_flag("accept-data-loss"),
     })
 }
 

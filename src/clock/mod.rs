@@ -6,15 +6,24 @@
 //! after every restart.
 //!
 //! # The expiry clock
-//! [`now`] advances with the monotonic clock, which counts from boot and includes suspension. It starts at the wall
-//! clock and is then slewed towards it: by a step of at most [`LEAP_MAX_MS`], and beyond that by a tenth of the elapsed
-//! time. So a TTL is accurate to one second plus 10% of its length, whatever the wall clock does, and a small
-//! correction applies at once. After a jump of one hour, absolute times (EXAT) are accurate again ten hours later.
+//! [`now`] advances with the monotonic clock, which counts from boot and includes suspension. Stored times refer to it.
+//! It starts at the wall clock and follows small corrections: by at most [`LEAP_MAX_MS`] at once, and beyond that by a
+//! tenth of the elapsed time.
 //!
-//! Expiry times are relative to this clock, so the next process on the same boot resumes it (`file`), including the
-//! time for which the process was down. The clock starts from the wall clock after a reboot, or if a new process finds
-//! it off by more than [`RESUME_MAX_MS`]. In the first minutes after boot (`SETTLES_WITHIN`), it follows wall clock
-//! jumps at once, because a machine without a battery boots with a wrong time.
+//! # Steps
+//! The expiry clock never follows a larger jump of the wall clock. The jump is added to [`step`] instead, by which
+//! absolute times are converted wherever they enter or leave: in requests, replies, RDB files and the replication
+//! stream. Each log entry records the step, so replicas and replays convert alike. Every key thus keeps its remaining
+//! time through a jump, and an absolute time is right from the jump on. Slewing the step away would undo that: a
+//! converted deadline would be missed by as much as the clock slews until then, and TTLs would be off by a tenth.
+//!
+//! The step is a multiple of [`STEP_UNIT_MS`], so nodes that measure it independently get the same value, and
+//! PEXPIRETIME returns exactly what was set. Below feature level 9 there is no step, and the clock slews all the way.
+//!
+//! The next process resumes the step, and on the same boot the clock too (`file`), including the time for which the
+//! process was down. The clock starts from the wall clock minus the step after a reboot, or if a new process finds it
+//! off by more than [`RESUME_MAX_MS`]. In the first minutes after boot (`SETTLES_WITHIN`), it follows wall clock jumps
+//! at once, because a machine without a battery boots with a wrong time.
 //!
 //! # In a cluster
 //! Nodes poll the wall clocks of the metadata group's voters (`cluster::shared::clocks`), and follow the time on which
@@ -29,6 +38,7 @@
 //! Nodes also exchange their expiry clocks. A node that differs from a majority by more than [`SKEW_MAX_MS`] adopts
 //! their time at once: the likely cause is a pause of its virtual machine, which stopped its monotonic clock. So after
 //! the next poll, every node is within `SKEW_MAX_MS` of that time, which bounds how far a change of leader shifts TTLs.
+//! Each node derives the step from the majority's two clocks, so a node that joins or restarts learns it.
 //!
 //! # Entries from the future
 //! A shard's time pauses while its last entry is ahead of [`now`], and a new leader writes nothing until it has applied
@@ -52,12 +62,15 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use parking_lot::Mutex;
 use rustix::time::{ClockId, clock_gettime};
 
+use crate::level::Level;
 use crate::ordered::ColdSort;
-use crate::types::UnixMs;
+use crate::types::{ClockStep, UnixMs};
 pub use tick::Tick;
 
 /// The largest step by which the clock follows a wall clock jump, in milliseconds.
 pub const LEAP_MAX_MS: i64 = 1_000;
+/// A step is rounded to a multiple of this, which leaves at most `LEAP_MAX_MS` for the clock to follow.
+pub const STEP_UNIT_MS: i64 = 2 * LEAP_MAX_MS;
 /// Beyond `LEAP_MAX_MS`, the clock slews by the elapsed time divided by this.
 pub const PULL_DIVISOR: i64 = 10;
 /// Two clocks agree if they differ by at most this.
@@ -78,7 +91,9 @@ static OFFSET_US: AtomicI64 = AtomicI64::new(UNSET);
 /// The lowest time to report, in microseconds. After a small backward correction the clock pauses until it has
 /// caught up, so that a key that was seen as expired never reappears.
 static FLOOR_US: AtomicI64 = AtomicI64::new(i64::MIN);
-/// The offset towards which `OFFSET_US` is slewed, as agreed by the cluster. `UNSET` on a standalone server.
+/// The value of [`step`].
+static STEP_MS: AtomicI64 = AtomicI64::new(0);
+/// The wall clock's offset from the monotonic clock, as agreed by the cluster. `UNSET` on a standalone server.
 static AGREED_US: AtomicI64 = AtomicI64::new(UNSET);
 /// The offset was inherited from the previous process.
 static IS_RESUMED: AtomicBool = AtomicBool::new(false);
@@ -98,6 +113,7 @@ static IS_SETTLED: AtomicBool = AtomicBool::new(false);
 pub fn set_offset_ms(offset_ms: i64) {
     IS_SETTLED.store(true, Ordering::Relaxed);
     PRETENDED_MS.store(offset_ms, Ordering::Relaxed);
+    notice_step();
 }
 
 /// Simulates a pause of the machine that stopped its monotonic clock. For fault injection in tests.
@@ -113,6 +129,7 @@ pub fn begin_anew() {
     IS_RESUMED.store(false, Ordering::Relaxed);
     AGREED_US.store(UNSET, Ordering::Relaxed);
     OFFSET_US.store(UNSET, Ordering::Relaxed);
+    STEP_MS.store(0, Ordering::Relaxed);
     FLOOR_US.store(i64::MIN, Ordering::Relaxed);
     IS_ALONE.store(false, Ordering::Relaxed);
 }
@@ -128,10 +145,39 @@ pub fn now() -> UnixMs {
 
 #[cold]
 fn begin() -> i64 {
-    let offset = time_of_day_us() - steady_us();
+    let offset = time_of_day_us() - steady_us() - step_us();
     match OFFSET_US.compare_exchange(UNSET, offset, Ordering::Relaxed, Ordering::Relaxed) {
         Ok(_) => offset,
         Err(other) => other,
+    }
+}
+
+/// Returns the sum of the wall clock's jumps, which the expiry clock has not followed.
+#[inline]
+pub fn step() -> ClockStep {
+    ClockStep(STEP_MS.load(Ordering::Relaxed))
+}
+
+fn step_us() -> i64 {
+    step().0.saturating_mul(1_000)
+}
+
+/// Returns the step for a wall clock that is `gap_us` ahead of the expiry clock.
+fn step_for(gap_us: i64) -> ClockStep {
+    const UNIT_US: i64 = STEP_UNIT_MS * 1_000;
+    ClockStep(gap_us.saturating_add(UNIT_US / 2).div_euclid(UNIT_US) * STEP_UNIT_MS)
+}
+
+/// Updates the step from this machine's wall clock. Does nothing in a cluster, where `take_answers` updates it.
+pub fn notice_step() {
+    let Some(offset) = offset_us().filter(|_| is_own() && Level::CLOCK_STEPS.is_in_force()) else { return };
+    let measure = |offset| step_for(time_of_day_us() - steady_us() - offset);
+    if measure(offset) != step() && is_settled() {
+        let _pull = PULL.lock();
+        // Measure again, because the thread may have been preempted between its reads of the two clocks.
+        if let Some(offset) = offset_us().filter(|_| is_own()) {
+            STEP_MS.store(measure(offset).0, Ordering::Relaxed);
+        }
     }
 }
 
@@ -140,17 +186,29 @@ pub fn offset_us() -> Option<i64> {
     Some(OFFSET_US.load(Ordering::Relaxed)).filter(|&offset| offset != UNSET)
 }
 
-/// Returns the target offset that the cluster has agreed on, if any.
+/// Returns the offset of the wall clock that the cluster has agreed on, if any.
 pub fn agreed_us() -> Option<i64> {
     Some(AGREED_US.load(Ordering::Relaxed)).filter(|&agreed| agreed != UNSET && agreed != DISPUTED)
 }
 
 /// Resumes the previous process's clock, if within [`RESUME_MAX_MS`] of the wall clock. Call it before any [`now`].
-pub fn resume(offset_us: i64) {
-    let gap_us = (time_of_day_us() - steady_us()).saturating_sub(offset_us);
+/// `offset_us` is `None` after a reboot.
+pub fn resume(step: ClockStep, offset_us: Option<i64>) {
+    STEP_MS.store(step.0, Ordering::Relaxed);
+    let Some(offset_us) = offset_us else {
+        if step != ClockStep::NONE {
+            OFFSET_US.store(UNSET, Ordering::Relaxed);
+        }
+        return;
+    };
+    // An offset is saved only once the wall clock has settled.
+    IS_SETTLED.store(true, Ordering::Relaxed);
+    let gap_us = (time_of_day_us() - steady_us()).saturating_sub(step_us()).saturating_sub(offset_us);
     if gap_us.saturating_abs() <= RESUME_MAX_MS * 1_000 {
         OFFSET_US.store(offset_us, Ordering::Relaxed);
         IS_RESUMED.store(true, Ordering::Relaxed);
+    } else if step != ClockStep::NONE {
+        OFFSET_US.store(UNSET, Ordering::Relaxed);
     }
 }
 
@@ -166,10 +224,10 @@ pub fn wall() -> UnixMs {
     UnixMs(now().0.saturating_add(pending_step_ms()))
 }
 
-/// Returns how far [`wall`] is ahead of [`now`]. Returns 0 for a small difference that the next [`pull`] removes.
+/// Returns how far [`wall`] is ahead of [`now`]. Omits a small difference that the next [`pull`] removes.
 pub fn pending_step_ms() -> i64 {
     let gap_us = target_us(steady_us()).zip(offset_us()).map_or(0, |(target, offset)| target.saturating_sub(offset));
-    if gap_us.saturating_abs() > PULL_PERIOD_US { gap_us / 1_000 } else { 0 }
+    step().0 + if gap_us.saturating_abs() > PULL_PERIOD_US { gap_us / 1_000 } else { 0 }
 }
 
 /// Returns how far the expiry clock is ahead of the local wall clock.
@@ -177,8 +235,14 @@ pub fn ahead_ms() -> i64 {
     now().0 - time_of_day_us().div_euclid(1_000)
 }
 
+/// Returns how far the local wall clock is ahead of the time that this node uses for absolute expiry.
+pub fn own_error_ms() -> i64 {
+    -ahead_ms() - step().0
+}
+
 /// Slews the clock towards its target. Call it several times a second, from any thread.
 pub fn pull() {
+    notice_step();
     let Some(mut pull) = PULL.try_lock() else { return };
     let steady = steady_us();
     let offset = match OFFSET_US.load(Ordering::Relaxed) {
@@ -202,11 +266,12 @@ pub fn is_settled() -> bool {
 
 /// Returns the target offset from the monotonic clock, or `None` while it is unknown.
 fn target_us(steady_us: i64) -> Option<i64> {
-    match AGREED_US.load(Ordering::Relaxed) {
+    let wall = match AGREED_US.load(Ordering::Relaxed) {
         UNSET => Some(time_of_day_us() - steady_us),
         DISPUTED => IS_ALONE.load(Ordering::Relaxed).then(|| time_of_day_us() - steady_us),
         agreed => Some(agreed),
-    }
+    };
+    wall.map(|wall| wall - step_us())
 }
 
 /// Returns how long slewing will take to reach the current target. Until then, absolute expiry times are off by about a
@@ -307,9 +372,19 @@ pub fn take_answers(days: &[i64], clocks: &[i64], nodes: usize, asked_us: i64) -
     // Holding the lock keeps `pull` from changing the offset concurrently.
     let _pull = PULL.lock();
     let clock = agree(clocks, nodes);
-    let Some(agreed) = agree(days, nodes).or(clock) else { return false };
+    let Some(agreed) = agree(days, nodes).or(clock.map(|clock| clock + step_us())) else { return false };
     let is_first = AGREED_US.load(Ordering::Relaxed) == DISPUTED;
-    let (before, clock) = (OFFSET_US.load(Ordering::Relaxed), clock.or(is_first.then_some(agreed)));
+    let has_jumped = agreed_us().is_some_and(|before| (agreed - before).abs() > SKEW_MAX_MS * 1_000);
+    if Level::CLOCK_STEPS.is_in_force() && (is_settled() || !has_jumped) {
+        // Two nodes that have rounded a step differently are a unit apart, and must still find the same value.
+        let common = agree_within(clocks, nodes, SKEW_MAX_MS + STEP_UNIT_MS);
+        // New nodes have no expiry clock yet, and may outnumber the nodes that know the step.
+        let is_new = is_first && step() == ClockStep::NONE;
+        if let Some(common) = common.or_else(|| agree(clocks, clocks.len()).filter(|_| is_new)) {
+            STEP_MS.store(step_for(agreed - common).0, Ordering::Relaxed);
+        }
+    }
+    let (before, clock) = (OFFSET_US.load(Ordering::Relaxed), clock.or(is_first.then(|| agreed - step_us())));
     if let Some(clock) = clock
         && (is_first || clock.saturating_sub(before).saturating_abs() > SKEW_MAX_MS * 1_000)
     {
@@ -323,13 +398,17 @@ pub fn take_answers(days: &[i64], clocks: &[i64], nodes: usize, asked_us: i64) -
 
 /// Returns the median of the closest majority of clocks, if they agree within `SKEW_MAX_MS`.
 fn agree(answers: &[i64], nodes: usize) -> Option<i64> {
+    agree_within(answers, nodes, SKEW_MAX_MS)
+}
+
+fn agree_within(answers: &[i64], nodes: usize, spread_max_ms: i64) -> Option<i64> {
     let majority = nodes / 2 + 1;
     let mut sorted = answers.to_vec();
     sorted.cold_sort();
     let groups = sorted.windows(majority.max(1));
     let closest = groups.min_by_key(|group| group[group.len() - 1] - group[0])?;
     let spread = closest[closest.len() - 1] - closest[0];
-    (spread <= SKEW_MAX_MS * 1_000).then(|| closest[closest.len() / 2])
+    (spread <= spread_max_ms * 1_000).then(|| closest[closest.len() / 2])
 }
 
 /// Returns the microseconds since boot, including time spent suspended.
@@ -397,6 +476,12 @@ mod tests {
         }
         assert_eq!(moved(3 * SECOND, 3_600), 3 * SECOND, "it arrives");
         assert_eq!(moved(20_000, 1), 20_000, "at once");
+    }
+
+    #[test]
+    fn a_step_leaves_at_most_one_leap() {
+        let steps = [0, 900_000, -900_000, 1_100_000, HOUR + 3_000, -HOUR - 3_000].map(|gap_us| step_for(gap_us).0);
+        assert_eq!(steps, [0, 0, 0, 2_000, 3_600_000, -3_600_000]);
     }
 
     #[test]

@@ -14,10 +14,10 @@ use crate::storage::{
 };
 use crate::types::rng::Rng;
 use crate::types::slot::slot_of;
-use crate::types::{Db, Slot, SlotSet, UnixMs};
+use crate::types::{ClockStep, Db, Slot, SlotSet, UnixMs};
 
-/// Settings that handlers use. Except for `events`, a write sees the same values on every replica, because `databases`
-/// and `bulk_max_bytes` come from the log and `one_shard` does not change.
+/// Settings that handlers use. Except for `events`, a write sees the same values on every replica, because
+/// `one_shard` does not change and the others come from the log.
 #[derive(Clone, Copy, Debug)]
 pub struct Shared {
     pub databases: u16,
@@ -29,6 +29,8 @@ pub struct Shared {
     pub one_shard: bool,
     /// `notify-keyspace-events`. It may differ between replicas, so it must not affect the store.
     pub events: EventFilter,
+    /// Converts the absolute times of requests and replies.
+    pub clock_step: ClockStep,
 }
 
 /// The context of a read handler: an immutable store, the current time, and hit and miss counters.
@@ -54,6 +56,11 @@ pub struct ReadContext<'a> {
 }
 
 impl<'a> ReadContext<'a> {
+    /// Returns `now` on the wall clock.
+    pub fn wall(&self) -> UnixMs {
+        self.shared.clock_step.on_wall_clock(self.now)
+    }
+
     #[inline]
     pub fn at<'k>(&self, key: &'k [u8]) -> Address<'k> {
         Address::new(self.db, key)
@@ -219,6 +226,12 @@ impl<'a> WriteContext<'a> {
             effects: None,
             scope: None,
         }
+    }
+
+    /// Returns `now` on the wall clock.
+    #[inline]
+    pub fn wall(&self) -> UnixMs {
+        self.shared.clock_step.on_wall_clock(self.now)
     }
 
     #[inline]

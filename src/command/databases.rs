@@ -10,9 +10,10 @@ use super::text::reply_len;
 use crate::limits::DATABASES_MAX;
 use crate::ordered::ColdSort;
 use crate::resp::Reply;
+use crate::storage::store::Store;
 use crate::storage::{EngineKind, KeyspaceRules, StorageResult};
-use crate::types::Db;
 use crate::types::number::{parse_i64, parse_u64};
+use crate::types::{Db, SlotSet};
 
 pub(super) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
@@ -121,10 +122,15 @@ fn check_mode(args: &[&[u8]]) -> CommandResult {
     }
 }
 
+/// Returns whether a flush that is limited to `scope` drops whole databases, instead of clearing slots key by key.
+pub(crate) fn flushes_whole_databases(store: &Store, scope: Option<&SlotSet>) -> bool {
+    store.is_whole(scope.unwrap_or(store.owned())) && !store.has_arrivals()
+}
+
 /// Removes the keys in scope from `db`, or from all databases if it is `None`.
 fn flush(ctx: &mut WriteContext<'_>, db: Option<Db>) -> StorageResult<()> {
-    let slots = ctx.scope.unwrap_or(ctx.store.owned()).clone();
-    if !ctx.store.is_whole(&slots) || ctx.store.has_arrivals() {
+    if !flushes_whole_databases(ctx.store, ctx.scope) {
+        let slots = ctx.scope.unwrap_or(ctx.store.owned()).clone();
         ctx.dirty += ctx.store.clear_slots(&slots, db, usize::MAX)? as u64;
         return Ok(());
     }

@@ -70,7 +70,8 @@ fn dump(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> Command
         None => None,
     };
     match found {
-        Some((object, _)) => {
+        Some((mut object, _)) => {
+            object.convert_times(&|at| ctx.shared.clock_step.on_wall_clock(at));
             let options = SaveOptions { encoding: ctx.store.encoding(), compress: true };
             let dialect = if ctx.level >= Level::REDIS_8 { Dialect::Redis } else { Dialect::Redis70 };
             reply.bulk(&rdb::dump_for(dialect, &object, options));
@@ -120,7 +121,7 @@ impl RestoreOptions {
 fn restore(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     const INVALID_TTL: CommandError = CommandError::Static("ERR Invalid TTL value, must be >= 0");
     let options = RestoreOptions::parse(args)?;
-    let (at, now) = (ctx.at(args[1]), ctx.now);
+    let (at, now, step) = (ctx.at(args[1]), ctx.now, ctx.shared.clock_step);
     let is_there = ctx.engine(at).meta(at, now)?.is_some();
     if is_there && !options.replace {
         return Err(CommandError::Static("BUSYKEY Target key name already exists."));
@@ -129,13 +130,14 @@ fn restore(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) ->
     let expires_at = match ttl {
         0 => None,
         ..0 => return Err(INVALID_TTL),
-        _ if options.absolute => Some(UnixMs(ttl)),
+        _ if options.absolute => Some(step.on_expiry_clock(UnixMs(ttl))),
         _ => Some(UnixMs(ttl.checked_add(now.0).ok_or(INVALID_TTL)?)),
     };
-    let object = rdb::restore_at(ctx.level, args[3]).map_err(|error| match error {
+    let mut object = rdb::restore_at(ctx.level, args[3]).map_err(|error| match error {
         RestoreError::Footer => CommandError::Static("ERR DUMP payload version or checksum are wrong"),
         RestoreError::Damaged(_) => CommandError::Static("ERR Bad data format"),
     })?;
+    object.convert_times(&|at| step.on_expiry_clock(at));
     if ctx.level >= Level::VALUE_CONDITIONS {
         ctx.check_string_length(object.longest_string_bytes() as u64)?;
     }

@@ -10,7 +10,7 @@ use crate::resp::{Protocol, Reply};
 use crate::storage::rdb::{self, SaveOptions};
 use crate::storage::store::Store;
 use crate::storage::{Address, Kind, StorageResult};
-use crate::types::{Db, UnixMs};
+use crate::types::{ClockStep, Db, UnixMs};
 
 /// Encoded requests in order, each with its database.
 #[derive(Default)]
@@ -54,6 +54,15 @@ impl Effects {
         *self = Self { is_incomplete: true, ..Self::default() };
     }
 
+    /// Adds the effects of later writes.
+    pub fn append(&mut self, mut later: Self) {
+        self.skipped.append(&mut later.skipped);
+        match later.take() {
+            Some(requests) => requests.into_iter().for_each(|(db, request)| self.push_encoded(db, || request)),
+            None => self.give_up(),
+        }
+    }
+
     /// Takes all requests. Returns `None` if they are incomplete.
     pub fn take(&mut self) -> Option<Vec<(Db, Vec<u8>)>> {
         let Self { requests, is_incomplete, .. } = std::mem::take(self);
@@ -76,15 +85,16 @@ impl Effects {
     }
 
     /// Adds a RESTORE of the key's whole value, or a DEL if the key is absent or Redis cannot load the value.
-    pub fn push_value(&mut self, store: &Store, at: Address<'_>, now: UnixMs) -> StorageResult<()> {
+    pub fn push_value(&mut self, store: &Store, at: Address<'_>, now: UnixMs, step: ClockStep) -> StorageResult<()> {
         if self.skip_unportable(store, at, now)? {
             self.push(at.db, &[b"DEL", at.key]);
             return Ok(());
         }
         match store.engine(at.db, at.key).object(at, now)? {
-            Some((object, expires_at)) => {
+            Some((mut object, expires_at)) => {
+                object.convert_times(&|at| step.on_wall_clock(at));
                 let payload = rdb::dump(&object, SaveOptions { encoding: store.encoding(), compress: false });
-                let expiry = word(expires_at.map_or(0, |at| at.0));
+                let expiry = word(expires_at.map_or(0, |at| step.on_wall_clock(at).0));
                 self.push(at.db, &[b"RESTORE", at.key, &expiry, &payload, b"REPLACE", b"ABSTTL"]);
             }
             None => self.push(at.db, &[b"DEL", at.key]),

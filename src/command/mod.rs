@@ -84,7 +84,7 @@ pub use bloom::filter_chunks;
 pub use context::{ReadContext, Shared, WriteContext};
 pub use cursor::Cursor;
 pub use databases::Replacement;
-pub(crate) use databases::check_swap;
+pub(crate) use databases::{check_swap, flushes_whole_databases};
 pub use error::{CommandError, CommandOutcome};
 pub use full_keyspaces::{FullKeyspaces, adds_to_full_keyspace};
 pub use key_positions::{keys_of, slot_of_only_key};

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::{
-    DataDir, DataDirError, IMPORT, NODE_ID, Persistence, UNFINISHED_RDB_PREFIX, VERSION, failed, read_line,
+    DataDir, DataDirError, IMPORT, NODE_ID, Persistence, UNFINISHED_RDB_PREFIX, USERS, VERSION, failed, read_line,
     remove_if_present, require_level, sync_directory, write_file,
 };
 use crate::disk::{self, own_files};
@@ -24,8 +24,8 @@ const TAG_PREFIXES: &str = "kvorum-tag-prefixes";
 /// kvorum's top-level files. Each may also exist with the suffix `.tmp` while it is being replaced.
 const FILES: &str = "BOOT CACHE CLEAN IMPORT LOCK RDB-IDS RDB-LOADING REPLACED RESTORED SAVE-POINTS VERSION clock \
                      cluster-id cluster-users history kvorum-backup-fence kvorum-backup-place kvorum-identity \
-                     kvorum-instance kvorum-memory-checked kvorum-redis-files kvorum-tag-prefixes node-id ADOPTED \
-                     SETTING-ASIDE";
+                     kvorum-instance kvorum-memory-checked kvorum-redis-files kvorum-saves kvorum-tag-prefixes \
+                     node-id ADOPTED SETTING-ASIDE kvorum-users kvorum-users-applied";
 
 /// Returns whether `name` is reserved in a data directory, for one of `FILES`, a data folder or an unfinished RDB file.
 pub fn is_reserved(name: &str) -> bool {
@@ -149,6 +149,11 @@ impl DataDir {
             if let Some(line) = self.read(name)? {
                 write_file(&place, name, &line)?;
             }
+        }
+        let (users, copy) = (self.path.join(USERS), place.join(USERS));
+        if users.exists() {
+            fs::copy(users, &copy).and_then(|_| fs::File::open(&copy)?.sync_all()).map_err(failed("write", &copy))?;
+            sync_directory(&place)?;
         }
         write_file(&self.path, SETTING_ASIDE, &place.file_name().unwrap_or_default().to_string_lossy())?;
         self.finish_setting_aside().map(|()| place)

@@ -44,8 +44,13 @@
 //!   memory check or did not need it (`server/process/upgrade.rs`).
 //! - `kvorum-redis-files`: the state of Redis's files when they were loaded or ignored
 //!   (`server/persistence/save/known.rs`).
+//! - `kvorum-saves` (from feature level 9): the RDB files as the server last saved them
+//!   (`server/persistence/save/last_saves.rs`).
 //! - `kvorum-tag-prefixes` (only with `hash-tag-prefixes`): the value with which the stored keys were assigned to
 //!   slots.
+//! - `kvorum-users`: the server's own users, and those of its last configuration (`server/access/stored.rs`).
+//! - `kvorum-users-applied` (only in a cluster): the configured users that the node has applied to the cluster's
+//!   (`cluster/shared/own_users.rs`).
 //! - `clock`: the offset of the expiry clock, for the next process on the same boot (`clock/file.rs`).
 //! - `BOOT`: the machine's boot ID at the last start.
 //! - `CLEAN` (only between a clean shutdown and the next start): the machine's boot ID.
@@ -85,6 +90,10 @@ const REPLACED: &str = "REPLACED";
 /// The file that distinguishes a restored copy of a node's directory from the original.
 pub const HISTORY: &str = "history";
 const CLUSTER_USERS: &str = "cluster-users";
+/// The file that keeps a server's own users.
+pub const USERS: &str = "kvorum-users";
+/// The file that records which configured users a node has applied to its cluster.
+pub const APPLIED_USERS: &str = "kvorum-users-applied";
 
 /// The length of a node ID, the same as that of Redis's run IDs and replication IDs.
 const NODE_ID_DIGITS: usize = 40;
@@ -131,8 +140,8 @@ pub enum DataDirError {
         advice: &'static str,
     },
     #[error(
-        "the data directory {} holds persistent data, which would be lost with 'appendonly no': set 'dir' to \
-         another directory, set 'appendonly yes' or a save point, or delete the data yourself",
+        "the data directory {} holds persistent data, which would be lost with 'appendonly no' and no save points: set \
+         'dir' to another directory, set 'appendonly yes' or a save point, or delete the data yourself",
         path.display()
     )]
     HoldsData { path: PathBuf },
@@ -194,7 +203,7 @@ impl DataDir {
         path.join(NODE_ID).exists() && ["log", "metadata"].iter().any(|name| path.join(name).is_dir())
     }
 
-    /// Returns whether the path no longer leads to the directory that was opened, or `node-id` or the log is gone.
+    /// Returns whether the path no longer leads to the directory that was opened, or `node-id` is gone.
     /// Writes cannot detect this, because they still succeed on open files that were deleted.
     pub(crate) fn has_lost_files(&self) -> bool {
         let is_gone = |error: io::Error| error.kind() == io::ErrorKind::NotFound;
@@ -202,7 +211,6 @@ impl DataDir {
             |now: fs::Metadata| self.lock.metadata().is_ok_and(|it| (it.dev(), it.ino()) != (now.dev(), now.ino()));
         fs::metadata(self.path.join(LOCK)).map_or_else(is_gone, is_other)
             || fs::metadata(self.path.join(NODE_ID)).is_err_and(is_gone)
-            || fs::read_dir(self.path.join("log")).map_or_else(is_gone, |mut files| files.next().is_none())
     }
 
     /// Returns whether the directory of a shard, or for `None` that of the metadata, is missing.
@@ -392,7 +400,7 @@ fn forget_replaced_node(directory: &Path) -> Result<(), DataDirError> {
         return Ok(());
     }
     contents::delete(directory)?;
-    for name in [HISTORY, CLUSTER_USERS, CLUSTER_ID, NODE_ID] {
+    for name in [HISTORY, CLUSTER_USERS, APPLIED_USERS, CLUSTER_ID, NODE_ID] {
         remove_if_present(&directory.join(name))?;
     }
     sync_directory(directory)?;

@@ -8,20 +8,21 @@ use hashbrown::HashMap;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::gaps::{Channels, Gap};
+use super::gaps::{Channels, Gap, Missed};
 use super::inbox::{Inbox, Subscription};
 use super::peer_queue::PeerQueue;
 use super::records::{
-    self, COUNT, EVENT, GAP, GAP_OF_NODE, LEASE_RETURNED, MESSAGE, RESET, Record, SHARD_MESSAGE, UNSENT,
+    self, COUNT, EVENT, GAP, GAP_OF_NODE, LATE_NODE, LEASE_RETURNED, MESSAGE, RESET, Record, SHARD_MESSAGE, UNSENT,
 };
 use super::remote_counts::RemoteCounts;
 use super::remote_topics::RemoteTopics;
+use super::senders::Sender;
 use super::slot_leases::{GrantedLeases, HeldLease, SlotBits};
 use super::tracking::Tracking;
 use crate::codec::{Decode, DecodeError, Encode, Reader, VARINT_MAX_BYTES, push_sized, push_varint};
 use crate::level::Level;
 use crate::limits::{INBOX_MAX_BYTES, POOLED_BUFFER_MAX_BYTES};
-use crate::ordered::IntoTree;
+use crate::ordered::{IntoTree, VecMap};
 use crate::resp::{Protocol, Reply};
 use crate::types::NodeId;
 use crate::types::glob::Pattern;
@@ -60,6 +61,7 @@ struct State {
     topics: [HashMap<Vec<u8>, Topic>; 3],
     peers: BTreeMap<NodeId, Arc<Peer>>,
     remote: RemoteTopics,
+    senders: VecMap<NodeId, Sender>,
     /// The hard output limit of subscribers; 0 for `INBOX_MAX_BYTES`.
     limit_bytes: usize,
     /// A scratch buffer for the push that is being delivered.
@@ -74,7 +76,11 @@ struct Topic {
 impl PubSub {
     /// Publishes a message on all nodes. Returns how many subscriptions on this node received it.
     pub fn publish_to(&self, is_sharded: bool, channel: &[u8], message: &[u8]) -> usize {
-        self.state.lock().publish(if is_sharded { SHARD_MESSAGE } else { MESSAGE }, channel, message)
+        let mut state = self.state.lock();
+        let here = state.publish(if is_sharded { SHARD_MESSAGE } else { MESSAGE }, channel, message);
+        let counted = state.remote.receivers(is_sharded, channel).filter_map(|(node, _)| state.peers.get(&node));
+        counted.for_each(|peer| peer.queue.await_confirmation());
+        here
     }
 
     /// Publishes a keyspace notification. From feature level 6, other nodes' [local](Inbox::is_local) subscribers do
@@ -88,9 +94,44 @@ impl PubSub {
         self.state.lock().deliver_to(is_sharded, channel, &[], |_, _| false)
     }
 
-    /// Returns how many subscriptions on other nodes would receive a PUBLISH.
-    pub fn remote_receivers(&self, channel: &[u8]) -> usize {
-        self.state.lock().remote.receivers(channel)
+    /// Returns the other nodes whose subscriptions would receive a message, and how many each has.
+    pub fn remote_receivers(&self, is_sharded: bool, channel: &[u8]) -> Vec<(NodeId, usize)> {
+        self.state.lock().remote.receivers(is_sharded, channel).collect()
+    }
+
+    /// Returns the nodes that have yet to confirm a message that was counted for them.
+    pub fn unconfirmed_peers(&self) -> Vec<(NodeId, Arc<Peer>)> {
+        let state = self.state.lock();
+        let unconfirmed = state.peers.iter().filter(|(_, peer)| !peer.queue.is_confirmed());
+        unconfirmed.map(|(&id, peer)| (id, Arc::clone(peer))).collect()
+    }
+
+    /// Tells the other nodes that `node` lacks counted messages, so that they report the gap if this node fails.
+    pub fn report_late(&self, node: NodeId) {
+        let state = self.state.lock();
+        if state.peers.get(&node).is_some_and(|peer| peer.queue.begin_report()) {
+            PeerQueue::push_to_all(state.queues_except(node), || late_record(node, true));
+            state.queues_except(node).for_each(PeerQueue::await_confirmation);
+        }
+    }
+
+    /// Withdraws the report that `node` is late, if it no longer is.
+    pub fn withdraw_late(&self, node: NodeId) {
+        let state = self.state.lock();
+        if state.peers.get(&node).is_some_and(|peer| peer.queue.end_report()) {
+            PeerQueue::push_to_all(state.queues_except(node), || late_record(node, false));
+        }
+    }
+
+    pub fn sender(&self, node: NodeId) -> Sender {
+        self.state.lock().senders.get(&node).cloned().unwrap_or_default()
+    }
+
+    /// Reports a gap to the nodes for which a failed node held counted messages.
+    pub fn note_failed(&self, node: NodeId) {
+        let mut state = self.state.lock();
+        let late = std::mem::take(&mut state.senders.entry(node).or_default().late_nodes);
+        state.report_gap_to(&late);
     }
 
     /// Counts a channel's or pattern's subscribers on this node and, unless `is_local`, those reported by others.
@@ -142,11 +183,17 @@ impl PubSub {
     /// Processes records from `sender`, a node and the ID of its process. Returns whether all that node's subscriber
     /// counts are now known. Fails at a corrupt record, after processing the records before it.
     pub fn receive(&self, sender: (NodeId, u64), records: &[u8]) -> Result<bool, DecodeError> {
+        {
+            let mut state = self.state.lock();
+            let late = state.senders.entry(sender.0).or_default().note_chunk(sender.1);
+            state.report_gap_to(&late);
+        }
         let mut reader = Reader::new(records, "published messages");
         while reader.remaining() > 0 {
             let mut state = self.state.lock();
             match Record::decode(&mut reader)? {
                 Record::Message { code, channel, message } => {
+                    state.senders.entry(sender.0).or_default().messages += u64::from(code != EVENT);
                     let is_for = |inbox: &Inbox, _| code != EVENT || !inbox.is_local.load(Relaxed);
                     state.deliver_to(code == SHARD_MESSAGE, channel, message, is_for);
                 }
@@ -161,7 +208,11 @@ impl PubSub {
                 Record::Reset => state.remote.hear(sender).reset(),
                 Record::Gap(gap) => state.close_subscribers(gap, "messages from another node were lost"),
                 Record::Unsent(channels) => state.close_subscribers_of(&Channels(channels.to_vec())),
-                Record::LeaseReturned => self.slot_leases.note_returned(sender.0),
+                Record::LeaseReturned => {
+                    self.slot_leases.note_returned(sender.0);
+                    state.senders.entry(sender.0).or_default().has_left = true;
+                }
+                Record::LateNode(node, is_late) => state.senders.entry(sender.0).or_default().note_late(node, is_late),
                 Record::GapOfNode(node, gap) => {
                     state.peers.get(&node).inspect(|peer| peer.queue.note_gap(gap));
                 }
@@ -208,6 +259,7 @@ impl PubSub {
     pub fn set_peers(&self, peers: BTreeMap<NodeId, Arc<Peer>>) {
         let mut state = self.state.lock();
         state.remote.0.retain(|node, _| peers.contains_key(node));
+        state.senders.retain(|node, _| peers.contains_key(node));
         self.slot_leases.add_peers(peers.keys().copied().filter(|peer| !state.peers.contains_key(peer)));
         state.peers = peers;
     }
@@ -317,7 +369,16 @@ impl PubSub {
     }
 }
 
+fn late_record(node: NodeId, is_late: bool) -> Vec<u8> {
+    [&[LATE_NODE][..], &node.0.to_le_bytes(), &[is_late.into()]].concat()
+}
+
 impl State {
+    fn report_gap_to(&self, nodes: &[NodeId]) {
+        let peers = nodes.iter().filter_map(|node| self.peers.get(node));
+        peers.for_each(|peer| peer.queue.note_gap(Gap::until_now(Missed::Messages)));
+    }
+
     fn queues_except(&self, node: NodeId) -> impl Iterator<Item = &PeerQueue> {
         self.peers.iter().filter(move |(id, _)| **id != node).map(|(_, peer)| &peer.queue)
     }

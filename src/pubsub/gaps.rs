@@ -39,6 +39,10 @@ impl Gap {
         Self { missed, until: Instant::now() }
     }
 
+    pub fn missed(self) -> Missed {
+        self.missed
+    }
+
     /// Returns the smallest gap that includes both.
     pub(super) fn merge(self, other: Option<Self>) -> Self {
         other.map_or(self, |other| Self { missed: self.missed.max(other.missed), until: self.until.max(other.until) })

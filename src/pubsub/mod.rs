@@ -11,8 +11,10 @@
 //! leader sends the changed keys to all nodes that have tracking clients.
 //!
 //! # Invariants
-//! - **A publisher never waits for a receiver.** Inboxes and peer queues are bounded: a slow client is disconnected,
+//! - **Publishing never waits for a receiver.** Inboxes and peer queues are bounded: a slow client is disconnected,
 //!   and records for a slow node are dropped. Nothing here locks a store either, so the state machine may publish.
+//!   Only the publisher's reply waits, until the nodes that it counts have [confirmed](PeerQueue::until_confirmed) the
+//!   message.
 //! - All subscribers of a node see messages in the same order.
 //! - Messages are not in the log, and a subscription gets each at most once. A node that has missed messages is
 //!   notified of the [`Gap`], and disconnects the affected subscribers.
@@ -24,6 +26,7 @@ mod peer_queue;
 mod records;
 mod remote_counts;
 mod remote_topics;
+mod senders;
 mod slot_leases;
 mod tracked_keys;
 mod tracker;
@@ -35,6 +38,7 @@ pub use inbox::{Inbox, Overflow, Subscription};
 pub use peer_queue::PeerQueue;
 pub use remote_counts::RemoteCounts;
 pub use remote_topics::Unannounced;
+pub use senders::Sender;
 pub use slot_leases::{GrantedLeases, HeldLease, SlotBits};
 pub use tracker::{Tracker, TrackerId, TrackingMode, TrackingOptions, push_invalidation};
 pub use tracking::{Tracking, TrackingCounts};

@@ -37,6 +37,14 @@ struct State {
     last_message: Option<(u64, Instant)>,
     /// A gap that has not been reported to the node yet.
     gap: Option<Gap>,
+    /// The end offset of the newest record that a reply waits for, counted like `pushed_bytes`.
+    awaited_bytes: u64,
+    /// The node has received the records up to this offset, or the gap that replaces them.
+    confirmed_bytes: u64,
+    /// A wait for a confirmation has timed out, and the node has not caught up since.
+    is_late: bool,
+    /// Other nodes were told that the node lacks the records up to this offset.
+    reported_bytes: Option<u64>,
 }
 
 impl State {
@@ -125,6 +133,60 @@ impl PeerQueue {
         self.flush(deadline).await;
     }
 
+    /// Makes `until_confirmed` wait for the records appended so far.
+    pub fn await_confirmation(&self) {
+        let mut state = self.state.lock();
+        state.awaited_bytes = state.pushed_bytes;
+    }
+
+    pub(super) fn is_confirmed(&self) -> bool {
+        let state = self.state.lock();
+        state.confirmed_bytes >= state.awaited_bytes
+    }
+
+    /// Returns whether the node confirms the awaited records before `deadline`. Does not wait for a late node.
+    pub async fn until_confirmed(&self, deadline: Instant) -> bool {
+        let wanted_bytes = self.state.lock().awaited_bytes;
+        let outcome = || {
+            let state = self.state.lock();
+            let is_confirmed = state.confirmed_bytes >= wanted_bytes;
+            (is_confirmed || state.is_late).then_some(is_confirmed)
+        };
+        loop {
+            let advanced = self.advanced.notified();
+            if let Some(is_confirmed) = outcome() {
+                return is_confirmed;
+            }
+            if timeout_at(deadline, advanced).await.is_err() {
+                let mut state = self.state.lock();
+                state.is_late |= state.confirmed_bytes < wanted_bytes;
+                self.advanced.notify_waiters();
+            }
+        }
+    }
+
+    /// Records that the node has all chunks taken so far. `is_prompt` says that the last one took little time.
+    pub fn note_confirmed(&self, is_prompt: bool) {
+        let mut state = self.state.lock();
+        state.confirmed_bytes = state.pushed_bytes - state.bytes as u64;
+        state.is_late &= state.bytes > if is_prompt { PEER_CHUNK_BYTES } else { 0 };
+        self.advanced.notify_waiters();
+    }
+
+    /// Extends the report that the node is late to all awaited records. Returns whether the report is new.
+    pub(super) fn begin_report(&self) -> bool {
+        let mut state = self.state.lock();
+        let awaited_bytes = state.awaited_bytes;
+        state.confirmed_bytes < awaited_bytes && state.reported_bytes.replace(awaited_bytes).is_none()
+    }
+
+    /// Ends the report that the node is late, if it has confirmed the reported records. Returns whether it ended.
+    pub(super) fn end_report(&self) -> bool {
+        let mut state = self.state.lock();
+        let confirmed_bytes = state.confirmed_bytes;
+        state.reported_bytes.take_if(|bytes| *bytes <= confirmed_bytes).is_some()
+    }
+
     fn is_flushed(&self, wanted_bytes: u64) -> bool {
         let state = self.state.lock();
         state.is_stalled || state.finished_bytes >= wanted_bytes
@@ -186,6 +248,9 @@ impl PeerQueue {
     pub fn clear(&self) {
         let mut state = self.state.lock();
         state.gap = state.undelivered();
+        // The caller delegates the gap, after which no later reply depends on the dropped records.
+        state.awaited_bytes = 0;
+        state.reported_bytes = state.reported_bytes.map(|_| 0);
         (state.closed, state.open, state.bytes, state.has_dropped) = (VecDeque::new(), Vec::new(), 0, true);
     }
 

@@ -1,5 +1,5 @@
-//! The records that nodes send each other. Types 2 to 4 need feature level 6, types 5 to 7 level 7, and
-//! type 8 level 8.
+//! The records that nodes send each other. Types 2 to 4 need feature level 6, types 5 to 7 level 7,
+//! type 8 level 8, and type 9 level 9.
 //!
 //! ```text
 //! message           0 u8, or 1 for a shard channel | length varint, channel | length varint, message
@@ -10,6 +10,7 @@
 //! gap to pass on    6 u8 | node u64 | `Missed` u8 | age in ms varint
 //! unsent messages   7 u8 | length varint, `Channels`
 //! lease returned    8 u8
+//! late node         9 u8 | node u64 | 1 if it lacks counted messages, 0 once it no longer does: u8
 //! ```
 
 use super::gaps::Gap;
@@ -27,6 +28,7 @@ pub(super) const GAP: u8 = 5;
 pub(super) const GAP_OF_NODE: u8 = 6;
 pub(super) const UNSENT: u8 = 7;
 pub(super) const LEASE_RETURNED: u8 = 8;
+pub(super) const LATE_NODE: u8 = 9;
 
 pub(super) enum Record<'a> {
     Message { code: u8, channel: &'a [u8], message: &'a [u8] },
@@ -36,6 +38,7 @@ pub(super) enum Record<'a> {
     GapOfNode(NodeId, Gap),
     Unsent(&'a [u8]),
     LeaseReturned,
+    LateNode(NodeId, bool),
 }
 
 impl<'a> Record<'a> {
@@ -54,6 +57,7 @@ impl<'a> Record<'a> {
             GAP_OF_NODE => Self::GapOfNode(NodeId(reader.u64()?), Gap::decode(reader)?),
             UNSENT => Self::Unsent(reader.sized()?),
             LEASE_RETURNED => Self::LeaseReturned,
+            LATE_NODE => Self::LateNode(NodeId(reader.u64()?), reader.flag()?),
             _ => return Err(reader.error("an unknown kind of record")),
         })
     }

@@ -96,14 +96,14 @@ impl RemoteTopics {
         Some(known.counts[Subscription::ShardChannel as usize].get(channel).copied().unwrap_or(0))
     }
 
-    /// Returns how many subscriptions on other nodes match a channel.
-    pub(super) fn receivers(&self, channel: &[u8]) -> usize {
-        let of_node = |node: &NodeCounts| {
-            let [channels, patterns, _] = &node.counts;
-            let matching = node.patterns.iter().filter(|(_, pattern)| pattern.matches(channel));
-            let count = matching.map(|(name, _)| &patterns[name]).chain(channels.get(channel)).sum();
-            if count > 0 && node.is_current() { count } else { 0 }
-        };
-        self.0.values().map(of_node).sum()
+    /// Returns the nodes with subscriptions that match a channel, and how many each has.
+    pub(super) fn receivers(&self, is_sharded: bool, channel: &[u8]) -> impl Iterator<Item = (NodeId, usize)> {
+        self.0.iter().filter_map(move |(&id, node)| {
+            let [channels, patterns, shard_channels] = &node.counts;
+            let matching = node.patterns.iter().filter(|(_, pattern)| !is_sharded && pattern.matches(channel));
+            let exact = if is_sharded { shard_channels } else { channels }.get(channel);
+            let count: usize = matching.map(|(name, _)| &patterns[name]).chain(exact).sum();
+            (count > 0 && node.is_current()).then_some((id, count))
+        })
     }
 }

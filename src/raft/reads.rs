@@ -1,8 +1,8 @@
 //! Read indexes: linearizable reads that first wait for a log index to be applied.
 //!
 //! A leader confirms its leadership with a quorum and returns its commit index. A replica that has applied that index
-//! sees every write acknowledged before the request. A follower asks the leader, which responds at once while its lease
-//! is valid, with the last entry passed to its state machine.
+//! sees every write acknowledged before the request. A follower asks the leader for that index. Neither relies on the
+//! lease, so no clock is involved.
 //!
 //! Only one quorum check, and one request to the leader, is in flight at a time. Each such *round* serves all callers
 //! that arrived before it started. A quorum check sends its heartbeats without the usual batching delay.
@@ -176,19 +176,10 @@ async fn ask_leader(member: Arc<Member>) -> Outcome {
 }
 
 impl Member {
-    /// Returns the leader's read point, from the lease or else from a quorum. The time is read before the index, so
-    /// that no later entry has an earlier time.
+    /// Returns the leader's read point. The time is read before the index, so that no later entry has an earlier time.
     pub(super) async fn leader_read_point(self: &Arc<Self>) -> Outcome {
         let time_ms = self.reads.time.get().map(|time| time());
-        Ok(ReadPoint { time_ms, ..self.leader_read_index().await? })
-    }
-
-    async fn leader_read_index(self: &Arc<Self>) -> Outcome {
-        if self.gate.admits_reads() {
-            // Use the last entry passed to the state machine, because clients get replies before it counts as applied.
-            return Ok(self.gate.last_given().unwrap_or_default().into());
-        }
-        self.reads.of_leader(self).await
+        Ok(ReadPoint { time_ms, ..self.reads.of_leader(self).await? })
     }
 }
 

@@ -72,6 +72,8 @@ pub(super) struct Commands<'c> {
     /// The call is undoable and may be in the log, so even a read-only script must behave identically on all replicas.
     must_be_deterministic: bool,
     pub(super) has_written: bool,
+    /// A command was refused that Redis would have executed. If the script then fails, its writes are discarded.
+    pub(super) was_refused: bool,
     /// Whether writes to full keyspaces are rejected. Cleared once the script has removed data, because it may be
     /// moving that data into a full keyspace.
     is_bounded: bool,
@@ -108,6 +110,7 @@ impl<'c> Commands<'c> {
             has_left: false,
             must_be_deterministic,
             has_written,
+            was_refused: false,
             is_bounded,
             last_error,
             spare,
@@ -133,6 +136,17 @@ impl<'c> Commands<'c> {
             args[0] = spec.name.as_bytes();
         }
         Some(spec)
+    }
+
+    /// Returns whether the call's writes are discarded if it exceeds a limit.
+    pub(super) fn undoes_limits(&self) -> bool {
+        self.environment.level >= Level::UNDONE_LIMITS
+    }
+
+    /// Notes a refusal that Redis would not make.
+    fn refuse(&mut self, error: CommandError) -> CommandResult {
+        self.was_refused = true;
+        Err(error)
     }
 
     fn is_redis_8(&self) -> bool {
@@ -233,10 +247,10 @@ impl<'c> Commands<'c> {
             Handler::Read(_) | Handler::Write(_) => !flags.has(Flags::NOSCRIPT),
         };
         if !is_allowed {
-            return Err(NOT_ALLOWED);
+            return if flags.has(Flags::NOSCRIPT) { Err(NOT_ALLOWED) } else { self.refuse(NOT_ALLOWED) };
         }
         if spec.is_driven_search() && !self.host.waits_for_shards() {
-            return Err(NO_SEARCH);
+            return self.refuse(NO_SEARCH);
         }
         if let Some(Err(denial)) = self.permissions.as_ref().map(|it| it.check(spec, self.environment.db, args)) {
             self.host.note(Event::Denied(self.invocation.caller().0, &denial));
@@ -252,7 +266,7 @@ impl<'c> Commands<'c> {
             return Err(CommandError::Static(OUT_OF_MEMORY));
         }
         if self.is_bounded && self.environment.full_keyspaces.refuses((spec, self.environment.db, args)) {
-            return Err(CommandError::Static(OUT_OF_MEMORY));
+            return self.refuse(CommandError::Static(OUT_OF_MEMORY));
         }
         // From feature level 5 on, a blocking command makes one non-blocking attempt, as in a transaction.
         let would_wait = |_: Waiting| spec.group != Group::Stream || asks_to_wait(args, Level::SLOTS);
@@ -261,6 +275,13 @@ impl<'c> Commands<'c> {
             return Err(CommandError::Text(format!(
                 "ERR {name} command is not allowed with BLOCK option from scripts"
             )));
+        }
+        if spec.is_message()
+            && self.environment.level >= Level::KNOWN_RECEIVERS
+            && let Some(Err(error)) =
+                self.subscriptions().map(|it| it.check_counted(spec.is_sharded_message(), args[1]))
+        {
+            return self.refuse(error);
         }
         if matches!(spec.handler, Handler::Server(_)) {
             return Ok(());
@@ -273,7 +294,9 @@ impl<'c> Commands<'c> {
             return if self.declared.cover(spec, args)? { Ok(()) } else { Err(CommandError::Left) };
         }
         let keys = keys_of(spec, args)?;
-        let slot = if keys.is_empty() { Err(ALL_SHARDS) } else { self.slot.ok_or(NO_SLOT) }?;
+        let Some(slot) = self.slot.filter(|_| !keys.is_empty()) else {
+            return self.refuse(if keys.is_empty() { ALL_SHARDS } else { NO_SLOT });
+        };
         if keys.iter().all(|&(at, _)| slot_of(args[at]) == slot) { Ok(()) } else { Err(OTHER_SLOT) }
     }
 
@@ -295,6 +318,8 @@ impl<'c> Commands<'c> {
         let outcome = match spec.handler {
             Handler::Server(command) if !spec.flags.has(Flags::MAY_REPLICATE) => {
                 let answered = self.answer(command, args, &mut buffer.reply(self.protocol));
+                // These fail if the client's node has not prepared their replies.
+                self.was_refused |= answered.is_err() && matches!(command, ServerCommand::Info | ServerCommand::Pubsub);
                 answered.map_or_else(CommandOutcome::Failed, |()| CommandOutcome::Done)
             }
             // A read-only script can safely repeat a command, so try with a small reply limit first. This avoids
@@ -315,8 +340,9 @@ impl<'c> Commands<'c> {
         if outcome.has_left() {
             return Err(Abort::Left);
         }
+        self.was_refused |= outcome.error().is_some_and(|error| self.host.is_own_refusal(error));
         if spec.is_message()
-            && let Some(count) = self.receivers(spec, args[1])
+            && let Some(count) = self.subscriptions().and_then(|it| it.receivers(spec.is_sharded_message(), args[1]))
         {
             let reply = &mut buffer.reply(self.protocol);
             reply.truncate(0);
@@ -326,11 +352,11 @@ impl<'c> Commands<'c> {
         Ok(outcome)
     }
 
-    fn receivers(&mut self, spec: &CommandSpec, channel: &[u8]) -> Option<usize> {
+    fn subscriptions(&mut self) -> Option<&Subscriptions> {
         if self.subscriptions.is_none() {
             self.subscriptions = Subscriptions::decode(self.invocation.subscriptions?).ok().map(Box::new);
         }
-        self.subscriptions.as_ref()?.receivers(spec.is_sharded_message(), channel)
+        self.subscriptions.as_deref()
     }
 
     fn answer(&mut self, command: ServerCommand, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
@@ -341,6 +367,7 @@ impl<'c> Commands<'c> {
             (ServerCommand::Ping, _) => return Err(arity_error("ping")),
             (ServerCommand::Time, _) => {
                 let added = if *level >= Level::SCRIPT_MICROSECONDS { micros.cast_signed() } else { 0 };
+                let now = shared.clock_step.on_wall_clock(*now);
                 let micros = now.0 % 1000 * 1000 + added;
                 reply.array(2);
                 reply.bulk_display(now.0 / 1000 + micros / 1_000_000);

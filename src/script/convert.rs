@@ -7,6 +7,8 @@ use crate::types::number::{parse_f64, parse_i64};
 
 /// A table that is nested deeper than this is converted to an error reply.
 const DEPTH_MAX: usize = 500;
+/// The size that each value adds to [`Writer::counted_bytes`], besides its text.
+const VALUE_BYTES: usize = 8;
 
 /// Pushes a table with one string, such as `{ok = "OK"}`.
 pub(super) fn push_wrapped(lua: Lua<'_>, field: &str, text: &[u8]) {
@@ -120,18 +122,29 @@ pub(super) struct Writer<'w, 'r> {
     pub(super) chosen: Protocol,
     /// The length of the reply buffer before this reply.
     pub(super) start: usize,
+    /// The size of the reply so far, if a reply that exceeds a budget undoes the script. All replicas must then reach
+    /// the same verdict, so neither the client's protocol nor the limit of its buffer may affect size or steps.
+    pub(super) counted_bytes: Option<usize>,
     pub(super) reply: &'w mut Reply<'r>,
 }
 
 impl Writer<'_, '_> {
+    fn count(&mut self, bytes: usize) {
+        if let Some(counted) = &mut self.counted_bytes {
+            *counted += bytes;
+        }
+    }
+
     pub(super) fn value(&mut self, at: i32, depth: usize) -> Result<(), Raise> {
         let (lua, reply) = (self.lua, &mut *self.reply);
         lua.charge(16);
         // Check the reply's size, because a small table can reference one string or table any number of times.
-        lua.check_size(reply.len().saturating_sub(self.start));
+        lua.check_size(self.counted_bytes.unwrap_or_else(|| reply.len().saturating_sub(self.start)));
+        let mut text_bytes = 0;
         match lua.type_of(at) {
             Type::String => lua.with_bytes(at, |text| {
                 lua.charge(text.len());
+                text_bytes = text.len();
                 reply.bulk(text);
             }),
             Type::Number => reply.integer(lua.integer_of(lua.number_argument(at)?)),
@@ -142,30 +155,39 @@ impl Writer<'_, '_> {
                 let top = lua.top();
                 lua.charge(64);
                 reply.check_limit();
-                if !self.reply.is_cut() && !self.scalar(at) {
-                    self.collection(at, depth + 1)?;
+                if self.counted_bytes.is_some() || !self.reply.is_cut() {
+                    match self.scalar(at) {
+                        Some(bytes) => text_bytes = bytes,
+                        None => self.collection(at, depth + 1)?,
+                    }
                 }
                 lua.truncate(top);
             }
             _ => reply.null(),
         }
+        self.count(VALUE_BYTES + text_bytes);
         Ok(())
     }
 
-    /// Writes a table that represents a single value, such as `{ok = "…"}`. Returns false for any other table.
-    fn scalar(&mut self, table: i32) -> bool {
+    /// Writes a table that represents a single value, such as `{ok = "…"}`, and returns the length of its text.
+    /// Returns `None` for any other table.
+    fn scalar(&mut self, table: i32) -> Option<usize> {
         let (lua, reply) = (self.lua, &mut *self.reply);
         if let Some(text) = error_of(lua, table) {
             reply.error(&text);
+            Some(text.len())
         } else if has(lua, table, "ok", Type::String) {
             reply.simple(&top_line(lua));
+            Some(lua.length(-1))
         } else if has(lua, table, "double", Type::Number) {
             reply.double_at(
                 lua.number(-1).unwrap_or_default(),
                 if lua.is_redis_8() { Level::REDIS_8 } else { Level::FIRST },
             );
+            Some(0)
         } else if has(lua, table, "big_number", Type::String) {
             reply.big_number(&top_line(lua));
+            Some(lua.length(-1))
         } else if has(lua, table, "verbatim_string", Type::Table)
             && has(lua, -1, "string", Type::String)
             && has(lua, -2, "format", Type::String)
@@ -173,10 +195,10 @@ impl Writer<'_, '_> {
             let format: String = top_line(lua).chars().filter(char::is_ascii).chain([' '; 3]).take(3).collect();
             lua.charge(lua.length(-2));
             lua.with_bytes(-2, |text| reply.verbatim(&format, text));
+            Some(lua.length(-2))
         } else {
-            return false;
+            None
         }
-        true
     }
 
     /// Writes a map, a set or an array. Map and set entries are copied first, because the garbage collector could

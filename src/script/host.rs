@@ -9,7 +9,10 @@ use crate::resp::Reply;
 use crate::storage::StorageError;
 use crate::types::{Db, UnixMs};
 
-/// Why a script is aborted. The script cannot catch an abort. A logged script keeps its writes, except after `Left`.
+/// Precedes the error of a discarded script if its host can only discard the whole transaction.
+pub const TRANSACTION_DISCARDED: &str = "EXECABORT Transaction discarded because of: ";
+
+/// Why a script is aborted. The script cannot catch an abort.
 #[derive(Debug)]
 pub enum Abort {
     Steps,
@@ -109,6 +112,15 @@ pub trait Host {
 
     /// Tracks a key that is about to be read, for the [client's cache](super::Invocation::tracker).
     fn track(&mut self, _tracker: u64, _key: &[u8]) {}
+
+    /// Returns whether an error from [`execute`](Self::execute) is a refusal that Redis would not make.
+    fn is_own_refusal(&self, _error: &CommandError) -> bool {
+        false
+    }
+
+    /// Called at the end of a script that has failed where Redis would have gone on. None of the script's writes and
+    /// messages may take effect.
+    fn discard(&mut self) {}
 
     fn note(&mut self, event: Event<'_>);
 

@@ -34,6 +34,9 @@ const CODE: i32 = 3;
 
 const PERMISSIONS_MAX: usize = 64;
 
+/// Follows the error of a script that has written and was then refused a command.
+const UNDONE: &str = "(the script's writes were undone)";
+
 /// The pool of idle interpreters. They are interchangeable: each gives the same result.
 static IDLE: Mutex<Vec<Interpreter>> = Mutex::new(Vec::new());
 
@@ -139,13 +142,24 @@ pub fn run(args: &[&[u8]], environment: Environment<'_>, host: &mut dyn Host, re
             HabitKey::new(&invocation, keys).note(has_left);
         }
         let error = match result {
+            Ok(Err(error)) if commands.was_refused && commands.undoes_limits() => {
+                commands.host.discard();
+                Some(if commands.has_written { format!("{error} {UNDONE}") } else { error })
+            }
             Ok(result) => result.err(),
             Err(Abort::Storage(error)) => return Err(error.into()),
             Err(Abort::Left) => return Err(CommandError::Left),
             Err(Abort::Ended(text)) => Some(text.to_owned()),
             Err(why @ (Abort::Steps | Abort::Memory)) => {
                 let setting = if matches!(why, Abort::Steps) { "script-max-steps" } else { "script-max-memory" };
-                let writes = if commands.has_written { "its writes so far stay" } else { "it has written nothing" };
+                let writes = if commands.undoes_limits() {
+                    commands.host.discard();
+                    "it has written nothing. Split its work into several calls, or raise the setting"
+                } else if commands.has_written {
+                    "its writes so far stay"
+                } else {
+                    "it has written nothing"
+                };
                 Some(format!("ERR the script was ended at {setting}; {writes}"))
             }
         };
@@ -257,8 +271,11 @@ fn call(
 fn answer(lua: Lua<'_>, reply: &mut Reply<'_>) -> Result<(), String> {
     let result = lua.top();
     error_of(lua, result).map_or(Ok(()), Err)?;
-    let chosen = lua.context().commands.as_ref().map_or(Protocol::Resp2, |commands| commands.borrow().protocol);
-    Writer { lua, chosen, start: reply.len(), reply }
+    let (chosen, is_counted) = lua.context().commands.as_ref().map_or((Protocol::Resp2, false), |commands| {
+        let commands = commands.borrow();
+        (commands.protocol, commands.undoes_limits() && commands.host.is_urgent())
+    });
+    Writer { lua, chosen, start: reply.len(), counted_bytes: is_counted.then_some(0), reply }
         .value(result, 0)
         .map_err(|_| "ERR the script's result cannot be answered".to_owned())
 }

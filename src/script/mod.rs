@@ -26,9 +26,9 @@
 //! - Running scripts share memory pools (`memory`). A full pool delays a script, but never aborts it.
 //!
 //! # Caveats
-//! Unlike a command, a script that fails keeps its earlier writes. One exception is an undoable call that leaves its
-//! declared slots or its storage engine: it is undone and run again by the driver (`docs/internals/cross-shard.md`).
-//! A script that is killed or times out on the driver or in a dry run keeps no writes either.
+//! As in Redis, a script that fails keeps its earlier writes. If the cause is a limit or a refusal that Redis does not
+//! have, the host [discards](Host::discard) them. An undoable call that leaves its declared slots or its storage engine
+//! is undone too, and run again by the driver (`docs/internals/cross-shard.md`).
 
 mod analysis;
 mod catalog;
@@ -54,7 +54,7 @@ pub use catalog::{Catalog, Libraries, Library, Program};
 pub use commands::{NO_SEARCH, OTHER_SLOT};
 pub use habits::{Habit, HabitKey};
 pub use header::{Declaration, ScriptFlags};
-pub use host::{Abort, Environment, Event, Fault, Host, IsLate};
+pub use host::{Abort, Environment, Event, Fault, Host, IsLate, TRANSACTION_DISCARDED};
 pub use interpreter::run;
 pub use invocation::{Budget, Invocation, Kind, as_sent};
 pub use server_commands::{Channels, Subscriptions};

@@ -24,6 +24,9 @@ const NOT_PREPARED: CommandError = CommandError::Static(
 const TOO_MANY_CHANNELS: CommandError = CommandError::Static(
     "ERR too many channels have subscribers: PUBSUB in a script knows only those that are passed in KEYS or ARGV",
 );
+const TOO_MANY_RECEIVERS: CommandError = CommandError::Static(
+    "ERR too many channels or patterns have subscribers to count the receivers in a script: pass the channel in KEYS or ARGV, or do not use the reply",
+);
 
 /// The subscriber counts of channels or patterns, as known to the client's node. They may include other nodes' clients.
 #[derive(Default)]
@@ -65,6 +68,15 @@ impl Subscriptions {
             channels,
             of_patterns: (reader.remaining() > 0).then(|| Channels::decode(reader)).transpose()?,
         })
+    }
+
+    /// Fails if the script may use the reply of a PUBLISH or SPUBLISH, but its receivers were not all counted.
+    pub fn check_counted(&self, is_sharded: bool, channel: &[u8]) -> Result<(), CommandError> {
+        let Channels { is_complete, subscribers } = &self.channels[usize::from(is_sharded)];
+        let is_counted = |patterns: &Channels| {
+            (is_sharded || patterns.is_complete) && (*is_complete || subscribers.contains_key(channel))
+        };
+        if self.of_patterns.as_ref().is_none_or(is_counted) { Ok(()) } else { Err(TOO_MANY_RECEIVERS) }
     }
 
     /// Returns the number of receivers that PUBLISH or SPUBLISH reports, or `None` if `of_patterns` is missing.

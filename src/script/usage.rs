@@ -3,12 +3,15 @@
 //! The client's node uses the guess to route the script and to prepare replies for it. A wrong guess wastes time or
 //! gives the script an error or an inexact reply, but never makes replicas diverge.
 
+mod channels;
+
 use std::collections::BTreeSet;
 
 use super::tokens::Token::{self, Name, String, Symbol};
 use super::tokens::{Tokens, is_in_name};
 use crate::command::{CommandSpec, Handler, ServerCommand, find};
 use crate::ordered::IntoTree;
+use channels::Templates;
 
 /// The INFO argument that selects all sections.
 const EVERYTHING: &[u8] = b"everything";
@@ -29,17 +32,21 @@ pub struct Usage {
     /// The script calls commands whose names are not literals.
     has_variable_commands: bool,
     pub may_publish: bool,
+    names_publish: bool,
     /// The script names PUBLISH or SPUBLISH and may use the reply.
     counts_receivers: bool,
+    /// The script may use the reply of a command whose name is not a literal.
+    uses_variable_replies: bool,
+    channels: Templates,
     /// The script names a command that operates on all keys, other than SWAPDB, KEYRANGE and KEYCOUNT.
     pub names_all_keys: bool,
 }
 
 impl Usage {
     pub(super) fn of(text: &[u8]) -> Self {
-        let mut usage = Self::default();
+        let mut usage = Self { channels: Templates::of(text), ..Self::default() };
         usage.scan(&text.to_ascii_lowercase(), NESTING_MAX);
-        usage.may_publish |= usage.has_variable_commands;
+        usage.may_publish = usage.names_publish || usage.has_variable_commands;
         if usage.sections.len() > SECTIONS_MAX || (usage.stores_info && usage.has_variable_commands) {
             usage.sections = [EVERYTHING.to_vec()].into_set();
         }
@@ -55,13 +62,16 @@ impl Usage {
                 Symbol(b"{") => open_tables += 1,
                 Symbol(b"}") => open_tables -= 1,
                 Symbol(b"(") if is_call(before[1]) => {
-                    self.has_variable_commands |=
-                        !matches!(tokens.peek(), [String(_), Symbol(b"," | b")")] | [Name(b"function"), _]);
+                    if !matches!(tokens.peek(), [String(_), Symbol(b"," | b")")] | [Name(b"function"), _]) {
+                        self.has_variable_commands = true;
+                        self.uses_variable_replies |= !ends_statement(before_name[1], open_tables > 0);
+                    }
                 }
                 Name(_) if before[1] != Symbol(b".") => before_name = before,
                 // `call` is assigned or passed on. The scan follows only aliases ending in `call`, such as `rcall`.
                 Name(b"call" | b"pcall") if !matches!(tokens.peek(), [Symbol(b"(") | String(_)]) => {
                     self.has_variable_commands |= !is_call(before_name[0]);
+                    self.uses_variable_replies |= !is_call(before_name[0]);
                 }
                 String(word) => {
                     let is_statement = ends_statement(before_name[1], open_tables > 0);
@@ -81,7 +91,7 @@ impl Usage {
         self.names_search |= spec.reads_indexes();
         self.names_flush |= spec.is_flush();
         self.names_all_keys |= spec.is_about_all_keys() && !spec.is_swap() && !spec.is_key_range();
-        self.may_publish |= spec.is_message();
+        self.names_publish |= spec.is_message();
         self.counts_receivers |= spec.is_message() && role != Role::Command { drops_reply: true };
         self.names_pubsub |= word == b"pubsub" && role != Role::Data;
         if word == b"info" {
@@ -98,7 +108,20 @@ impl Usage {
 
     /// Returns whether a call with these keys and arguments may use the reply of PUBLISH or SPUBLISH.
     pub fn may_count_receivers(&self, values: &[&[u8]]) -> bool {
-        self.counts_receivers || self.is_passed(values, CommandSpec::is_message)
+        let names = |value: &&[u8]| ends_of_publish(value).any(|end| !value.get(end).is_some_and(is_in_name));
+        self.counts_receivers || (self.uses_variable_replies && values.iter().any(names))
+    }
+
+    /// Returns whether the script, or with variable commands one of `values`, names PUBLISH or SPUBLISH.
+    pub fn is_told_to_publish(&self, values: &[&[u8]]) -> bool {
+        self.names_publish
+            || (self.has_variable_commands && values.iter().any(|value| ends_of_publish(value).next().is_some()))
+    }
+
+    /// Returns the channels on which a call with these keys and arguments may publish, unless they are unpredictable or
+    /// exceed `limits`, which are their number and their total length.
+    pub fn channels(&self, values: &[&[u8]], limits: (usize, usize)) -> Option<Vec<Vec<u8>>> {
+        self.channels.fill(values, limits)
     }
 
     /// Returns the INFO sections that a call with these keys and arguments may request.
@@ -152,6 +175,13 @@ impl Role {
             _ => Self::Data,
         }
     }
+}
+
+/// Returns the position after each `publish` in a value, which may be a list of commands in JSON.
+fn ends_of_publish(value: &[u8]) -> impl Iterator<Item = usize> {
+    const NAME: &[u8] = b"publish";
+    let ends = memchr::memchr2_iter(b'p', b'P', value).map(|at| at + NAME.len());
+    ends.filter(|&end| value.get(end - NAME.len()..end).is_some_and(|word| word.eq_ignore_ascii_case(NAME)))
 }
 
 fn is_call(token: Token<'_>) -> bool {

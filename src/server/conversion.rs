@@ -12,6 +12,7 @@ use crate::cluster::node::ClusterNode;
 use crate::cluster::node::access::Access;
 use crate::cluster::node::shard_factory::ShardFactory;
 use crate::cluster::node::subscriber::Subscriber;
+use crate::cluster::shared::users::note_included;
 use crate::cluster::start::ClusterNodeOptions;
 use crate::level::Level;
 use crate::server::access::users::default_channels;
@@ -77,6 +78,8 @@ impl Server {
         self.apply_settings();
         node.adopt_settings().await?;
         node.adopt_shards().await?;
+        let declared = self.acl.stored.lock().declared.clone();
+        note_included(&node, &declared)?;
         self.share_users()?;
         let subscriber: Arc<dyn Subscriber> = Arc::clone(self) as _;
         node.serve(Arc::downgrade(&subscriber));

@@ -299,6 +299,7 @@ impl ScriptObserver for Observer {
     fn flushed(&self, request: &[&[u8]], command: &CommandSpec) {
         let Some((server, (invocation, request))) = self.0.upgrade().zip(Invocation::split(request)) else { return };
         let (user, address) = invocation.caller();
+        server.backups.get().inspect(|backups| backups.label_reserved_mark(command.name, user, address));
         let address = if address.is_empty() { b"unknown" } else { address };
         let words = [command.name.as_bytes(), b"in", invocation.kind.spec().name.as_bytes(), request[1]];
         let entry = audit::Entry::new(audit::Event::Flush, user, address.escape_ascii(), &words);

@@ -65,6 +65,8 @@ pub struct HotLimits {
     pub redirects: AtomicBool,
     /// `read-policy`, as the number of its `ReadPolicy`.
     pub read_policy: AtomicU8,
+    /// `min-replicas-to-write` is not met.
+    pub(super) lacks_replicas: AtomicBool,
 }
 
 impl HotLimits {
@@ -85,6 +87,7 @@ pub struct OutputLimit {
     pub soft_ms: AtomicI64,
 }
 
+pub(super) const NO_REPLICAS: CommandError = CommandError::Static("NOREPLICAS Not enough good replicas to write.");
 const FENCED: &str = "READONLY this cluster was replaced by another one and is fenced; see 'kvorum cluster status'";
 
 /// How often a delayed client checks whether the cluster's users have arrived, or a long-running script has ended.
@@ -235,6 +238,9 @@ impl Server {
         if self.is_fenced() && spec.is_write() && !self.is_restoring_here() {
             return Some(CommandError::Static(FENCED));
         }
+        if self.limits.lacks_replicas.load(Ordering::Relaxed) && spec.is_write() {
+            return Some(NO_REPLICAS);
+        }
         // A remote leader over `maxmemory` would reject the whole batch, even its deletions, so reject this write here.
         if target.is_some_and(Target::is_over_memory_elsewhere) && spec.judged_as(args).flags.has(Flags::DENYOOM) {
             return Some(CommandError::Static(OUT_OF_MEMORY));
@@ -259,6 +265,10 @@ impl Server {
     /// Returns the default read policy, used when neither the connection nor the keyspace sets one.
     #[inline]
     pub fn read_policy(&self) -> ReadPolicy {
+        // No other server can lead the shards of a standalone server.
+        if self.cluster.is_none() {
+            return ReadPolicy::Lease;
+        }
         ReadPolicy::from_number(self.limits.read_policy.load(Ordering::Relaxed)).unwrap_or_default()
     }
 

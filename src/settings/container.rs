@@ -1,4 +1,4 @@
-//! Defaults that come from a container: its memory limit, and a password in a mounted file.
+//! Defaults that come from a container: its memory limit, and a password in a mounted file or the environment.
 
 use std::fs::File;
 
@@ -30,12 +30,38 @@ impl Loader {
         }
     }
 
-    /// Applies `requirepass-file` as a default, so that CONFIG REWRITE does not write the password to the config file.
-    pub(super) fn read_password_file(&mut self) -> Result<(), LoadError> {
+    /// Applies `requirepass-file`, or else the password from the environment, unless `requirepass` is set. An empty
+    /// `requirepass` does not count, because it must not disable the password.
+    pub(super) fn read_password(&mut self, from_environment: Option<&str>) -> Result<(), LoadError> {
+        let is_flag = |loader: &Self, setting| matches!(loader.places.get(&setting), Some(Place::CommandLine));
+        let stated = self.settings.string(Setting::Requirepass);
+        let mut password = None;
+        if stated.is_empty() {
+            password = self.read_password_file()?.or_else(|| from_environment.map(str::to_owned));
+        } else if !is_flag(self, Setting::Requirepass) && self.read_password_file()?.is_some_and(|it| *it != *stated) {
+            let place = self.places.get(&Setting::Requirepass).cloned().unwrap_or(Place::CommandLine);
+            let message = "'requirepass' differs from the password in 'requirepass-file'; remove one of the settings";
+            return Err(LoadError::Conflict { place, message });
+        }
+        let is_external = password.is_some();
+        if let Some(password) = password {
+            self.places.remove(&Setting::Requirepass);
+            self.settings.defaults.retain(|(setting, _)| *setting != Setting::Requirepass);
+            self.set_default(Setting::Requirepass, Value::Text(password));
+        }
+        for setting in [Setting::Requirepass, Setting::Users] {
+            if is_flag(self, setting) || (is_external && setting == Setting::Requirepass) {
+                let value = self.settings.string(setting);
+                self.settings.external.push((setting, value));
+            }
+        }
+        Ok(())
+    }
+
+    fn read_password_file(&self) -> Result<Option<String>, LoadError> {
         let name = self.settings.string(Setting::RequirepassFile);
-        // Only a non-empty `requirepass` overrides the file: an empty one must not disable the password.
-        if name.is_empty() || !self.settings.string(Setting::Requirepass).is_empty() {
-            return Ok(());
+        if name.is_empty() {
+            return Ok(None);
         }
         let refuse = |reason: String| LoadError::Value {
             place: self.places.get(&Setting::RequirepassFile).cloned().unwrap_or(Place::CommandLine),
@@ -50,9 +76,6 @@ impl Loader {
         if password.is_empty() || password.contains('\n') {
             return Err(refuse("the file must hold one line, the password".to_owned()));
         }
-        self.places.remove(&Setting::Requirepass);
-        self.settings.defaults.retain(|(setting, _)| *setting != Setting::Requirepass);
-        self.set_default(Setting::Requirepass, Value::Text(password.to_owned()));
-        Ok(())
+        Ok(Some(password.to_owned()))
     }
 }

@@ -65,10 +65,6 @@ macro_rules! with_ignored_settings {
         /// Master that Redis replicates from. Only `no one` is accepted; use the REPLICAOF command to start a
         /// live import.
         Replicaof: "replicaof" | "slaveof", words(special::replica_of, "no one"), "", COMPAT_START;
-        /// Minimum number of replicas that Redis needs to accept writes. kvorum always needs a majority.
-        MinReplicasToWrite: "min-replicas-to-write" | "min-slaves-to-write", SMALL_COUNT, "0", COMPAT;
-        /// Maximum lag of a replica that counts for `min-replicas-to-write`, in seconds.
-        MinReplicasMaxLag: "min-replicas-max-lag" | "min-slaves-max-lag", SMALL_COUNT, "10", COMPAT;
         /// Size of Redis's replication backlog.
         ReplBacklogSize: "repl-backlog-size", Kind::Bytes { min: 1, max: i64::MAX }, "1mb", COMPAT;
         /// Seconds Redis keeps the backlog without replicas.

@@ -42,6 +42,8 @@ pub struct Sources {
     /// Whether more configuration is read from stdin.
     pub reads_standard_input: bool,
     pub flags: Vec<Flag>,
+    /// The password from the environment, which applies if no setting gives one.
+    pub password: Option<String>,
     /// The memory limit of the process's container, if it has one.
     pub memory_limit_bytes: Option<u64>,
 }
@@ -148,7 +150,7 @@ impl Settings {
             loader.directive(&flag.name, &flag.values, Place::CommandLine)?;
         }
         loader.fit_memory(sources.memory_limit_bytes);
-        loader.read_password_file()?;
+        loader.read_password(sources.password.as_deref())?;
         loader.finish();
         loader.check()?;
 

@@ -1,7 +1,5 @@
 //! The loading steps that both file formats and the flags share.
 
-use std::sync::atomic::Ordering;
-
 use super::error::{LoadError, Place, SECRET, excerpt};
 use super::redis::Progress;
 use super::spec::{Kind, Value};
@@ -68,7 +66,6 @@ impl Loader {
         if let Some(points) = self.progress.save_points.take() {
             settings.store(Setting::Save, Value::Text(points));
         }
-        settings.is_fsync_configured.store(self.places.contains_key(&Setting::Appendfsync), Ordering::Relaxed);
         settings.configured = self.places.keys().copied().into_set();
         for spec in SETTINGS.iter().filter(|spec| !self.places.contains_key(&spec.setting)) {
             settings.store(spec.setting, settings.default_of(spec));

@@ -46,7 +46,7 @@ pub use error::{LoadError, Place, RewriteError, SettingError};
 pub use load::{Flag, Sources};
 pub use page::settings_page;
 pub use redis::{Rename, syntax as redis_syntax};
-pub use rewrite::{inherit_permissions, replace_file};
+pub use rewrite::{inherit_permissions, replace_file, replace_private_file};
 pub use spec::{Canonical, Group, Kind, SettingSpec, When};
 pub use special::{BindAddress, OutputBufferLimit, OutputBufferLimits, SavePoint, cluster_secret, minute_of_day};
 pub use store::{Origin, Settings};

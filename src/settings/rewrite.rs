@@ -40,19 +40,23 @@ impl Settings {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             Err(error) => return Err(error.into()),
         };
+        let has_secret = SETTINGS.iter().any(|spec| {
+            spec.sensitive && !self.is_never_rewritten(spec.setting) && !self.string(spec.setting).is_empty()
+        });
+        let replace = if has_secret { replace_private_file } else { replace_file };
         if self.is_redis_format {
-            return Ok(replace_file(path, &self.rewrite_lines(path, &text)?)?);
+            return Ok(replace(path, &self.rewrite_lines(path, &text)?)?);
         }
         let text = String::from_utf8(text).map_err(|error| RewriteError::Syntax(error.to_string()))?;
         let mut document: DocumentMut =
             text.parse().map_err(|error: toml_edit::TomlError| RewriteError::Syntax(error.message().to_owned()))?;
         self.update(&mut document);
-        replace_file(path, document.to_string().as_bytes())?;
+        replace(path, document.to_string().as_bytes())?;
         Ok(())
     }
 
     fn update(&self, document: &mut DocumentMut) {
-        for spec in SETTINGS {
+        for spec in SETTINGS.iter().filter(|spec| !self.is_never_rewritten(spec.setting)) {
             let now = self.value(spec.setting);
             // A structured setting may be given in part. The rest then comes from the default.
             let default = self.default_of(spec);
@@ -103,6 +107,16 @@ fn toml_value(kind: Kind, value: &Value) -> TomlValue {
 /// Replaces a file atomically and durably: writes a temporary file next to it, syncs that, and renames it. The new file
 /// inherits the old one's permissions. If there was none, only its owner may read it.
 pub fn replace_file(path: &Path, content: &[u8]) -> io::Result<()> {
+    replace(path, content, false)
+}
+
+/// Like [`replace_file`], for content with secrets. If all users could read the old file, only its owner may read the
+/// new one. Access for only a group is deliberate, and stays.
+pub fn replace_private_file(path: &Path, content: &[u8]) -> io::Result<()> {
+    replace(path, content, true)
+}
+
+fn replace(path: &Path, content: &[u8], is_private: bool) -> io::Result<()> {
     // For a symbolic link, replace the target and not the link.
     let path = match path.canonicalize() {
         Ok(target) => target,
@@ -112,7 +126,7 @@ pub fn replace_file(path: &Path, content: &[u8]) -> io::Result<()> {
     let directory = path.parent().ok_or_else(|| io::Error::from(io::ErrorKind::IsADirectory))?;
     // Created exclusively with mode 0600, and removed on an error.
     let mut file = tempfile::NamedTempFile::new_in(directory)?;
-    inherit_permissions(file.as_file(), &path)?;
+    inherit(file.as_file(), &path, is_private)?;
     file.write_all(content)?;
     file.as_file().sync_all()?;
     file.persist(&path)?;
@@ -121,12 +135,17 @@ pub fn replace_file(path: &Path, content: &[u8]) -> io::Result<()> {
 
 /// Gives a new file the owner, group and mode of the file that it replaces, if any. Fails only on the mode.
 pub fn inherit_permissions(new: &File, old: &Path) -> io::Result<()> {
+    inherit(new, old, false)
+}
+
+fn inherit(new: &File, old: &Path, is_private: bool) -> io::Result<()> {
     const GROUP_BITS: u32 = 0o070;
+    const OTHERS_BITS: u32 = 0o007;
     let Some(old) = fs::metadata(old).ok().filter(fs::Metadata::is_file) else { return Ok(()) };
     // Only root may change the owner, and only a group's members may choose that group. If the group cannot be kept,
     // the new group gets no more access than others had.
     let _ = fchown(new, Some(old.uid()), Some(old.gid())).or_else(|_| fchown(new, None, Some(old.gid())));
-    let mode = old.mode() & 0o777;
+    let mode = old.mode() & if is_private && old.mode() & OTHERS_BITS != 0 { 0o700 } else { 0o777 };
     let as_others = (mode & !GROUP_BITS) | (mode & (mode << 3) & GROUP_BITS);
     new.set_permissions(Permissions::from_mode(if new.metadata()?.gid() == old.gid() { mode } else { as_others }))
 }

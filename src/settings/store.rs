@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use parking_lot::{Mutex, RwLock};
 
 use super::error::{Place, SettingError};
-use super::redis::Rename;
+use super::redis::{self, Rename};
 use super::spec::{Kind, SettingSpec, Value, When};
 use super::special::{self, BindAddress, OutputBufferLimits, SavePoint};
 use super::table::{SETTINGS, Setting};
@@ -35,13 +35,11 @@ pub struct Settings {
     numbers: Box<[AtomicI64]>,
     /// Indexed by [`Setting`]; empty for numeric settings.
     texts: Box<[RwLock<Arc<str>>]>,
-    /// Serializes `set_many` and `enable_cluster`.
+    /// Serializes `set_many`.
     change: Mutex<()>,
     generation: AtomicU64,
     /// Whether the cluster was converted from a standalone server with one shard.
     was_one_shard: AtomicBool,
-    /// Whether `appendfsync` is set explicitly in the configuration.
-    pub(super) is_fsync_configured: AtomicBool,
     /// The settings that a file or a flag sets explicitly.
     pub(super) configured: BTreeSet<Setting>,
     /// The settings that CONFIG SET has set, even if to their default.
@@ -63,6 +61,8 @@ pub struct Settings {
     pub(super) modules: BTreeSet<&'static str>,
     /// Overrides of the table's defaults, such as those from the `--defaults` file.
     pub(super) defaults: Vec<(Setting, Value)>,
+    /// The values of `requirepass` and `users` that a restart takes from outside the configuration file.
+    pub(super) external: Vec<(Setting, Arc<str>)>,
 }
 
 impl Default for Settings {
@@ -73,7 +73,6 @@ impl Default for Settings {
             change: Mutex::new(()),
             generation: AtomicU64::new(0),
             was_one_shard: AtomicBool::new(false),
-            is_fsync_configured: AtomicBool::new(false),
             configured: BTreeSet::new(),
             set_at_runtime: Mutex::default(),
             had_save_points: false,
@@ -86,6 +85,7 @@ impl Default for Settings {
             ignored: BTreeSet::new(),
             modules: BTreeSet::new(),
             defaults: Vec::new(),
+            external: Vec::new(),
         };
         for spec in SETTINGS {
             let value = spec.parse("", spec.default).expect("a test parses every default");
@@ -130,6 +130,20 @@ impl Settings {
     pub fn string(&self, setting: Setting) -> Arc<str> {
         debug_assert!(setting.spec().is_text(), "{} is not a text", setting.spec().name);
         Arc::clone(&self.texts[setting as usize].read())
+    }
+
+    /// Returns the value that `requirepass` or `users` would have after CONFIG REWRITE and a restart.
+    pub fn string_after_restart(&self, setting: Setting) -> Arc<str> {
+        let external = self.external.iter().find(|(known, _)| *known == setting);
+        external.map_or_else(|| self.string(setting), |(_, value)| Arc::clone(value))
+    }
+
+    /// Returns whether CONFIG REWRITE leaves a setting alone. A password from `requirepass-file` or the environment
+    /// stays out of the configuration file, where it would hide later changes of its source.
+    pub(super) fn is_never_rewritten(&self, setting: Setting) -> bool {
+        setting == Setting::Requirepass
+            && !self.is_configured(setting)
+            && self.external.iter().any(|it| it.0 == setting)
     }
 
     /// Returns any setting's value in the format of `CONFIG GET`.
@@ -432,17 +446,9 @@ impl Settings {
         self.store_all(vec![(Setting::Users, Value::Text(lines))]);
     }
 
-    /// Turns on `cluster-enabled` after a standalone server was converted to a cluster node. `appendfsync` gets the
-    /// cluster default, unless it is in the configuration or differs from its default.
+    /// Turns on `cluster-enabled` after a standalone server was converted to a cluster node.
     pub fn enable_cluster(&self) {
-        let _changing = self.change.lock();
-        let fsync = Setting::Appendfsync;
-        let is_chosen =
-            self.is_fsync_configured.load(Ordering::Relaxed) || self.value(fsync) != self.default_of(fsync.spec());
         self.store_all(vec![(Setting::ClusterEnabled, Value::Number(1))]);
-        if !is_chosen {
-            self.store_all(vec![(fsync, self.default_of(fsync.spec()))]);
-        }
     }
 
     pub fn note_one_shard(&self) {
@@ -485,14 +491,14 @@ impl Settings {
         }
     }
 
-    /// Returns a setting's effective default. In a cluster `appendfsync` defaults to `always`, so that no acknowledged
-    /// write is lost even if a whole rack loses power.
+    /// Returns a setting's effective default. `appendonly no` alone keeps Redis's save points, because Redis would not
+    /// lose its data with that setting.
     pub(super) fn default_of(&self, spec: &SettingSpec) -> Value {
         if let Some((_, value)) = self.defaults.iter().find(|(setting, _)| *setting == spec.setting) {
             return value.clone();
         }
         let text = match spec.setting {
-            Setting::Appendfsync if self.bool(Setting::ClusterEnabled) => "always",
+            Setting::Save if !self.bool(Setting::Appendonly) => redis::SAVE_POINTS,
             _ => spec.default,
         };
         spec.parse("", text).expect("a test parses every default")

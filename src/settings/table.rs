@@ -171,11 +171,12 @@ with_ignored_settings! {
         /// nothing written.
         CrossShardMaxBytes: "cross-shard-max-bytes", Kind::Bytes { min: 1024, max: 512 * 1024 * 1024 }, "512mb",
             CLUSTER_WIDE;
-        /// Which replica answers reads in a cluster. `lease`: the leader, while its lease is valid. `read-index`: the
-        /// leader, after confirming with a majority. `follower`: any replica, after catching up with the leader. These
-        /// three are linearizable. `stale`: any replica, possibly with old data. A keyspace can override it, and so can
-        /// a connection with READONLY or CLIENT READ-POLICY.
-        ReadPolicy: "read-policy", Kind::Enum(&["lease", "read-index", "follower", "stale"]), "lease", CLUSTER_WIDE;
+        /// Which replica answers reads in a cluster. `read-index`: the leader, after confirming with a majority.
+        /// `follower`: any replica, after catching up with such a leader. Both are linearizable. `lease`: the leader,
+        /// without asking, which is linearizable unless its clock freezes. `stale`: any replica, possibly with old
+        /// data. A keyspace can override it, and so can a connection with READONLY or CLIENT READ-POLICY.
+        ReadPolicy: "read-policy", Kind::Enum(&["lease", "read-index", "follower", "stale"]), "read-index",
+            CLUSTER_WIDE;
         /// Limit on the total rate at which a node sends snapshots to new or lagging replicas. Lower it if transfers
         /// slow down clients.
         SnapshotBytesPerSecond: "snapshot-bytes-per-second", Kind::Bytes { min: 64 * 1024, max: i64::MAX }, "128mb",
@@ -267,11 +268,11 @@ with_ignored_settings! {
     }
     Durability {
         /// Save points, as pairs of seconds and changes. An RDB file is written once both have been reached since the
-        /// last one, and at shutdown. RDB files are for backup and export; durability comes from the log. (Redis's
-        /// default is `3600 1 300 100 60 10000`.)
+        /// last one, and at shutdown. RDB files are for backup and export; durability comes from the log. With
+        /// `appendonly no`, the default is Redis's: `3600 1 300 100 60 10000`.
         Save: "save", words(special::save, "pairs of seconds and changes"), "", RUNTIME;
-        /// Name of the RDB file in `dir` that SAVE and BGSAVE write, and that the first start loads. A file written by
-        /// another server is never overwritten: saves then go to `kvorum-NAME`.
+        /// Name of the RDB file in `dir` that SAVE and BGSAVE write, and that the first start loads. A file that
+        /// was loaded is never overwritten: the first save renames it to `NAME.kept-1`.
         Dbfilename: "dbfilename", one(special::rdb_name, "a file name"), "dump.rdb",
             RUNTIME.protected();
         /// SHUTDOWN options to apply on SIGINT. By default, an RDB file is written if there are save points. If that
@@ -285,13 +286,19 @@ with_ignored_settings! {
         Rdbcompression: "rdbcompression", Kind::Bool, "yes", RUNTIME;
         /// End RDB files with a checksum.
         Rdbchecksum: "rdbchecksum", Kind::Bool, "yes", START;
-        /// Write the write-ahead log to disk. With `no` and no save points, the server is a pure cache and is empty
-        /// after a restart, unless a configuration in Redis's format makes it load its RDB file. (Redis's default is
-        /// `no`.)
+        /// Write the write-ahead log to disk. Save points do that too, so only `no` together with `save ""` makes a
+        /// cache, which starts from its RDB file, or else empty. (Redis's default is `no`.)
         Appendonly: "appendonly", Kind::Bool, "yes", START;
         /// When the log is synced to disk. `always` syncs before a write is acknowledged, `everysec` syncs once a
-        /// second, and `no` leaves it to the operating system. In a cluster, the default is `always`.
-        Appendfsync: "appendfsync", Kind::Enum(&["everysec", "always", "no"]), "everysec", RUNTIME;
+        /// second, and `no` leaves it to the operating system. With those two, a power loss can take acknowledged
+        /// writes. (Redis's default is `everysec`.)
+        Appendfsync: "appendfsync", Kind::Enum(&["everysec", "always", "no"]), "always", RUNTIME;
+        /// Refuse the writes of this server's clients while fewer replicas than this are connected: the Redis replicas
+        /// of a live export and, in a cluster, the running followers of the shard that has the fewest.
+        MinReplicasToWrite: "min-replicas-to-write" | "min-slaves-to-write", SMALL_COUNT, "0", RUNTIME;
+        /// Seconds since its last acknowledgement after which a Redis replica does not count for
+        /// `min-replicas-to-write`. 0 disables both settings.
+        MinReplicasMaxLag: "min-replicas-max-lag" | "min-slaves-max-lag", SMALL_COUNT, "10", RUNTIME;
         /// Name of Redis's append-only file, which the first start loads. kvorum's log uses its own files.
         Appendfilename: "appendfilename", one(special::file_name, "a file name"), "appendonly.aof", START;
         /// Directory in `dir` with Redis's append-only files, which the first start loads.
@@ -299,8 +306,8 @@ with_ignored_settings! {
         /// Load an append-only file of Redis whose last command is incomplete. kvorum always truncates a torn write at
         /// the end of its own log.
         AofLoadTruncated: "aof-load-truncated", Kind::Bool, "yes", RUNTIME;
-        /// What a start does if Redis has written its files in `dir` since kvorum's first start there. `load` sets
-        /// kvorum's data aside and loads the files; `ignore` keeps kvorum's data.
+        /// What a start does if Redis has written its files in `dir` since the last start, or a backup was put in the
+        /// place of `dbfilename`. `load` sets kvorum's data aside and loads the files; `ignore` keeps kvorum's data.
         ChangedRedisFiles: "changed-redis-files", Kind::Enum(&["refuse", "load", "ignore"]), "refuse", START;
         /// Size at which the write-ahead log starts a new segment file.
         LogSegmentBytes: "log-segment-bytes", Kind::Bytes { min: MIB / 16, max: 1 << 30 }, "64mb", START;
@@ -424,7 +431,7 @@ with_ignored_settings! {
         TrackingTableMaxKeys: "tracking-table-max-keys", COUNT, "1000000", CLUSTER_WIDE;
     }
     Security {
-        /// Password of the default user. If empty, no password is required.
+        /// Password of the default user. If empty, `requirepass-file` gives it, or in the image `KVORUM_PASSWORD`.
         Requirepass: "requirepass", Kind::String, "", RUNTIME.sensitive();
         /// File to read `requirepass` from at startup, if that setting is empty.
         RequirepassFile: "requirepass-file", Kind::String, "", START;
@@ -549,6 +556,9 @@ with_ignored_settings! {
         TlsClientKeyFile: "tls-client-key-file", Kind::String, "", RUNTIME;
         /// Connect to the source of a live import with TLS.
         TlsReplication: "tls-replication", Kind::Bool, "no", RUNTIME;
+        /// Let the first start, a live import and a live export continue without the data that they cannot transfer.
+        /// The log names that data.
+        AcceptDataLoss: "accept-data-loss", Kind::Bool, "no", RUNTIME;
         /// Timeout for a silent peer in a live import or export, in seconds. It also limits how long REPLICAOF NO ONE
         /// waits for the import.
         ReplTimeout: "repl-timeout", Kind::Int { min: 1, max: INT_MAX }, "60", RUNTIME;

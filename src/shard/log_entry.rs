@@ -75,6 +75,9 @@ pub const WAITERS: &[u8] = b"waiters";
 pub const UNDOABLE: &[u8] = b"undoable";
 /// Pseudo-setting since level 7: the IDs of the requests. See `log_entry/labels.rs`.
 pub const LABELS: &[u8] = b"ids";
+/// Pseudo-setting since level 9: the decimal [`ClockStep`](crate::types::ClockStep) that converts the absolute times of
+/// the entry's commands.
+pub const CLOCK_STEP: &[u8] = b"clock-step";
 const ENTRY: &str = "log entry";
 pub const HEADER_BYTES: usize = 33;
 

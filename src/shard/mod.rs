@@ -227,7 +227,7 @@ impl Shard {
     }
 
     pub fn shared(&self) -> Shared {
-        *self.shared.read()
+        Shared { clock_step: crate::clock::step(), ..*self.shared.read() }
     }
 
     pub fn set_shared(&self, shared: Shared) {

@@ -63,6 +63,7 @@ impl OfflineShard {
             encoding: EncodingSettings::DEFAULT,
             rows: RowOptions { durable: false, ..RowOptions::default() },
             shared: Shared {
+                clock_step: crate::clock::step(),
                 databases: origin.databases,
                 bulk_max_bytes: BULK_MAX_BYTES_DEFAULT,
                 one_shard: origin.one_shard,

@@ -104,7 +104,7 @@ impl CommandLog {
     }
 
     fn insert(&self, amount: u64, args: Vec<Vec<u8>>, origin: Origin, waited: Option<Box<Waited>>) {
-        let unix_seconds = clock::now().0 / 1000;
+        let unix_seconds = clock::wall().0 / 1000;
         let (next_id, entries) = &mut *self.entries.lock();
         entries.push_front(LoggedCommand { id: *next_id, unix_seconds, amount, args, origin, waited });
         entries.truncate(usize::try_from(self.length_max.load(Relaxed)).unwrap_or(usize::MAX));

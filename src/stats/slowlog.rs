@@ -63,7 +63,7 @@ impl SlowLog {
     pub fn monitor(&self, event: &'static str, nanos: u64) {
         let (monitor_millis, millis) = (self.monitor_millis.load(Ordering::Relaxed), nanos / 1_000_000);
         if monitor_millis > 0 && millis >= monitor_millis {
-            self.latency.note(event, clock::now().0 / 1000, millis);
+            self.latency.note(event, clock::wall().0 / 1000, millis);
         }
     }
 }

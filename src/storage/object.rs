@@ -4,6 +4,7 @@ use super::extension::ExtensionObject;
 use super::field_expiry::ExpiringField;
 use super::streams::StreamObject;
 use super::value::Kind;
+use crate::types::UnixMs;
 
 /// An engine-independent copy of a value, for moves between engines, serialization and digests.
 #[derive(Clone, Debug, PartialEq)]
@@ -33,6 +34,15 @@ impl Object {
             Self::Zset(_) => Kind::Zset,
             Self::Stream(_) => Kind::Stream,
             Self::Extension(object) => Kind::Extension(object.head.identity().id),
+        }
+    }
+
+    /// Converts the absolute times inside the value: the expiries of fields, and the times of consumer groups.
+    pub fn convert_times(&mut self, convert: &dyn Fn(UnixMs) -> UnixMs) {
+        match self {
+            Self::ExpiringHash(fields) => fields.iter_mut().for_each(|it| it.expires_at = it.expires_at.map(convert)),
+            Self::Stream(stream) => stream.convert_times(convert),
+            _ => {}
         }
     }
 

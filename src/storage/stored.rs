@@ -53,25 +53,26 @@ impl<'e> Stored<'e> {
         Ok(large.map(|large| (Self::Large(Box::new(large)), expires_at)))
     }
 
-    /// Writes the value to an RDB file. `field_expiry` maps the expiry of a hash field to the time to write.
+    /// Writes the value to an RDB file. `convert` maps each absolute time inside the value to the time to write.
     pub(crate) fn save(
         self,
         writer: &mut FileWriter<impl Write>,
         (key, expires_at): (&[u8], Option<UnixMs>),
         options: SaveOptions<'_>,
-        field_expiry: &dyn Fn(UnixMs) -> UnixMs,
+        convert: &dyn Fn(UnixMs) -> UnixMs,
     ) -> io::Result<()> {
         match self {
             Self::Whole(mut object) => {
-                if let Object::ExpiringHash(fields) = &mut object {
-                    fields.iter_mut().for_each(|field| field.expires_at = field.expires_at.map(field_expiry));
-                }
+                object.convert_times(convert);
                 writer.object(key, expires_at, &object, options)
             }
             Self::Large(large) => {
-                let outline = large.outline().map_err(io::Error::other)?;
+                let mut outline = large.outline().map_err(io::Error::other)?;
+                if let (Outline::Stream(stream, _), _) = &mut outline {
+                    stream.convert_times(convert);
+                }
                 let mut items = writer.begin_items((key, expires_at), outline, options.compress);
-                large.add_to(&mut items, field_expiry).map_err(io::Error::other)?;
+                large.add_to(&mut items, convert).map_err(io::Error::other)?;
                 items.end()
             }
         }
@@ -104,10 +105,10 @@ impl Large<'_> {
         })
     }
 
-    fn add_to(&self, items: &mut Items<'_, impl Write>, field_expiry: &dyn Fn(UnixMs) -> UnixMs) -> StorageResult<()> {
+    fn add_to(&self, items: &mut Items<'_, impl Write>, convert: &dyn Fn(UnixMs) -> UnixMs) -> StorageResult<()> {
         match self {
             Self::Hash(hash) => {
-                hash.for_each_with_expiry(&mut |field, value, at| items.add_field(field, value, at.map(field_expiry)))
+                hash.for_each_with_expiry(&mut |field, value, at| items.add_field(field, value, at.map(convert)))
             }
             Self::List(list) => list.walk(0, false, &mut |element| items.add_element(element)),
             Self::Set(set) => set.for_each(&mut |member| items.add_element(member)),

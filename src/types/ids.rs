@@ -17,6 +17,25 @@ pub struct Db(pub u16);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Encode, Decode)]
 pub struct UnixMs(pub i64);
 
+/// The milliseconds by which the wall clock is ahead of the expiry clock, because it has stepped (see `clock`). Stored
+/// times refer to the expiry clock. Absolute times in requests, replies and RDB files refer to the wall clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
+pub struct ClockStep(pub i64);
+
+impl ClockStep {
+    pub const NONE: Self = Self(0);
+
+    #[inline]
+    pub fn on_wall_clock(self, stored: UnixMs) -> UnixMs {
+        UnixMs(stored.0.saturating_add(self.0))
+    }
+
+    #[inline]
+    pub fn on_expiry_clock(self, wall: UnixMs) -> UnixMs {
+        UnixMs(wall.0.saturating_sub(self.0))
+    }
+}
+
 /// The position of an entry in a raft group's log. Entry 0 is the group's initial membership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Encode, Decode)]
 pub struct LogIndex(pub u64);

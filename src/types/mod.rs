@@ -54,7 +54,7 @@ pub mod text;
 pub mod words;
 
 pub use damage::is_damage;
-pub use ids::{Db, LogIndex, NodeId, SLOT_COUNT, ShardId, Slot, UnixMs};
+pub use ids::{ClockStep, Db, LogIndex, NodeId, SLOT_COUNT, ShardId, Slot, UnixMs};
 pub use read_policy::ReadPolicy;
 pub use slot_set::SlotSet;
 pub use stream_id::StreamId;

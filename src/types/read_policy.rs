@@ -5,11 +5,11 @@
 #[repr(u8)]
 pub enum ReadPolicy {
     /// The leader serves reads while it holds its lease, and otherwise confirms its leadership with a quorum.
-    #[default]
     Lease = 0,
     /// The leader confirms its leadership with a quorum for each batch of reads.
+    #[default]
     ReadIndex = 1,
-    /// Any replica serves the read once it has applied the leader's read index.
+    /// Any replica serves the read once it has applied a read index that the leader has confirmed with a quorum.
     Follower = 2,
     /// Any replica serves the read from its current state, which may be stale.
     Stale = 3,
@@ -42,17 +42,21 @@ impl ReadPolicy {
         matches!(self, Self::Follower | Self::Stale)
     }
 
-    /// Returns the policy that satisfies both. All policies except `Stale` are linearizable, so among them it picks the
-    /// one with the fewest assumptions: `Lease` relies on clocks, and `Follower` on both clocks and another replica.
+    /// Returns the weakest policy that satisfies both. `Lease` needs the leader and `Follower` trusts no clock, so
+    /// together they need `ReadIndex`.
     #[must_use]
     pub fn stricter(self, other: Self) -> Self {
-        let trust = |policy| match policy {
-            Self::ReadIndex => 0,
-            Self::Lease => 1,
-            Self::Follower => 2,
-            Self::Stale => 3,
-        };
-        if trust(other) < trust(self) { other } else { self }
+        match (self, other) {
+            (Self::Stale, policy) | (policy, Self::Stale) => policy,
+            _ if self == other => self,
+            _ => Self::ReadIndex,
+        }
+    }
+
+    /// Returns this policy, or `Follower` in place of `Stale`.
+    #[must_use]
+    pub fn linearizable(self) -> Self {
+        if self == Self::Stale { Self::Follower } else { self }
     }
 }
 
@@ -80,5 +84,6 @@ mod tests {
             }
             assert_eq!(one.stricter(ReadPolicy::Stale), one);
         }
+        assert_eq!(ReadPolicy::Follower.stricter(ReadPolicy::Lease), ReadPolicy::ReadIndex);
     }
 }

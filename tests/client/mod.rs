@@ -38,7 +38,13 @@ impl Client {
         let rules = Arc::new(KeyspaceRules::new(default, keyspaces));
         let store =
             Store::open(dir.path(), rules, &EncodingSettings::default(), &Default::default()).expect("the store opens");
-        let shared = Shared { databases: 16, bulk_max_bytes: 512 << 20, one_shard: true, events: Default::default() };
+        let shared = Shared {
+            databases: 16,
+            bulk_max_bytes: 512 << 20,
+            one_shard: true,
+            events: Default::default(),
+            clock_step: Default::default(),
+        };
         Self {
             store,
             scope: None,

@@ -117,7 +117,7 @@ OF_NODES = {
     "multi-key-commands": ("split", None),
     "node-timeout": (60_000, None),
     "ordered-pipelines": ("no", None),
-    "read-policy": ("read-index", None),
+    "read-policy": ("lease", None),
     "replace-wiped-nodes": ("no", None),
     "replica-replacement-delay": (600_000, None),
     "search-default-dialect": (2, None),

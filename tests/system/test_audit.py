@@ -15,9 +15,9 @@ def trail(node):
 def test_each_change_has_one_line_without_secrets(sharded):
     node = sharded[-1]
     steps = {
-        "AUTH ann hunter2": ("login", "failed", "ann", "AUTH"),
+        "AUTH ann hunter2": ("login", "failed", "(redacted)", "AUTH"),
         "AUTH hunter2 default": ("login", "failed", "(redacted)", "AUTH"),
-        "HELLO 2 AUTH ann hunter2": ("login", "failed", "ann", "AUTH"),
+        "HELLO 2 AUTH ann hunter2": ("login", "failed", "(redacted)", "AUTH"),
         "ACL SETUSER ann hunter2": ("users", "failed", "default", "ACL SETUSER"),
         "CONFIG SET masterauth hunter2": ("settings", "ok", "default", "CONFIG SET masterauth (redacted)"),
         "CONFIG SET loglevel warning": ("settings", "ok", "default", "CONFIG SET loglevel warning"),
@@ -42,10 +42,11 @@ def test_each_change_has_one_line_without_secrets(sharded):
 def test_text_stays_text_and_a_flood_hides_no_other_event(server):
     node = server()
     with node.client() as client:
-        client.pipeline([("AUTH", 'x" address=1\n' + "y" * 10_000, "wrong")] * 300)
+        client.call("ACL", "SETUSER", name := 'x"\x1b' + "y" * 10_000)
+        client.pipeline([("AUTH", name, "wrong")] * 300)
         client.pipeline([("ACL", "SETUSER", "ann", "on", ">hunter2", "+@all"), ("AUTH", "ann", "hunter2"), ("FLUSHDB",)])
-    *logins, users, flush = trail(node)
-    assert len(logins) == 100 and logins[0][2].startswith(r"x\" address=1\nyy") and len(logins[0][2]) < 600
+    _, *logins, users, flush = trail(node)
+    assert len(logins) == 100 and logins[0][2].startswith(r"x\"\x1byy") and len(logins[0][2]) < 600
     assert (users[3], flush[2]) == ("ACL SETUSER ann on (redacted) +@all", "ann")
     wait_until("the rest is counted", lambda: "audit event=login suppressed=200" in node.log_path.read_text())
 

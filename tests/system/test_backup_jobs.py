@@ -68,7 +68,7 @@ def test_without_a_url_backups_are_off(server):
 @pytest.mark.parametrize(
     ("wrong", "cause"),
     [
-        ({"appendonly": "no"}, "appendonly"),
+        ({"appendonly": "no", "save": ""}, "appendonly"),
         ({"backup-url": "ftp://somewhere"}, "backup-url"),
         ({"backup-url": "s3://bucket"}, "backup-s3-access-key-id"),
         (

@@ -122,7 +122,7 @@ def test_a_restore_names_the_users_that_it_changes(server, archive):
     for command in ("SETUSER shop resetpass >fresh", "DELUSER gone", "SETUSER new", "SETUSER reader -@write"):
         node.call("ACL", *command.split())
     options = ("--mark", "good", "--replace", "--dry-run")
-    assert [line for line in archive.restore(node, *options).splitlines() if "user" in line] == [
+    assert [line for line in archive.restore(node, *options, "--restore-users").splitlines() if "user" in line] == [
         "user 'gone' will be added",
         "user 'new' will be removed",
         "user 'reader' will get the permissions of the backup",

@@ -65,7 +65,7 @@ def test_only_flushes_that_may_run_are_labelled(request, tmp_path):
     node.call("ACL", "SETUSER", "cleaner", "on", ">secret", "+@all", "~*")
     with node.client() as client:
         client.pipeline([("MULTI",), ("FLUSHALL",), ("DISCARD",), ("MULTI",), ("FLUSHALL",), ("NOSUCH",), ("EXEC",)])
-        client.call("EVAL", "return redis.call('FLUSHALL')", 0)
+        client.call("EVAL", "if ARGV[1] then redis.call('FLUSHALL') end", 0)
         client.call("AUTH", "reader", "secret")
         with pytest.raises(ReplyError, match="NOPERM"):
             client.call("FLUSHALL")

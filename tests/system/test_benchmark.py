@@ -151,7 +151,6 @@ def test_the_committed_pages_follow_from_the_committed_results():
 def test_kvrocks_is_unavailable_without_micromamba(monkeypatch, tmp_path):
     monkeypatch.setenv("PATH", str(tmp_path))
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
-    monkeypatch.delenv("KVORUM_SKIP_MISSING", raising=False)
     with pytest.raises(peers.Unavailable, match="put kvrocks or micromamba on the PATH"):
         peers.program("kvrocks")
 

@@ -204,3 +204,20 @@ def test_a_certificate_without_the_name_of_its_node_is_reported(cluster):
     wait_healthy(third)
     install("neighbour")
     wait_for_problem(third, "certificate-unusable", node.address, f"is for localhost, not for {HOST}")
+
+
+def test_migrate_uses_tls_if_the_cluster_does(server):
+    certify("other")
+    settings = {"tls-cluster": "yes", "cluster-secret": "s" * 32}
+    source, target, foreign = server(tls() | settings), server(tls()), server(tls("other.pem", "other.key"))
+    source.call("SET", "key", "value")
+    with socket.create_server((HOST, 0)) as listener, source.client() as client:
+        listener.settimeout(60)
+        client.send(Client.encode(("MIGRATE", HOST, listener.getsockname()[1], "key", 0, 60_000, "AUTH", "hidden")))
+        with listener.accept()[0] as peer:
+            assert peer.recv(1) == b"\x16", "a TLS handshake begins with this byte"
+        assert "must accept TLS" in str(client.read())
+    with pytest.raises(ReplyError, match="must accept TLS"):
+        source.call("MIGRATE", HOST, foreign.settings["tls-port"], "key", 0, 60_000)
+    assert source.call("MIGRATE", HOST, target.settings["tls-port"], "key", 0, 60_000) == "OK"
+    assert target.call("GET", "key") == b"value"

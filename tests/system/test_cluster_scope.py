@@ -149,6 +149,7 @@ def test_a_redis_replica_misses_nothing_of_a_node_that_stalls_or_restarts(cluste
     keys, replica = keys_by_leader(fill(node)), server(kind="redis8")
     own, remote = keys[identity(node)], keys[identity(other)]
     node.call("BF.ADD", f"{{{remote}}}filter", 1)
+    node.call("CONFIG", "SET", "accept-data-loss", "yes")
     replica.call("REPLICAOF", HOST, node.port)
     done = {"state": "online", "lag_bytes": "0", "skipped_keys": "1"}
     wait_until("the copy", lambda: done.items() <= progress(node).items() and replica.call("DBSIZE") == len(KEYS))

@@ -92,7 +92,7 @@ def test_without_persistence_every_start_loads_the_last_save(start):
         node.call("SAVE")
         node.call("INCR", "count")
         node.kill()
-    saved = node.directory / "kvorum-dump.rdb"
+    saved = node.directory / "dump.rdb"
     saved.write_bytes(saved.read_bytes()[:-12])
     with pytest.raises(RuntimeError, match="cannot load"):
         node.start()

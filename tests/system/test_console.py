@@ -88,7 +88,7 @@ def test_failed_logins_are_counted_and_malformed_ones_are_refused(node):
     with node.client() as client:
         assert info(client, "stats")["acl_access_denied_auth"] == "3"
         entries = [dict(zip(entry[::2], entry[1::2], strict=True)) for entry in client.call("ACL", "LOG")]
-    assert [(it[b"reason"], it[b"username"].decode()) for it in entries] == [(b"auth", user) for user, _ in attempts[::-1]]
+    assert [(it[b"reason"], it[b"username"]) for it in entries] == [(b"auth", user) for user in (b"(redacted)", b"enabled", b"disabled")]
     assert "guessed" not in str(entries) + node.log_path.read_text()
 
 

@@ -15,7 +15,7 @@ sys.path.append(str(ROOT / "benches"))
 
 from compare.contenders import Kvrocks
 
-READER = "~app:* +@read +@connection"
+READER = "~app:* +@read +@connection +function|dump"
 SYNC_AT_ONCE = {"repl-diskless-sync-delay": 0}
 
 
@@ -97,7 +97,7 @@ def test_a_nearly_full_source_evicts_nothing(server, kind, rules):
 
 @pytest.mark.peer
 def test_an_export_of_long_names_and_values_evicts_nothing(server, tmp_path):
-    source, target = server(kind="redis8"), server()
+    source, target = server(SYNC_AT_ONCE, kind="redis8"), server()
     write(source, [("SET", os.urandom(3000), os.urandom(6000)) for _ in range(300)] + [("SELECT", 1), *sessions(8, 150_000)])
     expected = contents(source)
     leave_free(source, 600_000)
@@ -151,7 +151,7 @@ def test_keys_that_scan_omits_are_noticed(server, proxy):
 
 def test_a_failure_to_list_indexes_is_not_an_empty_list(server, proxy):
     source, target = server(), server()
-    write(source, sessions(3))
+    write(source, [*sessions(3), ("FT.CREATE", "docs", "SCHEMA", "topic", "TAG")])
     url = proxy(source, b"FT._LIST", lambda _: ReplyError("ERR timeout"))
     assert "cannot list the search indexes" in copy(url, target, code=1)
     assert contents(target) == contents(source)
@@ -213,16 +213,14 @@ def test_a_restricted_user_copies_all_of_a_full_cluster_or_nothing(server, prima
     assert [field(node, "evicted_keys") for node in primaries] == ["0", "0"]
 
 
-def test_a_restricted_user_reads_a_kvorum_cluster_through_the_main_port(server, cluster, tmp_path):
+def test_a_restricted_user_reads_a_kvorum_cluster_through_the_main_port(server, cluster):
     made, target = cluster(shards=3), server()
     made.wait_leaders_at_home()
     source = made.nodes[0]
     write(source, [*sessions(60), ("SELECT", 3), *sessions(2)])
     target.call("SET", "own", 1)
-    assert "the target has 1 more keys" in copy(url_for(source, READER), target)
+    assert "the target has 1 more keys" in copy(url_for(source, f"{READER} +ft._list"), target)
     assert target.call("DEL", "own") == 1 and contents(target) == contents(source)
-    member_port = source.call("CLUSTER", "SLOTS")[0][2][1]
-    assert "only its own keys" in kvorum("export", tmp_path / "part.rdb", "--port", member_port, code=1)
 
 
 @pytest.mark.peer
@@ -282,4 +280,4 @@ def test_aliases_that_cannot_be_listed_are_named(server, proxy):
     source = server()
     source.call("FT.CREATE", "docs", "SCHEMA", "topic", "TAG")
     url = proxy(source, b"FT.ALIASLIST", lambda _: ReplyError("ERR unknown command 'FT.ALIASLIST'"))
-    assert "cannot list the aliases" in copy(url, server())
+    assert "cannot list the aliases" in copy(url, server(), code=1)

@@ -7,7 +7,7 @@ from corpus_search import NODE_SETTINGS, TAG_PREFIXES, slots
 from harness import ENGINES
 
 # The variants that each released level has.
-CORPORA = {4: (*ENGINES, "mixed"), 5: (*ENGINES, "mixed", "shards"), 6: VARIANTS, 7: VARIANTS}
+CORPORA = {4: (*ENGINES, "mixed"), 5: (*ENGINES, "mixed", "shards"), 6: VARIANTS, 7: VARIANTS, 8: VARIANTS}
 ARCHIVED_LEVELS = [level for level, variants in CORPORA.items() if "shards" in variants]
 SEARCH_LEVELS = [level for level, variants in CORPORA.items() if "search" in variants]
 
@@ -30,7 +30,7 @@ def test_replay_gives_the_released_state(tmp_path, level, variant):
 @pytest.mark.parametrize("level", ARCHIVED_LEVELS)
 def test_restore_gives_the_released_state(tmp_path, server, level, mark, target_engine):
     expected, target = unpack(fixture(level, "shards"), tmp_path), server(SETTINGS, target_engine)
-    kvorum("restore", (tmp_path / "archive").as_uri(), "--mark", mark, "--node", target.address, "--work-dir", tmp_path)
+    kvorum("restore", (tmp_path / "archive").as_uri(), "--mark", mark, "--restore-users", "--node", target.address, "--work-dir", tmp_path)
     assert_same_state(state(target), expected["marks"][mark])
     assert target.call("FCALL", "call", 0, "ECHO", "library") == b"library"
     if mark == "log":

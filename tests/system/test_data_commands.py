@@ -21,7 +21,7 @@ def sample_doubles() -> list[float]:
 def test_doubles_have_the_digits_of_redis(server):
     values = sample_doubles()
     texts = []
-    for node in server({"appendonly": "no"}), server(kind="redis8"):
+    for node in server({"appendonly": "no", "save": ""}), server(kind="redis8"):
         node.call("ZADD", "z", *(word for member, value in enumerate(values) for word in (repr(value), member)))
         texts.append(node.call("ZMSCORE", "z", *range(len(values))))
     assert [pair for pair in zip(*texts, strict=True) if pair[0] != pair[1]] == []
@@ -54,7 +54,7 @@ CHANGES = [
 
 @pytest.mark.parametrize("level", [4, 5])
 def test_replies_change_with_level_5(server, level):
-    node = server({"appendonly": "no"}, start=False)
+    node = server({"appendonly": "no", "save": ""}, start=False)
     node.prefix = ["env", f"KVORUM_NEWEST_LEVEL={level}"]
     node.start()
     with node.client() as client:
@@ -70,7 +70,7 @@ def test_replies_change_with_level_5(server, level):
 @pytest.mark.peer
 def test_a_list_is_a_listpack_while_it_fits_one_node(server, engine):
     encodings = []
-    for node in server({"appendonly": "no"}, engine), server(kind="redis8"):
+    for node in server({"appendonly": "no", "save": ""}, engine), server(kind="redis8"):
         commands = []
         for size, element, count in [(3, "a", 3), (0, "a", 1), (-1, "a" * 100, 39), (-6, "a" * 1000, 65), (9, "a" * 5000, 1)]:
             commands += [["FLUSHALL"], ["CONFIG", "SET", "list-max-listpack-size", size], ["RPUSH", "l", *[element] * count]]

@@ -19,7 +19,6 @@ def need(*programs):
 
 
 def test_each_new_directory_is_synced_into_its_parent(server, engine, tmp_path):
-    need("strace")
     trace, data = tmp_path / "trace", tmp_path / "new" / "data"
     prefix = ["strace", "-Df", "--seccomp-bpf", "-y", "-o", trace, "-e", "trace=mkdir,mkdirat,fsync"]
     node = server({"dir": data, "shards": 2}, engine, prefix=map(str, prefix))

@@ -106,7 +106,7 @@ def test_live_import_divides_json_mset_and_stops_at_a_filter(server, scripted_ma
 def test_exports_for_peers_list_the_filters_that_they_lack(server, tmp_path):
     node = fill(server())
     for name in ("redis", "redis-7.2", "valkey"):
-        output = kvorum("export", tmp_path / name, "--format", name, "--port", node.port, code=1)
+        output = kvorum("export", tmp_path / name, "--format", name, "--port", node.port, "--accept-data-loss")
         assert "skipped key seen in database 0" in output and "JSON module" in output
         assert (tmp_path / name).read_bytes()[:-8].endswith(b"\xfe\x00" + TEXT + b"\xff")
 
@@ -128,7 +128,7 @@ def test_files_and_migrate_carry_both_types_to_kvorum(server, engine, tmp_path):
 
 @pytest.mark.peer
 def test_a_redis_replica_follows_without_the_filters(server):
-    master = server({"shards": 4, "cross-shard-max-ms": 30_000})
+    master = server({"shards": 4, "cross-shard-max-ms": 30_000, "accept-data-loss": "yes"})
     replica = server({"propagation-error-behavior": "panic"}, kind="redis8")
     master.call("BF.ADD", "seen", 1)
     with pytest.raises(ReplyError, match="Bad data format"):

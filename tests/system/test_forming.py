@@ -153,7 +153,7 @@ def test_different_lists_create_nothing(peers):
 
 
 def test_an_unauthenticated_bus_is_no_way_around_a_password(peers):
-    (node,) = peers(1, 1, requirepass="sesame")
+    (node,) = peers(1, 1, users="user app on >sesame")
     node.launch()
     wait_for(node, "needs cluster-secret or tls-cluster")
 

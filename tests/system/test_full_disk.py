@@ -236,11 +236,13 @@ def test_idle_servers_give_back_all_the_space_of_deleted_keys(server):
 
 
 @pytest.mark.heavy
-def test_idle_servers_give_back_the_space_of_small_shards_and_overwritten_values(server):
+@pytest.mark.parametrize(("fsync", "left_mib"), [("everysec", 8), ("always", 20)])
+def test_idle_servers_give_back_the_space_of_small_shards_and_overwritten_values(server, fsync, left_mib):
+    """With `always`, the log's last segment can be below 16 MiB and four times the data, which a server leaves alone."""
     cases = [*itertools.product(["lsm", "btree"], [(8, None), (1, b"x")], [True]), ("lsm", (8, b"x"), False)]
     nodes = []
     for engine, (shards, value), is_in_files in cases:
-        node = server({"shards": shards, "enable-debug-command": "yes"}, engine)
+        node = server({"shards": shards, "enable-debug-command": "yes", "appendfsync": fsync}, engine)
         values = write(node, range(500))
         if is_in_files:
             node.call("DEBUG", "LOADAOF")
@@ -250,7 +252,7 @@ def test_idle_servers_give_back_the_space_of_small_shards_and_overwritten_values
             client.pipeline([("SET", key, value) if value else ("DEL", key) for key in changes])
         nodes.append((node, values | changes))
     for case, (node, values) in zip(cases, nodes, strict=True):
-        wait_until(f"the space is back in {case}", lambda node=node: stored_bytes(node) < 8 << 20, 60)
+        wait_until(f"the space is back in {case}", lambda node=node: stored_bytes(node) < left_mib << 20, 60)
         node.kill()
         node.start()
         assert node.call("MGET", *values) == list(values.values())

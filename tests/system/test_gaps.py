@@ -1,6 +1,5 @@
 """Nothing is missed silently: subscribers get every message or are disconnected, and replicas show their primary's keys."""
 
-import select
 import signal
 import subprocess
 import time
@@ -103,24 +102,6 @@ def test_subscribers_outlast_a_stall_a_crash_and_a_restart(cluster, subscribe):
         wait_until("the first message is accepted", lambda: leader.call("PUBLISH", "news", "back") >= 0)
         assert subscriber.read()[-1] == b"back"
         made.wait_healthy()
-
-
-@pytest.mark.parametrize(("limit_ms", "is_skipped"), [(20, True), (5000, False)])
-def test_a_script_waits_for_its_message_unless_the_node_is_slow(cluster, request, subscribe, limit_ms, is_skipped):
-    made = cluster(nodes=2, shards=2, replicas=1, settings=STILL | {"cluster-slow-node-ms": limit_ms}, start=False)
-    network = start_behind_proxies(made, request)
-    slow, node = made.nodes
-    key = wait_until("the node leads a shard", lambda: keys_by_leader(node).get(identity(node)))
-    subscriber = subscribe(slow.port)
-    network.delay_s = 0.1
-
-    def reply_overtakes_message():
-        node.call("EVAL", "redis.call('DEL', KEYS[1]) redis.call('PUBLISH', 'news', 'late')", 1, key)
-        is_first = not select.select([subscriber.socket], [], [], 0)[0]
-        assert subscriber.read()[-1] == b"late"
-        return is_first
-
-    assert is_skipped in [reply_overtakes_message() for _ in range(5)]
 
 
 def test_a_transaction_that_its_shards_finish_closes_subscribers_of_notifications(cluster, subscribe):

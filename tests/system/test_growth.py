@@ -22,7 +22,7 @@ def page_faults(node):
 
 
 def test_calls_of_a_large_library_cause_no_page_faults(server):
-    node = server({"appendonly": "no"})
+    node = server({"appendonly": "no", "save": ""})
     with node.client() as client:
         client.call("FUNCTION", "LOAD", library("large", 2_000_000))
         client.call("FUNCTION", "LOAD", library("small", 10))
@@ -46,7 +46,8 @@ def test_the_images_of_replaced_libraries_do_not_pile_up(server):
 
 
 def test_libraries_in_use_are_logged_once(server):
-    with server().client() as client:
+    # The test watches one segment. With `always`, the log can move on to a preallocated one at any time.
+    with server({"appendfsync": "everysec"}).client() as client:
         names = [f"library{number}" for number in range(20)]
         for name in names:
             client.call("FUNCTION", "LOAD", library(name, 150_000))

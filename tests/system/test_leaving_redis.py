@@ -104,7 +104,7 @@ def test_a_copy_of_one_database_needs_only_read_access(server):
     source, target = server(kind="redis8"), server()
     fill(source, 70)
     assert "out of range" in copy(f"redis://{source.address}/20", target, code=1)
-    source.call("ACL", "SETUSER", "reader", "on", ">secret", "~*", "+@read")
+    source.call("ACL", "SETUSER", "reader", "on", ">secret", "~*", "+@read", "+function|dump")
     assert "compared 70 keys" in copy(f"redis://reader:secret@{source.address}/0", target)
 
 

@@ -75,7 +75,8 @@ def test_long_strings_behave_as_in_memory(server, engine, shards):
 
 @DISK_ENGINES
 def test_a_change_writes_only_its_pages(server, engine):
-    node, value = server(SETTINGS, engine), random.Random(1).randbytes(8_000_000)
+    # Under `always`, the log would fill spare files with zeros.
+    node, value = server(SETTINGS | {"appendfsync": "everysec"}, engine), random.Random(1).randbytes(8_000_000)
     node.call("SET", "key", value)
     node.stop()
     before = bytes_written(node.start())

@@ -27,7 +27,8 @@ def scanned(node):
 
 @pytest.mark.heavy
 def test_an_ordered_load_writes_at_most_eight_bytes_for_each_byte(server):
-    node = server({"shards": 1}, "btree")
+    # The tree is what is measured. A log that syncs each write also writes the zeros that its segments begin with.
+    node = server({"shards": 1, "appendfsync": "everysec"}, "btree")
     load(node, range(200_000))
     before = written_bytes(node)
     load(node, range(200_000, 400_000))

@@ -118,7 +118,8 @@ def test_kvorum_starts_in_the_directory_of_a_stopped_peer(server, kind, form):
     node = server({**FORMATS[form], "shards": 2}, engine, directory=peer.directory)
     assert content(node, has_times) == expected
     assert node.stop() == 0
-    assert files.items() <= files_of(node.directory).items()
+    # The first save renames Redis's RDB file.
+    assert set(files.values()) <= set(files_of(node.directory).values())
 
 
 @pytest.mark.peer
@@ -143,7 +144,7 @@ def test_kvorum_replaces_debians_redis_with_its_stock_file(server, tmp_path, app
     for _ in range(2):
         assert content(node.start(), times=False) == expected
         assert node.stop() == 0
-    assert files.items() <= files_of(node.directory).items()
+    assert set(files.values()) <= set(files_of(node.directory).values())
     assert ("loaded the append-only files" in paths["logfile"].read_text()) == (appendonly == "yes")
 
 
@@ -161,7 +162,7 @@ def test_data_goes_through_pipes_and_back(server, kind):
     kvorum("import", "-", "--port", node.port, input=copy)
     assert content(node) == expected
 
-    node.call("ACL", "SETUSER", "mover", "on", ">secret", "~*", "+@all", "-@admin")
+    node.call("ACL", "SETUSER", "mover", "on", ">secret", "~*", "+@all", "-@admin", "+sync", "+replconf")
     login = {"KVORUM_USER": "mover", "KVORUM_PASSWORD": "secret"}
     exported = kvorum("export", "-", "--port", node.port, "--format", kind.replace("8", "-7.2"), env=login).stdout
     assert exported[:9] == {"redis8": b"REDIS0014", "valkey": b"VALKEY080"}[kind]
@@ -192,7 +193,7 @@ def test_an_export_loads_in_every_server_that_it_names(server, tmp_path):
     node.call("XNACK", "stream0", "group", "FAIL", "IDS", 1, "1-1")
     assert b"--format valkey" in kvorum("export", file, "--force", "--port", node.port).stdout
     valkey = server(kind="valkey", start=False)
-    assert b"stream0" in kvorum("export", valkey.directory / "dump.rdb", "--port", node.port, "--format", "valkey").stderr
+    assert b"stream0" in kvorum("export", valkey.directory / "dump.rdb", "--port", node.port, "--format", "valkey", "--accept-data-loss").stderr
     assert valkey.start().call("XAUTOCLAIM", "stream0", "group", "next", 10**9, 0, "JUSTID")[1] == [b"1-1"]
 
 
@@ -234,14 +235,10 @@ def test_append_only_files_go_into_a_cluster_that_redirects(server, cluster, tmp
     peer.stop()
     nodes = cluster(shards=3, settings={"cluster-routing": "redirect"}).nodes
     kvorum("import", peer.directory, "--port", nodes[0].port)
-    nodes[0].call("ACL", "SETUSER", "mover", "on", ">secret", "~*", "+@all", "-@admin")
-    login = {"KVORUM_USER": "mover", "KVORUM_PASSWORD": "secret"}
-    for node in nodes:
-        done = run(kvorum_binary(), "export", tmp_path / "out.rdb", "--port", node.port, env=login)
-        if b"cluster-routing" in done.stderr:
-            break
-    else:
-        pytest.fail("no node refused an export that would lack the keys of the others")
+    assert kvorum("export", tmp_path / "out.rdb", "--port", nodes[0].port, "--format", "kvorum").returncode == 0
+    loaded = server()
+    kvorum("import", tmp_path / "out.rdb", "--port", loaded.port)
+    assert content(loaded, times=False) == expected
     for node in nodes:
         node.call("CONFIG", "SET", "cluster-routing", "proxy")
     assert content(nodes[1], times=False) == expected

@@ -9,7 +9,7 @@ import urllib.request
 from pathlib import Path
 
 import pytest
-from harness import HOST, ReplyError, free_port, kvorum_binary, start_process, wait_until
+from harness import HOST, ROOT, ReplyError, free_port, kvorum_binary, start_process, wait_until
 
 OPEN_UMASK = ["sh", "-c", 'umask 0 && exec "$@"', "sh"]
 HOSTILE = "x\x1b[2J\x07\r\nforged\x9b"
@@ -128,3 +128,49 @@ def test_cluster_status_escapes_zones(cluster):
     text, as_json = (kvorum("cluster", "status", "--node", node.address, *more)[1] for more in ([], ["--json"]))
     assert_plain(text + as_json)
     assert json.loads(as_json)["nodes"][0]["zone"] == HOSTILE
+
+
+@pytest.mark.parametrize("name", ["kvorum.toml", "redis.conf"])
+@pytest.mark.parametrize("secret", [("masterauth", "hidden"), ("users", "user app on >hidden"), None])
+def test_a_rewrite_with_a_secret_is_private(server, tmp_path, name, secret):
+    (config := tmp_path / name).write_text("bind 127.0.0.1\n" if name == "redis.conf" else "")
+    config.chmod(0o644)
+    server({"config": config, **dict([secret] if secret else [])}).call("CONFIG", "REWRITE")
+    assert (mode(config), "hidden" in config.read_text()) == ((0o600, True) if secret else (0o644, False))
+
+
+def test_saved_users_are_private(server, tmp_path):
+    (users := tmp_path / "users.acl").write_text("user app on >hidden\n")
+    users.chmod(0o664)
+    server({"aclfile": users}).call("ACL", "SAVE")
+    assert mode(users) == 0o600
+
+
+def test_a_password_in_place_of_the_user_is_not_logged(server):
+    node = server()
+    with node.client() as client:
+        client.call("CONFIG", "SET", "requirepass", "hidden", "slowlog-log-slower-than", 0)
+        client.pipeline([("AUTH", "hidden", ""), ("AUTH", "default:hidden", "x"), ("HELLO", 2, "AUTH", "hidden", "hidden")])
+        shown = str(client.pipeline([("ACL", "LOG"), ("SLOWLOG", "GET", 100)])) + node.log_path.read_text()
+    assert "hidden" not in shown and shown.count('event=login outcome=failed user="(redacted)"') == 3
+
+
+@pytest.mark.parametrize(
+    ("environment", "settings", "reply"),
+    [([], {}, "DENIED"), (["KVORUM_PASSWORD=hidden"], {}, "NOAUTH"), ([], {"protected-mode": "no"}, "PONG")],
+)
+@pytest.mark.root
+def test_the_image_needs_a_password_or_an_opt_out(server, environment, settings, reply):
+    """The server and its client share a private network namespace, whose loopback device has a second address."""
+    address = "192.0.2.1"
+    prefix = ["unshare", "--net", "sh", "-c", f'ip link set lo up && ip address add {address}/32 dev lo && exec "$@"', "sh"]
+    if subprocess.run([*prefix, "true"], check=False).returncode != 0:
+        pytest.skip("cannot create a network namespace")
+    node = server({"defaults": ROOT / "configs/container.toml", **settings}, prefix=[*prefix, "env", *environment], start=False)
+    node.launch()
+    wait_until("the start", lambda: "Ready to accept" in node.log_tail())
+    ping = f"exec 3<>/dev/tcp/{address}/{node.port} && echo PING >&3; head -n 1 <&3"
+    client = ["nsenter", f"--net=/proc/{node.process.pid}/ns/net", "bash", "-c", ping]
+    line = subprocess.run(client, capture_output=True, text=True, timeout=60, check=False).stdout
+    assert line[1:].startswith(reply)
+    assert reply != "DENIED" or ("KVORUM_PASSWORD" in line and "--protected-mode no" in line)

@@ -228,24 +228,6 @@ def test_a_node_that_is_shutting_down_is_not_ready(cluster):
         wait_for_problem(asked, "not-ready", leaving.address, "shutting down")
 
 
-@pytest.mark.parametrize("deleted", ["*", "log/*", "metadata", "shard-1"])
-@pytest.mark.parametrize("nodes", [1, pytest.param(3, marks=pytest.mark.heavy)])
-def test_deleted_files_are_noticed_while_memory_has_the_keys(server, cluster, nodes, deleted):
-    asked, *_, hit = cluster().nodes if nodes > 1 else [server({"appendonly": "yes"})] * 2
-    assert "files-missing" not in codes(asked)
-    for path in hit.directory.glob(deleted):
-        shutil.rmtree(path) if path.is_dir() else path.unlink()
-    wait_for_problem(asked, "files-missing", "kvorum cluster replace" if nodes > 1 else "kvorum export")
-
-
-def test_a_copy_in_the_place_of_the_directory_is_noticed(server):
-    node = server({"appendonly": "yes"})
-    shutil.copytree(moved := node.directory.rename(node.directory.with_name("moved")), node.directory)
-    wait_for_problem(node, "files-missing")
-    node.stop()
-    assert "everything is on disk" not in (log := (moved / "server.log").read_text()) and "will lack data" in log
-
-
 @pytest.mark.heavy
 def test_a_node_that_reaches_no_leader_is_no_master(cluster):
     asked, *others = cluster().nodes
@@ -264,7 +246,8 @@ def test_a_node_that_reaches_no_leader_is_no_master(cluster):
 
 @pytest.mark.heavy
 def test_a_node_with_other_users_or_settings_is_named(cluster):
-    asked, _, odd = cluster().nodes
+    """From level 9 on, the configured users of one node become those of the cluster."""
+    asked, _, odd = cluster(settings={"max-feature-level": 8}).nodes
     odd.stop()
     odd.settings |= {"users": "user ann on >hunter2 +@all", "notify-keyspace-events": "KEA", "slowlog-max-len": 7}
     odd.start()

@@ -91,26 +91,22 @@ def test_first_start_loads_the_dump_once(server, engine):
         assert client.pipeline([("DBSIZE",), ("SELECT", 3), ("DBSIZE",)]) == [300, "OK", 0]
 
 
-def test_no_kind_of_save_replaces_a_foreign_file(beside):
-    files = {"dump.rdb": rdb(string(b"theirs")), "other.rdb": rdb(string(b"other"))}
-    node = beside(files, {"save": "3600 1", "enable-protected-configs": "yes"}).start()
+def test_no_kind_of_save_destroys_a_foreign_file(beside):
+    original, other = rdb(string(b"theirs")), rdb(string(b"other"))
+    node = beside({"dump.rdb": original, "other.rdb": other}, {"save": "3600 1", "enable-protected-configs": "yes"}).start()
     with node.client() as client:
         client.call("SET", "ours", 1)
         client.call("SAVE")
-        assert info(client, "persistence")["rdb_last_save_file"] == "kvorum-dump.rdb"
-        assert keys_in(node.directory / "kvorum-dump.rdb") == 2
+        assert keys_in(node.directory / "dump.rdb") == 2
         client.pipeline([("FLUSHALL",), ("CONFIG", "SET", "dbfilename", "other.rdb", "save", "1 1")])
         client.call("SET", "ours", 2)
-        wait_until("a save point", (node.directory / "kvorum-other.rdb").exists)
-        client.call("CONFIG", "SET", "dbfilename", "dump.rdb")
+        wait_until("a save point", lambda: info(client, "persistence")["rdb_last_bgsave_status"] == "err")
+        assert info(client, "persistence")["rdb_last_save_file"] == "kvorum-other.rdb"
+        client.call("CONFIG", "SET", "dbfilename", "dump.rdb", "save", "3600 1")
     assert node.stop() == 0
-    assert {name: (node.directory / name).read_bytes() for name in files} == files
-    assert keys_in(node.directory / "kvorum-dump.rdb") == 1
-
-    (node.directory / "dump.rdb").unlink()
-    node.start().call("SAVE")
+    assert [(node.directory / name).read_bytes() for name in ("dump.rdb.kept-1", "other.rdb")] == [original, other]
     assert keys_in(node.directory / "dump.rdb") == 1
-    assert not (node.directory / "kvorum-dump.rdb").exists()
+    assert sorted(path.name for path in node.directory.glob("*dump.rdb*")) == ["dump.rdb", "dump.rdb.kept-1"]
 
 
 def test_files_that_arrive_later_are_not_replaced(server):
@@ -183,7 +179,7 @@ def test_a_partial_load_is_never_served(beside):
 
 
 def test_save_points_keep_data_without_appendonly(server, engine):
-    node = server({"appendonly": "no", "save": "3600 1"}, engine)
+    node = server({"appendonly": "no"}, engine)
     node.call("SET", "stopped", 1)
     assert node.stop() == 0
     node.start().call("CONFIG", "SET", "maxmemory", "1gb")
@@ -193,13 +189,15 @@ def test_save_points_keep_data_without_appendonly(server, engine):
     assert node.call("CONFIG", "GET", "appendonly") == [b"appendonly", b"no"]
 
 
-def test_a_cache_starts_empty_until_it_gets_save_points(server):
-    node = server({"appendonly": "no"})
-    node.call("SET", "key", 1)
+def test_a_cache_starts_from_its_last_save(server):
+    node = server({"appendonly": "no", "save": ""})
+    node.call("SET", "unsaved", 1)
+    node.stop()
+    node.start().call("SET", "key", 1)
     with pytest.raises(Disconnected):
         node.call("SHUTDOWN", "SAVE")
     node.process.wait(60)
-    assert node.start().call("DBSIZE") == 0
+    assert node.start().call("KEYS", "*") == [b"key"]
     node.stop()
     node.settings["save"] = "3600 1"
     assert node.start().call("KEYS", "*") == [b"key"]
@@ -355,7 +353,7 @@ def test_rare_encodings_are_read_or_named(server, tmp_path):
     node, file, at = server(), tmp_path / "in.rdb", 4_000_000_000_000
     listpack = b"\x17\0\0\0\x03\0\x81f\x02\x81v\x02\xf4" + at.to_bytes(8, "little") + b"\x09\xff"
     candidates = b"\x16\x01a\x01\x81" + at.to_bytes(8, "big") + b"\x01f\x01v" + b"\x17\x01b" + short(listpack)
-    with_module_data = b"\xf3\x01abcd\x02\x07\x00" + string(b"c")
+    with_module_data = b"\xf3\x01abcd\x02\x00\x00" + string(b"c")
     file.write_bytes(b"REDIS0013" + candidates + b"\x02\x05empty\x00" + with_module_data + END)
     assert kvorum("import", file, "--port", node.port)[0] == 0
     assert [node.call("HPEXPIRETIME", key, "FIELDS", 1, "f") for key in "ab"] + [node.call("DBSIZE")] == [[at], [at], 3]
@@ -380,16 +378,12 @@ def test_the_header_names_the_version_that_the_values_need(server, tmp_path):
         node.call("HEXPIREAT", "hash", int(time.time()) + 9999, "FIELDS", 1, "field")
 
 
-def test_a_backup_beside_the_log_is_named_and_loads_in_an_empty_directory(server):
+def test_a_backup_loads_in_an_empty_directory(server):
     settings = {"appendonly": "no", "save": "60 1"}
     node = server(settings)
     node.call("SET", "backed-up", 1)
     node.call("SAVE")
     backup = (node.directory / "dump.rdb").read_bytes()
-    node.call("FLUSHALL")
-    node.stop()
-    (node.directory / "dump.rdb").write_bytes(backup)
-    assert "dump.rdb is not loaded" in node.start().log_tail()
     fresh = server(settings, start=False)
     (fresh.directory / "dump.rdb").write_bytes(backup)
     assert fresh.start().call("KEYS", "*") == [b"backed-up"]

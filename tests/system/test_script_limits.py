@@ -10,6 +10,7 @@ from harness import ReplyError, leader_ports, wait_until
 MIB = 1 << 20
 STEPS, MEMORY = "ended at script-max-steps", "ended at script-max-memory"
 LEVEL_4 = ["env", "KVORUM_NEWEST_LEVEL=4"]
+LEVEL_8 = ["env", "KVORUM_NEWEST_LEVEL=8"]
 ADDRESS_SPACE_4_GIB = ["prlimit", f"--as={4 << 30}"]
 
 
@@ -146,13 +147,24 @@ def test_an_entry_runs_as_it_did_at_its_level(server):
     node = server(PROBE_SETTINGS, prefix=LEVEL_4)
     assert probe(node) == PROBE_RESULTS[4]
     node.kill()
-    node.prefix = []
+    node.prefix = LEVEL_8
     assert node.start().call("MGET", *PROBES) == PROBE_RESULTS[4]
     # The interpreter now has the images of level 4 for the same texts.
     node.call("FLUSHALL")
     assert probe(node) == PROBE_RESULTS[5]
     node.kill()
+    node.prefix = []
     assert node.start().call("MGET", *PROBES) == PROBE_RESULTS[5]
+    node.call("FLUSHALL")
+    assert probe(node) == [PROBE_RESULTS[5][0], None, None, None]
+
+
+def test_steps_cost_what_they_did_at_level_8(server):
+    """Since level 9 a script that exhausts its budget stores nothing, so the probes no longer show the costs."""
+    script = "for i = 1, 99 do redis.call('copy', 'n', 'copy', 'replace') redis.call('incr', 'n') "
+    script += "cjson.decode(cjson.encode({('ab'):rep(i):gsub('%a', cmsgpack.pack)})) end "
+    script += "return {os.clock() * 1e8, tostring({}), collectgarbage('count')}"
+    assert server().call("EVAL", script, 0) == server(prefix=LEVEL_8).call("EVAL", script, 0)
 
 
 BUSY_FOR_A_WHILE = " local a, b = ('a'):rep(1e5) .. 1, ('a'):rep(1e5) .. 2 for i = 1, 4e4 do assert(a < b) end return 1"

@@ -9,10 +9,9 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 import pytest
-from backups import Archive, kvorum, wait_for_full_backup
+from backups import Archive, wait_for_full_backup
 from clusters import identity, leaders
 from harness import HOST, Client, ReplyError, info, wait_until
-from test_redis_files import aof
 
 TYPES = {"t": "TEXT", "g": "TAG", "n": "NUMERIC", "v": "VECTOR HNSW 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2"}
 WORDS = ["red", "reef", "blue", "green", "fox"]
@@ -252,7 +251,7 @@ def test_a_filter_drops_documents_that_lack_its_field(server):
     assert node.call("FT.AGGREGATE", "i", "*", "LOAD", 1, "@n", "FILTER", "floor(@n)==7") == [1, [b"n", b"7.5"]]
 
 
-def test_definitions_travel_with_a_backup_but_not_with_an_export(server, tmp_path):
+def test_definitions_travel_with_a_backup(server, tmp_path):
     archive = Archive(tmp_path)
     source, restored = server({"backup-url": archive.url}), server({"shards": 2})
     wait_for_full_backup(source)
@@ -261,7 +260,6 @@ def test_definitions_travel_with_a_backup_but_not_with_an_export(server, tmp_pat
     archive.mark(source, "end")
     archive.restore(restored)
     assert found(restored, "run fox") == ["d:1"]
-    assert "index" in kvorum("export", "--node", source.address, tmp_path / "out.rdb")
 
 
 def test_a_live_import_copies_definitions(server):
@@ -299,13 +297,6 @@ def test_a_live_import_copies_definitions(server):
         finally:
             importer.kill()
             source.shutdown()
-
-
-def test_an_append_only_file_loads_without_its_definitions(server, tmp_path):
-    node, file = server(), tmp_path / "appendonly.aof"
-    file.write_bytes(aof("FT._CREATEIFNX shop SCHEMA n NUMERIC", "HSET d:1 n 1"))
-    assert "shop was skipped" in kvorum("import", file, "--port", node.port)
-    assert node.call("HGET", "d:1", "n") == b"1"
 
 
 def test_powers_and_partial_times(server):

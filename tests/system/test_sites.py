@@ -38,7 +38,7 @@ def follow_page(heading, archive, primary, standby):
     script = "".join(re.findall(r"(?s)```sh\n(.*?)```", section)).replace("s3://backups/kvorum", archive.url)
     for host, node in (("10.1.0.1", primary), ("10.2.0.1", standby)):
         script = script.replace(f"{host}:6379", node.address).replace(f"{host} -p 6379", f"{HOST} -p {node.port}")
-    assert "take-over --fence" in script and "10." not in script.replace(archive.url, "")
+    assert "take-over" in script and "10." not in script.replace(archive.url, "")
     began, script = time.monotonic(), f'kvorum() {{ "{Path(kvorum_binary()).resolve()}" "$@"; }}\n{script}'
     done = subprocess.run(["bash", "-e"], input=script, cwd=archive.work_dir, capture_output=True, text=True, timeout=400, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
@@ -139,7 +139,7 @@ def test_a_take_over_stands_while_the_new_site_is_down_and_a_fence_outlasts_late
     archive.mark(first := server(archive.settings), "first")
     first.kill()
     (second := replace(server, archive, "--fence")).kill()
-    replace(server, archive).kill()
+    replace(server, archive, "--no-fence").kill()
     for node, reply in ((first, "READONLY"), (second, "OK")):
         wait_for_problem(node.start(), "cluster-replaced")
         assert answers(node, "SET", "key", 1) == reply

@@ -124,11 +124,10 @@ def test_a_pause_waits_for_a_write_whose_rows_are_being_read(server):
     with node.client() as slow, node.client() as other:
         read_from_disk(node, other)
         send_and_hold(node, slow, "key:0080", ("SET", "key:0080", "late"))
-        # It waits for a second, and then gives up.
-        assert other.call("CLIENT", "PAUSE", 60_000, "WRITE") == "OK"
-        wait_until("the pause has noticed the write", lambda: "still in flight" in node.log_tail(), within_s=10)
+        assert "still in flight" in str(other.pipeline([("CLIENT", "PAUSE", 60_000, "WRITE")])[0])
         node.call("DEBUG", "HOLD-READ", "OFF")
         assert slow.read() == "OK"
+        assert wait_until("a complete pause", lambda: other.call("CLIENT", "PAUSE", 60_000, "WRITE")) == "OK"
 
 
 @pytest.mark.heavy

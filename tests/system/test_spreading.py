@@ -36,7 +36,8 @@ def cpu_of(work, node, *names):
 
 
 def test_workers_serve_forwarded_reads(cluster):
-    leader, follower, _ = leader_first(cluster(settings=SETTINGS))
+    # With read-index, the raft thread confirms each pipeline, which would count as serving it.
+    leader, follower, _ = leader_first(cluster(settings=SETTINGS | {"read-policy": "lease"}))
     leader.call("SET", "key", "value")
     with follower.client() as client:
 

@@ -1,10 +1,8 @@
-"""CI's make targets together run every case that is not marked `slow`, and the quick suite says what it lacks."""
+"""CI's make targets together run every case that is not marked `slow`, and the quick suite needs no tool that it does not install."""
 
-import os
 import re
 import shlex
 import shutil
-import subprocess
 import sys
 
 import peers
@@ -31,7 +29,7 @@ def collected(*arguments):
 @pytest.mark.heavy
 def test_ci_runs_every_case_but_the_slow_ones():
     suites = []
-    for target in re.findall(r"(?m)^make (test\S*)", (ROOT / ".ci/run").read_text()):
+    for target in re.findall(r"(?m)^(?:\S+ )?make (test\S*)", (ROOT / ".ci/run").read_text()):
         (arguments,) = re.findall(r"pytest --numprocesses \d+ (.*)", run_program("make", "--dry-run", target))
         suites.append(collected(*shlex.split(arguments)))
     quick, rest = suites
@@ -41,20 +39,13 @@ def test_ci_runs_every_case_but_the_slow_ones():
     assert "test_build.py::test_lint_with_the_compiler" in rest
 
 
-@pytest.mark.parametrize(("skip_missing", "verdict"), [("yes", "1 failed, 2 skipped"), ("no", "3 failed")])
-def test_a_missing_tool_is_a_skip_only_if_make_allows_it(tmp_path, skip_missing, verdict):
-    (tmp_path / "test_tools.py").write_text("""
-import harness, subprocess
-def test_started(): subprocess.run(["redis-cli", "--version"])
-def test_required(): harness.require("redis-cli")
-def test_other_file(): open("absent")
-""")
-    shutil.copy(ROOT / "tests/conftest.py", tmp_path)
-    command = [sys.executable, "-m", "pytest", "-c", ROOT / "tests/pytest.ini", "--rootdir=.", "--confcutdir=.", "."]
-    environment = os.environ | {"KVORUM_SKIP_MISSING": skip_missing, "PATH": str(tmp_path)}
-    output = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True).stdout
-    assert verdict in output, output
-    assert ("2 x needs redis-cli" in output) == (skip_missing == "yes")
+@pytest.mark.peer
+def test_the_bare_path_has_only_what_make_test_installs():
+    script = 'for name; do if command -v "$name" >/dev/null; then echo "$name"; fi; done'
+    tools = ["sed", "cc", "cargo", "python3", "redis-cli"]
+    assert shutil.which("tclsh")
+    found = run_program("scripts/with-bare-path", "sh", "-c", script, "sh", *tools, "tclsh", "redis-server", "promtool")
+    assert found.split() == tools
 
 
 @pytest.mark.parametrize(("banner", "is_redis"), [("Redis server v=7.0.15", True), ("Valkey server v=9.1.0", False)])

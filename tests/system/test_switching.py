@@ -71,7 +71,8 @@ def test_other_peoples_files_stay_unchanged(instance, home, conf, seed):
     engine = ["hash", "lsm", "btree"][seed % 3]
     # With odd seeds the names are taken before the first start. Otherwise files arrive between kvorum's own.
     early = draw.sample(INSIDE_FOLDERS + RESERVED, 12) if seed % 2 else []
-    files = write(home, {name: draw.randbytes(30) for name in early} | {"dump.rdb": rdb(string(b"theirs"))})
+    files = write(home, {name: draw.randbytes(30) for name in early})
+    files["dump.rdb.kept-1"] = write(home, {"dump.rdb": rdb(string(b"theirs"))})["dump.rdb"]
     modes = [*draw.choices(["cache", "save points"], k=2), "save points", "cache", "cache", "append only", "append only"]
     port = free_port()
     for number, mode in enumerate(modes):
@@ -143,9 +144,9 @@ def test_an_upgrade_gives_no_instance_the_data_of_another(instance, server, home
     old = server({"dbfilename": "a.rdb", "save": "3600 1", "appendonly": "no"}, directory=home)
     old.call("APPEND", "who", "!")
     old.stop()
-    for name in ("kvorum-instance", "kvorum-redis-files"):
+    for name in ("kvorum-instance", "kvorum-redis-files", "kvorum-saves"):
         (home / name).unlink()
-    assert "kvorum-a.rdb" in refusal(instance("dbfilename b.rdb"))
+    assert "saved a.rdb" in refusal(instance("dbfilename b.rdb"))
     assert [instance(f"dbfilename {name}.rdb").start().call("GET", "who") for name in "ab"] == [b"a!", b"b"]
 
 
@@ -172,7 +173,7 @@ def test_the_layout_of_earlier_releases_opens(instance, server, home):
     node = server(directory=home)
     node.call("SET", "ours", 1)
     node.stop()
-    for name in ("kvorum-instance", "kvorum-redis-files"):
+    for name in ("kvorum-instance", "kvorum-redis-files", "kvorum-saves"):
         (home / name).unlink()
     later = (home / "CLEAN").stat().st_mtime + 60
     os.utime(home / "dump.rdb", (later, later))
@@ -186,19 +187,17 @@ def test_the_layout_of_earlier_releases_opens(instance, server, home):
     ("conf", "before", "after"),
     [
         ("", {"dump.rdb": rdb(string(b"older"))}, {"dump.rdb": rdb(string(b"later"))}),
-        ('save ""', {"dump.rdb": rdb(string(b"older"))}, {"dump.rdb": rdb(string(b"later"))}),
         ("", {}, {"dump.rdb": rdb(string(b"later"))}),
         ("appendonly yes", {MANIFEST: listing("i"), INCR: b""}, {INCR: SET}),
         ("appendonly yes", {}, {"appendonly.aof": SET}),
     ],
-    ids=["rdb", "cache", "new rdb", "manifest", "new aof"],
+    ids=["rdb", "new rdb", "manifest", "new aof"],
 )
 def test_files_that_redis_wrote_after_a_trial_need_a_choice(instance, server, home, conf, before, after, choice):
     write(home, before)
     node = instance(conf).start()
     node.call("SET", "trial", 1)
-    node.call("SAVE")
-    node.stop()
+    node.kill()
     write(home, before)
     assert "not loaded: /" not in node.start().log_tail(), "only the times have changed"
     node.stop()
@@ -221,14 +220,14 @@ def test_files_that_redis_wrote_after_a_trial_need_a_choice(instance, server, ho
 @pytest.mark.parametrize(
     ("flags", "advice"),
     [
-        (["--appendonly", "no", "--dir", "."], '--save "3600 1"'),
-        (["--include", "part.conf"], '--save "3600 1"'),
+        (["--appendonly", "no"], "--dir ."),
+        (["--include", "part.conf"], "--dir ."),
         (["--save", "30", "1"], "--dir ."),
         ([], "--dir ."),
     ],
 )
 def test_flags_that_would_lose_the_data_are_refused_with_advice_that_works(instance, home, flags, advice):
-    write(home, {"dump.rdb": rdb(string(b"theirs")), "part.conf": b"appendonly no\ndir .\n"})
+    write(home, {"dump.rdb": rdb(string(b"theirs")), "part.conf": b"appendonly no\n"})
     for _ in range(2):
         assert advice in refusal(instance(None, *flags))
     node = instance(None, *flags, *shlex.split(advice)).start()
@@ -238,7 +237,6 @@ def test_flags_that_would_lose_the_data_are_refused_with_advice_that_works(insta
 
 
 def test_flags_that_mean_something_else_to_redis_give_a_warning(tmp_path):
-    assert '--save "3600 1"' in check(tmp_path, "--appendonly", "no").stdout
     assert "--appendonly no" in check(tmp_path, "--save", "").stdout
     assert "warning" not in check(tmp_path, *MODES["cache"]).stdout
 
@@ -256,7 +254,11 @@ def test_stock_modules_are_accepted(tmp_path):
 def test_a_full_cache_loads(instance, home, policy, file):
     expiry = b"\xfc" + (1 << 42).to_bytes(8, "little")
     write(home, {file: rdb(*(expiry + b"\0" + text(b"%d" % n) + text(os.urandom(10000)) for n in range(2000)))})
-    node = instance(f"appendonly yes\nmaxmemory 12mb\nmaxmemory-policy {policy}").start()
+    node = instance(f"appendonly yes\nmaxmemory 12mb\nmaxmemory-policy {policy}")
+    if policy != "noeviction":
+        assert "would be evicted" in refusal(node)
+        node.arguments += ["--accept-data-loss", "yes"]
+    node.start()
     with node.client() as client:
         assert info(client, "persistence")["rdb_last_load_keys_loaded"] == "2000"
         wait_until("the warning", lambda: "exceeds maxmemory" in node.log_tail())

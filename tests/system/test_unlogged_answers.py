@@ -45,10 +45,10 @@ def unlogged_requests(a, b):
     return [([command], reply) for command, reply in commands] + [(block, [None, None])]
 
 
-@pytest.mark.parametrize("chosen_by", ["setting", "connection"])
-def test_read_index_trusts_no_lease(cluster, request, tmp_path, chosen_by):
+@pytest.mark.parametrize(("setting", "own_policy"), [(None, None), ("follower", None), ("lease", "read-index")])
+def test_only_the_lease_policy_trusts_a_lease(cluster, request, tmp_path, setting, own_policy):
     (config := tmp_path / "two.toml").write_text('[[keyspace]]\nname = "disk"\nprefix = "d:"\nengine = "lsm"\n')
-    policy = {"read-policy": "read-index"} if chosen_by == "setting" else {}
+    policy = {"read-policy": setting} if setting else {}
     made = cluster(shards=4, settings=SETTINGS | policy | {"config": config}, start=False)
     network = start_behind_proxies(made, request)
     led = [name for shard, name in leaders(made.nodes[0]).items() if shard != "metadata"]
@@ -58,8 +58,8 @@ def test_read_index_trusts_no_lease(cluster, request, tmp_path, chosen_by):
 
     def connect(node):
         client = node.client()
-        if chosen_by == "connection":
-            client.call("CLIENT", "READ-POLICY", "read-index")
+        if own_policy:
+            client.call("CLIENT", "READ-POLICY", own_policy)
         return client
 
     for node in made.nodes:

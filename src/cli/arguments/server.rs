@@ -16,6 +16,8 @@ use crate::settings::{Flag, Kind, Setting, Sources};
 /// The cluster secret may be passed in this environment variable, because every user of the machine can read a command
 /// line.
 pub(super) const SECRET_VARIABLE: &str = "KVORUM_CLUSTER_SECRET";
+/// The default of `requirepass`. The command-line tools log in with the same variable.
+pub(super) const PASSWORD_VARIABLE: &str = "KVORUM_PASSWORD";
 
 /// Parses the arguments after `server`.
 pub(super) fn parse(args: &[OsString]) -> Result<Invocation, clap::Error> {
@@ -71,6 +73,12 @@ pub(super) fn parse(args: &[OsString]) -> Result<Invocation, clap::Error> {
         }
     }
     gather_cluster_secrets(&mut sources.flags);
+    // Only the image, which has a file of defaults, takes its password from the variable. In an operator's shell, the
+    // variable holds the login of the command-line tools.
+    let is_servers = sources.defaults.is_some() && std::env::var_os("KVORUM_USER").is_none_or(|user| user == "default");
+    let password = std::env::var_os(PASSWORD_VARIABLE).filter(|password| is_servers && !password.is_empty());
+    let password = password.map(OsString::into_string).transpose();
+    sources.password = password.map_err(|_| usage(&format!("{PASSWORD_VARIABLE} is not valid UTF-8")))?;
     sources.memory_limit_bytes = crate::server::monitoring::memory::container_limit();
     Ok(Invocation::Server { sources, only_checks })
 }

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use clap::builder::ValueParser;
 use clap::{Arg, ArgAction, ArgGroup, ArgMatches, Command};
 
-use super::restore::{Destination, Restore};
+use super::restore::{Destination, Restore, Users};
 use super::storage::Storage;
 use super::{BackupCommand, BackupOptions, time};
 use crate::backup::{ChainId, Scope, Target};
@@ -77,9 +77,11 @@ pub(in crate::cli) fn backup_command() -> Command {
             asking("mark", "Names the present instant, and waits until it is restorable")
                 .args([name.clone(), flag("keep", "Keep the mark beyond backup-retention")]),
             asking("release", "Lets retention delete a kept mark").arg(name),
-            asking("take-over", "Continues an archive that another server or cluster has written")
-                .arg(flag("fence", "Make the old writer refuse writes as soon as it can read the archive")),
-            asking("unfence", "Lets a server or cluster accept writes again after a take-over with --fence"),
+            asking("take-over", "Continues an archive that another server or cluster has written").args([
+                flag("fence", "Make the old writer refuse writes as soon as it can read the archive [default]"),
+                flag("no-fence", "Let the old writer keep accepting writes").conflicts_with("fence"),
+            ]),
+            asking("unfence", "Lets a server or cluster accept writes again after a take-over"),
             asking("status", "Shows whether backups work, and the age of the newest restorable point"),
             reading("list", "Lists the restorable times, full backups and marks").arg(flag("json", "Print JSON")),
             reading("verify", "Checks that no object of the archive is damaged or missing")
@@ -114,6 +116,8 @@ pub(in crate::cli) fn restore_command() -> Command {
             of_node("replace", "Delete the target's keys; with --prefix or --db, overwrite those of the same name"),
             of_node("ignore-keyspaces", "Go on although the target may evict keys that the source protected"),
             of_node("keep-users", "Leave the target's users as they are"),
+            of_node("restore-users", "Restore the users of the restored instant, even those revoked since")
+                .conflicts_with_all(["keep-users", "keys-only", "prefix", "db"]),
             of_node("keep-settings", "Leave the target's settings as they are"),
             flag("shift-expiry", "Give keys and hash fields the time to live that they had at the restored instant"),
             flag("dry-run", "Show which instant would be restored, and change nothing"),
@@ -143,7 +147,7 @@ pub(in crate::cli) fn backup_options(matches: &ArgMatches) -> BackupOptions {
         "now" => BackupCommand::Now { node, waits: !matches.get_flag("no-wait") },
         "mark" => BackupCommand::Mark { node, name: mark(), is_kept: matches.get_flag("keep") },
         "release" => BackupCommand::Release { node, name: mark() },
-        "take-over" => BackupCommand::TakeOver { node, fences: matches.get_flag("fence") },
+        "take-over" => BackupCommand::TakeOver { node, fences: !matches.get_flag("no-fence") },
         "unfence" => BackupCommand::Unfence { node },
         "status" => BackupCommand::Status { node },
         "list" => BackupCommand::List { storage: Storage::of(matches, Some(node)), json: matches.get_flag("json") },
@@ -179,7 +183,11 @@ pub(in crate::cli) fn restore_options(matches: &ArgMatches) -> BackupOptions {
         destination: file.map_or_else(|| Destination::Node(node_of(matches)), Destination::File),
         work_dir: work_dir_of(matches),
         replaces: matches.get_flag("replace"),
-        keeps_users: matches.get_flag("keep-users"),
+        users: match (matches.get_flag("keep-users"), matches.get_flag("restore-users")) {
+            (true, _) => Users::Keep,
+            (_, true) => Users::OfInstant,
+            _ => Users::Newest,
+        },
         keeps_settings: matches.get_flag("keep-settings"),
         shifts_expiry: matches.get_flag("shift-expiry"),
         is_dry_run: matches.get_flag("dry-run"),

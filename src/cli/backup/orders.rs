@@ -128,13 +128,38 @@ pub(super) fn release(node: &Node, name: &str) -> anyhow::Result<String> {
 
 /// Makes a server or cluster the archive's writer, and waits for its full backup.
 pub(super) fn take_over(node: &Node, fences: bool) -> anyhow::Result<String> {
-    open(node)?.call(&["BACKUP", "TAKEOVER", "FENCE"][..2 + usize::from(fences)])?;
+    open(node)?.call(&["BACKUP", "TAKEOVER", if fences { "FENCE" } else { "NOFENCE" }])?;
     now(node, true)
 }
 
 pub(super) fn unfence(node: &Node) -> anyhow::Result<String> {
     open(node)?.call(&["BACKUP", "UNFENCE"])?;
     Ok("writes are accepted again; they are not backed up until you change backup-url or run 'take-over'\n".to_owned())
+}
+
+/// What a node that has not been replaced knows of its own backups.
+pub(super) struct OwnBackups {
+    pub(super) chain: String,
+    pub(super) last_full: UnixMs,
+    pub(super) is_continuous: bool,
+}
+
+/// Returns `None` for a replaced node, and if the user may not ask.
+pub(super) fn own_backups(node: &Node) -> Result<Option<OwnBackups>, AdminError> {
+    let status = match Status::of(&mut open(node)?) {
+        Err(AdminError::Refused { .. }) => return Ok(None),
+        status => status?,
+    };
+    Ok((status.number("enabled") > 0 && status.number("replaced") == 0).then(|| OwnBackups {
+        chain: status.text("chain").to_owned(),
+        last_full: UnixMs(status.text("last_full_id").parse().unwrap_or(0)),
+        is_continuous: status.number("continuous") > 0,
+    }))
+}
+
+/// Waits until all writes of a node's server or cluster are in its archive, under a mark with this name.
+pub(super) fn archive_as(node: &Node, name: &str) -> Result<(), AdminError> {
+    order(&mut open(node)?, &["MARK", name]).map(drop)
 }
 
 /// Returns the storage error that keeps a node from taking backups, if there is one.

@@ -92,6 +92,11 @@ pub(super) fn check(node: &Node, may_have_keys: bool) -> anyhow::Result<(Pipelin
     connect(node, may_have_keys).map(|(connection, status)| (connection, status.keyspaces))
 }
 
+/// Returns whether the target has an unfinished restore.
+pub(super) fn is_closed(node: &Node) -> anyhow::Result<bool> {
+    connect(node, true).map(|(_, status)| status.is_closed)
+}
+
 /// Closes the target, loads the backup, and reopens the target. Returns the lines to print.
 pub(super) fn restore(node: &Node, dump: &Dump<'_>, replaces: bool) -> anyhow::Result<Vec<String>> {
     let (mut connection, status) = connect(node, replaces)?;
@@ -114,10 +119,18 @@ pub(super) fn restore(node: &Node, dump: &Dump<'_>, replaces: bool) -> anyhow::R
         }
         begun => begun.map_err(Into::into).and_then(|_| fill(connection, node, dump, status.is_cluster)),
     };
-    filled.map_err(|error| anyhow!("{error:#}\n{STAYS_CLOSED}"))
+    let (lines, has_indexes) = filled.map_err(|error| anyhow!("{error:#}\n{STAYS_CLOSED}"))?;
+    ensure!(has_indexes, "{}", lines.join("\n").trim_end());
+    Ok(lines)
 }
 
-fn fill(mut connection: Pipeline, node: &Node, dump: &Dump<'_>, is_cluster: bool) -> anyhow::Result<Vec<String>> {
+/// Returns the lines to print, and whether the search indexes were created.
+fn fill(
+    mut connection: Pipeline,
+    node: &Node,
+    dump: &Dump<'_>,
+    is_cluster: bool,
+) -> anyhow::Result<(Vec<String>, bool)> {
     let Definitions { users, settings, scripts, indexes, keeps_libraries } = &dump.definitions;
     let indexes = indexes.clone().map_or_else(|| crate::cli::indexes::definitions(&mut connection), Ok)?;
     empty(&mut connection)?;
@@ -136,10 +149,10 @@ fn fill(mut connection: Pipeline, node: &Node, dump: &Dump<'_>, is_cluster: bool
         connection.call_with_retry(&[b"SCRIPT", b"LOAD", script], true)?;
     }
     check_count(&mut connection, &loaded)?;
-    if let Err(error) = indexed {
+    if let Err(error) = &indexed {
         lines.push(format!("cannot create the search indexes: {error}\n{}", crate::cli::indexes::note(&indexes)));
     }
-    let mut changes_configuration = users.is_some();
+    let mut changes_configuration = false;
     for (name, value) in settings {
         if connection.setting(name)?.as_ref() != Some(value) {
             connection.set(name, value).with_context(|| format!("cannot set {name}; --keep-settings skips it"))?;
@@ -153,12 +166,9 @@ fn fill(mut connection: Pipeline, node: &Node, dump: &Dump<'_>, is_cluster: bool
         lines.push("the default user was kept, because in the backup it has no password".to_owned());
     }
     if changes_configuration && !is_cluster {
-        lines.push(
-            "to keep users and settings across a restart, run CONFIG REWRITE, and ACL SAVE if there is an aclfile"
-                .into(),
-        );
+        lines.push("to keep these settings across a restart, run CONFIG REWRITE".into());
     }
-    Ok(lines)
+    Ok((lines, indexed.is_ok()))
 }
 
 /// Deletes all keys. Sends FLUSHALL only if there are any, because the command may be disabled.

@@ -28,73 +28,64 @@ const DIFFERENCES_SHOWN_MAX: u64 = 20;
 
 /// The expiry of each copied key, keyed by a hash of its database and name.
 type Copied = HashMap<[u8; 16], UnixMs>;
-const NEVER: UnixMs = UnixMs(i64::MAX);
+pub(super) const NEVER: UnixMs = UnixMs(i64::MAX);
 
 fn hash(db: Db, key: &[u8]) -> [u8; 16] {
     XxHash3_128::oneshot_with_seed(db.0.into(), key).to_le_bytes()
 }
 
 /// Returns a time slightly in the future. A key that expires before then may already be gone on only one side.
-fn horizon() -> UnixMs {
+pub(super) fn horizon() -> UnixMs {
     UnixMs(clock::now().0 + TIME_SLACK_MS)
 }
 
-/// Runs the copy. Returns the text to print, and whether the target has everything that the source has.
-pub(super) fn copy(node: &Node, options: &ImportOptions) -> Result<(String, bool), AdminError> {
-    let (mut source, mut tally) = (Source::open(node, options.db)?, Tally::new());
+/// Runs the copy. Returns the text to print, and `false` if keys are missing that `tally` does not count.
+pub(super) fn copy(node: &Node, options: &ImportOptions, tally: &mut Tally) -> Result<(String, bool), AdminError> {
+    let mut source = Source::open(node, options.db)?;
     let mut parts = source.parts()?;
+    let (libraries, commands) = definitions(&mut source.connect(&node.address)?.connection, options.db, tally)?;
     if options.check {
-        check(&mut source, &mut parts, &mut tally)?;
+        tally.functions = libraries.len() as u64;
+        commands.iter().for_each(|it| tally.index(it, indexes::check(it).map_err(|why| why.to_string())));
+        check(&mut source, &mut parts, tally)?;
         report(&parts);
         // A check may run while clients still write, so missing keys are tolerated if the key count changed during the
         // scan.
         let is_listed = parts.iter().flat_map(|part| &part.shortfall).all(|shortfall| shortfall.has_changed);
-        return Ok((
-            format!("{}, {} keys{}\n", node.address, tally.read, tally.notes()),
-            tally.is_complete() && is_listed,
-        ));
+        return Ok((format!("{}, {} keys{}\n", node.address, tally.read, tally.notes()), is_listed));
     }
-    let mut sender = Sender::open(&options.node, options.replace, &mut tally)?;
+    let mut sender = Sender::open(&options.node, options.replace, tally)?;
     let what = options.db.map_or_else(|| "all databases".to_owned(), |db| format!("only database {db}"));
     terminal::print(format_args!(
         "copying {what} from {} to {}\nAll writers of the source must stop first: later changes are not copied.\n",
         node.address, options.node.address
     ));
-    let has_definitions = copy_definitions(&mut source.connect(&node.address)?.connection, &mut sender, options.db)?;
+    libraries.iter().try_for_each(|text| sender.library(text))?;
+    commands.iter().try_for_each(|command| sender.index(command))?;
     let copied = copy_keys(&mut source, &mut parts, &mut sender)?;
-    let (verdict, is_equal) = match tally.is_complete() {
+    let (verdict, is_equal) = match tally.has_all_keys() || options.accepts_loss {
         true => compare(&mut source, &options.node, copied)?,
-        false => ("INCOMPLETE: keys were skipped, so both sides were not compared".to_owned(), false),
+        false => ("keys were skipped, so both sides were not compared".to_owned(), false),
     };
-    Ok((format!("{}\n{verdict}\n", tally.summary()), is_equal && has_definitions))
+    Ok((format!("{}\n{verdict}\n", tally.summary()), is_equal))
 }
 
-/// Copies function libraries and search indexes. Returns `false` if listing or creating an index failed.
-fn copy_definitions(source: &mut Pipeline, sender: &mut Sender<'_>, only: Option<u16>) -> Result<bool, AdminError> {
-    match source.libraries() {
-        Err(error @ AdminError::Refused { .. }) => {
-            terminal::print(format_args!("warning: functions are left out: {error}\n"))
+/// Reads the function libraries, and the commands that create the search indexes. Accounts for those that it cannot.
+fn definitions(
+    source: &mut Pipeline,
+    only: Option<u16>,
+    tally: &mut Tally,
+) -> Result<(Vec<Vec<u8>>, Vec<indexes::Command>), AdminError> {
+    let libraries = match source.libraries() {
+        Err(AdminError::Refused { message, .. }) => {
+            tally.miss(&format!("cannot read the function libraries: {message}; the user needs +function|dump"));
+            Vec::new()
         }
-        libraries => libraries?.iter().try_for_each(|text| sender.library(text))?,
-    }
-    let wanted = match if only.unwrap_or(0) == 0 { indexes::definitions(source) } else { Ok(Vec::new()) } {
-        Err(error @ AdminError::Refused { .. }) => {
-            terminal::print(format_args!(
-                "INCOMPLETE: cannot list the search indexes; create them on the target: {error}\n"
-            ));
-            return Ok(false);
-        }
-        wanted => wanted?,
+        libraries => libraries?,
     };
-    let (target, mut is_complete) = (sender.select(Db(0))?, true);
-    let present = if wanted.is_empty() { Vec::new() } else { indexes::definitions(target)? };
-    for command in wanted.iter().filter(|it| !present.iter().any(|other| other[..2] == it[..2])) {
-        if let Err(error) = target.call_with_retry(&Vec::from_iter(command.iter().map(Vec::as_slice)), false) {
-            terminal::print(format_args!("skipped search index {}: {error}\n", text::key(&command[1])));
-            is_complete = false;
-        }
-    }
-    Ok(is_complete)
+    let listing = if only.unwrap_or(0) == 0 { indexes::list(source)? } else { indexes::Listing::default() };
+    listing.missing.iter().for_each(|what| tally.miss(what));
+    Ok((libraries, listing.commands))
 }
 
 /// For each database of each primary, warns if SCAN missed keys. Otherwise prints its key count, if there are several
@@ -115,11 +106,25 @@ fn decode(payload: &[u8]) -> anyhow::Result<Object> {
     Ok(rdb::restore(&translate_payload(payload)?)?)
 }
 
+/// Returns whether to store a DUMP payload. Accounts for the parts of it that would be lost.
+fn admits(tally: &mut Tally, db: Db, key: &[u8], payload: &[u8]) -> bool {
+    if rdb::has_module_data(payload) {
+        tally.miss(&format!(
+            "skipped the data that a module has attached to key {} in database {}",
+            text::key(key),
+            db.0
+        ));
+    }
+    tally.admits(db, key, payload)
+}
+
 fn check(source: &mut Source<'_>, parts: &mut [Part], tally: &mut Tally) -> Result<(), AdminError> {
     source.walk(parts, "checked", |dumper, db, keys| {
         dumper.dump(keys.iter().map(Vec::as_slice), |key, (payload, _)| {
             tally.read += 1;
-            decode(&payload).err().inspect(|error| tally.fail(db, key, &error.to_string()));
+            if admits(tally, db, key, &payload) {
+                decode(&payload).err().inspect(|error| tally.fail(db, key, &error.to_string()));
+            }
             Ok(())
         })
     })
@@ -145,6 +150,7 @@ fn copy_keys(source: &mut Source<'_>, parts: &mut [Part], sender: &mut Sender<'_
                 return Ok(());
             }
             match translated {
+                Ok(_) if !admits(sender.tally, db, key, &payload) => {}
                 Ok(payload) => {
                     let value = value_of(&payload).expect("a payload has a footer");
                     sender.key(Entry {

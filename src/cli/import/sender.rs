@@ -7,9 +7,12 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::super::pipeline::{ATTEMPT_PAUSE, ATTEMPTS_MAX, Pipeline};
-use super::super::{AdminError, Node};
+use super::super::{AdminError, Node, indexes};
 use super::STOPPED;
+use super::copy::{NEVER, horizon};
+use super::evictions::StoredKeys;
 use super::tally::Tally;
+use super::whole::end_of;
 use crate::clock;
 use crate::limits::BULK_MAX_BYTES_DEFAULT;
 use crate::ordered::IntoTree;
@@ -18,16 +21,18 @@ use crate::resp::error_kind::ErrorKind;
 use crate::storage::rdb;
 use crate::storage::rdb::file::Entry;
 use crate::types::slot::client_slot_of;
-use crate::types::{Db, SLOT_COUNT, human};
+use crate::types::{Db, SLOT_COUNT, UnixMs, human};
 
 /// A batch is sent once it has this many bytes, or `BATCH_KEYS` requests.
 const BATCH_BYTES: usize = 1 << 20;
 const BATCH_KEYS: usize = 512;
 
-/// A RESTORE request.
+/// A RESTORE, or the EXISTS that looks for its key afterwards.
 struct Request {
     db: Db,
     args: Vec<Vec<u8>>,
+    /// The time from which the key may be gone. Known only if the target may evict.
+    ends_at: UnixMs,
     attempts: usize,
 }
 
@@ -165,6 +170,7 @@ impl<'i> Sender<'i> {
             self.tally.fail(db, &key, &reason);
             return Ok(());
         }
+        let ends_at = self.tally.stored_keys.as_ref().and_then(|_| end_of(&entry)).unwrap_or(NEVER);
         let args = entry.into_restore(self.replace);
         if let Some(long) = args.iter().find(|arg| arg.len() > self.value_bytes_max) {
             let message = format!(
@@ -174,8 +180,37 @@ impl<'i> Sender<'i> {
             self.tally.fail(db, &key, &message);
             return Ok(());
         }
-        self.push(Request { db, args, attempts: 0 })?;
+        self.submit(Request { db, args, ends_at, attempts: 0 })
+    }
+
+    fn submit(&mut self, request: Request) -> Result<(), AdminError> {
+        self.push(request)?;
         if self.again.0.is_empty() { Ok(()) } else { self.finish() }
+    }
+
+    /// Executes an FT.CREATE or FT.ALIASADD.
+    pub(super) fn index(&mut self, command: &[Vec<u8>]) -> Result<(), AdminError> {
+        let replaces = self.replace;
+        self.finish()?;
+        let node = if self.links[0].selected == Db(0) { &mut self.links[0].node } else { self.select(Db(0))? };
+        let outcome = indexes::create(node, command, replaces)?;
+        self.tally.index(command, outcome);
+        Ok(())
+    }
+
+    /// Notes the keys that are stored from now on for [`Self::find_evicted`], if the target may evict.
+    pub(super) fn watch_evictions(&mut self) -> Result<(), AdminError> {
+        if self.tally.stored_keys.is_none() {
+            self.tally.stored_keys = StoredKeys::for_target(&mut self.links[0].node)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn find_evicted(&mut self, keys: StoredKeys) -> Result<(), AdminError> {
+        keys.for_each(|db, key, ends_at| {
+            self.submit(Request { db, args: vec!["EXISTS".into(), key], ends_at, attempts: 0 })
+        })?;
+        self.finish()
     }
 
     /// Returns the reason if the server rejects this database. The first SELECT of each database is sent by itself: if
@@ -227,7 +262,16 @@ impl<'i> Sender<'i> {
                     (Value::Error(message), None) => {
                         return Err(self.links[position].node.strange(&format!("SELECT failed: {message}")));
                     }
-                    (_, request) => self.tally.stored += u64::from(request.is_some()),
+                    (reply, Some(Request { db, args, ends_at, .. })) if args[0] == b"EXISTS" => {
+                        if reply.text() == "0" && ends_at > horizon() {
+                            self.tally.evict(db, &args[1]);
+                        }
+                    }
+                    (_, Some(Request { db, args, ends_at, .. })) => {
+                        self.tally.stored += 1;
+                        self.tally.stored_keys.as_mut().map_or(Ok(()), |keys| keys.add(db, &args[1], ends_at))?;
+                    }
+                    (_, None) => {}
                 }
             }
         }
@@ -249,6 +293,10 @@ impl<'i> Sender<'i> {
                 }
                 self.again.1 |= verdict == Verdict::Retry || request.attempts > 0;
                 self.again.0.push(Request { attempts: request.attempts + 1, ..request });
+            }
+            Verdict::Failed | Verdict::Stop if request.args[0] == b"EXISTS" => {
+                let problem = "all keys were sent, but whether it has evicted any cannot be checked";
+                return Err(self.links[position].node.refused(format!("{message}; {problem} without +exists")));
             }
             Verdict::Failed => {
                 // RESTORE's error does not say what is wrong with the payload, so decode it here to find out.

@@ -2,7 +2,7 @@
 
 use crate::cli::keys::{Dumper, Peer, Scan, Shortfall, databases, primaries};
 use crate::cli::progress::StatusLine;
-use crate::cli::{AdminError, Node, terminal};
+use crate::cli::{AdminError, Node};
 use crate::clock;
 use crate::ordered::VecMap;
 use crate::resp::error_kind::ErrorKind;
@@ -36,10 +36,6 @@ impl<'n> Source<'n> {
                 let message = "it needs a password; set KVORUM_SOURCE_PASSWORD, or put it in the URL".to_owned();
                 return Err(AdminError::Refused { address, message });
             }
-            Ok(peer) if !peer.allows_info() => terminal::print_error(
-                "warning: the source refuses INFO, so its free memory, evictions and replication state cannot be \
-                checked; give the user +info\n",
-            ),
             connected => drop(connected?),
         }
         Ok(source)
@@ -62,6 +58,10 @@ impl<'n> Source<'n> {
                     "it is a replica whose link to its primary is down, so it may lack keys; copy from the primary, or \
                     promote the replica with REPLICAOF NO ONE",
                 ));
+            }
+            if peer.is_unchecked_replica()? {
+                let problem = "it is a replica that may lack keys; copy from the primary, or give the user +info";
+                return Err(peer.connection.strange(problem));
             }
             let found = databases(&mut peer, self.only)?.into_iter();
             parts.extend(found.map(|(db, keys)| Part { address: address.clone(), db, keys, shortfall: None }));

@@ -37,7 +37,7 @@ impl Loaded {
 }
 
 /// Returns the time at which a key expires. A hash also expires with its last field.
-fn end_of(entry: &Entry<'_>) -> Option<UnixMs> {
+pub(super) fn end_of(entry: &Entry<'_>) -> Option<UnixMs> {
     let hash = rdb::has_field_expiries(entry.value).then(|| rdb::decode(entry.value));
     let of_fields = match hash {
         Some(Ok(Object::ExpiringHash(fields))) => {

@@ -19,7 +19,6 @@ mod sizes;
 mod topology;
 
 pub(super) use dump::{Dumped, Dumper};
-pub(super) use peer::{Peer, number};
+pub(super) use peer::Peer;
 pub(super) use scan::{Scan, Shortfall};
-pub(super) use sizes::{Batch, Sizer};
 pub(super) use topology::{Reach, databases, primaries, reach};

@@ -41,7 +41,7 @@ impl Peer {
         Ok(peer)
     }
 
-    pub(super) fn is_kvorum(&self) -> bool {
+    pub(in crate::cli) fn is_kvorum(&self) -> bool {
         self.info.field("kvorum_version").is_some()
     }
 
@@ -56,6 +56,12 @@ impl Peer {
     /// Returns whether the server is a replica whose link to its primary is down.
     pub(in crate::cli) fn is_stale_replica(&self) -> bool {
         self.info.field("master_link_status") == Some("down")
+    }
+
+    /// Returns whether the server is a replica that does not say whether its link is up. HELLO needs no permission.
+    pub(in crate::cli) fn is_unchecked_replica(&mut self) -> Result<bool, AdminError> {
+        let hello = if self.allows_info() { None } else { self.connection.ask(&[b"HELLO", b"2"])? };
+        Ok(hello.is_some_and(|fields| fields.text().contains(" role replica")))
     }
 
     /// Returns the server's `evicted_keys` at the time the connection was opened.

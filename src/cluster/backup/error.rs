@@ -21,6 +21,14 @@ pub enum BackupError {
     NoCoordinator,
     #[error("{0}")]
     NotReady(String),
+    #[error("another server writes to the archive; stop it, and take the archive over")]
+    OtherWriter,
+    #[error(
+        "below feature level {}, the old or the new writer would ignore a fence; keep the old writer's clients away by \
+         other means, and pass --no-fence",
+        Level::TAKE_OVERS
+    )]
+    CannotFence,
     #[error("marks require 'backup-continuous yes'; run a full backup instead")]
     NotContinuous,
     #[error("the current chain has no full backup yet; see BACKUP STATUS")]

@@ -1,20 +1,28 @@
-//! Keeps a server or cluster from accepting writes after an operator has replaced it with `take-over --fence`.
+//! Keeps a server or cluster from accepting writes after an operator has replaced it with `take-over`.
 //!
 //! A node fences itself as soon as it reads the take-over in the archive. It also records the fence in the metadata,
 //! for nodes that cannot read the archive, and in a file, because the metadata may be outdated after a restart.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::error::BackupError;
 use super::knowledge::{FENCE_FILE, POLL};
+use super::options::is_s3;
 use super::state::Backups;
-use crate::backup::TakeOvers;
+use crate::backup::{ArchiveId, TakeOvers};
 use crate::codec::{self, Decode, Encode};
 use crate::runtime;
 use crate::settings::replace_file;
 
 /// The name of [`Succession`] in the metadata.
 const NAME: &str = "backup/succession";
+/// The timeout of a read of the take-overs, and the longest time between the starts of two reads.
+pub(super) const READ_MAX: Duration = Duration::from_secs(5);
+const FIRST_READ_POLL: Duration = Duration::from_millis(5);
 
 /// The numbers of the [take-overs](TakeOvers) that concern this cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -48,24 +56,45 @@ impl Backups {
         self.edit_value(NAME, |stored: &mut Option<Succession>| edit(stored.get_or_insert_default())).await
     }
 
-    /// Applies the fence of another cluster's take-over, if there is one.
-    pub(super) async fn note_fence(&self, TakeOvers { last_fence, .. }: TakeOvers) -> Result<(), BackupError> {
-        if !self.succession().is_fenced_by(last_fence) {
+    /// Waits for the first read of the take-overs, for at most `READ_MAX`. A server that was replaced while it was down
+    /// learns of its fence only from that read.
+    pub async fn wait_for_fence(&self) {
+        let has_archive = self.record().is_some_and(|record| record.is_claimed && record.url == self.options.url);
+        let deadline = Instant::now() + READ_MAX;
+        while has_archive && !self.is_fenced() && !self.fence.has_looked.load(Relaxed) && Instant::now() < deadline {
+            sleep(FIRST_READ_POLL).await;
+        }
+    }
+
+    /// Raises this node's fence if another cluster's take-over demands it. Does not wait for the metadata.
+    pub(super) async fn note_take_overs(&self, id: ArchiveId, TakeOvers { last, last_fence }: TakeOvers) {
+        *self.fence.newest.lock() = Some((id, last));
+        let succession = self.succession();
+        if last > succession.own && succession.is_fenced_by(last_fence) {
+            let changing = self.fence.changing.lock().await;
+            self.fence.seen.fetch_max(last_fence, Relaxed);
+            drop(changing);
+            self.update_fence().await;
+        }
+    }
+
+    /// Records this node's fence in the metadata, for the other nodes.
+    pub(super) async fn share_fence(&self) -> Result<(), BackupError> {
+        let seen = self.fence.seen.load(Relaxed);
+        if seen == 0 {
             return Ok(());
         }
-        self.fence.seen.fetch_max(last_fence, Relaxed);
-        self.update_fence().await;
         self.edit_succession(|it| {
-            if it.is_fenced_by(last_fence) {
-                it.fence = it.fence.max(last_fence);
+            if it.is_fenced_by(seen) {
+                it.fence = it.fence.max(seen);
             }
         })
         .await
     }
 
-    /// Raises or lowers this node's fence to match the metadata and the last read of the archive. Only the task that
-    /// checks the archive calls this.
+    /// Raises or lowers this node's fence to match the metadata and the last read of the archive.
     pub(super) async fn update_fence(&self) {
+        let _changing = self.fence.changing.lock().await;
         let succession = self.succession();
         let known = [self.fence.seen.load(Relaxed), succession.fence];
         let fence = known.into_iter().filter(|&fence| succession.is_fenced_by(fence)).max();
@@ -96,8 +125,25 @@ impl Backups {
         }
         let seen = self.fence.seen.load(Relaxed);
         self.edit_succession(|it| it.lifted = it.lifted.max(it.fence).max(seen)).await?;
-        tokio::time::sleep(2 * POLL).await;
+        sleep(2 * POLL).await;
         Ok(())
+    }
+}
+
+/// Polls for the next take-over. The checks of the archive would find it too, but a slow listing or renewal can delay
+/// them for longer than a take-over waits.
+pub(super) async fn watch_forever(backups: Arc<Backups>) {
+    while !backups.is_ending() {
+        let (began, newest) = (Instant::now(), *backups.fence.newest.lock());
+        if let Some((id, last)) = newest {
+            // A call to a hung mount cannot be cancelled, and each further call would take another thread.
+            let limit = if is_s3(&backups.options.url) { READ_MAX } else { Duration::MAX };
+            // The checks of the archive report errors.
+            if let Ok(Ok(Some(next))) = timeout(limit, backups.archive.take_over_after(id, last)).await {
+                backups.note_take_overs(id, next).await;
+            }
+        }
+        sleep_until(began + backups.check_interval().min(READ_MAX)).await;
     }
 }
 

@@ -36,6 +36,8 @@ pub(super) enum Found {
 pub(super) struct StorageState {
     /// The result of the last check, with the `Record::since` of the record that it was checked against.
     pub(super) found: Mutex<Option<(UnixMs, Found)>>,
+    /// An operator's take-over has made this node the writer since the last check.
+    pub(super) has_taken_over: AtomicBool,
     pub(super) check_error: Mutex<Option<String>>,
     /// Why the segments or the image of some shard that this node leads cannot be uploaded.
     pub(super) shard_error: Mutex<Option<String>>,
@@ -61,17 +63,34 @@ impl StorageState {
     }
 }
 
+#[derive(Default)]
 pub(super) struct Fence {
     /// The number of the last fencing take-over that this node knows of, or 0 if no fence applies.
     pub(super) seen: AtomicU64,
     pub(super) is_up: AtomicBool,
+    /// Held while `seen`, `is_up` and the file change.
+    pub(super) changing: tokio::sync::Mutex<()>,
+    /// The archive and the number of its newest take-over, as last read.
+    pub(super) newest: Mutex<Option<(ArchiveId, u64)>>,
+    /// The first read of the take-overs has succeeded or failed.
+    pub(super) has_looked: AtomicBool,
 }
 
 impl Fence {
     pub(super) fn of(dir: &Path) -> Self {
         let seen = std::fs::read_to_string(dir.join(FENCE_FILE)).ok().and_then(|text| text.parse().ok()).unwrap_or(0);
-        Self { seen: seen.into(), is_up: (seen > 0).into() }
+        Self { seen: seen.into(), is_up: (seen > 0).into(), ..Self::default() }
     }
+}
+
+/// How far a node is in its planned stop.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub(super) enum Phase {
+    #[default]
+    Running,
+    /// The node still needs the others for its last mark.
+    Stopping,
+    Done,
 }
 
 /// The combined reports of all nodes.

@@ -8,12 +8,13 @@
 //! restored (`marks`), and runs full backups and retention (`jobs`). The durable state is a `Record` in the metadata.
 //! Upload progress is only in memory, and is shared in periodic rounds (`exchange`). Every node keeps checking that it
 //! sees the right archive (`storage`), and a lease ensures that only one copy of a server or cluster writes to it
-//! (`lease`, `writer`). A writer that an operator has replaced can be made to refuse writes (`fence`).
+//! (`lease`, `writer`). A writer that an operator has replaced refuses writes (`fence`). A planned stop archives the
+//! last writes (`stop`).
 //!
 //! # Invariants
-//! - A server's start never waits for the storage, and neither does a client's write.
+//! - A client's write never waits for the storage. A server's start and stop wait for it only for a bounded time.
 //! - From feature level 6, a node writes to an archive only for one lease period after it has read the record's ID and
-//!   its cluster's token there. The `id` object and the lease's renewals are exempt.
+//!   its cluster's token there. The `id` object, take-overs and the lease's renewals are exempt.
 //! - Times never go back within a chain: a new chain begins instead.
 //! - The manifest of a full backup is written after everything that it needs.
 //! - Each step of a job is idempotent, so the next coordinator continues from the record.
@@ -35,6 +36,7 @@ mod schedule;
 mod start;
 pub(super) mod state;
 mod status;
+mod stop;
 mod storage;
 mod writer;
 
@@ -48,3 +50,4 @@ pub(super) use start::serve;
 pub use state::{Backups, Parts};
 pub use status::BackupStatus;
 pub(super) use status::of_cluster;
+pub use stop::Unarchived;

@@ -9,7 +9,7 @@ use super::error::BackupError;
 use super::knowledge::Found;
 use super::record::Record;
 use super::state::Backups;
-use super::{jobs, storage, writer};
+use super::{jobs, marks, storage, writer};
 use crate::backup::ChainId;
 use crate::clock;
 use crate::cluster::node::{ClusterNode, services};
@@ -30,6 +30,8 @@ pub enum Order {
     Full,
     /// Takes a named mark, and returns its time.
     Mark(String),
+    /// Makes the present state restorable, and returns its time. Needs feature level 9.
+    Present,
 }
 
 #[derive(Clone, Encode, Decode)]
@@ -59,6 +61,8 @@ impl Backups {
             return Err(BackupError::LevelTooLow);
         }
         self.wait_for_lease().await;
+        // The mark of this order must know of the flushes that this node has run.
+        wait_until(|| !self.has_unrecorded_flush()).await;
         let (mut request, deadline) = (Request::Order(order), Instant::now() + MARK_TIMEOUT);
         loop {
             let answer = timeout_at(deadline + READY_TIMEOUT, self.ask_coordinator(request.clone())).await;
@@ -72,6 +76,12 @@ impl Backups {
             }
             tokio::time::sleep(POLL).await;
         }
+    }
+
+    /// Waits until all writes that have been acknowledged so far are restorable.
+    pub(super) async fn archive_present(self: &Arc<Self>) -> Result<UnixMs, BackupError> {
+        let named = || Order::Mark("planned stop".to_owned());
+        self.order(if Level::PLANNED_STOPS.is_in_force() { Order::Present } else { named() }).await
     }
 
     /// Takes a named mark, and exempts it from retention if it `is_kept`.
@@ -94,6 +104,13 @@ impl Backups {
             self.archive.keep(name).await?;
         }
         Ok(time)
+    }
+
+    /// Makes this server or cluster the writer of the archive; see `become_writer`.
+    pub(crate) async fn take_over(&self, fences: bool) -> Result<(), BackupError> {
+        // A new standby gets its record a moment after it begins to serve clients.
+        wait_until(|| self.record().is_some()).await;
+        self.become_writer(fences).await
     }
 
     /// Makes a kept mark subject to retention again.
@@ -122,6 +139,7 @@ impl Backups {
         match request {
             Request::Order(Order::Full) => self.request_full().await.map(Answer::Done),
             Request::Order(Order::Mark(name)) => self.mark(name).await,
+            Request::Order(Order::Present) => self.mark_present().await,
             Request::IsReached(chain, time) => {
                 if self.record().and_then(|record| record.chain_id()) != Some(chain) {
                     return Err(BackupError::Mark("the chain broke before the mark was archived".to_owned()));
@@ -158,6 +176,17 @@ impl Backups {
         let mark = jobs::take_mark(self, Some(name)).await?;
         let has_new_shard = mark.shards.keys().any(|shard| !shards.contains(shard));
         Ok(if has_new_shard { Answer::NotYet } else { Answer::Pending(chain, mark.time) })
+    }
+
+    async fn mark_present(self: &Arc<Self>) -> Result<Answer, BackupError> {
+        self.hurry();
+        let chain = self.record().filter(|record| record.has_base()).as_deref().and_then(Record::chain_id);
+        let chain = chain.ok_or(BackupError::NoBase)?;
+        if self.shard_ids().into_iter().any(|shard| self.archived(chain, shard).is_none()) {
+            return Ok(Answer::NotYet);
+        }
+        let time = marks::take_unless_uploaded(self).await.map_err(|error| BackupError::Mark(error.to_string()))?;
+        Ok(Answer::Pending(chain, time))
     }
 
     /// Waits for the first check of the archive, which can take a whole lease period after a reboot or an upgrade.

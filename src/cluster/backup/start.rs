@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::options::Configured;
 use super::state::{Backups, Parts};
-use super::{archiver, exchange, jobs, marks, orders, storage};
+use super::{archiver, exchange, fence, jobs, marks, orders, stop, storage};
 use crate::cluster::node::ClusterNode;
 use crate::runtime;
 
@@ -15,6 +15,7 @@ impl Backups {
         let weak = Arc::downgrade(&backups);
         backups.archive.reject_plaintext_while(move || weak.upgrade().is_some_and(|backups| backups.is_encrypted()));
         runtime::spawn(storage::check_forever(Arc::clone(&backups)));
+        runtime::spawn(fence::watch_forever(Arc::clone(&backups)));
         runtime::spawn(exchange::exchange_forever(Arc::clone(&backups)));
         runtime::spawn(jobs::run_forever(Arc::clone(&backups)));
         archiver::start(&backups);
@@ -35,6 +36,7 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
     orders::serve(node);
     archiver::serve(node);
     marks::serve(node);
+    stop::serve(node);
 }
 
 impl ClusterNode {

@@ -11,7 +11,7 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
 use super::error::BackupError;
-use super::knowledge::{ExchangeState, Fence, StorageState};
+use super::knowledge::{ExchangeState, Fence, Phase, StorageState};
 use super::marks::state::Marks;
 use super::options::Options;
 use super::progress::{ImageDone, Pending, Point, Progress};
@@ -77,6 +77,7 @@ pub struct Backups {
     progress: Mutex<(Progress, Pending)>,
     changed: Notify,
     is_ending: AtomicBool,
+    pub(super) phase: Mutex<Phase>,
     pub(super) started: Instant,
     pub(super) storage: StorageState,
     pub(super) fence: Fence,
@@ -105,6 +106,7 @@ impl Backups {
             progress: Mutex::default(),
             changed: Notify::new(),
             is_ending: AtomicBool::new(false),
+            phase: Mutex::default(),
             started: Instant::now(),
             storage: StorageState::default(),
             exchange: ExchangeState::default(),
@@ -150,10 +152,10 @@ impl Backups {
     }
 
     pub fn is_ending(&self) -> bool {
-        self.is_ending.load(Relaxed) || self.node().is_some_and(|node| node.is_ending())
+        self.is_ending.load(Relaxed)
     }
 
-    /// Notifies the tasks that the process is shutting down.
+    /// Ends the tasks. They outlast the rest of a planned stop, which needs them for its last mark.
     pub fn end(&self) {
         self.is_ending.store(true, Relaxed);
         self.wake();

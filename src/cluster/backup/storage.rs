@@ -4,6 +4,7 @@
 //! point, or may not be shared by all nodes.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -13,15 +14,13 @@ use super::knowledge::{Found, POLL};
 use super::options::is_s3;
 use super::record::Record;
 use super::state::Backups;
-use super::writer::{CHECK_MIN, Claim, Read};
-use crate::backup::{ArchiveError, ArchiveId};
+use super::writer::{CHECK_MIN, CHECK_TIMEOUT, Claim, Read};
+use crate::backup::{ArchiveError, ArchiveId, Owner};
 use crate::level::Level;
 use crate::{clock, datadir};
 
 /// How long the error of an upload of marks is shown, in addition to two upload intervals.
 const ERROR_DISPLAY_TIME: Duration = Duration::from_secs(60);
-/// A check that takes longer counts as failed, even if retries are left.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Backups {
     /// Returns whether this node has found the cluster's archive, and can reach it.
@@ -88,6 +87,7 @@ pub(super) async fn check_forever(backups: Arc<Backups>) {
         if let Some(record) = record.filter(|_| version != checked || Instant::now() >= due) {
             let error = check_in_time(&backups, &record, &mut claim).await;
             *backups.storage.check_error.lock() = error;
+            backups.fence.has_looked.store(true, Relaxed);
             let pause = if backups.may_write() { backups.check_interval() } else { CHECK_MIN };
             (due, checked) = (Instant::now() + pause, version);
             backups.wake();
@@ -137,6 +137,22 @@ async fn leave_original_archive(backups: &Backups) -> Result<bool, BackupError> 
     backups.edit_value(&name, |has_left| *has_left = Some(true)).await.map(|()| true)
 }
 
+/// Reads the archive's owner. Applies a fence as soon as it is read, because each further request may fail.
+async fn read_owner(backups: &Backups, record: &Record, lists_renewals: bool) -> Result<Option<Owner>, ArchiveError> {
+    let mut owner = match backups.archive.read_id().await? {
+        Some(owner) if owner.id == record.archive => owner,
+        other => return Ok(other),
+    };
+    backups.note_take_overs(owner.id, owner.take_overs()).await;
+    backups.archive.follow_take_overs(&mut owner).await?;
+    backups.note_take_overs(owner.id, owner.take_overs()).await;
+    backups.fence.has_looked.store(true, Relaxed);
+    if lists_renewals && owner.take_overs().last <= backups.succession().own {
+        backups.archive.list_renewals(&mut owner).await?;
+    }
+    Ok(Some(owner))
+}
+
 async fn check(backups: &Backups, record: &Record, claim: &mut Claim) -> Result<(), BackupError> {
     // Another node may have replaced the record meanwhile.
     if leave_original_archive(backups).await? || backups.record().is_none_or(|now| now.archive != record.archive) {
@@ -158,7 +174,9 @@ async fn check(backups: &Backups, record: &Record, claim: &mut Claim) -> Result<
             backups.archive.write_until(asked.into_std());
         }
     };
-    let found = match backups.archive.read_owner(is_coordinator).await.inspect_err(end_lease_without_key)? {
+    let read = read_owner(backups, record, is_coordinator).await.inspect_err(end_lease_without_key);
+    backups.share_fence().await?;
+    let found = match read? {
         None => Found::Missing,
         Some(owner) if owner.id == record.archive => {
             claim.check(backups, record, &Read { owner, asked, is_coordinator }).await?

@@ -5,17 +5,20 @@
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, UNIX_EPOCH};
 
 use tokio::time::Instant;
 
 use super::error::BackupError;
+use super::fence;
 use super::knowledge::Found;
 use super::lease::{self, Tokens, Verdict, Watch};
 use super::record::Record;
 use super::state::Backups;
 use crate::backup::{Break, Owner, TakeOvers, Writer};
 use crate::level::Level;
+use crate::types::UnixMs;
 use crate::{clock, datadir};
 
 const NO_TOKEN: u64 = 0;
@@ -27,6 +30,8 @@ const PLACE: &str = "kvorum-backup-place";
 /// The archive is checked at the upload interval, within these bounds. A node that may not write uses the minimum.
 pub(super) const CHECK_MIN: Duration = Duration::from_secs(1);
 const CHECK_MAX: Duration = Duration::from_secs(10);
+/// A check that takes longer counts as failed, even if retries are left.
+pub(super) const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 /// A lease lasts two check intervals plus this long.
 const LEASE_SLACK: Duration = Duration::from_secs(10);
 
@@ -48,6 +53,9 @@ pub(super) struct Claim {
     is_moved: bool,
     /// The token that this node has added to the metadata because it may be a copy.
     awaited: Option<u64>,
+    /// The `Record::since` of an archive, and the tokens that the cluster had while this node could write there. No
+    /// writer returns to a token after reading another, so only a late request brings one of these back into `id`.
+    used: (UnixMs, Vec<u64>),
     watch: Watch,
     has_place: bool,
     /// This process has been allowed to write.
@@ -72,6 +80,7 @@ impl Claim {
             is_moved: saved.as_ref().is_some_and(|saved| !saved.is_empty() && !saved.starts_with(&identity)),
             unsaved_place: (saved.as_ref() != Some(&place)).then_some(place),
             awaited: None,
+            used: Default::default(),
             has_place: saved.is_some(),
             has_written: false,
             renewals: (0, Vec::new()),
@@ -95,9 +104,15 @@ impl Claim {
         // A later take-over by an operator is final, even if the new writer is down and does not renew its lease.
         if read.owner.take_overs().last > backups.succession().own {
             backups.archive.write_until(asked.into_std());
-            backups.note_fence(read.owner.take_overs()).await?;
             backups.edit_tokens(|tokens| tokens.superseded = tokens.superseded.max(Some(record.since))).await?;
             return Ok(Found::Superseded);
+        }
+        if backups.storage.has_taken_over.swap(false, Relaxed) {
+            (self.may_be_copy, self.is_moved, self.awaited, self.has_written) = (false, false, None, true);
+            self.used.1.clear();
+        }
+        if self.used.0 != record.since {
+            self.used = (record.since, Vec::new());
         }
         // A missing place file suggests a copy only on a standalone server: a newly joined node has none either.
         self.may_be_copy |= !self.has_place && !self.has_written && writer.is_some() && backups.node().is_none();
@@ -109,7 +124,12 @@ impl Claim {
             self.watch = Watch::default();
             return Ok(Found::Superseded);
         }
+        // A late request has put an earlier writer back into `id`. The coordinator overwrites it below.
+        let is_last_taker = read.owner.take_overs().last == backups.succession().own && !self.may_be_copy;
+        let is_late = (read.owner.is_outdated() && is_last_taker)
+            || writer.is_some_and(|it| !tokens.known.contains(&it.token) && self.used.1.contains(&it.token));
         let other = match (writer, record.chain_id()) {
+            _ if is_late => None,
             // A writer at feature level 5 holds no lease. Only its marks show that it is running.
             (None, Some(chain)) if !self.has_written => {
                 let from = record.last_full.map(|full| full.mark).unwrap_or_default();
@@ -140,7 +160,11 @@ impl Claim {
             self.unsaved_place.take_if(|_| saved.is_ok());
         }
         (self.may_be_copy, self.is_moved, self.awaited, self.has_written) = (false, false, None, true);
+        self.used.1.retain(|token| !tokens.known.contains(token));
+        self.used.1.extend(&tokens.known);
         if is_coordinator {
+            // The renewal in a late `id` is no sign of a clone.
+            let writer = writer.map(|it| if is_late { Writer { renewal: FIRST_RENEWAL, ..it } } else { it });
             self.renew(backups, record, writer.zip(tokens.known.last().copied()), read).await?;
         }
         backups.archive.write_until((asked + backups.lease()).into_std());
@@ -240,41 +264,32 @@ impl Backups {
 
     /// Reads the archive's writer now, and fails if it is another server or cluster.
     pub(super) async fn confirm_writer(&self) -> Result<(), BackupError> {
-        match self.archive.read_owner(false).await?.and_then(|owner| owner.writer) {
-            Some(writer) if !self.tokens()?.admit(writer.token, None) => Err(BackupError::NotReady(
-                "another server writes to the archive; stop it, and take the archive over".to_owned(),
-            )),
-            _ => Ok(()),
-        }
+        let Some(owner) = self.archive.read_owner(false).await? else { return Ok(()) };
+        let (tokens, own) = (self.tokens()?, self.succession().own);
+        let is_own = if owner.is_outdated() {
+            owner.take_overs().last == own
+        } else {
+            owner.writer.is_none_or(|writer| tokens.admit(writer.token, None))
+        };
+        is_own.then_some(()).ok_or(BackupError::OtherWriter)
     }
 
     /// Makes this server or cluster the writer of the archive at its `backup-url`, in a new chain. The old history
-    /// stays.
-    ///
-    /// # Errors
-    /// If the storage or the metadata cannot be changed, or the other writer's renewal has overwritten this one.
-    pub async fn take_over(&self) -> Result<(), BackupError> {
-        self.take_over_with(false).await
-    }
-
-    /// Like `take_over`. With `fences`, the earlier writers refuse clients' writes from their next read of the archive
-    /// on, and this call waits until that read is due.
-    pub(crate) async fn take_over_with(&self, fences: bool) -> Result<(), BackupError> {
-        require(if fences { Level::TAKE_OVERS } else { Level::ARCHIVE_WRITER })?;
+    /// stays. With `fences`, the earlier writers refuse clients' writes once they read the take-over, and this call
+    /// waits until a writer that can reach the archive has done so.
+    pub(super) async fn become_writer(&self, fences: bool) -> Result<(), BackupError> {
+        require(Level::ARCHIVE_WRITER)?;
         let (record, url) = (self.record().ok_or(BackupError::NoCoordinator)?, &self.options.url);
         let found = self.archive.read_owner(true).await?.unwrap_or_else(|| Owner::unclaimed(record.archive));
-        if fences && !found.can_be_fenced() {
-            return Err(BackupError::NotReady(format!(
-                "the archive's writer is below feature level {}, and would ignore a fence; keep its clients away by other \
-                 means, and take over without one",
-                Level::TAKE_OVERS
-            )));
+        if fences && !(found.can_be_fenced() && Level::TAKE_OVERS.is_in_force()) {
+            return Err(BackupError::CannotFence);
         }
         let earlier = found.take_overs();
         let last = (earlier.last.max(self.succession().own) + 1).max(clock::wall().0.unsigned_abs());
         self.edit_succession(|it| it.own = last).await?;
         let token = self.add_token().await?;
         self.edit_tokens(|tokens| tokens.forget_before(token)).await?;
+        self.storage.has_taken_over.store(true, Relaxed);
         let adopt = |now: &mut Record| {
             if now.since == record.since {
                 now.start_over(url.clone(), clock::wall());
@@ -283,16 +298,29 @@ impl Backups {
         };
         self.change(adopt).await?;
         let take_overs = TakeOvers { last, last_fence: if fences { last } else { earlier.last_fence } };
+        if Level::LASTING_FENCES.is_in_force() && !self.archive.put_take_over(&found, take_overs).await? {
+            return Err(BackupError::OtherWriter);
+        }
         self.archive.replace_writer(&found, self.as_writer(token, FIRST_RENEWAL), take_overs).await?;
-        let old_check_interval = found.writer.filter(|_| fences).map_or(Duration::ZERO, |old| {
-            (Duration::from_millis(old.lease_ms).saturating_sub(LEASE_SLACK) / 2).min(CHECK_MAX)
-        });
-        tokio::time::sleep(CHECK_MIN + old_check_interval).await;
+        // While these requests were slow, a check may have seen the old writer's renewals and given up.
+        self.edit_tokens(|tokens| tokens.superseded = None).await?;
+        tokio::time::sleep(CHECK_MIN + if fences { fence_delay(&found) } else { Duration::ZERO }).await;
         self.confirm_writer().await?;
         self.edit_succession(|it| it.lifted = it.lifted.max(last)).await?;
         tracing::warn!(fences, "took over the backup archive at {url}");
         Ok(())
     }
+}
+
+/// Returns how long a writer that can reach the archive may take to read its fence.
+fn fence_delay(found: &Owner) -> Duration {
+    let Some(old) = found.writer else { return Duration::ZERO };
+    if found.polls_take_overs() && Level::LASTING_FENCES.is_in_force() {
+        // One read may just miss the take-over, and the next must end.
+        return 2 * fence::READ_MAX;
+    }
+    // The fence is only found in `id`, and the interval until the next check begins when the last one has ended.
+    CHECK_TIMEOUT + (Duration::from_millis(old.lease_ms).saturating_sub(LEASE_SLACK) / 2).min(CHECK_MAX)
 }
 
 pub(super) fn require(level: Level) -> Result<(), BackupError> {

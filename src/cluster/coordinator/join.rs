@@ -23,7 +23,7 @@ use crate::cluster::node::reports::Reports;
 use crate::cluster::node::{ClusterNode, services};
 use crate::cluster::plan::{METADATA_VOTERS_MAX, fewest_shards, ideal_shards};
 use crate::cluster::shared::levels;
-use crate::cluster::shared::users::has_users;
+use crate::cluster::shared::users::{first_list, has_users, own_users};
 use crate::codec::{Decode, Encode};
 use crate::datadir;
 use crate::level::Level;
@@ -221,6 +221,11 @@ impl ClusterNode {
         let mut changes = layout.creation()?;
         let keyspaces = first_values(&self.factory.rules).into_iter().chain([wanted_value(&self.factory.rules)]);
         changes.extend(keyspaces.map(|(name, value)| (name, Some(value))));
+        if level >= Level::SHARED_ACCESS
+            && let Some(users) = own_users(self)?
+        {
+            changes.push(first_list(Some(&users))?);
+        }
         self.commit(Transaction::new(Some(0), changes), deadline).await?;
         let state = self.wait_for_state(deadline).await?;
         same_cluster(&state, &layout, plan.shards)?;

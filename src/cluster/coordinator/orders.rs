@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::census::Census;
-use super::error::OrderError;
+use super::error::{JoinError, OrderError};
 use super::survey::Survey;
 use super::{progress, resharding, sizing};
 use crate::cluster::metadata::Transaction;
@@ -16,6 +16,7 @@ use crate::cluster::metadata::records::{Choice, JobKind, JobState, NodeRecord, S
 use crate::cluster::metadata::state::{ClusterState, node_number};
 use crate::cluster::node::ClusterNode;
 use crate::cluster::node::reports::{Memory, Reports};
+use crate::cluster::shared::users::share_own;
 use crate::fail_point::FailPoint;
 use crate::level::Level;
 use crate::limits::SHARDS_MAX;
@@ -267,6 +268,8 @@ impl ClusterNode {
         // Joining is irreversible, so validate the order before inviting any node.
         order.apply(&mut state.clone(), &reports)?;
         for record in order.newcomers() {
+            // A newcomer would otherwise use its own users, which may have no password.
+            share_own(self).await.map_err(JoinError::from)?;
             self.invite(self.bus.cluster(), record, deadline).await?;
             FailPoint::NodeInvited.reach();
         }

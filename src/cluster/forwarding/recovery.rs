@@ -37,6 +37,10 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
             Some(shard) => Attempt::resolve(attempt, &shard).await,
             None => Resolution::NotLeader(None),
         };
+        if matches!(resolution, Resolution::Fenced(Fate::Executed { unsent: None, .. })) {
+            // This node has published the attempt's messages, and the recovered reply may count them.
+            node.secure_messages().await;
+        }
         codec::encode(&resolution).map(Into::into).map_err(|error| error.to_string())
     });
     node.bus.serve(services::RESOLVE, handler);

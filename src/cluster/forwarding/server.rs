@@ -57,7 +57,8 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
             mailbox.set_tracker(batch.tracker);
             mailbox.limit_replies(node.forwarding.replies_max_bytes());
             let wants_work = wire::wants_work(&incoming.payload);
-            let publisher = must_flush_messages(&shard, &batch).then(|| Arc::clone(&node));
+            let must_flush = must_flush_messages(&shard, &batch);
+            let publisher = batch.may_publish().then(|| (Arc::clone(&node), batch.is_told_to_publish()));
             let executing = async move {
                 let executed = shard.reads.unless_stuck(shard.execute(&mut batch, &mailbox, options)).await;
                 let executed = match executed {
@@ -66,8 +67,13 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
                     None => self::interrupted_response(&batch),
                 };
                 drop(admitted);
-                if let Some(node) = publisher {
-                    Box::pin(node.flush_messages()).await;
+                if let Some((node, must_confirm)) = publisher {
+                    if must_confirm {
+                        Box::pin(node.secure_messages()).await;
+                    }
+                    if must_flush {
+                        Box::pin(node.flush_messages()).await;
+                    }
                 }
                 let logged = mailbox.take_relayed();
                 Ok(answer_with_work(executed, if wants_work { mailbox.take_work_ns() } else { 0 }, &logged))

@@ -6,6 +6,7 @@
 //! | name | value |
 //! |---|---|
 //! | `keyspace/…`, `keyspaces` | keyspace rules, see `keyspace_records` |
+//! | `acl/revoked` | from level 9, the access that the users have lost, see `users` |
 //! | `acl/users` | the cluster's users, see `users` |
 //! | `backup/…` | the state of backups, see `backup` |
 //! | `claims/NNNN` | a shard's [`Claims`] to slots; NNNN as for `shard` |

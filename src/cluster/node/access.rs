@@ -10,6 +10,15 @@ use crate::settings::{Setting, Settings, cluster_secret};
 /// The file in the data directory that holds the secret if no setting provides one.
 const SECRET_FILE: &str = "cluster-secret";
 
+/// A node would have passwords, and a bus that needs none.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "a cluster with a password needs cluster-secret or tls-cluster, also on loopback, because its bus would give any \
+     local user the data: restart all nodes together with the same cluster-secret (generate one with 'openssl rand \
+     -hex 32')"
+)]
+pub struct Unguarded;
+
 pub struct Access {
     /// `None` if the bus is not encrypted.
     pub tls: Option<Tls>,
@@ -40,6 +49,13 @@ impl Access {
              repeat the command"
         );
         Ok(access)
+    }
+
+    /// Returns whether the bus will be authenticated, without reading any file: a secret may come from a pipe.
+    pub fn is_configured(settings: &Settings) -> bool {
+        settings.bool(Setting::TlsCluster)
+            || [Setting::ClusterSecret, Setting::ClusterSecretFile].iter().any(|it| !settings.string(*it).is_empty())
+            || settings.dir().join(SECRET_FILE).exists()
     }
 
     fn is_guarded(&self) -> bool {

@@ -99,7 +99,7 @@ impl Report {
             away,
             is_over_memory: node.factory.counters.budget.is_full(),
             is_disk_full: node.log.is_disk_full(),
-            clock_ahead_ms: clock::ahead_ms(),
+            clock_ahead_ms: -clock::own_error_ms(),
             troubles: Vec::new(),
             health: Health { problems: node.own_problems(), ..Health::of(node) },
         }

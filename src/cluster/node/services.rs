@@ -83,6 +83,8 @@ pub(in crate::cluster) const BACKUP_HOLD: u8 = SERVICE_FIRST_FREE + 83;
 pub(in crate::cluster) const BACKUP_FLUSH: u8 = SERVICE_FIRST_FREE + 84;
 /// Asks a node to upload entries that the sender's log lacks; see `archiver`.
 pub(in crate::cluster) const BACKUP_SEGMENT: u8 = SERVICE_FIRST_FREE + 85;
+/// Returns how far a node is in its planned stop; see `backup`.
+pub(in crate::cluster) const BACKUP_STOP: u8 = SERVICE_FIRST_FREE + 86;
 /// Returns a node's progress in forming a cluster; see `forming`.
 pub(in crate::cluster) const STANDING: u8 = SERVICE_FIRST_FREE + 120;
 /// Asks a member to add the sender to its cluster; see `forming`.

@@ -154,6 +154,7 @@ pub fn shared(settings: &Settings) -> Shared {
         databases: u16::try_from(settings.int(Setting::Databases)).unwrap_or(u16::MAX),
         bulk_max_bytes: settings.int(Setting::ProtoMaxBulkLen),
         one_shard: settings.began_as_one_shard(),
+        clock_step: crate::clock::step(),
     }
 }
 

@@ -3,7 +3,8 @@
 //! | file | what it carries |
 //! |---|---|
 //! | `publishing` | pub/sub messages; `subscriptions` finds the nodes that have subscribers |
-//! | `gaps` | notices that subscribers have missed messages |
+//! | `confirming` | the wait for the nodes that a publisher's reply counts |
+//! | `gaps` | notices that subscribers have missed messages; `failures` judges the failures of other nodes |
 //! | `invalidations` | changed keys, for client-side caching |
 //! | `scripts` | SCRIPT KILL and FUNCTION KILL |
 //! | `clients` | CLIENT LIST, KILL and UNBLOCK, MONITOR, cached scripts, searches, exports, key counts |
@@ -14,7 +15,9 @@
 
 pub mod awaited;
 pub mod clients;
+mod confirming;
 pub mod evictor;
+mod failures;
 mod gaps;
 pub(super) mod invalidations;
 pub mod pauses;

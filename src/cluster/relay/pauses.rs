@@ -81,8 +81,7 @@ async fn withdraw(node: Arc<ClusterNode>, order: PauseOrder, timeout: Duration) 
     let _ = tokio::time::timeout(timeout, tell_all).await;
 }
 
-/// Starts or ends a pause on all nodes. The future returns whether every node confirmed it on the first attempt, with
-/// no write left in flight.
+/// Starts or ends a pause on all nodes. The future returns false if a node still has a write in flight.
 pub fn pause_cluster(
     node: &Arc<ClusterNode>,
     server: &Arc<dyn Subscriber>,
@@ -116,7 +115,7 @@ pub fn pause_cluster(
             // A node has missed the PAUSE. Wait until the leaders no longer accept its cross-shard transactions.
             tokio::time::sleep(Duration::from_millis(IN_FLIGHT_MS.unsigned_abs()) + RETRY).await;
         }
-        answers.iter().all(|answer| *answer == Ok(Some(true))) & here.await
+        !answers.contains(&Ok(Some(false))) & here.await
     })
 }
 

@@ -16,6 +16,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
+use super::confirming::CONFIRM_TIMEOUT;
 use crate::bus::{Body, Class, Incoming};
 use crate::clock;
 use crate::cluster::node::{ClusterNode, services};
@@ -28,7 +29,7 @@ use crate::runtime::{self, join_all, spawn_on};
 use crate::types::NodeId;
 
 const RETRY: Duration = Duration::from_millis(50);
-/// The heartbeat interval of a node that has subscribers.
+/// The heartbeat interval between two nodes if either has subscribers.
 const HEARTBEAT: Duration = Duration::from_secs(1);
 /// The minimum interval between warnings about one peer.
 const WARNING_PAUSE: Duration = Duration::from_secs(60);
@@ -159,8 +160,13 @@ async fn send_forever(node: Arc<ClusterNode>, id: NodeId, peer: Arc<Peer>) {
             continue;
         }
         let gap = queue.take_gap().filter(|_| Level::FAILOVER.is_in_force());
-        let is_needless = records.is_empty() && gap.is_none() && !(tells_counts && pubsub.has_subscribers());
-        if is_needless || !Level::PROGRAMS.is_in_force() {
+        // Heartbeats let a node with subscribers tell whether this process has survived a broken connection.
+        let needs_heartbeat = (tells_counts && pubsub.has_subscribers())
+            || (Level::CONFIRMED_MESSAGES.is_in_force() && pubsub.may_have_subscribers(id));
+        if (records.is_empty() && gap.is_none() && !needs_heartbeat) || !Level::PROGRAMS.is_in_force() {
+            // A chunk is empty if a new lease has shown that its messages have no subscribers any more.
+            queue.note_confirmed(true);
+            pubsub.withdraw_late(id);
             continue;
         }
         let head = [node.process.to_le_bytes(), number.to_le_bytes()].concat();
@@ -171,6 +177,7 @@ async fn send_forever(node: Arc<ClusterNode>, id: NodeId, peer: Arc<Peer>) {
             if let Ok(answer) =
                 bus.call(&id.into(), Class::Publish, services::PUBLISH, 0, body, PUBLISH_RETRY_MAX).await
             {
+                queue.note_confirmed(begun.elapsed() < CONFIRM_TIMEOUT / 2);
                 lacks_counts |= !answer.is_empty();
                 // Resend the subscriber counts at most once per heartbeat: the peer keeps asking while they are queued.
                 if tells_counts && begun >= counts_due && std::mem::take(&mut lacks_counts) {
@@ -190,6 +197,7 @@ async fn send_forever(node: Arc<ClusterNode>, id: NodeId, peer: Arc<Peer>) {
             }
             tokio::time::sleep(RETRY).await;
         }
+        pubsub.withdraw_late(id);
         let has_dropped = queue.take_dropped();
         lacks_counts |= has_dropped;
         if has_dropped && begun >= quiet_until {

@@ -76,12 +76,17 @@ impl ClusterNode {
         let counting = async move {
             let question = (Subscription::ShardChannel, Selection::Named(vec![channel.clone()]));
             let mut asking = Vec::new();
-            for peer in peers {
+            for &peer in &peers {
                 let counts = node.call::<_, SubscriberCounts>(peer, services::COUNT_SUBSCRIBERS, &question);
                 asking.push(timeout(COUNT_TIMEOUT, counts));
             }
             let answers = join_all(asking).await;
-            let count: usize = answers.into_iter().flatten().flatten().flat_map(SubscriberCounts::into_values).sum();
+            let answers = peers.into_iter().zip(answers);
+            let counts = answers.filter_map(|(peer, answer)| Some((peer, answer.ok()?.ok()?.into_values().next()?)));
+            let (counts, queues) = (Vec::from_iter(counts), node.factory.pubsub.peers());
+            counts.iter().filter_map(|(peer, _)| queues.get(peer)).for_each(|peer| peer.queue.await_confirmation());
+            let late = node.confirm_messages(|id| counts.iter().any(|&(peer, _)| peer == id)).await;
+            let count: usize = counts.iter().filter(|(peer, _)| !late.contains(peer)).map(|(_, count)| count).sum();
             node.factory.pubsub.remote_counts.note(channel, count, Instant::now());
             count
         };

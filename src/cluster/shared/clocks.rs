@@ -54,7 +54,7 @@ async fn ask_forever(node: Weak<ClusterNode>) {
         let agreed = verdict == Verdict::Agreed;
         differed = verdict == Verdict::Differ || (differed && !agreed);
         if agreed {
-            let ahead_ms = -clock::ahead_ms();
+            let ahead_ms = clock::own_error_ms();
             let is_wrong = ahead_ms.abs() > clock::SKEW_MAX_MS;
             if is_wrong && !was_wrong {
                 tracing::warn!(ahead_ms, "this machine's wall clock differs from that of the other nodes; ignoring it");

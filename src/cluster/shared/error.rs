@@ -25,6 +25,17 @@ pub enum SharedError {
     InvalidUsers(AclError),
     #[error("cannot load the cluster's users: {0}")]
     UndecodableUsers(io::Error),
+    #[error(
+        "this node's configuration has a password of the user {0} that the cluster does not have: configure the \
+         cluster's current password, or remove the user if it was deleted, and start the node again. After that, a \
+         change of the configured password applies to the whole cluster"
+    )]
+    OtherPassword(String),
+    #[error(
+        "this node's configuration disables the default user, but the cluster admits anyone as that user: start the \
+         node without that line, run 'ACL SETUSER default off', and then put the line back"
+    )]
+    OpenCluster,
     /// The copy of the users in the data directory cannot be read.
     #[error("{path}: {1}", path = .0.display())]
     UnreadableCopy(PathBuf, io::Error),

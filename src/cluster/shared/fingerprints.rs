@@ -1,6 +1,6 @@
 //! Finds the nodes that would treat a client differently from the others.
 //!
-//! Until a user or a cluster-wide setting is changed at run time, each node takes it from its own configuration. The
+//! Until the metadata has the users or a cluster-wide setting, each node takes them from its own configuration. The
 //! cluster status therefore asks every node for digests of its users and settings. The digests are salted and
 //! truncated, so that they cannot be used in place of a password.
 
@@ -61,7 +61,10 @@ fn fingerprint(node: &ClusterNode, salt: u64) -> Fingerprint {
         let hash = Sha256::new_with_prefix(salt.to_le_bytes()).chain_update(value).finalize();
         (name.to_owned(), u32::from_le_bytes([hash[0], hash[1], hash[2], hash[3]]))
     };
-    let settings = OBSERVABLE.map(|it| (it.spec().name, node.factory.settings.get(it).into_bytes()));
+    // The default read policy differs between the builds of a rolling upgrade.
+    let compared =
+        OBSERVABLE.into_iter().filter(|&it| it != Setting::ReadPolicy || Level::CONFIRMED_READS.is_in_force());
+    let settings = compared.map(|it| (it.spec().name, node.factory.settings.get(it).into_bytes()));
     let renames = node.factory.settings.renames().iter().map(|it| [&it.from[..], b" ", &it.to, b"\n"].concat());
     let renames = renames.map(|it| it.to_ascii_lowercase()).into_set().into_iter().flatten().collect();
     [(USERS, with_sorted_passwords(&server.users_text())), (RENAMES, renames)]

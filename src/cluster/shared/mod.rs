@@ -10,6 +10,7 @@ pub(super) mod fingerprints;
 pub(super) mod keyspaces;
 pub(super) mod levels;
 pub(super) mod old_encodings;
+pub mod own_users;
 pub mod settings;
 pub(super) mod state;
 pub mod users;

@@ -1,8 +1,11 @@
 //! The cluster-wide list of ACL users.
 //!
-//! The list is a single metadata value. It is created by the first change to the users, or by the conversion of a
-//! standalone server that has users. Until then, each node uses those in its configuration. Each change is a
-//! transaction conditional on the epoch, so concurrent changes from two nodes are never lost.
+//! The list is a single metadata value. It exists as soon as any node has users, or below `Level::SHARED_ACCESS` from
+//! the first change of users or members on. Until then, each node uses its own. Each change is a transaction
+//! conditional on the epoch, so concurrent changes from two nodes are never lost.
+//!
+//! A node that starts with changed users in its configuration applies the changes to the list (`own_users`). Until
+//! they are committed, it applies them to every list that it installs, so they take effect even without a majority.
 //!
 //! A node that starts or joins has stale metadata at first. Two measures keep it from authenticating clients against a
 //! stale list:
@@ -14,15 +17,18 @@
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::error::SharedError;
-use crate::acl::{Channels, Users};
+use super::own_users::{Applied, OwnUsers, log_outdated};
+use crate::acl::{Channels, Declared, Revoked, Users};
 use crate::bus::{Class, Handler, Target};
 use crate::cluster::metadata::Transaction;
+use crate::cluster::node::errors::NodeError;
 use crate::cluster::node::{ClusterNode, services};
 use crate::codec::{Decode, Encode};
 use crate::level::Level;
@@ -32,6 +38,7 @@ use crate::settings::{Setting, replace_file};
 use crate::{clock, codec};
 
 const USERS: &str = "acl/users";
+const REVOKED: &str = "acl/revoked";
 const COPY: &str = "cluster-users";
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a change waits for the other nodes to apply it.
@@ -39,6 +46,8 @@ const SPREAD_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long commands wait for the metadata leader to confirm the list.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_millis(20);
+/// The pause between attempts to apply this node's configuration to the list.
+const APPLY_RETRY: Duration = Duration::from_millis(100);
 
 /// The list as stored in the metadata and in the local copy.
 #[derive(Default, PartialEq, Encode, Decode)]
@@ -66,6 +75,9 @@ pub struct SharedUsers {
     node: Arc<ClusterNode>,
     obey: Obey,
     last_applied: tokio::sync::Mutex<List>,
+    /// This node's configuration, until the list includes its changes.
+    pending: Mutex<Option<OwnUsers>>,
+    refusal: OnceLock<SharedError>,
     is_confirmed: AtomicBool,
     /// Whether the node started with neither metadata nor a copy of the list.
     is_newcomer: bool,
@@ -75,24 +87,27 @@ pub struct SharedUsers {
 
 impl SharedUsers {
     /// Applies the copy in the data directory, and starts following the metadata. Fails if the copy is unreadable.
-    pub fn start(node: &Arc<ClusterNode>, obey: Obey) -> Result<Arc<Self>, SharedError> {
+    /// `declared` is the node's configuration, unless that is not to reach the cluster.
+    pub fn start(node: &Arc<ClusterNode>, declared: Option<Declared>, obey: Obey) -> Result<Arc<Self>, SharedError> {
+        let previous = Applied::read(&node.factory.dir)?;
         let path = copy_path(node);
         let list = match std::fs::read(&path).and_then(|bytes| codec::decode::<List>(&bytes)) {
-            Ok(list) => {
-                obey(list.users()?, true);
-                list
-            }
+            Ok(list) => list,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => List::default(),
             Err(error) => return Err(SharedError::UnreadableCopy(path, error)),
         };
+        let copied = (list.version > 0).then(|| list.users()).transpose()?;
         let shared = Arc::new(Self {
             node: Arc::clone(node),
             obey,
             is_newcomer: node.metadata().is_none() && list.version == 0,
             last_applied: list.into(),
+            pending: Mutex::new(declared.map(|declared| OwnUsers { declared, previous })),
+            refusal: OnceLock::new(),
             is_confirmed: AtomicBool::new(false),
             awaited_since: OnceLock::new(),
         });
+        copied.map(|users| shared.install(users)).transpose()?;
         let weak = Arc::downgrade(&shared);
         let catch_up: Handler = Arc::new(move |_| {
             let shared = weak.upgrade();
@@ -138,6 +153,11 @@ impl SharedUsers {
         self.is_newcomer && !self.is_confirmed()
     }
 
+    /// Returns why the node must stop, if its configuration contradicts the cluster's users.
+    pub fn refusal(&self) -> Option<&SharedError> {
+        self.refusal.get()
+    }
+
     pub fn is_member(&self) -> bool {
         self.node.bus.cluster() != 0
     }
@@ -153,6 +173,9 @@ impl SharedUsers {
         let confirming = async {
             while !self.node.is_ending() && self.catch_up().await.is_err() {
                 sleep(RETRY).await;
+            }
+            while !self.node.is_ending() && !self.apply_configuration().await.is_ok_and(|is_done| is_done) {
+                sleep(APPLY_RETRY).await;
             }
         };
         let following = async {
@@ -174,6 +197,76 @@ impl SharedUsers {
         Ok(epoch)
     }
 
+    /// Commits the changes of this node's configuration. Returns false if that must be retried later.
+    async fn apply_configuration(&self) -> Result<bool, SharedError> {
+        let Some(own) = self.pending.lock().clone() else { return Ok(true) };
+        let (node, level) = (&self.node, self.node.state().ok_or(NodeError::NoMetadataYet)?.level);
+        if self.list()?.is_none() && level >= Level::SHARED_ACCESS {
+            share_own(node).await?;
+        }
+        let Some(list) = self.list()? else {
+            self.record(&own, 0);
+            let is_done = level >= Level::SHARED_ACCESS || own_users(node)?.is_none();
+            let previous = Some(Applied { declared: own.declared.clone(), version: 0 });
+            *self.pending.lock() = (!is_done).then_some(OwnUsers { previous, ..own });
+            return Ok(is_done);
+        };
+        self.follow(true).await?;
+        let edit = |users: &mut Users| {
+            let revoked = revoked(node)?;
+            own.apply(revoked.clone(), users)?;
+            own.check(&revoked, users)
+        };
+        let mut users = list.users()?;
+        let edited = match edit(&mut users) {
+            Ok(()) if users.text() != list.users()?.text() => self.change(&users, edit).await.flatten(),
+            edited => edited,
+        };
+        match edited {
+            Ok(()) => {}
+            Err(error @ (SharedError::OtherPassword(_) | SharedError::OpenCluster | SharedError::UsersTooLarge)) => {
+                let _ = self.refusal.set(error);
+                return Ok(true);
+            }
+            Err(error) => return Err(error),
+        }
+        let last_applied = self.last_applied.lock().await;
+        let users = last_applied.users()?;
+        *self.pending.lock() = None;
+        self.record(&own, last_applied.version);
+        log_outdated(&own.declared, &users);
+        // The installed users may include a configured change that a newer revocation has ruled out.
+        self.install(users).map(|()| true)
+    }
+
+    /// Records that the list at `version` includes a configuration. One without users keeps the previous record, so
+    /// that a start with a missing file is no change.
+    fn record(&self, own: &OwnUsers, version: u64) {
+        let applied = Applied { declared: own.declared.clone(), version };
+        if own.previous.as_ref().is_none_or(|previous| *previous != applied && !own.declared.is_empty())
+            && let Err(error) = applied.write(&self.node.factory.dir)
+        {
+            tracing::warn!(%error, "cannot record the configured users; the next start applies their changes again");
+        }
+    }
+
+    /// Records a configuration that a command has just written from the list, or loaded into it.
+    pub fn note_declared(&self, declared: &Declared) -> std::io::Result<()> {
+        if let Some(own) = self.pending.lock().as_mut() {
+            own.declared.clone_from(declared);
+        }
+        if self.is_member() { note_included(&self.node, declared) } else { Ok(()) }
+    }
+
+    fn install(&self, mut users: Users) -> Result<(), SharedError> {
+        let pending = self.pending.lock().clone();
+        if let Some(own) = pending {
+            own.apply(revoked(&self.node)?, &mut users)?;
+        }
+        (self.obey)(users, !self.is_confirmed());
+        Ok(())
+    }
+
     fn list(&self) -> Result<Option<List>, SharedError> {
         let value = self.node.metadata().and_then(|metadata| metadata.get(USERS));
         value.map(|value| codec::decode(&value)).transpose().map_err(SharedError::UndecodableUsers)
@@ -184,7 +277,7 @@ impl SharedUsers {
         let mut last_applied = self.last_applied.lock().await;
         let is_new = |list: &List| list.version > last_applied.version || (is_current && *list != *last_applied);
         let Some(list) = self.list()?.filter(is_new) else { return Ok(()) };
-        (self.obey)(list.users()?, !self.is_confirmed());
+        self.install(list.users()?)?;
         let (path, bytes) = (copy_path(&self.node), codec::encode(&list));
         let written = runtime::run_blocking(move || replace_file(&path, &bytes?)).await;
         if let Err(error) = written.map_err(std::io::Error::other).flatten() {
@@ -235,7 +328,8 @@ impl SharedUsers {
             if self.node.state().is_none_or(|state| state.level < Level::PROGRAMS) {
                 return Err(SharedError::UsersNeedLevel(Level::PROGRAMS));
             }
-            let mut users = if list.version == 0 { own.clone() } else { list.users()? };
+            let before = if list.version == 0 { own.clone() } else { list.users()? };
+            let mut users = before.clone();
             let answer = match edit(&mut users) {
                 Ok(answer) => answer,
                 Err(error) => return Ok(Err(error)),
@@ -251,8 +345,13 @@ impl SharedUsers {
             list.version += 1;
             list.changes.insert(0, ticket);
             list.changes.truncate(ACL_CHANGES_KEPT);
-            let value = codec::encode(&list)?;
-            let transaction = Transaction::new(Some(epoch), vec![(USERS.to_owned(), Some(value))]);
+            let mut changes = vec![(USERS.to_owned(), Some(codec::encode(&list)?))];
+            if self.node.state().is_some_and(|state| state.level >= Level::SHARED_ACCESS) {
+                let mut revoked = revoked(&self.node)?;
+                revoked.note(&before, &users, list.version);
+                changes.push((REVOKED.to_owned(), Some(codec::encode(&revoked)?)));
+            }
+            let transaction = Transaction::new(Some(epoch), changes);
             self.node.commit(transaction, deadline).await.map_err(|why| unknown(why.into()))?;
             proposed = Some((answer, list.version));
         };
@@ -284,6 +383,45 @@ pub(in crate::cluster) fn first_list(users: Option<&Users>) -> Result<(String, O
         return Err(SharedError::FirstUsersTooLarge);
     }
     Ok((USERS.to_owned(), list.as_ref().map(codec::encode).transpose()?))
+}
+
+/// Returns the users in force on this node, or `None` if it has only the unrestricted default user.
+pub(in crate::cluster) fn own_users(node: &ClusterNode) -> Result<Option<Users>, SharedError> {
+    let server = node.server.get().and_then(Weak::upgrade).ok_or(NodeError::NoMetadataYet)?;
+    let parse = |text: &[u8]| Users::parse(text, Channels::None, "").map_err(SharedError::InvalidUsers);
+    let text = server.users_text();
+    (text != parse(b"")?.text()).then(|| parse(&text)).transpose()
+}
+
+/// Makes this node's users the cluster's, if it has any and the cluster has no list.
+pub(in crate::cluster) async fn share_own(node: &ClusterNode) -> Result<(), SharedError> {
+    let deadline = Instant::now() + CHANGE_TIMEOUT;
+    while let Some(users) = own_users(node)? {
+        let state = node.current_state().await?;
+        if state.level < Level::PROGRAMS || node.metadata().is_some_and(|metadata| metadata.get(USERS).is_some()) {
+            break;
+        }
+        if !users.are_readable_at(state.level) {
+            return Err(SharedError::UsersNeedLevel(Level::TAKE_OVERS));
+        }
+        if Instant::now() >= deadline {
+            return Err(SharedError::Contended);
+        }
+        node.commit(Transaction::new(Some(state.epoch), vec![first_list(Some(&users))?]), deadline).await?;
+    }
+    Ok(())
+}
+
+/// Records that the cluster's current users include a configuration of this node.
+pub fn note_included(node: &ClusterNode, declared: &Declared) -> std::io::Result<()> {
+    let value = node.metadata().and_then(|metadata| metadata.get(USERS));
+    let version = value.map(|value| codec::decode::<List>(&value)).transpose()?.map_or(0, |list| list.version);
+    Applied { declared: declared.clone(), version }.write(&node.factory.dir)
+}
+
+fn revoked(node: &ClusterNode) -> Result<Revoked, SharedError> {
+    let value = node.metadata().and_then(|metadata| metadata.get(REVOKED));
+    value.map_or_else(|| Ok(Revoked::default()), |value| codec::decode(&value).map_err(SharedError::UndecodableUsers))
 }
 
 fn copy_path(node: &ClusterNode) -> PathBuf {

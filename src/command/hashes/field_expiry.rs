@@ -35,6 +35,11 @@ pub(super) fn parse_expiry(arg: &[u8], unit_ms: i64, base: UnixMs, name: &str) -
     }
 }
 
+/// Converts a field's expiry from the wall clock to the time to store.
+pub(super) fn stored_time(ctx: &WriteContext<'_>, wall: UnixMs) -> UnixMs {
+    ctx.shared.clock_step.on_expiry_clock(wall).min(UnixMs(EXPIRY_MAX_MS))
+}
+
 /// Parses `FIELDS numfields field …`, which must start at index `at` and extend to the last argument.
 pub(super) fn parse_fields<'a>(
     args: &'a [&'a [u8]],
@@ -89,12 +94,12 @@ impl Condition {
 
 /// `HEXPIRE key seconds [NX|XX|GT|LT] FIELDS numfields field [field ...]`
 pub(super) fn hexpire(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    expire(ctx, args, SECOND_MS, ctx.now, "hexpire", reply)
+    expire(ctx, args, SECOND_MS, ctx.wall(), "hexpire", reply)
 }
 
 /// `HPEXPIRE key milliseconds [NX|XX|GT|LT] FIELDS numfields field [field ...]`
 pub(super) fn hpexpire(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    expire(ctx, args, 1, ctx.now, "hpexpire", reply)
+    expire(ctx, args, 1, ctx.wall(), "hpexpire", reply)
 }
 
 /// `HEXPIREAT key unix-seconds [NX|XX|GT|LT] FIELDS numfields field [field ...]`
@@ -116,7 +121,7 @@ fn expire(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     ctx.hash(args[1])?;
-    let time = parse_expiry(args[2], unit_ms, base, name)?;
+    let time = stored_time(ctx, parse_expiry(args[2], unit_ms, base, name)?);
     let (condition, fields) = field_args::of_hexpire(args, ctx.level)?;
     reply.array(fields.len());
     // Process the fields in order: if a field is named twice, the second occurrence sees the effect of the first.
@@ -229,7 +234,7 @@ fn reply_field_expiries(
         reply.integer(match expiry {
             None => NO_FIELD,
             Some(None) => NO_EXPIRY,
-            Some(Some(time)) => form(time, ctx.now),
+            Some(Some(time)) => form(ctx.shared.clock_step.on_wall_clock(time), ctx.wall()),
         });
     }
     Ok(())

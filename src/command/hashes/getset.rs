@@ -1,7 +1,7 @@
 //! HGETDEL, HGETEX and HSETEX, which combine access to field values with deletion or expiry.
 
 use super::field_args::{FieldExpiry, ValueArgs};
-use super::field_expiry::{NOT_POSITIVE, field_expiry, parse_fields, set_or_remove};
+use super::field_expiry::{NOT_POSITIVE, field_expiry, parse_fields, set_or_remove, stored_time};
 use super::write::encode_for_pairs;
 use crate::command::context::WriteContext;
 use crate::command::error::CommandResult;
@@ -49,9 +49,10 @@ pub(super) fn hgetdel(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Re
 /// `HGETEX key [EX|PX|EXAT|PXAT time|PERSIST] FIELDS numfields field [field ...]`
 pub(super) fn hgetex(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let found = ctx.hash(args[1])?.is_some();
-    let ValueArgs { fields, expiry, .. } = ValueArgs::of_hgetex(args, ctx.now, ctx.level)?;
+    let ValueArgs { fields, expiry, .. } = ValueArgs::of_hgetex(args, ctx.wall(), ctx.level)?;
     // `Some(None)` clears the expiry.
-    let change = expiry.map(|expiry| if let FieldExpiry::At(time) = expiry { Some(time) } else { None });
+    let change =
+        expiry.map(|expiry| if let FieldExpiry::At(time) = expiry { Some(stored_time(ctx, time)) } else { None });
     ctx.count(found);
     reply.array(fields.len());
     let mut is_changed = false;
@@ -79,7 +80,7 @@ pub(super) fn hgetex(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Rep
 
 /// `HSETEX key [NX|XX] [FNX|FXX] [EX|PX|EXAT|PXAT time|KEEPTTL] FIELDS numfields field value [field value ...]`
 pub(super) fn hsetex(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    let options = ValueArgs::of_hsetex(args, ctx.now, ctx.level)?;
+    let options = ValueArgs::of_hsetex(args, ctx.wall(), ctx.level)?;
     let pairs: Vec<(&[u8], &[u8])> = options.fields.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect();
     let exists = ctx.hash(args[1])?.is_some();
     if options.key_exists == Some(!exists) {
@@ -104,7 +105,7 @@ pub(super) fn hsetex(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Rep
     pairs.iter().for_each(|(field, _)| ctx.notify_field("hset", args[1], field));
     if let Some(FieldExpiry::At(time)) = options.expiry {
         for (field, _) in &pairs {
-            set_or_remove(ctx, args[1], field, Some(time))?;
+            set_or_remove(ctx, args[1], field, Some(stored_time(ctx, time)))?;
         }
         ctx.notify_if_emptied(args[1]);
     }

@@ -11,12 +11,12 @@ const SECOND_MS: i64 = 1000;
 
 /// `EXPIRE key seconds [NX|XX|GT|LT]`
 pub(super) fn expire(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    set(ctx, args, ctx.now, SECOND_MS, "expire", reply)
+    set(ctx, args, ctx.wall(), SECOND_MS, "expire", reply)
 }
 
 /// `PEXPIRE key milliseconds [NX|XX|GT|LT]`
 pub(super) fn pexpire(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    set(ctx, args, ctx.now, 1, "pexpire", reply)
+    set(ctx, args, ctx.wall(), 1, "pexpire", reply)
 }
 
 /// `EXPIREAT key unix-seconds [NX|XX|GT|LT]`
@@ -86,7 +86,7 @@ fn set(
     let conditions = Conditions::parse(&args[3..])?;
     let number = parse_i64(args[2]).ok_or(NOT_INTEGER)?;
     let time = number.checked_mul(unit_ms).and_then(|ms| ms.checked_add(base.0)).map(UnixMs);
-    let Some(time) = time else {
+    let Some(time) = time.map(|wall| ctx.shared.clock_step.on_expiry_clock(wall)) else {
         return Err(CommandError::Text(format!("ERR invalid expire time in '{name}' command")));
     };
     let Some(meta) = ctx.meta(args[1])? else {
@@ -135,7 +135,8 @@ pub(super) fn pexpiretime(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Rep
     reply_expiry(ctx, args[1], reply, |time, _now| time.0)
 }
 
-/// Replies with -2 if the key does not exist, -1 if it has no expiry, and otherwise `form(expiry, now)`.
+/// Replies with -2 if the key does not exist, -1 if it has no expiry, and otherwise `form(expiry, now)`, with both times
+/// on the wall clock.
 fn reply_expiry(
     ctx: &ReadContext<'_>,
     key: &[u8],
@@ -144,7 +145,7 @@ fn reply_expiry(
 ) -> CommandResult {
     reply.integer(match ctx.probe(key)? {
         None => -2,
-        Some(meta) => meta.expires_at.map_or(-1, |time| form(time, ctx.now)),
+        Some(meta) => meta.expires_at.map_or(-1, |time| form(ctx.shared.clock_step.on_wall_clock(time), ctx.wall())),
     });
     Ok(())
 }

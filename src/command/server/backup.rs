@@ -70,9 +70,9 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[CommandSpec {
             since: "0.6.0",
             arity: Arity::at_least(2),
             flags: CHANGE,
-            summary: "Makes this server or cluster the writer of the archive. With FENCE, the old writer refuses writes.",
+            summary: "Makes this server or cluster the writer of the archive. The old writer refuses writes, except with NOFENCE.",
             complexity: "O(1)",
-            args: &[Arg::word("fence", "FENCE").optional()],
+            args: &[Arg::one_of("fencing", &[Arg::word("fence", "FENCE"), Arg::word("nofence", "NOFENCE")]).optional()],
             ..Subcommand::BASE
         },
         Subcommand {

@@ -35,7 +35,8 @@ pub(super) fn xadd(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply
         return Err(ZERO);
     }
     let is_too_large = fields.iter().map(|part| part.len() as u64).sum::<u64>() > NODE_MAX_BYTES;
-    let (now, level) = (ctx.now, ctx.level);
+    // Entry IDs are times on the wall clock.
+    let (now, level) = (ctx.wall(), ctx.level);
     let limit = options.trim.and_then(|trim| trim.limit(ctx.store.encoding()));
     let references = options.references.unwrap_or_default();
     let message = options.origin.map(|origin| (origin.producer, origin.key(fields)));

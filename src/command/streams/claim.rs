@@ -10,7 +10,7 @@ use crate::level::Level;
 use crate::resp::Reply;
 use crate::storage::streams::{ConsumerId, GroupId, IdRange, Owner, Pending, StreamEdit, StreamView};
 use crate::types::number::parse_i64;
-use crate::types::{StreamId, UnixMs};
+use crate::types::{ClockStep, StreamId, UnixMs};
 
 /// The number of pending entries that XAUTOCLAIM reads at a time.
 const BATCH_ENTRIES: usize = 256;
@@ -46,11 +46,12 @@ struct Claim {
 
 impl Claim {
     /// Parses the options that follow the IDs, starting at index `first`.
-    fn parse(args: &[&[u8]], first: usize, min_idle_ms: i64, now: UnixMs, level: Level) -> Result<Self, CommandError> {
+    fn parse(args: &[&[u8]], first: usize, min_idle_ms: i64, ctx: &WriteContext<'_>) -> Result<Self, CommandError> {
+        let now = ctx.wall();
         let mut claim = Self {
-            level,
+            level: ctx.level,
             min_idle_ms: min_idle_ms.max(0),
-            delivered_at: now,
+            delivered_at: ctx.now,
             deliveries: None,
             force: false,
             just_id: false,
@@ -81,16 +82,16 @@ impl Claim {
         }
         // An invalid time falls back to now instead of failing, because the client's clock may be ahead.
         if (0..=now.0).contains(&delivered_at) {
-            claim.delivered_at = UnixMs(delivered_at);
+            claim.delivered_at = ctx.shared.clock_step.on_expiry_clock(UnixMs(delivered_at));
         }
         Ok(claim)
     }
 
     /// Returns an XCLAIM request that makes the same change to these entries regardless of the current time. `args`
     /// supplies the key, group and consumer.
-    fn effect(&self, args: &[&[u8]], ids: &[StreamId]) -> Vec<u8> {
+    fn effect(&self, args: &[&[u8]], ids: &[StreamId], step: ClockStep) -> Vec<u8> {
         let mut words: Vec<_> = ids.iter().map(word).collect();
-        words.extend([word("TIME"), word(self.delivered_at.0), word("LASTID"), word(self.last_id)]);
+        words.extend([word("TIME"), word(step.on_wall_clock(self.delivered_at).0), word("LASTID"), word(self.last_id)]);
         words.extend(self.deliveries.into_iter().flat_map(|count| [word("RETRYCOUNT"), word(count)]));
         words.extend(self.force.then(|| word("FORCE")));
         words.extend(self.just_id.then(|| word("JUSTID")));
@@ -151,7 +152,7 @@ pub(super) fn xclaim(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Rep
     let min_idle_ms = integer_or(args[4], "ERR Invalid min-idle-time argument for XCLAIM")?;
     let ids: Vec<StreamId> = args[5..].iter().map_while(|id| StreamId::parse(id, 0)).collect();
     let now = ctx.now;
-    let claim = Claim::parse(args, 5 + ids.len(), min_idle_ms, now, ctx.level)?;
+    let claim = Claim::parse(args, 5 + ids.len(), min_idle_ms, ctx)?;
     let mut changed_ids = Vec::new();
     let done = edit(ctx, key, false, |stream| {
         let (group, head) = stream.group(group)?.ok_or_else(|| no_group(key, group))?;
@@ -180,7 +181,8 @@ pub(super) fn xclaim(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Rep
         note_new_consumer(ctx, key, group, consumer);
     }
     if changes > 0 {
-        ctx.effect(|| claim.effect(args, &changed_ids));
+        let step = ctx.shared.clock_step;
+        ctx.effect(|| claim.effect(args, &changed_ids, step));
     }
     claimed.finish(reply);
     Ok(())
@@ -244,7 +246,8 @@ pub(super) fn xautoclaim(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut
         note_new_consumer(ctx, key, group, consumer);
     }
     if changes > 0 {
-        ctx.effect(|| claim.effect(args, &auto.changed));
+        let step = ctx.shared.clock_step;
+        ctx.effect(|| claim.effect(args, &auto.changed, step));
     }
     reply.array(3);
     reply_id(next.unwrap_or(StreamId::MIN), reply);

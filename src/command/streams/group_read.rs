@@ -195,9 +195,10 @@ impl Delivery {
     /// Records the requests that reproduce this delivery on a Redis replica. They state times and counters explicitly,
     /// because the replica has its own clock, and may count deliveries and reads differently.
     fn record_effects(&self, ctx: &mut WriteContext<'_>, [key, group, consumer]: [&[u8]; 3], last_before: StreamId) {
+        let now = ctx.shared.clock_step.on_wall_clock(self.now);
         for (id, deliveries) in &self.pending {
             ctx.effect(|| {
-                let (id, time, last) = (word(id), word(self.now.0), word(last_before));
+                let (id, time, last) = (word(id), word(now.0), word(last_before));
                 let count = word(i64::try_from(*deliveries).unwrap_or(i64::MAX));
                 let claim: [&[u8]; 6] = [b"XCLAIM", key, group, consumer, b"0", &id];
                 let state: [&[u8]; 8] = [b"TIME", &time, b"RETRYCOUNT", &count, b"FORCE", b"JUSTID", b"LASTID", &last];

@@ -129,7 +129,7 @@ pub(super) fn xcfgset(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Re
 pub(super) fn xidmprecord(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     const TAKEN: CommandError =
         CommandError::Static("ERR IID already exists for this producer with a different stream ID");
-    let (producer, key, id, now) = (args[2], args[3], strict_id(args[4], 0)?, ctx.now);
+    let (producer, key, id, now) = (args[2], args[3], strict_id(args[4], 0)?, ctx.wall());
     if producer.is_empty() {
         return Err(CommandError::Static("ERR producer ID must be non-empty"));
     }

@@ -11,7 +11,7 @@ use crate::storage::streams::{
     ConsumerHead, ConsumerId, GroupHead, GroupId, IdRange, Owner, ProducerTable, StreamHead, StreamView,
 };
 use crate::types::number::parse_i64;
-use crate::types::{StreamId, UnixMs};
+use crate::types::{ClockStep, StreamId, UnixMs};
 
 const FULL_COUNT: usize = 10;
 /// `radix-tree-nodes` is exact for a stream with up to this many nodes (listpacks in Redis), and estimated above that.
@@ -86,7 +86,7 @@ fn beginning(ctx: &ReadContext<'_>, stream: &dyn StreamView, more: usize, reply:
     id("recorded-first-entry-id", first, reply);
     if has_producers {
         let table = ProducerTable::of(stream)?;
-        let (producers, messages) = table.live_counts(stream, ctx.now)?;
+        let (producers, messages) = table.live_counts(stream, ctx.wall())?;
         number("idmp-duration", table.limits.duration_s, reply);
         number("idmp-maxsize", table.limits.max_size, reply);
         number("pids-tracked", producers, reply);
@@ -173,9 +173,9 @@ fn full(ctx: &ReadContext<'_>, stream: &dyn StreamView, count: usize, reply: &mu
             number("nacked-count", head.released, reply);
         }
         name("pending", reply);
-        full_pending(stream, Owner { group, consumer: None }, count, reply)?;
+        full_pending(stream, Owner { group, consumer: None }, (count, ctx.shared.clock_step), reply)?;
         name("consumers", reply);
-        full_consumers(stream, group, count, reply)?;
+        full_consumers(stream, group, (count, ctx.shared.clock_step), reply)?;
     }
     Ok(())
 }
@@ -189,7 +189,12 @@ fn progress(stream: &dyn StreamView, head: &GroupHead, level: Level, reply: &mut
 }
 
 /// Writes the pending entries of a consumer or of a group. A group's entries include their consumer's name.
-fn full_pending(stream: &dyn StreamView, owner: Owner, count: usize, reply: &mut Reply<'_>) -> CommandResult {
+fn full_pending(
+    stream: &dyn StreamView,
+    owner: Owner,
+    (count, step): (usize, ClockStep),
+    reply: &mut Reply<'_>,
+) -> CommandResult {
     let mut found = Vec::new();
     stream.pending(owner, IdRange::ALL, &mut |id, pending| {
         found.push((id, *pending));
@@ -203,7 +208,9 @@ fn full_pending(stream: &dyn StreamView, owner: Owner, count: usize, reply: &mut
         if owner.consumer.is_none() {
             reply.bulk(names.of(pending.consumer())?);
         }
-        reply.integer(pending.delivered_at().0);
+        reply.integer(
+            pending.consumer().map_or(pending.delivered_at(), |_| step.on_wall_clock(pending.delivered_at())).0,
+        );
         reply.integer(i64::try_from(pending.deliveries).unwrap_or(i64::MAX));
     }
     Ok(())
@@ -220,7 +227,12 @@ fn consumers_of(stream: &dyn StreamView, group: GroupId) -> Result<Vec<NamedCons
     Ok(all)
 }
 
-fn full_consumers(stream: &dyn StreamView, group: GroupId, count: usize, reply: &mut Reply<'_>) -> CommandResult {
+fn full_consumers(
+    stream: &dyn StreamView,
+    group: GroupId,
+    (count, step): (usize, ClockStep),
+    reply: &mut Reply<'_>,
+) -> CommandResult {
     let all = consumers_of(stream, group)?;
     reply.array(all.len());
     for (consumer_name, consumer, head) in all {
@@ -228,12 +240,12 @@ fn full_consumers(stream: &dyn StreamView, group: GroupId, count: usize, reply: 
         name("name", reply);
         reply.bulk(&consumer_name);
         name("seen-time", reply);
-        reply.integer(head.seen_at.0);
+        reply.integer(step.on_wall_clock(head.seen_at).0);
         name("active-time", reply);
-        reply.integer(head.active_at.map_or(-1, |at| at.0));
+        reply.integer(head.active_at.map_or(-1, |at| step.on_wall_clock(at).0));
         number("pel-count", head.pending, reply);
         name("pending", reply);
-        full_pending(stream, Owner { group, consumer: Some(consumer) }, count, reply)?;
+        full_pending(stream, Owner { group, consumer: Some(consumer) }, (count, step), reply)?;
     }
     Ok(())
 }

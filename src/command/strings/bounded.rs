@@ -7,7 +7,6 @@ use crate::command::error::{CommandError, CommandResult, NOT_FLOAT, NOT_INTEGER,
 use crate::command::events::EventClass;
 use crate::resp::Reply;
 use crate::storage::Expiry;
-use crate::types::UnixMs;
 use crate::types::decimal::LongDouble;
 use crate::types::number::parse_i64;
 
@@ -73,10 +72,10 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
-    fn expiry(&self, now: UnixMs) -> Result<Expiry, CommandError> {
+    fn expiry(&self, ctx: &WriteContext<'_>) -> Result<Expiry, CommandError> {
         const INVALID: CommandError = CommandError::Static("ERR invalid expire time in 'increx' command");
         match self.expire {
-            Some((unit, time)) => Ok(Expiry::At(unit.time(time, now, INVALID)?)),
+            Some((unit, time)) => Ok(Expiry::At(unit.time(time, ctx, INVALID)?)),
             None if self.only_if_no_expiry => Err(CommandError::Static("ERR ENX flag requires an expiration")),
             None if self.persist => Ok(Expiry::Clear),
             None => Ok(Expiry::Keep),
@@ -91,7 +90,7 @@ impl<'a> Options<'a> {
         if upper < lower {
             return Err(CROSSED_BOUNDS);
         }
-        let expiry = self.expiry(ctx.now)?;
+        let expiry = self.expiry(ctx)?;
         let old = ctx.string(key)?.map_or(Some(0), |old| parse_i64(&old.into_bytes())).ok_or(NOT_INTEGER)?;
         let new = old.saturating_add(by).clamp(lower, upper);
         if !self.saturate && old.checked_add(by) != Some(new) {
@@ -114,7 +113,7 @@ impl<'a> Options<'a> {
         if upper.is_below(lower) {
             return Err(CROSSED_BOUNDS);
         }
-        let expiry = self.expiry(ctx.now)?;
+        let expiry = self.expiry(ctx)?;
         let old = ctx.string(key)?.map_or(Some(LongDouble::ZERO), |old| LongDouble::parse(&old.into_bytes()));
         let old = finite(old.ok_or(NOT_FLOAT)?, "ERR value cannot be Infinity")?;
         let sum = old + by;

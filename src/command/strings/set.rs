@@ -38,9 +38,14 @@ impl Unit {
         found.map(|(_, unit)| unit)
     }
 
-    /// Converts an expiry argument to an absolute time. Fails with `invalid` if it is not positive or overflows.
-    pub(super) fn time(self, arg: &[u8], now: UnixMs, invalid: CommandError) -> Result<UnixMs, CommandError> {
-        let number = parse_i64(arg).ok_or(NOT_INTEGER)?;
+    /// Converts an expiry argument to the time to store. Fails with `invalid` if it is not positive or overflows.
+    pub(super) fn time(
+        self,
+        arg: &[u8],
+        ctx: &WriteContext<'_>,
+        invalid: CommandError,
+    ) -> Result<UnixMs, CommandError> {
+        let (number, now) = (parse_i64(arg).ok_or(NOT_INTEGER)?, ctx.wall());
         let absolute = match self {
             Self::Seconds => number.checked_mul(SECOND_MS).and_then(|ms| ms.checked_add(now.0)),
             Self::Milliseconds => number.checked_add(now.0),
@@ -48,7 +53,7 @@ impl Unit {
             Self::UnixMilliseconds => Some(number),
         };
         match absolute {
-            Some(time) if number > 0 && time > 0 => Ok(UnixMs(time)),
+            Some(time) if number > 0 && time > 0 => Ok(ctx.shared.clock_step.on_expiry_clock(UnixMs(time))),
             _ => Err(invalid),
         }
     }
@@ -110,9 +115,9 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
-    fn expiry(&self, now: UnixMs, invalid: CommandError) -> Result<Expiry, CommandError> {
+    fn expiry(&self, ctx: &WriteContext<'_>, invalid: CommandError) -> Result<Expiry, CommandError> {
         Ok(match self.expire {
-            Some((unit, time)) => Expiry::At(unit.time(time, now, invalid)?),
+            Some((unit, time)) => Expiry::At(unit.time(time, ctx, invalid)?),
             None if self.keep_ttl => Expiry::Keep,
             None => Expiry::Clear,
         })
@@ -155,7 +160,7 @@ pub(super) fn set(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<
     }
     const INVALID: CommandError = CommandError::Static("ERR invalid expire time in 'set' command");
     let options = Options::of_set(args, 3, ctx.level)?;
-    let expiry = options.expiry(ctx.now, INVALID)?;
+    let expiry = options.expiry(ctx, INVALID)?;
     let found = if options.get {
         reply_old(ctx, args[1], reply)?
     } else {
@@ -211,7 +216,7 @@ fn set_expiring(
     invalid: CommandError,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let expires_at = unit.time(args[2], ctx.now, invalid)?;
+    let expires_at = unit.time(args[2], ctx, invalid)?;
     store(ctx, args[1], args[3], Expiry::At(expires_at))?;
     reply.ok();
     Ok(())
@@ -240,7 +245,7 @@ pub(super) fn getex(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Repl
     }
     let (at, now) = (ctx.at(args[1]), ctx.now);
     if let Some((unit, time)) = options.expire {
-        let expires_at = unit.time(time, now, INVALID)?;
+        let expires_at = unit.time(time, ctx, INVALID)?;
         if expires_at <= now {
             ctx.remove(args[1])?;
         } else {
@@ -308,7 +313,7 @@ pub(super) fn msetex(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Rep
     if options.get || options.comparison.is_some() {
         return Err(SYNTAX);
     }
-    let expiry = options.expiry(ctx.now, INVALID)?;
+    let expiry = options.expiry(ctx, INVALID)?;
     if let Some(wanted) = options.exists {
         for key in pairs.iter().step_by(2) {
             if ctx.meta(key)?.is_some() != wanted {

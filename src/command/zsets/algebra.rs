@@ -377,7 +377,7 @@ fn store_result(
     store(ctx, args[1], members, 1, event, reply)?;
     // Redis replicas older than 8.8 do not support AGGREGATE COUNT, so send them the result instead of the command.
     if counts && let Some(effects) = &mut ctx.effects {
-        effects.push_value(ctx.store, Address::new(ctx.db, args[1]), ctx.now)?;
+        effects.push_value(ctx.store, Address::new(ctx.db, args[1]), ctx.now, ctx.shared.clock_step)?;
     }
     Ok(())
 }

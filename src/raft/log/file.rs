@@ -121,6 +121,8 @@ pub enum StallReason {
     QuotaExceeded = 2,
     /// The process or the system has no file descriptor left for a new segment.
     TooManyFiles = 3,
+    /// A restart would not find what is written now; see [`SharedLog::set_files_missing`](super::SharedLog).
+    FilesMissing = 4,
 }
 
 impl StallReason {
@@ -135,7 +137,7 @@ impl StallReason {
     }
 
     pub(super) fn is_out_of_space(self) -> bool {
-        self != StallReason::TooManyFiles
+        matches!(self, StallReason::DiskFull | StallReason::QuotaExceeded)
     }
 
     pub(super) fn from_code(code: u8) -> Option<Self> {
@@ -143,6 +145,7 @@ impl StallReason {
             1 => Some(StallReason::DiskFull),
             2 => Some(StallReason::QuotaExceeded),
             3 => Some(StallReason::TooManyFiles),
+            4 => Some(StallReason::FilesMissing),
             _ => None,
         }
     }

@@ -285,6 +285,8 @@ struct Shared {
     room: tokio::sync::Notify,
     /// A [`StallReason`], or 0.
     stall: AtomicU8,
+    /// See [`SharedLog::set_files_missing`].
+    files_missing: AtomicBool,
     failed: OnceLock<String>,
     /// Held while a segment is synced; see `writer::sync_written`. Never lock `writer` while holding this.
     syncing: Mutex<()>,
@@ -422,7 +424,25 @@ impl SharedLog {
 
     /// Why the log cannot write at the moment. Appends wait, and the log retries ten times a second.
     pub fn is_stalled(&self) -> Option<StallReason> {
+        if self.shared.files_missing.load(Relaxed) {
+            return Some(StallReason::FilesMissing);
+        }
         StallReason::from_code(self.shared.stall.load(Acquire))
+    }
+
+    /// Stalls the log while files of its node are missing. A write to a deleted file succeeds, so the node would go on
+    /// acknowledging entries, and counting towards majorities, without keeping them.
+    pub(crate) fn set_files_missing(&self, are_missing: bool) {
+        self.shared.files_missing.store(are_missing, Relaxed);
+    }
+
+    /// Returns whether the segment that is being written was deleted or moved. Blocking.
+    pub(crate) fn lacks_last_segment(&self) -> bool {
+        let last = || self.shared.segments.read().keys().next_back().copied();
+        // A segment may be released as soon as a newer one exists, so it must still be the last afterwards.
+        last().is_some_and(|number| {
+            matches!(segment::path(&self.shared.dir, number).try_exists(), Ok(false)) && last() == Some(number)
+        })
     }
 
     pub fn failure(&self) -> Option<String> {

@@ -77,6 +77,7 @@ pub(super) fn open(dir: &Path, mut options: LogOptions) -> Result<Shared, LogErr
         writer: Mutex::new(None),
         room: tokio::sync::Notify::new(),
         stall: AtomicU8::new(0),
+        files_missing: false.into(),
         failed: OnceLock::new(),
         syncing: Mutex::new(()),
         has_unsynced_name: false.into(),

@@ -51,6 +51,11 @@ impl SharedLog {
         }
     }
 
+    /// Returns the unwritten part of the current segment's file, which was a spare. Blocking.
+    pub(crate) fn preallocated_bytes(&self) -> u64 {
+        self.shared.with_writer(|writer| writer.allocated.saturating_sub(writer.offset))
+    }
+
     /// Blocking.
     pub fn drop_spares(&self) {
         if self.stats().spare_bytes > 0 {

@@ -176,6 +176,10 @@ impl Writer {
                 self.fail_batch(&error);
                 continue;
             }
+            if shared.files_missing.load(Relaxed) {
+                shared.stall.store(StallReason::FilesMissing as u8, Release);
+                return Progress::Stalled;
+            }
             match shared.disk_timer.time_write(self.batch.len() as u64, || self.write_batch(shared)) {
                 Ok(()) => {
                     shared.stall.store(0, Release);

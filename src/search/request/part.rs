@@ -88,7 +88,7 @@ impl Request {
                 rows.collect(&documents, Some(&Step::Arrange(None, 0..0)), true, &mut part)?;
                 part.rows.clear();
             }
-            Portion::Only(_) => rows.collect(&documents, None, false, &mut part)?,
+            Portion::Only(_) | Portion::Ranked(_) => rows.collect(&documents, None, false, &mut part)?,
             Portion::Whole | Portion::Ranks => {
                 rows.preselect(&mut documents)?;
                 rows.collect(&documents, self.split_steps().1.first(), matches!(portion, Portion::Ranks), &mut part)?;
@@ -109,6 +109,7 @@ impl Request {
             (Portion::Only(keys), _) | (_, Some(keys)) => {
                 (Some(keys.iter().filter_map(|key| index.find(key)).collect()), None)
             }
+            (Portion::Ranked(rankings), _) => (Some(self.still_matching(index, rankings, budget)?), None),
             // The first batch, which has an empty start key, must count all matches and so is never restricted.
             (Portion::Starting(least), _)
                 if !least.is_empty() && self.query.root.estimate(index, budget)? > BATCH_DOCUMENTS =>
@@ -118,6 +119,20 @@ impl Request {
             }
             _ => (None, None),
         })
+    }
+
+    /// Returns the ranked documents of FT.HYBRID that match the query of every ranking that lists them.
+    fn still_matching(&self, index: &Index, rankings: &[Vec<Vec<u8>>; 2], budget: &Budget) -> Result<RoaringBitmap> {
+        let (mut all, mut changed) = (RoaringBitmap::new(), RoaringBitmap::new());
+        for (command, keys) in self.hybrid.iter().flat_map(|hybrid| &hybrid.commands).zip(rankings) {
+            let command = Vec::from_iter(command.iter().map(Vec::as_slice));
+            let side = Self::parse(&index.definition, &command, self.pipeline.level)?;
+            let ranked = keys.iter().filter_map(|key| index.find(key)).collect::<RoaringBitmap>() & &index.live;
+            let mut matcher = Matcher::new(index, None, side.language, budget);
+            changed |= &ranked - &matcher.find(&side.query.root, Some(&ranked))?.documents;
+            all |= ranked;
+        }
+        Ok(all - changed)
     }
 
     /// Returns how many matches are needed, if key order alone determines which ones are returned.

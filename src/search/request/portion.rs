@@ -24,6 +24,8 @@ pub(crate) enum Portion {
     Size,
     /// Since feature level 8: no rows, only their number in `Part::total`.
     Count,
+    /// Since feature level 9: the rows of the keys in each ranking of FT.HYBRID, if they still match its query.
+    Ranked([Vec<Vec<u8>>; 2]),
 }
 
 /// The data from all shards that scoring needs.

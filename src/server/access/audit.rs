@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::redact::{REDACTED, redacted};
-use crate::acl::Users;
 use crate::clock;
 use crate::command::{Flags, ServerCommand, find, find_subcommand};
 use crate::server::replies::Pending;
@@ -79,18 +78,6 @@ impl Entry {
     pub(in crate::server) fn new(event: Event, user: &[u8], address: impl Display, args: &[&[u8]]) -> Self {
         let who = format!("user={} address={address}", quoted(&[user]));
         Self { event, who, command: quoted(args), name: quoted(&args[..args.len().min(2)]) }
-    }
-
-    /// Creates the entry for a failed login. If `password` names a user and `name` does not, the client has probably
-    /// swapped them, so `name` is redacted.
-    pub(in crate::server) fn of_login(
-        users: &Users,
-        [name, password]: [&[u8]; 2],
-        address: impl Display,
-        way: &[u8],
-    ) -> Self {
-        let is_swapped = users.get(name).is_none() && users.get(password).is_some();
-        Self::new(Event::Login, if is_swapped { REDACTED } else { name }, address, &[way])
     }
 
     /// Creates the entry for a server command, if the command is audited.

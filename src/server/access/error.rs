@@ -1,8 +1,10 @@
 //! The errors of loading and changing users.
 
 use std::io;
+use std::path::PathBuf;
 
 use crate::acl::AclError;
+use crate::cluster::node::access::Unguarded;
 use crate::cluster::shared::error::SharedError;
 
 #[derive(Debug, thiserror::Error)]
@@ -16,6 +18,19 @@ pub(in crate::server) enum UsersError {
     /// `place` is a line of the configuration file.
     #[error("{place}: {cause}")]
     InvalidLine { place: String, cause: String },
+    #[error(
+        "requirepass would have no effect, because the line 'user default' in the configuration or the ACL file \
+         disables that user or gives it another password, and either may be outdated; keep the current one: \
+         remove requirepass, or correct the line"
+    )]
+    Ambiguous,
+    #[error(
+        "cannot read the users in {}: {cause}; restore the file, or delete it to use only the configured users",
+        path.display()
+    )]
+    StoredUnreadable { path: PathBuf, cause: io::Error },
+    #[error("cannot store the users in the data directory: {0}")]
+    NotStored(io::Error),
     #[error("{0}. No users were changed.")]
     NotReloaded(Box<Self>),
     #[error("cannot write the ACL file: {0}")]
@@ -24,6 +39,8 @@ pub(in crate::server) enum UsersError {
     NotUtf8,
     #[error("this connection's user no longer has permission to run the command")]
     NotPermitted,
+    #[error(transparent)]
+    Unguarded(#[from] Unguarded),
     #[error(transparent)]
     Rules(#[from] AclError),
     #[error(transparent)]

@@ -4,4 +4,5 @@ pub(super) mod audit;
 pub(super) mod error;
 pub(super) mod redact;
 pub mod registry;
+pub(super) mod stored;
 pub(super) mod users;

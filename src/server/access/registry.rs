@@ -5,6 +5,8 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Mutex, RwLock};
 
+use super::redact::REDACTED;
+use super::stored::StoredUsers;
 use crate::acl::{DenialLog, Users};
 use crate::cluster::shared::users::SharedUsers;
 
@@ -14,9 +16,11 @@ pub struct UserRegistry {
     pub(in crate::server) users: RwLock<Arc<Users>>,
     /// Incremented under the lock of `users` when they change, and during a restore. Sessions then reload their user.
     pub(in crate::server) generation: AtomicU64,
-    /// Held while a client changes the users, during ACL SAVE, and during the conversion to a cluster. Changes that
-    /// arrive from other nodes are applied without it.
+    /// Held while a client changes the users, while they are saved, and during the conversion to a cluster. Changes
+    /// that arrive from other nodes are applied without it.
     pub(in crate::server) changing: tokio::sync::Mutex<()>,
+    /// The contents of the file in the data directory. Changed only under `changing`.
+    pub(in crate::server) stored: Mutex<StoredUsers>,
     /// The cluster's replicated user list. Unset on a standalone server.
     pub(in crate::server) shared: OnceLock<Arc<SharedUsers>>,
     pub(in crate::server) log: Mutex<DenialLog>,
@@ -25,6 +29,11 @@ pub struct UserRegistry {
 impl UserRegistry {
     pub fn users(&self) -> Arc<Users> {
         Arc::clone(&self.users.read())
+    }
+
+    /// Returns the name to log for a failed login. A name that no user has may be a misplaced password.
+    pub(in crate::server) fn loggable_name<'n>(&self, name: &'n [u8]) -> &'n [u8] {
+        if self.users().get(name).is_some() { name } else { REDACTED }
     }
 
     /// Waits until this node has its cluster's users.

@@ -6,9 +6,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::error::UsersError;
-use crate::acl::{AclError, Channels, DEFAULT_USER, User, Users};
+use super::stored::StoredUsers;
+use crate::acl::{AclError, Channels, DEFAULT_USER, Declared, Revoked, User, Users};
+use crate::cluster::node::access::{Access, Unguarded};
+use crate::cluster::shared::own_users::log_outdated;
 use crate::cluster::shared::users::SharedUsers;
 use crate::command::find;
+use crate::datadir::{self, data_directories};
 use crate::level::Level;
 use crate::ordered::IntoTree;
 use crate::pubsub::Subscription::{Channel, Pattern, ShardChannel};
@@ -29,8 +33,18 @@ pub(in crate::server) fn acl_file(settings: &Settings) -> Option<PathBuf> {
     (!name.is_empty()).then(|| settings.dir().join(&*name))
 }
 
-/// Reads the users that the settings `requirepass`, `users` and `aclfile` define.
-pub(in crate::server) fn read_configured(settings: &Settings) -> Result<Users, UsersError> {
+/// Reads the users that the settings `requirepass`, `users` and `aclfile` define, and checks them as far as that is
+/// possible before the data directory is opened.
+pub(in crate::server) fn read_configured(settings: &Settings) -> Result<Declared, UsersError> {
+    let declared = read_declared(settings)?;
+    if settings.bool(Setting::ClusterEnabled) && !Access::is_configured(settings) && declared.users()?.are_protected() {
+        return Err(Unguarded.into());
+    }
+    let has_stored_users = || data_directories(&settings.dir()).iter().any(|path| path.join(datadir::USERS).exists());
+    if declared.is_ambiguous(None)? && !has_stored_users() { Err(UsersError::Ambiguous) } else { Ok(declared) }
+}
+
+pub(in crate::server) fn read_declared(settings: &Settings) -> Result<Declared, UsersError> {
     let lines = settings.string(Setting::Users);
     let (origin, text) = match acl_file(settings) {
         None => ("setting users".to_owned(), Ok(lines.as_bytes().to_vec())),
@@ -38,7 +52,8 @@ pub(in crate::server) fn read_configured(settings: &Settings) -> Result<Users, U
         Some(_) => return Err(UsersError::TwoSources),
     };
     let text = text.map_err(|cause| UsersError::Unreadable { origin: origin.clone(), cause })?;
-    Users::parse(&text, default_channels(settings), &settings.string(Setting::Requirepass)).map_err(|error| {
+    let password = settings.string(Setting::Requirepass);
+    Declared::parse(&text, default_channels(settings), &password).map_err(|error| {
         match &error {
             AclError::Line { number, why } => settings
                 .user_place(*number)
@@ -63,31 +78,83 @@ fn as_declared(settings: &Settings, users: &str) -> String {
 }
 
 impl Server {
-    /// Installs the initial users. Called before any client is served.
-    pub(in crate::server) fn start_users(self: &Arc<Self>, configured: Users) -> Result<(), UsersError> {
-        self.set_users(configured, false);
-        self.share_users()?;
-        let (password, users) = (self.settings.string(Setting::Requirepass), self.acl.users());
-        let default = users.default_user();
-        if !password.is_empty() && (default.is_nopass() || !default.has_password(password.as_bytes())) {
-            tracing::warn!("requirepass has no effect: the ACL rules for the default user override it");
+    /// Installs the stored users, with the changes of the configuration since the last start. Called before any client
+    /// is served.
+    pub(in crate::server) fn start_users(self: &Arc<Self>, declared: Declared) -> Result<(), UsersError> {
+        let (previous, users) = StoredUsers::read(self.data_dir.path())?.unzip();
+        if declared.is_ambiguous(previous.as_ref().map(|it| &it.declared))? {
+            return Err(UsersError::Ambiguous);
         }
-        Ok(())
+        let is_recovering = self.cluster.is_some() && !self.settings.bool(Setting::ObeyClusterUsers);
+        let users = match previous.as_ref().zip(users).filter(|_| !is_recovering) {
+            Some((previous, mut users)) => {
+                declared.apply(&previous.declared, &previous.revoked, &mut users)?;
+                users
+            }
+            None => declared.users()?,
+        };
+        self.check_bus(users.are_protected())?;
+        if self.cluster.is_none() {
+            log_outdated(&declared, &users);
+        }
+        let stored = StoredUsers { text: users.text(), declared, revoked: Revoked::default() };
+        // A full disk must not prevent the start. The next start finds the same changes again.
+        if previous.as_ref() != Some(&stored)
+            && !is_recovering
+            && let Err(error) = stored.write(self.data_dir.path())
+        {
+            tracing::warn!("{error}");
+        }
+        *self.acl.stored.lock() = stored;
+        self.set_users(users, false);
+        self.share_users()?;
+        Ok(self.check_bus(self.acl.users().are_protected())?)
+    }
+
+    /// Fails if the data is to be protected by passwords, but this node's bus admits anyone.
+    pub(in crate::server) fn check_bus(&self, is_protected: bool) -> Result<(), Unguarded> {
+        let is_open = self.cluster.as_ref().is_some_and(|node| !node.bus.is_guarded());
+        if is_protected && is_open { Err(Unguarded) } else { Ok(()) }
     }
 
     /// On a cluster node, starts applying the cluster's user list.
     pub(in crate::server) fn share_users(self: &Arc<Self>) -> Result<(), UsersError> {
         if let Some(node) = self.cluster.as_ref() {
-            let server = Arc::downgrade(self);
+            let (server, obeys) = (Arc::downgrade(self), self.settings.bool(Setting::ObeyClusterUsers));
             let obey = move |users, is_catching_up| {
-                if let Some(server) = server.upgrade().filter(|server| server.settings.bool(Setting::ObeyClusterUsers))
-                {
+                if let Some(server) = server.upgrade().filter(|_| obeys) {
                     server.set_users(users, is_catching_up);
                     tracing::info!("applied the cluster's ACL users");
                 }
             };
-            let _ = self.acl.shared.set(SharedUsers::start(node, Box::new(obey))?);
+            let declared = obeys.then(|| self.acl.stored.lock().declared.clone());
+            let _ = self.acl.shared.set(SharedUsers::start(node, declared, Box::new(obey))?);
         }
+        Ok(())
+    }
+
+    /// Makes a change of this server's own users durable, and then applies it. The caller holds `acl.changing`.
+    fn store_and_set_users(&self, users: Users) -> Result<(), UsersError> {
+        let mut stored = self.acl.stored.lock().clone();
+        stored.text = users.text();
+        stored.revoked.note(&self.acl.users(), &users, 0);
+        stored.write(self.data_dir.path())?;
+        *self.acl.stored.lock() = stored;
+        self.set_users(users, false);
+        Ok(())
+    }
+
+    /// Records that a command has written or loaded the configuration, so that the next start does not take that for
+    /// an operator's change. The caller holds `acl.changing`.
+    pub(in crate::server) fn note_declared(&self, edit: impl FnOnce(&mut Declared)) -> Result<(), UsersError> {
+        let mut stored = self.acl.stored.lock().clone();
+        edit(&mut stored.declared);
+        stored.revoked = Revoked::default();
+        stored.write(self.data_dir.path())?;
+        if let Some(shared) = self.acl.shared.get() {
+            shared.note_declared(&stored.declared).map_err(UsersError::NotStored)?;
+        }
+        *self.acl.stored.lock() = stored;
         Ok(())
     }
 
@@ -97,8 +164,7 @@ impl Server {
     fn set_users(&self, users: Users, is_catching_up: bool) {
         let mut in_force = self.acl.users.write();
         let before = std::mem::replace(&mut *in_force, Arc::new(users));
-        let default = in_force.default_user();
-        self.limits.password_required.store(!(default.is_enabled() && default.is_nopass()), Relaxed);
+        self.limits.password_required.store(!in_force.is_open(), Relaxed);
         self.acl.generation.fetch_add(1, Relaxed);
         for client in self.clients.all() {
             let mut login = client.login.lock();
@@ -158,16 +224,19 @@ impl Server {
         let edit = |users: &mut Users| {
             let in_force = self.acl.users();
             let user = Some(client.login.lock()).filter(|it| !it.is_revoked).and_then(|it| in_force.get(&it.user));
-            if user.is_some_and(|user| may_run(client, user, &command.map(str::as_bytes))) {
-                edit(users)
-            } else {
-                Err(UsersError::NotPermitted)
+            if !user.is_some_and(|user| may_run(client, user, &command.map(str::as_bytes))) {
+                return Err(UsersError::NotPermitted);
             }
+            // An older build may have allowed passwords without a secret. Their revocation must still work.
+            let was_protected = users.are_protected();
+            let answer = edit(users)?;
+            self.check_bus(!was_protected && users.are_protected())?;
+            Ok(answer)
         };
         let mut users = Users::clone(&self.acl.users());
         match self.acl.shared.get().filter(|shared| shared.is_member()) {
             Some(shared) => shared.change(&users, edit).await?,
-            None => edit(&mut users).inspect(|_| self.set_users(users, false)),
+            None => edit(&mut users).and_then(|answer| self.store_and_set_users(users).map(|()| answer)),
         }
     }
 
@@ -183,7 +252,7 @@ impl Server {
             // Below this feature level, each node has its own password.
             let _turn = self.acl.changing.lock().await;
             let mut users = Users::clone(&self.acl.users());
-            return edit(&mut users).map(|()| self.set_users(users, false));
+            return edit(&mut users).and_then(|()| self.store_and_set_users(users));
         }
         self.change_users(client, ["CONFIG", "SET"], edit).await
     }
@@ -191,11 +260,31 @@ impl Server {
     /// Stores the active users in the setting `users`, for CONFIG REWRITE, unless they come from an ACL file.
     pub(in crate::server) fn store_users_in_settings(&self) -> Result<(), UsersError> {
         let (settings, text) = (&*self.settings, self.acl.users().text());
-        if acl_file(settings).is_none() && !read_configured(settings).is_ok_and(|users| users.text() == text) {
+        let is_declared = || {
+            let mut declared = read_declared(settings).ok()?;
+            if !settings.is_configured(Setting::Requirepass) {
+                declared.set_requirepass(&settings.string_after_restart(Setting::Requirepass));
+            }
+            Some(declared.users().ok()?.text() == text)
+        };
+        if acl_file(settings).is_none() && is_declared() != Some(true) {
             let text = String::from_utf8(text).map_err(|_| UsersError::NotUtf8)?;
             settings.set_users(if settings.is_redis_format() { as_declared(settings, &text) } else { text });
         }
         Ok(())
+    }
+
+    /// Calls `note_declared` after CONFIG REWRITE.
+    pub(in crate::server) fn note_rewritten(&self) -> Result<(), UsersError> {
+        let settings = &*self.settings;
+        let [lines, password] = [Setting::Users, Setting::Requirepass].map(|it| settings.string_after_restart(it));
+        let written = Declared::parse(lines.as_bytes(), default_channels(settings), "")?;
+        self.note_declared(|declared| {
+            declared.set_requirepass(&password);
+            if acl_file(settings).is_none() {
+                declared.copy_lines(&written);
+            }
+        })
     }
 
     /// Authenticates a session that has proved its identity another way, such as by a certificate. Returns false, and

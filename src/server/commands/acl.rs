@@ -7,7 +7,7 @@ use ring::rand::{SecureRandom, SystemRandom};
 
 use super::call::{Call, DONE, Executed, late_error, late_ok};
 use super::client_list::describe;
-use crate::acl::{Context, Denial, Reason};
+use crate::acl::{Channels, Context, Declared, Denial, Reason};
 use crate::clock;
 use crate::command::categories::{CATEGORIES, Category, full_name};
 use crate::command::error::arity_error;
@@ -16,10 +16,10 @@ use crate::resp::Reply;
 use crate::runtime;
 use crate::server::Server;
 use crate::server::access::error::UsersError;
-use crate::server::access::users::{acl_file, default_channels, read_configured};
+use crate::server::access::users::{acl_file, default_channels, read_declared};
 use crate::server::connection::clients::Client;
 use crate::server::replies::{LateReply, lossy};
-use crate::settings::{Setting, replace_file};
+use crate::settings::{Setting, replace_private_file};
 
 const LOG_DEFAULT_ENTRIES: i64 = 10;
 const GENPASS_DEFAULT_BITS: i64 = 256;
@@ -122,13 +122,16 @@ fn load(call: &Call<'_>) -> Executed {
     acl_file(&call.server.settings).ok_or(NO_FILE)?;
     later(call, |server, client| async move {
         let settings = Arc::clone(&server.settings);
-        let read = runtime::run_blocking(move || read_configured(&settings)).await;
+        let read = runtime::run_blocking(move || read_declared(&settings)).await;
         let read = read?.map_err(|why| UsersError::NotReloaded(why.into()))?;
-        let changing = server.change_users(&client, ["ACL", "LOAD"], |users| {
-            users.clone_from(&read);
+        let _turn = server.acl.changing.lock().await;
+        let changing = server.edit_users(&client, ["ACL", "LOAD"], |users| {
+            *users = read.loaded_over(users)?;
             Ok(())
         });
-        changing.await.map(|()| late_ok())
+        let loaded = changing.await.and_then(|()| server.note_declared(|declared| declared.copy_lines(&read)));
+        client.end_changing_users();
+        loaded.map(|()| late_ok())
     })
 }
 
@@ -137,8 +140,10 @@ fn save(call: &Call<'_>) -> Executed {
     later(call, |server, _| async move {
         let _turn = server.acl.changing.lock().await;
         let text = server.acl.users().text();
-        let written = runtime::run_blocking(move || replace_file(&path, &text)).await;
-        written.map_err(std::io::Error::other).flatten().map_err(UsersError::NotSaved)?;
+        let saved = Declared::parse(&text, Channels::None, "")?;
+        // Not awaited, so that the client's disconnect cannot come between the two files.
+        runtime::block_in_place(|| replace_private_file(&path, &text)).map_err(UsersError::NotSaved)?;
+        server.note_declared(|declared| declared.copy_lines(&saved))?;
         Ok(late_ok())
     })
 }
@@ -232,8 +237,8 @@ fn log(call: &mut Call<'_>) -> Executed {
         reply.double((now.0 - entry.updated.0).max(0) as f64 / 1000.0);
         fields(reply, &[("client-info", entry.client)]);
         integer(reply, "entry-id", entry.id);
-        integer(reply, "timestamp-created", entry.created.0);
-        integer(reply, "timestamp-last-updated", entry.updated.0);
+        integer(reply, "timestamp-created", clock::step().on_wall_clock(entry.created).0);
+        integer(reply, "timestamp-last-updated", clock::step().on_wall_clock(entry.updated).0);
     }
     DONE
 }

@@ -20,7 +20,7 @@ enum Action {
     Unfence,
 }
 
-/// `BACKUP NOW | MARK name [KEEP] | RELEASE name | TAKEOVER [FENCE] | UNFENCE | STATUS [TEXT] | HELP`
+/// `BACKUP NOW | MARK name [KEEP] | RELEASE name | TAKEOVER [FENCE|NOFENCE] | UNFENCE | STATUS [TEXT] | HELP`
 pub(super) fn backup(call: &mut Call<'_>) -> Executed {
     match (call.subcommand().as_str(), call.args.len()) {
         ("HELP", 2) => call.help("BACKUP"),
@@ -28,7 +28,8 @@ pub(super) fn backup(call: &mut Call<'_>) -> Executed {
         ("MARK", 3) => order(call, Action::Mark { name: name(call)?, is_kept: false }),
         ("MARK", 4) if call.is_word(3, "keep") => order(call, Action::Mark { name: name(call)?, is_kept: true }),
         ("RELEASE", 3) => order(call, Action::Release(name(call)?)),
-        ("TAKEOVER", 2) => order(call, Action::TakeOver { fences: false }),
+        ("TAKEOVER", 2) => order(call, Action::TakeOver { fences: true }),
+        ("TAKEOVER", 3) if call.is_word(2, "nofence") => order(call, Action::TakeOver { fences: false }),
         ("TAKEOVER", 3) if call.is_word(2, "fence") => order(call, Action::TakeOver { fences: true }),
         ("UNFENCE", 2) => order(call, Action::Unfence),
         ("STATUS", 2) => {
@@ -62,7 +63,7 @@ fn order(call: &mut Call<'_>, action: Action) -> Executed {
             (Some(backups), Action::Full) => backups.order(Order::Full).await.map(Some),
             (Some(backups), Action::Mark { name, is_kept }) => backups.name_mark(&name, is_kept).await.map(Some),
             (Some(backups), Action::Release(name)) => backups.release(&name).await.map(|()| None),
-            (Some(backups), Action::TakeOver { fences }) => backups.take_over_with(fences).await.map(|()| None),
+            (Some(backups), Action::TakeOver { fences }) => backups.take_over(fences).await.map(|()| None),
             (Some(backups), Action::Unfence) => backups.unfence().await.map(|()| None),
         };
         match outcome {

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use super::all_nodes::everywhere;
-use super::call::{Call, DONE, Executed, late_ok};
+use super::call::{Call, DONE, Executed, late_error, late_ok};
 use super::{client_kill, client_list, client_tracking, cluster};
 use crate::clock;
 use crate::cluster::node::pause::ClientPause;
@@ -178,13 +178,14 @@ fn change_pause(call: &mut Call<'_>, pause: Option<ClientPause>) -> Executed {
             None => server.apply_pause(pause),
         };
     let timeout = pause.map_or(Duration::MAX, |it| Duration::from_millis(it.until_ms.abs_diff(clock::now().0) / 2));
+    let protocol = call.session.protocol;
     Ok(Some(Box::pin(async move {
-        if !matches!(tokio::time::timeout(timeout, settling).await, Ok(true)) {
-            tracing::warn!(
-                "CLIENT PAUSE or UNPAUSE returned while writes are still in flight, or a node has not confirmed it"
-            );
+        match tokio::time::timeout(timeout, settling).await {
+            Ok(false) => {
+                late_error(protocol, "TRYAGAIN the pause has begun, but a write is still in flight; send it again")
+            }
+            _ => late_ok(),
         }
-        late_ok()
     })))
 }
 

@@ -73,6 +73,10 @@ pub(super) fn set(call: &mut Call<'_>, args: &[&[u8]]) -> Executed {
             if changed.contains(&Setting::Maxclients) {
                 server.check_maxclients()?;
             }
+            let adds_password = changed.contains(&Setting::Requirepass)
+                && !server.settings.string(Setting::Requirepass).is_empty()
+                && !server.acl.users().are_protected();
+            server.check_bus(adds_password).map_err(|why| (Setting::Requirepass, why.to_string()))?;
             if let Some(node) = server.cluster.as_ref() {
                 shared().try_for_each(|setting| {
                     node.check_cluster_wide(setting).map_err(|why| (setting, why.to_string()))
@@ -128,21 +132,17 @@ fn rewrite(call: &mut Call<'_>) -> Executed {
 }
 
 pub(super) async fn rewrite_config_reply(server: Arc<Server>, protocol: crate::resp::Protocol) -> LateReply {
+    let _turn = server.acl.changing.lock().await;
     if let Err(problem) = server.store_users_in_settings() {
         return late_error(protocol, &format!("ERR Rewriting config file: {problem}"));
     }
-    let settings = Arc::clone(&server.settings);
-    match runtime::run_blocking(move || settings.rewrite_config_file()).await {
-        Ok(Ok(())) => {
-            tracing::info!("CONFIG REWRITE wrote the configuration file");
-            late_ok()
-        }
-        Ok(Err(error)) => {
-            tracing::warn!(%error, "CONFIG REWRITE failed");
-            late_error(protocol, &error.to_string())
-        }
-        Err(error) => late_error(protocol, &format!("ERR Rewriting config file: {error}")),
+    // Not awaited, so that the client's disconnect cannot come between the two files.
+    if let Err(error) = runtime::block_in_place(|| server.settings.rewrite_config_file()) {
+        tracing::warn!(%error, "CONFIG REWRITE failed");
+        return late_error(protocol, &error.to_string());
     }
+    tracing::info!("CONFIG REWRITE wrote the configuration file");
+    server.note_rewritten().map_or_else(|problem| late_error(protocol, &format!("ERR {problem}")), |()| late_ok())
 }
 
 impl Server {
@@ -237,6 +237,7 @@ impl Server {
         self.log.set_policy(fsync_policy(settings.is_durable(), settings.word(Setting::Appendfsync)));
         logging::apply_level(settings);
         self.apply_eviction_settings();
+        self.check_min_replicas();
         // Sample now, so that a new `maxmemory` already applies to the next write.
         self.sample_memory();
     }

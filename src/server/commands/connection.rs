@@ -9,7 +9,7 @@ use crate::command::error::arity_error;
 use crate::command::error::{NOT_INTEGER, SYNTAX};
 use crate::command::{CommandError, database};
 use crate::resp::Protocol;
-use crate::server::access::audit::{Entry, Outcome};
+use crate::server::access::audit::{Entry, Event, Outcome};
 use crate::server::connection::session::ReplyMode;
 use crate::server::replies::lossy;
 use crate::server::version::REDIS_VERSION;
@@ -38,7 +38,8 @@ fn authenticate(call: &mut Call<'_>, user: &[u8], password: &[u8]) -> Result<(),
     if call.server.authenticate_if(call.session, user, |user| user.has_password(password)) {
         return Ok(());
     }
-    let entry = Entry::of_login(&call.server.acl.users(), [user, password], &call.session.client.peer, b"AUTH");
+    let user = call.server.acl.loggable_name(user);
+    let entry = Entry::new(Event::Login, user, &call.session.client.peer, &[b"AUTH"]);
     call.server.audit.log(&entry, Outcome::Failed);
     let denial = Denial::new(Reason::Auth, b"AUTH");
     call.server.log_denial(&call.session.client, user, &denial, Context::TopLevel);

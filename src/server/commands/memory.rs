@@ -55,7 +55,7 @@ fn usage(call: &mut Call<'_>) -> Executed {
     // Older nodes may not support the `MemoryUsage` request.
     let is_known = Level::VALUE_CONDITIONS.is_in_force();
     let (here, at) = (target.serving().or_else(|| target.local().filter(|_| !is_known)), Address::new(db, key));
-    let policy = server.policy_for(call.session, db, [key]);
+    let policy = server.policy_for(call.session, db, [key]).stricter(ReadPolicy::Lease);
     let trusts_lease = policy != ReadPolicy::ReadIndex || !is_known;
     // Do not read directly if the slot or a key in it is locked: the transaction that holds the lock may already have
     // been acknowledged to its client.

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::call::{Call, Executed, late_error, late_ok};
+use crate::certificates::{Names, Source};
 use crate::cluster::node::ask;
 use crate::cluster::node::router::{CROSS_SLOT, NO_SHARDS, Route, Target};
 use crate::command::error::SYNTAX;
@@ -18,12 +19,14 @@ use crate::command::{CommandError, CommandOutcome, CommandSpec, find};
 use crate::ordered::IntoTree;
 use crate::resp::client::push_request;
 use crate::resp::{Protocol, ReplyReader};
+use crate::runtime::block_in_place;
 use crate::server::Server;
 use crate::server::cross_shard::Watched;
 use crate::server::dispatch::driven::{Single, execute_batch};
 use crate::server::dispatch::transaction::Watches;
-use crate::server::network::remote::{ErrorReply, Remote};
+use crate::server::network::remote::{ErrorReply, Remote, connector};
 use crate::server::replies::{CANNOT_SERVE_TEXT, lossy};
+use crate::settings::Setting;
 use crate::shard::{CLIENT_LEFT, CommandBatch, ExecuteOptions, Mailbox, WatchId};
 use crate::storage::rdb::{self, Dialect};
 use crate::types::slot::slot_of;
@@ -282,6 +285,16 @@ impl Migration {
     async fn connect(&self) -> Result<Remote, CommandError> {
         let port = self.port.ok_or(CANNOT_CONNECT)?;
         let mut remote = Remote::connect(&self.host, port, self.timeout).await.map_err(|_| CANNOT_CONNECT)?;
+        let settings = &*self.server.settings;
+        if settings.bool(Setting::TlsCluster) {
+            let failed = |error: std::io::Error| {
+                CommandError::Text(format!("IOERR with tls-cluster, the target must accept TLS on this port: {error}"))
+            };
+            // As in Redis and on the bus, any certificate from the cluster's CA is accepted, whatever its names.
+            let path = settings.path(Setting::TlsCaCertFile);
+            let tls = block_in_place(|| connector(settings, Source("tls-ca-cert-file", &path), Names::Ignored));
+            remote = remote.secure(&self.host, &tls.map_err(failed)?).await.map_err(failed)?;
+        }
         for request in &self.greeting {
             remote.call(request).await.map_err(|_| CANNOT_READ)?.map_err(target_error)?;
         }

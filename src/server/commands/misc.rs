@@ -12,7 +12,7 @@ use crate::types::EXTENSIONS;
 
 pub(super) fn time(call: &mut Call<'_>) -> Executed {
     const MICROS_PER_SECOND: i64 = 1_000_000;
-    let now = clock::now_micros();
+    let now = clock::time_of_day_us();
     let mut reply = call.reply();
     reply.array(2);
     reply.bulk_display(now / MICROS_PER_SECOND);

@@ -96,7 +96,7 @@ fn log_failure(result: &SaveResult) {
 }
 
 pub(super) fn lastsave(call: &mut Call<'_>) -> Executed {
-    let at_ms = call.server.saves.last_ms.load(Ordering::Relaxed);
+    let at_ms = call.server.saves.last_ms.load(Ordering::Relaxed) + crate::clock::step().0;
     call.integer(at_ms / 1000)
 }
 

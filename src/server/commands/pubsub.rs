@@ -10,6 +10,7 @@ use crate::pubsub::{Selection, SubscriberCounts, Unannounced};
 use crate::resp::Reply;
 use crate::server::Server;
 use crate::server::connection::session::ReplyMode;
+use crate::types::NodeId;
 
 pub(super) fn subscribe(call: &mut Call<'_>, kind: Subscription) -> Executed {
     let (server, args, inbox) = (call.server, call.args, Arc::clone(&call.session.client.inbox));
@@ -85,7 +86,20 @@ pub(super) fn publish(call: &mut Call<'_>) -> Executed {
 
 impl Server {
     fn remote_receivers(&self, is_redirected: bool, channel: &[u8]) -> usize {
-        if self.cluster.is_none() || is_redirected { 0 } else { self.pubsub.remote_receivers(channel) }
+        self.counted_nodes(is_redirected, false, channel).iter().map(|(_, count)| count).sum()
+    }
+
+    /// Returns the other nodes that are known to have receivers that the reply to a PUBLISH or SPUBLISH counts.
+    pub(in crate::server) fn counted_nodes(
+        &self,
+        is_redirected: bool,
+        is_sharded: bool,
+        channel: &[u8],
+    ) -> Vec<(NodeId, usize)> {
+        if self.cluster.is_none() || (is_redirected && !is_sharded) {
+            return Vec::new();
+        }
+        self.pubsub.remote_receivers(is_sharded, channel)
     }
 
     /// Counts the receivers for the reply to a PUBLISH or SPUBLISH, without sending the message.

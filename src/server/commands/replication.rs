@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::call::{Call, DONE, Executed, late_error, late_ok};
 use super::client;
+use crate::clock;
 use crate::cluster::metadata::records::NodeRecord;
 use crate::cluster::relay::replication::Marks;
 use crate::command::CommandError;
@@ -18,6 +19,7 @@ use crate::server::connection::waiter::Waiter;
 use crate::server::dispatch::blocking::{CALLED_OFF, WaitRegistration};
 use crate::server::import::status::Phase;
 use crate::server::replies::lossy;
+use crate::settings::Setting;
 
 /// Bounds of the exponential backoff with which WAIT and WAITAOF recount the replicas that have the writes.
 const COUNT_PAUSE_MIN: Duration = Duration::from_millis(1);
@@ -57,12 +59,13 @@ pub(super) fn replconf(call: &mut Call<'_>) -> Executed {
             "listening-port" => options.port = call.integer_at(at)?.try_into().or(Err(NOT_INTEGER))?,
             "rdb-only" => options.only_copy = call.integer_at(at)? != 0,
             "rdb-filter-only" if call.is_word(at, "functions") => options.only_functions = true,
+            "kvorum-export" => options.is_export = call.integer_at(at)? != 0,
             "capa" | "ip-address" => {}
             "version" => options.is_valkey = true,
             other => return Err(CommandError::Text(format!("ERR Unrecognized REPLCONF option: {other}"))),
         }
     }
-    options.only_copy |= options.only_functions;
+    options.only_copy |= options.only_functions || options.is_export;
     call.session.wishes = options;
     call.ok()
 }
@@ -177,6 +180,24 @@ pub(super) fn connected_followers(server: &Server, is_tls: bool) -> Vec<(NodeRec
     };
     let count = running.len().saturating_sub(1);
     running.into_iter().filter(|other| **other != node.number).take(count).filter_map(describe).collect()
+}
+
+impl Server {
+    /// Applies `min-replicas-to-write` to the replicas that are connected now.
+    pub(in crate::server) fn check_min_replicas(&self) {
+        let (wanted, lag_max_s) =
+            (self.settings.unsigned(Setting::MinReplicasToWrite), self.settings.int(Setting::MinReplicasMaxLag));
+        let connected = || {
+            let (now_ms, clients) = (clock::now().0, self.clients.all());
+            let lags_s = clients.iter().filter_map(|client| client.replica.get()?.lag_s(now_ms));
+            lags_s.filter(|&lag_s| lag_s <= lag_max_s).count() + connected_followers(self, false).len()
+        };
+        // A node outside a cluster refuses writes for a better reason.
+        let is_lacking = wanted > 0 && lag_max_s > 0 && !self.router().is_empty() && (connected() as u64) < wanted;
+        if !self.limits.lacks_replicas.swap(is_lacking, Ordering::Relaxed) && is_lacking {
+            tracing::warn!("refusing writes: fewer replicas are connected than min-replicas-to-write ({wanted})");
+        }
+    }
 }
 
 /// Returns the smallest number of followers that any shard has.

@@ -24,8 +24,9 @@ pub(in crate::server) const TOO_MANY_CLIENTS: &str = "ERR max number of clients 
 
 const PROTECTED: &str = "DENIED kvorum is running in protected mode because protected mode is enabled and no password \
     is set. In this mode connections are only accepted from the loopback interface. To accept clients from other \
-    machines, set a password with the setting requirepass, or turn protected mode off with 'CONFIG SET \
-    protected-mode no' sent from the same machine, or start the server with '--protected-mode no'.";
+    machines, set a password with the setting requirepass or, in the image, the variable KVORUM_PASSWORD. To accept them \
+    without a password, start the server with '--protected-mode no', or send 'CONFIG SET protected-mode no' from the \
+    same machine.";
 
 pub(in crate::server) async fn accept_forever(entrance: LoadingGate, listener: TcpListener, tls: Option<Arc<Tls>>) {
     loop {

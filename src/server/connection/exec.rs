@@ -10,7 +10,7 @@ use super::serve::Connection;
 use super::session::ReplyMode;
 use super::socket::End;
 use crate::clock;
-use crate::command::{CommandOutcome, Handler, ServerCommand};
+use crate::command::{CommandOutcome, Handler, Replacement, ServerCommand};
 use crate::resp::error_kind::ErrorKind;
 use crate::resp::{ReplyBuffer, ReplyReader};
 use crate::server::dispatch::dispatcher::{Dispatcher, Outcome};
@@ -166,9 +166,14 @@ impl Connection {
         if let Some(node) = server.cluster.as_deref() {
             self.batches.last_publisher.before_batch(node, &batch).await;
         }
-        let mut steps =
+        let steps =
             if batch.has_unscoped_write() { batch.requests() } else { Vec::new() }.into_iter().flat_map(|it| it.steps);
-        let drops_indexes = steps.any(|step| server.drops_indexes((step.spec, step.db, &step.borrowed())));
+        let steps = Vec::from_iter(steps);
+        let drops_indexes = steps.iter().any(|step| server.drops_indexes((step.spec, step.db, &step.borrowed())));
+        let databases = server.shared().databases;
+        let flush =
+            steps.iter().find(|step| Replacement::of((step.spec, step.db, &step.borrowed()), databases).is_some());
+        let watched_flush = flush.map(|step| step.spec).filter(|_| self.session.has_watches());
         let options = ExecuteOptions { policy, ..self.session.options() };
         let single = Single { watches, options, ..Single::of(&server, &self.session, batch, shard.is_none()) };
         let executing = Box::pin(async move {
@@ -180,6 +185,12 @@ impl Connection {
         });
         let replies = self.await_to_completion(executing, audience).await;
         self.server.counters.errors.count_in(replies.bytes.chunks_since(0));
+        if let Some((flush, backups)) = watched_flush.zip(self.server.backups.get())
+            && !matches!(replies.outcome, CommandOutcome::Nothing)
+        {
+            let (user, client) = (self.session.user.name(), self.session.client.peer.to_string());
+            backups.label_reserved_mark(flush.name, user, client.as_bytes());
+        }
         if drops_indexes
             && is_executed(&replies.outcome)
             && let Err(error) = self.server.drop_all_indexes().await

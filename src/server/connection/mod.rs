@@ -16,6 +16,7 @@ pub mod peer;
 pub mod pushes;
 pub mod read_ahead;
 pub mod redis_replica;
+mod replica_probes;
 mod send_queue;
 pub mod serve;
 pub mod session;

@@ -178,6 +178,11 @@ impl Connection {
             if let Err(end) = done {
                 return end;
             }
+            if self.session.may_have_published
+                && let Err(end) = self.secure_messages().await
+            {
+                return end;
+            }
         }
     }
 
@@ -275,7 +280,8 @@ impl Connection {
                 let outcome = dispatcher.dispatch(&mut self.session, &mut self.batches, &args, &mut self.socket.output);
                 drop(args);
                 self.session.has_prerequisite = false;
-                if let FlushMark::Tried = self.session.flush_mark {
+                // A request that needs both a mark and a prerequisite must not lose one while it waits for the other.
+                if matches!(self.session.flush_mark, FlushMark::Tried) && !matches!(outcome, Outcome::After(_)) {
                     self.session.flush_mark = FlushMark::None;
                 }
                 self.session.client.blocked.store(matches!(outcome, Outcome::Paused), Ordering::Relaxed);

@@ -61,6 +61,8 @@ pub struct Session {
     pub is_subscribed: bool,
     /// A subscription change that the connection must announce to other nodes before it sends or submits anything.
     pub unannounced: Option<Unannounced>,
+    /// A script or block may have published, so its reply must wait until other nodes have the messages.
+    pub may_have_published: bool,
     /// The reply to EXEC is being built. No push may be inserted between its elements.
     pub is_in_exec: bool,
     pub flush_mark: FlushMark,
@@ -93,6 +95,7 @@ impl Session {
             closing: false,
             is_subscribed: false,
             unannounced: None,
+            may_have_published: false,
             is_in_exec: false,
             flush_mark: FlushMark::None,
             has_prerequisite: false,

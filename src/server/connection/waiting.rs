@@ -60,6 +60,21 @@ impl Connection {
         if self.session.closing { Err(End::Closed) } else { Ok(()) }
     }
 
+    /// Holds back the replies of scripts and blocks until a crash of this node cannot lose their messages unnoticed. If
+    /// that is impossible, ends the connection without the replies, which would count subscribers in vain.
+    pub(super) async fn secure_messages(&mut self) -> Result<(), End> {
+        self.session.may_have_published = !self.batches.is_empty();
+        let Some(node) = self.server.cluster.clone() else { return Ok(()) };
+        if Box::pin(node.secure_messages()).await {
+            return Ok(());
+        }
+        tracing::warn!(
+            client = %self.session.client.peer,
+            "closing a client whose script or transaction has published, because no other node confirms the messages"
+        );
+        Err(End::Gone)
+    }
+
     /// Waits until a suspended request may be able to proceed, such as after a client pause.
     pub(super) async fn wait_unpaused(&mut self) -> Result<(), End> {
         self.note_buffers();

@@ -25,7 +25,7 @@ impl Totals {
     pub(super) fn of(server: &Server) -> Self {
         Self {
             taken: clock::instant(),
-            time_ms: clock::now().0,
+            time_ms: clock::wall().0,
             commands: server.stats.commands.sum(),
             executions: sum(server.counters.named().map(|(_, stats)| stats)),
             waits: sum(Wait::ALL.into_iter().map(|wait| server.counters.waits_for(wait))),

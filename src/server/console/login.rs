@@ -21,7 +21,7 @@ use crate::acl::{Context, Denial, Reason, User, Users};
 use crate::clock;
 use crate::limits::{CONSOLE_LOGIN_MS, HTTP_REQUEST_MAX_BYTES};
 use crate::server::Server;
-use crate::server::access::audit::{Entry, Outcome};
+use crate::server::access::audit::{Entry, Event, Outcome};
 
 /// Signs tokens with a random key, so they do not survive a restart.
 pub(super) struct Tokens(hmac::Key);
@@ -46,9 +46,9 @@ impl Tokens {
             }
             _ => {
                 let (client, denial) = (format!("addr={peer} name=web-console"), Denial::new(Reason::Auth, b"AUTH"));
-                server.log_denial_of(&client, name.as_bytes(), &denial, Context::TopLevel);
-                let tried = [name.as_bytes(), password.as_bytes()];
-                server.audit.log(&Entry::of_login(&server.acl.users(), tried, peer, b"console"), Outcome::Failed);
+                let name = server.acl.loggable_name(name.as_bytes());
+                server.log_denial_of(&client, name, &denial, Context::TopLevel);
+                server.audit.log(&Entry::new(Event::Login, name, peer, &[b"console"]), Outcome::Failed);
                 Err(Refusal::WrongPassword)
             }
         }

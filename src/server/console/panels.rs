@@ -47,7 +47,7 @@ pub(super) async fn state(console: &Arc<Console>, server: &Arc<Server>, user: &U
         "user": printable(user.name()),
         "cluster": is_cluster,
         "version": KVORUM_VERSION,
-        "now_ms": clock::now().0,
+        "now_ms": clock::wall().0,
     });
     format!(
         r#"{{"about":{about},"status":{status},"load":{load},"hot_keys":{hot_keys},"backup":{backup},"node":{node},"slow_log":{slow_log},"indexes":{indexes}}}"#

@@ -30,8 +30,8 @@ const TIMEOUT: Duration = Duration::from_millis(250);
 /// How long reads are not shared after a timeout.
 const PAUSE_AFTER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A request, and the channel that returns it if the shared read fails.
-type Waiter = (Member, oneshot::Sender<Member>);
+/// A request, the channel that returns it if the shared read fails, and its read policy.
+type Waiter = (Member, (oneshot::Sender<Member>, ReadPolicy));
 
 #[derive(Default)]
 pub(super) struct SharedReads {
@@ -52,11 +52,11 @@ impl Drop for InFlight<'_> {
 pub(super) async fn read(server: &Arc<Server>, mut members: Vec<Member>, policy: ReadPolicy) -> Vec<Member> {
     let shared = &server.driver.shared_reads;
     let (others, _in_flight) = (shared.in_flight.fetch_add(1, Relaxed), InFlight(&shared.in_flight));
-    let is_wanted = policy == ReadPolicy::Lease && server.cluster.is_some() && shared.gathering.is_worthwhile(others);
+    let is_wanted = server.cluster.is_some() && shared.gathering.is_worthwhile(others);
     let is_paused = || shared.paused_until.lock().is_some_and(|until| clock::instant() < until);
     if is_wanted && matches!(&members[..], [only] if may_share(only)) && !is_paused() {
         let (sender, returned) = oneshot::channel();
-        if shared.gathering.join((members.remove(0), sender)) {
+        if shared.gathering.join((members.remove(0), (sender, policy))) {
             runtime::spawn_queued(Box::pin(read_gathered(Arc::clone(server))));
         }
         members.extend(returned.await);
@@ -85,7 +85,8 @@ async fn read_gathered(server: Arc<Server>) {
 
 async fn read_together(server: &Arc<Server>, waiters: Vec<Waiter>) {
     let (members, senders): (Vec<Member>, Vec<_>) = waiters.into_iter().unzip();
-    let (routes, begun) = (Routes::new(server), clock::instant());
+    let policy = senders.iter().fold(ReadPolicy::Lease, |all, (_, policy)| all.stricter(*policy));
+    let (routes, begun) = (Routes::new(server).with_policy(policy), clock::instant());
     if members.len() > 1 && routes.doubtful(&slots_of(&members)).is_empty() {
         let pause = match tokio::time::timeout(TIMEOUT, validated::read_divided(routes, &members)).await {
             Ok(Ok(answers)) => {
@@ -99,5 +100,5 @@ async fn read_together(server: &Arc<Server>, waiters: Vec<Waiter>) {
         *server.driver.shared_reads.paused_until.lock() = Some(clock::instant() + pause);
     }
     // A request whose client has gone is dropped, which is harmless for a read.
-    senders.into_iter().zip(members).for_each(|(sender, member)| drop(sender.send(member)));
+    senders.into_iter().zip(members).for_each(|((sender, _), member)| drop(sender.send(member)));
 }

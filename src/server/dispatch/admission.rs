@@ -15,7 +15,7 @@ impl Dispatcher<'_> {
     #[inline(always)]
     pub(super) fn admit(&self, request: &mut Request<'_>, plan: &Plan<'_>, policy: ReadPolicy) -> Option<Outcome> {
         let Request { spec, args, .. } = *request;
-        if self.may_overtake_waiter(request) || !(request.batches.is_empty() || self.may_join(request, plan, policy)) {
+        if self.may_overtake_waiter(request) || !(request.batches.is_empty() || self.may_join(request, plan)) {
             return Some(Outcome::FlushFirst);
         }
         if self.server.redirects(request.session) {
@@ -50,13 +50,13 @@ impl Dispatcher<'_> {
     }
 
     #[inline(always)]
-    fn may_join(&self, request: &Request<'_>, plan: &Plan<'_>, policy: ReadPolicy) -> bool {
+    fn may_join(&self, request: &Request<'_>, plan: &Plan<'_>) -> bool {
         let Request { spec, args, .. } = *request;
         let is_prefetch_full = request.batches.heavy() >= PREFETCHED_READS_MAX
             && matches!(*plan, Plan::Shard(routed) if !spec.is_write() && self.prefetches(routed.position));
         let heavy_max = if is_prefetch_full { 0 } else { request.session.batch_heavy_max };
         let keeps_order = || self.mode(request.session).keeps_order();
-        plan::may_join(&*request.batches, plan, (spec, args.len(), policy), heavy_max, keeps_order)
+        plan::may_join(&*request.batches, plan, (spec, args.len()), heavy_max, keeps_order)
     }
 
     /// Returns the error for a write that lacks memory or disk space, or that an import or a backup's fence forbids.

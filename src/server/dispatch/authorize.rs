@@ -12,6 +12,7 @@ use crate::acl::{Context, Denial};
 use crate::command::{CommandError, CommandSpec, Flags, Group, Handler, ServerCommand, keys_of};
 use crate::server::Server;
 use crate::server::connection::session::Session;
+use crate::server::import::gaps::HALF_LOADED;
 use crate::server::replies::{CANNOT_SERVE_TEXT, LOADING};
 
 /// Returns whether a request reads or changes keys, messages or functions.
@@ -32,6 +33,13 @@ fn reaches_data(spec: &CommandSpec, args: &[&[u8]]) -> bool {
 fn needs_whole_data(spec: &CommandSpec, args: &[&[u8]]) -> bool {
     matches!(spec.handler, Handler::Server(ServerCommand::Save | ServerCommand::Bgsave))
         || (reaches_data(spec, args) && !spec.flags.has(Flags::PUBSUB))
+}
+
+/// Returns whether a request is rejected until a live import has loaded its full sync. Writes get READONLY instead.
+fn needs_imported_data(spec: &CommandSpec, args: &[&[u8]]) -> bool {
+    needs_whole_data(spec, args)
+        && !spec.is_write()
+        && !matches!(spec.handler, Handler::Server(ServerCommand::Replicaof))
 }
 
 impl Dispatcher<'_> {
@@ -57,6 +65,9 @@ impl Dispatcher<'_> {
                 return Some(outcome);
             }
             closed = self.server.restore_refusal(&request.session.client).filter(|_| needs_whole_data(spec, args));
+            if needs_imported_data(spec, args) && self.server.is_loading_import() {
+                closed = Some(HALF_LOADED);
+            }
             if self.server.saves.is_loading.load(Relaxed) && !spec.is_served_while_loading() {
                 closed = Some(LOADING);
             }

@@ -281,11 +281,19 @@ impl<'s> Dispatcher<'s> {
     fn dispatch_to_server(&mut self, request: &mut Request<'_>, command: ServerCommand) -> Outcome {
         use ServerCommand::{Discard, Echo, Exec, Multi, Ping, Publish, Select, Spublish, Unwatch, Watch};
         match command {
-            Multi | Exec | Discard | Watch | Unwatch => self.transact(request, command),
+            Multi | Exec | Discard | Watch | Unwatch => {
+                if let (Exec, Some(transaction)) = (command, &request.session.transaction) {
+                    request.session.may_have_published |= transaction.commands.iter().any(|it| it.spec.is_message());
+                }
+                self.transact(request, command)
+            }
             Echo | Ping | Select if !request.batches.is_empty() => self.serve_and_hold(request, command),
             // Defer the message only without keyspace notifications: those of a later write would overtake it.
-            Publish | Spublish if !request.batches.is_empty() && self.server.shared().events == EventFilter::OFF => {
-                self.defer_message(request)
+            Publish | Spublish if request.batches.has_commands() && self.server.shared().events == EventFilter::OFF => {
+                self.hold_message(request, false)
+            }
+            Publish | Spublish if !request.batches.is_empty() && !request.batches.has_commands() => {
+                self.hold_message(request, self.knows_receivers(request))
             }
             _ if !request.batches.is_empty() => Outcome::FlushFirst,
             // Do not flush under CLIENT REPLY SKIP: the extra flush would consume the skip.
@@ -298,7 +306,11 @@ impl<'s> Dispatcher<'s> {
             }
             Publish | Spublish => {
                 request.batches.last_publisher = LastPublisher::Client;
-                self.serve(request, command)
+                if self.server.cluster.is_some() && request.session.reply_mode == ReplyMode::On {
+                    self.hold_message(request, self.knows_receivers(request))
+                } else {
+                    self.serve(request, command)
+                }
             }
             _ => self.await_prerequisite(request).unwrap_or_else(|| self.serve(request, command)),
         }
@@ -312,16 +324,36 @@ impl<'s> Dispatcher<'s> {
         full(batches)
     }
 
-    fn defer_message(&mut self, request: &mut Request<'_>) -> Outcome {
+    /// Returns whether a message can be counted without a query to other nodes, and overtakes no earlier message.
+    fn knows_receivers(&self, request: &Request<'_>) -> bool {
+        let node = self.server.cluster.as_ref().filter(|_| request.spec.is_sharded_message());
+        !request.batches.has_unsent_messages()
+            && node.is_none_or(|node| {
+                Level::ALL_CLIENTS.is_in_force() && node.count_remote_subscribers(request.args[1]).1.is_none()
+            })
+    }
+
+    /// Adds a message to the pending requests. Unless `sends_now`, the message is published after the batches.
+    fn hold_message(&mut self, request: &mut Request<'_>, sends_now: bool) -> Outcome {
         self.begin_unlocked(request);
         let started = clock::instant();
-        request.batches.push_message(request.spec, request.args);
+        if sends_now {
+            let is_redirected = self.server.redirects(request.session);
+            request.batches.push_sent_message(self.server, is_redirected, request.spec, request.args);
+        } else {
+            request.batches.push_message(request.spec, request.args);
+        }
         Timed { spec: request.spec, started, server: self.server, client: &request.session.client }.answered(
             request.args,
             false,
             0,
         );
-        full(request.batches)
+        // The notifications of a later write would overtake an unsent message.
+        if sends_now || self.server.shared().events == EventFilter::OFF {
+            full(request.batches)
+        } else {
+            Outcome::Submit
+        }
     }
 
     /// Dispatches a request under CLIENT REPLY OFF or SKIP, and discards an immediate reply.

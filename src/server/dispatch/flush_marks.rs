@@ -1,17 +1,17 @@
 //! Delays FLUSHALL, FLUSHDB and SWAPDB until the backup has a restore point (a *mark*) for the state before them.
 //!
-//! The request is suspended as in a client pause, and dispatched again after the mark. Scripts get no such mark,
-//! because their commands are not known until the replicas execute them.
+//! The request is suspended as in a client pause, and dispatched again after the mark. A script's commands are not
+//! known until the replicas execute them, so it gets a mark if its text or its arguments name a flush.
+
+use std::sync::atomic::Ordering::Relaxed;
 
 use super::dispatcher::{Dispatcher, Outcome};
 use super::request::Request;
-use crate::command::{CommandSpec, Replacement};
+use crate::command::{CommandSpec, Flags, Replacement};
 use crate::level::Level;
 use crate::server::Server;
 use crate::server::access::audit;
 use crate::server::connection::session::{FlushMark, Session};
-
-const USER_MAX_CHARS: usize = 128;
 
 impl Dispatcher<'_> {
     /// Returns `None` if the command, or the EXEC of the open transaction, may proceed.
@@ -26,9 +26,17 @@ impl Dispatcher<'_> {
         // A mark for an invalid command would hide the last real flush from `restore --before-flush`.
         let (db, databases) = (request.session.db, self.server.shared().databases);
         let is_valid = |spec, args: &[&[u8]]| Replacement::of((spec, db, args), databases).is_some();
+        let flushes = |spec, args: &[&[u8]]| {
+            may_run(spec) && is_valid(spec, args) && self.server.refusal_without_keys(spec, None).is_none()
+        };
+        let may_flush =
+            |spec, args: &[&[u8]]| Level::RECORDED_FLUSHES.is_in_force() && self.server.may_flush(spec, args);
         let spec = match &request.session.transaction {
-            Some(open) => open.commands.iter().find(|it| may_run(it.spec) && is_valid(it.spec, &it.borrowed()))?.spec,
-            None => Some(request.spec).filter(|&spec| may_run(spec) && is_valid(spec, request.args))?,
+            Some(open) => {
+                let command = open.commands.iter().find(|it| may_run(it.spec) && flushes(it.spec, &it.borrowed()));
+                command.or_else(|| open.scripts().find(|it| may_flush(it.spec, &it.borrowed())))?.spec
+            }
+            None => Some(request.spec).filter(|&spec| flushes(spec, request.args) || may_flush(spec, request.args))?,
         };
         if matches!(request.session.flush_mark, FlushMark::Tried) || !backups.marks_flushes() {
             return None;
@@ -42,6 +50,12 @@ impl Dispatcher<'_> {
     }
 }
 
+impl Session {
+    pub(in crate::server) fn has_watches(&self) -> bool {
+        self.client.watched_keys.load(Relaxed) > 0
+    }
+}
+
 impl Server {
     /// Adds a request that replaces whole databases to the audit trail.
     #[cold]
@@ -51,12 +65,15 @@ impl Server {
         self.audit.log(&entry, if is_valid { audit::Outcome::Submitted } else { audit::Outcome::Failed });
     }
 
-    /// Creates the backup's restore point for which a session's flush or swap is waiting.
+    /// Creates the backup's restore point for which a session's flush, swap or script is waiting.
     pub(in crate::server) async fn mark_before_flush(&self, session: &mut Session, spec: &CommandSpec) {
         session.flush_mark = FlushMark::Tried;
-        let user = String::from_utf8_lossy(session.user.name()).chars().take(USER_MAX_CHARS).collect();
-        if let Some(backups) = self.backups.get() {
-            backups.mark_before_flush(spec.name, user, self.redirects(session)).await;
+        let Some(backups) = self.backups.get() else { return };
+        let may_abort = session.transaction.is_some() && session.has_watches() && Level::RECORDED_FLUSHES.is_in_force();
+        if spec.flags.has(Flags::SCRIPT) || may_abort {
+            backups.reserve_flush_mark(spec.name, session.user.name(), session.client.peer.to_string()).await;
+        } else {
+            backups.mark_before_flush(spec.name, session.user.name(), self.redirects(session)).await;
         }
     }
 }

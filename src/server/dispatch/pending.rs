@@ -102,7 +102,13 @@ impl PendingBatches {
 
     #[inline]
     pub fn is_empty(&self) -> bool {
-        self.active == 0
+        self.active == 0 && self.order.is_empty()
+    }
+
+    /// Returns whether any command waits for a shard or the driver. If not, only replies are pending.
+    #[inline]
+    pub fn has_commands(&self) -> bool {
+        self.active > 0
     }
 
     #[inline]

@@ -37,7 +37,7 @@ impl Dispatcher<'_> {
         }
         // No stale reads: EXEC relies on the reads after WATCH, and a stale cached value would never be invalidated.
         let is_watching = session.client.watched_keys.load(Relaxed) > 0;
-        if is_watching || session.tracker.is_some() { policy.stricter(ReadPolicy::Follower) } else { policy }
+        if is_watching || session.tracker.is_some() { policy.linearizable() } else { policy }
     }
 
     fn policy_of_keys(&self, session: &Session, (spec, db, args): Command<'_>) -> ReadPolicy {

@@ -21,6 +21,7 @@ use crate::script::{Habit, Invocation, Kind, Program, ScriptFlags};
 use crate::server::Server;
 use crate::server::connection::session::Session;
 use crate::server::replies::busy_error;
+use crate::server::state::NO_REPLICAS;
 use crate::settings::Setting;
 use crate::stats::scripts::LongScript;
 use crate::types::number::parse_i64;
@@ -65,6 +66,12 @@ impl Dispatcher<'_> {
         let program = self.server.program(Kind::of(spec), args[1]);
         if program.is_err()
             && let Some(outcome) = self.await_prerequisite(request)
+        {
+            return outcome;
+        }
+        if self.server.backups.get().is_some()
+            && program.as_ref().is_ok_and(|it| it.source.usage().may_flush(&args[3..]))
+            && let Some(outcome) = self.await_flush_mark(request)
         {
             return outcome;
         }
@@ -151,6 +158,13 @@ impl Server {
             && self.program(Kind::of(spec), args[1]).is_ok_and(|it| it.source.usage().may_search(&args[3..]))
     }
 
+    /// Returns whether a command is a script that may flush.
+    pub(super) fn may_flush(&self, spec: &CommandSpec, args: &[&[u8]]) -> bool {
+        let may_flush =
+            |it: Arc<Program>| !it.flags.has(ScriptFlags::NO_WRITES) && it.source.usage().may_flush(&args[3..]);
+        spec.flags.has(Flags::SCRIPT) && spec.is_write() && self.program(Kind::of(spec), args[1]).is_ok_and(may_flush)
+    }
+
     /// Returns whether a command is a message, or a script that may publish one.
     pub(super) fn may_publish(&self, spec: &CommandSpec, args: &[&[u8]]) -> bool {
         let program = || self.program(Kind::of(spec), args[1]).ok();
@@ -189,6 +203,9 @@ impl Server {
         }
         if declares_writes && !spec.is_write() {
             return Err(CommandError::Static("ERR Can not execute a script with write flag using *_ro command."));
+        }
+        if declares_writes && self.limits.lacks_replicas.load(Relaxed) {
+            return Err(NO_REPLICAS);
         }
         let renames = super::renames::of_node();
         if renames.is_some() && !Level::REDIS_8.is_in_force() {

@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 
 use crate::command::{CommandSpec, Group};
+use crate::storage::rdb;
 use crate::types::json::path::Path;
 use crate::types::number::parse_i64;
+use crate::types::text;
 
 /// Rewrites a command so that it has the same effect here as in Redis. Its name must be in upper case.
 pub(in crate::server) fn normalize(args: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
@@ -88,6 +90,17 @@ pub(in crate::server) fn adapt_valkey(args: &mut Vec<Vec<u8>>) -> Result<(), &'s
         }
         _ => Ok(()),
     }
+}
+
+/// Describes a command of Valkey that has a JSON number which kvorum would round, while Valkey keeps its text.
+pub(in crate::server) fn valkey_rounding(args: &[Vec<u8>]) -> Option<String> {
+    let step = match &args[0][..] {
+        b"JSON.MSET" => 3,
+        b"JSON.SET" | b"JSON.MERGE" | b"JSON.ARRAPPEND" | b"JSON.ARRINSERT" => 1,
+        _ => return None,
+    };
+    let what = args.iter().skip(3).step_by(step).find_map(|value| rdb::describe_rounding(value))?;
+    Some(format!("command {} {} with {what}", text::key(&args[0]), text::key(&args[1])))
 }
 
 /// Returns the commands to run after a Valkey command. In Valkey, replacing a JSON root removes the key's TTL.

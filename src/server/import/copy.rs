@@ -7,6 +7,7 @@
 use std::cell::Cell;
 use std::io::{self, BufReader, Read, Seek, Write};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
@@ -16,32 +17,43 @@ use tokio::sync::{Barrier, mpsc};
 use super::source::{Chunk, Fault};
 use crate::limits::{IMPORT_CHUNK_BYTES, IMPORT_CHUNKS_MAX};
 use crate::runtime;
+use crate::server::Server;
 use crate::server::network::remote::{Remote, within};
+use crate::settings::Setting;
 use crate::storage::rdb::file::{FileError, FileReader, Record};
-use crate::types::{Db, text};
+use crate::types::Db;
 
 /// Keepalive interval while a staged file waits or loads. A master disconnects a silent replica.
 const KEEPALIVE: Duration = Duration::from_millis(500);
 
 /// Converts an RDB file to chunks of commands.
+#[derive(Clone)]
 pub(super) struct Parser {
+    pub(super) server: Arc<Server>,
     pub(super) master: usize,
     /// If `None`, the file is only validated.
     pub(super) chunks: Option<mpsc::Sender<Chunk>>,
-    pub(super) value_max_bytes: u64,
 }
 
-/// Receives and parses an RDB file, and writes a copy to `stage`. Returns the number of module data records skipped.
+/// What an RDB file says about search indexes, which modules store outside the keys.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Indexes {
+    None,
+    Possible,
+    Some,
+}
+
+/// Receives and parses an RDB file, and writes a copy to `stage`.
 pub(super) async fn receive(
     remote: &mut Remote,
     parser: Parser,
     stage: impl Write + Send + 'static,
-) -> Result<u64, Fault> {
+) -> Result<Indexes, Fault> {
     let (pieces, received) = mpsc::channel(IMPORT_CHUNKS_MAX);
     let parsing = parser.run(Box::new(Pieces { received, piece: Bytes::new(), stage }));
     let downloading = async { download(remote, pieces).await.map_err(Fault::from) };
     // Run both concurrently, so that a parse error is reported even while the source is silent.
-    tokio::try_join!(downloading, parsing).map(|((), skipped)| skipped)
+    tokio::try_join!(downloading, parsing).map(|((), indexes)| indexes)
 }
 
 /// Receives and validates an RDB file into a temporary file. Loads it only after all masters' files are complete.
@@ -50,10 +62,10 @@ pub(super) async fn receive_staged(
     parser: Parser,
     directory: &Path,
     all_received: &Barrier,
-) -> Result<u64, Fault> {
+) -> Result<Indexes, Fault> {
     let stop = |error| Fault::Stop(cannot_stage(error).to_string());
     let mut file = runtime::block_in_place(|| tempfile::tempfile_in(directory)).map_err(stop)?;
-    receive(remote, Parser { chunks: None, ..parser }, file.try_clone().map_err(stop)?).await?;
+    receive(remote, Parser { chunks: None, ..parser.clone() }, file.try_clone().map_err(stop)?).await?;
     file.rewind().map_err(stop)?;
     let loading = async {
         all_received.wait().await;
@@ -139,12 +151,13 @@ impl Read for Bounded<'_> {
 impl Parser {
     /// Parses the file on a blocking thread. Once started, parsing continues even if the future is dropped, so
     /// cancellation never leaves a staged file half loaded.
-    async fn run(self, file: Box<dyn Read + Send>) -> Result<u64, Fault> {
+    async fn run(self, file: Box<dyn Read + Send>) -> Result<Indexes, Fault> {
         runtime::run_blocking(move || parse(self, file)).await.map_err(|error| Fault::Stop(error.to_string()))?
     }
 }
 
-fn parse(Parser { master, chunks, value_max_bytes }: Parser, file: Box<dyn Read + Send>) -> Result<u64, Fault> {
+fn parse(Parser { server, master, chunks }: Parser, file: Box<dyn Read + Send>) -> Result<Indexes, Fault> {
+    let value_max_bytes = server.settings.unsigned(Setting::ProtoMaxBulkLen);
     let unreadable = |error: FileError| Fault::Stop(format!("cannot read the source's RDB file: {error}"));
     let send = |writes| {
         let Some(chunks) = &chunks else { return Ok(()) };
@@ -153,21 +166,26 @@ fn parse(Parser { master, chunks, value_max_bytes }: Parser, file: Box<dyn Read 
     };
     let room = Cell::new(value_max_bytes);
     let mut reader = FileReader::new(Bounded { file, room: &room }).map_err(unreadable)?;
-    let (mut writes, mut bytes, mut skipped) = (Vec::new(), 0, 0);
+    let (mut writes, mut bytes, mut indexes) = (Vec::new(), 0, Indexes::None);
     while let Some(record) = reader.next_record().map_err(unreadable)? {
         room.set(value_max_bytes);
+        // A staged file is read twice, and an accepted loss must count once.
+        let reports = chunks.is_some() || !server.settings.bool(Setting::AcceptDataLoss);
+        if reports
+            && !matches!(&record, Record::ModuleData(data) if data.has_indexes())
+            && let Some(lost) = record.loss()
+        {
+            server.lose(format!("cannot import {lost}"))?;
+        }
         let (db, args) = match record {
             Record::Key(entry) => (entry.db, entry.into_restore(true)),
             Record::Functions(code) => (Db(0), vec!["FUNCTION".into(), "LOAD".into(), code]),
-            Record::Unsupported(db, key, what) => {
-                let key = text::key(&key);
-                return Err(Fault::Stop(format!("key {key} has {what}, which cannot be imported (database {})", db.0)));
-            }
-            Record::ModuleData => {
-                skipped += 1;
+            Record::Index(command) => (Db(0), command),
+            Record::ModuleData(data) => {
+                indexes = indexes.max(if data.has_indexes() { Indexes::Some } else { Indexes::Possible });
                 continue;
             }
-            Record::Aux(..) | Record::Sizes(_) => continue,
+            Record::Unsupported(..) | Record::Aux(..) | Record::Sizes(_) => continue,
         };
         bytes += args.iter().map(Vec::len).sum::<usize>();
         writes.push((db, args));
@@ -176,5 +194,5 @@ fn parse(Parser { master, chunks, value_max_bytes }: Parser, file: Box<dyn Read 
             bytes = 0;
         }
     }
-    send(writes).map(|()| skipped)
+    send(writes).map(|()| indexes)
 }

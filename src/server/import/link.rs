@@ -2,12 +2,13 @@
 
 use std::convert::Infallible;
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{Barrier, mpsc, watch};
 
-use super::copy::{self, Parser};
+use super::copy::{self, Indexes, Parser};
 use super::source::{Chunk, Fault, Master, Position, Source, ask, refusal};
 use super::stream::Decoder;
 use crate::clock;
@@ -15,7 +16,6 @@ use crate::limits::IMPORT_CHUNK_BYTES;
 use crate::resp::client::push_request;
 use crate::server::Server;
 use crate::server::network::remote::{Remote, within};
-use crate::settings::Setting;
 
 /// The delay before reconnecting. The master's backlog must hold the writes made in the meantime.
 const RECONNECT: Duration = Duration::from_millis(100);
@@ -23,7 +23,7 @@ const RECONNECT: Duration = Duration::from_millis(100);
 const ACKNOWLEDGE: Duration = Duration::from_millis(250);
 
 pub(super) struct Link<'a> {
-    pub(super) server: &'a Server,
+    pub(super) server: &'a Arc<Server>,
     pub(super) source: &'a Source,
     pub(super) master: &'a Master,
     pub(super) number: usize,
@@ -76,24 +76,16 @@ impl Link<'_> {
             (["FULLRESYNC", history, offset], decoder) => {
                 let position =
                     Position { history: (*history).to_owned(), offset: offset.parse().map_err(|_| strange())? };
-                let value_max_bytes = self.server.settings.unsigned(Setting::ProtoMaxBulkLen);
-                let parser = Parser { master: self.number, chunks: Some(self.chunks.clone()), value_max_bytes };
-                let skipped = match self.all_received {
+                let (server, chunks) = (Arc::clone(self.server), Some(self.chunks.clone()));
+                let parser = Parser { server, master: self.number, chunks };
+                let indexes = match self.all_received {
                     Some(all) => copy::receive_staged(&mut remote, parser, self.server.data_dir.path(), all).await?,
                     None => copy::receive(&mut remote, parser, io::sink()).await?,
                 };
-                if skipped > 0 {
-                    tracing::warn!(skipped, "import: skipped auxiliary module data");
-                    self.server.import.status.lock().skipped_module_data += skipped;
-                }
-                // Index definitions are stored as auxiliary module data, so a source without such data has no indexes.
-                if skipped > 0 && self.number == 0 {
-                    let copying = async {
-                        super::indexes::copy(self.server, self.source.connect(&self.master.address).await?).await
-                    };
-                    if let Err(error) = copying.await {
-                        tracing::warn!(%error, "import: cannot read the definitions of search indexes; create them here");
-                    }
+                // The masters of a cluster need not have the same indexes, so each one is asked.
+                if indexes != Indexes::None {
+                    let remote = self.source.connect(&self.master.address).await?;
+                    super::indexes::copy(self.server, remote, indexes == Indexes::Some).await?;
                 }
                 decoder.insert(Decoder::new(position, self.master.slots.is_some()))
             }
@@ -114,7 +106,8 @@ impl Link<'_> {
                     .reserve()
                     .await
                     .map_err(|_| Fault::Stop("the import has stopped applying writes".to_owned()))?;
-                let writes = decoder.decode(clock::now())?;
+                let writes = decoder.decode(clock::wall())?;
+                decoder.losses.drain(..).try_for_each(|what| self.server.lose(what))?;
                 room.send(Chunk { master: self.number, writes, reaches: Some(decoder.position.clone()) });
                 decoder.input.reserve(IMPORT_CHUNK_BYTES);
                 let mut bounded = (&mut input).take(IMPORT_CHUNK_BYTES as u64);

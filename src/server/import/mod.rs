@@ -14,11 +14,13 @@
 //! - **Only the import changes keys.** The import hold ([`ImportHold`](crate::stats::import_hold::ImportHold)) rejects
 //!   client writes, and keeps the shards' time from passing the point that the import has reached.
 //! - **Existing keys are deleted only after their replacement has arrived:** the complete RDB files of all masters.
+//! - **No client reads a half-loaded full sync** (`gaps`).
 //! - **The hold survives a restart,** so a partial import is never mistaken for a complete one.
 
 pub(super) mod arguments;
 mod copy;
 mod fence;
+pub(super) mod gaps;
 pub(super) mod indexes;
 mod link;
 mod sink;
@@ -237,13 +239,18 @@ async fn round(server: &Arc<Server>, source: &mut Source, abandoned: &mut watch:
     };
     // This future is never cancelled, because a write left in flight could be executed after the next round's FLUSHALL.
     let applying = async move {
-        let mut is_first = true;
+        let (mut is_first, mut loading) = (true, Vec::from_iter(0..masters.len()));
         while let Some(chunk) = received.recv().await {
             if std::mem::take(&mut is_first) {
+                server.set_loading_import(true).await?;
                 sink.clear().await?;
             }
             sink.apply(&chunk).await?;
             if let Some(position) = chunk.reaches {
+                if loading == [chunk.master] {
+                    server.set_loading_import(false).await?;
+                }
+                loading.retain(|&master| master != chunk.master);
                 applied[chunk.master].send_replace(position);
             }
         }

@@ -97,22 +97,24 @@ impl<'s> Sink<'s> {
         for (db, args) in &chunk.writes {
             let args: Args<'_> = args.iter().map(Vec::as_slice).collect();
             if args[0] == b"FUNCTION" {
-                self.change_libraries(&args).await?;
+                self.change_libraries(&args).await.or_else(|fault| server.lose_write(fault))?;
                 continue;
             }
             if super::indexes::is_definition(args[0]) {
-                super::indexes::apply(server, &args).await;
+                super::indexes::import(server, &args).await?;
                 continue;
             }
             let known = find(args[0]).filter(|spec| spec.arity.accepts(args.len()));
             let Some(spec) = known.filter(|spec| matches!(spec.handler, Handler::Write(_))) else {
-                return Err(refused(&args, "kvorum does not support this write command"));
+                server.lose_write(refused(&args, "kvorum does not support this write command"))?;
+                continue;
             };
             if !spec.level.is_in_force() {
                 return Err(refused(&args, &unavailable_command(spec).to_string()));
             }
             if let Some(why) = refusal(spec, &args) {
-                return Err(refused(&args, &why));
+                server.lose_write(refused(&args, &why))?;
+                continue;
             }
             if db.0 >= databases {
                 return Err(refused(
@@ -172,11 +174,26 @@ impl<'s> Sink<'s> {
                 None => return Ok(()),
                 // Nothing was written, so it is safe to retry.
                 Some(error) if ErrorKind::of(&error).is_unavailable() => {}
-                Some(error) => return Err(refused(&args, &error)),
+                Some(error) => return self.fail(&args, &error),
             }
             tokio::time::sleep(ATTEMPT_PAUSE).await;
         }
         Err(Fault::FullResync(NO_LEADER.to_owned()))
+    }
+
+    /// Handles a write's error reply. Only an error about the value is a loss that can be accepted: any other, such as
+    /// OOM, would affect the following writes too.
+    fn fail(&self, args: &[&[u8]], error: &str) -> Result<(), Fault> {
+        // RESTORE's error does not say what is wrong with the payload, so decode it here to find out.
+        let cause = args
+            .get(3)
+            .filter(|_| args[0] == b"RESTORE")
+            .and_then(|payload| rdb::restore_at(Level::in_force(), payload).err());
+        let fault = refused(args, &format!("{error}{}", cause.map(|cause| format!(" ({cause})")).unwrap_or_default()));
+        match ErrorKind::of(error) {
+            ErrorKind::Generic | ErrorKind::WrongType => self.server.lose_write(fault),
+            _ => Err(fault),
+        }
     }
 
     fn check_not_cancelled(&self) -> Result<(), Fault> {
@@ -252,22 +269,20 @@ impl<'s> Sink<'s> {
     async fn execute_part(&self, to: Destination<'_>, part: &Part<'_>, is_copy: bool) -> Result<bool, Fault> {
         self.check_not_cancelled()?;
         let Some(replies) = self.attempt(to, part).await? else { return Ok(false) };
-        let failed = ReplyReader::new(&replies)
-            .zip(part)
-            .find_map(|(reply, (_, _, args))| Some((lossy(ReplyReader::new(reply).error()?), args)));
-        let Some((error, args)) = failed else { return Ok(true) };
-        // Retry an unknown outcome only in a full sync, whose commands are idempotent, unlike those of the stream.
-        let kind = ErrorKind::of(&error);
-        if kind == ErrorKind::NoLeader || (is_copy && kind == ErrorKind::OutcomeUnknown) {
-            return Ok(false);
+        let is_each_answered = ReplyReader::new(&replies).count() == part.len();
+        for (reply, (_, _, args)) in ReplyReader::new(&replies).zip(part) {
+            let Some(error) = ReplyReader::new(reply).error().map(lossy) else { continue };
+            // Retry an unknown outcome only in a full sync, whose commands are idempotent, unlike those of the stream.
+            let kind = ErrorKind::of(&error);
+            if kind == ErrorKind::NoLeader || (is_copy && kind == ErrorKind::OutcomeUnknown) {
+                return Ok(false);
+            }
+            if !is_each_answered {
+                return Err(refused(args, &error));
+            }
+            self.fail(args, &error)?;
         }
-        // RESTORE's error does not say what is wrong with the payload, so decode it here to find out.
-        let cause = args
-            .get(3)
-            .filter(|_| args[0] == b"RESTORE")
-            .and_then(|payload| rdb::restore_at(Level::in_force(), payload).err());
-        let cause = cause.map(|cause| format!(" ({cause})")).unwrap_or_default();
-        Err(refused(args, &format!("{error}{cause}")))
+        Ok(true)
     }
 
     /// Submits one shard's writes once. Returns their replies or a single error reply for all of them, or `None` if

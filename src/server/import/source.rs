@@ -6,12 +6,12 @@ use std::{fmt, io};
 
 use tokio_rustls::TlsConnector;
 
-use crate::certificates::{self, Names, client_config, system_authorities};
+use crate::certificates::{self, Names, system_authorities};
 use crate::clock;
 use crate::cluster::metadata::records;
 use crate::ordered::ColdSort;
 use crate::runtime::block_in_place;
-use crate::server::network::remote::Remote;
+use crate::server::network::remote::{Remote, connector};
 use crate::settings::{Setting, Settings};
 use crate::types::{Db, text};
 
@@ -140,12 +140,7 @@ impl Source {
             (None, Some(private)) => (private, Names::Ignored),
             (None, None) => (("the system's CA file", system_authorities()), Names::Checked),
         };
-        let pairs =
-            [(Setting::TlsClientCertFile, Setting::TlsClientKeyFile), (Setting::TlsCertFile, Setting::TlsKeyFile)];
-        let files = pairs.into_iter().find_map(|(certificate, key)| Some([file(certificate)?, file(key)?]));
-        let identity =
-            files.as_ref().map(|both| both.each_ref().map(|(setting, path)| certificates::Source(setting, path)));
-        client_config(certificates::Source(setting, &path), names, identity).map(Into::into)
+        connector(&self.settings, certificates::Source(setting, &path), names)
     }
 
     /// Connects with `masteruser` and `masterauth`.

@@ -70,8 +70,8 @@ pub(in crate::server) struct Status {
     pub(in crate::server) masters: usize,
     pub(in crate::server) copies: u64,
     pub(in crate::server) copied_keys: u64,
-    /// The number of skipped module data records that belong to no key, plus the index changes that failed.
-    pub(in crate::server) skipped_module_data: u64,
+    /// The number of keys, writes, indexes and module records whose loss `accept-data-loss` has allowed.
+    pub(in crate::server) skipped: u64,
     /// The sum of the applied offsets of all masters' streams.
     pub(in crate::server) offset: u64,
     pub(in crate::server) lag_bytes: u64,
@@ -91,7 +91,7 @@ impl Default for Status {
             masters: 0,
             copies: 0,
             copied_keys: 0,
-            skipped_module_data: 0,
+            skipped: 0,
             offset: 0,
             lag_bytes: 0,
             caught_up_ms: None,
@@ -107,7 +107,7 @@ impl Status {
 
     pub(super) fn begin_copy(&mut self, masters: usize) {
         self.copies += 1;
-        (self.masters, self.copied_keys, self.skipped_module_data, self.caught_up_ms) = (masters, 0, 0, None);
+        (self.masters, self.copied_keys, self.skipped, self.caught_up_ms) = (masters, 0, 0, None);
     }
 
     pub(in crate::server) fn is_link_up(&self) -> bool {

@@ -1,11 +1,12 @@
 //! Decodes a replication stream into the writes to execute.
 
-use super::arguments::{adapt_valkey, normalize, split_json_mset, valkey_follow_ups};
+use super::arguments::{adapt_valkey, normalize, split_json_mset, valkey_follow_ups, valkey_rounding};
 use super::sink::refused;
 use super::source::{Fault, Position, Write};
 use crate::limits::{BULK_MAX_BYTES_MAX, MULTIBULK_MAX_ARGS, TRANSACTION_MAX_BYTES};
 use crate::resp::{ParseLimits, Parsed, RequestParser};
 use crate::storage::rdb::file::translate_payload;
+use crate::storage::rdb::rounding_in;
 use crate::types::number::parse_i64;
 use crate::types::{Db, UnixMs, text};
 
@@ -31,6 +32,8 @@ pub(super) struct Decoder {
     /// Whether the source is a cluster, in which case this master has only some of the keys.
     source_is_cluster: bool,
     pub(super) is_valkey: bool,
+    /// The decoded writes that were left out or will be rounded. The caller must accept them before it applies any.
+    pub(super) losses: Vec<String>,
 }
 
 impl Decoder {
@@ -56,10 +59,12 @@ impl Decoder {
             }
             let mut args: Vec<Vec<u8>> = self.parser.args(&self.input).map(<[u8]>::to_vec).collect();
             args[0].make_ascii_uppercase();
-            if self.is_valkey
-                && let Err(why) = adapt_valkey(&mut args)
-            {
-                return Err(refused(&args.iter().map(Vec::as_slice).collect::<Vec<_>>(), why));
+            if self.is_valkey {
+                self.losses.extend(valkey_rounding(&args).map(|what| format!("cannot import {what}")));
+                if let Err(why) = adapt_valkey(&mut args) {
+                    self.losses.push(refused(&args.iter().map(Vec::as_slice).collect::<Vec<_>>(), why).to_string());
+                    args = vec!["PING".into()];
+                }
             }
             let follow_ups = if self.is_valkey { valkey_follow_ups(&args) } else { Vec::new() };
             let (db, writes) = self.open.as_mut().map_or((&mut self.db, &mut done), |(db, writes)| (db, writes));
@@ -98,10 +103,20 @@ impl Decoder {
                 }
                 b"RESTORE" | b"RESTORE-ASKING" if args.len() > 3 => {
                     args[0] = "RESTORE".into();
-                    let in_key = |error| damaged(&format_args!("RESTORE of key {}: {error}", text::key(&args[1])));
-                    args[3] = translate_payload(&args[3]).map_err(in_key)?;
-                    args.push("REPLACE".into());
-                    writes.push((*db, with_absolute_expiry(args, now)));
+                    let key = args[1].clone();
+                    let lost = |why: &dyn std::fmt::Display| format!("RESTORE of key {}: {why}", text::key(&key));
+                    match translate_payload(&args[3]) {
+                        Ok(payload) => {
+                            self.losses.extend(rounding_in(&payload).map(|what| lost(&format_args!("it has {what}"))));
+                            args[3] = payload;
+                            args.push("REPLACE".into());
+                            writes.push((*db, with_absolute_expiry(args, now)));
+                        }
+                        Err(error) => {
+                            self.losses.push(lost(&error));
+                            writes.push((*db, vec!["DEL".into(), key]));
+                        }
+                    }
                 }
                 _ => writes.push((*db, with_absolute_expiry(normalize(args), now))),
             }

@@ -107,6 +107,9 @@ pub(in crate::server) fn why_broken(server: &Server) -> Option<String> {
     if let Some(error) = server.log.failure() {
         return Some(format!("the Raft log is no longer writable: {error}"));
     }
+    if let Some(refusal) = server.acl.shared.get().and_then(|shared| shared.refusal()) {
+        return Some(refusal.to_string());
+    }
     let stopped = match server.cluster.as_ref() {
         Some(node) if node.metadata()?.group().status().state != Role::Stopped => return None,
         Some(_) => "this node's metadata replica".to_owned(),

@@ -1,6 +1,5 @@
 //! Detects the [problems](crate::stats::problems) of this process.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::failures;
@@ -12,8 +11,8 @@ use crate::server::Server;
 use crate::server::dispatch::pause::PauseMode;
 use crate::server::import::status::{Phase, Status};
 use crate::settings::Setting;
+use crate::shard::disk_demand;
 use crate::shard::search::Build;
-use crate::shard::{Shard, disk_demand};
 use crate::stats::problems::{Code, FIRST_INDEX_BUILD, Problem, Problems};
 use crate::types::human;
 
@@ -34,7 +33,8 @@ impl Server {
         let shards = self.replicas();
         let is_disk_full = self.log.is_disk_full() || shards.iter().any(|shard| shard.space.is_full());
         let found = [
-            is_disk_full.then(|| Code::DiskFull.with("the disk is full and writes are refused; free some disk space")),
+            (is_disk_full && !self.refuses_for_lost_files())
+                .then(|| Code::DiskFull.with("the disk is full and writes are refused; free some disk space")),
             self.counters.budget.is_full().then(|| {
                 Code::OutOfMemory.with(
                     "the server is over maxmemory and refuses writes that need memory; delete keys or raise maxmemory",
@@ -164,24 +164,15 @@ impl Server {
         )))
     }
 
-    pub(in crate::server) fn has_lost_files(&self) -> bool {
-        let lacks_folder = |shard| self.data_dir.lacks_folder_of(shard);
-        // A removed replica is closed before its folder is deleted, so a missing folder is a loss only for an open one.
-        let is_open = |shard: &Arc<Shard>| self.replicas().iter().any(|it| Arc::ptr_eq(it, shard));
-        self.settings.is_durable()
-            && (self.data_dir.has_lost_files()
-                || (self.router().shards().next().is_some() && self.metadata().is_some() && lacks_folder(None))
-                || self.replicas().iter().any(|shard| lacks_folder(Some(shard.id())) && is_open(shard)))
-    }
-
     fn files_problem(&self) -> Option<Problem> {
         let next_step = match self.cluster.as_ref() {
             Some(_) => "replace this node with 'kvorum cluster replace'",
             None => "save the keys with 'kvorum export' before any restart",
         };
-        self.has_lost_files().then(|| {
+        self.refuses_for_lost_files().then(|| {
             Code::FilesMissing.with(format_args!(
-                "files in the data directory were deleted or replaced, so a restart would lose data; {next_step}"
+                "files in the data directory were deleted or replaced, so writes are refused and a restart would lose data; \
+                 {next_step}"
             ))
         })
     }

@@ -10,10 +10,11 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 
-use crate::certificates::Failure;
+use crate::certificates::{Failure, Names, Source, client_config};
 use crate::limits::REMOTE_REPLY_MAX_BYTES;
 use crate::resp::client::{Needed, ReplyDecoder, ReplyLimits, Value, push_request};
 use crate::server::replies::lossy;
+use crate::settings::{Setting, Settings};
 
 const MAX_BYTES: u64 = REMOTE_REPLY_MAX_BYTES as u64;
 const LIMITS: ReplyLimits = ReplyLimits { line_max_bytes: MAX_BYTES, bulk_max_bytes: MAX_BYTES, depth_max: 0 };
@@ -40,6 +41,21 @@ pub(in crate::server) async fn within<T>(
     work: impl Future<Output = io::Result<T>>,
 ) -> io::Result<T> {
     tokio::time::timeout(timeout, work).await?
+}
+
+/// Reads the certificate that this server presents as a client, if it has one, and the CAs. Blocking.
+pub(in crate::server) fn connector(
+    settings: &Settings,
+    authorities: Source<'_>,
+    names: Names,
+) -> io::Result<TlsConnector> {
+    let file = |setting: Setting| {
+        (!settings.string(setting).is_empty()).then(|| (setting.spec().name, settings.path(setting)))
+    };
+    let pairs = [(Setting::TlsClientCertFile, Setting::TlsClientKeyFile), (Setting::TlsCertFile, Setting::TlsKeyFile)];
+    let files = pairs.into_iter().find_map(|(certificate, key)| Some([file(certificate)?, file(key)?]));
+    let identity = files.as_ref().map(|both| both.each_ref().map(|(setting, path)| Source(setting, path)));
+    client_config(authorities, names, identity).map(Into::into)
 }
 
 impl Remote {

@@ -25,12 +25,9 @@ impl Server {
             let mut cached = cached.lock();
             if cached.0 != versions {
                 let (settings, keyspaces) = (server.settings.compared_by_restores(), server.rules.tables());
-                let bytes = server.meta().to_bytes(&Details {
-                    settings,
-                    keyspaces,
-                    clock_step_ms,
-                    indexes: server.catalog().commands(),
-                })?;
+                let details = Details { settings, keyspaces, clock_step_ms, indexes: server.catalog().commands() };
+                let last_flush = server.backups.get().and_then(|backups| backups.last_flush());
+                let bytes = server.meta().to_bytes(&details, last_flush.as_ref())?;
                 if *cached.1 != bytes {
                     cached.1 = Arc::new(bytes);
                 }

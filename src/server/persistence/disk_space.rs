@@ -48,6 +48,10 @@ pub(in crate::server) async fn watch(server: Arc<Server>, alone: Option<Arc<Meta
     let mut last: Option<(Instant, Duration, u64)> = None;
     loop {
         tokio::time::sleep(if reserve.is_ample() { SLOW_REFRESH } else { REFRESH }).await;
+        block_in_place(|| server.check_files());
+        if server.refuses_for_lost_files() {
+            continue;
+        }
         let is_full = || reserve.is_low() || server.replicas().iter().any(|shard| shard.space.is_full());
         let was_full = is_full();
         let is_reclaiming = block_in_place(|| refresh_reserve(&server));
@@ -93,8 +97,9 @@ async fn release_dead_space(server: Arc<Server>) {
 
 /// Returns the size of the log and the snapshots, if it far exceeds the data size and there is room for new snapshots.
 fn outdated_bytes(server: &Server) -> Option<u64> {
-    let log = server.log.stats();
-    let held_bytes = log.bytes + log.spare_bytes + server.sum(|shard| shard.stats.snapshot_bytes());
+    let (log, preallocated_bytes) = (server.log.stats(), block_in_place(|| server.log.preallocated_bytes()));
+    let held_bytes =
+        log.bytes + log.spare_bytes + preallocated_bytes + server.sum(|shard| shard.stats.snapshot_bytes());
     let excess_bytes = held_bytes.checked_sub(OUTDATED_MIN_BYTES)?;
     let data_bytes = block_in_place(|| server.sum(Shard::data_bytes));
     let fits = 2 * data_bytes <= server.log.reserve().free_bytes() && !server.log.is_disk_full();

@@ -4,6 +4,7 @@ pub(super) mod backup_meta;
 pub(super) mod backups;
 pub(super) mod disk_space;
 pub(super) mod log_retention;
+mod lost_files;
 pub mod repair;
 pub(super) mod restoring;
 pub mod save;

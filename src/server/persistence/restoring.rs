@@ -75,7 +75,9 @@ impl Server {
 
     /// Returns whether every request of the client must be checked with [`Self::restore_refusal`].
     pub(in crate::server) fn restore_concerns(&self, client: &Client) -> bool {
-        client.restores.load(Relaxed) || self.metadata().is_some_and(|metadata| metadata.state().restore.is_some())
+        client.restores.load(Relaxed)
+            || self.metadata().is_some_and(|metadata| metadata.state().restore.is_some())
+            || self.is_loading_import()
     }
 
     /// Returns the error for a client that may not access the data.
@@ -87,15 +89,17 @@ impl Server {
         }
     }
 
-    /// During a restore, makes all sessions check for it. Disconnects blocked clients, which would pop restored data.
+    /// During a restore or the load of a live import, makes all sessions check for it. A restore also disconnects
+    /// blocked clients, which would pop restored data.
     pub(in crate::server) fn obey_restore(&self) {
-        if self.restore_record().is_none() {
+        let is_restoring = self.restore_record().is_some();
+        if !is_restoring && !self.is_loading_import() {
             return;
         }
         let users = self.acl.users.write();
         self.acl.generation.fetch_add(1, Relaxed);
         drop(users);
-        for client in self.clients.all().iter().filter(|client| client.waits.load(Relaxed)) {
+        for client in self.clients.all().iter().filter(|client| is_restoring && client.waits.load(Relaxed)) {
             client.kill();
         }
     }

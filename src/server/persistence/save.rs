@@ -5,15 +5,16 @@
 //! name. The server never overwrites a file that it did not write (`ownership`). `startup` decides whether a file is
 //! loaded.
 //!
-//! With save points (the `save` setting), a file is also written after enough changes, and at shutdown. Unless the
-//! configuration is in Redis's format, there are none by default: the log makes writes durable, and RDB files exist for
-//! other programs to read.
+//! With save points (the `save` setting), a file is also written after enough changes, and at shutdown. Unless
+//! `appendonly` is `no` or the configuration is in Redis's format, there are none by default: the log makes writes
+//! durable, and RDB files exist for other programs to read.
 
 mod contents;
 pub mod error;
 mod fetching;
 pub mod images;
 mod known;
+mod last_saves;
 mod load;
 mod ownership;
 pub(in crate::server) mod progress;
@@ -29,7 +30,9 @@ use std::io::{self, Seek};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use self::contents::write_file;
+use tokio::sync::mpsc;
+
+use self::contents::{Unportable, write_file, write_stream};
 use self::images::{Images, Scope};
 use self::ownership::RdbFiles;
 use self::state::Occasion;
@@ -90,7 +93,9 @@ impl Server {
         }
         let changes = self.changes();
         let written = self.write_rdb(occasion).await;
-        self.saves.end(clock::now().0, changes, written.is_ok());
+        // A save point does not retry a diverted save, which would only be diverted again.
+        self.saves.end(clock::now().0, changes, matches!(written, Ok(()) | Err(SaveError::Diverted { .. })));
+        self.saves.failed.store(written.is_err(), Relaxed);
         // The next save may start while the snapshots are being taken.
         drop(saving);
         written?;
@@ -121,12 +126,23 @@ impl Server {
             let _turn = turn;
             let file = tempfile::tempfile_in(server.data_dir.path())?;
             // Replicas send PSYNC. `redis-cli --rdb` sends SYNC, and its file is a backup, so it must include all keys.
-            let replica = feed.as_deref().filter(|_| options.is_psync);
-            let mut file = write_file(file, ("", dialect), &libraries, images, replica, &server)?;
+            let unportable = match feed.as_deref().filter(|_| options.is_psync) {
+                Some(feed) if server.settings.bool(Setting::AcceptDataLoss) => Unportable::Skip(feed),
+                Some(_) => Unportable::Refuse,
+                None => Unportable::Keep,
+            };
+            let mut file = write_file(file, ("", dialect), &libraries, images, unportable, &server)?;
             file.rewind()?;
             Ok(file)
         });
         writing.await?
+    }
+
+    /// Sends a snapshot of all keys to `kvorum export`. Needs no disk, which may be full, lost or too small for it.
+    pub(in crate::server) async fn stream_snapshot(self: Arc<Self>, pieces: mpsc::Sender<Vec<u8>>) -> io::Result<()> {
+        let _turn = Arc::clone(&self.saves.copying).lock_owned().await;
+        let images = self.complete_images(&Scope::All, None).await.map_err(io::Error::other)?;
+        runtime::run_blocking(move || write_stream(pieces, images, &self)).await?
     }
 
     async fn write_rdb(self: &Arc<Self>, occasion: Occasion) -> Result<(), SaveError> {
@@ -142,13 +158,15 @@ impl Server {
             tracing::warn!("saving only this node's shards, to {name}; SAVE and SHUTDOWN SAVE write all keys");
         }
         let used = self.write_images(images, &name).await?;
-        if used != name {
-            tracing::warn!(
-                "saved to {used}, because {name} was not written by this server; move it away to use that name"
-            );
-        }
-        *self.saves.last_name.lock() = used;
+        self.saves.last_name.lock().clone_from(&used);
         self.saves.last_slots.store(slots as u64, Relaxed);
+        if used != name {
+            let diverted = SaveError::Diverted { name, used };
+            if occasion != Occasion::Exit {
+                return Err(diverted);
+            }
+            tracing::warn!("{diverted}");
+        }
         Ok(())
     }
 
@@ -172,11 +190,18 @@ impl Server {
         let in_file = |source| SaveError::File { path: path.clone(), source };
         let server = Arc::clone(self);
         let written = runtime::run_blocking({
-            let (part, name, files) = (part.clone(), name.to_owned(), RdbFiles::of(dir, &self.data_dir));
+            let (part, name) = (part.clone(), name.to_owned());
             move || {
+                let files = RdbFiles::of(dir, &server.data_dir).map_err(io::Error::other)?;
                 let libraries = server.known_scripts().libraries.clone();
-                let file =
-                    write_file(File::create(&part)?, (&files.id, Dialect::Redis70), &libraries, images, None, &server)?;
+                let file = write_file(
+                    File::create(&part)?,
+                    (&files.id, Dialect::Redis70),
+                    &libraries,
+                    images,
+                    Unportable::Keep,
+                    &server,
+                )?;
                 file.sync_all()?;
                 files.install(file, &part, &name)
             }

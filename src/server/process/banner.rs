@@ -68,7 +68,7 @@ pub fn banner(settings: &Settings, facts: &BannerFacts<'_>) -> String {
 
 fn durability(settings: &Settings) -> &'static str {
     if !settings.is_durable() {
-        return "none: the log is in memory, a restart starts empty (appendonly no)";
+        return "none: the log is in memory, and a restart keeps only what was saved (appendonly no, save \"\")";
     }
     match settings.word(Setting::Appendfsync) {
         "always" => "a write is acknowledged after it is on disk (appendfsync always)",

@@ -85,14 +85,12 @@ fn warnings(settings: &Settings, renames: &Renames) -> Vec<String> {
         let names = modules.join(", ");
         warnings.push(format!("loadmodule is ignored, so the commands of these modules are not available: {names}"));
     }
-    if !settings.is_redis_format() && settings.save_points().is_empty() {
-        if !settings.is_durable() && !settings.is_configured(Setting::Save) {
-            let text = "with 'appendonly no' and no save points, all data is gone after a restart. Pass --save \"3600 1\" \
-                        to keep it, as Redis does by default, or --save \"\" for a cache";
-            warnings.push(text.to_owned());
-        } else if settings.is_configured(Setting::Save) && !settings.is_configured(Setting::Appendonly) {
-            warnings.push("data is kept on disk despite save \"\"; for a cache, pass --appendonly no too".to_owned());
-        }
+    if settings.save_points().is_empty()
+        && settings.is_durable()
+        && settings.is_configured(Setting::Save)
+        && !settings.is_configured(Setting::Appendonly)
+    {
+        warnings.push("data is kept on disk despite save \"\"; for a cache, pass --appendonly no too".to_owned());
     }
     let level = Level::ARCHIVE_WRITER;
     if settings.int(Setting::MaxFeatureLevel) < level.0.into()

@@ -164,7 +164,7 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
             }
         };
         if let Err(refusal) = signals.exit_on_signal_during(checking).await {
-            return shut_down(&server, alone.as_deref()).await.and(Err(refusal));
+            return shut_down(&server, alone.as_deref(), false).await.and(Err(refusal));
         }
         if !clustered {
             raise_standalone_level(&server.data_dir, Level::newest())?;
@@ -172,6 +172,9 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     }
     let evictor = Evictor::new(Arc::clone(&server.settings), Arc::clone(&server.counters), server.cluster.share());
     runtime::spawn(evictor.run(Arc::downgrade(&subscriber)));
+    if let Some(backups) = server.backups.get() {
+        signals.exit_on_signal_during(backups.wait_for_fence()).await;
+    }
     program_pages.unmap();
     health.server.get_or_init(|| Arc::clone(&server));
     server.end_loading();
@@ -191,7 +194,7 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     };
     health.is_ending.store(true, Ordering::Relaxed);
     supervisor::notify(State::Stopping);
-    let closed = shut_down(&server, alone.as_deref()).await;
+    let closed = shut_down(&server, alone.as_deref(), ended.is_ok()).await;
     ended.and(closed)
 }
 
@@ -322,6 +325,7 @@ async fn run_housekeeping(server: Arc<Server>) {
         let backlog_age = bus.and_then(|it| it.forward_backlog_age()).max(server.driver.admission_wait());
         server.overload.sample(backlog_age);
         server.note_reachability();
+        server.check_min_replicas();
         server.compact_if_due();
         server.limit_memory_logs();
         server.evict_clients();
@@ -357,14 +361,21 @@ async fn close_log(server: &Server) -> anyhow::Result<()> {
     Ok(closed.context("timed out waiting for the disk")???)
 }
 
-async fn shut_down(server: &Arc<Server>, alone: Option<&Metadata>) -> anyhow::Result<()> {
+async fn shut_down(server: &Arc<Server>, alone: Option<&Metadata>, is_planned: bool) -> anyhow::Result<()> {
     tracing::info!("shutting down");
-    server.backups.get().inspect(|backups| backups.end());
+    let backups = server.backups.get();
+    backups.inspect(|backups| if is_planned { backups.begin_stop() } else { backups.end() });
     if let Some(node) = server.cluster.as_ref() {
         leaders::hand_everything_over(node).await;
     }
     server.drain.run(&server.clients).await;
     server.driver.finish().await;
+    let archived = match backups.filter(|_| is_planned) {
+        Some(backups) => backups.finish_stop().await.inspect_err(|error| tracing::error!("{error}")),
+        None => Ok(()),
+    };
+    backups.inspect(|backups| backups.end());
+    runtime::block_in_place(|| server.check_files());
     // On a full disk the groups are blocked on the log, and cannot stop until it is closed.
     let closed_early = if server.log.is_stalled().is_some() { Some(close_log(server).await) } else { None };
     let metadata = async {
@@ -388,12 +399,12 @@ async fn shut_down(server: &Arc<Server>, alone: Option<&Metadata>) -> anyhow::Re
         Some(closed) => closed,
         None => close_log(server).await,
     };
+    anyhow::ensure!(
+        !server.refuses_for_lost_files(),
+        "files in the data directory were deleted or replaced, so the next start will lack data"
+    );
     let marked = closed.and_then(|()| Ok(server.data_dir.write_clean_marker()?));
     marked.context("the log could not be closed cleanly; the next start will check it")?;
-    if server.has_lost_files() {
-        tracing::error!("files in the data directory were deleted or replaced, so the next start will lack data");
-    } else {
-        tracing::info!("everything is on disk; goodbye");
-    }
-    Ok(())
+    tracing::info!("everything is on disk; goodbye");
+    Ok(archived?)
 }

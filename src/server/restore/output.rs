@@ -54,7 +54,12 @@ fn directory_of(path: &Path) -> &Path {
 }
 
 impl Output {
-    pub(super) fn create(path: &Path, libraries: &[Vec<u8>], expiries: Expiries) -> io::Result<Self> {
+    pub(super) fn create(
+        path: &Path,
+        libraries: &[Vec<u8>],
+        indexes: &[Vec<Vec<u8>>],
+        expiries: Expiries,
+    ) -> io::Result<Self> {
         if path.symlink_metadata().is_ok() {
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, "the file exists; a restore replaces no file"));
         }
@@ -66,6 +71,7 @@ impl Output {
         writer.aux(b"ctime", (expiries.now.0 / 1000).to_string().as_bytes())?;
         writer.aux(b"kvorum-ver", KVORUM_VERSION.as_bytes())?;
         libraries.iter().try_for_each(|text| writer.library(text))?;
+        indexes.iter().try_for_each(|command| writer.index(command))?;
         Ok(Self { path: path.to_owned(), writer, expiries, selection: Selection::default(), keys: 0, databases: 0 })
     }
 
@@ -114,7 +120,7 @@ mod tests {
     fn the_file_appears_whole_or_not_at_all_and_replaces_none() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("out.rdb");
-        let create = || Output::create(&path, &[], EXPIRIES);
+        let create = || Output::create(&path, &[], &[], EXPIRIES);
         drop(create().unwrap());
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
         let (first, second) = (create().unwrap(), create().unwrap());

@@ -24,6 +24,8 @@ pub struct RdbOptions {
     pub shift_expiry_ms: i64,
     /// The source code of the function libraries.
     pub libraries: Vec<Vec<u8>>,
+    /// The commands that create the search indexes and their aliases.
+    pub indexes: Vec<Vec<Vec<u8>>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,7 +52,7 @@ pub async fn write_rdb(
     progress: &(dyn Fn(Progress) + Send + Sync),
 ) -> Result<Written, RestoreError> {
     let expiries = Expiries { now: options.expiry_time, shift_ms: options.shift_expiry_ms };
-    let output = Output::create(&options.path, &options.libraries, expiries);
+    let output = Output::create(&options.path, &options.libraries, &options.indexes, expiries);
     let mut output = output.map_err(RestoreError::of_file(&options.path))?;
     output.selection = options.selection.clone();
     let mut replayer = Replayer::new(archive, &options.work_dir, plan.shards.len(), progress)?;

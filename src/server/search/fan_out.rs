@@ -110,7 +110,7 @@ impl FanOut<'_> {
     /// Asks the local replica if the read policy allows that, and otherwise the leader.
     async fn ask(&self, target: Target, question: &Arc<Question>) -> Answer {
         let (target, node) = (&target, self.server.cluster.as_deref());
-        let (mut search, policy) = (LeaderSearch::for_client(node, target), self.policy.stricter(ReadPolicy::Follower));
+        let (mut search, policy) = (LeaderSearch::for_client(node, target), self.policy.linearizable());
         if let Some(shard) = target.local().filter(|_| node.is_none() || target.may_read_here(policy)) {
             let answer = answer_here(self.server, shard, question, policy).await;
             if node.is_none() || !matches!(answer, Answer::NotLeader(_)) {
@@ -133,7 +133,8 @@ impl FanOut<'_> {
 
     async fn ask_leader(&self, target: &Target, leader: NodeId, question: &Arc<Question>) -> Option<Answer> {
         let node = self.server.cluster.as_ref()?;
-        let message = Message::Part(Arc::clone(question), self.policy == ReadPolicy::ReadIndex);
+        let message =
+            Message::Part(Arc::clone(question), self.policy.stricter(ReadPolicy::Lease) == ReadPolicy::ReadIndex);
         let is_replaced = async {
             tokio::time::sleep(LEADER_POLL).await;
             while !node.is_down(leader) && target.known_leader().is_none_or(|known| known == leader) {

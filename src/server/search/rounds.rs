@@ -14,8 +14,9 @@ use crate::shard::search::{Output, Task};
 /// So do the merges of every aggregation, and the parsing of a command of more than `QUICK_BYTES_MAX` bytes.
 pub(super) const QUICK_ROWS_MAX: usize = 1000;
 const QUICK_BYTES_MAX: usize = 64 << 10;
-/// After this many failed attempts, a page at a large offset is loaded in one round, with all rows before it.
-const PAGE_ATTEMPTS_MAX: usize = 3;
+/// How often documents are chosen and then loaded, if they change in between. After that, a page at a large offset is
+/// loaded in one round, with all rows before it.
+const LOAD_ATTEMPTS_MAX: usize = 3;
 
 pub(super) fn aside<T>(is_long: bool, work: impl FnOnce() -> T) -> T {
     if is_long { block_in_place(work) } else { work() }
@@ -87,17 +88,8 @@ impl Rounds {
         {
             return self.open_cursor(fan_out, wanted, room).await;
         }
-        let results = if let Some(hybrid) = &self.request.hybrid {
-            let mut rankings = Vec::new();
-            for command in &hybrid.commands {
-                let mut side = Self::parse(fan_out.index, command.clone())?;
-                side.measure(fan_out).await?;
-                let parts = side.ask(fan_out, Portion::Whole).await?.0;
-                rankings.push(side.merge(fan_out, parts, |parts, budget| side.request.ranking(parts, budget))?);
-            }
-            let scores = aside(rankings.iter().any(|it| it.len() > QUICK_ROWS_MAX), || hybrid.fuse(rankings));
-            let parts = self.ask(fan_out, Portion::Only(scores.keys().cloned().collect())).await?.0;
-            self.merge(fan_out, parts, |parts, budget| self.request.merge_fused(&scores, parts, budget))
+        let results = if self.request.hybrid.is_some() {
+            self.hybrid(fan_out).await
         } else if self.has_portions()
             && self.request.has_deep_page()
             && let Some(page) = self.deep_page(fan_out).await?
@@ -112,6 +104,34 @@ impl Rounds {
     async fn whole(&self, fan_out: &FanOut<'_>) -> Result<Results> {
         let parts = self.ask(fan_out, Portion::Whole).await?.0;
         self.merge(fan_out, parts, |parts, budget| self.request.merge(parts, budget))
+    }
+
+    /// Ranks the documents of FT.HYBRID, and then loads them. Starts over if one no longer matches by then; the last
+    /// attempt leaves such documents out.
+    async fn hybrid(&self, fan_out: &FanOut<'_>) -> Result<Results> {
+        let (hybrid, mut attempts) = (self.request.hybrid.as_ref().expect("`run` has checked it"), 0);
+        loop {
+            let (mut rankings, mut keys) = (Vec::new(), [Vec::new(), Vec::new()]);
+            for (command, keys) in hybrid.commands.iter().zip(&mut keys) {
+                let mut side = Self::parse(fan_out.index, command.clone())?;
+                side.measure(fan_out).await?;
+                let parts = side.ask(fan_out, Portion::Whole).await?.0;
+                let ranking = side.merge(fan_out, parts, |parts, budget| side.request.ranking(parts, budget))?;
+                keys.extend(ranking.iter().map(|(key, _)| key.clone()));
+                rankings.push(ranking);
+            }
+            let scores = aside(rankings.iter().any(|it| it.len() > QUICK_ROWS_MAX), || hybrid.fuse(rankings));
+            let portion = if self.level >= Level::MATCHED_ROWS {
+                Portion::Ranked(keys)
+            } else {
+                Portion::Only(scores.keys().cloned().collect())
+            };
+            let parts = self.ask(fan_out, portion).await?.0;
+            attempts += 1;
+            if attempts == LOAD_ATTEMPTS_MAX || parts.iter().map(Part::size).sum::<usize>() == scores.len() {
+                return self.merge(fan_out, parts, |parts, budget| self.request.merge_fused(&scores, parts, budget));
+            }
+        }
     }
 
     /// Returns a snapshot of an unsorted cursor's rows if they fit, and otherwise the first rows of a stream.
@@ -166,7 +186,7 @@ impl Rounds {
     /// Loads a page in two rounds: first the sort keys, then the page's rows. Returns `None` if the documents keep
     /// changing between the rounds.
     async fn deep_page(&self, fan_out: &FanOut<'_>) -> Result<Option<Results>> {
-        for _ in 0..PAGE_ATTEMPTS_MAX {
+        for _ in 0..LOAD_ATTEMPTS_MAX {
             let ranks = self.ask(fan_out, Portion::Ranks).await?.0;
             let page = self.merge(fan_out, ranks, |parts, budget| self.request.choose_page(parts, budget))?;
             let parts = self.ask(fan_out, page.portion()).await?.0;

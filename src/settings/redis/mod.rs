@@ -11,6 +11,8 @@ pub(super) use include::read_bounded;
 
 use super::table::Setting;
 
+pub(super) const SAVE_POINTS: &str = "3600 1 300 100 60 10000";
+
 /// The defaults that replace kvorum's for a file in Redis's format. `dir` then defaults to the working directory.
 pub(super) const DEFAULTS: [(Setting, &str); 3] =
-    [(Setting::Appendonly, "no"), (Setting::Save, "3600 1 300 100 60 10000"), (Setting::Bind, "* -::*")];
+    [(Setting::Appendonly, "no"), (Setting::Save, SAVE_POINTS), (Setting::Bind, "* -::*")];

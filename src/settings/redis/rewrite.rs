@@ -77,6 +77,7 @@ impl Settings {
                     Some(&last) if is_same => draft.replace(last, &self.lines_of(setting)),
                     _ => draft.added.extend(self.lines_of(setting)),
                 },
+                _ if self.is_never_rewritten(setting) => {}
                 _ if is_same && (is_included || !positions.is_empty() || !self.is_pinned(setting)) => {}
                 Setting::Users => self.rewrite_users(&file, &positions, &mut draft)?,
                 _ if spec.is_node_secret() && positions.is_empty() => {}

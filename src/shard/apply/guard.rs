@@ -29,7 +29,8 @@ use crate::types::{ShardId, Slot, SlotSet};
 pub const NOT_OWNED: &str = "ERR Script attempted to access a non local key in a cluster node";
 
 /// Error for a script's command on an undeclared key in a locked slot.
-const LOCKED_IN_SCRIPT: &str = "TRYAGAIN Script attempted to access an undeclared key that a transaction has locked";
+pub(in crate::shard) const LOCKED_IN_SCRIPT: &str =
+    "TRYAGAIN Script attempted to access an undeclared key that a transaction has locked";
 
 /// Reports that a batch was not executed, and must be routed again. Usually the shard does not own its slots, but the
 /// batch may also have an outdated scope, or combine keys inside and outside the slots being copied.

@@ -7,6 +7,7 @@ use super::undo::announce;
 use super::{Execution, guard};
 use crate::command::{
     CommandError, CommandOutcome, CommandSpec, Databases, Flags, Handler, ReadContext, WriteContext, find,
+    flushes_whole_databases,
 };
 use crate::level::Level;
 use crate::resp::{Protocol, Reply};
@@ -17,7 +18,7 @@ use crate::shard::events::propagation;
 use crate::shard::log_entry::Header;
 use crate::shard::moving::KEYS_ARE_MOVING;
 use crate::shard::recovery::panics::Part;
-use crate::shard::scripts::run::{Occasion, OneEngine};
+use crate::shard::scripts::run::{FLUSH_OF_SLOTS, Occasion, OneEngine, REPLICA_SPECIFIC};
 use crate::shard::scripts::script_growth::ScriptGrowth;
 use crate::shard::scripts::slow_scripts::LoggedScript;
 use crate::shard::slots::Write;
@@ -25,10 +26,6 @@ use crate::shard::write::cross_engine::may_span_engines;
 use crate::storage::{Address, StorageError, StorageResult};
 use crate::types::Db;
 use crate::types::rng::Rng;
-
-/// Error for a script's command whose reply depends on how one replica stores the key.
-const REPLICA_SPECIFIC_IN_SCRIPT: &str =
-    "ERR This Redis command is not allowed from a script that may write: replicas answer it differently";
 
 impl Execution<'_, '_> {
     #[inline]
@@ -82,47 +79,58 @@ impl Execution<'_, '_> {
         let mut growth = ScriptGrowth::new(args, &environment);
         let occasion = if is_own { Occasion::OwnEntry } else { Occasion::Replay };
         let (place, part) = ((self.index, self.ordinal), Part::Command(self.ordinal));
-        LoggedScript { shard, place, args }.run((environment, occasion), reply, &mut |spec, db, args, reply| {
-            if let Handler::Server(_) = spec.handler {
-                if is_own {
-                    self.publish(spec, args);
-                } else {
-                    self.labelled.note_message(spec, args);
+        let start = (level >= Level::UNDONE_LIMITS).then(|| self.begin_script());
+        let mut needs_savepoint = start.is_some() && !self.may_hand_back();
+        let ran =
+            LoggedScript { shard, place, args }.run((environment, occasion), reply, &mut |spec, db, args, reply| {
+                if let Handler::Server(_) = spec.handler {
+                    if is_own {
+                        self.publish(spec, args);
+                    } else {
+                        self.labelled.note_message(spec, args);
+                    }
+                    // The number of subscribers differs between replicas, so always reply 0.
+                    reply.integer(0);
+                    return Ok(CommandOutcome::Done);
                 }
-                // The number of subscribers differs between replicas, so always reply 0.
-                reply.integer(0);
-                return Ok(CommandOutcome::Done);
-            }
-            if spec.name == "OBJECT" {
-                return Ok(CommandOutcome::Failed(CommandError::Static(REPLICA_SPECIFIC_IN_SCRIPT)));
-            }
-            if let Some(error) = guard::refusal_in_script(self.store, spec, args, false) {
-                return Ok(CommandOutcome::Failed(error));
-            }
-            match engine.admit(self.store, self.shared.databases, level, (spec, db, args)) {
-                Ok(engine) if !self.may_replay((spec, db, args), Some(engine)) => return Err(Abort::Left),
-                Ok(engine) if self.store.is_ahead(engine) => return Err(Abort::Ended(STOPPED_UNKNOWN)),
-                Ok(_) => {}
-                // The script needs a second engine, so undo it and hand it back. A replay may safely end the script
-                // earlier, because it has written to only one engine so far.
-                Err(error) if self.undo.is_some() && OneEngine::has_refused(&error) => return Err(Abort::Left),
-                Err(error) => return Ok(CommandOutcome::Failed(error)),
-            }
-            if spec.is_write() {
-                growth.before(self.store, (spec, db, args))?;
-                let outcome = self.change(part, spec, db, args, rng.next_u64(), reply).map_err(Abort::Storage)?;
-                return growth.after(self.store, (spec, db, args), &outcome).map(|()| outcome);
-            }
-            let mut read = |this: &mut Self| {
-                let rng = Rng::new(rng.next_u64()).into();
-                let context = ReadContext { now, level, rng, ..shard.read_context(this.store, &this.shared, db, now) };
-                let mut misses = Vec::new();
-                let read = shard.execute_read_quietly(spec, &context, args, reply, (&mut this.tally, &mut misses));
-                announce(&mut this.undo, shard, this.shared.events, misses);
-                read.map_err(Abort::Storage)
-            };
-            if self.may_take_long((spec, db, args)) { self.aside(read) } else { read(self) }
-        })
+                if spec.name == "OBJECT" {
+                    return Ok(CommandOutcome::Failed(CommandError::Static(REPLICA_SPECIFIC)));
+                }
+                if let Some(error) = guard::refusal_in_script(self.store, spec, args, false) {
+                    return Ok(CommandOutcome::Failed(error));
+                }
+                match engine.admit(self.store, self.shared.databases, level, (spec, db, args)) {
+                    Ok(engine) if !self.may_replay((spec, db, args), Some(engine)) => return Err(Abort::Left),
+                    Ok(engine) if self.store.is_ahead(engine) => return Err(Abort::Ended(STOPPED_UNKNOWN)),
+                    Ok(_) => {}
+                    // The script needs a second engine, so undo it and hand it back. A replay may safely end the script
+                    // earlier, because it has written to only one engine so far.
+                    Err(error) if self.may_hand_back() && OneEngine::has_refused(&error) => return Err(Abort::Left),
+                    Err(error) => return Ok(CommandOutcome::Failed(error)),
+                }
+                if spec.is_write() {
+                    if std::mem::take(&mut needs_savepoint) {
+                        self.store.begin_savepoint();
+                    }
+                    growth.before(self.store, (spec, db, args))?;
+                    let outcome = self.change(part, spec, db, args, rng.next_u64(), reply).map_err(Abort::Storage)?;
+                    return growth.after(self.store, (spec, db, args), &outcome).map(|()| outcome);
+                }
+                let mut read = |this: &mut Self| {
+                    let rng = Rng::new(rng.next_u64()).into();
+                    let context =
+                        ReadContext { now, level, rng, ..shard.read_context(this.store, &this.shared, db, now) };
+                    let mut misses = Vec::new();
+                    let read = shard.execute_read_quietly(spec, &context, args, reply, (&mut this.tally, &mut misses));
+                    announce(&mut this.undo, shard, this.shared.events, misses);
+                    read.map_err(Abort::Storage)
+                };
+                if self.may_take_long((spec, db, args)) { self.aside(read) } else { read(self) }
+            });
+        match start {
+            Some(start) => self.end_script(start, ran),
+            None => ran.0,
+        }
     }
 
     /// Executes a write that is not a script. A panic is blamed on `part`.
@@ -177,9 +185,13 @@ impl Execution<'_, '_> {
         };
         let (mut rng, start) = (Rng::new(seed), reply.len());
         if matches!(spec.databases, Databases::Whole(_) | Databases::All) {
-            if self.undo.is_some() {
-                // A savepoint cannot undo a flush or a swap.
+            if self.may_hand_back() {
+                // Other shards and the search indexes may be concerned, so only the driver flushes or swaps.
                 return Ok(fail(CommandError::Left, reply, start));
+            }
+            if self.undo.is_some() && spec.is_flush() && !flushes_whole_databases(self.store, self.scope.as_ref()) {
+                // A savepoint cannot undo the clearing of slots.
+                return Ok(fail(CommandError::Static(FLUSH_OF_SLOTS), reply, start));
             }
             self.before_change_of_all_keys(spec);
         }

@@ -154,7 +154,8 @@ fn execute(
     wakers: &mut Vec<Waker>,
 ) -> StorageResult<()> {
     let Entry { index, term, header, records, settings, waited, pacing } = entry;
-    let shared = Shared { databases: settings.databases, bulk_max_bytes: settings.bulk_max_bytes, ..shard.shared() };
+    let Settings { databases, bulk_max_bytes, clock_step, .. } = *settings;
+    let shared = Shared { databases, bulk_max_bytes, clock_step, ..shard.shared() };
     // Only the process that proposed an entry publishes its keyspace notifications.
     let shared = if shard.queue.is_own(&header) { shared } else { Shared { events: EventFilter::OFF, ..shared } };
     let contended_at = shard.store.is_locked().then(clock::instant);

@@ -25,7 +25,7 @@ pub(super) struct Labelled<'p> {
     /// The end offset of each reply of the current batch.
     ends: Vec<usize>,
     /// The channels on which the leader publishes for the current batch.
-    channels: Channels,
+    pub(super) channels: Channels,
 }
 
 impl Labelled<'_> {

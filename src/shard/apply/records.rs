@@ -147,6 +147,8 @@ impl Execution<'_, '_> {
 
     /// Records the effect for Redis replicas after a record has replaced or removed a key.
     fn propagate_value(&mut self, at: Address<'_>) -> StorageResult<()> {
-        self.effects.as_mut().map_or(Ok(()), |effects| effects.push_value(self.store, at, self.header.now))
+        self.effects
+            .as_mut()
+            .map_or(Ok(()), |effects| effects.push_value(self.store, at, self.header.now, self.shared.clock_step))
     }
 }

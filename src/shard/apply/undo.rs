@@ -1,5 +1,13 @@
-//! Undoes a request whose script accesses slots other than those of its keys, needs a second engine, or flushes or
-//! swaps databases, and hands it back with the rest of its batch.
+//! Undoes scripts, for two reasons.
+//!
+//! # A limit
+//! Since level 9, a script that meets one of kvorum's own limits is undone, and its client gets the error. Every
+//! replica reaches that verdict by itself, so the entry needs no marker. Savepoints do not nest: if the script follows
+//! a write of an undoable request, the whole request is handed back.
+//!
+//! # Handing back
+//! A shard undoes a request whose script accesses slots other than those of its keys, needs a second engine, or
+//! flushes or swaps databases, and hands it back with the rest of its batch.
 //!
 //! The request runs under a savepoint, and all notifications of its writes are held back until it ends. The entry's
 //! [`Marker`]s record which commands belong to the request and to its batch, so followers and replays skip the same
@@ -14,6 +22,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::Execution;
 use crate::command::effects::Effects;
+use crate::command::error::CommandResult;
 use crate::command::events::{EventFilter, Notification};
 use crate::command::{CommandError, CommandOutcome, CommandSpec};
 use crate::level::Level;
@@ -49,9 +58,19 @@ struct Engines {
     has_script_on_disk: bool,
 }
 
-/// The state of an undoable request, including its deferred side effects.
+/// The state before a script that a limit would undo.
+pub(super) struct ScriptStart {
+    held: usize,
+    channel_bytes: usize,
+    /// The effects of the block's earlier commands.
+    effects: Option<Effects>,
+}
+
+/// The state of an undoable request or of a single script, including its deferred side effects.
 #[derive(Default)]
 pub(super) struct Undo {
+    /// The ordinal of the request's first write. `None` for a single script, which cannot be handed back.
+    first_write: Option<u64>,
     /// The ordinal of the request's last write, if it has any.
     last_write: Option<u64>,
     /// `Some` only if the shard has several engines and more than one write could be skipped.
@@ -106,16 +125,83 @@ impl<'p> Execution<'_, 'p> {
         }
     }
 
+    fn stage_capture(&self) -> Option<Box<Capture>> {
+        self.is_captured.then(|| self.shard.slots.with_capture(|capture| Box::new(capture.stage()))).flatten()
+    }
+
+    /// Returns whether the current request may be undone and handed back.
+    pub(super) fn may_hand_back(&self) -> bool {
+        self.undo.as_ref().is_some_and(|undo| undo.first_write.is_some())
+    }
+
+    /// Holds back a script's side effects until `end_script`. Unless the request may be handed back, the caller must
+    /// begin a savepoint before the script's first write.
+    pub(super) fn begin_script(&mut self) -> ScriptStart {
+        if self.undo.is_none() {
+            self.undo = Some(Undo { capture: self.stage_capture(), ..Undo::default() });
+        }
+        ScriptStart {
+            held: self.undo.as_ref().map_or(0, |undo| undo.held.len()),
+            channel_bytes: self.labelled.channels.0.len(),
+            effects: self.effects.as_mut().map(std::mem::take),
+        }
+    }
+
+    /// Keeps or undoes a script. Returns its result, or `Left` if the whole request must be undone instead.
+    pub(super) fn end_script(
+        &mut self,
+        mut start: ScriptStart,
+        (result, is_discarded): (CommandResult, bool),
+    ) -> CommandResult {
+        if matches!(&result, Err(CommandError::Storage(error)) if !error.is_deterministic()) {
+            // The replica stops, so the script's side effects stay held back.
+            self.undo = None;
+            return result;
+        }
+        if let Some((effects, earlier)) = self.effects.as_mut().zip(start.effects.take()) {
+            let own = std::mem::replace(effects, earlier);
+            if !is_discarded {
+                effects.append(own);
+            }
+        }
+        if is_discarded {
+            self.discard_script(&start)?;
+        } else if !self.may_hand_back() {
+            self.keep(None);
+        }
+        result
+    }
+
+    #[cold]
+    fn discard_script(&mut self, start: &ScriptStart) -> CommandResult {
+        self.labelled.channels.0.truncate(start.channel_bytes);
+        let capture = self.stage_capture();
+        let Some(undo) = self.undo.as_mut().filter(|undo| undo.first_write.is_some()) else {
+            self.undo = None;
+            return Ok(self.store.roll_back()?);
+        };
+        if undo.first_write != Some(self.ordinal) {
+            return Err(CommandError::Left);
+        }
+        (undo.dirty, undo.capture) = (0, capture);
+        undo.changed.clear();
+        undo.held.truncate(start.held);
+        self.store.roll_back()?;
+        // A later script of the request may still hand it back.
+        self.store.begin_savepoint();
+        Ok(())
+    }
+
     /// Begins an undoable request. Returns whether to run it; if not, the caller calls `roll_back` immediately.
     pub(super) fn begin_undoable(&mut self, marker: &Marker) -> bool {
         let last_write = (marker.writes > 0).then_some(self.ordinal + marker.writes);
         let look_ups = (self.tally.hits, self.tally.misses);
-        let staged = self.is_captured.then(|| self.shard.slots.with_capture(|capture| Box::new(capture.stage())));
+        let (first_write, capture) = (Some(self.ordinal + 1), self.stage_capture());
         let placement = self.store.placement();
         let has_several_engines = || EngineKind::ALL.into_iter().filter(|&kind| placement.uses(kind)).count() > 1;
         let may_mix = marker.writes + marker.rest > 1 && has_several_engines();
         let engines = may_mix.then(|| Engines { may_be_several: marker.rest > 0, ..Engines::default() });
-        self.undo = Some(Undo { last_write, engines, look_ups, capture: staged.flatten(), ..Undo::default() });
+        self.undo = Some(Undo { first_write, last_write, engines, look_ups, capture, ..Undo::default() });
         self.send_effects();
         if marker.is_refused || (may_mix && self.header.level < Level::ENGINE_TRANSACTIONS) {
             return false;

@@ -1,7 +1,7 @@
 //! Feeds: the effects of applied entries, queued for Redis replicas.
 //!
-//! Until it ends, a feed has every change since the replica's full synchronization, except to keys that the replica
-//! cannot load. The state machine never waits for a slow replica.
+//! Until it ends, a feed has every change since the replica's full synchronization. A change to a key that the replica
+//! cannot load ends the feed, or is skipped if that loss is accepted. The state machine never waits for a slow replica.
 
 mod joining;
 
@@ -65,6 +65,7 @@ struct State {
     end: Option<String>,
     /// Descriptions of the keys that were not sent to the replica, up to `SKIPPED_MAX_KEYS`.
     skipped: BTreeSet<String>,
+    refuses_skips: bool,
 }
 
 impl State {
@@ -74,6 +75,7 @@ impl State {
 
     fn add(&mut self, change: &Change, is_relayed: bool) {
         match change {
+            Change::Skipped(what) if self.refuses_skips => self.end = Some(format!("it would lack {what}")),
             Change::Skipped(what) if self.skipped.len() >= SKIPPED_MAX_KEYS || self.skipped.contains(what) => {}
             Change::Skipped(what) => {
                 tracing::warn!("a Redis replica does not get {what}");
@@ -135,6 +137,11 @@ impl Feed {
         Arc::new(Self { state: Mutex::default(), max_bytes, is_relayed: true, changed: Notify::new() })
     }
 
+    /// Sets whether a key that the replica cannot load ends the feed.
+    pub fn refuse_skips(&self, refuses: bool) {
+        self.state.lock().refuses_skips = refuses;
+    }
+
     pub fn max_bytes(&self) -> usize {
         self.max_bytes
     }
@@ -182,7 +189,17 @@ impl Feed {
 
     /// Appends a request that does not depend on the selected database.
     pub fn push(&self, args: &[&[u8]]) {
-        self.change(|state| state.bytes.extend(request(args)));
+        self.push_encoded(&request(args));
+    }
+
+    /// Like `push`, for encoded requests. Returns their offset, unless the feed has ended.
+    pub fn push_encoded(&self, requests: &[u8]) -> Option<u64> {
+        let mut offset = None;
+        self.change(|state| {
+            offset = Some(state.taken_bytes + state.bytes.len() as u64);
+            state.bytes.extend_from_slice(requests);
+        });
+        offset
     }
 
     /// Waits for buffered bytes and returns them. Fails with the reason once the feed has ended.

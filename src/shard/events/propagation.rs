@@ -93,16 +93,16 @@ fn derive(effects: &mut Effects, context: &WriteContext<'_>, spec: &CommandSpec,
             written().try_for_each(|key| string(effects, context, key, false))?;
         }
         "EXPIRE" | "PEXPIRE" | "EXPIREAT" | "PEXPIREAT" | "GETEX" => match context.meta(key)?.map(|it| it.expires_at) {
-            Some(Some(at)) => effects.push(db, &[b"PEXPIREAT", key, &word(at.0)]),
+            Some(Some(at)) => effects.push(db, &[b"PEXPIREAT", key, &time(context, at)]),
             Some(None) => effects.push(db, &[b"PERSIST", key]),
             None => effects.push(db, &[b"DEL", key]),
         },
         "RESTORE" | "RESTORE-ASKING" if !has_portable_rdb_version(args[3]) || rdb::extension_of(args[3]).is_some() => {
-            effects.push_value(context.store, context.at(key), context.now)?;
+            effects.push_value(context.store, context.at(key), context.now, context.shared.clock_step)?;
         }
         "RESTORE" | "RESTORE-ASKING" => match context.meta(key)?.map(|meta| meta.expires_at) {
             Some(Some(at)) if find(4, b"ABSTTL").is_none() => {
-                effects.push(db, &[&[b"RESTORE", key, &word(at.0)], &args[3..], &[b"ABSTTL"]].concat());
+                effects.push(db, &[&[b"RESTORE", key, &time(context, at)], &args[3..], &[b"ABSTTL"]].concat());
             }
             Some(_) => effects.push(db, &[&[b"RESTORE".as_slice()], &args[1..]].concat()),
             None => effects.push(db, &[b"DEL", key]),
@@ -111,7 +111,9 @@ fn derive(effects: &mut Effects, context: &WriteContext<'_>, spec: &CommandSpec,
         "BLMOVE" => effects.push(db, &[b"LMOVE", key, args[2], args[3], args[4]]),
         "BRPOPLPUSH" => effects.push(db, &[b"RPOPLPUSH", key, args[2]]),
         "SORT" | "SPOP" | "GEORADIUS" | "GEORADIUSBYMEMBER" | "GEOSEARCHSTORE" => {
-            written().try_for_each(|key| effects.push_value(context.store, context.at(key), context.now))?;
+            written().try_for_each(|key| {
+                effects.push_value(context.store, context.at(key), context.now, context.shared.clock_step)
+            })?;
         }
         "HSET" | "HMSET" | "HDEL" => effects.push(db, args),
         "HSETNX" | "HINCRBY" | "HINCRBYFLOAT" => field(effects, context, key, args[2])?,
@@ -132,7 +134,7 @@ fn derive(effects: &mut Effects, context: &WriteContext<'_>, spec: &CommandSpec,
             }
             for key in written().into_set() {
                 if !effects.skip_unportable(context.store, context.at(key), context.now)? {
-                    effects.push_value(context.store, context.at(key), context.now)?;
+                    effects.push_value(context.store, context.at(key), context.now, context.shared.clock_step)?;
                 }
             }
         }
@@ -146,12 +148,17 @@ fn has_portable_rdb_version(payload: &[u8]) -> bool {
     payload.last_chunk::<10>().is_some_and(|&[low, high, ..]| u16::from_le_bytes([low, high]) <= rdb::VERSION)
 }
 
+/// Returns a stored time as an argument for the replica, which compares it with the wall clock.
+fn time(context: &WriteContext<'_>, at: UnixMs) -> Vec<u8> {
+    word(context.shared.clock_step.on_wall_clock(at).0)
+}
+
 fn string(effects: &mut Effects, context: &WriteContext<'_>, key: &[u8], keeps_expiry: bool) -> StorageResult<()> {
     let (db, expires_at) = (context.db, context.meta(key)?.and_then(|meta| meta.expires_at));
     match (context.string(key)?.map(StringValue::into_bytes), expires_at) {
         (None, _) => effects.push(db, &[b"DEL", key]),
         (Some(value), _) if keeps_expiry => effects.push(db, &[b"SET", key, &value, b"KEEPTTL"]),
-        (Some(value), Some(at)) => effects.push(db, &[b"SET", key, &value, b"PXAT", &word(at.0)]),
+        (Some(value), Some(at)) => effects.push(db, &[b"SET", key, &value, b"PXAT", &time(context, at)]),
         (Some(value), None) => effects.push(db, &[b"SET", key, &value]),
     }
     Ok(())
@@ -168,7 +175,7 @@ fn field(effects: &mut Effects, context: &WriteContext<'_>, key: &[u8], name: &[
         None => effects.push(context.db, &[b"HDEL", key, name]),
     }
     if let Some(at) = hash.field_expiry(name)?.flatten() {
-        effects.push(context.db, &[b"HPEXPIREAT", key, &word(at.0), b"FIELDS", b"1", name]);
+        effects.push(context.db, &[b"HPEXPIREAT", key, &time(context, at), b"FIELDS", b"1", name]);
     }
     Ok(())
 }

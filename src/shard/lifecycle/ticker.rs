@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use super::rest::sleep_if_idle;
 use crate::clock;
 use crate::limits::{GARBAGE_STEP_ROWS, GARBAGE_STEPS_PER_TICK};
+use crate::raft::StallReason;
 use crate::shard::expiry::sweep_expired;
 use crate::shard::read::store_lock::is_stuck_follower;
 use crate::shard::snapshot::start_snapshot_if_due;
@@ -18,7 +19,7 @@ use crate::shard::{Shard, moving, search};
 const ENGINE_RETRY: Duration = Duration::from_millis(500);
 /// Minimum pause between two retries, as a multiple of the last attempt's duration.
 const ENGINE_RETRY_PAUSE: u32 = 10;
-/// How long commands wait for a log that lacks disk space or file descriptors.
+/// How long commands wait for a stalled log.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a replica may be without a lease before it releases the clients that wait for the log.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
@@ -27,6 +28,8 @@ const DISK_FULL_UNKNOWN: &str = "MISCONF the disk is full and the outcome of thi
                                  durable, and may be executed once space is freed";
 const NO_FILES_UNKNOWN: &str = "MISCONF the server has too many open files and the outcome of this command is unknown; \
                                 raise 'ulimit -n' or lower maxclients";
+const FILES_MISSING_UNKNOWN: &str = "MISCONF files in the data directory were deleted or replaced, and the outcome of \
+                                     this command is unknown; see 'kvorum cluster status'";
 
 /// Runs expiry, snapshots and the engines' background work until the shard stops.
 pub(super) async fn tick_forever(shard: Arc<Shard>) {
@@ -102,12 +105,16 @@ fn time_out_lost_quorum(shard: &Shard, cut_off_since: &mut Option<Instant>) {
 fn fail_stalled_commands(shard: &Shard) {
     // Reads are still served on a full disk.
     shard.group().release_reads();
-    let lacks_files = shard.log.is_stalled() == Some(crate::raft::StallReason::TooManyFiles);
+    let unknown = match shard.log.is_stalled() {
+        Some(StallReason::TooManyFiles) => NO_FILES_UNKNOWN,
+        Some(StallReason::FilesMissing) => FILES_MISSING_UNKNOWN,
+        _ => DISK_FULL_UNKNOWN,
+    };
     for proposal in shard.queue.drain_waiting() {
         refuse(proposal, shard.space.refusal());
     }
     for proposal in shard.queue.abandon_all() {
-        refuse(proposal, if lacks_files { NO_FILES_UNKNOWN } else { DISK_FULL_UNKNOWN });
+        refuse(proposal, unknown);
     }
 }
 

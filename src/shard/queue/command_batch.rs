@@ -181,6 +181,11 @@ impl CommandBatch {
         self.has_message() || (!self.is_read_only() && self.sources.values().any(|source| source.usage().may_publish))
     }
 
+    /// Like `may_publish`, but a script with variable commands counts only if the batch names PUBLISH somewhere.
+    pub fn is_told_to_publish(&self) -> bool {
+        self.has_message() || self.sources.values().any(|source| source.usage().is_told_to_publish(&[&self.log]))
+    }
+
     /// Returns whether a write is flagged `DENYOOM`, and so is rejected above `maxmemory`. Scripts do not count.
     pub fn takes_memory(&self) -> bool {
         self.ops.iter().any(|op| matches!(op, Op::Write { spec } if spec.flags.has(Flags::DENYOOM)))

@@ -11,11 +11,11 @@ use crate::command::events::Notification;
 use crate::level::Level;
 use crate::ordered::IntoTree;
 use crate::shard::log_entry::{
-    Encoder, FULL_KEYSPACES, Header, Marker, SCRIPT_TEXT, UNDOABLE, insert_settings, mark_for_sync, remove_guards,
-    set_fence,
+    CLOCK_STEP, Encoder, FULL_KEYSPACES, Header, Marker, SCRIPT_TEXT, UNDOABLE, insert_settings, mark_for_sync,
+    remove_guards, set_fence,
 };
 use crate::shard::scripts::script_texts::Sources;
-use crate::types::UnixMs;
+use crate::types::{ClockStep, UnixMs};
 
 /// Encodes the markers of an entry's undoable requests. A request after its batch's last write needs none.
 fn encode_markers(proposal: &Proposal) -> Vec<u8> {
@@ -60,6 +60,10 @@ impl Queue {
             if !full.is_empty() {
                 insert_settings(&mut log, FULL_KEYSPACES, [&full[..]].into_iter());
             }
+        }
+        let step = clock::step();
+        if step != ClockStep::NONE {
+            insert_settings(&mut log, CLOCK_STEP, [itoa::Buffer::new().format(step.0).as_bytes()].into_iter());
         }
         if self.knows_locks() {
             self.append_forgets(&mut log);

@@ -7,12 +7,12 @@ use crate::limits::{BULK_MAX_BYTES_DEFAULT, DATABASES_DEFAULT};
 use crate::script::Source;
 use crate::shard::fault_injection::PlantedPanic;
 use crate::shard::log_entry::{
-    BULK_MAX_BYTES, DATABASES, Encoder, FULL_KEYSPACES, LABELS, PLANTED_PANIC, ROWS_OF, SCRIPT_TEXT, UNDOABLE, WAITERS,
-    settings_of,
+    BULK_MAX_BYTES, CLOCK_STEP, DATABASES, Encoder, FULL_KEYSPACES, LABELS, PLANTED_PANIC, ROWS_OF, SCRIPT_TEXT,
+    UNDOABLE, WAITERS, settings_of,
 };
 use crate::storage::{EncodingSettings, StorageResult};
-use crate::types::NodeId;
 use crate::types::number::{parse_i64, parse_u64};
+use crate::types::{ClockStep, NodeId};
 
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
@@ -20,6 +20,8 @@ pub(crate) struct Settings {
     /// The maximum length of a string that a command may build.
     pub(crate) bulk_max_bytes: i64,
     pub(crate) encoding: EncodingSettings,
+    /// Added when the entry is closed, so the queue's own settings never have it.
+    pub(crate) clock_step: ClockStep,
     /// The node whose state the entry declares authoritative. See `recovery/history.rs`.
     pub(crate) rows_of: Option<NodeId>,
     pub(crate) sources: Vec<Arc<Source>>,
@@ -40,6 +42,7 @@ impl Default for Settings {
             databases: DATABASES_DEFAULT,
             bulk_max_bytes: BULK_MAX_BYTES_DEFAULT,
             encoding: EncodingSettings::DEFAULT,
+            clock_step: ClockStep::NONE,
             rows_of: None,
             sources: Vec::new(),
             full_keyspaces: FullKeyspaces::default(),
@@ -59,6 +62,8 @@ impl Settings {
                 settings.labels = value.to_vec();
             } else if name == BULK_MAX_BYTES {
                 settings.bulk_max_bytes = parse_i64(value).unwrap_or(settings.bulk_max_bytes);
+            } else if name == CLOCK_STEP {
+                settings.clock_step = parse_i64(value).map(ClockStep).unwrap_or_default();
             } else if name == ROWS_OF {
                 settings.rows_of = parse_u64(value).map(NodeId);
             } else if name == SCRIPT_TEXT {
@@ -88,6 +93,9 @@ impl Settings {
         let bytes = Some(self.bulk_max_bytes).filter(|&bytes| bytes != BULK_MAX_BYTES_DEFAULT);
         if let Some(bytes) = bytes {
             encoder.setting(BULK_MAX_BYTES, bytes.to_string().as_bytes());
+        }
+        if self.clock_step != ClockStep::NONE {
+            encoder.setting(CLOCK_STEP, self.clock_step.0.to_string().as_bytes());
         }
         if let Some(planted) = &self.planted {
             encoder.setting(PLANTED_PANIC, &planted.encode());

@@ -20,7 +20,8 @@ use crate::resp::Reply;
 use crate::runtime::{block_in_place, wait_for_relief};
 use crate::script::{self, Abort, Environment, Event, Fault, Host, Invocation};
 use crate::shard::Shard;
-use crate::shard::apply::guard;
+use crate::shard::apply::guard::{self, LOCKED_IN_SCRIPT, NOT_OWNED};
+use crate::shard::apply::outcome::SKIPPED_AFTER_PANIC;
 use crate::stats::counters::{CommandStats, Tally};
 use crate::stats::scripts::LongScript;
 use crate::storage::EngineKind;
@@ -45,6 +46,15 @@ const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
 const TOO_SLOW: &str = "ERR the script was stopped: it took far more time than script-max-steps should allow";
 const OTHER_ENGINE: &str =
     "ERR Script attempted to access keys of several storage engines: pass a key of each engine in KEYS";
+/// Error for a script's command whose reply depends on how one replica stores the key.
+pub(in crate::shard) const REPLICA_SPECIFIC: &str =
+    "ERR This Redis command is not allowed from a script that may write: replicas answer it differently";
+pub(in crate::shard) const ALL_KEYS: &str =
+    "ERR This Redis command is not allowed from a script with keys in several storage engines";
+pub(in crate::shard) const FLUSH_OF_SLOTS: &str = "TRYAGAIN A script cannot flush a database while slots migrate";
+/// The errors of a script's commands that Redis would have executed.
+const OWN_REFUSALS: [&str; 7] =
+    [OTHER_ENGINE, REPLICA_SPECIFIC, ALL_KEYS, FLUSH_OF_SLOTS, LOCKED_IN_SCRIPT, NOT_OWNED, SKIPPED_AFTER_PANIC];
 
 /// Limits how many read batches run scripts at once. Reads that a leader runs directly for its own clients are exempt.
 pub(in crate::shard) static READING_SCRIPTS: Semaphore = Semaphore::const_new(READING_SCRIPTS_MAX);
@@ -76,6 +86,8 @@ pub(in crate::shard) struct Ran {
     pub(in crate::shard) result: CommandResult,
     /// The error if a time limit or SCRIPT KILL stopped the script. Another run would stop at a different point.
     pub(in crate::shard) interruption: Option<&'static str>,
+    /// The script has met one of kvorum's own limits, so none of its writes and messages may take effect.
+    pub(in crate::shard) is_discarded: bool,
     /// The run time, measured from the first poll.
     pub(in crate::shard) took: Duration,
 }
@@ -89,6 +101,7 @@ struct Run<'r> {
     /// When the script was first polled, and when the current interval of length `TURN` began.
     began: Option<(Instant, Instant)>,
     interruption: Option<&'static str>,
+    is_discarded: bool,
     /// Set once the script is long-running: its entry in that list, and the thread CPU time at which it is stopped.
     long: Option<(Arc<LongScript>, Duration)>,
     /// The commands that are not in the statistics yet, with their durations in nanoseconds and whether they failed.
@@ -116,6 +129,7 @@ impl Shard {
             command_ns: 0,
             began: None,
             interruption: None,
+            is_discarded: false,
             long: None,
             executed: SmallVec::new(),
             rejected: Vec::new(),
@@ -123,14 +137,18 @@ impl Shard {
             flush: None,
         };
         let result = script::run(args, environment, &mut run, reply);
+        let is_discarded =
+            run.is_discarded || (run.interruption.is_some() && environment.level >= Level::UNDONE_LIMITS);
         if !matches!(result, Err(CommandError::Left)) {
             run.count();
-            if let Some((command, observer)) = run.flush.zip(self.counters.scripts.observer.get()) {
+            if let Some((command, observer)) =
+                run.flush.filter(|_| !is_discarded).zip(self.counters.scripts.observer.get())
+            {
                 observer.flushed(args, command);
             }
         }
         let took = run.began.map_or(Duration::ZERO, |(first, _)| first.elapsed());
-        Ran { result, interruption: run.interruption, took }
+        Ran { result, interruption: run.interruption, is_discarded, took }
     }
 
     pub(in crate::shard) fn read_script(
@@ -261,6 +279,14 @@ impl Host for Run<'_> {
 
     fn is_urgent(&self) -> bool {
         self.occasion != Occasion::Read
+    }
+
+    fn is_own_refusal(&self, error: &CommandError) -> bool {
+        matches!(error, CommandError::Static(text) if OWN_REFUSALS.contains(text))
+    }
+
+    fn discard(&mut self) {
+        self.is_discarded = true;
     }
 
     fn track(&mut self, tracker: u64, key: &[u8]) {

@@ -4,7 +4,8 @@
 //! replay, so the replica records the outcome in the file `slow-scripts` before any client can see it.
 //!
 //! - A slow script that finished is never cut off in a replay, however long it takes.
-//! - On a standalone server, a script that is cut off keeps its writes. A replay ends it after the last of them.
+//! - On a standalone server, a script that is cut off is undone, and a replay skips it. Below level 9 it keeps its
+//!   writes, and a replay ends it after the last of them.
 //! - In a cluster, other replicas would cut it off at a different write. So the replica stops, and skips the whole
 //!   script when it is reopened. It serves no requests until the replicas have agreed on one state (`history`).
 //!
@@ -20,9 +21,10 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::run::{ESCAPE_MIN, Execute, Occasion};
+use super::run::{ESCAPE_MIN, Execute, Occasion, Ran};
 use crate::command::CommandError;
 use crate::command::error::CommandResult;
+use crate::level::Level;
 use crate::resp::Reply;
 use crate::script::{Abort, Environment, Fault};
 use crate::shard::Shard;
@@ -37,7 +39,9 @@ const _: () = assert!(SLOW.as_millis() * 100 <= ESCAPE_MIN.as_millis());
 /// Converts a slow script's run time into log bytes that take as long to replay, and count towards the next snapshot.
 const REPLAYED_BYTES_PER_MS: u64 = 32 * 1024;
 
-const CUT_OFF: &str =
+const CUT_OFF: &str = "ERR the script was stopped: it took far more time than script-max-steps should allow; it has \
+                       written nothing. Split its work into several calls";
+const CUT_OFF_WITH_WRITES: &str =
     "ERR the script was stopped: it took far more time than script-max-steps should allow; its writes so far are kept";
 const NOT_NOTED: &str = "ERR outcome unknown: the end of a slow script could not be written to the disk";
 
@@ -119,13 +123,14 @@ pub(in crate::shard) struct LoggedScript<'a> {
 }
 
 impl LoggedScript<'_> {
-    /// Runs a logged script. If an earlier run on this replica was cut off, stops at the same point.
+    /// Runs a logged script. If an earlier run on this replica was cut off, stops at the same point. Returns the
+    /// result, and whether the caller must undo the script.
     pub(in crate::shard) fn run(
         &self,
         (environment, occasion): (Environment<'_>, Occasion),
         reply: &mut Reply<'_>,
         execute: &mut Execute<'_>,
-    ) -> CommandResult {
+    ) -> (CommandResult, bool) {
         let Self { shard, place, args } = *self;
         let known = &shard.scripts.slow.known;
         let writes_max = known.cut_off.get(&place).copied();
@@ -133,22 +138,29 @@ impl LoggedScript<'_> {
             shard.note_skipped_part(place.0);
         }
         if writes_max == Some(0) {
-            return Err(CommandError::Static(CUT_OFF));
+            return (Err(CommandError::Static(CUT_OFF)), environment.level >= Level::UNDONE_LIMITS);
         }
         let occasion = if writes_max.is_some() || place <= known.finished { Occasion::Repetition } else { occasion };
         let mut writes = 0;
         let ran = shard.run_script(args, (environment, occasion), reply, &mut |spec, db, args, reply| {
             let outcome = execute(spec, db, args, reply)?;
             writes += u64::from(spec.is_write());
-            if writes_max == Some(writes) { Err(Abort::Ended(CUT_OFF)) } else { Ok(outcome) }
+            if writes_max == Some(writes) { Err(Abort::Ended(CUT_OFF_WITH_WRITES)) } else { Ok(outcome) }
         });
+        let is_discarded = ran.is_discarded;
+        (self.note_outcome(ran, occasion, if is_discarded { 0 } else { writes }), is_discarded)
+    }
+
+    /// Records how a slow script has ended, and returns its result. `writes` is the number of its writes that stay.
+    fn note_outcome(&self, ran: Ran, occasion: Occasion, writes: u64) -> CommandResult {
+        let Self { shard, place, .. } = *self;
         if ran.took < SLOW || matches!(ran.result, Err(CommandError::Storage(_))) {
             return ran.result;
         }
         shard.snapshots.add_applied_bytes(ran.took.as_millis() as u64 * REPLAYED_BYTES_PER_MS);
         if ran.interruption.is_some() {
             self.note_cut_off(writes)?;
-            return Err(CommandError::Static(CUT_OFF));
+            return Err(CommandError::Static(if writes == 0 { CUT_OFF } else { CUT_OFF_WITH_WRITES }));
         }
         if ran.took >= ESCAPE_MIN {
             // A slower replica that replays the log would cut this script off, so it must get a snapshot instead.

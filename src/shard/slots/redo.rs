@@ -33,11 +33,13 @@ pub(super) fn redo(store: &mut Store, slots: &SlotSet, part: &[u8]) -> StorageRe
         match (reader.u8()?, &context) {
             (CONTEXT, _) => {
                 let entry = reader.sized()?;
-                let (header, Settings { databases, bulk_max_bytes, encoding, .. }) =
+                let (header, Settings { databases, bulk_max_bytes, encoding, clock_step, .. }) =
                     (Header::read(entry)?.0, Settings::of(entry)?);
                 store.set_encoding(&encoding);
-                context =
-                    Some((header, Shared { databases, bulk_max_bytes, one_shard: false, events: EventFilter::OFF }));
+                context = Some((
+                    header,
+                    Shared { databases, bulk_max_bytes, one_shard: false, events: EventFilter::OFF, clock_step },
+                ));
             }
             (RECORD, Some((header, shared))) => {
                 let (mut rng, has_failed) = (Rng::new(reader.u64()?), reader.u8()? != 0);

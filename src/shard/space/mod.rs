@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 
 use super::{Shard, ShardOptions};
-use crate::raft::SharedLog;
+use crate::raft::{SharedLog, StallReason};
 use crate::storage::StorageError;
 use crate::storage::rows::{Demand, set_process_memory};
 use crate::storage::store::Store;
@@ -67,10 +67,17 @@ impl Space {
         self.log.is_disk_full() || self.is_engine_full()
     }
 
-    /// Returns the error for a write that cannot be logged, for lack of disk space or file descriptors.
+    /// Returns the error for a write that cannot be logged.
     pub fn refusal(&self) -> &'static str {
-        const NO_FILES: &str = "MISCONF the server has too many open files; the write was not executed; raise 'ulimit -n' or lower maxclients";
-        if self.log.is_stalled() == Some(crate::raft::StallReason::TooManyFiles) { NO_FILES } else { super::DISK_FULL }
+        match self.log.is_stalled() {
+            Some(StallReason::TooManyFiles) => {
+                "MISCONF the server has too many open files; the write was not executed; raise 'ulimit -n' or lower maxclients"
+            }
+            Some(StallReason::FilesMissing) => {
+                "MISCONF files in the data directory were deleted or replaced; the write was not executed; see 'kvorum cluster status'"
+            }
+            _ => super::DISK_FULL,
+        }
     }
 
     /// Turns a row engine's disk-full error into the `engine_full` state, and passes any other result through.

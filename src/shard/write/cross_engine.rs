@@ -33,7 +33,7 @@ use crate::level::Level;
 use crate::limits::{DRY_RUN_MAX_COMMANDS, ENTRY_TARGET_BYTES, OUTPUT_TURN_BYTES};
 use crate::ordered::IntoTree;
 use crate::resp::Reply;
-use crate::script::{Abort, Environment, as_sent};
+use crate::script::{Abort, Environment, TRANSACTION_DISCARDED, as_sent};
 use crate::shard::apply::guard::NOT_OWNED;
 use crate::shard::apply::outcome::conclude;
 use crate::shard::events::key_events::{ChangedKeys, KeyBefore, changed_keys};
@@ -43,7 +43,7 @@ use crate::shard::log_entry::Encoder;
 use crate::shard::queue::command_batch::Step;
 use crate::shard::queue::submitted::Submitted;
 use crate::shard::queue::{CrossEngineWrite, Proposal};
-use crate::shard::scripts::run::Occasion;
+use crate::shard::scripts::run::{ALL_KEYS, Occasion};
 use crate::shard::scripts::script_growth::ScriptGrowth;
 use crate::shard::{Replies, Shard};
 use crate::stats::counters::Tally;
@@ -57,9 +57,6 @@ use crate::types::{Db, UnixMs};
 /// Maximum number of dry runs for commands that keep requesting more keys. Each restart follows one more level of key
 /// references, and no built-in command follows more than two.
 const DRY_RUNS_MAX: usize = 16;
-
-const ALL_KEYS_IN_SCRIPT: CommandError =
-    CommandError::Static("ERR This Redis command is not allowed from a script with keys in several storage engines");
 
 enum Effect {
     Put { db: Db, key: Vec<u8>, expires_at: Option<UnixMs>, object: Vec<u8> },
@@ -86,6 +83,8 @@ enum Stop {
     Fails(String),
     /// Nothing is executed, and the client gets this error.
     Refused(&'static str),
+    /// A script has met one of kvorum's own limits, with this error.
+    Discarded(String),
     /// A script must be handed back to the transaction driver. Nothing is executed, and there is no reply.
     Left,
 }
@@ -108,6 +107,8 @@ pub(in crate::shard) struct Changes {
     messages: Vec<Step>,
     /// The error of a script that was killed or took too long. If set, the changes are discarded.
     interruption: Option<&'static str>,
+    /// The error of a script that has changed something and then met a limit. If set, the changes are discarded.
+    discarded_by: Option<String>,
     /// Whether a script must be handed back. If set, the changes are discarded.
     has_left: bool,
 }
@@ -187,6 +188,11 @@ impl DryRun<'_> {
                 Err((_, Stop::Asks(more))) if run < DRY_RUNS_MAX || !may_leave => asked.extend(more),
                 Err((_, Stop::Refused(text))) => {
                     let refusal = Replies::error(text, 1, waiting[0].submitted.protocol);
+                    return Plan { replies: vec![refusal], ..Plan::default() };
+                }
+                Err((_, Stop::Discarded(text))) => {
+                    let scope = if waiting[0].transaction.is_some() { TRANSACTION_DISCARDED } else { "" };
+                    let refusal = Replies::error(&format!("{scope}{text}"), 1, waiting[0].submitted.protocol);
                     return Plan { replies: vec![refusal], ..Plan::default() };
                 }
                 Err((_, Stop::Left | Stop::Asks(_))) => {
@@ -272,6 +278,9 @@ impl DryRun<'_> {
             }
             if changes.has_left {
                 return Err(stops(Stop::Left));
+            }
+            if let Some(text) = changes.discarded_by {
+                return Err(stops(Stop::Discarded(text)));
             }
             // Check `maxmemory` here: the dispatcher exempts RENAME and the like, which add no data within one engine.
             if shard.counters.budget.is_full() && changes.keys.iter().any(|key| working_set.grows_in_memory(key)) {
@@ -415,12 +424,13 @@ impl<'a> ScratchRun<'a> {
                 };
                 let mut growth = ScriptGrowth::new(args, &environment);
                 let (how, may_leave) = ((environment, Occasion::DryRun), is_undoable(spec, args));
+                let before = (self.changes.count, self.changes.messages.len());
                 let ran = shard.run_script(args, how, reply, &mut |spec, db, args, reply| {
                     if !matches!(spec.handler, Handler::Server(_)) && spec.keys.is_empty() {
                         return if may_leave {
                             Err(Abort::Left)
                         } else {
-                            Ok(CommandOutcome::Failed(ALL_KEYS_IN_SCRIPT))
+                            Ok(CommandOutcome::Failed(CommandError::Static(ALL_KEYS)))
                         };
                     }
                     let command = (spec, db, args);
@@ -429,6 +439,12 @@ impl<'a> ScratchRun<'a> {
                     growth.after(self.scratch, command, &outcome).map(|()| outcome)
                 });
                 self.changes.interruption = self.changes.interruption.or(ran.interruption);
+                if let Err(error) = &ran.result
+                    && ran.is_discarded
+                    && before != (self.changes.count, self.changes.messages.len())
+                {
+                    self.changes.discarded_by.get_or_insert_with(|| error.to_string());
+                }
                 conclude(ran.result, false, reply, start)?
             }
             Handler::Write(handler) => {

@@ -114,6 +114,7 @@ impl Proposer {
                     // Forget the previous entry's time, because another leader may have set the shard's time back.
                     last_now = UnixMs(0);
                 }
+                clock::notice_step();
                 let machine_now = clock::now();
                 if shard.time.is_ahead_of(machine_now) {
                     if shard.queue.in_flight() > 0 {

@@ -232,6 +232,10 @@ impl Changes {
 
     /// Undoes the changes from index `first` on, which must all belong to `value`.
     pub(super) fn undo_from(&mut self, first: usize, value: &mut Large) {
+        // An empty string stands in for a value that the journal did not keep.
+        if matches!(value, Large::String(string) if string.is_empty()) {
+            return self.list.truncate(first);
+        }
         for change in self.list.drain(first..).rev() {
             change.undo(value);
         }

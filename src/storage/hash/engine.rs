@@ -12,6 +12,7 @@ use super::fields::FieldExpiry;
 use super::list_view::ListElements;
 use super::prefetch;
 use super::record::{Payload, Record};
+use super::savepoint::Shift;
 use super::slot_table::{Large, SlotTable};
 use super::sorted::SortedSet;
 use super::{
@@ -500,15 +501,18 @@ impl Engine for HashEngine {
     }
 
     fn flush_db(&mut self, db: Db) -> StorageResult<()> {
-        assert!(!self.has_savepoint(), "a flush cannot be rolled back");
-        if let Some(database) = self.databases.get_mut(usize::from(db.0)).and_then(Option::take) {
-            database.retire();
+        match self.databases.get_mut(usize::from(db.0)).and_then(Option::take) {
+            Some(database) if self.has_savepoint() => self.shifts.push(Shift::Flush(db, database)),
+            Some(database) => database.retire(),
+            None => {}
         }
         Ok(())
     }
 
     fn swap_db(&mut self, a: Db, b: Db) -> StorageResult<()> {
-        assert!(!self.has_savepoint(), "a swap cannot be rolled back");
+        if self.has_savepoint() {
+            self.shifts.push(Shift::Swap(a, b));
+        }
         let (a, b) = (usize::from(a.0), usize::from(b.0));
         if self.databases.len() <= a.max(b) {
             self.databases.resize_with(a.max(b) + 1, || None);

@@ -107,7 +107,7 @@ pub(in crate::storage) use stream::MemoryStream;
 use self::access::clock_of;
 use self::census::Prefixes;
 use self::database::Database;
-use self::savepoint::Move;
+use self::savepoint::Shift;
 use self::snapshot::Part;
 use super::hidden::Hidden;
 use super::{EncodingSettings, StorageResult};
@@ -159,13 +159,13 @@ pub struct HashEngine {
     clock: u32,
     /// Reusable buffer for editing small collections and the pages of extension values.
     scratch: Vec<u8>,
-    /// The large values that were moved to another key since the savepoint began.
-    moves: Vec<Move>,
+    /// The moves of large values, flushes and swaps since the savepoint began.
+    shifts: Vec<Shift>,
 }
 
 impl HashEngine {
     pub fn new(encoding: EncodingSettings) -> Self {
-        Self { databases: Databases::default(), encoding, clock: 0, scratch: Vec::new(), moves: Vec::new() }
+        Self { databases: Databases::default(), encoding, clock: 0, scratch: Vec::new(), shifts: Vec::new() }
     }
 
     pub fn encoding_settings(&self) -> &EncodingSettings {

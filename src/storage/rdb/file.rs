@@ -12,6 +12,9 @@
 //!             | 244 slot: length | keys: length | keys with an expiry: length
 //!             | 243 …                                           see `OP_KEY_METADATA`
 //! ```
+//!
+//! Each search index and each alias is an auxiliary field `kvorum-index`, which other servers ignore. Its value is the
+//! command that creates it, as a sequence of strings.
 
 mod read;
 mod write;
@@ -20,7 +23,7 @@ use std::io;
 
 pub(crate) use read::may_lack_entries;
 pub(super) use read::translate;
-pub use read::{Entry, FileReader, Record, translate_payload};
+pub use read::{Entry, FileReader, ModuleData, Record, translate_payload};
 pub use write::{FileWriter, FragmentEnd};
 pub(in crate::storage) use write::{Items, Outline};
 
@@ -30,6 +33,7 @@ use crate::types::{Db, text};
 const MAGIC: &[u8; 5] = b"REDIS";
 /// Valkey 9 starts its files with this, followed by a three-digit version.
 const VALKEY_MAGIC: &[u8; 6] = b"VALKEY";
+const INDEX_FIELD: &[u8] = b"kvorum-index";
 /// In Redis 8.6, data that modules attach to the next key. In Valkey 9, the state of a slot migration.
 pub(super) const OP_KEY_METADATA: u8 = 243;
 const OP_SLOT: u8 = 244;
@@ -155,9 +159,9 @@ mod tests {
         for cut in (0..bytes.len()).step_by(101).chain(bytes.len() - 9..bytes.len()) {
             assert!(read(&bytes[..cut]).is_err(), "cut at {cut}");
         }
-        let mut more = bytes.clone();
-        more.push(0);
-        assert!(read(&more).is_err(), "something behind the end");
+        for (rest, is_padding) in [("\0", true), ("\nend", true), ("\0*1\r\n", false), ("REDIS0010", false)] {
+            assert_eq!(read(&[&bytes[..], rest.as_bytes()].concat()).is_ok(), is_padding, "{rest:?}");
+        }
         let mut other = bytes.clone();
         let last = other.len() - 1;
         other[last] ^= 1;
@@ -181,7 +185,8 @@ mod tests {
             seen.push(match record {
                 Record::Aux(name, value) => format!("aux {} {}", name.escape_ascii(), value.escape_ascii()),
                 Record::Functions(code) => format!("functions {}", code.escape_ascii()),
-                Record::ModuleData => "module".to_owned(),
+                Record::ModuleData(data) => format!("module {}", data.is_empty),
+                Record::Index(command) => panic!("{command:?}"),
                 Record::Unsupported(db, key, _) => format!("module value {} {}", db.0, key.escape_ascii()),
                 Record::Sizes(keys) => format!("sizes {keys}"),
                 Record::Key(entry) => format!(
@@ -201,7 +206,7 @@ mod tests {
                 "aux a b",
                 "sizes 1",
                 "functions code",
-                "module",
+                "module false",
                 "2 k Some(1000) Some(5) Some(7) \\x00\\xc0\\x05",
                 "module value 2 m"
             ]

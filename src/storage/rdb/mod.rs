@@ -118,6 +118,22 @@ pub fn is_valkey_filter(value: &[u8]) -> bool {
     module_id_of(value).is_some_and(module::is_valkey_filter)
 }
 
+/// Describes the first number that would be rounded if the encoded value, a JSON document, were stored.
+pub fn rounding_in(value: &[u8]) -> Option<String> {
+    describe_rounding(&module::json_text(value.strip_prefix(&[kinds::MODULE])?)?)
+}
+
+/// Like [`rounding_in`], for JSON text.
+pub fn describe_rounding(json: &[u8]) -> Option<String> {
+    let number = crate::types::json::rounded_number(json)?;
+    Some(format!("the JSON number {}, which kvorum can only store rounded", text::key(number.as_bytes())))
+}
+
+/// Returns whether a module has attached data to the key of a DUMP payload.
+pub fn has_module_data(payload: &[u8]) -> bool {
+    payload.first() == Some(&file::OP_KEY_METADATA)
+}
+
 /// Returns the value's extension type if Redis cannot load kvorum's encoding of that type.
 pub fn unportable_type(object: &Object) -> Option<&'static Identity> {
     let Object::Extension(object) = object else { return None };

@@ -10,6 +10,7 @@
 //! filter in Valkey's layout uses Valkey's fields instead.
 
 use std::any::Any;
+use std::borrow::Cow;
 
 use super::input::Input;
 use super::output::Output;
@@ -18,6 +19,7 @@ use crate::storage::extension::ExtensionObject;
 use crate::types::EXTENSIONS;
 use crate::types::bloom::{Filter, VALKEY_RDB};
 use crate::types::extension::{Extension, ExtensionType, Malformed, RdbField, RdbFields};
+use crate::types::json::Document;
 
 const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 const VERSION_BITS: u32 = 10;
@@ -41,6 +43,23 @@ fn has_name(id: u64, name: &str) -> bool {
 /// Describes a value whose module ID matches none of kvorum's types.
 pub(super) fn describe_foreign(id: u64) -> &'static str {
     if has_name(id, "MBbloom--") { "a Bloom filter in Redis's undocumented format" } else { "a module value" }
+}
+
+/// Returns the name that a module has given to its data type.
+pub(super) fn name_of(id: u64) -> String {
+    (0..9)
+        .rev()
+        .map(|digit| char::from(ALPHABET[(id >> (VERSION_BITS + 6 * digit)) as usize % ALPHABET.len()]))
+        .collect()
+}
+
+/// Returns the text of a JSON document in the encoding that Valkey writes, given the value's body.
+pub(super) fn json_text(body: &[u8]) -> Option<Cow<'_, [u8]>> {
+    let mut input = Input::new(body, "value");
+    if input.length().ok()? != module_id(Document::IDENTITY.rdb) {
+        return None;
+    }
+    if let RdbField::String(text) = load_field(&mut input).ok()?? { Some(text) } else { None }
 }
 
 pub(super) fn is_valkey_filter(id: u64) -> bool {

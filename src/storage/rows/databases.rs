@@ -330,12 +330,16 @@ impl Databases {
         self.by_number.iter().map(|(&db, database)| (db, database))
     }
 
-    /// Empties a database by giving it a new physical number. Returns the old number, or `None` if it had no keys.
-    pub(super) fn empty(&mut self, db: Db) -> Option<Physical> {
-        let old = self.get(db).filter(|database| database.len > 0)?.physical;
+    /// Empties a database by giving it a new physical number. Returns its former state, unless it had no keys.
+    pub(super) fn empty(&mut self, db: Db) -> Option<Database> {
+        self.get(db).filter(|database| database.len > 0)?;
         let fresh = Database::new(self.new_physical(), &self.hidden);
-        self.by_number.insert(db, fresh);
-        Some(old)
+        self.by_number.insert(db, fresh)
+    }
+
+    /// Undoes [`Self::empty`].
+    pub(super) fn put_back(&mut self, db: Db, former: Database) {
+        self.by_number.insert(db, Database { dirty: true, ..former });
     }
 
     pub(super) fn swap(&mut self, a: Db, b: Db) {

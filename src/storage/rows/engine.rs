@@ -292,13 +292,19 @@ impl Engine for RowEngine {
     }
 
     fn flush_db(&mut self, db: Db) -> StorageResult<()> {
-        let Some(physical) = self.databases.empty(db) else { return Ok(()) };
-        self.note_garbage(Garbage::Database(physical), Vec::new());
+        let Some(former) = self.databases.empty(db) else { return Ok(()) };
+        self.note_garbage(Garbage::Database(former.physical), Vec::new());
+        if let Some(savepoint) = &mut self.savepoint {
+            savepoint.note_flush(db, former);
+        }
         self.after_write()
     }
 
     fn swap_db(&mut self, a: Db, b: Db) -> StorageResult<()> {
         self.databases.swap(a, b);
+        if let Some(savepoint) = &mut self.savepoint {
+            savepoint.note_swap(a, b);
+        }
         self.after_write()
     }
 

@@ -5,23 +5,29 @@
 //! can observe neither.
 
 use super::RowEngine;
+use super::databases::Database;
 use super::field_times::FirstTimes;
 use super::known::Known;
 use crate::storage::Address;
 use crate::types::{Db, UnixMs};
 
-/// A write that changed a key's index rows or the counters.
-struct KeyChange {
-    db: Db,
-    key: Vec<u8>,
-    old: Option<Known>,
-    new: Option<Known>,
+enum Change {
+    /// A write changed a key's index rows or the counters.
+    Key {
+        db: Db,
+        key: Vec<u8>,
+        old: Option<Known>,
+        new: Option<Known>,
+    },
+    /// A database was flushed. Its rows stay in the files until a later sweep.
+    Flush(Db, Box<Database>),
+    Swap(Db, Db),
 }
 
 /// The changes to undo other than rows, which the overlay journals itself.
 #[derive(Default)]
 pub(super) struct Savepoint {
-    keys: Vec<KeyChange>,
+    changes: Vec<Change>,
     /// The garbage rows added under the savepoint.
     garbage: Vec<Vec<u8>>,
 }
@@ -34,8 +40,16 @@ fn indexed(known: Known) -> [Option<UnixMs>; 2] {
 impl Savepoint {
     pub(super) fn note_key(&mut self, at: Address<'_>, old: Option<Known>, new: Option<Known>) {
         if old.map(indexed) != new.map(indexed) {
-            self.keys.push(KeyChange { db: at.db, key: at.key.to_vec(), old, new });
+            self.changes.push(Change::Key { db: at.db, key: at.key.to_vec(), old, new });
         }
+    }
+
+    pub(super) fn note_flush(&mut self, db: Db, former: Database) {
+        self.changes.push(Change::Flush(db, Box::new(former)));
+    }
+
+    pub(super) fn note_swap(&mut self, a: Db, b: Db) {
+        self.changes.push(Change::Swap(a, b));
     }
 
     pub(super) fn note_garbage(&mut self, row: &[u8]) {
@@ -53,8 +67,12 @@ impl RowEngine {
 
     pub(in crate::storage) fn roll_back(&mut self) {
         let Some(savepoint) = self.savepoint.take() else { return };
-        for KeyChange { db, key, old, new } in savepoint.keys.into_iter().rev() {
-            self.index_key(Address::new(db, &key), new, old);
+        for change in savepoint.changes.into_iter().rev() {
+            match change {
+                Change::Key { db, key, old, new } => _ = self.index_key(Address::new(db, &key), new, old),
+                Change::Flush(db, former) => self.databases.put_back(db, *former),
+                Change::Swap(a, b) => self.databases.swap(a, b),
+            }
         }
         for row in &savepoint.garbage {
             self.garbage.removed(row);

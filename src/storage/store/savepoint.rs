@@ -8,8 +8,8 @@ use crate::storage::StorageResult;
 
 impl Store {
     /// Journals all writes until [`Self::roll_back`], [`Self::release_savepoint`] or the end of the entry. Savepoints
-    /// do not nest: an open one is released first. Flushing or swapping databases and clearing slots cannot be rolled
-    /// back. Only the hash engine checks for them under a savepoint, and panics.
+    /// do not nest: an open one is released first. Clearing slots cannot be rolled back. Only the hash engine checks
+    /// for that under a savepoint, and panics.
     pub fn begin_savepoint(&mut self) {
         self.release_savepoint();
         self.hash.set_savepoint(true);

@@ -132,6 +132,16 @@ impl StreamNode {
 }
 
 impl StreamObject {
+    /// Converts the times of consumers and deliveries. Zero and negative times are placeholders, and stay.
+    pub fn convert_times(&mut self, convert: &dyn Fn(UnixMs) -> UnixMs) {
+        for group in &mut self.groups {
+            let consumers = group.consumers.iter_mut();
+            let of_consumers = consumers.flat_map(|it| std::iter::once(&mut it.seen_at).chain(&mut it.active_at));
+            let of_deliveries = group.pending.iter_mut().map(|pending| &mut pending.delivered_at);
+            of_consumers.chain(of_deliveries).filter(|at| at.0 > 0).for_each(|at| *at = convert(*at));
+        }
+    }
+
     pub fn len(&self) -> u64 {
         self.nodes.iter().map(|node| node.entries.len() as u64).sum()
     }

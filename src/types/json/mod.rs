@@ -9,6 +9,7 @@
 mod array;
 mod cbor;
 mod codec;
+mod digits;
 mod document;
 mod journal;
 pub mod limits;
@@ -22,6 +23,7 @@ mod text;
 mod value;
 
 pub use array::Array;
+pub use digits::rounded_number;
 pub use document::Document;
 pub use node::Node;
 pub use object::Object;

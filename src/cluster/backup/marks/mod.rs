@@ -21,7 +21,8 @@ mod upload;
 
 use std::sync::Arc;
 
-pub(super) use taking::take;
+pub(super) use taking::{take, take_unless_uploaded};
+pub(super) use upload::upload_waiting;
 
 use super::state::Backups;
 use crate::cluster::node::ClusterNode;
@@ -30,6 +31,7 @@ use crate::runtime;
 pub(super) fn start(backups: &Arc<Backups>) {
     if backups.options.is_continuous {
         runtime::spawn(taking::take_forever(Arc::clone(backups)));
+        runtime::spawn(flushes::record_forever(Arc::clone(backups)));
         runtime::spawn(upload::upload_forever(Arc::clone(backups)));
     }
 }

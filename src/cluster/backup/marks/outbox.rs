@@ -47,6 +47,8 @@ pub(super) struct Outbox {
     /// The newest mark that is in the archive.
     uploaded: Option<Taken>,
     offers: VecDeque<Taken>,
+    /// The offer that precedes each client's last possible flush, by the client's address.
+    reserved: VecDeque<(String, UnixMs)>,
     fan_out: Option<FanOut>,
 }
 
@@ -57,6 +59,11 @@ impl Outbox {
             self.add(mark.clone());
         }
         self.waiting.is_empty()
+    }
+
+    /// Returns whether the newest mark in the archive has the state of `mark`, and no mark is waiting.
+    pub(super) fn is_uploaded(&self, mark: &Taken) -> bool {
+        self.waiting.is_empty() && self.uploaded.as_ref().is_some_and(|last| last.has_state_of(mark))
     }
 
     /// Adds a mark. If too many are waiting, drops every second one, sparing labelled marks as long as possible.
@@ -89,19 +96,33 @@ impl Outbox {
         }
     }
 
+    /// Remembers that an offered mark precedes a client's request, which may or may not flush.
+    pub(super) fn reserve(&mut self, client: String, time: UnixMs) {
+        self.reserved.retain(|(other, _)| *other != client);
+        self.reserved.drain(..(self.reserved.len() + 1).saturating_sub(OFFERS_MAX));
+        self.reserved.push_back((client, time));
+    }
+
+    pub(super) fn take_reserved(&mut self, client: &str) -> Option<UnixMs> {
+        let place = self.reserved.iter().position(|(other, _)| other == client)?;
+        self.reserved.remove(place).map(|(_, time)| time)
+    }
+
     /// Labels an offered mark and queues it for upload. `primary` is set to the client's node if the client may send
     /// its flush to every primary. Only the first mark of such a series precedes all flushes, so only it is labelled.
-    pub(super) fn label(&mut self, time: UnixMs, label: Label, primary: Option<NodeId>) {
-        let Some(mark) = self.offers.iter().find(|mark| mark.time == time).cloned() else { return };
+    /// Returns the time of the labelled mark, or `None` if the offer is gone.
+    pub(super) fn label(&mut self, time: UnixMs, label: Label, primary: Option<NodeId>) -> Option<UnixMs> {
+        let mark = self.offers.iter().find(|mark| mark.time == time).cloned()?;
         if let (Some(node), Some(series)) = (primary, &mut self.fan_out)
             && series.label == label
             && time.0 - series.began.0 < FAN_OUT_MS
             && series.nodes.insert(node)
         {
-            return;
+            return Some(series.began);
         }
         self.fan_out = primary.map(|node| FanOut { label: label.clone(), began: time, nodes: [node].into_set() });
         self.add(Taken { label: Some(label), ..mark });
+        Some(time)
     }
 
     pub(super) fn has_labelled(&self) -> bool {

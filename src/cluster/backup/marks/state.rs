@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::agreement::{Backoff, Positions};
 use super::outbox::{Outbox, Taken};
-use crate::backup::{ChainId, MetaId};
+use crate::backup::{ChainId, LastFlush, MetaId};
 use crate::cluster::backup::record::FullJob;
 
 /// Encodes the current [`Meta`](crate::backup::Meta). Returns the same allocation until something changes.
@@ -31,7 +31,18 @@ pub(in crate::cluster::backup) struct Marks {
     pub(super) pause_us: AtomicU64,
     pub(super) outbox: Mutex<Outbox>,
     pub(super) labelled: Notify,
+    /// The last flush that this node knows of, until the metadata has it.
+    pub(super) unrecorded: Mutex<Option<Unrecorded>>,
+    pub(super) flushed: Notify,
     pub(super) uploader: tokio::sync::Mutex<Uploader>,
+}
+
+#[derive(Clone, PartialEq, Eq)]
+pub(super) enum Unrecorded {
+    Marked(LastFlush),
+    Unmarked(LastFlush),
+    /// The coordinator may have reserved a mark for the client with this address.
+    Reserved(LastFlush, String),
 }
 
 /// The state that carries over between *cuts*, the attempts to find all shards' positions at one instant.

@@ -116,6 +116,23 @@ pub(in crate::cluster::backup) async fn take(backups: &Arc<Backups>, name: Optio
     upload(backups, Some(Taken { label: name.map(Label::Named), ..taken })).await?.ok_or(MarkError::NotCoordinator)
 }
 
+/// Takes a mark, and returns its time. Needs the storage only if the state differs from that of the last upload.
+pub(in crate::cluster::backup) async fn take_unless_uploaded(backups: &Backups) -> Result<UnixMs, MarkError> {
+    let taken = take_with_retry(backups, Instant::now() + REQUESTED_MARK_TIMEOUT).await?;
+    let time = taken.time;
+    if backups.marks.outbox.lock().is_uploaded(&taken) {
+        note_repeated(backups, taken);
+    } else {
+        upload(backups, Some(taken)).await?.ok_or(MarkError::NotCoordinator)?;
+    }
+    Ok(time)
+}
+
+/// Counts a mark as uploaded, because the last mark in the archive has the same state.
+fn note_repeated(backups: &Backups, Taken { chain, time, shards, .. }: Taken) {
+    backups.note_marks(chain, &[Mark { time, label: None, shards, meta: Default::default() }]);
+}
+
 /// Takes the periodic marks, whenever this process is the coordinator.
 pub(super) async fn take_forever(backups: Arc<Backups>) {
     let mut has_failed = false;
@@ -129,9 +146,7 @@ pub(super) async fn take_forever(backups: Arc<Backups>) {
         match result {
             Ok(mark) => {
                 if backups.marks.outbox.lock().add_periodic(&mark) {
-                    // Nothing has changed, so the last mark in the archive is equivalent to a new one.
-                    let Taken { chain, time, shards, .. } = mark;
-                    backups.note_marks(chain, &[Mark { time, label: None, shards, meta: Default::default() }]);
+                    note_repeated(&backups, mark);
                 }
             }
             Err(MarkError::NotCoordinator) => backups.marks.outbox.lock().forget_uploaded(),

@@ -91,21 +91,15 @@ pub(super) async fn upload(backups: &Backups, wanted: Option<Taken>) -> Result<O
     Ok(place.map(|place| marks.swap_remove(place)))
 }
 
-/// Uploads at each interval, at once after a label, and a last time when the process ends.
+/// Uploads the waiting marks, which a former coordinator may have too. An error shows in the status.
+pub(in crate::cluster::backup) async fn upload_waiting(backups: &Backups) {
+    drop(upload(backups, None).await);
+}
+
+/// Uploads at each interval, and at once after a label.
 pub(super) async fn upload_forever(backups: Arc<Backups>) {
     while !backups.is_ending() {
-        let ending = async {
-            while !backups.is_ending() {
-                backups.changed().await;
-            }
-        };
-        let woken = async {
-            tokio::select! {
-                () = backups.marks.labelled.notified() => {}
-                () = ending => {}
-            }
-        };
-        let _ = timeout(backups.options.upload_interval, woken).await;
+        let _ = timeout(backups.options.upload_interval, backups.marks.labelled.notified()).await;
         let is_urgent = backups.marks.outbox.lock().has_labelled();
         if is_urgent && backups.chain().is_some() {
             backups.hurry();

@@ -162,7 +162,9 @@ fn of_node(facts: &Facts, node: NodeId, report: &Report) -> Vec<Problem> {
         led => format!(". It leads {}, so clients' writes are refused", names(led)),
     };
     let has_full_engine = report.health.replicas.values().any(|it| it.refusal == Some(WriteRefusal::EngineFull));
-    if report.is_disk_full {
+    // A node with missing files reports a full disk, so that the others treat it alike, but names its own cause.
+    let lacks_files = report.health.problems.iter().any(|problem| problem.code == Code::FilesMissing);
+    if report.is_disk_full && !lacks_files {
         lines.push(Code::DiskFull.with(format_args!("the disk of node {label} is full; free some disk space{effect}")));
     } else if has_full_engine {
         lines.push(Code::DiskFull.with(format_args!(

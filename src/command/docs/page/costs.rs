@@ -12,14 +12,20 @@ use crate::storage::rows::{RowOptions, bytes_read};
 use crate::storage::store::Store;
 use crate::storage::{EncodingSettings, EngineKind, KeyspaceRules};
 use crate::types::rng::Rng;
-use crate::types::{Db, UnixMs};
+use crate::types::{ClockStep, Db, UnixMs};
 
 const SMALL_ELEMENTS: usize = 600;
 /// Large enough that even the smaller string is stored in pages.
 const STRING_BYTES_PER_ELEMENT: usize = 2000;
 /// Allows for the fuller tree nodes and the extra tree level of the larger value.
 const SLACK_BYTES: usize = 24 << 10;
-const SHARED: Shared = Shared { databases: 16, bulk_max_bytes: 512 << 20, one_shard: true, events: EventFilter::OFF };
+const SHARED: Shared = Shared {
+    databases: 16,
+    bulk_max_bytes: 512 << 20,
+    one_shard: true,
+    events: EventFilter::OFF,
+    clock_step: ClockStep::NONE,
+};
 
 /// Requests that run once per element, with `#` replaced by the element's number.
 const FILL: &str = "HSET hash e# #; HPEXPIREAT hash 9000000 FIELDS 1 e#; RPUSH list e# an-element-that-makes-the-list-longer-than-the-slack; SADD set e#; ZADD zset # e#; ZADD words 0 e#; \

@@ -232,7 +232,8 @@ fn one_simulation() {
             let faults = format!("{crashes} crashes, {wipes} wipes, {quiescent_faults} faults while quiescent");
             println!("\nseed {seed}: {acknowledged} writes, {reads} reads, {faults}, trace {trace:016x}");
             let least = if distance(seed, members).is_zero() { 100 } else { 10 };
-            assert!(acknowledged > least && reads > 100, "hardly anything was asked");
+            // A planted defect may itself stop the progress.
+            assert!(defect != Defect::None || acknowledged.min(reads) > least, "hardly anything was asked");
         }
         Err(problem) => panic!("{problem}"),
     }

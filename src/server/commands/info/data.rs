@@ -32,7 +32,7 @@ pub(super) fn persistence(out: &mut Writer, server: &Server) {
     let status = |ok: bool| if ok { "ok" } else { "err" };
     out.title("Persistence");
     let is_loading = saves.is_loading.load(Relaxed);
-    out.field("loading", u8::from(is_loading || server.restore_record().is_some()));
+    out.field("loading", u8::from(is_loading || server.restore_record().is_some() || server.is_loading_import()));
     if is_loading {
         progress::info_fields().into_iter().for_each(|(name, value)| out.field(name, value));
     }
@@ -41,7 +41,7 @@ pub(super) fn persistence(out: &mut Writer, server: &Server) {
     out.zeros(&["current_save_keys_processed", "current_save_keys_total"]);
     out.field("rdb_changes_since_last_save", server.unsaved_changes());
     out.field("rdb_bgsave_in_progress", u8::from(saving_seconds >= 0));
-    out.field("rdb_last_save_time", saves.last_ms.load(Relaxed) / 1000);
+    out.field("rdb_last_save_time", (saves.last_ms.load(Relaxed) + clock::step().0) / 1000);
     out.field("rdb_last_bgsave_status", status(!saves.failed.load(Relaxed)));
     out.field("rdb_last_bgsave_time_sec", if took_ms < 0 { -1 } else { took_ms / 1000 });
     out.field("rdb_current_bgsave_time_sec", saving_seconds);
@@ -97,7 +97,10 @@ pub(super) fn replication(out: &mut Writer, server: &Server) {
         .clients
         .all()
         .iter()
-        .filter_map(|client| Some((client.peer.ip().to_string(), client.replica.get()?.describe(clock::now().0)?)))
+        .filter_map(|client| {
+            let replica = client.replica.get()?;
+            Some((client.peer.ip().to_string(), replica.describe(replica.lacks_definitions(server), clock::now().0)?))
+        })
         .collect();
     for (node, lag) in connected_followers(server, out.is_tls) {
         replicas
@@ -134,7 +137,7 @@ fn import(out: &mut Writer, status: &Status) {
     out.field("import_masters", status.masters);
     out.field("import_copies", status.copies);
     out.field("import_copied_keys", status.copied_keys);
-    out.field("import_skipped_module_data", status.skipped_module_data);
+    out.field("import_skipped_module_data", status.skipped);
     out.field("import_lag_bytes", status.lag_bytes);
     out.field("import_lag_ms", status.caught_up_ms.map_or(-1, |at| clock::now().0 - at));
 }

@@ -71,7 +71,7 @@ pub(super) fn server(out: &mut Writer, server: &Server) {
 pub(super) fn tls(out: &mut Writer, server: &Server) {
     out.title("TLS");
     for (file, expiry) in server.tls.expiries() {
-        let left_seconds = expiry.as_ref().map_or(0, |expiry| (expiry.unix_seconds - clock::now().0 / 1000).max(0));
+        let left_seconds = expiry.as_ref().map_or(0, |expiry| (expiry.unix_seconds - clock::wall().0 / 1000).max(0));
         out.field(format_args!("tls_{file}_cert_serial"), expiry.as_ref().map_or("none", |expiry| &expiry.serial));
         out.field(format_args!("tls_{file}_cert_expires_in_seconds"), left_seconds);
     }

@@ -158,7 +158,7 @@ impl TrialExecutor {
             let command = (step.spec, step.db, args.as_slice());
             if step.spec.flags.has(Flags::SCRIPT) {
                 self.run_direct(std::mem::take(&mut waiting), &mut out).await?;
-                out.extend(self.script(step.db, &args).await?);
+                out.extend(self.script(step.db, &args, request.is_transaction).await?);
             } else {
                 may_add_data |= step.spec.judged_as(&args).flags.has(Flags::DENYOOM);
                 match self.plan(command) {

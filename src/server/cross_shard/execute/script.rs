@@ -18,7 +18,7 @@ use crate::level::Level;
 use crate::pubsub::TrackerId;
 use crate::resp::{Reply, ReplyBuffer, ReplyReader};
 use crate::runtime::block_in_place;
-use crate::script::{self, Abort, Environment, Event, Fault, Host, Invocation};
+use crate::script::{self, Abort, Environment, Event, Fault, Host, Invocation, TRANSACTION_DISCARDED};
 use crate::server::cross_shard::access::Stop;
 use crate::server::cross_shard::refusal::Refusal;
 use crate::shard::NOT_OWNED;
@@ -55,23 +55,25 @@ struct Run<'r> {
     /// The time of the last review of the predictions, and the number of remote calls at that time.
     reviewed: (Instant, usize),
     has_written: bool,
+    is_discarded: bool,
     long: Option<Arc<LongScript>>,
     stop: Option<Stop>,
 }
 
 impl TrialExecutor {
     /// Runs a request that ends with an [`Invocation`]. If the script raises an error, its earlier writes remain.
-    pub(super) async fn script(&mut self, db: Db, args: &[&[u8]]) -> Result<Vec<u8>, Stop> {
+    /// A trial cannot undo a part of a request, so a script whose writes must be discarded fails its whole block.
+    pub(super) async fn script(&mut self, db: Db, args: &[&[u8]], is_in_block: bool) -> Result<Vec<u8>, Stop> {
         let begun = clock::instant();
         let _permit = THREADS[usize::from(self.access.may_write())].acquire().await;
         self.access.excuse(begun.elapsed());
         let client = self.client;
-        let reply = block_in_place(|| self.run_script(db, args));
+        let reply = block_in_place(|| self.run_script(db, args, is_in_block));
         self.set_client(client);
         reply
     }
 
-    fn run_script(&mut self, db: Db, args: &[&[u8]]) -> Result<Vec<u8>, Stop> {
+    fn run_script(&mut self, db: Db, args: &[&[u8]], is_in_block: bool) -> Result<Vec<u8>, Stop> {
         let Some((invocation, request)) = Invocation::split(args) else {
             return Err(Stop::Failed(Refusal::Other("ERR the script is not named".to_owned())));
         };
@@ -91,6 +93,7 @@ impl TrialExecutor {
         let (protocol, mut buffer) = (self.client.protocol(), ReplyBuffer::default());
         buffer.limit(self.reply_max_bytes());
         let (runtime, begun) = (Handle::current(), clock::instant());
+        let messages_before = self.results.messages.len();
         let mut run = Run {
             executor: self,
             runtime,
@@ -100,6 +103,7 @@ impl TrialExecutor {
             command_ns: 0,
             reviewed: (begun, 0),
             has_written: false,
+            is_discarded: false,
             long: None,
             stop: None,
         };
@@ -107,10 +111,15 @@ impl TrialExecutor {
         if let Some(stop) = run.stop.take() {
             return Err(stop);
         }
+        let has_effects = run.has_written || run.executor.results.messages.len() > messages_before;
         match result.map_err(Fault::to_reply) {
             Ok(()) if buffer.is_cut() => Err(Stop::Failed(Refusal::ReplyTooLong)),
             Ok(()) => Ok(buffer.into_vec()),
             Err(CommandError::Storage(error)) => Err(super::failed(error)),
+            Err(error) if run.is_discarded && has_effects => {
+                let scope = if is_in_block { TRANSACTION_DISCARDED } else { "" };
+                Err(Stop::Failed(Refusal::Other(format!("{scope}{error}"))))
+            }
             Err(error) => Ok(encoded(protocol, |reply| reply.error(&error.to_string()))),
         }
     }
@@ -219,6 +228,10 @@ impl Host for Run<'_> {
 
     fn waits_for_shards(&self) -> bool {
         true
+    }
+
+    fn discard(&mut self) {
+        self.is_discarded = true;
     }
 
     fn track(&mut self, tracker: u64, key: &[u8]) {

@@ -213,7 +213,7 @@ impl TrialExecutor {
         for (key, reply) in stand_ins.into_iter().zip(replies) {
             const ABSENT: i64 = -2;
             let time = checked(&reply)?.integer();
-            let expires_at = (time >= 0).then_some(UnixMs(time));
+            let expires_at = (time >= 0).then(|| self.shared.clock_step.on_expiry_clock(UnixMs(time)));
             values.insert(key, (time != ABSENT).then(|| value_of(&Object::String(Vec::new()), expires_at)));
         }
         Ok(())

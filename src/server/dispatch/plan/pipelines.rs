@@ -6,7 +6,6 @@ use super::scripts::Reach;
 use crate::command::{CommandSpec, Flags, Handler};
 use crate::script::Habit;
 use crate::shard::is_heavy;
-use crate::types::ReadPolicy;
 
 /// Up to this many batches in sequence are hardly slower than a transaction, and need half as many log entries.
 const SERIAL_BATCHES_MAX: usize = 3;
@@ -99,7 +98,7 @@ impl Barrier {
 pub fn may_join(
     pending: &impl Pipeline,
     plan: &Plan<'_>,
-    (spec, arg_count, policy): (&CommandSpec, usize, ReadPolicy),
+    (spec, arg_count): (&CommandSpec, usize),
     heavy_max: usize,
     keeps_order: impl Fn() -> bool,
 ) -> bool {
@@ -107,13 +106,7 @@ pub fn may_join(
     let has_room = pending.heavy() < heavy_max || (writes && !is_heavy(spec, arg_count));
     match *plan {
         Plan::Shard(Routed { position, .. }) => {
-            // Under `read-index`, a read for a new shard ends an ordered pipeline. The pipeline could otherwise become
-            // a transaction, which contacts each shard three times.
-            let fits = if writes || pending.concern(position) {
-                has_room
-            } else {
-                policy != ReadPolicy::ReadIndex || !keeps_order()
-            };
+            let fits = has_room || !(writes || pending.concern(position));
             fits && barrier.admits(Place::Shard(position), spec.flags.has(Flags::SCRIPT), writes)
         }
         Plan::Transaction | Plan::ReadTogether(_) => has_room && barrier.admits(Place::Driver, false, writes),

@@ -11,11 +11,15 @@ use crate::script::{Channels, Program, Subscriptions};
 use crate::server::connection::session::Session;
 use crate::server::{Server, commands};
 
-/// Limits on the number of channels of one kind, and on the total length of their names. They apply separately to the
-/// channels known to the node and to those among a call's keys and arguments.
-const CHANNELS_MAX: usize = 1024;
-const CHANNELS_MAX_BYTES: usize = 64 * 1024;
-const FEW_CHANNELS: usize = 16;
+/// A number of channels of one kind, and the total length of their names.
+type Limits = (usize, usize);
+
+/// The limits on the channels that are captured without need, and separately on those that a call names.
+const FEW: Limits = (1024, 64 * 1024);
+/// Replaces `FEW` if PUBLISH is named only in the call's arguments, as lock libraries do in every call.
+const VERY_FEW: Limits = (16, FEW.1);
+/// The limits if a reply may depend on any channel.
+const MANY: Limits = (64 * 1024, 2 * 1024 * 1024);
 
 /// The parts of an invocation that supply a script's INFO and PUBSUB replies.
 #[derive(Default)]
@@ -32,23 +36,27 @@ impl Observed {
         let (usage, values) = (program.source.usage(), &request[3..]);
         let sections = usage.info_sections(values);
         let counts = usage.may_count_receivers(values) && Level::ALL_CLIENTS.is_in_force();
-        let subscriptions = (counts || usage.may_call_pubsub(values)).then(|| {
-            // If PUBLISH is named only in the call's arguments, assume that its channel is too, and capture few others.
-            let all_max = if usage.may_count_receivers(&[]) || usage.may_call_pubsub(values) {
-                CHANNELS_MAX
-            } else {
-                FEW_CHANNELS
+        let lists = usage.may_call_pubsub(values);
+        session.may_have_published |= usage.is_told_to_publish(values);
+        let subscriptions = (counts || lists).then(|| {
+            let (pubsub, is_local) = (&*server.pubsub, server.redirects(session));
+            let predicted = if counts { usage.channels(values, FEW) } else { Some(Vec::new()) };
+            let of = |kind| {
+                // A cluster's PUBSUB works wherever it would work on one server with this node's subscribers.
+                let needs_all = predicted.is_none() || (lists && all(pubsub, (kind, true), FEW).is_some());
+                let optional = if lists || usage.may_count_receivers(&[]) { FEW } else { VERY_FEW };
+                all(pubsub, (kind, is_local), if needs_all { MANY } else { optional }).unwrap_or_else(|| {
+                    named(pubsub, (kind, is_local), values, predicted.as_deref().unwrap_or_default())
+                })
             };
-            let is_local = server.redirects(session);
-            let of = |kind, all_max| channels(&server.pubsub, (kind, is_local), all_max, values);
-            let patterns = of(Subscription::Pattern, CHANNELS_MAX);
+            let patterns = all(pubsub, (Subscription::Pattern, is_local), MANY).unwrap_or_default();
             Subscriptions {
                 patterns: if patterns.is_complete {
                     patterns.subscribers.len()
                 } else {
-                    server.pubsub.count(Subscription::Pattern)
+                    pubsub.count(Subscription::Pattern)
                 },
-                channels: [of(Subscription::Channel, all_max), of(Subscription::ShardChannel, all_max)],
+                channels: [of(Subscription::Channel), of(Subscription::ShardChannel)],
                 of_patterns: counts.then_some(patterns),
             }
         });
@@ -67,29 +75,22 @@ fn info(server: &Arc<Server>, session: &mut Session, sections: &[&[u8]]) -> Opti
     Some(if reply.starts_with(b"=") { &text["txt:".len()..] } else { text }.to_vec())
 }
 
-/// Returns the subscriber counts of all channels if these are few. Otherwise returns those of the channels among the
-/// script's keys and arguments, plus this node's own channels if these are few.
-fn channels(pubsub: &PubSub, (kind, is_local): (Subscription, bool), all_max: usize, values: &[&[u8]]) -> Channels {
-    let few = |is_local| {
-        let all = pubsub.all_known_subscribers(kind, is_local, all_max)?;
-        (all.keys().map(Vec::len).sum::<usize>() <= CHANNELS_MAX_BYTES).then_some(all)
-    };
-    if let Some(subscribers) = few(is_local) {
-        return Channels { is_complete: true, subscribers };
-    }
-    let mut bytes = 0;
-    let fits = |name: &&&[u8]| {
-        let fits = bytes + name.len() <= CHANNELS_MAX_BYTES;
+/// Returns the subscriber counts of all channels of one kind, if they are within the limits.
+fn all(pubsub: &PubSub, (kind, is_local): (Subscription, bool), (max, max_bytes): Limits) -> Option<Channels> {
+    let subscribers = pubsub.all_known_subscribers(kind, is_local, max)?;
+    (subscribers.keys().map(Vec::len).sum::<usize>() <= max_bytes)
+        .then_some(Channels { is_complete: true, subscribers })
+}
+
+/// Returns the subscriber counts of a call's keys and arguments, and of the channels predicted for it.
+fn named(pubsub: &PubSub, (kind, is_local): (Subscription, bool), values: &[&[u8]], predicted: &[Vec<u8>]) -> Channels {
+    let ((max, max_bytes), mut bytes) = (FEW, 0);
+    let fits = |name: &&[u8]| {
+        let fits = bytes + name.len() <= max_bytes;
         bytes += if fits { name.len() } else { 0 };
         fits
     };
-    // Fall back to this node's own channels, so that PUBSUB in a script works as long as those are within the limits.
-    let own = few(true);
-    let is_complete = own.is_some();
-    let passed = values.iter().filter(fits).take(CHANNELS_MAX).map(|name| name.to_vec());
-    let counted = passed.chain(own.unwrap_or_default().into_keys()).filter_map(|name| {
-        let count = pubsub.known_subscribers(kind, is_local, &name);
-        (count > 0 || !is_complete).then_some((name, count))
-    });
-    Channels { is_complete, subscribers: counted.into_map() }
+    let names = values.iter().copied().filter(fits).take(max).chain(predicted.iter().map(Vec::as_slice));
+    let counted = names.map(|name| (name.to_vec(), pubsub.known_subscribers(kind, is_local, name)));
+    Channels { is_complete: false, subscribers: counted.into_map() }
 }

@@ -13,6 +13,9 @@ pub enum SaveError {
     File { path: PathBuf, source: io::Error },
     #[error("{0}; the previous RDB file is unchanged")]
     Images(#[from] ImageError),
+    /// The data was saved, but a backup job would copy another file.
+    #[error("saved to {used}, because {name} is not this server's last save; move {name} away, or change dbfilename")]
+    Diverted { name: String, used: String },
     #[error("the shutdown was aborted")]
     Aborted,
 }
@@ -26,7 +29,7 @@ pub enum ImageError {
     Unavailable(u32, String),
     /// Shards would have to be fetched from other nodes, which the feature level does not allow.
     #[error(
-        "this node does not have a complete replica of every shard; below feature level 6, use a node that does, the member ports, or `kvorum export`"
+        "this node does not have a complete replica of every shard; below feature level 6, use a node that does, the member ports, or `kvorum import URL`"
     )]
     NeedsLevel,
     #[error("some slots are migrating between shards")]

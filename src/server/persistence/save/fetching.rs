@@ -122,7 +122,7 @@ impl Source {
         self: Arc<Self>,
         writer: &mut FileWriter<impl Write>,
         (format, covered): (Format, SlotSet),
-        reserve: &Reserve,
+        reserve: Option<&Reserve>,
     ) -> io::Result<()> {
         let (sender, mut pieces) = mpsc::channel(PIECES_AHEAD);
         runtime::spawn(async move {
@@ -138,7 +138,9 @@ impl Source {
         loop {
             match pieces.blocking_recv().ok_or(io::ErrorKind::UnexpectedEof)?.map_err(io::Error::other)? {
                 // Fail before the file fills the disk, which was sized for this node's shards: they must stay writable.
-                Piece::Bytes(bytes) if !reserve.can_spare(bytes.len()) => return Err(io::Error::other(NO_ROOM)),
+                Piece::Bytes(bytes) if reserve.is_some_and(|it| !it.can_spare(bytes.len())) => {
+                    return Err(io::Error::other(NO_ROOM));
+                }
                 Piece::Bytes(bytes) => writer.splice(&bytes)?,
                 Piece::End(end) => {
                     writer.end_splice(end);

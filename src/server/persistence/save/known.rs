@@ -1,4 +1,5 @@
-//! Detects that Redis has rewritten its files since this server loaded them or was told to ignore them.
+//! Detects that Redis has rewritten its files, or that a backup was put in their place, since this server loaded them or
+//! was told to ignore them.
 //!
 //! `kvorum-redis-files` has one line per file: its XXH3-64 in hexadecimal, its size, its modification time in
 //! nanoseconds, and its quoted path in `dir`. The checksum decides, because copying a directory changes the times. A
@@ -35,10 +36,8 @@ impl KnownFiles {
         let mut lines: Vec<String> = record.iter().flat_map(|text| text.lines()).map(str::to_owned).collect();
         let mut changed = None;
         for path in paths {
-            let Ok(metadata) = path.metadata() else { continue };
             let relative = path.strip_prefix(dir).unwrap_or(path);
-            let name = format!(" \"{}\"", relative.as_os_str().as_encoded_bytes().escape_ascii());
-            let stamp = format!(" {} {}{name}", metadata.len(), modified(path).as_nanos());
+            let (name, Some(stamp)) = (quoted(relative), stamp(dir, relative)) else { continue };
             if lines.iter().any(|line| line.ends_with(&stamp)) {
                 continue;
             }
@@ -61,12 +60,35 @@ impl KnownFiles {
     }
 }
 
+/// Returns whether the file `name` in `dir` is as the start found it.
+pub(super) fn is_known(data_dir: &DataDir, dir: &Path, name: &str) -> Result<bool, DataDirError> {
+    let record = data_dir.read(RECORD)?.unwrap_or_default();
+    Ok(stamp(dir, Path::new(name)).is_some_and(|stamp| record.lines().any(|line| line.ends_with(&stamp))))
+}
+
+/// Removes a file from the record, so that it counts as new if it is put back.
+pub(super) fn forget(data_dir: &DataDir, name: &str) -> Result<(), DataDirError> {
+    let (Some(record), name) = (data_dir.read(RECORD)?, quoted(Path::new(name))) else { return Ok(()) };
+    data_dir.update(RECORD, &Vec::from_iter(record.lines().filter(|line| !line.ends_with(&name))).join("\n"))
+}
+
+/// Returns the last field of a record's line, with its separator.
+pub(super) fn quoted(name: &Path) -> String {
+    format!(" \"{}\"", name.as_os_str().as_encoded_bytes().escape_ascii())
+}
+
+/// Returns a file's line without the checksum.
+fn stamp(dir: &Path, name: &Path) -> Option<String> {
+    let path = dir.join(name);
+    Some(format!(" {} {}{}", path.metadata().ok()?.len(), modified(&path).as_nanos(), quoted(name)))
+}
+
 /// Returns whether `path` was written clearly before `other`.
 pub(super) fn is_older(path: &Path, other: &Path) -> bool {
     modified(path) + COPY_SLACK < modified(other)
 }
 
-fn modified(path: &Path) -> Duration {
+pub(super) fn modified(path: &Path) -> Duration {
     let time = path.metadata().and_then(|found| found.modified());
     time.ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok()).unwrap_or_default()
 }

@@ -2,7 +2,7 @@
 //! as a RESTORE. For a large collection or string, the RESTORE carries only the first part, and ordinary commands add
 //! the rest.
 //!
-//! As in Redis, `maxmemory` does not limit the load.
+//! As in Redis, `maxmemory` does not limit the load. [`check_fits`] then keeps a first start from evicting it.
 
 use std::fmt;
 use std::fs::File;
@@ -23,16 +23,19 @@ use crate::runtime::{self, join_all};
 use crate::server::Server;
 use crate::server::commands::scripts::LibraryChange;
 use crate::server::dispatch::driven::execute_batch;
+use crate::server::import::indexes;
 use crate::server::replies::lossy;
-use crate::settings::Setting;
+use crate::settings::{Setting, Settings};
 use crate::shard::{CommandBatch, ExecuteOptions, Mailbox, Step};
+use crate::stats::budget::{bytes_in, slack_bytes};
 use crate::storage::rdb::file::{FileError, FileReader, Record};
 use crate::storage::rdb::pieces::{Command, Pieces};
-use crate::storage::{Object, aof, rdb};
+use crate::storage::{EngineKind, Object, aof, rdb};
 use crate::types::slot::slot_of;
-use crate::types::{Db, ReadPolicy, text};
+use crate::types::{Db, ReadPolicy, human, text};
 
 const NAMED_MAX: usize = 20;
+pub(super) const ACCEPT: &str = "pass '--accept-data-loss yes' to load the rest";
 const OPTIONS: ExecuteOptions =
     ExecuteOptions { protocol: Protocol::Resp2, touch: false, policy: ReadPolicy::Lease, count: false };
 
@@ -49,33 +52,56 @@ pub(in crate::server) enum LoadError {
     AofBase,
     #[error("it has keys in database {0}; set 'databases' to at least {needed}", needed = u32::from(*.0) + 1)]
     Database(u16),
-    #[error("kvorum cannot store {0}")]
-    Unsupported(KeyList),
+    #[error("kvorum cannot store {0}; {ACCEPT}")]
+    Unsupported(Losses),
+    #[error(
+        "keys would be evicted, because {scope} needs {} here and its maxmemory is {}; raise that to {}mb or more, or \
+         pass '--accept-data-loss yes'",
+        human::bytes(*used_bytes),
+        human::bytes(*max_bytes),
+        (used_bytes + used_bytes / 10).div_ceil(1 << 20) + 1
+    )]
+    Eviction { scope: String, used_bytes: u64, max_bytes: u64 },
     #[error("{0}")]
     Store(String),
 }
 
+/// The data that a file has and kvorum cannot store.
 #[derive(Debug, Default)]
-pub(in crate::server) struct KeyList {
+pub(in crate::server) struct Losses {
     named: Vec<String>,
     count: usize,
 }
 
-impl KeyList {
-    fn push(&mut self, db: Db, key: &[u8], what: &str) {
+impl Losses {
+    fn push(&mut self, what: String) {
         self.count += 1;
         if self.named.len() < NAMED_MAX {
-            self.named.push(format!("{} ({what})", describe(db, key)));
+            self.named.push(what);
         }
+    }
+
+    fn of(what: String) -> Self {
+        Self { named: vec![what], count: 1 }
+    }
+
+    /// Fails if there is any loss, or only logs it if it is accepted.
+    fn check(self, is_accepted: bool) -> Result<(), LoadError> {
+        match self.count {
+            0 => {}
+            _ if is_accepted => tracing::warn!("kvorum cannot store {self}"),
+            _ => return Err(LoadError::Unsupported(self)),
+        }
+        Ok(())
     }
 }
 
-impl fmt::Display for KeyList {
+impl fmt::Display for Losses {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(&self.named.join(", "))?;
+        out.write_str(&self.named.join("; "))?;
         match self.count - self.named.len() {
             0 => Ok(()),
-            more => write!(out, " and {more} more keys"),
+            more => write!(out, "; and {more} more, which 'kvorum import --check' lists"),
         }
     }
 }
@@ -91,6 +117,7 @@ enum Piece {
     /// Commands, and the file offset after their keys.
     Keys(Vec<Restore>, u64),
     Library(Vec<u8>),
+    Index(Vec<Vec<u8>>),
 }
 
 fn open(file: File) -> Result<FileReader<BufReader<File>>, FileError> {
@@ -99,33 +126,27 @@ fn open(file: File) -> Result<FileReader<BufReader<File>>, FileError> {
 }
 
 /// Validates the whole file, including its checksum, so that most errors are found before anything is stored. Blocking.
-pub(super) fn check(path: &Path, databases: u64) -> Result<(), LoadError> {
+pub(super) fn check(path: &Path, settings: &Settings) -> Result<(), LoadError> {
     if aof::has_part_name(path) {
         return Err(LoadError::AofBase);
     }
-    check_file(File::open(path).map_err(FileError::from)?, databases)
+    check_file(File::open(path).map_err(FileError::from)?, settings)
 }
 
-fn check_file(file: File, databases: u64) -> Result<(), LoadError> {
+fn check_file(file: File, settings: &Settings) -> Result<(), LoadError> {
     let mut reader = open(file)?;
-    let (mut unsupported, mut last_db, mut module_records) = (KeyList::default(), 0, 0);
+    let (mut losses, mut last_db) = (Losses::default(), 0);
     while let Some(record) = reader.next_record()? {
+        record.loss().into_iter().for_each(|lost| losses.push(lost));
         match record {
             Record::Aux(name, value) if aof::marks_start(&name, &value) => return Err(LoadError::AofBase),
             Record::Key(entry) => last_db = entry.db.0.max(last_db),
-            Record::Unsupported(db, key, what) => unsupported.push(db, &key, what),
-            Record::ModuleData => module_records += 1,
-            Record::Aux(..) | Record::Sizes(_) | Record::Functions(_) => {}
+            _ => {}
         }
     }
-    if unsupported.count > 0 {
-        return Err(LoadError::Unsupported(unsupported));
-    }
-    if u64::from(last_db) >= databases {
+    losses.check(settings.bool(Setting::AcceptDataLoss))?;
+    if u64::from(last_db) >= settings.unsigned(Setting::Databases) {
         return Err(LoadError::Database(last_db));
-    }
-    if module_records > 0 {
-        tracing::warn!(module_records, "module data that belongs to no key, such as index definitions, is not loaded");
     }
     Ok(())
 }
@@ -144,12 +165,13 @@ pub(super) async fn load_aof(server: &Server, files: AofFiles) -> Result<(), Loa
     let replaying = runtime::run_blocking(move || -> Result<_, LoadError> {
         let failed = |error| LoadError::File(FileError::Io(error));
         let mut progress = Progress::begin(&files.path, files.bytes, "loading append-only files");
+        progress.accepts_loss = settings.bool(Setting::AcceptDataLoss);
         progress.begin_step(0.0..REPLAY_SHARE, files.bytes);
         let tolerates_truncation = settings.bool(Setting::AofLoadTruncated);
         let mut replay = Replay::new(&settings.encoding(), tolerates_truncation, &mut progress).map_err(failed)?;
         replay.files(&files)?;
         let mut file = replay.finish(&settings.dir())?;
-        check_file(file.try_clone().map_err(failed)?, settings.unsigned(Setting::Databases))?;
+        check_file(file.try_clone().map_err(failed)?, &settings)?;
         file.rewind().map_err(failed)?;
         progress.begin_step(REPLAY_SHARE..1.0, file.metadata().map_err(failed)?.len());
         Ok((file, progress))
@@ -161,11 +183,21 @@ pub(super) async fn load_aof(server: &Server, files: AofFiles) -> Result<(), Loa
 async fn store(server: &Server, file: File, mut progress: Progress, last_message: &str) -> Result<(), LoadError> {
     let (pieces, mut received) = mpsc::channel(IMPORT_CHUNKS_MAX);
     let reader = open(file)?;
-    let reading = runtime::run_blocking(move || read(reader, &pieces));
+    let accepts_loss = server.settings.bool(Setting::AcceptDataLoss);
+    let reading = runtime::run_blocking(move || read(reader, &pieces, accepts_loss));
     let mut keys = 0;
     while let Some(piece) = received.recv().await {
         match piece {
-            Piece::Library(code) => change_libraries(server, &[b"FUNCTION", b"LOAD", &code]).await?,
+            Piece::Library(code) => match change_libraries(server, &[b"FUNCTION", b"LOAD", &code]).await {
+                Err(error) if accepts_loss => tracing::warn!("{error}"),
+                loaded => loaded?,
+            },
+            Piece::Index(command) => {
+                if let Err(error) = indexes::apply(server, &Vec::from_iter(command.iter().map(Vec::as_slice))).await {
+                    let lost = format!("the search index or alias {}: {error}", text::key(&command[1]));
+                    Losses::of(lost).check(accepts_loss)?;
+                }
+            }
             Piece::Keys(restores, offset) => {
                 keys += restores.iter().filter(|(_, args)| args[0] == b"RESTORE").count() as u64;
                 restore(server, restores).await?;
@@ -183,14 +215,30 @@ async fn store(server: &Server, file: File, mut progress: Progress, last_message
 }
 
 /// Sends the file's keys and libraries to `pieces` unless that is closed. Skips expired keys, and returns their number.
-fn read(mut reader: FileReader<BufReader<File>>, pieces: &mpsc::Sender<Piece>) -> Result<u64, LoadError> {
+fn read(
+    mut reader: FileReader<BufReader<File>>,
+    pieces: &mpsc::Sender<Piece>,
+    accepts_loss: bool,
+) -> Result<u64, LoadError> {
     let (mut restores, mut sent_offset, mut expired) = (Vec::new(), 0, 0);
-    let (now, send) = (clock::now(), |piece| drop(pieces.blocking_send(piece)));
+    let (now, send) = (clock::wall(), |piece| drop(pieces.blocking_send(piece)));
     while !pieces.is_closed()
         && let Some(record) = reader.next_record()?
     {
+        // A running Redis may have replaced the file since the check.
+        if !accepts_loss && let Some(lost) = record.loss() {
+            return Err(LoadError::Unsupported(Losses::of(lost)));
+        }
         match record {
             Record::Key(entry) if entry.expires_at.is_some_and(|at| at < now) => expired += 1,
+            // Only decoding shows whether a document or a filter is within kvorum's limits.
+            Record::Key(entry)
+                if accepts_loss
+                    && rdb::extension_of(entry.value).is_some()
+                    && let Err(cause) = rdb::decode(entry.value) =>
+            {
+                tracing::warn!("{}", unstorable(entry.db, &entry.key, &cause));
+            }
             Record::Key(entry) => {
                 let (db, mut restore) = (entry.db, entry.into_restore(false));
                 if reader.has_part() || reader.skipped_entries().is_some() {
@@ -204,13 +252,8 @@ fn read(mut reader: FileReader<BufReader<File>>, pieces: &mpsc::Sender<Piece>) -
                 }
             }
             Record::Functions(code) => send(Piece::Library(code)),
-            // A running Redis may have replaced the file since the check.
-            Record::Unsupported(db, key, what) => {
-                let mut keys = KeyList::default();
-                keys.push(db, &key, what);
-                return Err(LoadError::Unsupported(keys));
-            }
-            Record::Aux(..) | Record::Sizes(_) | Record::ModuleData => {}
+            Record::Index(command) => send(Piece::Index(command)),
+            Record::Unsupported(..) | Record::Aux(..) | Record::Sizes(_) | Record::ModuleData(_) => {}
         }
         if reader.offset() - sent_offset >= IMPORT_CHUNK_BYTES as u64 {
             sent_offset = reader.offset();
@@ -289,7 +332,33 @@ pub(super) async fn discard(server: &Server) -> Result<(), LoadError> {
         batch.push_write(find(b"FLUSHALL").expect("it is in the table"), Db(0), &[b"FLUSHALL"]);
         execute(server, target, &mut batch).await.map_err(|(_, error)| LoadError::Store(error))?;
     }
+    server.drop_all_indexes().await.map_err(|error| LoadError::Store(error.to_string()))?;
     change_libraries(server, &[b"FUNCTION", b"FLUSH"]).await
+}
+
+/// Fails if the memory limits, which are still suspended, would evict some of the loaded keys.
+pub(super) fn check_fits(server: &Server) -> Result<(), LoadError> {
+    server.sample_memory();
+    let (budget, policy) = (&server.counters.budget, server.settings.eviction_policy());
+    let (usage, mut evicts, mut scopes) = (budget.usage(), policy.order().is_some(), Vec::new());
+    for (number, keyspace) in budget.keyspaces().iter().enumerate() {
+        if keyspace.limit.policy.unwrap_or(policy).order().is_some() {
+            scopes.push((
+                format!("the keyspace {}", keyspace.name),
+                bytes_in(&usage, number),
+                keyspace.limit.max_bytes,
+            ));
+            evicts = true;
+        }
+    }
+    // Only the hash engine's keys are evicted.
+    if evicts && (server.keyspace_rules().default_engine() == EngineKind::Hash || !budget.keyspaces().is_empty()) {
+        scopes.push(("the server".to_owned(), budget.used_bytes(), server.settings.unsigned(Setting::Maxmemory)));
+    }
+    match scopes.into_iter().find(|&(_, used, max)| max > 0 && used + slack_bytes(max) > max) {
+        Some((scope, used_bytes, max_bytes)) => Err(LoadError::Eviction { scope, used_bytes, max_bytes }),
+        None => Ok(()),
+    }
 }
 
 /// Fails with the position and text of the first error reply.

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use super::load::ACCEPT;
 use super::replay::{Observer, ReplayError};
 use crate::clock;
 
@@ -37,13 +38,21 @@ pub(super) struct Progress {
     step: (Range<f64>, u64),
     logged: Instant,
     warnings: u64,
+    pub(super) accepts_loss: bool,
 }
 
 impl Progress {
     pub(super) fn begin(file: &Path, bytes: u64, message: &'static str) -> Self {
         *LOADING.lock() = Some((clock::now().0, bytes, 0.0));
         tracing::info!(file = %file.display(), bytes, "{message}");
-        Self { file: file.to_owned(), message, step: (0.0..1.0, bytes), logged: clock::instant(), warnings: 0 }
+        Self {
+            file: file.to_owned(),
+            message,
+            step: (0.0..1.0, bytes),
+            logged: clock::instant(),
+            warnings: 0,
+            accepts_loss: false,
+        }
     }
 
     pub(super) fn begin_step(&mut self, part: Range<f64>, bytes: u64) {
@@ -83,6 +92,14 @@ impl Observer for Progress {
     }
 
     fn lose(&mut self, what: String) -> Result<(), ReplayError> {
-        Err(ReplayError::Lost(what))
+        if !self.accepts_loss {
+            return Err(ReplayError::Lost(format!("{what}; {ACCEPT}")));
+        }
+        self.warn(format!("cannot replay {what}"));
+        Ok(())
+    }
+
+    fn accepts_loss(&self) -> bool {
+        self.accepts_loss
     }
 }

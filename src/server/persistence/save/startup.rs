@@ -4,9 +4,9 @@
 //! |---|---|
 //! | is used for the first time | with `appendonly yes` the append-only files, if any; otherwise `dbfilename` |
 //! | belonged to a cache, and is now durable | `dbfilename`; or changed append-only files, if the cache left no save |
-//! | belongs to a cache that is configured in Redis's format | `dbfilename`, at every start |
-//! | has its own data, but Redis has rewritten its files since | depends on `changed-redis-files` |
-//! | has a log, or belongs to any other cache | nothing |
+//! | belongs to a cache | `dbfilename`, at every start |
+//! | has its own data, but Redis's files have changed, or a backup has replaced the last save | depends on `changed-redis-files` |
+//! | has a log | nothing |
 //!
 //! A new cluster node that finds such files refuses to start.
 //!
@@ -22,12 +22,14 @@ use super::known::{KnownFiles, is_older};
 use super::load::{self, LoadError};
 use super::ownership::{IDS_MARKER, RdbFiles, Writer, fallback_name, is_from_kvorum};
 use super::replay::{AofFiles, ReplayError};
-use crate::datadir::{self, DataDir, DataDirError, Persistence};
+use crate::datadir::{self, DataDir, DataDirError};
 use crate::level::Level;
 use crate::server::Server;
 use crate::settings::{Setting, Settings};
 
 const LOADING_MARKER: &str = "RDB-LOADING";
+/// The folder with the data that `changed-redis-files load` has replaced.
+const SET_ASIDE: &str = "before-load-1";
 
 #[derive(Debug, thiserror::Error)]
 pub(in crate::server) enum StartError {
@@ -45,7 +47,7 @@ pub(in crate::server) enum StartError {
     Ambiguous { path: PathBuf, name: String },
     #[error(
         "both {} and {} exist, and either may be outdated. If Redis ran with 'appendonly yes', pass --appendonly yes to \
-         load the first; otherwise pass --appendonly no --save \"3600 1\" to load the second",
+         load the first; otherwise pass --appendonly no to load the second",
         aof.display(),
         rdb.display()
     )]
@@ -57,10 +59,9 @@ pub(in crate::server) enum StartError {
     )]
     AofIgnored(PathBuf),
     #[error(
-        "{} is new or has changed since kvorum's first start here, or was not loaded then, so it may have newer data \
-         than kvorum. Pass \
-         '--changed-redis-files load' to load Redis's files and set kvorum's data aside, or '--changed-redis-files ignore' to \
-         keep kvorum's data",
+        "{} is new or has changed since kvorum last ran here, or was not loaded then, so it may be a backup to restore \
+         or have newer data than kvorum. Pass '--changed-redis-files load' to load it and set kvorum's data aside, or \
+         '--changed-redis-files ignore' to keep kvorum's data",
         .0.display()
     )]
     Changed(PathBuf),
@@ -71,12 +72,6 @@ pub(in crate::server) enum StartError {
          this version first, or pass '--changed-redis-files ignore' if the data is this server's"
     )]
     OtherInstance(String),
-    #[error(
-        "the data of {} would be gone after a restart: with 'appendonly no', kvorum has no save points by default. Pass \
-         --save \"3600 1\" to keep the data, or --save \"\" for a cache",
-        .0.display()
-    )]
-    NoSavePoints(PathBuf),
     #[error(
         "the server would start empty beside {}, because 'dir' is kvorum-data by default. Pass '--dir .' to load it, or \
          '--dir kvorum-data' to start without it",
@@ -98,6 +93,8 @@ pub(in crate::server) enum StartError {
 /// The load to perform once the shards are open.
 pub(in crate::server) struct InitialLoad {
     source: Option<Source>,
+    /// The files are not this server's own save, so its memory limits were not chosen for their data.
+    is_first: bool,
     is_after_interruption: bool,
     /// Whether [`LOADING_MARKER`] exists.
     is_marked: bool,
@@ -121,7 +118,7 @@ impl InitialLoad {
     /// before a cache's data is deleted. Blocking.
     pub(in crate::server) fn plan(settings: &Settings, data_dir: &DataDir) -> Result<Self, StartError> {
         data_dir.check_persistence(settings.persistence())?;
-        let files = RdbFiles::of(settings.dir(), data_dir);
+        let files = RdbFiles::of(settings.dir(), data_dir)?;
         let (dir, name) = (data_dir.path(), settings.string(Setting::Dbfilename));
         let is_clustered = settings.bool(Setting::ClusterEnabled) || data_dir.cluster_id()?.is_some();
         let is_after_interruption = datadir::has_marker(dir, LOADING_MARKER);
@@ -130,19 +127,21 @@ impl InitialLoad {
         if is_new {
             set_marker(dir, IDS_MARKER, true)?;
         }
-        let reloads = settings.is_redis_format() && !settings.is_durable();
+        let reloads = !settings.is_durable();
         let keeps_log = settings.is_durable() && has_data && !was_cache;
-        let loads_last_save = reloads || (settings.is_durable() && !keeps_log);
+        let loads_last_save = !keeps_log;
         let own_save =
             [name.to_string(), fallback_name(&name)].into_iter().find(|it| files.writer(it) == Writer::ThisServer);
 
         let of_redis = redis_files(settings, &files, &name, is_new);
-        let known = KnownFiles::compare(data_dir, &files.dir, &of_redis)?;
+        let mut known = KnownFiles::compare(data_dir, &files.dir, &of_redis)?;
+        // Releases before 0.9.0 did not record the files of other kvorum servers that they loaded or ignored.
+        known.changed.take_if(|path| !files.knows_last_saves() && !is_from_redis(settings, &files, path));
         let has_own_data = !is_new && !is_after_interruption && (keeps_log || (loads_last_save && own_save.is_some()));
         let is_unsure = !known.was_recorded && own_save.is_none() && files.writer(&name) == Writer::Other;
         let starts_over = has_own_data
             && !is_clustered
-            && must_start_over(settings, dir, &known, is_unsure.then(|| files.any_own()).flatten())?;
+            && must_start_over(settings, dir, &known, is_unsure.then(|| files.all_own().next()).flatten())?;
         if !starts_over && settings.word(Setting::ChangedRedisFiles) == "load" {
             tracing::warn!(
                 "remove 'changed-redis-files load': if Redis writes its files again, they would replace the data"
@@ -152,9 +151,14 @@ impl InitialLoad {
             known.changed.is_some() && loads_last_save && own_save.is_none() && !reloads && !is_clustered;
         let is_first = is_new || is_after_interruption || starts_over || is_late_switch;
 
-        let mut source = if is_first { choose_append_only(settings, &files, &name)?.map(Source::Aof) } else { None };
+        // Redis's append-only files stay after the switch, and must not replace a backup that was put back.
+        let rdb = files.dir.join(&*name);
+        let is_restore = (starts_over && known.changed.as_ref() == Some(&rdb))
+            || (is_after_interruption && dir.join(SET_ASIDE).exists() && is_from_kvorum(&rdb));
+        let mut source =
+            if is_first && !is_restore { choose_append_only(settings, &files, &name)?.map(Source::Aof) } else { None };
         if source.is_none() && starts_over {
-            source = Some(Source::Rdb(checked(settings, files.dir.join(&*name))?));
+            source = Some(Source::Rdb(checked(settings, rdb)?));
         } else if source.is_none() && (is_first || loads_last_save) {
             match choose(settings, &files, &name) {
                 Ok(chosen) => source = chosen.map(Source::Rdb),
@@ -177,7 +181,8 @@ impl InitialLoad {
             datadir::require_level(dir, Level::newest())?;
             set_marker(dir, LOADING_MARKER, true)?;
         }
-        match known.record(data_dir).and_then(|()| settings.instance().record(data_dir)) {
+        let recorded = known.record(data_dir).and_then(|()| files.record_last_saves());
+        match recorded.and_then(|()| settings.instance().record(data_dir)) {
             // A server on a full disk must still start, so that keys can be deleted.
             Err(error) if error.io_kind() == Some(io::ErrorKind::StorageFull) => {
                 tracing::warn!("{error}: the disk is full")
@@ -188,8 +193,7 @@ impl InitialLoad {
             if has_own_data && known.was_recorded && known.changed.is_none() { of_redis } else { Vec::new() };
         expected.extend(source.as_ref().map(|it| it.path().to_owned()));
         warn_of_ignored_files(&files, &expected);
-        warn_of_saves(settings, &files, &name, source.is_some());
-        Ok(Self { source, is_after_interruption, is_marked: needs_marker || is_after_interruption })
+        Ok(Self { source, is_first, is_after_interruption, is_marked: needs_marker || is_after_interruption })
     }
 
     /// Loads the files. Calls `admit_clients` first, so that clients get LOADING until [`Server::end_loading`].
@@ -211,6 +215,9 @@ impl InitialLoad {
             Some(Source::Rdb(file)) => load::load_rdb(server, &file).await.map_err(failed)?,
             Some(Source::Aof(files)) => load::load_aof(server, files).await.map_err(failed)?,
             None => {}
+        }
+        if self.is_first && server.key_count() > 0 && !server.settings.bool(Setting::AcceptDataLoss) {
+            load::check_fits(server).map_err(failed)?;
         }
         if !self.is_marked {
             return Ok(());
@@ -248,7 +255,7 @@ fn must_start_over(
     known: &KnownFiles,
     other_save: Option<String>,
 ) -> Result<bool, StartError> {
-    let aside = dir.join("before-load-1");
+    let aside = dir.join(SET_ASIDE);
     match (settings.word(Setting::ChangedRedisFiles), other_save, &known.changed) {
         ("ignore", ..) | (_, None, None) => Ok(false),
         (_, Some(name), _) => Err(StartError::OtherInstance(name)),
@@ -262,7 +269,7 @@ fn find_append_only(settings: &Settings, dir: &Path) -> Result<Option<AofFiles>,
     AofFiles::find(dir, &settings.string(Setting::Appenddirname), &settings.string(Setting::Appendfilename))
 }
 
-/// Returns the files that a Redis with these settings has written.
+/// Returns the files that a Redis with these settings would load, except the saves of servers in this directory.
 ///
 /// With `appendonly no`, a first start also includes append-only files that are older than the RDB file. They are then
 /// recorded as known, and do not block a later start with `appendonly yes`. Newer ones, never loaded, must block it.
@@ -276,21 +283,28 @@ fn redis_files(settings: &Settings, files: &RdbFiles, name: &str, is_new: bool) 
     if !settings.bool(Setting::Appendonly) {
         paths.retain(|path| is_older(path, &files.dir.join(name)));
     }
-    // A `kvorum export` of this server, or one that names no source, is listed only if it would be loaded, so that it
-    // does not block an ordinary restart.
-    let would_load = is_new || settings.word(Setting::ChangedRedisFiles) == "load";
-    let is_foreign = |path: &Path| !is_from_kvorum(path) && (would_load || files.is_own_export(path) == Some(false));
-    paths.extend(Some(files.dir.join(name)).filter(|path| path.is_file() && is_foreign(path)));
+    // With `appendonly yes`, Redis would not load the RDB file. So a `kvorum export` of this server, or one that names no
+    // source, does not block an ordinary restart.
+    let would_load =
+        is_new || !settings.bool(Setting::Appendonly) || settings.word(Setting::ChangedRedisFiles) == "load";
+    let is_exempt = |path: &Path| {
+        files.is_from_sibling(path) || !(would_load || is_from_kvorum(path) || files.is_own_export(path) == Some(false))
+    };
+    let path = files.dir.join(name);
+    paths.extend((files.writer(name) == Writer::Other && path.is_file() && !is_exempt(&path)).then_some(path));
     paths
+}
+
+/// Returns whether a file is neither a save nor an export of this server.
+fn is_from_redis(settings: &Settings, files: &RdbFiles, path: &Path) -> bool {
+    !is_from_kvorum(path)
+        && (files.is_own_export(path) == Some(false) || settings.word(Setting::ChangedRedisFiles) == "load")
 }
 
 /// Rejects a first start that would lose Redis's data only because kvorum's defaults differ from Redis's.
 fn check_defaults(settings: &Settings, source: Option<&Source>, is_new: bool) -> Result<(), StartError> {
     match source {
         _ if settings.is_redis_format() => Ok(()),
-        Some(source) if !settings.is_durable() && !settings.is_configured(Setting::Save) => {
-            Err(StartError::NoSavePoints(source.path().to_owned()))
-        }
         None if !settings.is_configured(Setting::Dir) => {
             // Redis's default directory is the parent of kvorum's.
             let names = [Setting::Dbfilename, Setting::Appendfilename, Setting::Appenddirname];
@@ -305,23 +319,6 @@ fn check_defaults(settings: &Settings, source: Option<&Source>, is_new: bool) ->
             Ok(())
         }
         _ => Ok(()),
-    }
-}
-
-fn warn_of_saves(settings: &Settings, files: &RdbFiles, name: &str, loads: bool) {
-    match files.writer(name) {
-        // With these settings Redis loads the file at every start, so its users expect to restore a backup by putting
-        // it there.
-        Writer::ThisServer if !loads && settings.persistence() == Persistence::SavePoints => tracing::warn!(
-            "{name} is not loaded: the data comes from the log. To restore a backup, put it into an empty 'dir'"
-        ),
-        Writer::Other => {
-            tracing::warn!(
-                "{name} was not written by this server and stays untouched; saves go to {}",
-                fallback_name(name)
-            );
-        }
-        _ => {}
     }
 }
 
@@ -343,7 +340,7 @@ fn choose(settings: &Settings, files: &RdbFiles, name: &str) -> Result<Option<Pa
 }
 
 fn checked(settings: &Settings, path: PathBuf) -> Result<PathBuf, StartError> {
-    match load::check(&path, settings.unsigned(Setting::Databases)) {
+    match load::check(&path, settings) {
         Ok(()) => Ok(path),
         Err(cause) => Err(StartError::Load { path, cause }),
     }

@@ -22,6 +22,8 @@ pub(super) fn write_values(
     format: Format,
     feed: Option<&Feed>,
 ) -> io::Result<()> {
+    let step = crate::clock::step();
+    let on_wall_clock = |at| step.on_wall_clock(at);
     for image in images {
         let encoding = image.encoding().clone();
         let options = SaveOptions { encoding: &encoding, compress: format.compress };
@@ -33,7 +35,7 @@ pub(super) fn write_values(
                 return Ok(());
             }
             writer.select(db)?;
-            value.save(writer, (key, expires_at), options, &|at| at)
+            value.save(writer, (key, expires_at.map(on_wall_clock)), options, &on_wall_clock)
         })?;
     }
     Ok(())

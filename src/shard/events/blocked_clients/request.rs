@@ -167,7 +167,7 @@ impl<'a> BlockingRequest<'a> {
     /// Returns `None` if the request must be retried from the start.
     async fn wait_once(&mut self) -> Option<Blocked> {
         let Self { shard, call_off, .. } = *self;
-        if !shard.is_leader() || shard.barrier(self.options.policy.stricter(ReadPolicy::Lease)).await.is_err() {
+        if !shard.is_leader() || shard.barrier(self.policies().0).await.is_err() {
             return Some(self.not_leader());
         }
         // A client that returns to its queue position was already admitted.
@@ -228,6 +228,13 @@ impl<'a> BlockingRequest<'a> {
             *self.order = None;
         }
         blocked
+    }
+
+    /// Returns the read policies that must be met before the client is registered, and before it may time out. A write
+    /// that is served goes through the log, so it need not wait for a majority twice, nor let later pushes overtake it.
+    fn policies(&self) -> (ReadPolicy, ReadPolicy) {
+        let policy = self.options.policy.stricter(ReadPolicy::Lease);
+        (if self.batch.is_read_only() { policy } else { ReadPolicy::Lease }, policy)
     }
 
     fn not_leader(&self) -> Blocked {
@@ -325,6 +332,8 @@ impl<'a> BlockingRequest<'a> {
         let mut ticket: Option<Ticket> = None;
         // A client that hit a lock may have an element waiting, so it does not time out before this instant.
         let mut held_until: Option<Instant> = None;
+        let (met, needed) = self.policies();
+        let mut confirming = (met != needed).then(|| Box::pin(shard.barrier(needed)));
         loop {
             if let Some(end) = end.filter(|_| ticket.is_some() || shard.events.blocked.leave_unless_served(place.order))
             {
@@ -355,6 +364,13 @@ impl<'a> BlockingRequest<'a> {
                     std::future::pending::<()>().await;
                 }
             };
+            let may_time_out = confirming.is_none();
+            let confirmed = async {
+                match &mut confirming {
+                    Some(barrier) => barrier.await.is_ok(),
+                    None => std::future::pending().await,
+                }
+            };
             let outcome = tokio::select! {
                 biased;
                 outcome = wait_done(&place.mailbox, &mut replies) => outcome,
@@ -371,7 +387,14 @@ impl<'a> BlockingRequest<'a> {
                     Executed::Lost(after) => return Some(Blocked::Lost(after)),
                     Executed::NotLeader(_) | Executed::Moved(_) => None,
                 },
-                () = due => {
+                is_confirmed = confirmed => {
+                    confirming = None;
+                    if !is_confirmed {
+                        end.get_or_insert(Unserved::NotLeader(shard.leader().filter(|_| !shard.is_leader())));
+                    }
+                    continue;
+                }
+                () = due, if may_time_out => {
                     place.attempt_before_timeout();
                     end = Some(Unserved::TimedOut);
                     continue;

@@ -3,6 +3,9 @@
 //! Entries are undone in reverse order, and each key returns to its former position in its slot. So an entry can store
 //! a position instead of a key. Undoing uses the normal write path, which maintains counts and indexes and notifies
 //! running snapshots.
+//!
+//! A large value that was created under the savepoint is not kept when it is replaced or removed, or a loop over a
+//! temporary result would hold all its versions. An empty string stands in for the value during the rollback.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -37,11 +40,28 @@ pub(super) struct Journal {
     pub(super) changes: Changes,
     /// Keys whose whole inline or string value an earlier entry has saved. Further writes to that value need no entry.
     copied: BTreeSet<(Slot, usize)>,
+    /// Keys whose large value was created since the savepoint began.
+    new_values: BTreeSet<(Slot, usize)>,
+    /// Whether the next value that is stored comes from another key, and is older than the savepoint.
+    is_old_arriving: bool,
 }
 
 impl Journal {
     pub(super) fn new(is_open: bool) -> Self {
-        Self { entries: Vec::new(), changes: Changes::new(is_open), copied: BTreeSet::new() }
+        let (entries, copied, new_values) = Default::default();
+        Self { entries, changes: Changes::new(is_open), copied, new_values, is_old_arriving: false }
+    }
+
+    /// Returns what to save of a large value that leaves its key.
+    fn saved(&mut self, at: (Slot, usize), large: Option<Large>) -> Option<Large> {
+        let is_new = !self.new_values.is_empty() && self.new_values.remove(&at);
+        match large {
+            Some(large) if is_new => {
+                free(large);
+                Some(Large::string(Vec::new()))
+            }
+            other => other,
+        }
     }
 }
 
@@ -62,6 +82,15 @@ impl Database {
 
     pub(in crate::storage::hash) fn journal_len(&self) -> usize {
         self.journal.entries.len()
+    }
+
+    pub(in crate::storage::hash) fn has_new_value(&self, slot: Slot, position: usize) -> bool {
+        self.journal.new_values.contains(&(slot, position))
+    }
+
+    /// Call before a large value from another key is stored. `is_new` is true if it was created under the savepoint.
+    pub(in crate::storage::hash) fn before_arrival(&mut self, is_new: bool) {
+        self.journal.is_old_arriving = !is_new;
     }
 
     fn blob(&self, slot: Slot, position: usize) -> &Blob {
@@ -89,12 +118,16 @@ impl Database {
 
     #[inline(never)]
     pub(super) fn before_put(&mut self, slot: Slot, position: Option<usize>, is_inline: bool) {
+        let is_new = !is_inline && !std::mem::take(&mut self.journal.is_old_arriving);
         let Some(position) = position else {
             let position = self.slot_len(slot);
+            self.journal.new_values.extend(is_new.then_some((slot, position)));
             self.journal.entries.push((slot, position, Undo::Added));
             return;
         };
         let large = self.detach(slot, position);
+        let large = self.journal.saved((slot, position), large);
+        self.journal.new_values.extend(is_new.then_some((slot, position)));
         if !is_inline {
             self.journal.copied.remove(&(slot, position));
         } else if large.is_none()
@@ -132,6 +165,10 @@ impl Database {
         let last = self.slot_len(slot);
         self.journal.copied.remove(&(slot, position));
         self.journal.copied.remove(&(slot, last));
+        let large = self.journal.saved((slot, position), large);
+        if self.journal.new_values.remove(&(slot, last)) {
+            self.journal.new_values.insert((slot, position));
+        }
         self.journal.entries.push((slot, position, Undo::Removed(record, large)));
     }
 
@@ -149,7 +186,11 @@ impl Database {
         if is_noted && ranges.is_some() {
             self.before_change_large(slot, position);
         } else if is_noted {
-            let string = self.slot(slot).map(|table| table.large(index).clone());
+            let string = if self.has_new_value(slot, position) {
+                Some(Large::string(Vec::new()))
+            } else {
+                self.slot(slot).map(|table| table.large(index).clone())
+            };
             let record = self.blob(slot, position).clone();
             self.journal.entries.push((slot, position, Undo::Replaced(record, string)));
             self.journal.copied.insert((slot, position));
@@ -233,5 +274,6 @@ impl Database {
         self.journal.entries.shrink_to(KEPT_ENTRIES_MAX);
         self.journal.changes.clear();
         self.journal.copied.clear();
+        self.journal.new_values.clear();
     }
 }

@@ -3,15 +3,15 @@
 mod streams;
 mod values;
 
-use std::io::{ErrorKind, Read};
+use std::io::{self, ErrorKind, Read};
 
 use super::super::input::Input;
-use super::super::{FOOTER_BYTES, VALKEY_VERSION, crc64, is_known_version, kinds, payload};
+use super::super::{FOOTER_BYTES, VALKEY_VERSION, crc64, is_known_version, kinds, module, payload, rounding_in};
 use super::{
-    FileError, MAGIC, OP_AUX, OP_END, OP_EXPIRY_MS, OP_EXPIRY_S, OP_FREQUENCY, OP_FUNCTION, OP_FUNCTION_OLD, OP_IDLE,
-    OP_KEY_METADATA, OP_MODULE_AUX, OP_RESIZE, OP_SELECT, OP_SLOT, VALKEY_MAGIC,
+    FileError, INDEX_FIELD, MAGIC, OP_AUX, OP_END, OP_EXPIRY_MS, OP_EXPIRY_S, OP_FREQUENCY, OP_FUNCTION,
+    OP_FUNCTION_OLD, OP_IDLE, OP_KEY_METADATA, OP_MODULE_AUX, OP_RESIZE, OP_SELECT, OP_SLOT, VALKEY_MAGIC, has_magic,
 };
-use crate::types::{Db, UnixMs};
+use crate::types::{Db, UnixMs, text};
 
 pub(crate) use streams::may_lack_entries;
 
@@ -24,8 +24,8 @@ const PREALLOCATE_MAX_BYTES: u64 = 64 * 1024;
 /// The buffer shrinks to this capacity after a large value.
 const KEPT_BYTES: usize = 4 << 20;
 
-/// Length of the marker that ends a diskless transfer. `redis-cli --rdb -` leaves it at the end of the file.
-const TRANSFER_MARK_BYTES: usize = 40;
+/// The names under which the search modules of Redis and Valkey save their indexes.
+const SEARCH_MODULES: [&str; 2] = ["ft_index0", "Vk-Search"];
 /// Compression programs and their magic bytes.
 const COMPRESSORS: [(&str, &[u8]); 5] = [
     ("gzip", b"\x1f\x8b"),
@@ -73,10 +73,45 @@ pub enum Record<'r> {
     Sizes(u64),
     /// The source code of a function library.
     Functions(Vec<u8>),
+    /// An FT.CREATE or FT.ALIASADD.
+    Index(Vec<Vec<u8>>),
     /// Module data that is not a key's value. It was skipped.
-    ModuleData,
+    ModuleData(ModuleData),
     /// A skipped key, with a description of the feature that kvorum cannot store.
     Unsupported(Db, Vec<u8>, &'static str),
+}
+
+#[derive(Debug)]
+pub struct ModuleData {
+    /// The name of the module's data type. `None` for data that is attached to a key.
+    module: Option<String>,
+    /// All fields are zero. A module that has nothing to save may still write a count.
+    pub is_empty: bool,
+}
+
+impl ModuleData {
+    pub fn has_indexes(&self) -> bool {
+        !self.is_empty && self.module.as_deref().is_some_and(|name| SEARCH_MODULES.contains(&name))
+    }
+}
+
+impl Record<'_> {
+    /// Describes the data of this record that kvorum cannot store, or cannot store exactly.
+    pub fn loss(&self) -> Option<String> {
+        let of_key = |db: Db, key, what: &str| format!("key {} in database {}, which has {what}", text::key(key), db.0);
+        match self {
+            Self::Key(entry) => rounding_in(entry.value).map(|what| of_key(entry.db, &entry.key, &what)),
+            Self::Unsupported(db, key, what) => Some(of_key(*db, key, what)),
+            Self::ModuleData(data) if data.has_indexes() => {
+                Some("the search indexes, whose format is undocumented (a live import reads them otherwise)".to_owned())
+            }
+            Self::ModuleData(ModuleData { module, is_empty: false }) => Some(match module {
+                Some(name) => format!("the data of the module type {name}"),
+                None => "the data that a module has attached to a key".to_owned(),
+            }),
+            Self::ModuleData(_) | Self::Aux(..) | Self::Sizes(_) | Self::Functions(_) | Self::Index(_) => None,
+        }
+    }
 }
 
 /// A decoded length prefix: a length, or the number of a special string encoding.
@@ -142,6 +177,15 @@ pub(in super::super) fn translate(value: &[u8], version: u16) -> FileResult<Vec<
         None if !reader.input.is_empty() => Err(reader.damaged("data after the value")),
         None => Ok(reader.taken),
     }
+}
+
+/// Decodes the value of an [`INDEX_FIELD`]. Readers execute the command, so no other one may pass.
+fn index_command(value: &[u8]) -> Option<Vec<Vec<u8>>> {
+    let (mut input, mut command) = (Input::new(value, "index"), Vec::new());
+    while input.end().is_err() {
+        command.push(input.string().ok()?.into_owned());
+    }
+    (command.len() >= 3 && matches!(&command[0][..], b"FT.CREATE" | b"FT.ALIASADD")).then_some(command)
 }
 
 impl<R: Read> FileReader<R> {
@@ -300,7 +344,7 @@ impl<R: Read> FileReader<R> {
         while self.next_part()?.is_some() {}
         self.skipped = None;
         if std::mem::take(&mut self.had_metadata) {
-            return Ok(Some(Record::ModuleData));
+            return Ok(Some(Record::ModuleData(ModuleData { module: None, is_empty: false })));
         }
         let (mut expires_at, mut idle_seconds, mut frequency) = (None, None, None);
         loop {
@@ -328,13 +372,22 @@ impl<R: Read> FileReader<R> {
                     self.skip_lengths(ranges.saturating_mul(2))?;
                 }
                 OP_KEY_METADATA => self.skip_key_metadata()?,
-                OP_AUX => return Ok(Some(Record::Aux(self.string()?, self.string()?))),
+                OP_AUX => {
+                    let (name, value) = (self.string()?, self.string()?);
+                    if name != INDEX_FIELD {
+                        return Ok(Some(Record::Aux(name, value)));
+                    }
+                    let command = index_command(&value).ok_or_else(|| self.damaged("an invalid search index"))?;
+                    return Ok(Some(Record::Index(command)));
+                }
                 OP_FUNCTION => return Ok(Some(Record::Functions(self.string()?))),
                 OP_FUNCTION_OLD => return Err(self.damaged("functions in a pre-release Redis format")),
                 OP_MODULE_AUX => {
-                    self.length()?;
-                    self.skip_module_parts()?;
-                    return Ok(Some(Record::ModuleData));
+                    let module = Some(module::name_of(self.length()?));
+                    // The first field only says whether the data precedes the keys.
+                    self.skip_lengths(2)?;
+                    let is_empty = !self.skip_module_parts()?;
+                    return Ok(Some(Record::ModuleData(ModuleData { module, is_empty })));
                 }
                 OP_END => {
                     self.end()?;
@@ -369,15 +422,25 @@ impl<R: Read> FileReader<R> {
             }
         }
         self.ended = true;
+        if self.is_preamble { Ok(()) } else { self.skip_padding() }
+    }
+
+    /// Ignores the bytes after the checksum, as Redis does, unless they are more data. Tools add padding, and
+    /// `redis-cli --rdb -` leaves the marker of a diskless transfer.
+    fn skip_padding(&mut self) -> FileResult<()> {
         let mut rest = Vec::new();
-        if !self.is_preamble {
-            (&mut self.input).take(TRANSFER_MARK_BYTES as u64 + 1).read_to_end(&mut rest)?;
+        while rest.len() < VALKEY_MAGIC.len() && (&mut self.input).take(4096).read_to_end(&mut rest)? > 0 {
+            rest.drain(..rest.iter().take_while(|&&byte| byte == 0 || byte.is_ascii_whitespace()).count());
         }
-        let is_mark = rest.len() == TRANSFER_MARK_BYTES && rest.iter().all(u8::is_ascii_hexdigit);
-        if rest.is_empty() || is_mark {
-            return Ok(());
+        if matches!(rest[..], [b'*', b'0'..=b'9', ..] | [b'#', b'T', b'S', ..]) {
+            return Err(
+                self.damaged("data after the end marker, as in an append-only file, whose name must end in .aof")
+            );
         }
-        Err(self.damaged("data after the end marker, as in an append-only file, whose name must end in .aof"))
+        if has_magic(&rest) {
+            return Err(self.damaged("another RDB file after the end marker; import each file by itself"));
+        }
+        Ok(io::copy(&mut self.input, &mut io::sink()).map(drop)?)
     }
 
     fn skip_lengths(&mut self, count: u64) -> FileResult<()> {
@@ -386,31 +449,25 @@ impl<R: Read> FileReader<R> {
 
     /// Skips a key's module metadata: a count, then a four-byte ID and the data for each module.
     fn skip_key_metadata(&mut self) -> FileResult<()> {
-        self.had_metadata = true;
         for _ in 0..self.length()? {
             self.take(4)?;
-            self.skip_module_parts()?;
+            self.had_metadata |= self.skip_module_parts()?;
         }
         Ok(())
     }
 
-    /// Skips module data, which is a sequence of type-tagged fields.
-    fn skip_module_parts(&mut self) -> FileResult<()> {
+    /// Skips module data, which is a sequence of type-tagged fields. Returns `false` if all are the number zero.
+    fn skip_module_parts(&mut self) -> FileResult<bool> {
+        let mut has_data = false;
         loop {
-            match self.length()? {
-                0 => return Ok(()),
-                1 | 2 => {
-                    self.length()?;
-                }
-                3 => {
-                    self.take(4)?;
-                }
-                4 => {
-                    self.take(8)?;
-                }
-                5 => self.skip_string()?,
+            has_data |= match self.length()? {
+                0 => return Ok(has_data),
+                1 | 2 => self.length()? != 0,
+                3 => self.array()? != [0; 4],
+                4 => self.array()? != [0; 8],
+                5 => self.skip_string().map(|()| true)?,
                 _ => return Err(self.damaged("unknown module data encoding")),
-            }
+            };
         }
     }
 }

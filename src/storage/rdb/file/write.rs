@@ -6,12 +6,14 @@ use std::io::{self, Seek, SeekFrom, Write};
 
 use super::super::output::Output;
 use super::super::{
-    Dialect, SaveOptions, VALKEY_VERSION, VERSION, crc64, describe_unportable, kinds, save, unportable_type,
+    Dialect, SaveOptions, VALKEY_VERSION, VERSION, crc64, describe_unportable, exceeds_valkey, kinds, save, stream,
+    unportable_type,
 };
-use super::{MAGIC, OP_AUX, OP_END, OP_EXPIRY_MS, OP_FUNCTION, OP_RESIZE, OP_SELECT, VALKEY_MAGIC};
+use super::{INDEX_FIELD, MAGIC, OP_AUX, OP_END, OP_EXPIRY_MS, OP_FUNCTION, OP_RESIZE, OP_SELECT, VALKEY_MAGIC};
 use crate::codec::{Decode, Encode};
 use crate::storage::Object;
-use crate::types::{Db, UnixMs};
+use crate::storage::streams::StreamObject;
+use crate::types::{Db, UnixMs, text};
 pub(in crate::storage) use large::{Items, Outline};
 
 /// The buffer is flushed once it reaches this size.
@@ -84,12 +86,17 @@ impl<W: Write> FileWriter<W> {
         self.version
     }
 
+    /// Describes the first value that Redis cannot load, and counts such values.
+    pub fn unportable(&self) -> Option<&(String, u64)> {
+        self.unportable.as_ref()
+    }
+
     /// Returns a warning if [`object`](Self::object) has written a value that Redis cannot load.
     pub fn portability_warning(&self) -> Option<String> {
         let (first, count) = self.unportable.as_ref()?;
         Some(format!(
             "only kvorum can load this RDB file, because of {count} of its keys, such as {first}. \
-             'kvorum export' writes a file without them; --format valkey keeps those in Valkey's layout"
+             'kvorum export --accept-data-loss' writes a file without them; --format valkey keeps those in Valkey's layout"
         ))
     }
 
@@ -124,6 +131,22 @@ impl<W: Write> FileWriter<W> {
         self.flush_if_large()
     }
 
+    /// Writes an FT.CREATE or FT.ALIASADD.
+    pub fn index(&mut self, command: &[Vec<u8>]) -> io::Result<()> {
+        let mut value = Vec::new();
+        let mut out = Output::new(&mut value, false);
+        command.iter().for_each(|word| out.string(word));
+        self.aux(INDEX_FIELD, &value)
+    }
+
+    /// Like `finish`, for an output that cannot seek. The version in the header may be too low, which only kvorum's
+    /// reader tolerates.
+    pub fn end_stream(mut self) -> io::Result<()> {
+        self.gathered.push(OP_END);
+        self.flush()?;
+        self.out.write_all(&self.checksum.unwrap_or(0).to_le_bytes())
+    }
+
     pub fn select(&mut self, db: Db) -> io::Result<()> {
         if self.db != Some(db) {
             self.db = Some(db);
@@ -149,6 +172,15 @@ impl<W: Write> FileWriter<W> {
         }
     }
 
+    /// Counts a stream as unportable if the dialect drops some of its state.
+    fn note_stream(&mut self, key: &[u8], stream: &StreamObject) {
+        if self.dialect == Dialect::Valkey && exceeds_valkey(&[stream::form_of(stream, Dialect::Redis)]) {
+            let (key, db) = (text::key(key), self.db.unwrap_or(Db(0)).0);
+            let describe = || (format!("the XNACK and IDMP state of stream {key} in database {db}"), 0);
+            self.unportable.get_or_insert_with(describe).1 += 1;
+        }
+    }
+
     pub fn object(
         &mut self,
         key: &[u8],
@@ -159,6 +191,9 @@ impl<W: Write> FileWriter<W> {
         if let Some(identity) = unportable_type(object) {
             let db = self.db.unwrap_or(Db(0));
             self.unportable.get_or_insert_with(|| (describe_unportable(db, key, identity), 0)).1 += 1;
+        }
+        if let Object::Stream(stream) = object {
+            self.note_stream(key, stream);
         }
         self.expiry(expires_at);
         // The type byte precedes the key, but is known only after the body has been encoded.

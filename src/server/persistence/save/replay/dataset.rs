@@ -21,6 +21,7 @@ use crate::level::Level;
 use crate::limits::BULK_MAX_BYTES_MAX;
 use crate::resp::error_kind::ErrorKind;
 use crate::resp::{Protocol, Reply, ReplyReader};
+use crate::search::Catalog;
 use crate::server::import::arguments::refusal;
 use crate::storage::rdb::file::{Entry, FileWriter};
 use crate::storage::rdb::{self, SaveOptions};
@@ -28,7 +29,7 @@ use crate::storage::store::Store;
 use crate::storage::{Address, EncodingSettings, Engine, EngineKind, KeyspaceRules, ScanCursor};
 use crate::types::number::parse_i64;
 use crate::types::rng::Rng;
-use crate::types::{Db, UnixMs};
+use crate::types::{ClockStep, Db, UnixMs};
 
 /// A time before every expiry.
 const FROZEN: UnixMs = UnixMs(0);
@@ -67,15 +68,21 @@ pub(super) struct Dataset {
     pub(super) shared: Shared,
     pub(super) db: Db,
     pub(super) lua: Lua,
+    pub(super) catalog: Catalog,
 }
 
 impl Dataset {
     pub(super) fn new(encoding: &EncodingSettings) -> io::Result<Self> {
         let rules = Arc::new(KeyspaceRules::new(EngineKind::Hash, Vec::new()));
         let store = Store::open(Path::new(""), rules, encoding, &Default::default()).map_err(io::Error::other)?;
-        let shared =
-            Shared { databases: 16, bulk_max_bytes: BULK_MAX_BYTES_MAX, one_shard: true, events: EventFilter::OFF };
-        Ok(Self { store, rng: Rng::new(0), shared, db: Db(0), lua: Lua::default() })
+        let shared = Shared {
+            databases: 16,
+            bulk_max_bytes: BULK_MAX_BYTES_MAX,
+            one_shard: true,
+            events: EventFilter::OFF,
+            clock_step: ClockStep::NONE,
+        };
+        Ok(Self { store, rng: Rng::new(0), shared, db: Db(0), lua: Lua::default(), catalog: Catalog::default() })
     }
 
     fn databases(&self) -> impl Iterator<Item = Db> + use<> {
@@ -152,6 +159,9 @@ impl Dataset {
             return Err(CommandError::Text(format!("ERR {why}")));
         }
         self.admit(db.0.into());
+        if spec.is_flush() && (db == Db(0) || matches!(spec.databases, Databases::All)) {
+            self.catalog = Catalog::default();
+        }
         if spec.is_swap() || matches!(spec.databases, Databases::Destination(_)) {
             let destinations = &args[if spec.is_swap() { 1 } else { 2 }..];
             destinations.iter().filter_map(|arg| parse_i64(arg)).for_each(|number| _ = self.admit(number));
@@ -162,7 +172,7 @@ impl Dataset {
         if !needs_clock(spec, args) {
             return self.call(spec, (db, FROZEN), args, reply);
         }
-        let (now, mut parked) = (clock::now(), Vec::new());
+        let (now, mut parked) = (clock::wall(), Vec::new());
         for &(position, _) in &keys_of(spec, args)? {
             let (at, engine) = (Address::new(db, args[position]), self.store.hash_engine_mut());
             if let Some(expiry) = engine.meta(at, FROZEN)?.and_then(|meta| meta.expires_at).filter(|&it| it <= now) {
@@ -227,12 +237,13 @@ impl Dataset {
         }
     }
 
-    /// Writes the libraries, and the keys and fields that have not expired.
+    /// Writes the libraries, the search indexes, and the keys and fields that have not expired.
     pub(super) fn write(&self, file: File) -> io::Result<File> {
-        let (engine, now) = (self.store.hash_engine(), clock::now());
+        let (engine, now) = (self.store.hash_engine(), clock::wall());
         let options = SaveOptions { encoding: self.store.encoding(), compress: false };
         let mut writer = FileWriter::new(file, true)?;
         self.lua.libraries.iter().try_for_each(|library| writer.library(&library.source.text))?;
+        self.catalog.commands().iter().try_for_each(|command| writer.index(command))?;
         for db in self.databases().filter(|&db| engine.len(db) > 0) {
             writer.select(db)?;
             let mut next = Some(ScanCursor::START);

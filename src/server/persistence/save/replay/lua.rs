@@ -93,7 +93,7 @@ impl Dataset {
         let request = [&[args[0], program.name.as_bytes()], &args[2..], &[&invocation[..]]].concat();
         let environment = Environment {
             db: self.db,
-            now: clock::now(),
+            now: clock::wall(),
             micros: 0,
             seed: 0,
             level: Level::newest(),

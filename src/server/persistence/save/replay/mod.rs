@@ -16,8 +16,8 @@ use self::dataset::{Dataset, Failure};
 pub use self::files::AofFiles;
 use crate::limits::IMPORT_CHUNK_BYTES;
 use crate::server::dispatch::renames;
-use crate::server::import::arguments::{adapt_valkey, normalize, valkey_follow_ups};
-use crate::server::import::indexes::is_definition;
+use crate::server::import::arguments::{adapt_valkey, normalize, valkey_follow_ups, valkey_rounding};
+use crate::server::import::indexes::{is_definition, replay_on};
 use crate::storage::EncodingSettings;
 use crate::storage::aof::manifest::ManifestError;
 use crate::storage::aof::{AofError, Command, CommandReader};
@@ -56,7 +56,7 @@ pub trait Observer {
     /// Reports the bytes replayed from all files so far, and the current number of keys.
     fn progress(&mut self, bytes: u64, keys: u64);
 
-    /// Reports a harmless omission: a command that fails in Redis too, or data that is not a key's value.
+    /// Reports a harmless omission: a command that fails in Redis too.
     fn warn(&mut self, warning: String);
 
     /// Reports that the last file is truncated, and that its incomplete tail was skipped.
@@ -64,8 +64,11 @@ pub trait Observer {
         self.warn(warning);
     }
 
-    /// Reports that a key or a command that Redis would load was skipped. An error aborts the replay.
+    /// Reports that data that Redis would load was skipped or rounded. An error aborts the replay.
     fn lose(&mut self, what: String) -> Result<(), ReplayError>;
+
+    /// Returns whether to keep a value that can only be stored rounded.
+    fn accepts_loss(&self) -> bool;
 }
 
 /// A replay in progress. All methods block.
@@ -150,15 +153,20 @@ impl<'o> Replay<'o> {
 
     /// Loads an RDB preamble, and returns the offset after it.
     fn preamble(&mut self, input: impl BufRead) -> Result<u64, ReplayError> {
-        let (mut reader, mut module_records) = (FileReader::preamble(input)?, 0);
+        let mut reader = FileReader::preamble(input)?;
         let key_in = |db: Db, key: &[u8]| format!("key {} in database {}", text::key(key), db.0);
         while let Some(record) = reader.next_record()? {
+            let loss = record.loss();
             let lost = match record {
+                Record::Key(entry) if loss.is_some() && !self.observer.accepts_loss() => {
+                    self.unreadable.insert((entry.db, entry.key));
+                    None
+                }
                 Record::Key(entry) => self.dataset.put(&entry).err().map(|why| {
                     self.unreadable.insert((entry.db, entry.key.clone()));
                     format!("{}: {why}", key_in(entry.db, &entry.key))
                 }),
-                Record::Unsupported(db, key, what) => Some(format!("{}: it has {what}", key_in(db, &key))),
+                Record::Index(command) => self.define(&command),
                 Record::Functions(code) => {
                     self.dataset.lua.function(&[b"LOAD", &code]).err().map(|why| format!("a function library: {why}"))
                 }
@@ -170,19 +178,20 @@ impl<'o> Replay<'o> {
                     self.is_valkey = true;
                     None
                 }
-                Record::ModuleData => {
-                    module_records += 1;
-                    None
-                }
-                Record::Aux(..) | Record::Sizes(_) => None,
+                Record::Unsupported(..) | Record::ModuleData(_) | Record::Aux(..) | Record::Sizes(_) => None,
             };
-            lost.map_or(Ok(()), |what| self.observer.lose(what))?;
+            lost.or(loss).map_or(Ok(()), |what| self.observer.lose(what))?;
             self.step(reader.offset());
         }
-        if module_records > 0 {
-            self.observer.warn(format!("{module_records} auxiliary module records were skipped"));
-        }
         Ok(reader.offset())
+    }
+
+    /// Changes a search index or an alias. Returns a description of the change if it is lost.
+    fn define(&mut self, command: &[Vec<u8>]) -> Option<String> {
+        let args = Vec::from_iter(command.iter().map(Vec::as_slice));
+        let error = replay_on(&mut self.dataset.catalog, &args).err()?;
+        let name = Vec::from_iter(args.iter().take(2).map(|word| text::key(word).to_string())).join(" ");
+        Some(format!("command {name}: {error}"))
     }
 
     fn command(&mut self, Command { offset, mut args }: Command) -> Result<(), ReplayError> {
@@ -190,12 +199,15 @@ impl<'o> Replay<'o> {
         if let Some(spec) = renames::of_node().and_then(|renames| renames.find(&args[0])) {
             args[0] = spec.name.into();
         }
-        // Skipping an index command loses no key changes: Redis logs the deletions of FT.DROPINDEX separately.
+        // An index command changes no keys: Redis logs the deletions of FT.DROPINDEX separately.
         if is_definition(&args[0]) {
-            let command = Vec::from_iter(args.iter().take(2).map(|word| text::key(word).to_string())).join(" ");
-            self.observer
-                .warn(format!("{command} was skipped; run FT.CREATE again for the search indexes that you need"));
-            return Ok(());
+            return self.define(&args).map_or(Ok(()), |what| self.observer.lose(what));
+        }
+        if let Some(what) = self.is_valkey.then(|| valkey_rounding(&args)).flatten() {
+            self.observer.lose(what)?;
+            if !self.observer.accepts_loss() {
+                return Ok(());
+            }
         }
         let adapted = self.adapt(&mut args).map_err(|why| Failure::Lost(why.to_owned()));
         let follow_ups = if self.is_valkey { valkey_follow_ups(&args) } else { Vec::new() };

@@ -70,7 +70,7 @@ impl<R: Read> FileReader<R> {
             kinds::MODULE => {
                 let id = self.length()?;
                 self.unsupported = module::type_of(id).is_none().then(|| module::describe_foreign(id));
-                self.skip_module_parts()
+                self.skip_module_parts().map(drop)
             }
             kinds::MODULE_OLD => Err(self.damaged("a module value in an encoding that cannot be skipped")),
             _ if self.version > VERSION_HASH_EXPIRY => {

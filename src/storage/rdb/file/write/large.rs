@@ -48,6 +48,9 @@ impl<W: Write> FileWriter<W> {
             Outline::Hash { .. } => kinds::HASH_METADATA,
             Outline::Stream(rest, _) => stream::form_of(rest, self.dialect),
         };
+        if let Outline::Stream(rest, _) = &outline {
+            self.note_stream(key, rest);
+        }
         self.expiry(expires_at);
         self.version = self.version.max(kinds::file_version(form));
         self.gathered.push(form);

@@ -1,0 +1,36 @@
+//! What a node knows about another node's stream of records, to judge whether that stream was cut short.
+
+use crate::types::NodeId;
+
+#[derive(Clone, Default)]
+pub struct Sender {
+    /// The ID of the process that sent the latest chunk.
+    pub process: Option<u64>,
+    /// The number of chunks received from all of the node's processes.
+    pub chunks: u64,
+    /// The number of messages among them, without keyspace notifications.
+    pub messages: u64,
+    /// The process has sent all its messages and is shutting down.
+    pub has_left: bool,
+    /// The number of the node's earlier processes that ended without `has_left`.
+    pub crashes: u64,
+    /// The nodes for which the process holds counted messages that they have not confirmed.
+    pub(super) late_nodes: Vec<NodeId>,
+}
+
+impl Sender {
+    /// Records a chunk. If it is from a new process, returns the late nodes of the previous one.
+    pub(super) fn note_chunk(&mut self, process: u64) -> Vec<NodeId> {
+        self.chunks += 1;
+        if self.process.replace(process).is_none_or(|before| before == process) {
+            return Vec::new();
+        }
+        self.crashes += u64::from(!std::mem::take(&mut self.has_left));
+        std::mem::take(&mut self.late_nodes)
+    }
+
+    pub(super) fn note_late(&mut self, node: NodeId, is_late: bool) {
+        self.late_nodes.retain(|&other| other != node);
+        self.late_nodes.extend(is_late.then_some(node));
+    }
+}
