@@ -19,13 +19,17 @@ from ageing.plot import MB, Panel, plot
 from ageing.workloads import STAYS, WORKLOADS, Workload, fill
 from harness import Client, ReplyError, Server, machine
 
-SERVERS = {"kvorum": ("kvorum", {}), "Redis": ("redis8", {}), "Redis with activedefrag": ("redis8", {"activedefrag": "yes"})}
+SERVERS = {
+    "kvorum": ("kvorum", {"appendfsync": "everysec"}),
+    "Redis": ("redis8", {}),
+    "Redis with activedefrag": ("redis8", {"activedefrag": "yes"}),
+}
 SAMPLE_S, IDLE_S, START_S = 0.5, 60, 3
 RATIO_MAX = 1.25
 RETRIES = 1000
 METHOD = """# Resident memory while the data drifts
 
-Made by `make bench-ageing`. {cpu}, {cores} cores, Redis {redis}. All other settings are the defaults.
+Made by `make bench-ageing`. {cpu}, {cores} cores, Redis {redis}. kvorum has `appendfsync everysec`; all other settings are the defaults.
 
 Each figure is anonymous resident memory, less that of the empty server, as a multiple of what the data needs:
 

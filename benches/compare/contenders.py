@@ -18,6 +18,8 @@ from compare.results import BTREE, HASH, KVROCKS, LSM, REDIS, REDIS_AOF, VALKEY,
 
 EVERYSEC = {"appendonly": "yes", "appendfsync": "everysec"}
 ALWAYS = {"appendonly": "yes", "appendfsync": "always"}
+# A primary of the peers answers reads without asking its replicas.
+LEASE = {"read-policy": "lease"}
 ENGINE_OF = {HASH: "hash", LSM: "lsm", BTREE: "btree"}
 PEER_OF = {VALKEY: "valkey", VALKEY_AOF: "valkey", REDIS: "redis8", REDIS_AOF: "redis8", KVROCKS: "kvrocks"}
 NODES = 3
@@ -117,11 +119,11 @@ class Bench:
 
     @contextmanager
     def server(self, name: str, settings: dict[str, str] | None = None) -> Iterator[Server]:
-        """A running server with default settings, apart from those given and those that its name says."""
+        """A running server. A log is synced every second, unless the settings say otherwise."""
         with ExitStack() as stack:
             directory = self.new_directory(stack)
             if name in ENGINE_OF:
-                server = Server("kvorum", directory, settings, ENGINE_OF[name])
+                server = Server("kvorum", directory, EVERYSEC | (settings or {}), ENGINE_OF[name])
             else:
                 kind = PEER_OF[name]
                 self.peers.add(f"{name.split()[0]} {'.'.join(map(str, peers.version(kind)))}")
@@ -134,7 +136,7 @@ class Bench:
         return Contender(name, [self.stack.enter_context(self.server(name, settings))])
 
     def cluster(self, shards: int | str, nodes: int = NODES, settings: dict[str, str] | None = None) -> Cluster:
-        cluster = Cluster(self.new_directory(self.stack), nodes, shards, min(nodes, NODES), settings)
+        cluster = Cluster(self.new_directory(self.stack), nodes, shards, min(nodes, NODES), LEASE | (settings or {}))
         self.stack.push(cluster)
         cluster.start().wait_leaders_at_home()
         return cluster

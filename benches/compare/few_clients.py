@@ -139,8 +139,8 @@ def measure(bench: Bench) -> Table:
     add("one server", servers(bench, VALKEY_AOF, {}), common | blocks)
     add("three nodes", [bench.replicated_valkey(), three_nodes(bench, "1"), three_nodes(bench, MANY_THREADS)], common)
     large = {f"SET of {size} KB": sets(size << 10, (16 << 10) // size) for size in (4, 64, 1024)}
-    add("no persistence", servers(bench, VALKEY, {"appendonly": "no"}), large)
-    caches = servers(bench, VALKEY, {"appendonly": "no", "maxmemory": "32mb", "maxmemory-policy": "allkeys-lru"})
+    add("no persistence", servers(bench, VALKEY, {"appendonly": "no", "save": ""}), large)
+    caches = servers(bench, VALKEY, {"appendonly": "no", "save": "", "maxmemory": "32mb", "maxmemory-policy": "allkeys-lru"})
     add("full cache", caches, {"50 SETs": sets(400, 400_000, 50)})
     return table
 

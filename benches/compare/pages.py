@@ -18,7 +18,7 @@ WORKLOAD = "redis-benchmark with 50 clients and 64-byte values, on the same mach
 SUMMARIZED = (*HEADLINES.values(), COMPARISONS["sharded"])
 # The README's rows.
 IN_PLAIN_WORDS = {
-    "hash": "one server with its log on, against Redis or Valkey without persistence",
+    "hash": "one server with `appendfsync everysec`, against Redis or Valkey without persistence",
     "lsm": "one server with the LSM engine and data that fits in memory, against Kvrocks",
     "plain": "three nodes, against Valkey with two asynchronous replicas",
     "sharded": "the same with eight shards, where scripts and pipelines cross shards",
@@ -164,7 +164,7 @@ def summary_parts(results: Results) -> list[str]:
 
     text = (
         f'Medians over the commands of {WORKLOAD}. Above 1, kvorum is faster; "Valkey or Redis" is the faster of the two. '
-        f"A standalone kvorum has its log on. Peers: {distinct(peer for each in origins for peer in each.peers)}. "
+        f"A standalone kvorum has `appendfsync everysec`. Peers: {distinct(peer for each in origins for peer in each.peers)}. "
         f"At least {min(each.rounds for each in origins)} paired rounds on {distinct(each.machine for each in origins)}. "
         f"A round takes as little as {min(each.seconds for each in origins):g} s per server, and leaves out the "
         "compactions and snapshots that follow it."

@@ -21,7 +21,8 @@ class Kind(NamedTuple):
 STRINGS = "Strings with 16-byte keys and 64-byte values. Bytes per key exclude the empty server."
 THREE_NODES = (
     "kvorum has three replicas. Valkey has one primary and two asynchronous replicas, so its failover "
-    "can lose acknowledged writes. All use `appendfsync always`, and CPU time is that of all three servers."
+    "can lose acknowledged writes. All use `appendfsync always`, and CPU time is that of all three servers. "
+    "kvorum has `read-policy lease`, because Valkey does not confirm its reads either."
 )
 SECTIONS = {
     "hash": Kind(
@@ -32,7 +33,7 @@ SECTIONS = {
     "disk": Kind(
         throughput.on_disk,
         "On disk",
-        "All servers have default settings: kvorum syncs its log every second, and Kvrocks does not sync its own. "
+        "kvorum has `appendfsync everysec`, and Kvrocks does not sync its log. "
         "The data fits in memory.",
     ),
     "cluster-plain": Kind(

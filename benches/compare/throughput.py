@@ -64,7 +64,7 @@ def always(bench: Bench) -> list[Case]:
 
 
 def no_log(bench: Bench) -> list[Case]:
-    contenders = [bench.standalone(name, {"appendonly": "no"}) for name in (VALKEY, HASH, REDIS)]
+    contenders = [bench.standalone(name, {"appendonly": "no", "save": ""}) for name in (VALKEY, HASH, REDIS)]
     return compare(bench, contenders, FEW_COMMANDS)
 
 

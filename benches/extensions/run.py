@@ -160,9 +160,10 @@ def page(options: argparse.Namespace) -> Iterator[str]:
     yield "## Method\n"
     yield paragraph(f"""
         redis-benchmark runs with {CLIENTS} connections on the same machine as the standalone servers, which have their
-        default settings. After a warm-up, the servers take turns in runs of about {options.seconds:g} s, and the order
-        is reversed in each round. Figures are medians of the rounds. A ratio compares requests per second within a
-        round. CPU is the time of all server threads, including the background work that follows a run. Without a
+        default settings, except for kvorum's `appendfsync everysec`. After a warm-up, the servers take turns in runs of
+        about {options.seconds:g} s, and the order is reversed in each round. Figures are medians of the rounds. A ratio
+        compares requests per second within a round. CPU is the time of all server threads, including the background
+        work that follows a run. Without a
         pipeline, redis-benchmark itself can limit the rate; compare CPU per request as well.""")
     yield paragraph(f"""
         Any error reply fails the benchmark. After each run one reply is compared with its expected value; after BF.ADD,

@@ -82,12 +82,12 @@ def main():
     options = parser.parse_args()
     require("redis-server")
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
-    servers = {"kvorum": ("kvorum", None, {}), "redis": ("redis", None, {})}
+    servers = {"kvorum": ("kvorum", None, {"appendfsync": "everysec"}), "redis": ("redis", None, {})}
     servers["redis with AOF"] = ("redis", None, {"appendonly": "yes", "appendfsync": "everysec", "auto-aof-rewrite-percentage": 0})
     if options.valkey:
         servers["valkey"] = ("redis", options.valkey, {})
     if options.earlier:
-        servers["earlier"] = ("kvorum", options.earlier, {})
+        servers["earlier"] = ("kvorum", options.earlier, {"appendfsync": "everysec"})
 
     print("# Scripts, transactions, pub/sub and tracking\n")
     print("Made by `make bench-features`. {date}, {cores} cores of {cpu}, Linux {kernel}.".format(**machine()))

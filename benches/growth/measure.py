@@ -63,7 +63,7 @@ def filled_server(dimension: Dimension, size: int, engine: str) -> Iterator[Serv
     with ExitStack() as held:
         directory = Path(held.enter_context(tempfile.TemporaryDirectory(prefix="kvorum-growth-")))
         settings = dimension.configure(size, engine, directory) if dimension.configure else {}
-        server = Server("kvorum", directory / "data", {"maxclients": size + 100, **settings}, engine)
+        server = Server("kvorum", directory / "data", {"maxclients": size + 100, "appendfsync": "everysec", **settings}, engine)
         held.enter_context(server)
         client = held.enter_context(server.client(120))
         prepare(client)

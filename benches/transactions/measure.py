@@ -91,9 +91,9 @@ def median(runs: Sequence[Figures]) -> Figures:
 
 @contextlib.contextmanager
 def new_cluster() -> Iterator[Cluster]:
-    """An empty cluster with default settings, except that its leaders stay where they are."""
+    """An empty cluster whose leaders stay where they are, and read under their leases."""
     with tempfile.TemporaryDirectory(prefix="kvorum-bench-") as directory, contextlib.ExitStack() as stack:
-        cluster = Cluster(directory, nodes=NODES, shards=SHARDS, settings={"cluster-balance": "plan"})
+        cluster = Cluster(directory, nodes=NODES, shards=SHARDS, settings={"cluster-balance": "plan", "read-policy": "lease"})
         # Also ends the nodes if the start fails.
         stack.push(cluster)
         cluster.start().wait_leaders_at_home()

@@ -61,7 +61,7 @@ def print_report(report: Report) -> None:
     )
     print_table(
         "Loads",
-        f"{NODES} nodes, {SHARDS} shards, default settings and values of {len(VALUE)} bytes. There are {CLIENTS} "
+        f"{NODES} nodes, {SHARDS} shards, `read-policy lease` and values of {len(VALUE)} bytes. There are {CLIENTS} "
         "clients unless the row says otherwise, all at\none node and without a pipeline. Nodes and clients share the "
         "machine. CPU time is that of all nodes, per request. The last\nfive columns are the "
         "[events](../../docs/reference/metrics.md#transactions-across-shards) per 100 requests.",
