@@ -10,7 +10,7 @@ use super::clock::boottime_ns;
 use super::errors::SnapshotError;
 use super::group::Group;
 use super::peers::Member;
-use super::snapshot;
+use super::{Role, snapshot};
 use crate::types::LogIndex;
 
 impl Group {
@@ -54,6 +54,13 @@ impl Group {
             tracing::warn!(dir = %self.dir.display(), %error, "older snapshots cannot be deleted");
         }
         Ok(LogIndex(index))
+    }
+
+    /// Returns whether the snapshot that a restart needs was deleted. Blocking.
+    pub fn lacks_snapshot(&self) -> bool {
+        // A rebuild removes the files too, but only those of a stopped group.
+        self.snapshot_index().is_some_and(|index| snapshot::is_missing(&self.dir, index))
+            && self.leadership().borrow().role != Role::Stopped
     }
 
     /// Allows the log to be purged up to `index`. Its snapshot must be durable, unless the log is in memory.

@@ -132,6 +132,11 @@ pub(super) fn remove_older(dir: &Path, index: u64) -> io::Result<()> {
     Ok(())
 }
 
+/// Returns whether `dir` has neither the snapshot at `index` nor a newer one, which may just have replaced it.
+pub(super) fn is_missing(dir: &Path, index: u64) -> bool {
+    list(dir).is_ok_and(|found| found.iter().all(|(found, _)| *found < Some(index)))
+}
+
 /// Lists the snapshot files in `dir` with their index. Temporary files have no index.
 fn list(dir: &Path) -> io::Result<Vec<(Option<u64>, PathBuf)>> {
     let mut found = Vec::new();

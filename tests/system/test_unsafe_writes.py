@@ -47,6 +47,42 @@ def test_a_server_without_its_files_serves_only_reads(server, deleted):
     assert node.stop() == 1
 
 
+@pytest.mark.parametrize(
+    ("engine", "deleted"),
+    [("hash", "shard-1/snapshot-*"), ("hash", "metadata/snapshot-*"), ("lsm", "shard-1/lsm"), ("btree", "shard-1/btree/*")],
+)
+def test_a_server_without_the_files_behind_its_log_serves_only_reads(server, engine, deleted):
+    fill(node := server({"enable-debug-command": "yes"}, engine=engine))
+    node.call("DEBUG", "RELOAD")
+    wait_until("a snapshot", lambda: list(node.directory.glob(deleted)))
+    delete(node, deleted)
+    wait_for_problem(node, "files-missing", "kvorum export")
+    assert_only_reads_work(node, "MISCONF files in the data directory were deleted")
+
+
+def test_a_server_without_an_older_log_segment_serves_only_reads(server):
+    fill(node := server({"log-segment-bytes": "64kb"}))
+    while len(segments := sorted(node.directory.glob("log/*.log"))) < 4:
+        node.call("SET", "filler", "x" * 30_000)
+    segments[1].unlink()
+    wait_for_problem(node, "files-missing", "kvorum export")
+    assert_only_reads_work(node, "MISCONF files in the data directory were deleted")
+
+
+@pytest.mark.heavy
+def test_a_replica_without_its_snapshot_is_rebuilt(cluster):
+    leader, hit, _ = leader_first(cluster(settings={"enable-debug-command": "yes"}))
+    fill(leader)
+    hit.call("DEBUG", "RELOAD")
+    delete(hit, "shard-1/snapshot-*")
+    wait_until("the finding", lambda: "some of its files were deleted" in info(hit, "scrub").get("scrub_last_finding", ""))
+    wait_until("the rebuild", lambda: not codes(leader) and not (hit.directory / "shard-1" / "DAMAGED").exists(), 60)
+    hit.kill()
+    with hit.start().client() as client:
+        client.call("CLIENT", "READ-POLICY", "stale")
+        wait_until("the rebuilt replica has the key", lambda: client.call("GET", "key") == b"1")
+
+
 def test_writes_resume_when_the_directory_is_back(server, engine):
     fill(node := server(engine=engine))
     moved = node.directory.rename(node.directory.with_name("moved"))

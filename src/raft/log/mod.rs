@@ -436,12 +436,13 @@ impl SharedLog {
         self.shared.files_missing.store(are_missing, Relaxed);
     }
 
-    /// Returns whether the segment that is being written was deleted or moved. Blocking.
-    pub(crate) fn lacks_last_segment(&self) -> bool {
-        let last = || self.shared.segments.read().keys().next_back().copied();
-        // A segment may be released as soon as a newer one exists, so it must still be the last afterwards.
-        last().is_some_and(|number| {
-            matches!(segment::path(&self.shared.dir, number).try_exists(), Ok(false)) && last() == Some(number)
+    /// Returns whether a segment was deleted or moved. Blocking.
+    pub(crate) fn lacks_segments(&self) -> bool {
+        let numbers = Vec::from_iter(self.shared.segments.read().keys().copied());
+        // A released segment leaves the list before its file goes, so a missing one must still be listed afterwards.
+        numbers.into_iter().any(|number| {
+            matches!(segment::path(&self.shared.dir, number).try_exists(), Ok(false))
+                && self.shared.segments.read().contains_key(&number)
         })
     }
 

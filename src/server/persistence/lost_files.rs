@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use crate::cluster::metadata::Metadata;
 use crate::raft::StallReason;
 use crate::server::Server;
 use crate::shard::Shard;
@@ -25,12 +26,14 @@ impl Server {
 
     fn has_lost_files(&self) -> bool {
         let lacks_folder = |shard| self.data_dir.lacks_folder_of(shard);
+        let lacks_metadata = |metadata: &Arc<Metadata>| lacks_folder(None) || metadata.group().lacks_snapshot();
+        let lacks_data = |shard: &Shard| lacks_folder(Some(shard.id())) || shard.check_only_copy_is_lost();
         // A removed replica is closed before its folder is deleted, so a missing folder is a loss only for an open one.
         let is_open = |shard: &Arc<Shard>| self.replicas().iter().any(|it| Arc::ptr_eq(it, shard));
         self.settings.is_durable()
             && (self.data_dir.has_lost_files()
-                || self.log.lacks_last_segment()
-                || (self.router().shards().next().is_some() && self.metadata().is_some() && lacks_folder(None))
-                || self.replicas().iter().any(|shard| lacks_folder(Some(shard.id())) && is_open(shard)))
+                || self.log.lacks_segments()
+                || (self.router().shards().next().is_some() && self.metadata().is_some_and(lacks_metadata))
+                || self.replicas().iter().any(|shard| lacks_data(shard) && is_open(shard)))
     }
 }

@@ -35,6 +35,7 @@ pub(in crate::shard) struct Integrity {
     pub(super) dir: PathBuf,
     damage: OnceLock<String>,
     lacks_checksums: AtomicBool,
+    lacks_engine_files: AtomicBool,
     convert_at: Mutex<Instant>,
     /// True from when the replica is opened until the scrub first starts to verify its files.
     pub(super) is_unverified: AtomicBool,
@@ -48,6 +49,7 @@ impl Integrity {
             dir: dir.to_owned(),
             damage: reason.map_or_else(OnceLock::new, |text| String::from_utf8_lossy(&text).into_owned().into()),
             lacks_checksums: AtomicBool::new(false),
+            lacks_engine_files: AtomicBool::new(false),
             convert_at: Mutex::new(clock::instant()),
             is_unverified: AtomicBool::new(true),
             digests: Digests::default(),
@@ -80,6 +82,24 @@ impl Shard {
             tracing::error!(shard = self.id.0, "{problem}");
             self.counters.scrub.note_finding(&problem);
         }
+    }
+
+    /// Looks for a deleted snapshot or engine directory. If other replicas can rebuild this one, reports it as damaged.
+    /// Otherwise returns true: a restart would lose the shard's keys. Blocking.
+    pub fn check_only_copy_is_lost(&self) -> bool {
+        let lacks_engine_files = &self.recovery.integrity.lacks_engine_files;
+        // A long script may hold the lock, so keep the last result until then.
+        if let Some(store) = self.store.try_read() {
+            lacks_engine_files.store(store.lacks_files(), Relaxed);
+        }
+        if !(lacks_engine_files.load(Relaxed) || self.group().lacks_snapshot()) || self.lifecycle.is_stopped() {
+            return false;
+        }
+        let can_be_rebuilt = self.has_other_voters();
+        if can_be_rebuilt {
+            self.report_damage("some of its files were deleted");
+        }
+        !can_be_rebuilt
     }
 
     fn has_other_voters(&self) -> bool {

@@ -51,6 +51,12 @@ impl RowEngine {
         Ok(FileCheck { files: self.files.pin()?, _user: self.users.clone() })
     }
 
+    /// Returns whether the engine's directory was deleted or emptied. Its open files would still accept writes.
+    pub fn lacks_files(&self) -> bool {
+        std::fs::read_dir(&self.directory)
+            .map_or_else(|error| error.kind() == std::io::ErrorKind::NotFound, |mut files| files.next().is_none())
+    }
+
     pub fn lacks_checksums(&self) -> bool {
         self.files.lacks_checksums()
     }

@@ -19,6 +19,10 @@ impl Store {
         engine.map(RowEngine::check_files).transpose()
     }
 
+    pub fn lacks_files(&self) -> bool {
+        self.lsm.iter().chain(&self.btree).any(RowEngine::lacks_files)
+    }
+
     pub fn lacks_checksums(&self) -> bool {
         self.btree.as_ref().is_some_and(RowEngine::lacks_checksums)
     }
