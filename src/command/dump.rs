@@ -120,6 +120,7 @@ impl RestoreOptions {
 /// `RESTORE key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]`
 fn restore(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     const INVALID_TTL: CommandError = CommandError::Static("ERR Invalid TTL value, must be >= 0");
+    const BAD_FORMAT: &str = "ERR Bad data format";
     let options = RestoreOptions::parse(args)?;
     let (at, now, step) = (ctx.at(args[1]), ctx.now, ctx.shared.clock_step);
     let is_there = ctx.engine(at).meta(at, now)?.is_some();
@@ -135,7 +136,8 @@ fn restore(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) ->
     };
     let mut object = rdb::restore_at(ctx.level, args[3]).map_err(|error| match error {
         RestoreError::Footer => CommandError::Static("ERR DUMP payload version or checksum are wrong"),
-        RestoreError::Damaged(_) => CommandError::Static("ERR Bad data format"),
+        RestoreError::Damaged(_) if error.is_too_large() => CommandError::OwnLimit(BAD_FORMAT),
+        RestoreError::Damaged(_) => CommandError::Static(BAD_FORMAT),
     })?;
     object.convert_times(&|at| step.on_expiry_clock(at));
     if ctx.level >= Level::VALUE_CONDITIONS {

@@ -9,6 +9,9 @@ pub enum CommandError {
     /// A fixed message, including its code (`ERR`, `WRONGTYPE`, …).
     #[error("{0}")]
     Static(&'static str),
+    /// Like `Static`, for a limit that Redis does not have. A script that fails on it is undone.
+    #[error("{0}")]
+    OwnLimit(&'static str),
     /// A message built at run time, including its code.
     #[error("{0}")]
     Text(String),
@@ -66,7 +69,7 @@ impl CommandError {
     /// Returns whether every replica gets the same error. If not, the shard must stop.
     pub fn is_deterministic(&self) -> bool {
         match self {
-            Self::Static(_) | Self::Text(_) | Self::Left => true,
+            Self::Static(_) | Self::OwnLimit(_) | Self::Text(_) | Self::Left => true,
             Self::Storage(error) => error.is_deterministic(),
         }
     }

@@ -340,7 +340,9 @@ impl<'c> Commands<'c> {
         if outcome.has_left() {
             return Err(Abort::Left);
         }
-        self.was_refused |= outcome.error().is_some_and(|error| self.host.is_own_refusal(error));
+        self.was_refused |= outcome
+            .error()
+            .is_some_and(|error| matches!(error, CommandError::OwnLimit(_)) || self.host.is_own_refusal(error));
         if spec.is_message()
             && let Some(count) = self.subscriptions().and_then(|it| it.receivers(spec.is_sharded_message(), args[1]))
         {

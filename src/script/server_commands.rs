@@ -25,7 +25,7 @@ const TOO_MANY_CHANNELS: CommandError = CommandError::Static(
     "ERR too many channels have subscribers: PUBSUB in a script knows only those that are passed in KEYS or ARGV",
 );
 const TOO_MANY_RECEIVERS: CommandError = CommandError::Static(
-    "ERR too many channels or patterns have subscribers to count the receivers in a script: pass the channel in KEYS or ARGV, or do not use the reply",
+    "ERR too many channels or patterns have subscribers to count the receivers in a script: name PUBLISH literally and pass the channel in KEYS or ARGV, or do not use the reply",
 );
 
 /// The subscriber counts of channels or patterns, as known to the client's node. They may include other nodes' clients.

@@ -36,7 +36,7 @@ pub struct Usage {
     /// The script names PUBLISH or SPUBLISH and may use the reply.
     counts_receivers: bool,
     /// The script may use the reply of a command whose name is not a literal.
-    uses_variable_replies: bool,
+    pub uses_variable_replies: bool,
     channels: Templates,
     /// The script names a command that operates on all keys, other than SWAPDB, KEYRANGE and KEYCOUNT.
     pub names_all_keys: bool,

@@ -45,6 +45,21 @@ def test_many_patterns_are_counted(server):
         assert node.call("EVAL", "return redis.call('PUBLISH', ARGV[1], 'm')", 0, "room:7:door") == 1
 
 
+def test_a_stored_command_is_counted_or_fails(server):
+    node = server()
+    node.call("RPUSH", "command", "PUBLISH", "room:7", "m")
+    script = "redis.call('INCR', 'runs') return redis.call(unpack(redis.call('LRANGE', 'command', 0, -1)))"
+    with node.client() as subscriber:
+        subscriber.call("SUBSCRIBE", "room:7")
+        assert node.call("EVAL", script, 0) == 1
+        assert subscriber.read()[-1] == b"m"
+        subscriber.pipeline([("SUBSCRIBE", f"hall:{number}") for number in range(100)])
+        with pytest.raises(ReplyError, match="name PUBLISH literally"):
+            node.call("EVAL", script, 0)
+        assert node.call("GET", "runs") == b"1"
+        assert node.call("EVAL", "redis.call('PUBLISH', 'room:7', 'm') return redis.call(ARGV[1], 'runs')", 0, "GET") == b"1"
+
+
 def test_a_count_that_is_unknown_is_an_error(server):
     node = server()
     with node.client() as subscriber:

@@ -144,7 +144,7 @@ fn sort_ro(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> Comm
 }
 
 const TOO_LONG_TEXTS: CommandError =
-    CommandError::Static("ERR the texts to sort by would take more than 4 GiB of memory");
+    CommandError::OwnLimit("ERR the texts to sort by would take more than 4 GiB of memory");
 
 /// Resolves the `GET` patterns for each element, and returns the list to store.
 fn named(
@@ -154,7 +154,7 @@ fn named(
     bytes_max: usize,
 ) -> Result<Vec<Vec<u8>>, CommandError> {
     const TOO_LONG: CommandError =
-        CommandError::Static("ERR the list to be stored would take more than 4 GiB of memory");
+        CommandError::OwnLimit("ERR the list to be stored would take more than 4 GiB of memory");
     let (mut stored, mut bytes) = (Vec::new(), 0);
     for row in rows {
         for pattern in &options.get {

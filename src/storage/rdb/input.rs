@@ -22,6 +22,8 @@ const ITEM_BYTES: usize = 40;
 /// Memory allowed per payload byte, beyond a fixed allowance. Valid values made of tiny items need about this much.
 const MEMORY_PER_BYTE: usize = 32;
 
+pub(super) const TOO_MUCH_MEMORY: &str = "a value that would take too much memory";
+
 /// The remaining memory budget for decoding one value. Without it, a malicious payload could expand thousands of times.
 pub(super) struct Memory {
     left: usize,
@@ -41,13 +43,13 @@ impl Memory {
 
     /// Charges the budget. Call this before allocating.
     pub(super) fn take(&mut self, bytes: usize) -> Result<(), &'static str> {
-        self.left = self.left.checked_sub(bytes).ok_or("a value that would take too much memory")?;
+        self.left = self.left.checked_sub(bytes).ok_or(TOO_MUCH_MEMORY)?;
         Ok(())
     }
 
     /// Charges the decompressed size of a string.
     fn expand(&mut self, bytes: usize) -> Result<(), &'static str> {
-        self.expandable = self.expandable.checked_sub(bytes).ok_or("compressed strings exceed the total size limit")?;
+        self.expandable = self.expandable.checked_sub(bytes).ok_or(TOO_MUCH_MEMORY)?;
         self.take(bytes)
     }
 

@@ -71,6 +71,13 @@ pub enum RestoreError {
     Damaged(#[from] DecodeError),
 }
 
+impl RestoreError {
+    /// Returns whether decoding stopped at the memory budget, so that the payload may be valid.
+    pub fn is_too_large(&self) -> bool {
+        matches!(self, Self::Damaged(error) if error.reason == input::TOO_MUCH_MEMORY)
+    }
+}
+
 fn is_known_version(version: u16) -> bool {
     version <= REDIS_VERSION_MAX || version == VALKEY_VERSION
 }

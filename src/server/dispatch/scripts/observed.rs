@@ -37,7 +37,10 @@ impl Observed {
         let sections = usage.info_sections(values);
         let counts = usage.may_count_receivers(values) && Level::ALL_CLIENTS.is_in_force();
         let lists = usage.may_call_pubsub(values);
-        session.may_have_published |= usage.is_told_to_publish(values);
+        let is_told = usage.is_told_to_publish(values);
+        // A command whose name the script computes, or reads from a key, may be PUBLISH too.
+        let counts_unseen = !is_told && usage.uses_variable_replies && Level::KNOWN_RECEIVERS.is_in_force();
+        session.may_have_published |= is_told || counts_unseen;
         let subscriptions = (counts || lists).then(|| {
             let (pubsub, is_local) = (&*server.pubsub, server.redirects(session));
             let predicted = if counts { usage.channels(values, FEW) } else { Some(Vec::new()) };
@@ -57,9 +60,11 @@ impl Observed {
                     pubsub.count(Subscription::Pattern)
                 },
                 channels: [of(Subscription::Channel), of(Subscription::ShardChannel)],
-                of_patterns: counts.then_some(patterns),
+                of_patterns: (counts || counts_unseen).then_some(patterns),
             }
         });
+        let subscriptions =
+            subscriptions.or_else(|| counts_unseen.then(|| very_few(&server.pubsub, server.redirects(session))));
         Self {
             info: if sections.is_empty() { None } else { info(server, session, &sections) },
             subscriptions: subscriptions.map(|subscriptions| subscriptions.encode()),
@@ -73,6 +78,16 @@ fn info(server: &Arc<Server>, session: &mut Session, sections: &[&[u8]]) -> Opti
     let reply = reply.into_vec();
     let text = ReplyReader::new(&reply).bulk();
     Some(if reply.starts_with(b"=") { &text["txt:".len()..] } else { text }.to_vec())
+}
+
+/// Returns the counts for a call that is unlikely to publish. Beyond `VERY_FEW` channels, its PUBLISH fails instead.
+fn very_few(pubsub: &PubSub, is_local: bool) -> Subscriptions {
+    let of = |kind| all(pubsub, (kind, is_local), VERY_FEW).unwrap_or_default();
+    Subscriptions {
+        patterns: pubsub.count(Subscription::Pattern),
+        channels: [of(Subscription::Channel), of(Subscription::ShardChannel)],
+        of_patterns: Some(of(Subscription::Pattern)),
+    }
 }
 
 /// Returns the subscriber counts of all channels of one kind, if they are within the limits.
