@@ -111,6 +111,18 @@ impl Declared {
         Ok(())
     }
 
+    /// Returns a user whose password this configuration has replaced, but for whom `users` still accepts the one of the
+    /// `previous` configuration. Commands have then set the new password and gone back, before or after the edit.
+    pub fn unapplied_replacement(&self, previous: &Self, users: &Users) -> Result<Option<Vec<u8>>, AclError> {
+        let (old, new) = (previous.users()?, self.users()?);
+        let keeps_old = |name: &Vec<u8>| {
+            let [old, new, current] = [&old, &new, users].map(|it| it.get(name).map_or(&[][..], |user| user.hashes()));
+            users.get(name).is_some_and(|user| user.is_enabled())
+                && old.iter().any(|hash| current.contains(hash) && !new.contains(hash))
+        };
+        Ok(self.rejected_by(users, &Revoked::default())?.into_iter().find(keeps_old))
+    }
+
     /// Returns the names of the users that have a declared password which `users` does not accept, and which is not
     /// in `revoked`.
     pub fn rejected_by(&self, users: &Users, revoked: &Revoked) -> Result<Vec<Vec<u8>>, AclError> {

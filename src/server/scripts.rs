@@ -34,7 +34,7 @@ use crate::types::Db;
 pub(super) const LIBRARY: &str = "lua/library/";
 pub(super) const SCRIPT: &str = "lua/script/";
 const FLUSHED: &str = "lua/flushed";
-/// Timeout for a metadata change, including retries.
+/// Timeout for changing the metadata or catching up with it, including retries.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_millis(20);
 
@@ -224,6 +224,20 @@ impl Server {
             Ok(changed.map(|(library, text)| (format!("{LIBRARY}{}", library.name), text)).collect())
         })
         .await
+    }
+
+    /// Waits until this node has every metadata change that was acknowledged before this call.
+    pub(super) async fn catch_up_with_metadata(&self) -> Result<(), NodeError> {
+        let deadline = Instant::now() + CHANGE_TIMEOUT;
+        while let Some(node) = self.cluster.as_ref()
+            && let Err(error) = node.current_epoch().await
+        {
+            if Instant::now() >= deadline {
+                return Err(error);
+            }
+            tokio::time::sleep(RETRY).await;
+        }
+        Ok(())
     }
 
     /// Commits the changes that `decide` computes from the current metadata, and retries after a conflict.

@@ -364,8 +364,8 @@ impl Subscriber for Server {
         self.know_keyspaces(lists);
     }
 
-    fn obey_restore(&self) {
-        self.obey_restore();
+    fn close_if_loading(&self) {
+        self.close_if_loading();
     }
 
     fn answer(
@@ -387,7 +387,7 @@ impl Subscriber for Server {
         Box::pin(async move { pause.is_none() || self.settle().await })
     }
 
-    fn obey(&self, setting: &str, value: &str) -> Result<(), SettingError> {
+    fn apply_setting(&self, setting: &str, value: &str) -> Result<(), SettingError> {
         let set = self.settings.set_many(&[(setting, value)], Origin::Local, |_changed| {
             self.apply_settings();
             Ok(())

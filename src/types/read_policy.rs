@@ -42,6 +42,11 @@ impl ReadPolicy {
         matches!(self, Self::Follower | Self::Stale)
     }
 
+    /// Returns whether each read is confirmed with a quorum, so that it trusts no clock.
+    pub fn asks_majority(self) -> bool {
+        matches!(self, Self::ReadIndex | Self::Follower)
+    }
+
     /// Returns the weakest policy that satisfies both. `Lease` needs the leader and `Follower` trusts no clock, so
     /// together they need `ReadIndex`.
     #[must_use]

@@ -227,6 +227,34 @@ def test_a_password_that_was_revoked_after_the_edit_stays_revoked(server):
     assert accepted(node, "a b c") == "c"
 
 
+def test_a_revoked_password_cannot_leave_the_one_that_it_replaces_valid(server):
+    node = server(start=False)
+    configure(node, "file", "a")
+    restart(node)
+    call(node, "a", "CONFIG SET requirepass b")
+    call(node, "b", "CONFIG SET requirepass a")
+    configure(node, "file", "b")
+    assert "a password that a command has revoked" in refusal(node)
+    configure(node, "file", "c")
+    restart(node)
+    assert accepted(node, "a b c") == "c"
+
+
+@pytest.mark.heavy
+def test_a_node_whose_new_password_was_revoked_does_not_serve_with_the_old_one(cluster):
+    first, second, _ = nodes = cluster(settings=SECRET).nodes
+    configure(first, "file", "a")
+    wait_applied(first)
+    wait_accepted(nodes, "a")
+    change(second, "a", "CONFIG SET requirepass b")
+    change(second, "b", "CONFIG SET requirepass a")
+    configure(first, "file", "b")
+    assert "a password that a command has revoked" in refusal(first)
+    configure(first, "file", "c")
+    restart(first)
+    wait_accepted(nodes, "c")
+
+
 def test_only_the_configured_password_goes_with_its_setting(server):
     node = server({"requirepass": "a"}, start=False)
     restart(node)

@@ -40,6 +40,8 @@ def unlogged_requests(a, b):
         (("SUNION", a, b), []),
         (("EVAL_RO", "return redis.call('EXISTS', unpack(KEYS))", 2, a, b), 0),
         (("MEMORY", "USAGE", a), None),
+        (("FUNCTION", "LIST"), []),
+        (("FT._LIST",), []),
     ]
     block = [("MULTI",), ("GET", a), ("GET", b), ("EXEC",)]
     return [([command], reply) for command, reply in commands] + [(block, [None, None])]

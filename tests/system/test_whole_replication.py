@@ -6,7 +6,8 @@ import threading
 
 import pytest
 import test_redis_replication
-from harness import HOST, Client, ReplyError, wait_until
+from backups import Archive
+from harness import HOST, Client, ReplyError, info, wait_until
 from test_copy_sources import encode
 from test_extension_transfer import FILTER
 from test_redis_files import aux, rdb, string
@@ -87,6 +88,31 @@ def test_a_half_loaded_full_sync_stays_closed_until_it_is_accepted(server, maste
     assert_closed(node.start())
     node.call("REPLICAOF", "NO", "ONE", "FORCE")
     assert node.call("MGET", "first", "last") == [b"v", None]
+
+
+def test_a_half_loaded_full_sync_does_not_replace_the_last_save(server, master):
+    node = server({"appendonly": "no", "save": "1 1"})
+    node.call("SAVE")
+    saved = (node.directory / "dump.rdb").read_bytes()
+    begin_load(node, master(FILE)[0])
+    loaded_at = int(info(node, "server")["uptime_in_seconds"])
+    wait_until("the save point is overdue", lambda: int(info(node, "server")["uptime_in_seconds"]) > loaded_at + 2)
+    assert node.stop() == 0
+    assert (node.directory / "dump.rdb").read_bytes() == saved
+
+
+def test_a_half_loaded_full_sync_gets_no_backup_mark(server, master, tmp_path):
+    archive = Archive(tmp_path)
+    node = server(archive.settings)
+    wait_until("a mark", lambda: archive.mark(node, "empty"))
+    port, released = master(FILE)
+    begin_load(node, port)
+    with pytest.raises(ReplyError, match="only some keys"):
+        node.call("BACKUP", "MARK", "half")
+    released.set()
+    wait_until("a mark", lambda: archive.mark(node, "whole"))
+    archive.restore(target := server(), "--mark", "whole")
+    assert target.call("EXISTS", "first", "last") == 2
 
 
 LOSSES = {

@@ -137,7 +137,7 @@ pub(super) fn unfence(node: &Node) -> anyhow::Result<String> {
     Ok("writes are accepted again; they are not backed up until you change backup-url or run 'take-over'\n".to_owned())
 }
 
-/// What a node that has not been replaced knows of its own backups.
+/// The backups that a node knows to be its own, unless it has been replaced.
 pub(super) struct OwnBackups {
     pub(super) chain: String,
     pub(super) last_full: UnixMs,

@@ -16,7 +16,6 @@ use super::marks;
 use super::state::Backups;
 use crate::backup::utc;
 use crate::clock;
-use crate::cluster::metadata::state::RESTORE;
 use crate::cluster::node::pause::ClientPause;
 use crate::cluster::node::{ClusterNode, services};
 use crate::cluster::relay::pauses::pause_cluster;
@@ -147,16 +146,16 @@ impl Backups {
         Ok(())
     }
 
-    /// Returns false for a server that is not the archive's writer, or whose data is an unfinished restore.
+    /// Returns false for a server that is not the archive's writer, or whose data is only half loaded.
     fn archives_writes(&self) -> bool {
-        let is_restoring = self.metadata().is_none_or(|metadata| metadata.get(RESTORE).is_some());
+        let is_whole = self.metadata().is_some_and(|metadata| !self.is_half_loaded(&metadata));
         let is_writer = match self.record().filter(|record| record.url == self.options.url) {
             Some(record) => record.is_claimed || !matches!(self.storage.found(&record), Some(Found::Diverged(_))),
             // A cluster adopts a URL only when all nodes have restarted with it, and a standalone server at once.
             None => self.node().is_none(),
         };
         let is_on = self.options.is_continuous && Level::BACKUP.is_in_force();
-        is_on && is_writer && !is_restoring && !self.is_replaced() && !self.is_fenced()
+        is_on && is_writer && is_whole && !self.is_replaced() && !self.is_fenced()
     }
 
     /// Makes the present state restorable, or returns why it is not.

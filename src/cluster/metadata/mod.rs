@@ -35,6 +35,7 @@ use self::state::ClusterState;
 use crate::codec::{Decode, Encode};
 use crate::ordered::IntoTree;
 use crate::raft::{Group, GroupError, GroupOptions, ProposeError, SharedLog, SnapshotJob, StateMachine};
+use crate::stats::import_hold::ImportHold;
 use crate::storage::KeyspaceRules;
 use crate::types::{LogIndex, NodeId, ShardId};
 
@@ -303,6 +304,12 @@ impl Metadata {
 
     pub async fn snapshot(&self) -> Result<(), MetadataError> {
         self.group.snapshot().await.map(|_index| ()).map_err(|error| raft_error(&error))
+    }
+
+    /// Returns whether a live import has loaded only a part of a full sync.
+    pub fn is_loading_import(&self, hold: &ImportHold) -> bool {
+        // A node may learn of the import from the metadata before it sets its hold.
+        (hold.is_held() || self.state().import.is_some()) && self.get(state::IMPORT_LOADING).is_some()
     }
 
     pub async fn shutdown(&self) {

@@ -70,6 +70,9 @@ const MEMBER_PORTS: &str = "cluster/member-ports";
 const PAUSED: &str = "cluster/paused";
 const REPLICAS: &str = "cluster/replicas";
 pub const RESTORE: &str = "cluster/restore";
+/// Set from before a live import's full sync deletes the old keys until the files of all masters are loaded. The record
+/// means nothing once the import has ended, so a forced end need not remove it.
+pub const IMPORT_LOADING: &str = "cluster/import-loading";
 const RING: &str = "cluster/ring";
 const SHARDING: &str = "cluster/sharding";
 const DETAILS: &str = "details/";

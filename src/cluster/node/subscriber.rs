@@ -59,10 +59,10 @@ pub trait Subscriber: Send + Sync + 'static {
     /// Registers the lists of keyspace rules that shards may use. Called before a new list moves keys between engines.
     fn know_keyspaces(&self, lists: &[Arc<KeyspaceRules>]);
     /// Blocks clients' access to the data if the metadata shows a restore in progress.
-    fn obey_restore(&self);
+    fn close_if_loading(&self);
     /// Starts a pause, or ends it on `None`. The future waits for writes in flight, and returns whether they finished.
     fn apply_pause(self: Arc<Self>, pause: Option<ClientPause>) -> BoxFuture<'static, bool>;
     fn answer(self: Arc<Self>, node: NodeId, question: ClientQuestion) -> BoxFuture<'static, Vec<Vec<u8>>>;
     /// Applies a cluster-wide setting. Fails if this node does not know the setting or cannot apply it.
-    fn obey(&self, setting: &str, value: &str) -> Result<(), SettingError>;
+    fn apply_setting(&self, setting: &str, value: &str) -> Result<(), SettingError>;
 }

@@ -41,7 +41,7 @@ pub(super) struct Failures {
     silent_rounds: u32,
     /// The number of rounds since the last chunk.
     quiet_rounds: u32,
-    /// What a crash of the process that sent the last chunk has lost. A restart may be noticed much later.
+    /// The gap that a crash of the last chunk's sender would leave. A restart may be noticed much later.
     last_heartbeat: Option<Gap>,
     /// Counts down from the last round in which the node could publish notifications.
     notifying_rounds: u32,

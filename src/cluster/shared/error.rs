@@ -32,6 +32,11 @@ pub enum SharedError {
     )]
     OtherPassword(String),
     #[error(
+        "the configuration gives the user {0} a password that a command has revoked, and the password that it replaces is \
+         still valid; configure the valid password again, or one that was never used"
+    )]
+    RevokedPassword(String),
+    #[error(
         "this node's configuration disables the default user, but the cluster admits anyone as that user: start the \
          node without that line, run 'ACL SETUSER default off', and then put the line back"
     )]

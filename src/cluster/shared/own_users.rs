@@ -53,11 +53,14 @@ impl OwnUsers {
         self.declared.apply_to_cluster(previous, &revoked.since(version), users).map_err(SharedError::InvalidUsers)
     }
 
-    /// Fails if a configured password is unknown to the cluster, and no previous configuration shows whether it is new
-    /// or outdated. Applying an outdated one would undo a revocation, and ignoring a new one would keep the old one.
+    /// Fails if a configured password is unknown to the cluster, and the previous configuration does not show whether it
+    /// is new or outdated. Applying an outdated one would undo a revocation, and ignoring a new one would keep the old
+    /// one.
     pub(super) fn check(&self, revoked: &Revoked, users: &Users) -> Result<(), SharedError> {
-        if self.previous.is_some() {
-            return Ok(());
+        if let Some(previous) = &self.previous {
+            let user =
+                self.declared.unapplied_replacement(&previous.declared, users).map_err(SharedError::InvalidUsers)?;
+            return user.map_or(Ok(()), |name| Err(SharedError::RevokedPassword(key(&name).to_string())));
         }
         if let Some(name) = self.declared.rejected_by(users, revoked).map_err(SharedError::InvalidUsers)?.first() {
             return Err(SharedError::OtherPassword(key(name).to_string()));

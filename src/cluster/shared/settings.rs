@@ -116,7 +116,7 @@ impl ClusterNode {
                 last_applied.remove(name);
                 let is_unset = self.state().is_none_or(|state| !state.settings.contains_key(name));
                 if let Some(value) = configured.get(name).filter(|_| is_unset) {
-                    server.obey(name, value)?;
+                    server.apply_setting(name, value)?;
                 }
             }
         }
@@ -169,13 +169,13 @@ impl ClusterNode {
 
     /// `is_current` means that the metadata has caught up since the node started.
     fn apply_settings(&self, server: &dyn Subscriber, is_current: bool) -> Result<(), SharedError> {
-        server.obey_restore();
+        server.close_if_loading();
         let mut last_applied = self.shared.applied.lock();
         // Read under the lock, so that an older value is never applied after a newer one.
         let Some(state) = self.state() else { return Ok(()) };
         for (name, _) in last_applied.extract_if(.., |name, _| !state.settings.contains_key(name)) {
             let configured = self.shared.configured.lock().get(name.as_str()).cloned();
-            configured.map_or(Ok(()), |value| server.obey(&name, &value))?;
+            configured.map_or(Ok(()), |value| server.apply_setting(&name, &value))?;
         }
         for (name, value) in &state.settings {
             if last_applied.get(name) == Some(value) {
@@ -184,7 +184,7 @@ impl ClusterNode {
             if let Some(setting) = Setting::named(name) {
                 self.note_override(setting, value);
             }
-            server.obey(name, value).map_err(|error| SharedError::SettingRefused(name.clone(), error))?;
+            server.apply_setting(name, value).map_err(|error| SharedError::SettingRefused(name.clone(), error))?;
             tracing::info!(setting = %name, %value, "applied a cluster-wide setting");
             last_applied.insert(name.clone(), value.clone());
         }

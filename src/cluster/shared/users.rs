@@ -68,12 +68,12 @@ impl List {
 
 /// Installs users on this node. The flag is set until the list is confirmed: until then, a client may have
 /// authenticated with a password that the cluster had already removed.
-pub type Obey = Box<dyn Fn(Users, bool) + Send + Sync>;
+pub type SetUsers = Box<dyn Fn(Users, bool) + Send + Sync>;
 
 /// Keeps this node's users in sync with the cluster's list.
 pub struct SharedUsers {
     node: Arc<ClusterNode>,
-    obey: Obey,
+    set_users: SetUsers,
     last_applied: tokio::sync::Mutex<List>,
     /// This node's configuration, until the list includes its changes.
     pending: Mutex<Option<OwnUsers>>,
@@ -88,7 +88,11 @@ pub struct SharedUsers {
 impl SharedUsers {
     /// Applies the copy in the data directory, and starts following the metadata. Fails if the copy is unreadable.
     /// `declared` is the node's configuration, unless that is not to reach the cluster.
-    pub fn start(node: &Arc<ClusterNode>, declared: Option<Declared>, obey: Obey) -> Result<Arc<Self>, SharedError> {
+    pub fn start(
+        node: &Arc<ClusterNode>,
+        declared: Option<Declared>,
+        set_users: SetUsers,
+    ) -> Result<Arc<Self>, SharedError> {
         let previous = Applied::read(&node.factory.dir)?;
         let path = copy_path(node);
         let list = match std::fs::read(&path).and_then(|bytes| codec::decode::<List>(&bytes)) {
@@ -99,7 +103,7 @@ impl SharedUsers {
         let copied = (list.version > 0).then(|| list.users()).transpose()?;
         let shared = Arc::new(Self {
             node: Arc::clone(node),
-            obey,
+            set_users,
             is_newcomer: node.metadata().is_none() && list.version == 0,
             last_applied: list.into(),
             pending: Mutex::new(declared.map(|declared| OwnUsers { declared, previous })),
@@ -224,7 +228,12 @@ impl SharedUsers {
         };
         match edited {
             Ok(()) => {}
-            Err(error @ (SharedError::OtherPassword(_) | SharedError::OpenCluster | SharedError::UsersTooLarge)) => {
+            Err(
+                error @ (SharedError::OtherPassword(_)
+                | SharedError::RevokedPassword(_)
+                | SharedError::OpenCluster
+                | SharedError::UsersTooLarge),
+            ) => {
                 let _ = self.refusal.set(error);
                 return Ok(true);
             }
@@ -263,7 +272,7 @@ impl SharedUsers {
         if let Some(own) = pending {
             own.apply(revoked(&self.node)?, &mut users)?;
         }
-        (self.obey)(users, !self.is_confirmed());
+        (self.set_users)(users, !self.is_confirmed());
         Ok(())
     }
 

@@ -9,6 +9,7 @@ use super::error::UsersError;
 use super::stored::StoredUsers;
 use crate::acl::{AclError, Channels, DEFAULT_USER, Declared, Revoked, User, Users};
 use crate::cluster::node::access::{Access, Unguarded};
+use crate::cluster::shared::error::SharedError;
 use crate::cluster::shared::own_users::log_outdated;
 use crate::cluster::shared::users::SharedUsers;
 use crate::command::find;
@@ -21,6 +22,7 @@ use crate::server::connection::clients::Client;
 use crate::server::connection::session::Session;
 use crate::settings::{Setting, Settings};
 use crate::types::Db;
+use crate::types::text::key;
 
 /// Returns the channels that a new user may use.
 pub(in crate::server) fn default_channels(settings: &Settings) -> Channels {
@@ -89,6 +91,12 @@ impl Server {
         let users = match previous.as_ref().zip(users).filter(|_| !is_recovering) {
             Some((previous, mut users)) => {
                 declared.apply(&previous.declared, &previous.revoked, &mut users)?;
+                // A cluster's users may be newer than the stored ones, so its members check this later.
+                if self.cluster.is_none()
+                    && let Some(name) = declared.unapplied_replacement(&previous.declared, &users)?
+                {
+                    return Err(SharedError::RevokedPassword(key(&name).to_string()).into());
+                }
                 users
             }
             None => declared.users()?,
@@ -120,15 +128,15 @@ impl Server {
     /// On a cluster node, starts applying the cluster's user list.
     pub(in crate::server) fn share_users(self: &Arc<Self>) -> Result<(), UsersError> {
         if let Some(node) = self.cluster.as_ref() {
-            let (server, obeys) = (Arc::downgrade(self), self.settings.bool(Setting::ObeyClusterUsers));
-            let obey = move |users, is_catching_up| {
-                if let Some(server) = server.upgrade().filter(|_| obeys) {
+            let (server, follows_cluster) = (Arc::downgrade(self), self.settings.bool(Setting::ObeyClusterUsers));
+            let set_users = move |users, is_catching_up| {
+                if let Some(server) = server.upgrade().filter(|_| follows_cluster) {
                     server.set_users(users, is_catching_up);
                     tracing::info!("applied the cluster's ACL users");
                 }
             };
-            let declared = obeys.then(|| self.acl.stored.lock().declared.clone());
-            let _ = self.acl.shared.set(SharedUsers::start(node, declared, Box::new(obey))?);
+            let declared = follows_cluster.then(|| self.acl.stored.lock().declared.clone());
+            let _ = self.acl.shared.set(SharedUsers::start(node, declared, Box::new(set_users))?);
         }
         Ok(())
     }

@@ -50,11 +50,9 @@ pub(super) fn script(call: &mut Call<'_>) -> Executed {
 
 pub(super) fn function(call: &mut Call<'_>) -> Executed {
     match (call.subcommand().as_str(), call.args.len()) {
-        ("DUMP", _) => {
-            let known = call.server.known_scripts();
-            call.reply().bulk(&functions::dump(known.libraries.iter().map(|library| &*library.source.text)));
-            DONE
-        }
+        ("DUMP", _) => read_libraries(call, |libraries, reply| {
+            reply.bulk(&functions::dump(libraries.iter().map(|library| &*library.source.text)))
+        }),
         ("HELP", _) => call.help("FUNCTION"),
         ("KILL", _) => kill(call, true),
         ("LIST", _) => list(call),
@@ -72,6 +70,23 @@ pub(in crate::server) fn is_mode(args: &[&[u8]]) -> bool {
 
 fn late_bulk(text: &str) -> LateReply {
     format!("${}\r\n{text}\r\n", text.len()).into_bytes().into()
+}
+
+/// Replies from the libraries. If the read policy asks for it, the node first learns of all acknowledged changes.
+fn read_libraries(call: &mut Call<'_>, write: impl FnOnce(&Libraries, &mut Reply<'_>) + Send + 'static) -> Executed {
+    let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
+    if server.cluster.is_none() || !server.policy_for(call.session, call.session.db, []).asks_majority() {
+        write(&server.known_scripts().libraries, &mut call.reply());
+        return DONE;
+    }
+    Ok(Some(Box::pin(async move {
+        if let Err(error) = server.catch_up_with_metadata().await {
+            return late_error(protocol, &format!("CLUSTERDOWN cannot read the functions: {error}"));
+        }
+        let mut out = Vec::new();
+        write(&server.known_scripts().libraries, &mut Reply::new(&mut out, protocol));
+        out.into()
+    })))
 }
 
 /// Changes the libraries. The change is paused or rejected whenever the write command `like` would be.
@@ -220,9 +235,13 @@ fn list(call: &mut Call<'_>) -> Executed {
             return Err(CommandError::Text(format!("ERR Unknown argument {}", lossy(arg))));
         }
     }
-    let (known, pattern) = (call.server.known_scripts(), glob::Pattern::new(pattern.unwrap_or(b"*"), true));
-    let libraries: Vec<_> = known.libraries.iter().filter(|library| pattern.matches(library.name.as_bytes())).collect();
-    let reply = &mut call.reply();
+    let pattern = pattern.unwrap_or(b"*").to_vec();
+    read_libraries(call, move |libraries, reply| write_list(libraries, &pattern, with_code, reply))
+}
+
+fn write_list(libraries: &Libraries, pattern: &[u8], with_code: bool, reply: &mut Reply<'_>) {
+    let pattern = glob::Pattern::new(pattern, true);
+    let libraries: Vec<_> = libraries.iter().filter(|library| pattern.matches(library.name.as_bytes())).collect();
     reply.array(libraries.len());
     for library in libraries {
         reply.map(3 + usize::from(with_code));
@@ -244,7 +263,6 @@ fn list(call: &mut Call<'_>) -> Executed {
             reply.bulk(&library.source.text);
         }
     }
-    DONE
 }
 
 fn bulks(reply: &mut Reply<'_>, texts: &[&str]) {

@@ -35,7 +35,7 @@ pub(super) struct Parser {
     pub(super) chunks: Option<mpsc::Sender<Chunk>>,
 }
 
-/// What an RDB file says about search indexes, which modules store outside the keys.
+/// An RDB file's evidence of search indexes, which modules store outside the keys.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Indexes {
     None,

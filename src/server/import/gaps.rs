@@ -5,13 +5,11 @@
 
 use super::source::Fault;
 use crate::cluster::metadata::Metadata;
+use crate::cluster::metadata::state::IMPORT_LOADING;
 use crate::level::Level;
 use crate::server::Server;
 use crate::settings::Setting;
 
-/// A metadata record, set from before a full sync deletes the old keys until the files of all masters are loaded. It
-/// means nothing once the import has ended, so a forced end need not remove it.
-const LOADING_RECORD: &str = "cluster/import-loading";
 const LOGGED_MAX: u64 = 1000;
 
 pub(in crate::server) const HALF_LOADED: &str = "LOADING a live import has loaded only some keys; if its import_state is \
@@ -39,11 +37,7 @@ impl Server {
     }
 
     pub(in crate::server) fn is_loading_import(&self) -> bool {
-        self.metadata().is_some_and(|metadata| {
-            // A node may learn of the import from the metadata before it sets its hold.
-            (self.counters.import.is_held() || metadata.state().import.is_some())
-                && metadata.get(LOADING_RECORD).is_some()
-        })
+        self.metadata().is_some_and(|metadata| metadata.is_loading_import(&self.counters.import))
     }
 
     /// Closes or reopens the data on all nodes.
@@ -54,11 +48,11 @@ impl Server {
         let value = is_loading.then(|| vec![1]);
         let changes = |metadata: &Metadata| {
             Ok(Vec::from_iter(
-                (metadata.get(LOADING_RECORD) != value).then(|| (LOADING_RECORD.to_owned(), value.clone())),
+                (metadata.get(IMPORT_LOADING) != value).then(|| (IMPORT_LOADING.to_owned(), value.clone())),
             ))
         };
         self.change_metadata(changes).await.map_err(|error| Fault::FullResync(error.to_string()))?;
-        self.obey_restore();
+        self.close_if_loading();
         Ok(())
     }
 }

@@ -91,7 +91,7 @@ impl Server {
 
     /// During a restore or the load of a live import, makes all sessions check for it. A restore also disconnects
     /// blocked clients, which would pop restored data.
-    pub(in crate::server) fn obey_restore(&self) {
+    pub(in crate::server) fn close_if_loading(&self) {
         let is_restoring = self.restore_record().is_some();
         if !is_restoring && !self.is_loading_import() {
             return;
@@ -219,7 +219,7 @@ impl Server {
             self.current_restore_record().await?;
             let state = metadata.state();
             if state.restore.as_ref() == record {
-                self.obey_restore();
+                self.close_if_loading();
                 return Ok(());
             }
             if owner.is_some_and(|owner| state.restore.as_ref().is_none_or(|other| other.owner != owner)) {

@@ -61,7 +61,7 @@ impl Server {
 
     pub(in crate::server) fn save_if_due(self: &Arc<Self>) {
         let points = self.settings.save_points();
-        if points.is_empty() || self.snapshot_running() {
+        if points.is_empty() || self.snapshot_running() || self.is_half_loaded() {
             return;
         }
         if self.remote_counts.take_turn() {
@@ -81,7 +81,12 @@ impl Server {
 
     /// Returns whether a shutdown writes an RDB file, given its SAVE and NOSAVE options.
     pub(in crate::server) fn saves_on_shutdown(&self, save: bool, no_save: bool) -> bool {
-        save || (!no_save && !self.settings.save_points().is_empty())
+        (save || (!no_save && !self.settings.save_points().is_empty())) && !self.is_half_loaded()
+    }
+
+    /// Returns whether a restore or a live import has loaded only some keys. An RDB file would pass them off as all.
+    fn is_half_loaded(&self) -> bool {
+        self.restore_record().is_some() || self.is_loading_import()
     }
 
     /// Writes the RDB file, and then takes a snapshot of every replica. Fails if a save is already in progress.
@@ -151,7 +156,12 @@ impl Server {
             Occasion::Plain | Occasion::Redirected => Scope::Node,
             Occasion::Exit => Scope::StoppingNode,
         };
+        let was_half_loaded = self.is_half_loaded();
         let images = self.complete_images(&scope, None).await?;
+        // A load may begin or end while the images are taken.
+        if was_half_loaded || self.is_half_loaded() {
+            return Err(error::ImageError::HalfLoaded.into());
+        }
         let (mut name, slots) = (self.settings.string(Setting::Dbfilename).to_string(), images.covered.len());
         if occasion == Occasion::Exit && self.covers_other_nodes() && !images.covered.is_all() {
             name.insert_str(0, "node-");

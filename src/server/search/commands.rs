@@ -122,7 +122,10 @@ impl Command {
             }
             "FT.CURSOR" => self.cursor(Arguments(&args[1..])).await,
             "FT._LIST" => {
-                let catalog = self.server.catalog();
+                let catalog = match self.options.policy.asks_majority() {
+                    true => self.server.current_catalog().await?,
+                    false => self.server.catalog(),
+                };
                 Ok(self.set(catalog.indexes().filter(|it| self.check(it, false).is_ok()).map(|it| it.name()).collect()))
             }
             "FT.ALIASLIST" if self.index(args[1]).await?.name() != args[1] => {

@@ -7,7 +7,6 @@ use crate::clock;
 use crate::cluster::metadata::Metadata;
 use crate::command::{CommandError, CommandSpec, Replacement};
 use crate::level::Level;
-use crate::limits::FORWARD_RETRY;
 use crate::search::{Catalog, Definition, RECORDS, Result, SearchError};
 use crate::server::Server;
 use crate::shard;
@@ -15,7 +14,6 @@ use crate::types::Db;
 
 /// The poll interval, which bounds how long a new replica waits for its index definitions.
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(200);
-const METADATA_WAIT_MAX: Duration = Duration::from_secs(5);
 
 impl From<CommandError> for SearchError {
     fn from(error: CommandError) -> Self {
@@ -55,16 +53,9 @@ impl Server {
 
     /// Like `catalog`, but includes every change acknowledged before this call.
     pub(super) async fn current_catalog(&self) -> Result<Arc<Catalog>> {
-        let deadline = clock::instant() + METADATA_WAIT_MAX;
-        while let Some(node) = self.cluster.as_ref()
-            && let Err(error) = node.current_epoch().await
-        {
-            if clock::instant() >= deadline {
-                return Err(SearchError::Unavailable(format!("CLUSTERDOWN cannot read the list of indexes: {error}")));
-            }
-            tokio::time::sleep(FORWARD_RETRY).await;
-        }
-        Ok(self.catalog())
+        let unavailable =
+            |error| SearchError::Unavailable(format!("CLUSTERDOWN cannot read the list of indexes: {error}"));
+        self.catch_up_with_metadata().await.map(|()| self.catalog()).map_err(unavailable)
     }
 
     /// Executes a command that changes index definitions, if `allows` accepts each affected index. The command's name

@@ -18,7 +18,6 @@ use super::taking::{MarkError, take_with_retry};
 use crate::backup::{Label, LastFlush};
 use crate::cluster::backup::error::BackupError;
 use crate::cluster::backup::state::Backups;
-use crate::cluster::metadata::state::RESTORE;
 use crate::cluster::node::{ClusterNode, services};
 use crate::codec::{self, Decode, Encode};
 use crate::level::Level;
@@ -59,7 +58,7 @@ async fn answer(backups: Arc<Backups>, request: Request) -> Answer {
                 backups.marks.outbox.lock().offer(mark);
                 Answer::Taken(time)
             }
-            Err(MarkError::Restoring) => Answer::Done,
+            Err(MarkError::HalfLoaded) => Answer::Done,
             Err(error) => Answer::Failed(error.to_string()),
         },
         Request::Label { time, label, primary } => {
@@ -190,7 +189,7 @@ impl Backups {
 
     /// Hands a flush to `record_forever`. A restore empties its target too, which does not count as a flush.
     fn note_flush(&self, flush: Unrecorded) {
-        if Level::RECORDED_FLUSHES.is_in_force() && self.metadata().is_some_and(|it| it.get(RESTORE).is_none()) {
+        if Level::RECORDED_FLUSHES.is_in_force() && self.metadata().is_some_and(|it| !self.is_half_loaded(&it)) {
             *self.marks.unrecorded.lock() = Some(flush);
             self.marks.flushed.notify_one();
         }

@@ -15,6 +15,7 @@ use super::upload::upload;
 use crate::backup::{ArchiveError, Label, Mark};
 use crate::clock;
 use crate::cluster::backup::state::Backups;
+use crate::cluster::metadata::Metadata;
 use crate::cluster::metadata::state::RESTORE;
 use crate::types::UnixMs;
 
@@ -32,8 +33,8 @@ pub(in crate::cluster::backup) enum MarkError {
     ShardsChanged,
     #[error("the clock was set back; try again after the next full backup")]
     ClockWentBack,
-    #[error("a restore is in progress")]
-    Restoring,
+    #[error("a restore or a live import has loaded only some keys")]
+    HalfLoaded,
     /// The server is starting or shutting down.
     #[error("cannot read the users and settings: {0}")]
     Meta(#[from] io::Error),
@@ -47,6 +48,11 @@ impl Backups {
         self.marks.describe.get_or_init(|| describe);
     }
 
+    /// Returns whether a restore or a live import has loaded only some keys. A restore of that state would serve them.
+    pub(in crate::cluster::backup) fn is_half_loaded(&self, metadata: &Metadata) -> bool {
+        metadata.get(RESTORE).is_some() || metadata.is_loading_import(&self.counters.import)
+    }
+
     /// Returns how long the last hold that this process coordinated took. No shard paused for longer.
     pub fn mark_pause_us(&self) -> u64 {
         self.marks.pause_us.load(Relaxed)
@@ -55,7 +61,7 @@ impl Backups {
 
 fn check(backups: &Backups) -> Result<(), MarkError> {
     let metadata = backups.metadata().filter(|_| backups.is_coordinator()).ok_or(MarkError::NotCoordinator)?;
-    metadata.get(RESTORE).map_or(Ok(()), |_| Err(MarkError::Restoring))
+    if backups.is_half_loaded(&metadata) { Err(MarkError::HalfLoaded) } else { Ok(()) }
 }
 
 /// Returns a mark of an instant after `asked`. Callers that asked before a mark began share it.

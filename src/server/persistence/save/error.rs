@@ -32,6 +32,8 @@ pub enum ImageError {
         "this node does not have a complete replica of every shard; below feature level 6, use a node that does, the member ports, or `kvorum import URL`"
     )]
     NeedsLevel,
+    #[error("a restore or a live import has loaded only some keys")]
+    HalfLoaded,
     #[error("some slots are migrating between shards")]
     Migrating,
     /// The shards could not be locked, and there is no other proof that the images contain no partial transaction.
