@@ -265,6 +265,12 @@ impl Level {
     pub(crate) const PLANNED_STOPS: Self = Self(9);
     /// The metadata and the backups record the last flush, and a script that may flush gets a mark.
     pub(crate) const RECORDED_FLUSHES: Self = Self(9);
+    /// A logged command needs no more memory than its leader has checked.
+    pub(crate) const FITTING_COMMANDS: Self = Self(9);
+    /// A forwarded request that waits for a lock holds no place on the bus, and ends with its client.
+    pub(crate) const BOUNDED_WAITS: Self = Self(9);
+    /// Subscriber counts travel in bounded pieces, and a starting node asks for them.
+    pub(crate) const COUNTS_IN_PIECES: Self = Self(9);
 
     /// The newest level that this build implements. It may still change; all earlier levels are released.
     pub const OF_BUILD: Self = Self(9);
