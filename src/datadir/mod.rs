@@ -478,7 +478,7 @@ fn claim(directory: &Path) -> Result<LockedFile, DataDirError> {
     };
     // The process ID is only informational, so a full disk must not prevent the start.
     match file.set_len(0).and_then(|()| writeln!(&*file, "{}", std::process::id())) {
-        Err(error) if error.kind() != io::ErrorKind::StorageFull => return Err(failed("write", &path)(error)),
+        Err(error) if !disk::is_full(error.kind()) => return Err(failed("write", &path)(error)),
         _ => {}
     }
     Ok(file)

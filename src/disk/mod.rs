@@ -54,6 +54,11 @@ pub fn free_bytes(path: &Path) -> Option<u64> {
     space(path).ok().map(|space| space.free_bytes)
 }
 
+/// Returns whether an error means that a disk is full, or that a quota is used up.
+pub fn is_full(error: io::ErrorKind) -> bool {
+    matches!(error, io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
 pub fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }

@@ -3,7 +3,11 @@
 use std::io;
 
 use crate::codec::DecodeError;
+use crate::disk;
 use crate::types::is_damage;
+
+/// The text of `EDQUOT`.
+pub(super) const QUOTA_EXCEEDED: &str = "Disk quota exceeded";
 
 pub type StorageResult<T> = Result<T, StorageError>;
 
@@ -69,14 +73,12 @@ impl StorageError {
 
     /// Returns whether freeing disk space would resolve the error.
     pub fn is_storage_full(&self) -> bool {
-        let full =
-            |error: &io::Error| matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
         match self {
-            Self::Io(error) | Self::BTree(heed::Error::Io(error)) => full(error),
+            Self::Io(error) | Self::BTree(heed::Error::Io(error)) => disk::is_full(error.kind()),
             // RocksDB reports the OS error only in the message text.
             Self::Lsm(error) => {
                 let text = error.as_ref();
-                text.contains("No space left on device") || text.contains("Disk quota exceeded")
+                text.contains("No space left on device") || text.contains(QUOTA_EXCEEDED)
             }
             Self::BTree(_) | Self::WrongType | Self::Corrupt { .. } | Self::TooNew { .. } => false,
         }

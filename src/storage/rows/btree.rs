@@ -140,7 +140,7 @@ impl BTreeStore {
 
     fn classify_error(&self, error: heed::Error) -> StorageError {
         if matches!(&error, heed::Error::Io(error) if error.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error()))
-            && self.has_less_room_than(FULL_DISK_BYTES)
+            && self.lacks_room()
         {
             // LMDB reports a short write as EIO.
             return StorageError::Io(io::Error::from(io::ErrorKind::StorageFull));
@@ -150,6 +150,16 @@ impl BTreeStore {
         }
         let text = format!("the B+ tree file has reached its limit of {} bytes (MDB_MAP_FULL)", self.map_bytes);
         StorageError::Io(io::Error::new(io::ErrorKind::StorageFull, text))
+    }
+
+    /// Returns whether the disk is nearly full. A quota shows only in a write, so this also writes a temporary file.
+    fn lacks_room(&self) -> bool {
+        let probe = || {
+            let mut file = tempfile::tempfile_in(&self.directory)?;
+            io::copy(&mut io::Read::take(io::repeat(1), FULL_DISK_BYTES), &mut file)?;
+            file.sync_data()
+        };
+        self.has_less_room_than(FULL_DISK_BYTES) || probe().is_err_and(|error| disk::is_full(error.kind()))
     }
 
     fn has_less_room_than(&self, bytes: u64) -> bool {

@@ -19,6 +19,8 @@ mod gaps;
 mod geometry;
 #[allow(unsafe_code, reason = "memory that the allocator does not count; see the module")]
 mod mapping;
+#[allow(unsafe_code, reason = "the crate has no event listeners; see the module")]
+mod quota;
 mod row_cache;
 mod view;
 
@@ -40,6 +42,7 @@ pub(super) use view::walk_rows;
 
 use compactions::{Compactions, LAST_LEVEL};
 use geometry::{Geometry, LEVEL_0_TRIGGER};
+use quota::Quota;
 use row_cache::RowCache;
 use view::{LsmView, ReadCaches};
 
@@ -170,6 +173,7 @@ pub(super) struct LsmStore {
     dead_rows: Arc<DeadRows>,
     shortcuts: ReadCaches,
     damage: DamageReport,
+    quota: Arc<Quota>,
 }
 
 impl LsmStore {
@@ -177,7 +181,9 @@ impl LsmStore {
         crate::disk::create_dir_all(path)?;
         let shared = shared(options);
         let geometry = Geometry::for_disk(crate::disk::space(path).map_or(u64::MAX, |space| space.total_bytes));
-        let db = Arc::new(DB::open(&database_options(shared, options.lsm_files_max, geometry)?, path)?);
+        let mut database_options = database_options(shared, options.lsm_files_max, geometry)?;
+        let quota = Quota::listen(&mut database_options);
+        let db = Arc::new(DB::open(&database_options, path)?);
         let compactions = Compactions::new(geometry);
         compactions.limit_threads(&db);
         shared.open.fetch_add(1, Ordering::Relaxed);
@@ -193,7 +199,21 @@ impl LsmStore {
             dead_rows: Arc::default(),
             shortcuts: ReadCaches::new(&shared.rows),
             damage: DamageReport::default(),
+            quota,
         })
+    }
+
+    /// Fails until the flushes and compactions that have met a disk quota have caught up.
+    fn check_quota(&self) -> StorageResult<()> {
+        if !self.quota.is_exceeded() {
+            return Ok(());
+        }
+        self.start_memtable_flush()?;
+        if self.property(properties::NUM_IMMUTABLE_MEM_TABLE) > 0 || self.compactions.are_behind(&self.db) {
+            return Err(io::Error::from(io::ErrorKind::QuotaExceeded).into());
+        }
+        self.quota.clear();
+        Ok(())
     }
 
     /// Starts a flush if the memtable is full or has too many range deletions, or if the shared budget is nearly used
@@ -279,6 +299,7 @@ fn flush_failed() -> StorageError {
 
 impl Drop for LsmStore {
     fn drop(&mut self) {
+        self.quota.close();
         // RocksDB flushes its memtables when it is closed, so sync the log first.
         if let Err(error) = self.log.run() {
             tracing::warn!(%error, "the log could not be synced before an engine was closed");
@@ -293,6 +314,7 @@ impl OrderedStore for LsmStore {
     }
 
     fn write(&self, rows: &Rows, removed: &[RowRange]) -> StorageResult<()> {
+        self.check_quota()?;
         self.flush_memtable_if_large()?;
         let mut batch = WriteBatch::default();
         for range in removed {
@@ -316,12 +338,13 @@ impl OrderedStore for LsmStore {
         let errors = self.property(properties::BACKGROUND_ERRORS);
         let begun = self.start_memtable_flush();
         let (db, closed) = (Arc::clone(&self.db), Arc::clone(&self.closed));
-        let wanted = closed.load(Ordering::Acquire);
+        let (wanted, quota) = (closed.load(Ordering::Acquire), Arc::clone(&self.quota));
         Box::new(move || {
             begun?;
             wait_until_flushed(&closed, wanted, &mut || {
                 if property(&db, properties::BACKGROUND_ERRORS) > errors {
-                    return Err(flush_failed());
+                    let exceeded = io::Error::from(io::ErrorKind::QuotaExceeded);
+                    return Err(if quota.is_exceeded() { exceeded.into() } else { flush_failed() });
                 }
                 Ok(property(&db, properties::NUM_IMMUTABLE_MEM_TABLE))
             })
@@ -357,7 +380,8 @@ impl OrderedStore for LsmStore {
     }
 
     fn is_behind(&self) -> bool {
-        self.compactions.are_behind(&self.db)
+        // At a quota, the next write must fail instead of waiting.
+        !self.quota.is_exceeded() && self.compactions.are_behind(&self.db)
     }
 
     fn demand(&self) -> Demand {

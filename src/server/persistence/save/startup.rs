@@ -184,7 +184,7 @@ impl InitialLoad {
         let recorded = known.record(data_dir).and_then(|()| files.record_last_saves());
         match recorded.and_then(|()| settings.instance().record(data_dir)) {
             // A server on a full disk must still start, so that keys can be deleted.
-            Err(error) if error.io_kind() == Some(io::ErrorKind::StorageFull) => {
+            Err(error) if error.io_kind().is_some_and(crate::disk::is_full) => {
                 tracing::warn!("{error}: the disk is full")
             }
             recorded => recorded?,
