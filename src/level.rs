@@ -247,6 +247,8 @@ impl Level {
     pub(crate) const LASTING_FENCES: Self = Self(9);
     /// The metadata's `cluster/import-loading` closes the data while a live import loads a full sync.
     pub(crate) const CLOSED_IMPORTS: Self = Self(9);
+    /// A status report may have the problem `clients-refused`.
+    pub(crate) const REFUSED_CLIENTS: Self = Self(9);
     /// A data directory records its last saves, to tell them from backups that were put in their place.
     pub(crate) const LAST_SAVES: Self = Self(9);
     /// A node confirms the messages that PUBLISH has counted for it.

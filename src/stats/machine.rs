@@ -2,6 +2,12 @@
 
 use std::path::Path;
 
+/// The files of a cgroup that hold a limit, each with the start of the limit's line. Above `memory.high`, the kernel
+/// throttles the process.
+const V2_LIMITS: [(&str, &str); 2] = [("memory.max", ""), ("memory.high", "")];
+/// A container sees the limit of a parent outside its mount only in `memory.stat`.
+const V1_LIMITS: [(&str, &str); 2] = [("memory.limit_in_bytes", ""), ("memory.stat", "hierarchical_memory_limit ")];
+
 /// Returns the machine's physical memory in bytes.
 pub fn machine_total() -> u64 {
     let kibibytes = std::fs::read_to_string("/proc/meminfo")
@@ -45,15 +51,19 @@ fn group_limit(root: &Path, groups: &str) -> Option<u64> {
     let of_line = |line: &str| {
         let (_, controllers_and_path) = line.split_once(':')?;
         let (controllers, path) = controllers_and_path.split_once(':')?;
-        let (root, file) = match controllers {
-            "" => (root.to_owned(), "memory.max"),
-            _ if controllers.split(',').any(|one| one == "memory") => (root.join("memory"), "memory.limit_in_bytes"),
+        let (root, limits) = match controllers {
+            "" => (root.to_owned(), V2_LIMITS),
+            _ if controllers.split(',').any(|one| one == "memory") => (root.join("memory"), V1_LIMITS),
             _ => return None,
         };
         // In a container, the path may exist only on the host. The container's own cgroup is then the root.
         let inner = root.join(path.trim_start_matches('/'));
-        let limit_of = |group: &Path| std::fs::read_to_string(group.join(file)).ok()?.trim().parse::<u64>().ok();
-        inner.ancestors().take_while(|group| group.starts_with(&root)).filter_map(limit_of).min()
+        let read = |group: &Path, (file, label): (&str, &str)| {
+            let text = std::fs::read_to_string(group.join(file)).ok()?;
+            text.lines().find_map(|line| line.strip_prefix(label))?.trim().parse::<u64>().ok()
+        };
+        let groups = inner.ancestors().take_while(|group| group.starts_with(&root));
+        groups.flat_map(|group| limits.map(|limit| read(group, limit))).flatten().min()
     };
     groups.lines().filter_map(of_line).min()
 }
@@ -79,5 +89,9 @@ mod tests {
         assert_eq!(found("5:cpu:/c\n4:memory:/c\n0::/a/b\n"), Some(500));
         limit("memory", "memory.limit_in_bytes", "700\n");
         assert_eq!(found("4:memory:/docker/1234\n"), Some(700), "a path from outside the container");
+        limit("memory", "memory.stat", "cache 1\nhierarchical_memory_limit 600\nhierarchical_memsw_limit 2\n");
+        assert_eq!(found("4:memory:/docker/1234\n"), Some(600), "a parent that the container cannot see");
+        limit("a/b", "memory.high", "900\n");
+        assert_eq!(found("0::/a/b\n"), Some(900));
     }
 }

@@ -90,6 +90,7 @@ codes! {
     NodesDiffer: "nodes-differ", Critical;
     CertificateName: "certificate-name", Warning;
     ClusterReplaced: "cluster-replaced", Critical;
+    ClientsRefused: "clients-refused", Critical;
 }
 
 impl Code {
@@ -100,7 +101,8 @@ impl Code {
 
     /// Returns the feature level from which other nodes can decode this code.
     pub(crate) fn level(self) -> Level {
-        if self as u8 >= Self::DiskStalled as u8 { Level::SLOWNESS } else { Level::PROBLEMS }
+        let added = [(Self::ClientsRefused, Level::REFUSED_CLIENTS), (Self::DiskStalled, Level::SLOWNESS)];
+        added.into_iter().find(|&(first, _)| self as u8 >= first as u8).map_or(Level::PROBLEMS, |(_, level)| level)
     }
 
     /// Returns whether restarting a node with such a problem would do harm.

@@ -285,11 +285,20 @@ impl Clients {
     /// Adds a connection if there are fewer than `max`, not counting administrators. Returns whether it was added.
     pub fn insert(&self, client: Arc<Client>, max: usize) -> bool {
         let mut by_id = self.by_id.lock();
-        if by_id.len() >= max.saturating_add(self.administrators.lock().len()) {
+        if self.reaches(&by_id, max) {
             return false;
         }
         by_id.insert(client.id, client);
         true
+    }
+
+    /// Returns whether [`Self::insert`] would fail.
+    pub fn is_full(&self, max: usize) -> bool {
+        self.reaches(&self.by_id.lock(), max)
+    }
+
+    fn reaches(&self, by_id: &BTreeMap<u64, Arc<Client>>, max: usize) -> bool {
+        by_id.len() >= max.saturating_add(self.administrators.lock().len())
     }
 
     /// Adds a connection in place of the oldest unauthenticated one, so that idle unauthenticated connections cannot

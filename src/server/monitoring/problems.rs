@@ -70,6 +70,7 @@ impl Server {
             self.import_status().map_or_else(|| self.refusal_problem(), import_problem),
             self.tls.problem(),
             self.certificate_name_problem(),
+            self.clients_problem(),
             self.memory_problem(),
             self.disk_problem(),
             self.files_problem(),
@@ -132,6 +133,15 @@ impl Server {
             Code::ClientsPaused
                 .with(format_args!("{what} are paused for another {left}; CLIENT UNPAUSE ends the pause")),
         )
+    }
+
+    fn clients_problem(&self) -> Option<Problem> {
+        let max = self.limits.clients_max.load(Relaxed);
+        self.clients.is_full(max).then(|| {
+            Code::ClientsRefused.with(format_args!(
+                "new clients are refused, because {max} are connected; find their source in CLIENT LIST, or raise maxclients"
+            ))
+        })
     }
 
     fn memory_problem(&self) -> Option<Problem> {

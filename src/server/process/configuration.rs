@@ -12,6 +12,8 @@ use crate::level::Level;
 use crate::server::access::users;
 use crate::server::network::tls::Tls;
 use crate::settings::{Rename, Setting, Settings};
+use crate::stats::machine::container_limit;
+use crate::types::human;
 use crate::types::text::key;
 
 /// The files of Redis modules, each with a note on which of its commands are built in.
@@ -91,6 +93,14 @@ fn warnings(settings: &Settings, renames: &Renames) -> Vec<String> {
         && !settings.is_configured(Setting::Appendonly)
     {
         warnings.push("data is kept on disk despite save \"\"; for a cache, pass --appendonly no too".to_owned());
+    }
+    let maxmemory = settings.unsigned(Setting::Maxmemory);
+    if let Some(limit) = container_limit().filter(|&limit| maxmemory > limit) {
+        let (maxmemory, limit) = (human::bytes(maxmemory), human::bytes(limit));
+        warnings.push(format!(
+            "maxmemory ({maxmemory}) is above the container's memory limit ({limit}), so the kernel may kill the server \
+             before it refuses a write or evicts a key; lower maxmemory, or raise the limit"
+        ));
     }
     let level = Level::ARCHIVE_WRITER;
     if settings.int(Setting::MaxFeatureLevel) < level.0.into()
