@@ -112,7 +112,7 @@ impl Declared {
     }
 
     /// Returns a user whose password this configuration has replaced, but for whom `users` still accepts the one of the
-    /// `previous` configuration. Commands have then set the new password and gone back, before or after the edit.
+    /// `previous` configuration. Commands or other nodes have then set the new password and gone back.
     pub fn unapplied_replacement(&self, previous: &Self, users: &Users) -> Result<Option<Vec<u8>>, AclError> {
         let (old, new) = (previous.users()?, self.users()?);
         let keeps_old = |name: &Vec<u8>| {

@@ -36,7 +36,9 @@ pub struct Usage {
     /// The script names PUBLISH or SPUBLISH and may use the reply.
     counts_receivers: bool,
     /// The script may use the reply of a command whose name is not a literal.
-    pub uses_variable_replies: bool,
+    uses_variable_replies: bool,
+    /// The script may drop the reply of such a command.
+    drops_variable_replies: bool,
     channels: Templates,
     /// The script names a command that operates on all keys, other than SWAPDB, KEYRANGE and KEYCOUNT.
     pub names_all_keys: bool,
@@ -64,14 +66,18 @@ impl Usage {
                 Symbol(b"(") if is_call(before[1]) => {
                     if !matches!(tokens.peek(), [String(_), Symbol(b"," | b")")] | [Name(b"function"), _]) {
                         self.has_variable_commands = true;
-                        self.uses_variable_replies |= !ends_statement(before_name[1], open_tables > 0);
+                        let is_statement = ends_statement(before_name[1], open_tables > 0);
+                        self.uses_variable_replies |= !is_statement;
+                        self.drops_variable_replies |= is_statement;
                     }
                 }
                 Name(_) if before[1] != Symbol(b".") => before_name = before,
                 // `call` is assigned or passed on. The scan follows only aliases ending in `call`, such as `rcall`.
                 Name(b"call" | b"pcall") if !matches!(tokens.peek(), [Symbol(b"(") | String(_)]) => {
-                    self.has_variable_commands |= !is_call(before_name[0]);
-                    self.uses_variable_replies |= !is_call(before_name[0]);
+                    let escapes = !is_call(before_name[0]);
+                    self.has_variable_commands |= escapes;
+                    self.uses_variable_replies |= escapes;
+                    self.drops_variable_replies |= escapes;
                 }
                 String(word) => {
                     let is_statement = ends_statement(before_name[1], open_tables > 0);
@@ -110,6 +116,16 @@ impl Usage {
     pub fn may_count_receivers(&self, values: &[&[u8]]) -> bool {
         let names = |value: &&[u8]| ends_of_publish(value).any(|end| !value.get(end).is_some_and(is_in_name));
         self.counts_receivers || (self.uses_variable_replies && values.iter().any(names))
+    }
+
+    /// Returns whether the script may use the reply of a PUBLISH whose name it computes, or reads from a key.
+    pub fn may_count_unseen(&self) -> bool {
+        self.uses_variable_replies
+    }
+
+    /// Returns whether the script uses the reply of every PUBLISH that it may send.
+    pub fn uses_every_count(&self) -> bool {
+        !self.drops_variable_replies && !self.names_publish
     }
 
     /// Returns whether the script, or with variable commands one of `values`, names PUBLISH or SPUBLISH.

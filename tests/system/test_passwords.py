@@ -234,7 +234,7 @@ def test_a_revoked_password_cannot_leave_the_one_that_it_replaces_valid(server):
     call(node, "a", "CONFIG SET requirepass b")
     call(node, "b", "CONFIG SET requirepass a")
     configure(node, "file", "b")
-    assert "a password that a command has revoked" in refusal(node)
+    assert "a password that was revoked" in refusal(node)
     configure(node, "file", "c")
     restart(node)
     assert accepted(node, "a b c") == "c"
@@ -249,7 +249,7 @@ def test_a_node_whose_new_password_was_revoked_does_not_serve_with_the_old_one(c
     change(second, "a", "CONFIG SET requirepass b")
     change(second, "b", "CONFIG SET requirepass a")
     configure(first, "file", "b")
-    assert "a password that a command has revoked" in refusal(first)
+    assert "a password that was revoked" in refusal(first)
     configure(first, "file", "c")
     restart(first)
     wait_accepted(nodes, "c")

@@ -52,12 +52,14 @@ def test_a_stored_command_is_counted_or_fails(server):
     with node.client() as subscriber:
         subscriber.call("SUBSCRIBE", "room:7")
         assert node.call("EVAL", script, 0) == 1
-        assert subscriber.read()[-1] == b"m"
+        assert node.call("EVAL", "redis.call('PUBLISH', 'log', 'x') " + script.replace("runs", "others"), 0) == 1
+        assert subscriber.read()[-1] == subscriber.read()[-1] == b"m"
         subscriber.pipeline([("SUBSCRIBE", f"hall:{number}") for number in range(100)])
         with pytest.raises(ReplyError, match="name PUBLISH literally"):
             node.call("EVAL", script, 0)
         assert node.call("GET", "runs") == b"1"
-        assert node.call("EVAL", "redis.call('PUBLISH', 'room:7', 'm') return redis.call(ARGV[1], 'runs')", 0, "GET") == b"1"
+        assert node.call("EVAL", script.replace("return ", "") + " return redis.call(ARGV[1], 'runs')", 0, "GET") == b"2"
+        assert node.call("EVAL", "redis.call('PUBLISH', 'room:7', 'm') return redis.call(ARGV[1], 'runs')", 0, "GET") == b"2"
 
 
 def test_a_count_that_is_unknown_is_an_error(server):

@@ -32,8 +32,9 @@ pub enum SharedError {
     )]
     OtherPassword(String),
     #[error(
-        "the configuration gives the user {0} a password that a command has revoked, and the password that it replaces is \
-         still valid; configure the valid password again, or one that was never used"
+        "the configuration gives the user {0} a password that was revoked since this server last started, and the \
+         password that it replaces is still valid; configure a password that was never used, or start with the valid one \
+         and change it then"
     )]
     RevokedPassword(String),
     #[error(

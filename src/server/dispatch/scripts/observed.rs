@@ -7,7 +7,7 @@ use crate::level::Level;
 use crate::ordered::IntoTree;
 use crate::pubsub::{PubSub, Subscription};
 use crate::resp::{ReplyBuffer, ReplyReader};
-use crate::script::{Channels, Program, Subscriptions};
+use crate::script::{Channels, Program, Subscriptions, Usage};
 use crate::server::connection::session::Session;
 use crate::server::{Server, commands};
 
@@ -37,10 +37,7 @@ impl Observed {
         let sections = usage.info_sections(values);
         let counts = usage.may_count_receivers(values) && Level::ALL_CLIENTS.is_in_force();
         let lists = usage.may_call_pubsub(values);
-        let is_told = usage.is_told_to_publish(values);
-        // A command whose name the script computes, or reads from a key, may be PUBLISH too.
-        let counts_unseen = !is_told && usage.uses_variable_replies && Level::KNOWN_RECEIVERS.is_in_force();
-        session.may_have_published |= is_told || counts_unseen;
+        session.may_have_published |= usage.is_told_to_publish(values);
         let subscriptions = (counts || lists).then(|| {
             let (pubsub, is_local) = (&*server.pubsub, server.redirects(session));
             let predicted = if counts { usage.channels(values, FEW) } else { Some(Vec::new()) };
@@ -60,11 +57,10 @@ impl Observed {
                     pubsub.count(Subscription::Pattern)
                 },
                 channels: [of(Subscription::Channel), of(Subscription::ShardChannel)],
-                of_patterns: (counts || counts_unseen).then_some(patterns),
+                of_patterns: counts.then_some(patterns),
             }
         });
-        let subscriptions =
-            subscriptions.or_else(|| counts_unseen.then(|| very_few(&server.pubsub, server.redirects(session))));
+        let subscriptions = subscriptions.or_else(|| unseen_counts(server, session, usage));
         Self {
             info: if sections.is_empty() { None } else { info(server, session, &sections) },
             subscriptions: subscriptions.map(|subscriptions| subscriptions.encode()),
@@ -80,14 +76,25 @@ fn info(server: &Arc<Server>, session: &mut Session, sections: &[&[u8]]) -> Opti
     Some(if reply.starts_with(b"=") { &text["txt:".len()..] } else { text }.to_vec())
 }
 
-/// Returns the counts for a call that is unlikely to publish. Beyond `VERY_FEW` channels, its PUBLISH fails instead.
-fn very_few(pubsub: &PubSub, is_local: bool) -> Subscriptions {
-    let of = |kind| all(pubsub, (kind, is_local), VERY_FEW).unwrap_or_default();
-    Subscriptions {
-        patterns: pubsub.count(Subscription::Pattern),
-        channels: [of(Subscription::Channel), of(Subscription::ShardChannel)],
-        of_patterns: Some(of(Subscription::Pattern)),
+/// Returns the counts for a script that could take the name PUBLISH from a key. Few do, so the limit is `VERY_FEW`.
+/// Beyond it, PUBLISH fails if its reply is certain to be used.
+fn unseen_counts(server: &Server, session: &mut Session, usage: &Usage) -> Option<Subscriptions> {
+    if !usage.may_count_unseen() || !Level::KNOWN_RECEIVERS.is_in_force() {
+        return None;
     }
+    let (pubsub, is_local) = (&*server.pubsub, server.redirects(session));
+    let kinds = [Subscription::Channel, Subscription::ShardChannel, Subscription::Pattern];
+    let counts = kinds.map(|kind| all(pubsub, (kind, is_local), VERY_FEW).unwrap_or_default());
+    if !usage.uses_every_count() && counts.iter().any(|it| !it.is_complete) {
+        return None;
+    }
+    session.may_have_published |= counts.iter().any(|it| !it.subscribers.is_empty());
+    let [channels, shard_channels, patterns] = counts;
+    Some(Subscriptions {
+        patterns: patterns.subscribers.len(),
+        channels: [channels, shard_channels],
+        of_patterns: Some(patterns),
+    })
 }
 
 /// Returns the subscriber counts of all channels of one kind, if they are within the limits.
