@@ -271,7 +271,7 @@ impl Level {
     pub(crate) const FITTING_COMMANDS: Self = Self(9);
     /// A forwarded request that waits for a lock holds no place on the bus, and ends with its client.
     pub(crate) const BOUNDED_WAITS: Self = Self(9);
-    /// Subscriber counts travel in bounded pieces, and a starting node asks for them.
+    /// A transfer of subscriber counts has an end marker, and a starting node asks for the counts.
     pub(crate) const COUNTS_IN_PIECES: Self = Self(9);
 
     /// The newest level that this build implements. It may still change; all earlier levels are released.

@@ -2,24 +2,25 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
-use hashbrown::HashMap;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::count_transfer::CountTransfer;
 use super::gaps::{Channels, Gap, Missed};
 use super::inbox::{Inbox, Subscription};
 use super::peer_queue::PeerQueue;
 use super::records::{
-    self, COUNT, EVENT, GAP, GAP_OF_NODE, LATE_NODE, LEASE_RETURNED, MESSAGE, RESET, Record, SHARD_MESSAGE, UNSENT,
+    self, COUNTS_WANTED, EVENT, GAP, GAP_OF_NODE, LATE_NODE, LEASE_RETURNED, MESSAGE, Record, SHARD_MESSAGE, UNSENT,
 };
 use super::remote_counts::RemoteCounts;
-use super::remote_topics::RemoteTopics;
+use super::remote_topics::{Known, RemoteTopics};
 use super::senders::Sender;
 use super::slot_leases::{GrantedLeases, HeldLease, SlotBits};
 use super::tracking::Tracking;
-use crate::codec::{Decode, DecodeError, Encode, Reader, VARINT_MAX_BYTES, push_sized, push_varint};
+use crate::codec::{Decode, DecodeError, Encode, Reader, VARINT_MAX_BYTES, push_sized};
 use crate::level::Level;
 use crate::limits::{INBOX_MAX_BYTES, POOLED_BUFFER_MAX_BYTES};
 use crate::ordered::{IntoTree, VecMap};
@@ -43,6 +44,16 @@ pub struct Peer {
     pub queue: PeerQueue,
     /// The slots in which the node has subscribers.
     pub slot_lease: HeldLease,
+    /// The last attempt to send the node a chunk has failed.
+    pub is_unreachable: AtomicBool,
+    transfer: Mutex<CountTransfer>,
+}
+
+impl Peer {
+    /// Asks the node for all its subscriber counts, without waiting for its next chunk. Needs feature level 9.
+    pub fn ask_for_counts(&self) {
+        PeerQueue::push_to_all([&self.queue].into_iter(), || vec![COUNTS_WANTED]);
+    }
 }
 
 /// The channels or patterns that a PUBSUB command asks about.
@@ -55,10 +66,12 @@ pub enum Selection {
 /// The number of subscribers for each channel or pattern that has any.
 pub type SubscriberCounts = BTreeMap<Vec<u8>, usize>;
 
+/// Indexed by `Subscription`. The names are ordered, so that a transfer of their counts can resume after any changes.
+pub(super) type Topics = [BTreeMap<Vec<u8>, Topic>; 3];
+
 #[derive(Default)]
 struct State {
-    /// Indexed by `Subscription`.
-    topics: [HashMap<Vec<u8>, Topic>; 3],
+    topics: Topics,
     peers: BTreeMap<NodeId, Arc<Peer>>,
     remote: RemoteTopics,
     senders: VecMap<NodeId, Sender>,
@@ -68,9 +81,9 @@ struct State {
     encoded: Vec<u8>,
 }
 
-struct Topic {
+pub(super) struct Topic {
     pattern: Option<Box<Pattern>>,
-    subscribers: BTreeMap<u64, Arc<Inbox>>,
+    pub(super) subscribers: BTreeMap<u64, Arc<Inbox>>,
 }
 
 impl PubSub {
@@ -155,16 +168,14 @@ impl PubSub {
         (all.len() <= max).then_some(all)
     }
 
-    /// Sends a node the subscriber counts of all channels and patterns.
-    pub fn send_all_counts(&self, peer: &Peer) {
-        let state = self.state.lock();
-        PeerQueue::push_to_all([&peer.queue].into_iter(), || {
-            let mut records = vec![RESET];
-            for kind in Subscription::ALL {
-                records.extend(state.topics[kind as usize].keys().flat_map(|name| state.count_record(kind, name)));
-            }
-            records
-        });
+    /// Queues the next piece of all subscriber counts for a node, if it lacks any. Call this after each delivered chunk.
+    pub fn send_counts(&self, peer: &Peer, is_asking: bool) {
+        self.state.lock().send_counts(peer, is_asking);
+    }
+
+    /// Returns how much is known of a node's subscriber counts, and when the node last sent anything.
+    pub fn known_of(&self, node: NodeId) -> Option<(Known, Instant)> {
+        self.state.lock().remote.0.get(&node).map(|counts| (counts.known, counts.heard_at))
     }
 
     /// Returns the other nodes that may have subscribers of a shard channel, each with its count if that is known.
@@ -180,15 +191,15 @@ impl PubSub {
         self.state.lock().deliver_to(false, channel, message, |inbox, has_pattern| is_for(inbox.id, has_pattern));
     }
 
-    /// Processes records from `sender`, a node and the ID of its process. Returns whether all that node's subscriber
-    /// counts are now known. Fails at a corrupt record, after processing the records before it.
-    pub fn receive(&self, sender: (NodeId, u64), records: &[u8]) -> Result<bool, DecodeError> {
+    /// Processes records from `sender`, a node and the ID of its process. Returns how much is now known of that
+    /// node's subscriber counts. Fails at a corrupt record, after processing the records before it.
+    pub fn receive(&self, sender: (NodeId, u64), records: &[u8]) -> Result<Known, DecodeError> {
         {
             let mut state = self.state.lock();
             let late = state.senders.entry(sender.0).or_default().note_chunk(sender.1);
             state.report_gap_to(&late);
         }
-        let mut reader = Reader::new(records, "published messages");
+        let (mut reader, mut has_reset) = (Reader::new(records, "published messages"), false);
         while reader.remaining() > 0 {
             let mut state = self.state.lock();
             match Record::decode(&mut reader)? {
@@ -205,7 +216,14 @@ impl PubSub {
                         peer.slot_lease.revoke_unless_it_has((kind != Subscription::Pattern).then(|| slot_of(name)));
                     }
                 }
-                Record::Reset => state.remote.hear(sender).reset(),
+                record @ (Record::Reset | Record::CountsBegin) => {
+                    has_reset = matches!(record, Record::Reset);
+                    state.remote.hear(sender).begin_transfer();
+                }
+                Record::CountsEnd => state.remote.hear(sender).end_transfer(),
+                Record::CountsWanted => {
+                    state.peers.get(&sender.0).inspect(|peer| state.send_counts(peer, true));
+                }
                 Record::Gap(gap) => state.close_subscribers(gap, "messages from another node were lost"),
                 Record::Unsent(channels) => state.close_subscribers_of(&Channels(channels.to_vec())),
                 Record::LeaseReturned => {
@@ -218,7 +236,12 @@ impl PubSub {
                 }
             }
         }
-        Ok(self.state.lock().remote.hear(sender).is_complete)
+        let mut state = self.state.lock();
+        let counts = state.remote.hear(sender);
+        if has_reset {
+            counts.end_transfer();
+        }
+        Ok(counts.known)
     }
 
     pub fn close_subscribers(&self, gap: Gap, why: &str) {
@@ -332,8 +355,6 @@ impl PubSub {
                 Subscription::Pattern => self.slot_leases.set_patterns(topics.len()),
                 Subscription::Channel | Subscription::ShardChannel => self.slot_leases.remove_channel(slot_of(name)),
             }
-            // Shrink the table, because each message iterates over all buckets of the pattern table, even empty ones.
-            topics.shrink_to(4 * topics.len());
         }
         state.send_count(kind, name);
     }
@@ -412,10 +433,13 @@ impl State {
     }
 
     fn count_record(&self, kind: Subscription, name: &[u8]) -> Vec<u8> {
-        let mut record = vec![COUNT, kind as u8];
-        push_sized(&mut record, name);
-        push_varint(&mut record, self.topics[kind as usize].get(name).map_or(0, |it| it.subscribers.len() as u64));
+        let (mut record, topic) = (Vec::new(), self.topics[kind as usize].get(name));
+        records::push_count(&mut record, kind, name, topic.map_or(0, |it| it.subscribers.len()));
         record
+    }
+
+    fn send_counts(&self, peer: &Peer, is_asking: bool) {
+        peer.transfer.lock().advance(&self.topics, &peer.queue, is_asking);
     }
 
     fn send_count(&self, kind: Subscription, name: &[u8]) {

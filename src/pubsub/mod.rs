@@ -4,8 +4,8 @@
 //! Every client has an [`Inbox`] of pushes. A publisher encodes a message once and appends it to the inbox of each
 //! subscriber, whose connection sends everything queued there with one write. The publisher also appends the message to
 //! a [`PeerQueue`] for each other node, which the cluster layer sends over the bus. Nodes report their subscriber
-//! counts through the same queues (`remote_topics`). `slot_leases` skips the nodes that have no subscriber in
-//! the channel's slot.
+//! counts through the same queues (`remote_topics`, `count_transfer`). `slot_leases` skips the nodes that have no
+//! subscriber in the channel's slot.
 //!
 //! Client-side caching uses the same inboxes. Each node records the keys that its own clients have read, and a shard's
 //! leader sends the changed keys to all nodes that have tracking clients.
@@ -20,6 +20,7 @@
 //!   notified of the [`Gap`], and disconnects the affected subscribers.
 
 mod channels;
+mod count_transfer;
 mod gaps;
 mod inbox;
 mod peer_queue;
@@ -37,7 +38,7 @@ pub use gaps::{Channels, Gap, Missed};
 pub use inbox::{Inbox, Overflow, Subscription};
 pub use peer_queue::PeerQueue;
 pub use remote_counts::RemoteCounts;
-pub use remote_topics::Unannounced;
+pub use remote_topics::{Known, Unannounced};
 pub use senders::Sender;
 pub use slot_leases::{GrantedLeases, HeldLease, SlotBits};
 pub use tracker::{Tracker, TrackerId, TrackingMode, TrackingOptions, push_invalidation};

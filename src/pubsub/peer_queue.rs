@@ -27,6 +27,8 @@ struct State {
     open: Vec<u8>,
     bytes: usize,
     has_dropped: bool,
+    /// A record other than a message was dropped, so the node may have wrong subscriber counts.
+    has_dropped_counts: bool,
     /// The total bytes ever appended. `finished_bytes` is how many of them the reader has finished.
     pushed_bytes: u64,
     finished_bytes: u64,
@@ -81,13 +83,26 @@ impl PeerQueue {
         }
     }
 
+    /// Appends a piece of all subscriber counts, and returns the offset of its end.
+    pub(super) fn push_counts(&self, piece: Vec<u8>) -> u64 {
+        self.push(&piece.into(), None);
+        self.state.lock().pushed_bytes
+    }
+
+    /// Returns whether the records up to an offset have left the queue.
+    pub(super) fn has_passed(&self, offset: u64) -> bool {
+        let state = self.state.lock();
+        state.pushed_bytes - state.bytes as u64 >= offset
+    }
+
     /// Appends a record, or drops it if the queue is full.
     fn push(&self, record: &Bytes, published_at: Option<Instant>) {
         let mut state = self.state.lock();
         if state.bytes >= PEER_QUEUE_MAX_BYTES {
             state.has_dropped = true;
-            if let Some(until) = published_at {
-                state.note_gap(Gap { missed: Missed::Messages, until });
+            match published_at {
+                Some(until) => state.note_gap(Gap { missed: Missed::Messages, until }),
+                None => state.has_dropped_counts = true,
             }
             return;
         }
@@ -232,7 +247,7 @@ impl PeerQueue {
     }
 
     /// Returns the gap that the node would have if nothing more reached it.
-    pub(super) fn undelivered(&self) -> Option<Gap> {
+    pub fn undelivered(&self) -> Option<Gap> {
         self.state.lock().undelivered()
     }
 
@@ -252,6 +267,12 @@ impl PeerQueue {
         state.awaited_bytes = 0;
         state.reported_bytes = state.reported_bytes.map(|_| 0);
         (state.closed, state.open, state.bytes, state.has_dropped) = (VecDeque::new(), Vec::new(), 0, true);
+        state.has_dropped_counts = true;
+    }
+
+    /// Returns whether subscriber counts may have been dropped since the last call.
+    pub(super) fn take_dropped_counts(&self) -> bool {
+        std::mem::take(&mut self.state.lock().has_dropped_counts)
     }
 
     /// Returns whether records were dropped since the last call.

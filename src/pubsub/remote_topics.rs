@@ -1,7 +1,7 @@
 //! The channels and patterns that have subscribers on other nodes, so that PUBLISH can count them without a round trip.
 //!
-//! Each node sends changed subscriber counts along with its messages, and resends all counts if some were lost. A node
-//! with subscribers sends something every second, so a node's counts can expire once it falls silent.
+//! Each node sends changed subscriber counts along with its messages, and [all counts](super::count_transfer) to a node
+//! that lacks some. A node with subscribers sends something every second, so its counts can expire once it falls silent.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,27 +25,63 @@ pub enum Unannounced {
     ShardChannels,
 }
 
+/// How much this node knows of another node's subscriber counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Known {
+    /// Only the counts that have changed recently. The node must be asked for all.
+    Changes,
+    /// The node is sending all its counts.
+    Part,
+    All,
+}
+
+type Counts = [HashMap<Vec<u8>, usize>; 3];
+
 pub(super) struct NodeCounts {
     process: u64,
-    heard_at: Instant,
-    /// The node has sent all its counts, not just changes.
-    pub(super) is_complete: bool,
+    pub(super) heard_at: Instant,
+    pub(super) known: Known,
     /// Indexed by `Subscription`.
-    counts: [HashMap<Vec<u8>, usize>; 3],
+    counts: Counts,
+    /// The counts that the current transfer has not replaced yet. They apply until it ends. No name is in both tables.
+    earlier: Counts,
     patterns: BTreeMap<Vec<u8>, Pattern>,
 }
 
 impl NodeCounts {
-    fn new(process: u64, is_complete: bool) -> Self {
-        Self { process, heard_at: Instant::now(), is_complete, counts: Default::default(), patterns: BTreeMap::new() }
+    fn new(process: u64) -> Self {
+        let (counts, earlier, patterns) = Default::default();
+        Self { process, heard_at: Instant::now(), known: Known::Changes, counts, earlier, patterns }
     }
 
-    /// Clears the counts, because the node is about to send all of them.
-    pub(super) fn reset(&mut self) {
-        *self = Self::new(self.process, true);
+    pub(super) fn begin_transfer(&mut self) {
+        self.known = Known::Part;
+        for (counts, earlier) in self.counts.iter_mut().zip(&mut self.earlier) {
+            if counts.len() > earlier.len() {
+                std::mem::swap(counts, earlier);
+            }
+            earlier.extend(std::mem::take(counts));
+        }
+    }
+
+    /// Forgets the names that the transfer did not include. Does nothing if its beginning was missed.
+    pub(super) fn end_transfer(&mut self) {
+        if self.known == Known::Part {
+            (self.known, self.earlier) = (Known::All, Counts::default());
+            self.patterns.retain(|name, _| self.counts[Subscription::Pattern as usize].contains_key(name));
+        }
+    }
+
+    fn tables(&self, kind: Subscription) -> [&HashMap<Vec<u8>, usize>; 2] {
+        [&self.counts[kind as usize], &self.earlier[kind as usize]]
+    }
+
+    fn get(&self, kind: Subscription, name: &[u8]) -> usize {
+        self.tables(kind).iter().find_map(|counts| counts.get(name)).copied().unwrap_or(0)
     }
 
     pub(super) fn set(&mut self, kind: Subscription, name: &[u8], count: usize) {
+        self.earlier[kind as usize].remove(name);
         let counts = &mut self.counts[kind as usize];
         if count == 0 {
             counts.remove(name);
@@ -71,38 +107,37 @@ pub(super) struct RemoteTopics(pub(super) VecMap<NodeId, NodeCounts>);
 impl RemoteTopics {
     /// Records contact with a node's process, and returns its counts, reset if they had expired or it has restarted.
     pub(super) fn hear(&mut self, (node, process): (NodeId, u64)) -> &mut NodeCounts {
-        let known = self.0.entry(node).or_insert_with(|| NodeCounts::new(process, false));
+        let known = self.0.entry(node).or_insert_with(|| NodeCounts::new(process));
         if known.process != process || !known.is_current() {
-            *known = NodeCounts::new(process, false);
+            *known = NodeCounts::new(process);
         }
         known.heard_at = Instant::now();
         known
     }
 
-    /// Returns each node's unexpired counts of one kind.
+    /// Returns the tables with the nodes' unexpired counts of one kind.
     pub(super) fn counts(&self, kind: Subscription) -> impl Iterator<Item = &HashMap<Vec<u8>, usize>> {
-        self.0.values().filter(|node| node.is_current()).map(move |node| &node.counts[kind as usize])
+        self.0.values().filter(|node| node.is_current()).flat_map(move |node| node.tables(kind))
     }
 
     /// Returns whether a node has subscribers, or is about to send its counts.
     pub(super) fn may_have_subscribers(&self, node: NodeId) -> bool {
         let known = self.0.get(&node).filter(|it| it.is_current());
-        known.is_some_and(|it| !it.is_complete || it.counts.iter().any(|counts| !counts.is_empty()))
+        known.is_some_and(|it| it.known != Known::All || it.counts.iter().any(|counts| !counts.is_empty()))
     }
 
     /// Returns a node's number of subscribers of a shard channel, if all its counts are known.
     pub(super) fn shard_subscribers(&self, node: NodeId, channel: &[u8]) -> Option<usize> {
-        let known = self.0.get(&node).filter(|it| it.is_complete && it.is_current())?;
-        Some(known.counts[Subscription::ShardChannel as usize].get(channel).copied().unwrap_or(0))
+        let known = self.0.get(&node).filter(|it| it.known == Known::All && it.is_current())?;
+        Some(known.get(Subscription::ShardChannel, channel))
     }
 
     /// Returns the nodes with subscriptions that match a channel, and how many each has.
     pub(super) fn receivers(&self, is_sharded: bool, channel: &[u8]) -> impl Iterator<Item = (NodeId, usize)> {
         self.0.iter().filter_map(move |(&id, node)| {
-            let [channels, patterns, shard_channels] = &node.counts;
             let matching = node.patterns.iter().filter(|(_, pattern)| !is_sharded && pattern.matches(channel));
-            let exact = if is_sharded { shard_channels } else { channels }.get(channel);
-            let count: usize = matching.map(|(name, _)| &patterns[name]).chain(exact).sum();
+            let exact = node.get(if is_sharded { Subscription::ShardChannel } else { Subscription::Channel }, channel);
+            let count = exact + matching.map(|(name, _)| node.get(Subscription::Pattern, name)).sum::<usize>();
             (count > 0 && node.is_current()).then_some((id, count))
         })
     }

@@ -11,6 +11,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -24,7 +25,7 @@ use crate::codec::{DecodeError, Reader};
 use crate::level::Level;
 use crate::limits::PUBLISH_RETRY_MAX;
 use crate::ordered::IntoTree;
-use crate::pubsub::{Peer, PubSub};
+use crate::pubsub::{Known, Peer, PubSub};
 use crate::runtime::{self, join_all, spawn_on};
 use crate::types::NodeId;
 
@@ -37,6 +38,11 @@ const WARNING_PAUSE: Duration = Duration::from_secs(60);
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a stopping node waits for its messages to be delivered.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+/// A starting node waits for a peer's subscriber counts until that peer has been silent for this long.
+const COUNTS_SILENCE_MAX: Duration = Duration::from_secs(2);
+/// Limit on a starting node's wait for subscriber counts that keep arriving.
+const COUNTS_WAIT_MAX: Duration = Duration::from_secs(10);
+const COUNTS_POLL: Duration = Duration::from_millis(2);
 
 /// For each sender, the process and number of the last delivered chunk.
 type Delivered = Mutex<BTreeMap<NodeId, (u64, u64)>>;
@@ -61,6 +67,29 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
 }
 
 impl ClusterNode {
+    /// Gets the subscriber counts of the peers that respond, for a node that is starting.
+    pub async fn fetch_subscriber_counts(&self) {
+        let Some(state) = self.state().filter(|_| Level::COUNTS_IN_PIECES.is_in_force()) else { return };
+        let peers = state.nodes.keys().filter(|&&id| id != self.number);
+        let fetching = join_all(Vec::from_iter(peers.map(|&id| self.fetch_counts_of(id))));
+        let _ = tokio::time::timeout(COUNTS_WAIT_MAX, fetching).await;
+    }
+
+    async fn fetch_counts_of(&self, id: NodeId) {
+        let (pubsub, begun, mut asked) = (&self.factory.pubsub, tokio::time::Instant::now(), None);
+        loop {
+            let (known, heard_at) = pubsub.known_of(id).unwrap_or((Known::Changes, begun));
+            if known == Known::Changes && asked.is_none() {
+                asked = pubsub.peers().remove(&id).inspect(|peer| peer.ask_for_counts());
+            }
+            let is_unreachable = asked.as_ref().is_some_and(|peer| peer.is_unreachable.load(Relaxed));
+            if known == Known::All || is_unreachable || heard_at.elapsed() >= COUNTS_SILENCE_MAX {
+                return;
+            }
+            tokio::time::sleep(COUNTS_POLL).await;
+        }
+    }
+
     /// Waits until the messages that this node has published have reached the subscribers on other nodes. The wait only
     /// serves to keep messages in order, so slow nodes are skipped.
     pub async fn flush_messages(&self) {
@@ -110,6 +139,7 @@ impl ClusterNode {
     }
 }
 
+/// Returns false if the sender must be asked for all its subscriber counts.
 fn deliver(pubsub: &PubSub, delivered: &Delivered, incoming: &Incoming) -> Result<bool, DecodeError> {
     let mut reader = Reader::new(&incoming.payload, "published messages");
     let (process, number) = (reader.u64()?, reader.u64()?);
@@ -119,7 +149,7 @@ fn deliver(pubsub: &PubSub, delivered: &Delivered, incoming: &Incoming) -> Resul
         return Ok(true);
     }
     delivered.insert(incoming.node, (process, number));
-    pubsub.receive((incoming.node, process), reader.take_rest())
+    pubsub.receive((incoming.node, process), reader.take_rest()).map(|known| known != Known::Changes)
 }
 
 /// Maintains a queue and a sending task for each other node in the metadata.
@@ -151,8 +181,7 @@ async fn follow_peers(node: Arc<ClusterNode>) {
 
 async fn send_forever(node: Arc<ClusterNode>, id: NodeId, peer: Arc<Peer>) {
     let (bus, queue) = (&node.bus, &peer.queue);
-    let (pubsub, mut quiet_until, mut lacks_counts) = (&node.factory.pubsub, clock::instant(), false);
-    let mut counts_due = clock::instant();
+    let (pubsub, mut quiet_until) = (&node.factory.pubsub, clock::instant());
     for number in 0..u64::MAX {
         let records = tokio::time::timeout(HEARTBEAT, queue.next()).await.unwrap_or_default();
         let tells_counts = Level::ALL_CLIENTS.is_in_force();
@@ -174,15 +203,12 @@ async fn send_forever(node: Arc<ClusterNode>, id: NodeId, peer: Arc<Peer>) {
         loop {
             let mut body = Body::from([head.clone(), gap.map(PubSub::gap_record).unwrap_or_default()].concat());
             body.push(records.clone());
-            if let Ok(answer) =
-                bus.call(&id.into(), Class::Publish, services::PUBLISH, 0, body, PUBLISH_RETRY_MAX).await
-            {
+            let answer = bus.call(&id.into(), Class::Publish, services::PUBLISH, 0, body, PUBLISH_RETRY_MAX).await;
+            peer.is_unreachable.store(answer.is_err(), Relaxed);
+            if let Ok(answer) = answer {
                 queue.note_confirmed(begun.elapsed() < CONFIRM_TIMEOUT / 2);
-                lacks_counts |= !answer.is_empty();
-                // Resend the subscriber counts at most once per heartbeat: the peer keeps asking while they are queued.
-                if tells_counts && begun >= counts_due && std::mem::take(&mut lacks_counts) {
-                    pubsub.send_all_counts(&peer);
-                    counts_due = begun + HEARTBEAT;
+                if tells_counts {
+                    pubsub.send_counts(&peer, !answer.is_empty());
                 }
                 pubsub.renew_slot_lease(&peer, node.request_slot_lease(id)).await;
                 break;
@@ -198,9 +224,7 @@ async fn send_forever(node: Arc<ClusterNode>, id: NodeId, peer: Arc<Peer>) {
             tokio::time::sleep(RETRY).await;
         }
         pubsub.withdraw_late(id);
-        let has_dropped = queue.take_dropped();
-        lacks_counts |= has_dropped;
-        if has_dropped && begun >= quiet_until {
+        if queue.take_dropped() && queue.undelivered().is_some() && begun >= quiet_until {
             quiet_until = begun + WARNING_PAUSE;
             tracing::warn!(node = id.0, "a node is unreachable or too slow: its subscribers have missed messages");
         }

@@ -154,6 +154,7 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
             // A client admitted earlier would be told that its slot is not served, or be redirected to a non-leader.
             let informed = async { tokio::join!(server.knows_leaders(), server.acl.confirmed()) };
             let _ = tokio::time::timeout(LEADERS_TIMEOUT, informed).await;
+            node.fetch_subscriber_counts().await;
         }
     }
     if checks_memory {
