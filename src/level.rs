@@ -267,7 +267,7 @@ impl Level {
     pub(crate) const PLANNED_STOPS: Self = Self(9);
     /// The metadata and the backups record the last flush, and a script that may flush gets a mark.
     pub(crate) const RECORDED_FLUSHES: Self = Self(9);
-    /// A logged command needs no more memory than its leader has checked.
+    /// A sparse HyperLogLog of an impossible length is corrupt, so no command reads it whole.
     pub(crate) const FITTING_COMMANDS: Self = Self(9);
     /// A forwarded request that waits for a lock holds no place on the bus, and ends with its client.
     pub(crate) const BOUNDED_WAITS: Self = Self(9);

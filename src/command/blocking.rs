@@ -9,7 +9,7 @@ use super::error::{CommandError, CommandResult};
 use super::key_positions::keys_of;
 use super::lists::{self, lmove, lmpop, move_ends, parse_lmpop};
 use super::spec::{
-    Access, Arg, Arity, CommandSpec, Deprecation, Flags, Group, Handler, KeySpec, MultiKey, TimeoutArg, Waits,
+    Access, Arg, Arity, CommandSpec, Deprecation, Flags, Group, Handler, Holds, KeySpec, MultiKey, TimeoutArg, Waits,
 };
 use super::streams::block_ms;
 use super::zsets::{self, parse_zmpop, zmpop};
@@ -65,6 +65,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
             Arg::one_of("whereto", Arg::LEFT_OR_RIGHT),
             TIMEOUT,
         ],
+        holds: Holds::Arguments,
         handler: Handler::Write(blmove),
         ..CommandSpec::BASE
     },
@@ -81,6 +82,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
             Arg::one_of("where", Arg::LEFT_OR_RIGHT),
             Arg::COUNT,
         ],
+        holds: Holds::COUNT_OPTION,
         handler: Handler::Write(blmpop),
         ..POP_OF_COUNTED_KEYS
     },
@@ -90,6 +92,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         group: Group::List,
         waits: Some(Waits { timeout: TimeoutArg::Last, kind: Kind::List, keys_max: usize::MAX }),
         summary: "Pops the first element of a list. Blocks until one is available.",
+        holds: Holds::Arguments,
         handler: Handler::Write(blpop),
         ..POP_OF_KEYS
     },
@@ -99,6 +102,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         group: Group::List,
         waits: Some(Waits { timeout: TimeoutArg::Last, kind: Kind::List, keys_max: usize::MAX }),
         summary: "Pops the last element of a list. Blocks until one is available.",
+        holds: Holds::Arguments,
         handler: Handler::Write(brpop),
         ..POP_OF_KEYS
     },
@@ -115,6 +119,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         complexity: "O(1)",
         args: &[Arg::key("source"), Arg::key_at("destination", 1), TIMEOUT],
         deprecated: Some(Deprecation { since: "6.2.0", replaced_by: "`BLMOVE` with the `RIGHT` and `LEFT` arguments" }),
+        holds: Holds::Arguments,
         handler: Handler::Write(brpoplpush),
         ..CommandSpec::BASE
     },
@@ -125,6 +130,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         summary: "Pops members by score from the first non-empty sorted set. Blocks until one is available.",
         complexity: "O(K) + O(M*log(N))",
         args: &[TIMEOUT, Arg::integer("numkeys"), Arg::key("key").multiple(), Arg::MIN_OR_MAX, Arg::COUNT],
+        holds: Holds::COUNT_OPTION,
         handler: Handler::Write(bzmpop),
         ..POP_OF_COUNTED_KEYS
     },
@@ -136,6 +142,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         waits: Some(Waits { timeout: TimeoutArg::Last, kind: Kind::Zset, keys_max: usize::MAX }),
         summary: "Pops the member with the highest score from a sorted set. Blocks until one is available.",
         complexity: "O(log(N))",
+        holds: Holds::Arguments,
         handler: Handler::Write(bzpopmax),
         ..POP_OF_KEYS
     },
@@ -147,6 +154,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         waits: Some(Waits { timeout: TimeoutArg::Last, kind: Kind::Zset, keys_max: usize::MAX }),
         summary: "Pops the member with the lowest score from a sorted set. Blocks until one is available.",
         complexity: "O(log(N))",
+        holds: Holds::Arguments,
         handler: Handler::Write(bzpopmin),
         ..POP_OF_KEYS
     },

@@ -5,7 +5,7 @@ use smallvec::SmallVec;
 use super::context::{ReadContext, WriteContext};
 use super::error::{CommandError, CommandResult, SYNTAX};
 use super::keys::database;
-use super::spec::{Arg, Arity, Combine, CommandSpec, Databases, Flags, Group, Handler, Shards};
+use super::spec::{Arg, Arity, Combine, CommandSpec, Databases, Flags, Group, Handler, Holds, Shards};
 use super::text::reply_len;
 use crate::limits::DATABASES_MAX;
 use crate::ordered::ColdSort;
@@ -41,6 +41,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         complexity: "O(N)",
         args: &[Arg::one_of("flush-type", &[Arg::word("async", "ASYNC"), Arg::word("sync", "SYNC")]).optional()],
         tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
+        holds: Holds::Arguments,
         handler: Handler::Write(flushall),
         ..CommandSpec::BASE
     },
@@ -56,6 +57,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         complexity: "O(N)",
         args: &[Arg::one_of("flush-type", &[Arg::word("async", "ASYNC"), Arg::word("sync", "SYNC")]).optional()],
         tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
+        holds: Holds::Arguments,
         handler: Handler::Write(flushdb),
         ..CommandSpec::BASE
     },
@@ -70,6 +72,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         summary: "Swaps two databases.",
         complexity: "O(N)",
         args: &[Arg::integer("index1"), Arg::integer("index2")],
+        holds: Holds::Arguments,
         handler: Handler::Write(swapdb),
         ..CommandSpec::BASE
     },

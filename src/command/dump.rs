@@ -3,7 +3,7 @@
 use super::context::{ReadContext, WriteContext};
 use super::cursor::Cursor;
 use super::error::{CommandError, CommandResult, SYNTAX};
-use super::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Handler, KeySpec};
+use super::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Handler, Holds, KeySpec};
 use crate::command::events::EventClass;
 use crate::level::Level;
 use crate::resp::Reply;
@@ -59,6 +59,7 @@ const RESTORE: CommandSpec = CommandSpec {
         Arg::integer("seconds").after("IDLETIME").optional(),
         Arg::integer("frequency").after("FREQ").optional(),
     ],
+    holds: Holds::Arguments,
     handler: Handler::Write(restore),
     ..CommandSpec::BASE
 };
@@ -71,6 +72,10 @@ fn dump(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> Command
     };
     match found {
         Some((mut object, _)) => {
+            if !ctx.store.is_in_memory(at.db, at.key) {
+                // The payload and the reply are further copies.
+                crate::storage::rows::reserve(object.nominal_bytes())?;
+            }
             object.convert_times(&|at| ctx.shared.clock_step.on_wall_clock(at));
             let options = SaveOptions { encoding: ctx.store.encoding(), compress: true };
             let dialect = if ctx.level >= Level::REDIS_8 { Dialect::Redis } else { Dialect::Redis70 };

@@ -2,9 +2,7 @@
 //!
 //! For most of these properties, `tests/docs/command_facts.txt` lists the commands that have them.
 
-use super::spec::{Access, Combine, CommandSpec, Databases, Flags, Group, Growth, KeySpec, MultiKey, Shards};
-use crate::limits::FEW_ELEMENTS_MAX;
-use crate::types::number::parse_i64;
+use super::spec::{Access, Combine, CommandSpec, Databases, Flags, Group, Handler, Holds, KeySpec, MultiKey, Shards};
 
 impl CommandSpec {
     /// Whether the command adds its arguments as elements to a list, a sorted set or a stream, creating it if needed.
@@ -120,43 +118,17 @@ impl CommandSpec {
         self.group == Group::Search && self.is_write() && !self.flags.has(Flags::MANAGES_INDEXES)
     }
 
-    /// Whether the command removes a range of a list or a sorted set.
-    #[inline]
-    pub(crate) fn trims_range(&self) -> bool {
-        self.name == "LTRIM" || self.name.starts_with("ZREMRANGE")
-    }
-
-    /// A quick filter for writes: if it returns false, so does `holds_many_elements`, whatever the arguments.
-    #[inline]
-    pub(crate) fn may_hold_many_elements(&self) -> bool {
-        matches!(self.growth, Growth::Copy)
-            || self.flags.has(Flags::POLLS)
-            || self.multi_key == MultiKey::PopFirst
-            || self.group == Group::Stream
-            || self.name == "LREM"
-    }
-
-    /// Whether a write's memory use grows with an unbounded number of stored elements. A stream trim counts only with
-    /// DELREF or ACKED: otherwise the disk engines delete the entries in the background. Callers check
-    /// `trims_range` separately.
-    pub(crate) fn holds_many_elements(&self, args: &[&[u8]]) -> bool {
-        let position = |word: &str| args.iter().skip(2).position(|arg| arg.eq_ignore_ascii_case(word.as_bytes()));
-        let has = |word| position(word).is_some();
-        // A count of 0 can mean no limit. So can a negative count, except for LREM.
-        let is_few =
-            |count: i64| (count > 0 || (count < 0 && self.name == "LREM")) && count.unsigned_abs() <= FEW_ELEMENTS_MAX;
-        let is_many = |count: &&[u8]| parse_i64(count).is_some_and(|count| !is_few(count));
-        let counts_many = || position("COUNT").and_then(|at| args.get(at + 3)).map(is_many);
-        match self.name {
-            "XADD" | "XTRIM" => {
-                (has("MAXLEN") || has("MINID")) && (has("DELREF") || has("ACKED")) && (!has("~") || has("LIMIT"))
+    /// Whether the command may build a whole value or result in memory, whatever the limit on its reply.
+    pub(crate) fn builds_values(&self) -> bool {
+        match self.handler {
+            // A script measures the value that RESTORE replaces.
+            Handler::Write(_) => {
+                matches!(self.holds, Holds::Values | Holds::ValuesIf(_)) || self.flags.has(Flags::DESERIALIZES)
             }
-            "GEORADIUS" | "GEORADIUSBYMEMBER" => has("STORE") || has("STOREDIST"),
-            "XGROUP" => args.get(1).is_some_and(|word| word.eq_ignore_ascii_case(b"DELCONSUMER")),
-            "XREADGROUP" => counts_many().unwrap_or(true),
-            _ if self.group == Group::Stream || self.multi_key == MultiKey::PopFirst => counts_many() == Some(true),
-            _ if self.args.get(1).is_some_and(|arg| arg.name == "count") => args.get(2).is_some_and(is_many),
-            _ => matches!(self.growth, Growth::Copy),
+            _ => {
+                let searches_area = self.name.starts_with("GEORADIUS") || self.name == "GEOSEARCH";
+                self.is_set_operation() || self.is_sort() || searches_area || matches!(self.name, "DUMP" | "LCS")
+            }
         }
     }
 
@@ -166,28 +138,6 @@ impl CommandSpec {
             Group::SortedSet | Group::Geo => operands / 2,
             _ if self.flags.has(Flags::PUSHES) => operands,
             _ => 1,
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use crate::command::table::find;
-
-    #[test]
-    fn the_quick_filter_passes_every_write_of_many_elements() {
-        for line in [
-            "LPOP k 9999999",
-            "LMPOP 1 k LEFT COUNT 9999999",
-            "BLMPOP 0 1 k LEFT COUNT 9999999",
-            "ZMPOP 1 k MIN COUNT 9999999",
-            "BZMPOP 0 1 k MIN COUNT 9999999",
-            "LREM k 0 element",
-            "XREADGROUP GROUP g c STREAMS k >",
-        ] {
-            let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-            let spec = find(args[0]).unwrap();
-            assert!(spec.holds_many_elements(&args) && spec.may_hold_many_elements(), "{line}");
         }
     }
 }

@@ -58,6 +58,7 @@ mod full_keyspaces;
 mod gathered;
 mod geo;
 mod hashes;
+mod holds;
 mod hyperloglog;
 mod items;
 mod json;
@@ -99,7 +100,7 @@ pub use scripts::{SCRIPT_CALLS, split_keys};
 pub use sort::options::SortOption;
 pub use sort::pattern::field_of_pattern;
 pub use spec::{
-    Access, Arg, ArgKind, Arity, Combine, CommandSpec, Databases, Deprecation, Flags, Group, Growth, Handler, KeySpec,
-    MultiKey, ServerCommand, Shards, Subcommand, find_subcommand,
+    Access, Arg, ArgKind, Arity, Combine, CommandSpec, Databases, Deprecation, Flags, Group, Growth, Handler, Holds,
+    KeySpec, MultiKey, ServerCommand, Shards, Subcommand, find_subcommand,
 };
 pub use table::{find, looked_up_arguments};

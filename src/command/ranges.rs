@@ -9,7 +9,7 @@ use super::context::ReadContext;
 use super::cursor::Cursor;
 use super::error::{CommandError, CommandResult, SYNTAX};
 use super::spec::{Arg, Arity, Combine, CommandSpec, Flags, Group, Handler, Shards};
-use super::text::{reply_len, reply_string};
+use super::text::{reply_found, reply_len};
 use crate::resp::{Protocol, Reply};
 use crate::storage::{EngineKind, KeyspaceRule, KeyspaceRules, Kind, Object, StorageResult};
 use crate::types::Db;
@@ -123,10 +123,7 @@ fn reply_value(ctx: &ReadContext<'_>, key: &[u8], kind: Kind, reply: &mut Reply<
     let at = ctx.at(key);
     let engine = ctx.engine(at);
     match kind {
-        Kind::String => match engine.string(at, ctx.now)? {
-            Some(value) => reply_string(&value, reply),
-            None => reply.null(),
-        },
+        Kind::String => reply_found(engine.read_string(at, ctx.now)?.as_ref(), reply)?,
         Kind::Hash => match engine.hash(at, ctx.now)? {
             Some(hash) => {
                 reply.map(usize::try_from(hash.live_len()?).expect("counts fit the address space"));

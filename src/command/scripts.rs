@@ -1,7 +1,7 @@
 //! Declarations of the commands for Lua scripts and functions.
 
 use super::error::{CommandError, NOT_INTEGER};
-use super::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Handler, KeySpec, ServerCommand, Subcommand};
+use super::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Handler, Holds, KeySpec, ServerCommand, Subcommand};
 use crate::level::Level;
 use crate::types::number::parse_i64;
 
@@ -24,6 +24,7 @@ const CALL: CommandSpec = CommandSpec {
     flags: CALLS.or(Flags::MAY_REPLICATE),
     keys: &[KeySpec::Counted { count_at: 2, access: Access::ReadWrite }],
     complexity: "O(N)",
+    holds: Holds::Script,
     handler: Handler::Write(|_, _, _| Err(NO_HANDLER)),
     ..CommandSpec::BASE
 };

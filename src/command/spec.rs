@@ -5,6 +5,7 @@ use smallvec::SmallVec;
 use super::context::{ReadContext, WriteContext};
 use super::error::{CommandError, CommandResult};
 pub use super::flags::Flags;
+pub use super::holds::Holds;
 pub use super::syntax::{Arg, ArgKind};
 use crate::level::Level;
 use crate::limits::SHORT_WRITE_MAX_BYTES;
@@ -32,6 +33,8 @@ pub struct CommandSpec {
     /// How the command blocks, if it can wait for data in its keys.
     pub waits: Option<Waits>,
     pub growth: Growth,
+    /// Only for writes. Reads are stopped when the memory runs out.
+    pub holds: Holds,
     pub summary: &'static str,
     /// Time complexity in big-O notation, as in Redis's documentation.
     pub complexity: &'static str,
@@ -59,6 +62,7 @@ impl CommandSpec {
         databases: Databases::Selected,
         waits: None,
         growth: Growth::Arguments,
+        holds: Holds::Values,
         summary: "",
         complexity: "",
         args: &[],

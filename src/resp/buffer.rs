@@ -141,6 +141,13 @@ impl ReplyBuffer {
         self.closed.limit = bytes;
     }
 
+    /// Lowers the limit to `bytes`, unless it is lower already.
+    pub(crate) fn limit_further(&mut self, bytes: usize) {
+        if self.closed.limit == 0 || self.closed.limit > bytes {
+            self.limit(bytes);
+        }
+    }
+
     /// Returns whether the buffer has hit its limit, so that the replies may be incomplete.
     #[inline]
     pub fn is_cut(&self) -> bool {

@@ -74,6 +74,23 @@ impl<'a> Reply<'a> {
         }
     }
 
+    /// Like `bulk`, for a string of `len` bytes that `write` appends in pieces. Skips `write` if the buffer is cut.
+    pub(crate) fn bulk_in_pieces<E>(
+        &mut self,
+        len: usize,
+        write: impl FnOnce(&mut Vec<u8>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        if self.has_room(len + 16) {
+            self.length_line(b'$', len);
+            write(self.out)?;
+            self.raw(b"\r\n");
+            if len >= OUTPUT_CHUNK_BYTES {
+                self.close();
+            }
+        }
+        Ok(())
+    }
+
     /// Reserves capacity. Returns false if the open chunk is too small and the buffer is, or becomes, cut.
     #[inline]
     fn has_room(&mut self, bytes: usize) -> bool {

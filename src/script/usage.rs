@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use super::tokens::Token::{self, Name, String, Symbol};
 use super::tokens::{Tokens, is_in_name};
-use crate::command::{CommandSpec, Handler, ServerCommand, find};
+use crate::command::{CommandSpec, Handler, Holds, ServerCommand, find};
 use crate::ordered::IntoTree;
 use channels::Templates;
 
@@ -17,6 +17,8 @@ use channels::Templates;
 const EVERYTHING: &[u8] = b"everything";
 /// A script that names more INFO sections than this gets all of them.
 const SECTIONS_MAX: usize = 32;
+/// The arguments of a call are guessed from at most this many tokens.
+const CALL_TOKENS_MAX: usize = 128;
 /// Levels of nested string literals to scan. A string may hold code for `loadstring`, or a command in JSON.
 const NESTING_MAX: usize = 3;
 
@@ -29,6 +31,7 @@ pub struct Usage {
     names_pubsub: bool,
     names_search: bool,
     names_flush: bool,
+    names_builder: bool,
     /// The script calls commands whose names are not literals.
     has_variable_commands: bool,
     pub may_publish: bool,
@@ -96,6 +99,10 @@ impl Usage {
         let Some(spec) = find(word) else { return };
         self.names_search |= spec.reads_indexes();
         self.names_flush |= spec.is_flush();
+        self.names_builder |= match spec.holds {
+            Holds::ValuesIf(holds_values) => role != Role::Data && holds_values(&guessed_request(spec, behind.clone())),
+            _ => spec.builds_values(),
+        };
         self.names_all_keys |= spec.is_about_all_keys() && !spec.is_swap() && !spec.is_key_range();
         self.names_publish |= spec.is_message();
         self.counts_receivers |= spec.is_message() && role != Role::Command { drops_reply: true };
@@ -126,6 +133,11 @@ impl Usage {
     /// Returns whether the script uses the reply of every PUBLISH that it may send.
     pub fn uses_every_count(&self) -> bool {
         !self.drops_variable_replies && !self.names_publish
+    }
+
+    /// Returns whether a call with these keys and arguments may build a whole value in memory, as SUNIONSTORE does.
+    pub(crate) fn may_build_values(&self, values: &[&[u8]]) -> bool {
+        self.names_builder || self.is_passed(values, CommandSpec::builds_values)
     }
 
     /// Returns whether the script, or with variable commands one of `values`, names PUBLISH or SPUBLISH.
@@ -213,6 +225,31 @@ fn ends_statement(token: Token<'_>, is_in_table: bool) -> bool {
     }
 }
 
+/// Returns a command's request, given the tokens after its name. An argument that is not a literal becomes 0, which as
+/// a count means no limit.
+fn guessed_request<'t>(spec: &CommandSpec, tokens: Tokens<'t>) -> Vec<&'t [u8]> {
+    const UNKNOWN: &[u8] = b"0";
+    let (mut args, mut depth, mut starts_argument) = (vec![spec.name.as_bytes()], 0, false);
+    for token in tokens.take(CALL_TOKENS_MAX) {
+        let last = args.len() - 1;
+        match token {
+            Symbol(b")" | b"}") if depth == 0 => break,
+            Symbol(b",") if depth == 0 => args.push(UNKNOWN),
+            Symbol(b"-") if starts_argument => continue,
+            String(word) if starts_argument => args[last] = word,
+            Name(word) if starts_argument && word[0].is_ascii_digit() => args[last] = word,
+            _ => {
+                depth +=
+                    i32::from(matches!(token, Symbol(b"(" | b"{"))) - i32::from(matches!(token, Symbol(b")" | b"}")));
+                args[last] = UNKNOWN;
+            }
+        }
+        starts_argument = args.len() > last + 1;
+    }
+    args.resize(args.len().max(spec.arity.0.unsigned_abs().into()), UNKNOWN);
+    args
+}
+
 /// Returns the remaining arguments of a call, if they are at most `SECTIONS_MAX` single-word string literals.
 fn literal_arguments(mut tokens: Tokens<'_>) -> Option<Vec<&[u8]>> {
     let mut words = Vec::new();
@@ -253,6 +290,22 @@ mod tests {
             .all(counts)
         );
         assert!(!["", "f() ", "if x then ", "x = 1;\n", "x = 'a' "].into_iter().any(counts));
+    }
+
+    #[test]
+    fn the_arguments_of_a_call_show_whether_it_builds_values() {
+        let builds =
+            |call: &str| Usage::of(format!("redis.call({call}) f(1, 2)").as_bytes()).may_build_values(&[b"Copy"]);
+        for (bounded, unbounded) in [
+            ("'RPOP', f(KEYS[1], 'a')", "'RPOP', KEYS[1], ARGV[1]"),
+            ("'SPOP', KEYS[1], 10", "'SPOP', KEYS[1], 10 * n"),
+            ("'LREM', k, -1, x", "'LREM', k, 0, x"),
+            ("'XADD', unpack(a)", "'XADD', k, 'MAXLEN', n, 'DELREF', '*', f, v"),
+            ("'ZRANGE', k, 0, 9", "'ZUNION', 1, k"),
+            ("'GET', ARGV[1]", "ARGV[1], a, b"),
+        ] {
+            assert!(!builds(bounded) && builds(unbounded), "{bounded}; {unbounded}");
+        }
     }
 
     #[test]

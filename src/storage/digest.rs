@@ -17,12 +17,15 @@
 //! A digest detects divergence and corruption. It is not cryptographic: an attacker who chooses the data can cause
 //! collisions.
 
+use std::hash::Hasher;
+
 use twox_hash::XxHash3_64;
 
 use super::extension::push_head;
 use super::store::Store;
 use super::stored::{Large, Stored};
 use super::streams::StreamObject;
+use super::strings::StringRead;
 use super::{Address, Engine, Kind, Object, StorageError, StorageResult};
 use crate::types::{Db, SlotSet, UnixMs};
 
@@ -39,12 +42,27 @@ enum Domain {
 }
 
 fn mix(domain: Domain, bytes: &[u8]) -> Digest {
+    join(seeds(domain).map(|seed| XxHash3_64::oneshot_with_seed(seed, bytes)))
+}
+
+/// Like `mix`, for `head` followed by a string.
+fn mix_string(domain: Domain, head: &[u8], string: &StringRead<'_>) -> StorageResult<Digest> {
+    let mut lanes = seeds(domain).map(XxHash3_64::with_seed);
+    let mut add = |piece: &[u8]| lanes.iter_mut().for_each(|lane| lane.write(piece));
+    add(head);
+    string.for_each_piece(add)?;
+    Ok(join(lanes.map(|lane| lane.finish())))
+}
+
+fn seeds(domain: Domain) -> [u64; 3] {
+    // Multiplying distinct numbers by an odd constant gives distinct, unrelated seeds.
+    [0, 4, 8].map(|lane: u64| (lane + domain as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15))
+}
+
+fn join(hashes: [u64; 3]) -> Digest {
     let mut digest = [0; 20];
-    for (index, lane) in digest.chunks_mut(8).enumerate() {
-        // Multiplying distinct numbers by an odd constant gives distinct, unrelated seeds.
-        let seed = (index as u64 * 4 + domain as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        let hash = XxHash3_64::oneshot_with_seed(seed, bytes).to_le_bytes();
-        lane.copy_from_slice(&hash[..lane.len()]);
+    for (lane, hash) in digest.chunks_mut(8).zip(hashes) {
+        lane.copy_from_slice(&hash.to_le_bytes()[..lane.len()]);
     }
     digest
 }
@@ -131,7 +149,7 @@ pub fn digest_value(object: &Object, expires_at: Option<UnixMs>) -> Digest {
     finish(bytes, object.kind(), (all, &chain))
 }
 
-/// Like `digest_value`, but streams a large collection from its engine.
+/// Like `digest_value`, but streams a large value from its engine.
 pub(crate) fn digest_stored(value: &Stored<'_>, expires_at: Option<UnixMs>) -> StorageResult<Digest> {
     let large = match value {
         Stored::Whole(object) => return Ok(digest_value(object, expires_at)),
@@ -139,6 +157,7 @@ pub(crate) fn digest_stored(value: &Stored<'_>, expires_at: Option<UnixMs>) -> S
     };
     let (mut bytes, mut all, mut chain) = (head(large.kind(), expires_at), Unordered::default(), Chain::default());
     match large {
+        Large::String(string) => return mix_string(Domain::Value, &bytes, string),
         Large::Hash(hash) => hash.for_each_with_expiry(&mut |field, value, at| {
             all.add_field(field, value, at);
             true

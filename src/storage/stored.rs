@@ -1,4 +1,4 @@
-//! Reads whole values for saves and digests, streaming large collections instead of copying them.
+//! Reads whole values for saves and digests, streaming large ones instead of copying them.
 
 use std::io::{self, Write};
 
@@ -6,20 +6,22 @@ use super::rdb::SaveOptions;
 use super::rdb::file::{FileWriter, Items, Outline};
 use super::rows::{Stop, interruptible};
 use super::streams::{IdRange, NodeMark, StreamEntry, StreamObject, StreamView};
+use super::strings::StringRead;
 use super::{Address, Engine, HashRead, KeyMeta, Kind, ListRead, Object, SetRead, StorageResult, ZsetRead};
 use crate::types::UnixMs;
 
-/// A collection of a core type is streamed instead of copied if its rows in an engine's files exceed this size.
+/// A value of a core type in an engine's files is streamed instead of copied if it exceeds this size.
 const WHOLE_MAX_BYTES: usize = 4 << 20;
 
-/// A copy of a value, or a view of a collection that is too large to copy.
+/// A copy of a value, or a view of one that is too large to copy.
 pub(crate) enum Stored<'e> {
     Whole(Object),
     Large(Box<Large<'e>>),
 }
 
-/// A collection to be read element by element.
+/// A value to be read element by element, or page by page.
 pub(crate) enum Large<'e> {
+    String(StringRead<'e>),
     Hash(HashRead<'e>),
     List(ListRead<'e>),
     Set(SetRead<'e>),
@@ -40,7 +42,8 @@ impl<'e> Stored<'e> {
         }
         let Some(KeyMeta { kind, expires_at }) = engine.meta(at, now)? else { return Ok(None) };
         let large = match kind {
-            Kind::String | Kind::Extension(_) => return whole(),
+            Kind::Extension(_) => return whole(),
+            Kind::String => engine.read_string(at, now)?.map(Large::String),
             Kind::Hash => match engine.hash(at, now)? {
                 Some(hash) if !hash.is_expired()? => Some(Large::Hash(hash)),
                 _ => None,
@@ -67,6 +70,9 @@ impl<'e> Stored<'e> {
                 writer.object(key, expires_at, &object, options)
             }
             Self::Large(large) => {
+                if let Large::String(string) = &*large {
+                    return writer.long_string((key, expires_at), string, options.compress);
+                }
                 let mut outline = large.outline().map_err(io::Error::other)?;
                 if let (Outline::Stream(stream, _), _) = &mut outline {
                     stream.convert_times(convert);
@@ -82,6 +88,7 @@ impl<'e> Stored<'e> {
 impl Large<'_> {
     pub(super) fn kind(&self) -> Kind {
         match self {
+            Self::String(_) => Kind::String,
             Self::Hash(_) => Kind::Hash,
             Self::List(_) => Kind::List,
             Self::Set(_) => Kind::Set,
@@ -93,6 +100,7 @@ impl Large<'_> {
     /// Returns the header that precedes the items in an RDB file, and the number of items.
     fn outline(&self) -> StorageResult<(Outline, u64)> {
         Ok(match self {
+            Self::String(_) => unreachable!("a string has no items"),
             Self::Hash(hash) => (Outline::Hash { has_expiries: hash.has_expiries() }, hash.live_len()?),
             Self::List(list) => (Outline::List, list.len()),
             Self::Set(set) => (Outline::Set, set.len()),
@@ -107,6 +115,7 @@ impl Large<'_> {
 
     fn add_to(&self, items: &mut Items<'_, impl Write>, convert: &dyn Fn(UnixMs) -> UnixMs) -> StorageResult<()> {
         match self {
+            Self::String(_) => unreachable!("a string has no items"),
             Self::Hash(hash) => {
                 hash.for_each_with_expiry(&mut |field, value, at| items.add_field(field, value, at.map(convert)))
             }

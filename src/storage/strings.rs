@@ -61,6 +61,19 @@ impl StringRead<'_> {
         }
     }
 
+    /// Returns the start of the string, or all of it if it has at most `max_bytes`.
+    pub(crate) fn head(&self, max_bytes: usize) -> StorageResult<Cow<'_, [u8]>> {
+        self.slice(0..self.len().min(max_bytes))
+    }
+
+    /// Visits the whole string in consecutive, non-empty pieces.
+    pub(crate) fn for_each_piece(&self, mut visit: impl FnMut(&[u8])) -> StorageResult<()> {
+        self.visit(0..self.len(), &mut |_, piece| {
+            visit(piece);
+            true
+        })
+    }
+
     /// Copies the bytes from `start` onwards into `out`. Any part of `out` past the end of the string stays unchanged.
     pub(crate) fn copy_to(&self, start: usize, out: &mut [u8]) -> StorageResult<()> {
         self.visit(start..start + out.len(), &mut |offset, piece| {

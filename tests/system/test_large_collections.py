@@ -177,7 +177,7 @@ def test_a_write_that_does_not_fit_the_memory_is_refused_before_the_log(server, 
     node.start()
     digest = node.call("DEBUG", "DIGEST")
     for command in [
-        ("COPY", "set", "copy"),
+        ("COPY", "stream", "copy"),
         ("SUNIONSTORE", "copy", "set", "absent"),
         ("SORT", "set", "ALPHA", "STORE", "copy"),
         ("SPOP", "set", 4900),
@@ -188,8 +188,8 @@ def test_a_write_that_does_not_fit_the_memory_is_refused_before_the_log(server, 
         with pytest.raises(ReplyError, match=r"^OOM .* free memory"):
             node.call(*command)
     with node.client() as client:
-        assert "free memory" in str(client.pipeline([("MULTI",), ("SET", "key", 1), ("COPY", "set", "copy"), ("EXEC",)])[-1])
-        assert "free memory" in str(client.pipeline([("MULTI",), ("RENAME", "set", "a"), ("COPY", "a", "b"), ("EXEC",)])[-1])
+        assert "free memory" in str(client.pipeline([("MULTI",), ("SET", "key", 1), ("COPY", "stream", "copy"), ("EXEC",)])[-1])
+        assert "free memory" in str(client.pipeline([("MULTI",), ("RENAME", "stream", "a"), ("COPY", "a", "b"), ("EXEC",)])[-1])
     assert node.call("DEBUG", "DIGEST") == digest
 
     assert node.call("COPY", "list", "copy") == 1

@@ -10,7 +10,7 @@ mod range;
 
 use super::cursor::Cursor;
 use super::error::CommandError;
-use super::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Growth, Handler, KeySpec};
+use super::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Growth, Handler, Holds, KeySpec};
 use crate::types::number::parse_i64;
 use bit::{getbit, setbit};
 use combine::bitop;
@@ -62,6 +62,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
             .optional()
             .multiple(),
         ],
+        holds: Holds::Arguments,
         handler: Handler::Write(bitfield),
         ..CommandSpec::BASE
     },
@@ -153,6 +154,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         summary: "Sets or clears one bit of a string, and returns its previous value.",
         complexity: "O(1)",
         args: &[Arg::key("key"), Arg::integer("offset"), Arg::integer("value")],
+        holds: Holds::Arguments,
         handler: Handler::Write(setbit),
         ..CommandSpec::BASE
     },

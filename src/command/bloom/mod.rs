@@ -7,7 +7,7 @@ mod write;
 
 pub use chunks::filter_chunks;
 
-use super::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Growth, Handler, KeySpec};
+use super::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Growth, Handler, Holds, KeySpec};
 use crate::level::Level;
 use crate::storage::extension::NOMINAL_PAGE_BYTES;
 use crate::types::bloom::Filter;
@@ -31,6 +31,7 @@ const READ: CommandSpec = CommandSpec {
     ..CommandSpec::BASE
 };
 const WRITE: CommandSpec = CommandSpec {
+    holds: Holds::Arguments,
     flags: Flags::WRITE.or(Flags::DENYOOM),
     keys: &[KeySpec::one(1, Access::Insert)],
     // Assume one new page per item. In Valkey's layout, an item can create one for each of its bits.

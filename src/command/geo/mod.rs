@@ -3,7 +3,9 @@
 mod points;
 mod search;
 
-use super::spec::{Access, Arg, Arity, CommandSpec, Deprecation, Flags, Group, Growth, Handler, KeySpec, MultiKey};
+use super::spec::{
+    Access, Arg, Arity, CommandSpec, Deprecation, Flags, Group, Growth, Handler, Holds, KeySpec, MultiKey,
+};
 use points::{geoadd, geodist, geohash, geopos};
 use search::{georadius, georadius_ro, georadiusbymember, georadiusbymember_ro, geosearch, geosearchstore};
 
@@ -75,6 +77,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
             Arg::word("change", "CH").optional(),
             Arg::block("data", &[Arg::double("longitude"), Arg::double("latitude"), Arg::string("member")]).multiple(),
         ],
+        holds: Holds::Arguments,
         handler: Handler::Write(geoadd),
         ..READS
     },

@@ -2,7 +2,7 @@
 
 use super::field_expiry::{hexpire, hexpireat, hexpiretime, hpersist, hpexpire, hpexpireat, hpexpiretime, hpttl, httl};
 use super::getset::{hgetdel, hgetex, hsetex};
-use crate::command::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Handler, KeySpec};
+use crate::command::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Handler, Holds, KeySpec};
 
 const FIELDS: Arg = Arg::block("fields", &[Arg::integer("numfields"), Arg::string("field").multiple()]).after("FIELDS");
 
@@ -38,6 +38,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         name: "HEXPIRE",
         summary: "Sets the time to live of hash fields, in seconds.",
         args: &[Arg::key("key"), Arg::integer("seconds"), CONDITION, FIELDS],
+        holds: Holds::Arguments,
         handler: Handler::Write(hexpire),
         ..SETS
     },
@@ -45,6 +46,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         name: "HEXPIREAT",
         summary: "Sets the expiry of hash fields to a Unix time in seconds.",
         args: &[Arg::key("key"), Arg::unix_time("unix-time-seconds"), CONDITION, FIELDS],
+        holds: Holds::Arguments,
         handler: Handler::Write(hexpireat),
         ..SETS
     },
@@ -64,6 +66,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         summary: "Returns the values of hash fields and deletes the fields.",
         complexity: "O(N)",
         args: &[Arg::key("key"), FIELDS],
+        holds: Holds::Arguments,
         handler: Handler::Write(hgetdel),
         ..CommandSpec::BASE
     },
@@ -91,6 +94,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
             .optional(),
             FIELDS,
         ],
+        holds: Holds::Arguments,
         handler: Handler::Write(hgetex),
         ..CommandSpec::BASE
     },
@@ -104,6 +108,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         summary: "Removes the expiry of hash fields.",
         complexity: "O(N)",
         args: &[Arg::key("key"), FIELDS],
+        holds: Holds::Arguments,
         handler: Handler::Write(hpersist),
         ..CommandSpec::BASE
     },
@@ -111,6 +116,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         name: "HPEXPIRE",
         summary: "Sets the time to live of hash fields, in milliseconds.",
         args: &[Arg::key("key"), Arg::integer("milliseconds"), CONDITION, FIELDS],
+        holds: Holds::Arguments,
         handler: Handler::Write(hpexpire),
         ..SETS
     },
@@ -118,6 +124,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         name: "HPEXPIREAT",
         summary: "Sets the expiry of hash fields to a Unix time in milliseconds.",
         args: &[Arg::key("key"), Arg::unix_time("unix-time-milliseconds"), CONDITION, FIELDS],
+        holds: Holds::Arguments,
         handler: Handler::Write(hpexpireat),
         ..SETS
     },
@@ -168,6 +175,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
             )
             .after("FIELDS"),
         ],
+        holds: Holds::Arguments,
         handler: Handler::Write(hsetex),
         ..CommandSpec::BASE
     },

@@ -9,7 +9,7 @@ mod number;
 mod read;
 mod write;
 
-use super::spec::{Access, Arg, Arity, CommandSpec, Deprecation, Flags, Group, Handler, KeySpec};
+use super::spec::{Access, Arg, Arity, CommandSpec, Deprecation, Flags, Group, Handler, Holds, KeySpec};
 use number::{hincrby, hincrbyfloat};
 use read::{hexists, hget, hgetall, hkeys, hlen, hmget, hrandfield, hscan, hstrlen, hvals};
 use write::{hdel, hmset, hset, hsetnx};
@@ -27,6 +27,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         summary: "Removes fields from a hash. Deletes the key if no fields remain.",
         complexity: "O(N)",
         args: &[Arg::key("key"), Arg::string("field").multiple()],
+        holds: Holds::Arguments,
         handler: Handler::Write(hdel),
         ..CommandSpec::BASE
     },
@@ -80,6 +81,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         summary: "Increments the integer value of a hash field by a number.",
         complexity: "O(1)",
         args: &[Arg::key("key"), Arg::string("field"), Arg::integer("increment")],
+        holds: Holds::Arguments,
         handler: Handler::Write(hincrby),
         ..CommandSpec::BASE
     },
@@ -93,6 +95,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         summary: "Increments the value of a hash field by a floating-point number.",
         complexity: "O(1)",
         args: &[Arg::key("key"), Arg::string("field"), Arg::double("increment")],
+        holds: Holds::Arguments,
         handler: Handler::Write(hincrbyfloat),
         ..CommandSpec::BASE
     },
@@ -147,6 +150,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         complexity: "O(N)",
         args: &[Arg::key("key"), Arg::block("data", &[Arg::string("field"), Arg::string("value")]).multiple()],
         deprecated: Some(Deprecation { since: "4.0.0", replaced_by: "`HSET` with multiple field-value pairs" }),
+        holds: Holds::Arguments,
         handler: Handler::Write(hmset),
         ..CommandSpec::BASE
     },
@@ -198,6 +202,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         summary: "Sets fields of a hash and returns how many of them are new.",
         complexity: "O(1)",
         args: &[Arg::key("key"), Arg::block("data", &[Arg::string("field"), Arg::string("value")]).multiple()],
+        holds: Holds::Arguments,
         handler: Handler::Write(hset),
         ..CommandSpec::BASE
     },
@@ -211,6 +216,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         summary: "Sets a field of a hash if the hash does not have it yet.",
         complexity: "O(1)",
         args: &[Arg::key("key"), Arg::string("field"), Arg::string("value")],
+        holds: Holds::Arguments,
         handler: Handler::Write(hsetnx),
         ..CommandSpec::BASE
     },

@@ -10,10 +10,11 @@ use std::collections::BTreeSet;
 
 use super::context::{ReadContext, WriteContext};
 use super::error::{CommandError, CommandResult};
-use super::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Handler, KeySpec, ServerCommand};
+use super::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Handler, Holds, KeySpec, ServerCommand};
 use crate::command::events::EventClass;
+use crate::level::Level;
 use crate::resp::Reply;
-use crate::storage::StringValue;
+use crate::storage::strings::StringRead;
 use crate::types::hll::{self, Corrupt, Encoding, Registers};
 use debug::pfdebug;
 
@@ -28,6 +29,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         summary: "Adds elements to a HyperLogLog, creating it if it is absent.",
         complexity: "O(N)",
         args: &[Arg::key("key"), Arg::string("element").optional().multiple()],
+        holds: Holds::Arguments,
         handler: Handler::Write(pfadd),
         ..CommandSpec::BASE
     },
@@ -55,6 +57,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         summary: "Inspects the internals of a HyperLogLog.",
         complexity: "O(1)",
         args: &[Arg::string("subcommand"), Arg::key("key")],
+        holds: Holds::Arguments,
         handler: Handler::Write(pfdebug),
         ..CommandSpec::BASE
     },
@@ -68,6 +71,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         summary: "Merges HyperLogLogs into one.",
         complexity: "O(N)",
         args: &[Arg::key("destkey"), Arg::key_at("sourcekey", 1).optional().multiple()],
+        holds: Holds::Arguments,
         handler: Handler::Write(pfmerge),
         ..CommandSpec::BASE
     },
@@ -94,15 +98,27 @@ impl From<Corrupt> for CommandError {
 
 /// Returns a copy of the HyperLogLog at a key. Fails with WRONGTYPE if the key holds any other value.
 fn load(ctx: &WriteContext<'_>, key: &[u8]) -> Result<Option<(Vec<u8>, Encoding)>, CommandError> {
-    look(ctx.string(key)?, |bytes, encoding| (bytes.to_vec(), encoding))
+    look(ctx.read_string(key)?, ctx.level, |bytes, encoding| (bytes.to_vec(), encoding))
 }
 
 /// Checks that a string is a HyperLogLog and passes it to `look`. Returns `None` if the key was not found.
-fn look<T>(found: Option<StringValue<'_>>, look: impl FnOnce(&[u8], Encoding) -> T) -> Result<Option<T>, CommandError> {
+fn look<T>(
+    found: Option<StringRead<'_>>,
+    level: Level,
+    look: impl FnOnce(&[u8], Encoding) -> T,
+) -> Result<Option<T>, CommandError> {
     const NONE: CommandError = CommandError::Static("WRONGTYPE Key is not a valid HyperLogLog string value.");
+    /// More than either encoding can take.
+    const MAX_BYTES: usize = 1 << 20;
     let Some(value) = found else { return Ok(None) };
-    let bytes = value.into_bytes();
+    let mut bytes = value.head(MAX_BYTES)?;
     let encoding = hll::encoding(&bytes).ok_or(NONE)?;
+    if value.len() > MAX_BYTES {
+        if level >= Level::FITTING_COMMANDS {
+            return Err(CORRUPT);
+        }
+        bytes = value.slice(0..value.len())?;
+    }
     Ok(Some(look(&bytes, encoding)))
 }
 
@@ -126,7 +142,7 @@ fn pfadd(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> C
     let (key, elements) = (args[1], &args[2..]);
     let places = elements.iter().map(|element| hll::place_of(element));
     // A dense value is updated in place, and is not written at all if no register changes.
-    let changes = look(ctx.string(key)?, |bytes, encoding| match encoding {
+    let changes = look(ctx.read_string(key)?, ctx.level, |bytes, encoding| match encoding {
         Encoding::Dense => Some(places.clone().any(|place| hll::would_change_dense(bytes, place))),
         Encoding::Sparse => None,
     })?;
@@ -164,13 +180,15 @@ fn pfadd(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> C
 /// `PFCOUNT key [key ...]`. With several keys, estimates the cardinality of their union.
 fn pfcount(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let count = if let [key] = args[1..] {
-        let count = look(ctx.string(key)?, |bytes, _| hll::cached(bytes).map_or_else(|| hll::count(bytes), Ok))?;
+        let count = look(ctx.read_string(key)?, ctx.level, |bytes, _| {
+            hll::cached(bytes).map_or_else(|| hll::count(bytes), Ok)
+        })?;
         count.transpose()?.unwrap_or(0)
     } else {
         let (mut registers, mut seen) = (Registers::default(), BTreeSet::new());
         for &key in &args[1..] {
             if seen.insert(key) {
-                look(ctx.string(key)?, |bytes, _| registers.merge(bytes))?.transpose()?;
+                look(ctx.read_string(key)?, ctx.level, |bytes, _| registers.merge(bytes))?.transpose()?;
             } else {
                 ctx.probe(key)?;
             }
@@ -188,7 +206,7 @@ fn pfmerge(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) ->
     let (mut registers, mut seen) = (Registers::default(), BTreeSet::new());
     let mut dense = false;
     for key in args[1..].iter().filter(|key| seen.insert(**key)) {
-        let merged = look(ctx.string(key)?, |bytes, encoding| {
+        let merged = look(ctx.read_string(key)?, ctx.level, |bytes, encoding| {
             dense |= encoding == Encoding::Dense;
             registers.merge(bytes)
         })?;

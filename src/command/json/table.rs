@@ -2,7 +2,7 @@
 
 use super::{arrays, get, inspect, remove, scalars, set};
 use crate::command::spec::{
-    Access, Arg, Arity, CommandSpec, Flags, Group, Growth, Handler, KeySpec, MultiKey, Subcommand,
+    Access, Arg, Arity, CommandSpec, Flags, Group, Growth, Handler, Holds, KeySpec, MultiKey, Subcommand,
 };
 use crate::level::Level;
 use crate::types::extension::Extension;
@@ -32,7 +32,8 @@ const READ: CommandSpec = CommandSpec {
     ..CommandSpec::BASE
 };
 
-const WRITE: CommandSpec = CommandSpec { flags: Flags::WRITE, keys: &[KeySpec::one(1, Access::ReadWrite)], ..READ };
+const WRITE: CommandSpec =
+    CommandSpec { holds: Holds::Arguments, flags: Flags::WRITE, keys: &[KeySpec::one(1, Access::ReadWrite)], ..READ };
 
 const GROWING_WRITE: CommandSpec =
     CommandSpec { flags: Flags::WRITE.or(Flags::DENYOOM), growth: Growth::Estimated(growth_bytes), ..WRITE };

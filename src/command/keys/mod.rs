@@ -15,8 +15,8 @@ mod walk;
 pub use transfer::database;
 
 use super::spec::{
-    Access, Arg, Arity, Combine, CommandSpec, Databases, Flags, Group, Growth, Handler, KeySpec, MultiKey, Shards,
-    Subcommand,
+    Access, Arg, Arity, Combine, CommandSpec, Databases, Flags, Group, Growth, Handler, Holds, KeySpec, MultiKey,
+    Shards, Subcommand,
 };
 use basic::{del, exists, touch, type_of};
 use expire::{expire, expireat, expiretime, persist, pexpire, pexpireat, pexpiretime, pttl, ttl};
@@ -64,6 +64,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         complexity: "O(N)",
         args: &[Arg::key("key").multiple()],
         tips: &["request_policy:multi_shard", "response_policy:agg_sum"],
+        holds: Holds::Arguments,
         handler: Handler::Write(del),
         ..CommandSpec::BASE
     },
@@ -92,6 +93,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         summary: "Sets the time to live of a key, in seconds.",
         complexity: "O(1)",
         args: &[Arg::key("key"), Arg::integer("seconds"), EXPIRY_CONDITION],
+        holds: Holds::Arguments,
         handler: Handler::Write(expire),
         ..CommandSpec::BASE
     },
@@ -105,6 +107,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         summary: "Sets the expiry of a key to a Unix time in seconds.",
         complexity: "O(1)",
         args: &[Arg::key("key"), Arg::unix_time("unix-time-seconds"), EXPIRY_CONDITION],
+        holds: Holds::Arguments,
         handler: Handler::Write(expireat),
         ..CommandSpec::BASE
     },
@@ -147,6 +150,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         summary: "Moves a key to another database.",
         complexity: "O(1)",
         args: &[Arg::key("key"), Arg::integer("db")],
+        holds: Holds::Arguments,
         handler: Handler::Write(move_key),
         ..CommandSpec::BASE
     },
@@ -225,6 +229,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         summary: "Removes the expiry of a key.",
         complexity: "O(1)",
         args: &[Arg::key("key")],
+        holds: Holds::Arguments,
         handler: Handler::Write(persist),
         ..CommandSpec::BASE
     },
@@ -238,6 +243,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         summary: "Sets the time to live of a key, in milliseconds.",
         complexity: "O(1)",
         args: &[Arg::key("key"), Arg::integer("milliseconds"), EXPIRY_CONDITION],
+        holds: Holds::Arguments,
         handler: Handler::Write(pexpire),
         ..CommandSpec::BASE
     },
@@ -251,6 +257,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         summary: "Sets the expiry of a key to a Unix time in milliseconds.",
         complexity: "O(1)",
         args: &[Arg::key("key"), Arg::unix_time("unix-time-milliseconds"), EXPIRY_CONDITION],
+        holds: Holds::Arguments,
         handler: Handler::Write(pexpireat),
         ..CommandSpec::BASE
     },
@@ -305,6 +312,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         summary: "Renames a key, overwriting the destination.",
         complexity: "O(1)",
         args: &[Arg::key("key"), Arg::key_at("newkey", 1)],
+        holds: Holds::Arguments,
         handler: Handler::Write(rename),
         ..CommandSpec::BASE
     },
@@ -319,6 +327,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         summary: "Renames a key if the destination does not exist.",
         complexity: "O(1)",
         args: &[Arg::key("key"), Arg::key_at("newkey", 1)],
+        holds: Holds::Arguments,
         handler: Handler::Write(renamenx),
         ..CommandSpec::BASE
     },
@@ -390,6 +399,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         complexity: "O(1)",
         args: &[Arg::key("key").multiple()],
         tips: &["request_policy:multi_shard", "response_policy:agg_sum"],
+        holds: Holds::Arguments,
         handler: Handler::Write(del),
         ..CommandSpec::BASE
     },

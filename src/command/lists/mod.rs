@@ -7,7 +7,7 @@ mod push;
 mod read;
 mod transfer;
 
-use super::spec::{Access, Arg, Arity, CommandSpec, Deprecation, Flags, Group, Handler, KeySpec, MultiKey};
+use super::spec::{Access, Arg, Arity, CommandSpec, Deprecation, Flags, Group, Handler, Holds, KeySpec, MultiKey};
 use crate::storage::ListEnd;
 use edit::{linsert, lrem, lset, ltrim};
 use find::lpos;
@@ -55,6 +55,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
             Arg::string("pivot"),
             Arg::string("element"),
         ],
+        holds: Holds::Arguments,
         handler: Handler::Write(linsert),
         ..CommandSpec::BASE
     },
@@ -87,6 +88,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
             Arg::one_of("wherefrom", Arg::LEFT_OR_RIGHT),
             Arg::one_of("whereto", Arg::LEFT_OR_RIGHT),
         ],
+        holds: Holds::Arguments,
         handler: Handler::Write(lmove),
         ..CommandSpec::BASE
     },
@@ -106,6 +108,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
             Arg::one_of("where", Arg::LEFT_OR_RIGHT),
             Arg::COUNT,
         ],
+        holds: Holds::COUNT_OPTION,
         handler: Handler::Write(lmpop),
         ..CommandSpec::BASE
     },
@@ -119,6 +122,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         summary: "Removes elements from the head of a list and returns them.",
         complexity: "O(N) where N is the number of elements returned",
         args: &[Arg::key("key"), Arg::integer("count").optional()],
+        holds: Holds::COUNTED,
         handler: Handler::Write(lpop),
         ..CommandSpec::BASE
     },
@@ -151,6 +155,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         summary: "Prepends elements to a list, creating the key if it does not exist.",
         complexity: "O(1) for each element",
         args: &[Arg::key("key"), Arg::string("element").multiple()],
+        holds: Holds::Arguments,
         handler: Handler::Write(lpush),
         ..CommandSpec::BASE
     },
@@ -164,6 +169,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         summary: "Prepends elements to a list only if it exists.",
         complexity: "O(1) for each element",
         args: &[Arg::key("key"), Arg::string("element").multiple()],
+        holds: Holds::Arguments,
         handler: Handler::Write(lpushx),
         ..CommandSpec::BASE
     },
@@ -190,6 +196,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         summary: "Removes matching elements from a list.",
         complexity: "O(N) where N is the length of the list",
         args: &[Arg::key("key"), Arg::integer("count"), Arg::string("element")],
+        holds: Holds::COUNTED_FROM_AN_END,
         handler: Handler::Write(lrem),
         ..CommandSpec::BASE
     },
@@ -203,6 +210,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         summary: "Replaces the element at an index of a list.",
         complexity: "O(log(N)) on lsm and btree; the same as LINDEX on hash",
         args: &[Arg::key("key"), Arg::integer("index"), Arg::string("element")],
+        holds: Holds::Arguments,
         handler: Handler::Write(lset),
         ..CommandSpec::BASE
     },
@@ -216,6 +224,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         summary: "Trims a list to a range of indexes.",
         complexity: "O(N) where N is the number of elements removed",
         args: &[Arg::key("key"), Arg::integer("start"), Arg::integer("stop")],
+        holds: Holds::Range,
         handler: Handler::Write(ltrim),
         ..CommandSpec::BASE
     },
@@ -229,6 +238,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         summary: "Removes elements from the tail of a list and returns them.",
         complexity: "O(N) where N is the number of elements returned",
         args: &[Arg::key("key"), Arg::integer("count").optional()],
+        holds: Holds::COUNTED,
         handler: Handler::Write(rpop),
         ..CommandSpec::BASE
     },
@@ -244,6 +254,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         complexity: "O(1)",
         args: &[Arg::key("source"), Arg::key_at("destination", 1)],
         deprecated: Some(Deprecation { since: "6.2.0", replaced_by: "`LMOVE` with the `RIGHT` and `LEFT` arguments" }),
+        holds: Holds::Arguments,
         handler: Handler::Write(lmove),
         ..CommandSpec::BASE
     },
@@ -257,6 +268,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         summary: "Appends elements to a list, creating the key if it does not exist.",
         complexity: "O(1) for each element",
         args: &[Arg::key("key"), Arg::string("element").multiple()],
+        holds: Holds::Arguments,
         handler: Handler::Write(rpush),
         ..CommandSpec::BASE
     },
@@ -270,6 +282,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         summary: "Appends elements to a list only if it exists.",
         complexity: "O(1) for each element",
         args: &[Arg::key("key"), Arg::string("element").multiple()],
+        holds: Holds::Arguments,
         handler: Handler::Write(rpushx),
         ..CommandSpec::BASE
     },

@@ -4,7 +4,7 @@ mod algebra;
 mod basic;
 mod random;
 
-use super::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Growth, Handler, KeySpec, MultiKey};
+use super::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Growth, Handler, Holds, KeySpec, MultiKey};
 use algebra::{sdiff, sdiffstore, sinter, sintercard, sinterstore, sunion, sunionstore};
 use basic::{sadd, scard, sismember, smembers, smismember, smove, srem, sscan};
 use random::{spop, srandmember};
@@ -20,6 +20,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         summary: "Adds members to a set and returns how many of them are new.",
         complexity: "O(1)",
         args: &[Arg::key("key"), Arg::string("member").multiple()],
+        holds: Holds::Arguments,
         handler: Handler::Write(sadd),
         ..CommandSpec::BASE
     },
@@ -161,6 +162,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         summary: "Moves a member from one set to another.",
         complexity: "O(1)",
         args: &[Arg::key("source"), Arg::key_at("destination", 1), Arg::string("member")],
+        holds: Holds::Arguments,
         handler: Handler::Write(smove),
         ..CommandSpec::BASE
     },
@@ -175,6 +177,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         complexity: "O(1)",
         args: &[Arg::key("key"), Arg::integer("count").optional()],
         tips: &["nondeterministic_output"],
+        holds: Holds::COUNTED,
         handler: Handler::Write(spop),
         ..CommandSpec::BASE
     },
@@ -202,6 +205,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         summary: "Removes members from a set. Deletes the key if no members remain.",
         complexity: "O(N)",
         args: &[Arg::key("key"), Arg::string("member").multiple()],
+        holds: Holds::Arguments,
         handler: Handler::Write(srem),
         ..CommandSpec::BASE
     },

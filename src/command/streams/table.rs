@@ -12,7 +12,7 @@ use super::range::{xlen, xrange, xrevrange};
 use super::read::xread;
 use super::release::xnack;
 use crate::command::spec::{
-    Access, Arg, Arity, CommandSpec, Flags, Group, Handler, KeySpec, MultiKey, Subcommand, TimeoutArg, Waits,
+    Access, Arg, Arity, CommandSpec, Flags, Group, Handler, Holds, KeySpec, MultiKey, Subcommand, TimeoutArg, Waits,
 };
 use crate::level::Level;
 use crate::storage::Kind;
@@ -47,6 +47,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         summary: "Acknowledges entries that were delivered to consumers of a group.",
         complexity: "O(1)",
         args: &[Arg::key("key"), Arg::string("group"), IDS],
+        holds: Holds::Arguments,
         handler: Handler::Write(xack),
         ..CommandSpec::BASE
     },
@@ -61,6 +62,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         summary: "Acknowledges entries for a group and removes them from the stream.",
         complexity: "O(1) for each ID and group",
         args: &[Arg::key("key"), Arg::string("group"), REFERENCES, COUNTED_IDS],
+        holds: Holds::Arguments,
         handler: Handler::Write(xackdel),
         ..CommandSpec::BASE
     },
@@ -90,6 +92,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
             Arg::block("data", &[Arg::string("field"), Arg::string("value")]).multiple(),
         ],
         tips: &["nondeterministic_output"],
+        holds: Holds::STREAM_TRIM,
         handler: Handler::Write(xadd),
         ..CommandSpec::BASE
     },
@@ -112,6 +115,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
             Arg::word("justid", "JUSTID").optional(),
         ],
         tips: &["nondeterministic_output"],
+        holds: Holds::COUNT_OPTION,
         handler: Handler::Write(xautoclaim),
         ..CommandSpec::BASE
     },
@@ -130,6 +134,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
             Arg::integer("idmp-duration").after("IDMP-DURATION").optional(),
             Arg::integer("idmp-maxsize").after("IDMP-MAXSIZE").optional(),
         ],
+        holds: Holds::Arguments,
         handler: Handler::Write(xcfgset),
         ..CommandSpec::BASE
     },
@@ -156,6 +161,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
             Arg::string("lastid").after("LASTID").optional(),
         ],
         tips: &["nondeterministic_output"],
+        holds: Holds::Arguments,
         handler: Handler::Write(xclaim),
         ..CommandSpec::BASE
     },
@@ -169,6 +175,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         summary: "Removes entries from a stream and returns the number removed.",
         complexity: "O(1)",
         args: &[Arg::key("key"), IDS],
+        holds: Holds::Arguments,
         handler: Handler::Write(xdel),
         ..CommandSpec::BASE
     },
@@ -183,6 +190,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         summary: "Removes entries from a stream, with control over their references in consumer groups.",
         complexity: "O(1) for each ID and group",
         args: &[Arg::key("key"), REFERENCES, COUNTED_IDS],
+        holds: Holds::Arguments,
         handler: Handler::Write(xdelex),
         ..CommandSpec::BASE
     },
@@ -195,6 +203,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         summary: "Manages consumer groups.",
         complexity: "O(1), and O(N) for DESTROY where N is the number of pending entries",
         subcommands: XGROUP,
+        holds: Holds::CONSUMER,
         handler: Handler::Write(xgroup),
         ..CommandSpec::BASE
     },
@@ -209,6 +218,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         summary: "Records the producer and idempotent ID of an existing entry. Used by replication and append-only files.",
         complexity: "O(1)",
         args: &[Arg::key("key"), Arg::string("pid"), Arg::string("iid"), Arg::string("stream-id")],
+        holds: Holds::Arguments,
         handler: Handler::Write(xidmprecord),
         ..CommandSpec::BASE
     },
@@ -258,6 +268,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
             Arg::integer("count").after("RETRYCOUNT").optional(),
             Arg::word("force", "FORCE").optional(),
         ],
+        holds: Holds::Arguments,
         handler: Handler::Write(xnack),
         ..CommandSpec::BASE
     },
@@ -341,6 +352,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
             Arg::word("noack", "NOACK").optional(),
             STREAMS,
         ],
+        holds: Holds::ALL_OR_COUNT,
         handler: Handler::Write(xreadgroup),
         ..CommandSpec::BASE
     },
@@ -372,6 +384,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
             Arg::integer("entries-added").after("ENTRIESADDED").optional(),
             Arg::string("max-deleted-id").after("MAXDELETEDID").optional(),
         ],
+        holds: Holds::Arguments,
         handler: Handler::Write(xsetid),
         ..CommandSpec::BASE
     },
@@ -386,6 +399,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         complexity: "O(N)",
         args: &[Arg::key("key"), Arg::block("trim", TRIM_PARTS), REFERENCES],
         tips: &["nondeterministic_output"],
+        holds: Holds::STREAM_TRIM,
         handler: Handler::Write(xtrim),
         ..CommandSpec::BASE
     },

@@ -1,5 +1,6 @@
 //! INCREX: a counter with bounds and an expiry.
 
+use super::number::stored_number;
 use super::set::Unit;
 use crate::command::context::WriteContext;
 use crate::command::cursor::Cursor;
@@ -91,7 +92,7 @@ impl<'a> Options<'a> {
             return Err(CROSSED_BOUNDS);
         }
         let expiry = self.expiry(ctx)?;
-        let old = ctx.string(key)?.map_or(Some(0), |old| parse_i64(&old.into_bytes())).ok_or(NOT_INTEGER)?;
+        let old = stored_number(ctx, key, parse_i64, NOT_INTEGER)?.unwrap_or(0);
         let new = old.saturating_add(by).clamp(lower, upper);
         if !self.saturate && old.checked_add(by) != Some(new) {
             return Ok([old, 0]);
@@ -114,8 +115,8 @@ impl<'a> Options<'a> {
             return Err(CROSSED_BOUNDS);
         }
         let expiry = self.expiry(ctx)?;
-        let old = ctx.string(key)?.map_or(Some(LongDouble::ZERO), |old| LongDouble::parse(&old.into_bytes()));
-        let old = finite(old.ok_or(NOT_FLOAT)?, "ERR value cannot be Infinity")?;
+        let old = stored_number(ctx, key, LongDouble::parse, NOT_FLOAT)?.unwrap_or(LongDouble::ZERO);
+        let old = finite(old, "ERR value cannot be Infinity")?;
         let sum = old + by;
         let passed_bound = if sum.is_below(lower) { Some(lower) } else { upper.is_below(sum).then_some(upper) };
         if !self.saturate && (passed_bound.is_some() || !sum.is_finite()) {

@@ -1,12 +1,14 @@
 //! Conditions on a string's value or digest, and the commands DIGEST, DELEX and DELIFEQ.
 
+use std::hash::Hasher;
+
 use twox_hash::XxHash3_64;
 
 use crate::command::context::{ReadContext, WriteContext};
 use crate::command::error::{CommandError, CommandResult, arity_error};
 use crate::resp::Reply;
-use crate::storage::Kind;
 use crate::storage::strings::StringRead;
+use crate::storage::{Kind, StorageResult};
 
 const DIGEST_DIGITS: usize = 16;
 
@@ -35,19 +37,27 @@ impl Comparison {
                 stored.len() == argument.len() && stored.slice(0..stored.len())? == argument
             }
             _ if argument.len() != DIGEST_DIGITS => return Err(NO_DIGEST),
-            (_, Some(stored)) => digest_of(&stored.slice(0..stored.len())?).as_bytes().eq_ignore_ascii_case(argument),
+            (_, Some(stored)) => digest_of(&stored)?.as_bytes().eq_ignore_ascii_case(argument),
         };
         Ok(is_equal == matches!(self, Self::Equal | Self::DigestEqual))
     }
 }
 
-fn digest_of(value: &[u8]) -> String {
-    format!("{:0DIGEST_DIGITS$x}", XxHash3_64::oneshot(value))
+fn digest_of(value: &StringRead<'_>) -> StorageResult<String> {
+    let hash = match value {
+        StringRead::Whole(bytes) => XxHash3_64::oneshot(bytes),
+        StringRead::Paged(_) => {
+            let mut hasher = XxHash3_64::new();
+            value.for_each_piece(|piece| hasher.write(piece))?;
+            hasher.finish()
+        }
+    };
+    Ok(format!("{hash:0DIGEST_DIGITS$x}"))
 }
 
 pub(super) fn digest(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    match ctx.string(args[1])? {
-        Some(value) => reply.bulk(digest_of(&value.into_bytes()).as_bytes()),
+    match ctx.read_string(args[1])? {
+        Some(value) => reply.bulk(digest_of(&value)?.as_bytes()),
         None => reply.null(),
     }
     Ok(())

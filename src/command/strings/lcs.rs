@@ -4,14 +4,14 @@
 //! and the first j bytes of the other. Backtracking yields the subsequence and its ranges in Redis's order, last range
 //! first.
 
-use std::borrow::Cow;
-
 use crate::command::context::ReadContext;
 use crate::command::cursor::Cursor;
 use crate::command::error::{CommandError, CommandResult, SYNTAX};
 use crate::command::text::reply_len;
 use crate::resp::Reply;
 use crate::storage::StorageError;
+use crate::storage::rows::reserve;
+use crate::storage::strings::StringRead;
 
 #[derive(Default)]
 struct Options {
@@ -49,7 +49,12 @@ pub(super) fn lcs(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) 
     let a = operand(ctx, args[1])?;
     let b = operand(ctx, args[2])?;
     let options = Options::parse(args)?;
-    let table = Table::fill(&a, &b, ctx.shared.bulk_max_bytes.unsigned_abs())?;
+    let cells = Table::cells(a.len(), b.len(), ctx.shared.bulk_max_bytes.unsigned_abs())?;
+    if matches!((&a, &b), (StringRead::Paged(_), _) | (_, StringRead::Paged(_))) {
+        reserve(cells * size_of::<u32>())?;
+    }
+    let (a, b) = (a.slice(0..a.len())?, b.slice(0..b.len())?);
+    let table = Table::fill(&a, &b, cells);
     if options.length {
         reply_len(table.length(), reply);
         return Ok(());
@@ -80,11 +85,10 @@ pub(super) fn lcs(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) 
     Ok(())
 }
 
-fn operand<'a>(ctx: &ReadContext<'a>, key: &[u8]) -> Result<Cow<'a, [u8]>, CommandError> {
+fn operand<'a>(ctx: &ReadContext<'a>, key: &[u8]) -> Result<StringRead<'a>, CommandError> {
     const NOT_STRINGS: CommandError = CommandError::Static("ERR The specified keys must contain string values");
-    match ctx.string(key) {
-        Ok(Some(value)) => Ok(value.into_bytes()),
-        Ok(None) => Ok(Cow::Borrowed(&[])),
+    match ctx.read_string(key) {
+        Ok(found) => Ok(found.unwrap_or_default()),
         Err(StorageError::WrongType) => Err(NOT_STRINGS),
         Err(error) => Err(error.into()),
     }
@@ -110,21 +114,24 @@ struct Table<'a> {
 }
 
 impl<'a> Table<'a> {
-    /// Fills the table, unless it would take more than `memory_max_bytes`.
-    fn fill(a: &'a [u8], b: &'a [u8], memory_max_bytes: u64) -> Result<Self, CommandError> {
+    /// Returns the number of cells for strings of these lengths, unless they would take more than `memory_max_bytes`.
+    fn cells(a_len: usize, b_len: usize, memory_max_bytes: u64) -> Result<usize, CommandError> {
         const TOO_LONG: CommandError = CommandError::Static("ERR String too long for LCS");
         const TOO_LARGE: CommandError =
             CommandError::Static("ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len");
         const LONGEST: usize = u32::MAX as usize - 1;
-        if a.len() >= LONGEST || b.len() >= LONGEST {
+        if a_len >= LONGEST || b_len >= LONGEST {
             return Err(TOO_LONG);
         }
-        let cell_count = (a.len() as u64 + 1) * (b.len() as u64 + 1);
+        let cell_count = (a_len as u64 + 1) * (b_len as u64 + 1);
         if cell_count.saturating_mul(size_of::<u32>() as u64) > memory_max_bytes {
             return Err(TOO_LARGE);
         }
-        let width = b.len() + 1;
-        let mut cells = vec![0; usize::try_from(cell_count).map_err(|_too_large| TOO_LARGE)?];
+        usize::try_from(cell_count).map_err(|_too_large| TOO_LARGE)
+    }
+
+    fn fill(a: &'a [u8], b: &'a [u8], cell_count: usize) -> Self {
+        let (width, mut cells) = (b.len() + 1, vec![0; cell_count]);
         for (row, byte_a) in a.iter().enumerate() {
             let (above, current) = cells[row * width..(row + 2) * width].split_at_mut(width);
             for (column, byte_b) in b.iter().enumerate() {
@@ -132,7 +139,7 @@ impl<'a> Table<'a> {
                     if byte_a == byte_b { above[column] + 1 } else { above[column + 1].max(current[column]) };
             }
         }
-        Ok(Self { a, b, cells })
+        Self { a, b, cells }
     }
 
     fn at(&self, i: usize, j: usize) -> u32 {
@@ -183,7 +190,7 @@ mod tests {
 
     #[test]
     fn finds_subsequence_and_ranges() {
-        let table = Table::fill(b"ohmytext", b"mynewtext", 1 << 20).expect("the table is small");
+        let table = Table::fill(b"ohmytext", b"mynewtext", 9 * 10);
         let found = table.trace();
         assert_eq!((table.length(), found.subsequence.as_slice()), (6, &b"mytext"[..]));
         let ranges: Vec<_> = found.ranges.iter().map(|range| (range.start_a, range.start_b, range.length)).collect();
@@ -192,7 +199,7 @@ mod tests {
 
     #[test]
     fn memory_is_bounded() {
-        assert!(Table::fill(&[0; 100], &[0; 100], 4 * 101 * 101 - 1).is_err());
-        assert!(Table::fill(&[0; 100], &[0; 100], 4 * 101 * 101).is_ok());
+        assert!(Table::cells(100, 100, 4 * 101 * 101 - 1).is_err());
+        assert!(Table::cells(100, 100, 4 * 101 * 101).is_ok());
     }
 }

@@ -12,7 +12,8 @@ mod read;
 mod set;
 
 use super::spec::{
-    Access, Arg, Arity, Combine, CommandSpec, Deprecation, Flags, Group, Growth, Handler, KeySpec, MultiKey, Shards,
+    Access, Arg, Arity, Combine, CommandSpec, Deprecation, Flags, Group, Growth, Handler, Holds, KeySpec, MultiKey,
+    Shards,
 };
 use crate::level::Level;
 use bounded::increx;
@@ -47,6 +48,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         summary: "Appends to a string, creating the key if it is absent.",
         complexity: "O(1)",
         args: &[Arg::key("key"), Arg::string("value")],
+        holds: Holds::Arguments,
         handler: Handler::Write(append),
         ..CommandSpec::BASE
     },
@@ -60,6 +62,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         summary: "Decrements the integer at a key by one.",
         complexity: "O(1)",
         args: &[Arg::key("key")],
+        holds: Holds::Arguments,
         handler: Handler::Write(decr),
         ..CommandSpec::BASE
     },
@@ -73,6 +76,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         summary: "Decrements the integer at a key by a number.",
         complexity: "O(1)",
         args: &[Arg::key("key"), Arg::integer("decrement")],
+        holds: Holds::Arguments,
         handler: Handler::Write(decrby),
         ..CommandSpec::BASE
     },
@@ -87,6 +91,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         summary: "Deletes a key, optionally only if its value or digest meets a condition.",
         complexity: "O(1), and O(N) for a digest",
         args: &[Arg::key("key"), Arg::one_of("condition", &[IFEQ, IFNE, IFDEQ, IFDNE]).optional()],
+        holds: Holds::Arguments,
         handler: Handler::Write(delex),
         ..CommandSpec::BASE
     },
@@ -101,6 +106,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         summary: "Deletes a key if its value equals the given string.",
         complexity: "O(1)",
         args: &[Arg::key("key"), Arg::string("value")],
+        holds: Holds::Arguments,
         handler: Handler::Write(delifeq),
         ..CommandSpec::BASE
     },
@@ -197,6 +203,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         summary: "Increments the integer at a key by one.",
         complexity: "O(1)",
         args: &[Arg::key("key")],
+        holds: Holds::Arguments,
         handler: Handler::Write(incr),
         ..CommandSpec::BASE
     },
@@ -210,6 +217,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         summary: "Increments the integer at a key by a number.",
         complexity: "O(1)",
         args: &[Arg::key("key"), Arg::integer("increment")],
+        holds: Holds::Arguments,
         handler: Handler::Write(incrby),
         ..CommandSpec::BASE
     },
@@ -223,6 +231,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         summary: "Increments the number at a key by a floating-point number.",
         complexity: "O(1)",
         args: &[Arg::key("key"), Arg::double("increment")],
+        holds: Holds::Arguments,
         handler: Handler::Write(incrbyfloat),
         ..CommandSpec::BASE
     },
@@ -245,6 +254,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
             Arg::one_of("expiration", &[EX, PX, EXAT, PXAT, Arg::word("persist", "PERSIST")]).optional(),
             Arg::word("enx", "ENX").optional(),
         ],
+        holds: Holds::Arguments,
         handler: Handler::Write(increx),
         ..CommandSpec::BASE
     },
@@ -297,6 +307,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         complexity: "O(N)",
         args: &[Arg::block("data", &[Arg::key("key"), Arg::string("value")]).multiple()],
         tips: &["request_policy:multi_shard", "response_policy:all_succeeded"],
+        holds: Holds::Arguments,
         handler: Handler::Write(mset),
         ..CommandSpec::BASE
     },
@@ -318,6 +329,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
             Arg::one_of("condition", &[NX, XX]).optional(),
             Arg::one_of("expiration", &[EX, PX, EXAT, PXAT, Arg::word("keepttl", "KEEPTTL")]).optional(),
         ],
+        holds: Holds::Arguments,
         handler: Handler::Write(msetex),
         ..CommandSpec::BASE
     },
@@ -332,6 +344,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         summary: "Sets several keys to strings only if none of them exists.",
         complexity: "O(N)",
         args: &[Arg::block("data", &[Arg::key("key"), Arg::string("value")]).multiple()],
+        holds: Holds::Arguments,
         handler: Handler::Write(msetnx),
         ..CommandSpec::BASE
     },
@@ -346,6 +359,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         complexity: "O(1)",
         args: &[Arg::key("key"), Arg::integer("milliseconds"), Arg::string("value")],
         deprecated: Some(Deprecation { since: "2.6.12", replaced_by: "`SET` with the `PX` argument" }),
+        holds: Holds::Arguments,
         handler: Handler::Write(psetex),
         ..CommandSpec::BASE
     },
@@ -365,6 +379,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
             Arg::word("get", "GET").optional(),
             Arg::one_of("expiration", &[EX, PX, EXAT, PXAT, Arg::word("keepttl", "KEEPTTL")]).optional(),
         ],
+        holds: Holds::StringWithGet,
         handler: Handler::Write(set),
         ..CommandSpec::BASE
     },
@@ -379,6 +394,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         complexity: "O(1)",
         args: &[Arg::key("key"), Arg::integer("seconds"), Arg::string("value")],
         deprecated: Some(Deprecation { since: "2.6.12", replaced_by: "`SET` with the `EX` argument" }),
+        holds: Holds::Arguments,
         handler: Handler::Write(setex),
         ..CommandSpec::BASE
     },
@@ -393,6 +409,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         complexity: "O(1)",
         args: &[Arg::key("key"), Arg::string("value")],
         deprecated: Some(Deprecation { since: "2.6.12", replaced_by: "`SET` with the `NX` argument" }),
+        holds: Holds::Arguments,
         handler: Handler::Write(setnx),
         ..CommandSpec::BASE
     },
@@ -407,6 +424,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         summary: "Overwrites a part of the string at a key.",
         complexity: "O(1)",
         args: &[Arg::key("key"), Arg::integer("offset"), Arg::string("value")],
+        holds: Holds::Arguments,
         handler: Handler::Write(setrange),
         ..CommandSpec::BASE
     },

@@ -4,8 +4,8 @@ use crate::command::context::WriteContext;
 use crate::command::error::{CommandError, CommandResult, NOT_FLOAT, NOT_INTEGER};
 use crate::command::events::EventClass;
 use crate::resp::Reply;
-use crate::storage::{Address, Expiry, StringValue};
-use crate::types::decimal::LongDouble;
+use crate::storage::{Address, Expiry};
+use crate::types::decimal::{LongDouble, TEXT_MAX_BYTES};
 use crate::types::number::parse_i64;
 
 pub(in crate::command) const OVERFLOW: CommandError = CommandError::Static("ERR increment or decrement would overflow");
@@ -44,13 +44,20 @@ fn add(ctx: &mut WriteContext<'_>, key: &[u8], increment: i64, reply: &mut Reply
     Ok(())
 }
 
+/// Parses the string at a key, if there is one. Reads only the start of a string that is too long to be a number.
+pub(super) fn stored_number<T>(
+    ctx: &WriteContext<'_>,
+    key: &[u8],
+    parse: fn(&[u8]) -> Option<T>,
+    invalid: CommandError,
+) -> Result<Option<T>, CommandError> {
+    let Some(string) = ctx.read_string(key)? else { return Ok(None) };
+    parse(&string.head(TEXT_MAX_BYTES)?).map(Some).ok_or(invalid)
+}
+
 fn read_and_add(ctx: &mut WriteContext<'_>, at: Address<'_>, increment: i64) -> Result<i64, CommandError> {
     let now = ctx.now;
-    let old = match ctx.engine(at).string(at, now)? {
-        None => 0,
-        Some(StringValue::Int(number)) => number,
-        Some(StringValue::Bytes(bytes)) => parse_i64(&bytes).ok_or(NOT_INTEGER)?,
-    };
+    let old = stored_number(ctx, at.key, parse_i64, NOT_INTEGER)?.unwrap_or(0);
     let new = old.checked_add(increment).ok_or(OVERFLOW)?;
     ctx.engine_mut(at).set_string(at, itoa::Buffer::new().format(new).as_bytes(), Expiry::Keep, now)?;
     Ok(new)
@@ -58,10 +65,7 @@ fn read_and_add(ctx: &mut WriteContext<'_>, at: Address<'_>, increment: i64) -> 
 
 /// `INCRBYFLOAT key increment`
 pub(super) fn incrbyfloat(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    let old = match ctx.string(args[1])? {
-        None => LongDouble::ZERO,
-        Some(value) => LongDouble::parse(&value.into_bytes()).ok_or(NOT_FLOAT)?,
-    };
+    let old = stored_number(ctx, args[1], LongDouble::parse, NOT_FLOAT)?.unwrap_or(LongDouble::ZERO);
     let increment = LongDouble::parse(args[2]).ok_or(NOT_FLOAT)?;
     let new = old + increment;
     if !new.is_finite() {

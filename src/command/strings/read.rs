@@ -4,18 +4,31 @@ use std::ops::Range;
 
 use crate::command::context::ReadContext;
 use crate::command::error::{CommandError, CommandResult, NOT_INTEGER};
-use crate::command::text::{reply_len, reply_string};
+use crate::command::text::{reply_found, reply_len, reply_range, reply_string};
 use crate::limits::LOOK_AHEAD_COMMANDS_MAX;
 use crate::resp::Reply;
-use crate::storage::StorageError;
+use crate::storage::{StorageError, StorageResult};
 use crate::types::number::parse_i64;
 
 pub(super) fn get(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    match ctx.string(args[1])? {
+    Ok(reply_value(ctx, args[1], reply)?)
+}
+
+#[inline(always)]
+fn reply_value(ctx: &ReadContext<'_>, key: &[u8], reply: &mut Reply<'_>) -> StorageResult<()> {
+    if ctx.store.has_files() {
+        return reply_from_files(ctx, key, reply);
+    }
+    match ctx.string(key)? {
         Some(value) => reply_string(&value, reply),
         None => reply.null(),
     }
     Ok(())
+}
+
+#[inline(never)]
+fn reply_from_files(ctx: &ReadContext<'_>, key: &[u8], reply: &mut Reply<'_>) -> StorageResult<()> {
+    reply_found(ctx.read_string(key)?.as_ref(), reply)
 }
 
 /// `MGET key [key ...]`. A key of another type yields nil.
@@ -27,10 +40,9 @@ pub(super) fn mget(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>)
             break;
         }
         for key in keys {
-            match ctx.string(key) {
-                Ok(Some(value)) => reply_string(&value, reply),
-                Ok(None) | Err(StorageError::WrongType) => reply.null(),
-                Err(error) => return Err(error.into()),
+            match reply_value(ctx, key, reply) {
+                Err(StorageError::WrongType) => reply.null(),
+                result => result?,
             }
         }
     }
@@ -46,8 +58,7 @@ pub(super) fn strlen(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_
 pub(super) fn getrange(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let (start, end) = (integer(args[2])?, integer(args[3])?);
     let string = ctx.read_string(args[1])?.unwrap_or_default();
-    reply.bulk(&string.slice(range(string.len(), start, end))?);
-    Ok(())
+    Ok(reply_range(&string, range(string.len(), start, end), reply)?)
 }
 
 fn integer(arg: &[u8]) -> Result<i64, CommandError> {

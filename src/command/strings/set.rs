@@ -8,7 +8,7 @@ use crate::command::cursor::Cursor;
 use crate::command::error::arity_error;
 use crate::command::error::{CommandError, CommandResult, NOT_INTEGER, SYNTAX};
 use crate::command::events::EventClass;
-use crate::command::text::reply_string;
+use crate::command::text::reply_found;
 use crate::level::Level;
 use crate::limits::LOOK_AHEAD_COMMANDS_MAX;
 use crate::resp::Reply;
@@ -263,12 +263,10 @@ pub(super) fn getex(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Repl
 
 /// Replies with the string at a key, or nil. Returns whether the key exists.
 fn reply_old(ctx: &mut WriteContext<'_>, key: &[u8], reply: &mut Reply<'_>) -> Result<bool, CommandError> {
-    let old = ctx.string(key)?;
-    match &old {
-        Some(value) => reply_string(value, reply),
-        None => reply.null(),
-    }
+    let old = ctx.read_string(key)?;
+    reply_found(old.as_ref(), reply)?;
     let found = old.is_some();
+    drop(old);
     ctx.count(found);
     if !found {
         ctx.notify_miss(key);

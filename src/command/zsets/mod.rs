@@ -19,7 +19,7 @@ pub(super) use out::{reply_whole, store};
 pub(super) use pop::{End, parse_zmpop, pop_with_key, zmpop};
 pub(super) use range_table::COMMANDS as RANGE_COMMANDS;
 
-use super::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Handler, KeySpec, MultiKey};
+use super::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Handler, Holds, KeySpec, MultiKey};
 use add::{zadd, zincrby, zrem};
 use pop::{zpopmax, zpopmin};
 use read::{zcard, zcount, zlexcount, zmscore, zrandmember, zrank, zrevrank, zscan, zscore};
@@ -42,6 +42,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
             Arg::word("increment", "INCR").optional(),
             Arg::block("data", &[Arg::double("score"), Arg::string("member")]).multiple(),
         ],
+        holds: Holds::Arguments,
         handler: Handler::Write(zadd),
         ..CommandSpec::BASE
     },
@@ -81,6 +82,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         summary: "Increments the score of a member.",
         complexity: "O(log(N))",
         args: &[Arg::key("key"), Arg::integer("increment"), Arg::string("member")],
+        holds: Holds::Arguments,
         handler: Handler::Write(zincrby),
         ..CommandSpec::BASE
     },
@@ -108,6 +110,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         summary: "Pops the members with the lowest or highest scores from the first non-empty sorted set.",
         complexity: "O(K) + O(M*log(N))",
         args: &[Arg::integer("numkeys"), Arg::key("key").multiple(), Arg::MIN_OR_MAX, Arg::COUNT],
+        holds: Holds::COUNT_OPTION,
         handler: Handler::Write(zmpop),
         ..CommandSpec::BASE
     },
@@ -134,6 +137,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         summary: "Removes and returns the members with the highest scores.",
         complexity: "O(log(N)*M)",
         args: &[Arg::key("key"), Arg::integer("count").optional()],
+        holds: Holds::COUNTED,
         handler: Handler::Write(zpopmax),
         ..CommandSpec::BASE
     },
@@ -147,6 +151,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         summary: "Removes and returns the members with the lowest scores.",
         complexity: "O(log(N)*M)",
         args: &[Arg::key("key"), Arg::integer("count").optional()],
+        holds: Holds::COUNTED,
         handler: Handler::Write(zpopmin),
         ..CommandSpec::BASE
     },
@@ -191,6 +196,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         summary: "Removes members from a sorted set. Deletes the key if no members remain.",
         complexity: "O(M*log(N))",
         args: &[Arg::key("key"), Arg::string("member").multiple()],
+        holds: Holds::Arguments,
         handler: Handler::Write(zrem),
         ..CommandSpec::BASE
     },

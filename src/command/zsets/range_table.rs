@@ -5,7 +5,7 @@ use super::range::{
     zrevrangebylex, zrevrangebyscore,
 };
 use crate::command::spec::{
-    Access, Arg, Arity, CommandSpec, Deprecation, Flags, Group, Growth, Handler, KeySpec, MultiKey,
+    Access, Arg, Arity, CommandSpec, Deprecation, Flags, Group, Growth, Handler, Holds, KeySpec, MultiKey,
 };
 
 const SORT_BY: Arg = Arg::one_of("sortby", &[Arg::word("byscore", "BYSCORE"), Arg::word("bylex", "BYLEX")]).optional();
@@ -83,6 +83,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         summary: "Removes the members in a lexicographical range.",
         complexity: "O(log(N)+M)",
         args: &[Arg::key("key"), Arg::string("min"), Arg::string("max")],
+        holds: Holds::Range,
         handler: Handler::Write(zremrangebylex),
         ..CommandSpec::BASE
     },
@@ -96,6 +97,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         summary: "Removes the members in a range by rank.",
         complexity: "O(log(N)+M)",
         args: &[Arg::key("key"), Arg::integer("start"), Arg::integer("stop")],
+        holds: Holds::Range,
         handler: Handler::Write(zremrangebyrank),
         ..CommandSpec::BASE
     },
@@ -109,6 +111,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         summary: "Removes the members with scores in a range.",
         complexity: "O(log(N)+M)",
         args: &[Arg::key("key"), Arg::double("min"), Arg::double("max")],
+        holds: Holds::Range,
         handler: Handler::Write(zremrangebyscore),
         ..CommandSpec::BASE
     },

@@ -13,6 +13,7 @@ use crate::shard::log_entry::Records;
 use crate::shard::queue::Proposal;
 use crate::shard::queue::command_batch::Op;
 use crate::shard::queue::submitted::Submitted;
+use crate::shard::space::free_memory::limit_replies;
 use crate::storage::StorageResult;
 use crate::storage::hash::IgnoredAccesses;
 
@@ -55,6 +56,7 @@ impl<'p> Execution<'_, 'p> {
             }
             self.shard.events.invalidations().begin_batch(batch.mailbox.tracker());
             let mut replies = batch.mailbox.take_buffer();
+            limit_replies(self.store, &mut replies);
             replies.open().reserve(batch.ops * TYPICAL_REPLY_BYTES);
             let mut ends = Vec::new();
             let begun = self.begun;

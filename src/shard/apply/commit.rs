@@ -23,6 +23,7 @@ use crate::shard::locks::{Answer, Client, Command, Operation, PendingSteps, Phas
 use crate::shard::log_entry::{Header, Record};
 use crate::shard::queue::Settings;
 use crate::shard::recovery::panics::Part;
+use crate::shard::space::free_memory::limit_replies;
 use crate::stats::planted::Bug;
 use crate::storage::hash::IgnoredAccesses;
 use crate::storage::{Address, LookUp, StorageError, StorageResult};
@@ -173,6 +174,7 @@ impl Execution<'_, '_> {
             }
             buffer.take_back(0, false);
             buffer.limit(if replies.is_some() { client.room_behind(reply_bytes) } else { UNREAD_REPLY_MAX_BYTES });
+            limit_replies(self.store, &mut buffer);
             self.operate(operation, replies.is_some().then_some(client), &mut buffer.reply(client.protocol()))?;
             let has_reply = !matches!(operation, Operation::EndArrivals | Operation::KeepReplies { .. });
             if let Some(replies) = replies.as_mut().filter(|_| has_reply) {

@@ -17,6 +17,7 @@ use crate::shard::events::notifications::{PriorKeys, of_expired_hash};
 use crate::shard::events::propagation;
 use crate::shard::log_entry::Header;
 use crate::shard::moving::KEYS_ARE_MOVING;
+use crate::shard::read::serve::read_within_memory;
 use crate::shard::recovery::panics::Part;
 use crate::shard::scripts::run::{FLUSH_OF_SLOTS, Occasion, OneEngine, REPLICA_SPECIFIC};
 use crate::shard::scripts::script_growth::ScriptGrowth;
@@ -281,7 +282,9 @@ impl Execution<'_, '_> {
             return self.shard.execute_read(spec, &context, args, reply, &mut self.tally);
         }
         let mut misses = Vec::new();
-        let read = self.shard.execute_read_quietly(spec, &context, args, reply, (&mut self.tally, &mut misses));
+        let read = read_within_memory(context.store, reply, |reply| {
+            self.shard.execute_read_quietly(spec, &context, args, reply, (&mut self.tally, &mut misses))
+        });
         announce(&mut self.undo, self.shard, self.shared.events, misses);
         read
     }

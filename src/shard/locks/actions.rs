@@ -18,6 +18,7 @@ use crate::shard::apply::outcome::{SKIPPED_AFTER_PANIC, conclude};
 use crate::shard::events::key_events::{KeyBefore, is_there, may_keep_entries};
 use crate::shard::events::notifications::{PriorKeys, misses_of_read, of_expired_hash};
 use crate::shard::moving::KEYS_ARE_MOVING;
+use crate::shard::space::free_memory::{self, NO_MEMORY_TO_WRITE, Work};
 use crate::stats::counters::Tally;
 use crate::storage::store::{Fork, Store};
 use crate::storage::{Address, Object, StorageError};
@@ -127,7 +128,8 @@ impl Trial {
         let (left, begun, mut tally) = (&actions[outcomes.len()..], clock::instant(), Tally::default());
         let run = AssertUnwindSafe(|| -> Result<(), Response> {
             for action in left {
-                outcomes.push(self.act(setting, action, &mut tally)?);
+                let outcome = free_memory::watch(Work::Read, || self.act(setting, action, &mut tally));
+                outcomes.push(outcome.ok_or_else(|| Response::refused(NO_MEMORY_TO_WRITE))??);
                 if self.bytes() > setting.max_bytes {
                     return Err(Response::TooLarge);
                 }

@@ -24,6 +24,7 @@ use crate::shard::events::blocked_clients::offers::Supplies;
 use crate::shard::events::blocked_clients::yielding::Contested;
 use crate::shard::events::key_events::KeySubscriber;
 use crate::shard::moving::KEYS_ARE_MOVING;
+use crate::shard::space::large_values;
 use crate::shard::time::TICK;
 use crate::shard::{Admission, Shard, Write};
 use crate::stats::planted::Bug;
@@ -244,6 +245,16 @@ impl StepAdmission<'_> {
         let (budget, adds_data) = (&shard.counters.budget, demand.adds_data && !is_admitted);
         if let Some(refusal) = demand.refusal {
             return Err(Response::refused(refusal));
+        }
+        if let Some(Step::Prepare { work, .. }) = steps.first().filter(|_| shard.keyspaces.has_row_engines()) {
+            let commands = work.operations.iter().filter_map(|operation| match operation {
+                Operation::Command { db, args } => Some((*db, &args[..])),
+                _ => None,
+            });
+            let commands = Vec::from_iter(commands);
+            if let Some(refusal) = large_values::refusal_of_commands(shard, &commands).await {
+                return Err(Response::refused(refusal));
+            }
         }
         if budget.holds_writers() && !shard.space.is_full() {
             // Locked keys cannot be evicted, so a transaction waits for eviction before it takes its locks.

@@ -16,6 +16,7 @@ use parking_lot::RwLockReadGuard;
 use tokio::sync::Semaphore;
 
 use super::prefetch::DISK_READ_MIN_NS;
+use super::serve::read_within_memory;
 use crate::clock::Tick;
 use crate::command::{CommandOutcome, CommandSpec, Flags, ReadContext, keys_of, table};
 use crate::disk;
@@ -173,8 +174,9 @@ fn serve_on_view(
     let served = if has_only_rows(context, read) {
         Ok(shard.serve_read(read, context, reply, tally, mailbox))
     } else {
-        let unused = (&mut Tally::default(), &mut Vec::new());
-        drop(shard.execute_read_quietly(read.spec, context, read.args, reply, unused));
+        drop(read_within_memory(context.store, reply, |reply| {
+            shard.execute_read_quietly(read.spec, context, read.args, reply, (&mut Tally::default(), &mut Vec::new()))
+        }));
         reply.truncate(start);
         Err(Attempt::Last)
     };

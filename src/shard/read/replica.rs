@@ -381,7 +381,7 @@ impl Shard {
         }
         let no_memory = match steps {
             Some(_) => large_values::refusal_across_engines(self, batch),
-            None if large_values::needs_trial(self, batch) => Box::pin(large_values::refusal(self, batch)).await,
+            None if large_values::needs_trial(self, batch) => Box::pin(large_values::refusal(self, &batch.log)).await,
             None => None,
         };
         if let Some(refusal) = no_memory {

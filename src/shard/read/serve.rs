@@ -16,6 +16,7 @@ use crate::runtime::block_in_place;
 use crate::script::as_sent;
 use crate::shard::apply::outcome::{SKIPPED_AFTER_PANIC, conclude, fail};
 use crate::shard::events::notifications::misses_of_read;
+use crate::shard::space::free_memory::{self, NO_MEMORY_TO_READ, Work};
 use crate::shard::{Mailbox, Shard};
 use crate::stats::counters::Tally;
 use crate::stats::planted::Bug;
@@ -31,6 +32,26 @@ pub struct Read<'a> {
     pub begun: Tick,
     /// Whether the read is counted in command statistics. False for an internal read or a part of a split command.
     pub is_counted: bool,
+}
+
+/// Runs a read, and replies with an error instead if values from the disk would exhaust the memory.
+#[inline(always)]
+pub(in crate::shard) fn read_within_memory(
+    store: &Store,
+    reply: &mut Reply<'_>,
+    mut read: impl FnMut(&mut Reply<'_>) -> StorageResult<CommandOutcome>,
+) -> StorageResult<CommandOutcome> {
+    if store.has_files() { read_watched(reply, &mut read) } else { read(reply) }
+}
+
+#[inline(never)]
+fn read_watched(
+    reply: &mut Reply<'_>,
+    read: &mut dyn FnMut(&mut Reply<'_>) -> StorageResult<CommandOutcome>,
+) -> StorageResult<CommandOutcome> {
+    let start = reply.len();
+    let outcome = free_memory::watch(Work::Read, || read(reply));
+    outcome.unwrap_or_else(|| Ok(fail(CommandError::OwnLimit(NO_MEMORY_TO_READ), reply, start)))
 }
 
 impl Shard {
@@ -93,6 +114,7 @@ impl Shard {
     }
 
     /// Executes a read whose result may be discarded. Its `keymiss` events go to `missed` instead of being published.
+    /// Ignores the free memory, because a logged script must get the same reply on every replica.
     #[inline]
     pub(in crate::shard) fn execute_read_quietly(
         &self,
@@ -103,21 +125,33 @@ impl Shard {
         (tally, missed): (&mut Tally, &mut Vec<Notification>),
     ) -> StorageResult<CommandOutcome> {
         if !context.shared.events.has(EventClass::KeyMiss) {
-            return self.execute_read(spec, context, args, reply, tally);
+            return self.call_read_handler(spec, context, args, reply, tally);
         }
         let shared = &Shared { events: EventFilter::OFF, ..*context.shared };
         let (rng, hits, misses, found_nothing) = (context.rng.clone(), 0.into(), 0.into(), Cell::default());
         let quiet = ReadContext { shared, rng, hits, misses, found_nothing, ..*context };
-        let outcome = self.execute_read(spec, &quiet, args, reply, tally);
+        let outcome = self.call_read_handler(spec, &quiet, args, reply, tally);
         missed.extend(misses_of_read(&quiet, spec, args));
         outcome
     }
 
     /// Executes a read and counts its hits and misses.
     ///
-    /// A command error or a panic becomes an error reply, and does not affect other commands.
+    /// A command error, a panic or a lack of memory becomes an error reply, and does not affect other commands.
     #[inline]
     pub(in crate::shard) fn execute_read(
+        &self,
+        spec: &'static CommandSpec,
+        context: &ReadContext<'_>,
+        args: &[&[u8]],
+        reply: &mut Reply<'_>,
+        tally: &mut Tally,
+    ) -> StorageResult<CommandOutcome> {
+        read_within_memory(context.store, reply, |reply| self.call_read_handler(spec, context, args, reply, tally))
+    }
+
+    #[inline]
+    fn call_read_handler(
         &self,
         spec: &'static CommandSpec,
         context: &ReadContext<'_>,

@@ -155,6 +155,10 @@ impl<'s> ScriptGrowth<'s> {
     }
 
     fn size(&self, store: &Store, db: Db, key: &[u8]) -> StorageResult<Size> {
+        // A string on disk may be too long to copy.
+        if let len @ 1.. = self.string_length(store, db, key)? {
+            return Ok(Size { bytes: Object::String(Vec::new()).nominal_bytes() as u64 + len, elements: 0 });
+        }
         let Some((object, _)) = store.engine(db, key).object(Address::new(db, key), self.environment.now)? else {
             return Ok(Size::default());
         };

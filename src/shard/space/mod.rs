@@ -3,6 +3,7 @@
 pub(super) mod admission;
 pub(super) mod compaction;
 pub(super) mod eviction;
+pub(super) mod free_memory;
 pub(super) mod full_disk;
 pub(super) mod large_values;
 pub(super) mod stalls;
@@ -35,7 +36,7 @@ pub struct Space {
 
 impl Space {
     pub(super) fn new(options: &ShardOptions, store: &mut Store) -> Self {
-        set_process_memory(*large_values::MEMORY_BYTES);
+        set_process_memory(*free_memory::MEMORY_BYTES);
         Self {
             shard: options.id,
             log: Arc::clone(&options.log),

@@ -45,6 +45,7 @@ use crate::shard::queue::submitted::Submitted;
 use crate::shard::queue::{CrossEngineWrite, Proposal};
 use crate::shard::scripts::run::{ALL_KEYS, Occasion};
 use crate::shard::scripts::script_growth::ScriptGrowth;
+use crate::shard::space::free_memory::{self, NO_MEMORY_TO_WRITE, Work};
 use crate::shard::{Replies, Shard};
 use crate::stats::counters::Tally;
 use crate::storage::placement::EngineSet;
@@ -245,9 +246,9 @@ impl DryRun<'_> {
                 let keys = keys_of(step.spec, &args).unwrap_or_default();
                 keys.into_iter().map(|(index, _)| (step.db, args[index].to_vec())).collect::<Vec<Key>>()
             });
-            for key in named.chain(asked.iter().cloned()) {
-                working_set.load(key).map_err(|error| stops(fails(error)))?;
-            }
+            let load = || named.chain(asked.iter().cloned()).try_for_each(|key| working_set.load(key));
+            let loaded = free_memory::watch(Work::Write, load).ok_or(stops(Stop::Refused(NO_MEMORY_TO_WRITE)))?;
+            loaded.map_err(|error| stops(fails(error)))?;
             let seed = seed.wrapping_add((position as u64) << 32);
             let is_transaction = transaction.is_some();
             // A handler that panics can corrupt only the scratch store.
@@ -416,7 +417,8 @@ impl<'a> ScratchRun<'a> {
                 let environment = Environment {
                     db,
                     now,
-                    micros: shard.queue.microseconds_of_write(now, seed),
+                    // A trial on a view only measures memory, so later scripts must not follow its time.
+                    micros: if self.scratch.has_files() { 0 } else { shard.queue.microseconds_of_write(now, seed) },
                     seed: rng.next_u64(),
                     level: Level::in_force(),
                     shared,

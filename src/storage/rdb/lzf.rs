@@ -90,6 +90,15 @@ pub(super) fn compress(input: &[u8], saved_min: usize) -> Option<Vec<u8>> {
     (out.len() <= budget).then_some(out)
 }
 
+/// Compresses `input`, or encodes it as literals if that would save nothing.
+pub(super) fn compress_or_copy(input: &[u8]) -> Vec<u8> {
+    compress(input, 0).unwrap_or_else(|| {
+        let mut out = Vec::new();
+        push_literals(&mut out, input);
+        out
+    })
+}
+
 /// Decompresses to exactly `length` bytes, or returns `None` if the input is corrupt. The allocation is bounded by the
 /// input size times `EXPANSION_MAX`.
 pub(super) fn decompress(input: &[u8], length: usize) -> Option<Vec<u8>> {

@@ -54,13 +54,18 @@ impl<'o> Output<'o> {
             && string.len() >= COMPRESSED_MIN_BYTES
             && let Some(compressed) = lzf::compress(string, SAVED_MIN_BYTES)
         {
-            self.bytes.push(0xc3);
-            self.count(compressed.len());
+            self.begin_compressed(compressed.len());
             self.count(string.len());
             return self.raw(&compressed);
         }
         self.count(string.len());
         self.raw(string);
+    }
+
+    /// Starts a compressed string. Its full length and the compressed bytes follow.
+    pub(super) fn begin_compressed(&mut self, compressed_bytes: usize) {
+        self.bytes.push(0xc3);
+        self.count(compressed_bytes);
     }
 
     fn integer(&mut self, number: i32) {

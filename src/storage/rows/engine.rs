@@ -268,8 +268,13 @@ impl Engine for RowEngine {
         let found = self.read_live(&self.reads(), from, now, |meta| {
             Ok((meta.shape, meta.edited, meta.big, meta.expires_at, meta.body.to_vec()))
         })?;
-        let Some((shape, edited, big, expires_at, body)) = found else { return Ok(false) };
+        let Some((shape, edited, big, expires_at, mut body)) = found else { return Ok(false) };
         if shape.is_collection() && !take {
+            if let Some(version) = self.copy_version(from, shape)? {
+                body[..size_of::<u64>()].copy_from_slice(&version.to_be_bytes());
+                let (old, meta) = (self.known(to)?, Meta { expires_at, big, ..Meta::new(shape, to.key, &body) });
+                return self.replace(to, old, Some(&meta)).map(|()| true);
+            }
             let Some((object, expires_at)) = self.object(from, now)? else { return Ok(false) };
             self.put_object(to, object, expires_at)?;
             if big {

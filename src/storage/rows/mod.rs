@@ -109,7 +109,7 @@ pub use heads::limit_decoded_heads;
 pub(super) use image::RowImage;
 #[cfg(test)]
 pub(crate) use interrupt::bytes_read;
-pub(crate) use interrupt::{Stop, interruptible, is_interrupted};
+pub(crate) use interrupt::{Stop, interruptible, is_interrupted, reserve, within_memory};
 pub use list_view::RowList;
 pub(crate) use options::set_process_memory;
 pub use options::{LogSync, RowOptions};

@@ -1,4 +1,4 @@
-//! Removes a large part of a list or sorted set in bounded memory, by copying the remainder to a new version.
+//! Copies a collection to a new version in bounded memory: all of it for COPY, or what a long trim leaves of it.
 //!
 //! A log entry's tombstones must stay in memory until the entry ends. Rows under a new version need not, because they
 //! are unreachable until the key's row names that version. So the copy goes straight to the files, with a garbage row
@@ -9,7 +9,7 @@ use std::io;
 use std::ops::Range;
 
 use super::counted_btree::{CountedBTree, NodeWriter};
-use super::format::{Garbage, RowRange, STATE_ROW, StateRow, after_row, element_prefix};
+use super::format::{Garbage, RowRange, STATE_ROW, Shape, StateRow, after_row, element_prefix, node_prefix};
 use super::front::Front;
 use super::known::Known;
 use super::options::process_memory_bytes;
@@ -28,6 +28,8 @@ const REMOVED_MIN: u64 = 1 << 16;
 const MEMORY_DIVISOR: u64 = 8;
 const SAMPLED_ITEMS: usize = 1024;
 const STEP_BYTES: usize = 1 << 20;
+/// COPY reads a smaller value whole.
+const WHOLE_MAX_BYTES: usize = 4 << 20;
 /// A copy is aborted when the disk has less free space than this.
 const ROOM_MIN_BYTES: u64 = 64 << 20;
 
@@ -75,21 +77,63 @@ impl RowEngine {
         if self.is_fork_or_view() {
             return self.rewrite_in_view(tree, removed, stays).map(Some);
         }
+        self.write_version(|engine, version, rows| {
+            let mut copy = tree.empty_under(version);
+            engine.copy_rest((tree, removed, stays), &mut copy, rows).map(|()| copy)
+        })
+    }
+
+    /// Copies the rows of a large value to a new version, and returns that. Returns `None` if the value must be copied
+    /// whole: it is small, its rows refer to other rows, or the disk is too full.
+    pub(super) fn copy_version(&mut self, at: Address<'_>, shape: Shape) -> StorageResult<Option<u64>> {
+        let Some(Known { collection: Some((from, _)), times: None, big, .. }) = self.known(at)? else {
+            return Ok(None);
+        };
+        // A copy of a compact collection may get another encoding.
+        let is_plain =
+            shape == Shape::Paged || (big && matches!(shape, Shape::Hash | Shape::List | Shape::Set | Shape::Zset));
+        if !is_plain || self.is_fork() {
+            return Ok(None);
+        }
+        let bytes = self.memory_usage(at, SAMPLED_ITEMS, UnixMs(i64::MIN))?.unwrap_or(0);
+        if bytes <= WHOLE_MAX_BYTES {
+            return Ok(None);
+        }
+        let stored_bytes = if shape == Shape::Paged { self.page_bytes(from)? } else { bytes };
+        if !self.has_room_to_copy(stored_bytes as u64) {
+            return Ok(None);
+        }
+        if self.is_fork_or_view() {
+            // A view only measures memory, and never sweeps. So both keys can share their rows.
+            return Ok(Some(from));
+        }
+        self.write_version(|engine, to, rows| {
+            for prefix in [element_prefix, node_prefix] {
+                engine.copy_rows((prefix(from), &prefix(to)), &|_, _| Ok(true), rows)?;
+            }
+            Ok(to)
+        })
+    }
+
+    /// Lets `write` fill a new version in the files. Returns `None` if the disk is too full.
+    fn write_version<T>(
+        &mut self,
+        write: impl FnOnce(&Self, u64, &mut Overlay) -> StorageResult<T>,
+    ) -> StorageResult<Option<T>> {
         // Wait for the batch in flight, which would overwrite the state row with an older `next_version`.
         while self.has_running_batch() {
             std::thread::sleep(BEHIND_POLL);
         }
-        let mut copy = tree.empty_under(self.new_version());
-        let (garbage, mut rows) = (Garbage::Collection(copy.version()), Overlay::default());
+        let version = self.new_version();
+        let (garbage, mut rows) = (Garbage::Collection(version), Overlay::default());
         let state = StateRow { next_version: self.next_version, ..read_state(&*self.files)?.0 };
         rows.put(STATE_ROW.to_vec(), state.encode());
         rows.put(garbage.row(), u64::MAX.to_be_bytes().to_vec());
         // Reset the sweep's starting point, so that it finds the garbage row if the copy is abandoned or rolled back.
         self.garbage = Front::default();
         self.file_bytes.take();
-        match self.write_directly(&mut rows).and_then(|()| self.copy_rest((tree, removed, stays), &mut copy, &mut rows))
-        {
-            Ok(()) => {
+        match self.write_directly(&mut rows).and_then(|()| write(self, version, &mut rows)) {
+            Ok(copy) => {
                 self.forget_garbage(&garbage);
                 Ok(Some(copy))
             }
@@ -145,18 +189,23 @@ impl RowEngine {
             copy.fill(&mut NodeWriter::new(rows, &*self.files), items.iter().map(Vec::as_slice))?;
             self.write_directly(rows)?;
         }
-        stays.map_or(Ok(()), |stays| self.copy_elements((tree.version(), copy.version()), stays, rows))
+        let prefixes = (element_prefix(tree.version()), &element_prefix(copy.version())[..]);
+        stays.map_or(Ok(()), |stays| self.copy_rows(prefixes, stays, rows))
     }
 
-    /// Copies the element rows in key order, so that a B+ tree writes each page only once.
-    fn copy_elements(&self, (from, to): (u64, u64), stays: &KeepElement<'_>, rows: &mut Overlay) -> StorageResult<()> {
-        let prefix = element_prefix(to);
-        let mut rest = Some(RowRange::with_prefix(element_prefix(from)));
+    /// Copies rows to another prefix of the same length, in key order so that a B+ tree writes each page only once.
+    fn copy_rows(
+        &self,
+        (from, prefix): (Vec<u8>, &[u8]),
+        stays: &KeepElement<'_>,
+        rows: &mut Overlay,
+    ) -> StorageResult<()> {
+        let mut rest = Some(RowRange::with_prefix(from));
         while let Some(range) = rest.take() {
             let full_bytes = rows.bytes() + STEP_BYTES;
             self.reads().walk(&range, &mut |row, value| {
                 if stays(row, value)? {
-                    rows.put([&prefix, &row[prefix.len()..]].concat(), value.to_vec());
+                    rows.put([prefix, &row[prefix.len()..]].concat(), value.to_vec());
                 }
                 rest = (rows.bytes() >= full_bytes).then(|| RowRange { start: after_row(row), end: range.end.clone() });
                 Ok(rest.is_none())

@@ -94,6 +94,7 @@ impl PagedString<'_> {
     }
 
     pub(in crate::storage) fn read(&self, range: Range<usize>) -> StorageResult<Vec<u8>> {
+        super::reserve(range.len())?;
         let mut bytes = Vec::with_capacity(range.len());
         self.visit(range, &mut |_, piece| {
             bytes.extend_from_slice(piece);
@@ -121,6 +122,16 @@ impl Body {
 }
 
 impl RowEngine {
+    /// Returns the size of the pages that a paged string has stored.
+    pub(super) fn page_bytes(&self, version: u64) -> StorageResult<usize> {
+        let mut bytes = 0;
+        self.reads().walk(&RowRange::with_prefix(element_prefix(version)), &mut |_, page| {
+            bytes += page.len();
+            Ok(true)
+        })?;
+        Ok(bytes)
+    }
+
     #[inline]
     pub(super) fn whole_string(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<StringValue<'static>>> {
         let reads = self.reads();

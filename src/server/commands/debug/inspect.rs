@@ -13,10 +13,12 @@ use crate::resp::Reply;
 use crate::runtime;
 use crate::server::commands::call::{CANNOT_READ, Call, DONE, Executed, late_error};
 use crate::storage::stored::Stored;
-use crate::storage::{Address, Engine, HashRead, Object, StringValue, digest};
+use crate::storage::{Address, Engine, HashRead, Object, digest};
 use crate::types::number::parse_i64;
 use crate::types::{Db, UnixMs};
 
+/// DEBUG OBJECT estimates the size of a large value on disk from this many elements.
+const SAMPLED_ELEMENTS: usize = 1024;
 /// Redis's LRU clock has 24 bits.
 const LRU_CLOCK_MASK: i64 = (1 << 24) - 1;
 
@@ -155,15 +157,17 @@ pub(super) fn digest_value(keys: &Keys, reply: &mut Reply<'_>) -> Result<(), Com
 pub(super) fn object(keys: &Keys, reply: &mut Reply<'_>) -> Result<(), CommandError> {
     let text = keys.first(|engine, at, now| {
         // Use the earliest time, to include a key that has expired but is not deleted yet.
-        let (object, _) = engine.object(at, UnixMs(i64::MIN))?.ok_or(NO_SUCH_KEY)?;
+        let bytes = match Stored::read(engine, at, UnixMs(i64::MIN))?.ok_or(NO_SUCH_KEY)?.0 {
+            Stored::Whole(object) => serialized_bytes(&object),
+            Stored::Large(_) => engine.memory_usage(at, SAMPLED_ELEMENTS, UnixMs(i64::MIN))?.unwrap_or(0),
+        };
         let encoding = engine.encoding(at, UnixMs(i64::MIN))?.ok_or(NO_SUCH_KEY)?;
         let idle_seconds = engine.idle_seconds(at, now)?.unwrap_or(0);
         let accessed = (now.0 / 1000 - i64::try_from(idle_seconds).unwrap_or(0)) & LRU_CLOCK_MASK;
         Ok(format!(
-            "Value at:{:#x} refcount:1 encoding:{encoding} serializedlength:{} lru:{accessed} \
+            "Value at:{:#x} refcount:1 encoding:{encoding} serializedlength:{bytes} lru:{accessed} \
              lru_seconds_idle:{idle_seconds}",
             address_of(at),
-            serialized_bytes(&object),
         ))
     })?;
     reply.simple(&text);
@@ -189,9 +193,9 @@ fn serialized_bytes(object: &Object) -> usize {
 /// `DEBUG SDSLEN key`
 pub(super) fn sdslen(keys: &Keys, reply: &mut Reply<'_>) -> Result<(), CommandError> {
     let value = keys.first(|engine, at, now| {
-        engine.meta(at, now)?.ok_or(NO_SUCH_KEY)?;
-        match engine.string(at, now) {
-            Ok(Some(StringValue::Bytes(bytes))) => Ok(Some(bytes.len())),
+        let is_int = engine.encoding(at, now)?.ok_or(NO_SUCH_KEY)? == "int";
+        match engine.read_string(at, now) {
+            Ok(Some(string)) if !is_int => Ok(Some(string.len())),
             Ok(_) => Ok(None),
             Err(error) if error.is_deterministic() => Ok(None),
             Err(error) => Err(error.into()),

@@ -1,12 +1,17 @@
-//! Writes a collection element by element, in an RDB type that needs only the number of items in advance.
+//! Writes a collection element by element, in an RDB type that needs only the number of items in advance, and a
+//! long string piece by piece.
 
+use std::borrow::Cow;
 use std::io::{self, Write};
 
 use super::super::super::output::Output;
-use super::super::super::{Dialect, expiring_hash, kinds, stream};
+use super::super::super::{Dialect, expiring_hash, kinds, lzf, stream};
 use super::FileWriter;
 use crate::storage::streams::{StreamEntry, StreamHead, StreamObject};
+use crate::storage::strings::StringRead;
 use crate::types::{StreamId, UnixMs};
+
+const PIECE_BYTES: usize = 256 << 10;
 
 /// The kind of a collection, and any data that is not part of its items.
 pub(in crate::storage) enum Outline {
@@ -31,7 +36,56 @@ pub(in crate::storage) struct Items<'w, W> {
     result: io::Result<()>,
 }
 
+/// Visits a string's pieces as they are stored in a file. Compressed pieces can be concatenated, because LZF has no
+/// header and refers only to earlier bytes.
+fn for_each_piece(
+    string: &StringRead<'_>,
+    compress: bool,
+    visit: &mut dyn FnMut(&[u8]) -> io::Result<()>,
+) -> io::Result<()> {
+    let (mut previous, mut compressed) = (Cow::<[u8]>::default(), Vec::new());
+    for start in (0..string.len()).step_by(PIECE_BYTES) {
+        let piece = string.slice(start..string.len().min(start + PIECE_BYTES)).map_err(io::Error::other)?;
+        // The gaps of a sparse string give equal pieces.
+        if compress && piece != previous {
+            compressed = lzf::compress_or_copy(&piece);
+        }
+        visit(if compress { &compressed } else { &piece })?;
+        previous = piece;
+    }
+    Ok(())
+}
+
 impl<W: Write> FileWriter<W> {
+    /// Writes a key with a string. To compress it, reads it twice, because the compressed length comes first.
+    pub(in crate::storage) fn long_string(
+        &mut self,
+        (key, expires_at): (&[u8], Option<UnixMs>),
+        string: &StringRead<'_>,
+        may_compress: bool,
+    ) -> io::Result<()> {
+        let mut compressed_bytes = 0;
+        if may_compress {
+            for_each_piece(string, true, &mut |piece| {
+                compressed_bytes += piece.len();
+                Ok(())
+            })?;
+        }
+        let compress = may_compress && compressed_bytes < string.len();
+        self.expiry(expires_at);
+        self.gathered.push(kinds::STRING);
+        let mut out = self.output();
+        out.string(key);
+        if compress {
+            out.begin_compressed(compressed_bytes);
+        }
+        out.count(string.len());
+        for_each_piece(string, compress, &mut |piece| {
+            self.gathered.extend_from_slice(piece);
+            self.flush_if_large()
+        })
+    }
+
     /// Starts a key whose value has `count` items.
     pub(in crate::storage) fn begin_items(
         &mut self,

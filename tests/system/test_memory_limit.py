@@ -1,0 +1,245 @@
+"""On the disk engines, no command exhausts the memory, although one value is larger than the memory limit."""
+
+import contextlib
+import hashlib
+import itertools
+import threading
+import time
+
+import pytest
+from harness import wait_until
+from test_large_collections import DISK_ENGINES, fill, load_into, seeing_limit
+
+LIMIT_MB = 80
+# The replies in a logged script may take `script-max-memory` plus 16 MiB, however little memory is free.
+SCRIPT_REPLY_MB = 20
+# A start reads each segment of the log whole.
+SETTINGS = {"enable-debug-command": "yes", "log-segment-bytes": "2mb", "script-max-memory": "4mb", "shards": 1}
+ELEMENTS, ELEMENT_BYTES = 4400, 20_000
+LAST_BIT = ((LIMIT_MB + 32) << 23) - 1
+HUGE = 4_000_000_000_000
+ADD = {
+    "list": lambda key, number, item: ("RPUSH", key, item),
+    "set": lambda key, number, item: ("SADD", key, item),
+    "sorted-set": lambda key, number, item: ("GEOADD", key, number / ELEMENTS, 0, item),
+    "hash": lambda key, number, item: ("HSET", key, number, item),
+    "stream": lambda key, number, item: ("XADD", key, f"{number + 1}-0", "field", item),
+}
+LENGTH = {"string": "STRLEN", "list": "LLEN", "set": "SCARD", "sorted-set": "ZCARD", "hash": "HLEN", "stream": "XLEN"}
+# By the name of an argument, the words that make a command cover a whole value. Any other number is huge.
+WIDEST = {
+    ("numkeys", "numfields", "numids"): [1],
+    ("start",): [0, "-"],
+    ("stop", "end"): [-1, "+"],
+    ("min",): ["-inf", "-", 0],
+    ("max",): ["+inf", "+", -1],
+    ("cursor", "offset", "longitude", "latitude", "threshold", "min-idle-time"): [0],
+    ("id", "ID"): [">", 0],
+    ("timeout", "milliseconds", "db", "destination-db"): [1],
+    ("destination", "destkey", "newkey", "dst"): ["other"],
+}
+
+
+class Limited:
+    """A server that sees a memory limit. Nothing enforces the limit, so `check` compares it with the highest use."""
+
+    def __init__(self, server, tmp_path, engine, directory=None, **settings):
+        self.node = server(SETTINGS | settings, engine, prefix=seeing_limit(tmp_path, LIMIT_MB), directory=directory, start=False)
+        self.start()
+
+    def start(self):
+        self.peak_bytes = 0
+        self.node.launch()
+        threading.Thread(target=self.sample, args=(self.node.process,), daemon=True).start()
+        wait_until("the server has replayed its log", lambda: self.node.call("EXISTS", "absent") == 0, within_s=300)
+        self.client = self.node.client(300)
+        self.check("the start")
+
+    def sample(self, process):
+        while process.poll() is None:
+            with contextlib.suppress(OSError, StopIteration):
+                self.peak_bytes = max(self.peak_bytes, self.node.resident_bytes("RssAnon"))
+            time.sleep(0.003)
+
+    def check(self, what):
+        assert self.peak_bytes < (LIMIT_MB + SCRIPT_REPLY_MB) << 20, what
+
+    def send(self, *requests):
+        """The reply to the last request, which may be an error."""
+        reply = self.client.pipeline(requests)[-1]
+        self.check(requests)
+        return reply
+
+    def restart(self):
+        self.node.kill()
+        self.start()
+
+    def fill(self, kind, key):
+        if kind == "string":
+            self.send(("SETBIT", key, LAST_BIT, 1))
+            return
+        for first in range(0, ELEMENTS, 20):
+            self.client.pipeline([ADD[kind](key, it, (b"%d" % it).ljust(ELEMENT_BYTES)) for it in range(first, first + 20)])
+        if kind == "stream":
+            self.client.call("XGROUP", "CREATE", key, "word", 0)
+        # The buffers of a burst of writes, and of its replay, depend on the disk's speed. So both are left out.
+        self.client.call("DEBUG", "LOADAOF")
+        self.node.stop()
+        self.start()
+
+
+def fields(flat):
+    return {name.decode(): value for name, value in zip(flat[::2], flat[1::2], strict=True)}
+
+
+def forms(argument, style):
+    """The ways to write an argument of COMMAND DOCS. `style` chooses among the words of `WIDEST`."""
+    argument = fields(argument)
+    kind, name = argument["type"].decode(), argument["name"].decode()
+    if kind == "oneof":
+        ways = [way for part in argument["arguments"] for way in forms(part, style)]
+    elif kind == "block":
+        ways = sequences(argument["arguments"], style)
+    elif kind == "pure-token":
+        ways = [[]]
+    else:
+        usual = {"key": "large", "string": "word", "pattern": "*"}.get(kind, HUGE)
+        words = next((words for names, words in WIDEST.items() if name in names), [usual])
+        ways = [[words[style % len(words)]]]
+    ways = [[argument["token"].decode(), *way] for way in ways] if "token" in argument else ways
+    return [[], *ways] if "optional" in argument.get("flags", []) else ways
+
+
+def sequences(arguments, style):
+    """The shortest way to write the arguments, and those that differ from it in one of them."""
+    each = [forms(argument, style) for argument in arguments]
+    shortest = [ways[0] for ways in each]
+    changed = [[*shortest[:at], way, *shortest[at + 1 :]] for at, ways in enumerate(each) for way in ways[1:]]
+    return [list(itertools.chain(*parts)) for parts in [shortest, *changed]]
+
+
+def requests_of_the_table(node, groups):
+    """Requests that name the key `large`, for each command and subcommand of these groups, or of all."""
+    requests = {}
+    for name, docs in sorted(fields(node.call("COMMAND", "DOCS")).items()):
+        docs = fields(docs)
+        if name != "migrate" and (groups is None or docs["group"].decode() in groups):
+            subcommands = {name: fields(docs) for name, docs in fields(docs.get("subcommands", [])).items()}
+            for (words, entry), style in itertools.product((subcommands or {name: docs}).items(), range(3)):
+                requests |= {(*words.split("|"), *args): None for args in sequences(entry.get("arguments", []), style)}
+    return [request for request in requests if "large" in request]
+
+
+def in_logged_script(request):
+    return ("EVAL", f"redis.call('DEL', KEYS[2]) redis.call({', '.join(repr(str(it)) for it in request)})", 2, "large", "other")
+
+
+@pytest.mark.heavy
+@DISK_ENGINES
+@pytest.mark.parametrize("kind", LENGTH)
+def test_every_command_fits_and_the_server_restarts(server, tmp_path, engine, kind):
+    limited = Limited(server, tmp_path, engine)
+    limited.fill(kind, "large")
+    length = limited.send((LENGTH[kind], "large"))
+    can_be_copied = limited.send(("COPY", "large", "original")) == 1
+    assert can_be_copied == (kind != "stream")
+    groups = None if kind == "string" else {kind, "generic", "server", "geo"}
+    requests, refused = requests_of_the_table(limited.node, groups), set()
+    if not can_be_copied:
+        # These treat all collections alike, and refilling the stream after each is slow.
+        requests = [it for it in requests if it[0] not in ("del", "unlink", "move", "rename", "renamenx")]
+    for request in requests:
+        for sent in (request, in_logged_script(request)):
+            if str(limited.send(sent)).startswith("OOM"):
+                refused.add(request[0])
+            if limited.send(("DEL", "other"), ("PERSIST", "large"), (LENGTH[kind], "large")) in range(length - 100, length + 100):
+                continue
+            limited.send(("SELECT", 1), ("FLUSHDB",), ("SELECT", 0), ("DEL", "large"))
+            if can_be_copied:
+                assert limited.send(("COPY", "original", "large")) == 1
+            else:
+                limited.restart()
+                limited.fill(kind, "large")
+    whole_reads = {"string": "get", "list": "lrange", "set": "smembers", "sorted-set": "zrange", "hash": "hgetall", "stream": "xrange"}
+    assert {"dump", whole_reads[kind]} <= refused
+    length = limited.send(("DEL", "original"), (LENGTH[kind], "large"))
+    limited.restart()
+    assert limited.send((LENGTH[kind], "large")) == length
+    assert len(limited.send(("DEBUG", "DIGEST"))) == 40
+    assert limited.send(("SAVE",)) == "OK"
+    assert "serializedlength" in limited.send(("DEBUG", "OBJECT", "large"))
+
+
+@pytest.mark.heavy
+@DISK_ENGINES
+def test_a_write_of_a_long_string_is_refused_on_every_path(server, tmp_path, engine):
+    config = tmp_path / "two.toml"
+    config.write_text('[[keyspace]]\nname = "memory"\nprefix = "memory:"\nengine = "hash"\n')
+    limited = Limited(server, tmp_path, engine, shards=4, config=config)
+    limited.fill("string", "large")
+    others = [("SET", f"key:{it}", 1) for it in range(8)]
+    for requests in [
+        [("GETDEL", "large")],
+        [("SET", "large", 1, "GET")],
+        [("RENAME", "large", "memory:{large}")],
+        [("MULTI",), ("SETBIT", "new", LAST_BIT, 1), ("BITOP", "NOT", "{new}not", "new"), ("EXEC",)],
+        [("MULTI",), *others, ("GETDEL", "large"), ("EXEC",)],
+        [("MULTI",), *others, ("BITOP", "NOT", "{large}not", "large"), ("EXEC",)],
+        [("EVAL", "redis.call('SET', KEYS[1], 1) redis.call('GETDEL', KEYS[2])", 2, "key:0", "large")],
+    ]:
+        assert "free memory" in str(limited.send(*requests)), requests
+    limited.restart()
+    assert (limited.send(("DBSIZE",)), limited.send(("BITPOS", "large", 1))) == (1, LAST_BIT)
+
+
+@pytest.mark.heavy
+@DISK_ENGINES
+def test_a_log_that_was_written_with_more_memory_is_replayed(server, tmp_path, engine):
+    node = server(SETTINGS | {"max-feature-level": 8, "appendfsync": "always"}, engine)
+    writes = ["GETDEL", "GETEX PERSIST", "GETSET 1", "SET 1 GET", "INCR", "INCRBYFLOAT 1", "PFADD a", "COPY copy", "DELEX IFDNE " + "0" * 16]
+    with node.client(120) as client:
+        for name, *args in map(str.split, writes):
+            client.pipeline([("SETBIT", name, LAST_BIT, 1), (name, name, *args)])
+    digest = node.call("DEBUG", "DIGEST", timeout_s=120)
+    node.kill()
+    limited = Limited(server, tmp_path, engine, directory=node.directory)
+    assert limited.send(("DEBUG", "DIGEST")) == digest
+
+
+@pytest.mark.heavy
+@DISK_ENGINES
+@pytest.mark.parametrize("compression", ["yes", "no"])
+def test_a_long_string_is_saved_and_digested_exactly(server, tmp_path, engine, compression):
+    node, model = server(SETTINGS | {"rdbcompression": compression}, engine), server(SETTINGS)
+    noise = hashlib.shake_128(b"noise").digest(5 << 20)
+    for it in (node, model):
+        it.call("SET", "noise", noise, "PXAT", HUGE)
+        it.call("SETRANGE", "sparse", 6 << 20, noise[:600_000])
+        it.call("SETRANGE", "sparse", 9 << 20, "end")
+    reads = [("DEBUG", "DIGEST"), ("DIGEST", "sparse"), ("GETRANGE", "sparse", 5, -2), ("GET", "noise")]
+    assert all(node.call(*read) == model.call(*read) for read in reads)
+    assert node.call("SAVE", timeout_s=120) == "OK"
+    assert ((node.directory / "dump.rdb").stat().st_size < 7 << 20) == (compression == "yes")
+    for kind in ("kvorum", "redis8"):
+        loaded = load_into(server, tmp_path, node, kind)
+        assert all(loaded.call(*read) == model.call(*read) for read in [*reads[2:], ("PEXPIRETIME", "noise")])
+
+
+@pytest.mark.heavy
+@DISK_ENGINES
+def test_a_large_copy_is_exact_and_independent(server, engine):
+    node, model, kinds = server(SETTINGS, engine), server(SETTINGS), ["list", "set", "zset", "hash", "string"]
+    for it in (node, model):
+        for kind in kinds[:-1]:
+            fill(it, kind, 6)
+        it.call("SETRANGE", "string", 6 << 20, "end")
+        it.call("PEXPIREAT", "set", HUGE)
+        it.call("SET", "list-copy", "replaced")
+        for kind in kinds:
+            assert it.call("COPY", kind, f"{kind}-copy", "REPLACE") == 1
+        for command in ["LPOP list-copy", "DEL set", "ZPOPMIN zset-copy", "HDEL hash 5", "SETRANGE string-copy 7 x"]:
+            it.call(*command.split())
+    assert node.call("DEBUG", "DIGEST") == model.call("DEBUG", "DIGEST")
+    node.kill()
+    node.start()
+    assert node.call("DEBUG", "DIGEST") == model.call("DEBUG", "DIGEST")
