@@ -23,6 +23,7 @@ use super::greeting::{self, GREETING_MAX_BYTES, GreetingError, Peer};
 use super::link::Counters;
 use super::lobby::Lobby;
 use super::outbox::{Outbox, Urgency, write_frames};
+use super::places::Places;
 use super::socket::{Listener, Socket};
 use super::stand_in::Watched;
 use super::stream::{BusStream, FrameReader};
@@ -30,7 +31,7 @@ use super::{Answer, BoxFuture, Bus, Class, Incoming, PANICKED, Shared};
 use crate::limits::{
     BUS_CONNECTIONS_MAX, BUS_FRAME_MAX_BYTES, BUS_GREETING_MAX, BUS_GREETINGS_MAX, BUS_GUEST_QUEUE_MAX_BYTES,
     BUS_GUEST_REQUESTS_IN_FLIGHT_MAX, BUS_GUEST_STAYS_MAX, BUS_GUESTS_MAX, BUS_INBOUND_SILENCE_MAX,
-    BUS_QUEUE_MAX_BYTES, BUS_REQUESTS_IN_FLIGHT_MAX,
+    BUS_QUEUE_MAX_BYTES, BUS_REQUESTS_IN_FLIGHT_MAX, REMOTE_WAITS_MAX,
 };
 use crate::ordered::IntoTree;
 use crate::runtime::{spawn_on, spawn_queued};
@@ -100,22 +101,22 @@ impl Inbound {
     }
 
     /// Waits until the connection has room for another request in flight.
-    async fn take_place(&self, places: &Arc<Semaphore>) -> OwnedSemaphorePermit {
-        if let Ok(place) = Arc::clone(places).try_acquire_owned() {
+    async fn take_place(&self, places: &mut Places) -> OwnedSemaphorePermit {
+        if let Some(place) = places.try_take() {
             return place;
         }
         let full_since = Instant::now();
         self.note_reader_full(true);
         let place = loop {
             tokio::select! {
-                place = Arc::clone(places).acquire_owned() => break place,
+                place = places.take() => break place,
                 // Pings are not read during this wait, so send pongs to keep the peer from timing out. Stop after
                 // `FULL_MAX`: if no request has completed by then, it is better for the peer to reconnect.
                 () = tokio::time::sleep(KEEPALIVE_INTERVAL), if full_since.elapsed() < FULL_MAX => self.pong(),
             }
         };
         self.note_reader_full(false);
-        place.expect("the semaphore is never closed")
+        place
     }
 
     /// Waits while the outbox is full, which happens when the peer does not read its responses.
@@ -316,8 +317,11 @@ async fn greet(shared: &Shared, socket: Socket) -> Result<Greeted, GreetingError
 }
 
 async fn read(shared: Arc<Shared>, inbound: &Arc<Inbound>, mut reader: FrameReader<ReadHalf<BusStream>>) {
-    let places_max = if inbound.is_member { BUS_REQUESTS_IN_FLIGHT_MAX } else { BUS_GUEST_REQUESTS_IN_FLIGHT_MAX };
-    let places = Arc::new(Semaphore::new(places_max));
+    let mut places = if inbound.is_member {
+        Places::new(BUS_REQUESTS_IN_FLIGHT_MAX, REMOTE_WAITS_MAX)
+    } else {
+        Places::new(BUS_GUEST_REQUESTS_IN_FLIGHT_MAX, BUS_GUEST_REQUESTS_IN_FLIGHT_MAX)
+    };
     // For unsolicited pongs: the time since which data has been arriving while this side sent nothing, and the number
     // of frames sent until then.
     let (mut arriving_since, mut frames_sent) = (Duration::ZERO, u64::MAX);
@@ -377,7 +381,7 @@ async fn read(shared: Arc<Shared>, inbound: &Arc<Inbound>, mut reader: FrameRead
             }
             continue;
         }
-        let place = if service.counts_as_in_flight { Some(inbound.take_place(&places).await) } else { None };
+        let place = if service.counts_as_in_flight { Some(inbound.take_place(&mut places).await) } else { None };
         let inbound = Arc::clone(inbound);
         let answering = async move {
             let answer = handling.await;

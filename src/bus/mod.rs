@@ -13,7 +13,8 @@
 //! # Delivery
 //! Nothing is sent twice. When a connection breaks, a request may or may not have been handled:
 //! [`BusError::Disconnected`] and [`BusError::Timeout`] mean that the outcome is unknown. The handlers for one
-//! connection's requests *start* in the order in which the requests were sent.
+//! connection's requests *start* in the order in which the requests were sent. Requests that wait for long do not keep
+//! later ones from being read (`places`).
 //!
 //! # Authentication
 //! In the handshake (`greeting`), both nodes prove that they know a shared secret. With TLS, both also present a
@@ -43,6 +44,7 @@ mod inbound;
 mod link;
 mod lobby;
 mod outbox;
+mod places;
 mod rejections;
 mod secret;
 mod socket;

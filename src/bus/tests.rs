@@ -340,26 +340,26 @@ async fn a_slow_service_is_not_taken_for_a_dead_peer() {
 /// The peer reads no pings while its limit on requests in flight is reached.
 #[tokio::test]
 async fn a_peer_that_is_asked_too_much_is_not_taken_for_dead() {
-    let (a, b) = pair().await;
+    let (guest, b) = (bus(0, 0).await, bus(2, 7).await);
     let wait = || async {
         tokio::time::sleep(Duration::from_millis(1600)).await;
         Ok(Body::default())
     };
-    b.serve(SLOW, Arc::new(move |_| Box::pin(wait())));
-    let to = NodeId(2).into();
-    let call = |_| a.call(&to, Class::Raft, SLOW, 0, Bytes::new(), 5 * SOON);
-    let calls = (0..BUS_REQUESTS_IN_FLIGHT_MAX + 10).map(call);
+    b.serve_guests(SLOW, Arc::new(move |_| Box::pin(wait())));
+    let to = Target::Address(b.local_address().to_string());
+    let call = |_| guest.call(&to, Class::Raft, SLOW, 0, Bytes::new(), 5 * SOON);
+    let calls = (0..=crate::limits::BUS_GUEST_REQUESTS_IN_FLIGHT_MAX).map(call);
     let answers = futures_util::future::join_all(calls).await;
     assert_eq!(answers.iter().filter(|answer| answer.is_err()).count(), 0);
 }
 
 #[tokio::test]
 async fn waiting_requests_leave_room_for_others() {
-    const WAITING: usize = BUS_REQUESTS_IN_FLIGHT_MAX + 10;
+    const WAITING: usize = 2 * BUS_REQUESTS_IN_FLIGHT_MAX + 10;
     let (a, b) = pair().await;
     // No request completes until all have started.
     let all_have_begun = Arc::new(tokio::sync::Barrier::new(WAITING));
-    b.serve_waiting(
+    b.serve(
         SLOW,
         Arc::new(move |_| {
             let all_have_begun = Arc::clone(&all_have_begun);
