@@ -111,6 +111,7 @@
 //! - A script that exceeds one of kvorum's own limits is undone. Absolute times follow a clock step at once.
 //! - An archive's `takeover/`, and the writer's level in its `id`. The service `BACKUP_STOP`, and the request for a
 //!   last mark. `backup/last-flush` in the metadata and in `meta` objects, and the requests for reserved marks.
+//! - A forwarded read can be answered with "still waiting", and then states how long it has waited.
 //!
 //! `CONTRIBUTING.md` explains how to add a level.
 
@@ -269,7 +270,7 @@ impl Level {
     pub(crate) const RECORDED_FLUSHES: Self = Self(9);
     /// A sparse HyperLogLog of an impossible length is corrupt, so no command reads it whole.
     pub(crate) const FITTING_COMMANDS: Self = Self(9);
-    /// A forwarded request that waits for a lock holds no place on the bus, and ends with its client.
+    /// A leader returns a forwarded read that has waited for long, so that its node can check for the client.
     pub(crate) const BOUNDED_WAITS: Self = Self(9);
     /// A transfer of subscriber counts has an end marker, and a starting node asks for the counts.
     pub(crate) const COUNTS_IN_PIECES: Self = Self(9);

@@ -19,7 +19,7 @@ use crate::cluster::forwarding;
 pub use crate::cluster::node::leader::Replica;
 use crate::cluster::node::leader::{LeaderSearch, NoLeader};
 use crate::cluster::node::router::{Router, Target};
-use crate::cluster::node::{ClusterNode, services};
+use crate::cluster::node::{ClusterNode, outage, services};
 use crate::codec;
 use crate::command::{CommandSpec, find};
 use crate::limits::{LOG_PAYLOAD_MAX_BYTES, REQUEST_DELAYED_AFTER};
@@ -99,6 +99,11 @@ impl<'a> Participants<'a> {
         let is_other = |leader: NodeId| leader != node.number && !node.is_down(leader);
         let target = self.target(shard);
         target.is_some_and(|target| target.serving().is_some() || target.known_leader().is_some_and(is_other))
+    }
+
+    /// Returns whether the current pipeline has waited long enough for a shard that has no majority.
+    pub(crate) fn is_lost(self, shard: ShardId) -> bool {
+        self.target(shard).is_some_and(|target| outage::ends_wait(self.node, &target))
     }
 
     /// Calls a shard's leader. Returns the response and the replica that sent it.

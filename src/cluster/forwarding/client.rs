@@ -8,14 +8,13 @@
 //! - A batch whose shard does not own its slots was not executed. [`reroute`] sends its commands to the owners.
 //! - A write whose reply was lost is retried only if [`recover`] confirms that it was not executed.
 //! - No attempt of a write starts after its client has given up.
+//! - Reads that the leader returns after a long wait are sent again, unless their client has left.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::OptionFuture;
-
 use super::call::{call, connect};
-use super::recovery::recover;
+use super::recovery::{cancel, recover};
 use super::reroute::{Hints, Rerouting};
 use super::wire::{Answered, read_logged_answer, request, request_with_texts};
 use crate::bus::BusError;
@@ -116,7 +115,7 @@ pub async fn execute_at(
     mailbox: &Arc<Mailbox>,
     options: ExecuteOptions,
 ) -> Result<Replies, Moved> {
-    batch.tracker = mailbox.tracker();
+    (batch.tracker, batch.waited) = (mailbox.tracker(), Duration::ZERO);
     let mut search = LeaderSearch::for_client(Some(node), target);
     let mut lane = if batch.is_read_only() { None } else { target.lane() };
     let mut delivery =
@@ -172,6 +171,9 @@ pub async fn execute_at(
             Replica::At(leader) => delivery.forward(*leader).await,
         };
         match executed {
+            Executed::NotLeader(_) if delivery.is_cancelled && mailbox.drops_write() => {
+                return Ok(delivery.error(CLIENT_LEFT));
+            }
             Executed::NotLeader(leader) => search.missed(&replica, leader),
             Executed::Lost(_) if !delivery.is_cancelled => search.missed(&replica, None),
             _ => {}
@@ -208,26 +210,51 @@ impl Delivery<'_> {
     }
 
     async fn forward(&mut self, leader: NodeId) -> Executed {
+        loop {
+            if let Some(executed) = self.send(leader).await {
+                return executed;
+            }
+            if self.mailbox.requester().is_some_and(|requester| requester.drops_read(self.batch.waited)) {
+                return Executed::Refused(CLIENT_LEFT);
+            }
+        }
+    }
+
+    /// Sends the batch once. Returns `None` if the leader has returned it because it is still waiting.
+    async fn send(&mut self, leader: NodeId) -> Option<Executed> {
         let Self { node, target, mailbox, options, .. } = *self;
         let (only_reads, sent) = (self.batch.is_read_only(), clock::instant());
         let payload =
             if self.has_texts { request_with_texts(self.batch, options) } else { request(self.batch, options) };
         node.forwarding.count_forwarded();
-        let requester = mailbox.requester().filter(|_| self.batch.attempt.is_some());
+        let (batch, is_cancelled) = (&*self.batch, &mut self.is_cancelled);
+        let dropped = async {
+            match (mailbox.requester(), batch.attempt) {
+                (Some(requester), Some(attempt)) => {
+                    requester.wait_given_up().await;
+                    *is_cancelled = true;
+                    // The write's own response is still awaited. It comes first if the leader cannot commit the fence,
+                    // as behind a long script.
+                    Box::pin(cancel(node, target, attempt)).await;
+                    Executed::Lost(LogIndex(0))
+                }
+                (Some(requester), None) if batch.has_no_effect() => {
+                    requester.wait_read_dropped().await;
+                    Executed::Refused(CLIENT_LEFT)
+                }
+                _ => std::future::pending().await,
+            }
+        };
         let answer = tokio::select! {
             biased;
             answer = call(&node.bus, target, (leader, services::FORWARD), payload, only_reads) => answer,
-            // Treat the attempt as lost: the query for its outcome cancels a write that is still waiting at the leader.
-            Some(()) = OptionFuture::from(requester.map(|it| it.wait_given_up())) => {
-                self.is_cancelled = true;
-                return Executed::Lost(LogIndex(0));
-            }
+            executed = dropped => return Some(executed),
         };
         let bytes = match answer {
             Ok(bytes) => bytes,
-            Err(error) => return self.without_answer(&error, sent.elapsed()),
+            Err(error) => return Some(self.without_answer(&error, sent.elapsed())),
         };
-        match read_logged_answer(&bytes, self.batch.len(), |entry| log_here(node, entry, mailbox)) {
+        Some(match read_logged_answer(&bytes, self.batch.len(), |entry| log_here(node, entry, mailbox)) {
             Ok(Answered::Done(replies, work)) => {
                 mailbox.note_work(work);
                 self.batch.note_stayed(replies.ends.len());
@@ -238,6 +265,10 @@ impl Delivery<'_> {
             Ok(Answered::Refused(text)) => Executed::Done(self.error(&text)),
             Ok(Answered::NotLeader(other)) => Executed::NotLeader(other),
             Ok(Answered::Lost) => Executed::Lost(LogIndex(0)),
+            Ok(Answered::StillWaiting) => {
+                self.batch.waited += sent.elapsed();
+                return None;
+            }
             Ok(Answered::LacksText) => {
                 self.has_texts = true;
                 Executed::NotLeader(Some(leader))
@@ -250,7 +281,7 @@ impl Delivery<'_> {
                 tracing::error!(%error, "invalid response to forwarded commands");
                 Executed::Lost(LogIndex(0))
             }
-        }
+        })
     }
 
     fn without_answer(&mut self, error: &BusError, waited: Duration) -> Executed {

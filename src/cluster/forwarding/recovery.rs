@@ -75,6 +75,11 @@ pub async fn recover(
     fate
 }
 
+/// Ends an attempt's wait at its leader. Returns once the attempt can no longer be logged, or no leader was found.
+pub(super) async fn cancel(node: &ClusterNode, target: &Target, attempt: Attempt) {
+    resolve(node, target, attempt, clock::instant() + FORWARD_TIMEOUT).await;
+}
+
 /// Fetches the replies to work that a shard has committed. Returns an empty list if they are lost.
 pub async fn kept_replies(node: &ClusterNode, target: &Target, attempt: Attempt, until: Instant) -> Vec<Vec<u8>> {
     let Some(Fate::Executed { replies, .. }) = resolve(node, target, attempt, until).await else { return Vec::new() };

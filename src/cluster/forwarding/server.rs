@@ -5,7 +5,8 @@ use std::sync::Arc;
 use super::wire::{self, answer, answer_with_work, read_request};
 use crate::cluster::node::errors::{REPLIES_OVER_LIMIT, STILL_MIGRATING, UNKNOWN};
 use crate::cluster::node::{ClusterNode, services};
-use crate::shard::{Admission, CommandBatch, Executed, Mailbox, Shard};
+use crate::level::Level;
+use crate::shard::{Admission, CLIENT_LEFT, CommandBatch, Executed, Mailbox, Shard};
 use crate::stats::import_hold::IMPORTING;
 use crate::types::ShardId;
 
@@ -63,6 +64,11 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
                 let executed = shard.reads.unless_stuck(shard.execute(&mut batch, &mailbox, options)).await;
                 let executed = match executed {
                     Some(Executed::Done(replies)) if replies.bytes.is_cut() => Executed::Refused(REPLIES_OVER_LIMIT),
+                    // Only the sender can see the client, so it decides whether to try again.
+                    Some(Executed::Refused(CLIENT_LEFT)) if !writes && Level::BOUNDED_WAITS.is_in_force() => {
+                        return Ok(wire::answer_still_waiting());
+                    }
+                    Some(Executed::Refused(CLIENT_LEFT)) => Executed::NotLeader(None),
                     Some(executed) => executed,
                     None => self::interrupted_response(&batch),
                 };

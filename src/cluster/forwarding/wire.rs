@@ -13,6 +13,7 @@
 //!          with flag 128: the client's tracker u64
 //!          with flag 32, since level 4, the slots that all-keys commands apply to: length varint, a `SlotSet`
 //!          with flag 16, since level 7, the attempt: lane u64 | sequence varint | term varint | index varint
+//!          after code 9, the milliseconds that the reads have waited: varint
 //! response version u8 = 1 | code u8
 //!          code 0 done        replies: varint | for each: length varint | then their bytes
 //!          code 1 not leader  leader u64, 0 if unknown
@@ -23,6 +24,7 @@
 //!          code 6 logged      length varint, entries for the sender's slow and command logs | then another response
 //!          code 7 outdated    term u64 | index u64 for the next attempt; nothing was executed
 //!          code 8 lost        the attempt may be in the log
+//!          code 9 (since level 9) the reads are still waiting, and must be sent again if their client is still there
 //! ```
 //!
 //! Since level 5, a response may have fewer replies than the batch has requests. The remaining requests are handed
@@ -62,6 +64,7 @@ const MOVED: u8 = 5;
 const LOGGED: u8 = 6;
 pub(super) const OUTDATED: u8 = 7;
 pub(super) const LOST: u8 = 8;
+const STILL_WAITING: u8 = 9;
 const FLAGS_AT: usize = 2;
 const FLAG_TOUCH: u8 = 1;
 const FLAG_COUNT: u8 = 2;
@@ -95,6 +98,9 @@ pub(super) fn request(batch: &CommandBatch, options: ExecuteOptions) -> Vec<u8> 
         out[FLAGS_AT] |= FLAG_ATTEMPT;
         out.extend_from_slice(&id.lane.to_le_bytes());
         [id.sequence, sent_at.term, sent_at.index.0].into_iter().for_each(|number| push_varint(&mut out, number));
+    }
+    if !batch.waited.is_zero() {
+        push_varint(&mut out, batch.waited.as_millis() as u64);
     }
     out
 }
@@ -138,6 +144,9 @@ pub(super) fn read_request(bytes: &[u8]) -> Result<(CommandBatch, ExecuteOptions
         let sent_at = Position { term: reader.varint()?, index: LogIndex(reader.varint()?) };
         batch.attempt = Some(Attempt { id, sent_at, is_forwarded: true });
     }
+    if reader.remaining() > 0 && batch.is_read_only() {
+        batch.waited = Duration::from_millis(reader.varint()?);
+    }
     reader.end()?;
     Ok((batch, ExecuteOptions { protocol, touch, policy, count }))
 }
@@ -157,6 +166,10 @@ pub(super) fn wants_logs(request: &[u8]) -> bool {
 
 pub(super) fn answer_lacks_text() -> Body {
     vec![VERSION, LACKS_TEXT].into()
+}
+
+pub(super) fn answer_still_waiting() -> Body {
+    vec![VERSION, STILL_WAITING].into()
 }
 
 pub(super) fn answer_outdated(position: Position) -> Body {
@@ -268,6 +281,7 @@ pub(super) enum Answered {
     NotLeader(Option<NodeId>),
     Refused(String),
     LacksText,
+    StillWaiting,
     Outdated(Position),
     Lost,
     Moved(Vec<(Slot, Option<ShardId>)>),
@@ -332,6 +346,7 @@ pub(super) fn read_answer(bytes: &Bytes, commands: usize) -> Result<Answered, De
         }
         OUTDATED => Ok(Answered::Outdated(read_position(&mut reader)?)),
         LOST => Ok(Answered::Lost),
+        STILL_WAITING => Ok(Answered::StillWaiting),
         LACKS_TEXT => Ok(Answered::LacksText),
         REFUSED => Ok(Answered::Refused(String::from_utf8_lossy(reader.take_rest()).into_owned())),
         _ => Err(reader.error("unknown response code")),

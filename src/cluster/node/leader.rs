@@ -4,9 +4,9 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::ClusterNode;
 use super::lanes::Lane;
 use super::router::Target;
+use super::{ClusterNode, outage};
 use crate::clock;
 use crate::limits::{FORWARD_RETRY, FORWARD_TIMEOUT, REQUEST_DELAYED_AFTER};
 use crate::shard::Shard;
@@ -97,6 +97,9 @@ impl<'a> LeaderSearch<'a> {
                     self.asked_at = self.asked_at.map(|_| clock::instant());
                 }
             }
+            if self.waits_for_fences && outage::ends_wait(self.node, &self.target) {
+                return Err(NoLeader::TimedOut);
+            }
             if let Some(replica) = self.likely_leader() {
                 return Ok(replica);
             }
@@ -112,6 +115,7 @@ impl<'a> LeaderSearch<'a> {
         if paused >= REQUEST_DELAYED_AFTER {
             self.target.heard().note_failure();
         }
+        outage::note_time(clock::steady_us());
         if clock::instant() >= self.until {
             return Err(NoLeader::TimedOut);
         }

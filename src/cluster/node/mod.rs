@@ -16,6 +16,7 @@ mod lifecycle;
 pub mod listings;
 pub mod merge;
 mod open;
+pub(crate) mod outage;
 mod own_listing;
 pub mod pause;
 mod peers;

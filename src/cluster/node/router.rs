@@ -111,6 +111,10 @@ impl Target {
         self.id
     }
 
+    pub(super) fn replicas(&self) -> &[NodeId] {
+        &self.replicas
+    }
+
     #[inline]
     pub fn local(&self) -> Option<&Arc<Shard>> {
         self.local.as_ref()

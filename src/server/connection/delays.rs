@@ -9,6 +9,7 @@ use tokio::time::{Instant, Sleep};
 
 use super::session::{ReplyMode, Session};
 use crate::clock;
+use crate::cluster::node::outage;
 use crate::cluster::node::router::Router;
 use crate::limits::REQUEST_DELAYED_AFTER;
 use crate::server::Server;
@@ -41,6 +42,7 @@ impl<'a> DelayWatch<'a> {
         }
         let now_us = clock::steady_us();
         self.requester.begin(now_us);
+        outage::note_time(now_us);
         if self.server.counters.planted.resends() {
             self.requester.make_unstoppable();
         }

@@ -15,6 +15,7 @@ use super::session::{FlushMark, ReplyMode, Session};
 use super::socket::{End, Socket};
 use super::stream::Stream;
 use crate::clock;
+use crate::cluster::node::outage;
 use crate::cluster::node::router::Router;
 use crate::limits::{
     COMMANDS_PER_TURN_MAX, HELD_REPLIES_MAX_BYTES, LOOK_AHEAD_COMMANDS_MAX, OUTPUT_TURN_BYTES, READ_CHUNK_BYTES,
@@ -83,7 +84,7 @@ pub async fn serve(server: Arc<Server>, stream: Stream, client: Arc<Client>, inp
     {
         tracing::debug!(client = %connection.session.client.peer, ?name, "the client certificate does not match an enabled user");
     }
-    let end = connection.serve().await;
+    let end = outage::scope(pin!(connection.serve())).await;
     if let End::Closed = end {
         let Connection { server, session, socket, .. } = &mut connection;
         if session.wishes.has_asked {
@@ -147,6 +148,7 @@ impl Connection {
                     Ok(()) => {
                         if self.input.is_empty() {
                             self.batches.end_pipeline();
+                            outage::end_pipeline();
                         }
                         delays.end_pipeline();
                         self.wait().await

@@ -5,7 +5,10 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::failure::INTERRUPTED;
 use super::member::{Member, error_reply};
+use super::routes::Routes;
 use super::{Job, running, shared_reads};
+use crate::cluster::node::errors::NO_LEADER;
+use crate::cluster::node::outage;
 use crate::server::Server;
 use crate::shard::{ExecuteOptions, Replies};
 
@@ -14,6 +17,12 @@ impl Server {
     pub(in crate::server) async fn transact(self: &Arc<Self>, job: Job) -> Replies {
         let (mailbox, ExecuteOptions { protocol, policy, .. }) = (Arc::clone(&job.mailbox), job.options);
         let (mut members, answers) = Member::all_of(self, job);
+        if outage::is_pipeline_late() {
+            let routes = Routes::new(self);
+            let is_lost = |shard| routes.participants().is_lost(shard);
+            let lost = members.extract_if(.., |member| routes.doubtful(&member.slots).into_iter().any(is_lost));
+            lost.for_each(|member| member.refuse(self, NO_LEADER));
+        }
         if members.iter().all(Member::only_reads) {
             members = Box::pin(shared_reads::read(self, members, policy)).await;
         }

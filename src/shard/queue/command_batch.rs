@@ -86,6 +86,8 @@ pub struct CommandBatch {
     pub(in crate::shard) only_whole: bool,
     /// Set for writes in a cluster, since level 7.
     pub(crate) attempt: Option<Attempt>,
+    /// For reads that a leader has returned unexecuted: how long they have waited there in total.
+    pub(crate) waited: std::time::Duration,
 }
 
 pub enum Submission<'a> {
@@ -129,6 +131,11 @@ impl CommandBatch {
     /// the batch carries the block's pub/sub messages. The mark is not forwarded to other nodes.
     pub fn be_part(&mut self) {
         self.is_part = true;
+    }
+
+    /// Returns whether the batch neither writes nor publishes, so that it is useless without a client for its replies.
+    pub(crate) fn has_no_effect(&self) -> bool {
+        self.is_read_only() && !self.may_publish()
     }
 
     pub fn is_part(&self) -> bool {

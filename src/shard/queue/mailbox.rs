@@ -79,6 +79,10 @@ impl Mailbox {
         self.sender_has_left.as_ref().is_some_and(|has_left| *has_left.borrow())
     }
 
+    pub(in crate::shard) fn is_forwarded(&self) -> bool {
+        self.sender_has_left.is_some()
+    }
+
     /// Associates the mailbox, and siblings created later, with a client's socket.
     pub(crate) fn connect(&self, socket: RawFd) -> Arc<Requester> {
         Arc::clone(self.requester.get_or_init(|| Requester::new(socket)))

@@ -9,16 +9,20 @@ use std::os::fd::{BorrowedFd, RawFd};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicI64, AtomicU8};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::sync::Notify;
 
-use crate::limits::REQUEST_DELAYED_AFTER;
+use crate::limits::{LOCK_WAIT_MAX, REQUEST_DELAYED_AFTER};
 
 /// Only a client that has half-closed its connection can receive this error.
 pub(crate) const CLIENT_LEFT: &str =
     "TRYAGAIN the client closed its connection while the command was delayed; the command was not executed";
+
+/// No read is dropped sooner. A late read does no harm, and a client that has closed only its sending side wants it.
+const READ_WAIT_MIN: Duration = Duration::from_secs(1);
 
 const ON_TIME: u8 = 0;
 /// The client was seen waiting. The server may just be slow.
@@ -92,19 +96,43 @@ impl Requester {
         self.has_given_up().then(|| self.note_fault()).is_some()
     }
 
+    /// Returns whether to drop a read that has waited this long. If the client has abandoned it, the connection's later
+    /// writes are dropped too. They are still executed for a client that has sent and closed at once.
+    pub(crate) fn drops_read(&self, waited: Duration) -> bool {
+        match self.state.load(Relaxed) {
+            ON_TIME => waited > LOCK_WAIT_MAX && self.has_hung_up(),
+            _ => waited >= READ_WAIT_MIN && self.drops_write(),
+        }
+    }
+
     /// Returns whether the rest of the connection's input must be dropped.
     #[inline]
     pub(crate) fn drops_input(&self) -> bool {
         self.state.load(Relaxed) == DISRUPTED && self.has_hung_up()
     }
 
-    pub(crate) async fn wait_given_up(&self) {
+    async fn wait_delayed(&self) {
         let delayed = self.delayed.notified();
         if self.state.load(Relaxed) == ON_TIME {
             delayed.await;
         }
+    }
+
+    pub(crate) async fn wait_given_up(&self) {
+        self.wait_delayed().await;
         while !self.has_given_up() {
             Box::pin(tokio::time::sleep(REQUEST_DELAYED_AFTER)).await;
+        }
+    }
+
+    /// Like `wait_given_up`, for a read in flight, which the caller then drops.
+    pub(crate) async fn wait_read_dropped(&self) {
+        self.wait_delayed().await;
+        loop {
+            Box::pin(tokio::time::sleep(READ_WAIT_MIN)).await;
+            if self.drops_write() {
+                return;
+            }
         }
     }
 
@@ -172,5 +200,23 @@ mod tests {
         assert!(!requester.has_given_up());
         requester.note_failure(21);
         assert!(requester.has_given_up() && !requester.make_unstoppable());
+    }
+
+    #[test]
+    fn a_dropped_read_takes_later_writes_with_it_only_if_it_was_delayed() {
+        let (client, socket) = UnixStream::pair().unwrap();
+        let (requester, long) = (Requester::new(socket.as_raw_fd()), 2 * LOCK_WAIT_MAX);
+        assert!(!requester.drops_read(long));
+
+        drop(client);
+        assert!(!requester.drops_read(READ_WAIT_MIN));
+        assert!(requester.drops_read(long) && !requester.drops_input());
+
+        requester.note_awaited();
+        assert!(!requester.drops_read(READ_WAIT_MIN / 2) && !requester.drops_input());
+        assert!(requester.drops_read(READ_WAIT_MIN) && requester.drops_input());
+
+        requester.begin(0);
+        assert!(requester.make_unstoppable() && !requester.drops_read(long));
     }
 }

@@ -11,6 +11,7 @@ use parking_lot::RwLockReadGuard;
 use tokio::sync::watch;
 
 use super::cold::{Attempt, VIEWS};
+use super::leaving::{is_held_by_script, unless_left};
 use super::look_ahead::Prefetcher;
 use super::store_lock::READ_TIMEOUT;
 use super::wait_done_or_give_up;
@@ -246,7 +247,8 @@ impl Shard {
     }
 
     /// Executes a batch on this replica, and waits for its replies. If a transaction has locked its keys, the batch
-    /// waits for them on the leader, and is not executed on a follower. Stale reads ignore locks.
+    /// waits for them on the leader, and is not executed on a follower. Stale reads ignore locks. If the client leaves
+    /// during such a wait, the batch is refused with `CLIENT_LEFT`.
     pub async fn execute(
         self: &Arc<Self>,
         batch: &mut CommandBatch,
@@ -254,7 +256,15 @@ impl Shard {
         options: ExecuteOptions,
     ) -> Executed {
         let reads_anywhere = matches!(options.policy, ReadPolicy::Follower | ReadPolicy::Stale);
-        if self.reads.prefetches_rows() && (self.is_leader() || (reads_anywhere && batch.is_read_only())) {
+        let may_run_here = || self.is_leader() || (reads_anywhere && batch.is_read_only());
+        // Wait here, where the batch can still be dropped, and not in the queue or in a read barrier.
+        if is_held_by_script(self) && !batch.is_empty() && may_run_here() {
+            let ended = async { drop(self.wait_for_read().await) };
+            if Box::pin(unless_left(self, batch, mailbox, ended)).await.is_none() {
+                return Executed::Refused(CLIENT_LEFT);
+            }
+        }
+        if self.reads.prefetches_rows() && may_run_here() {
             Box::pin(self.prefetch_rows(batch)).await;
         }
         if self.events.blocked().may_be_overtaken_by(batch)
@@ -277,7 +287,11 @@ impl Shard {
             if must_wait {
                 let until = *deadline.get_or_insert_with(|| clock::instant() + LOCK_WAIT_MAX);
                 if clock::instant() < until || self.locks.is_making_progress() {
-                    ticket = Box::pin(self.wait_in_line(batch.lock_names(), Mode::Shared, until)).await;
+                    let turn = self.wait_in_line(batch.lock_names(), Mode::Shared, until);
+                    let Some(turn) = Box::pin(unless_left(self, batch, mailbox, turn)).await else {
+                        return Executed::Refused(CLIENT_LEFT);
+                    };
+                    ticket = turn;
                 }
                 if ticket.is_none() {
                     return if self.is_leader() {
@@ -342,10 +356,12 @@ impl Shard {
                 Ok(told) => {
                     let may_miss = self.locks.has_locks() && policy != ReadPolicy::Stale && batch.is_about_all_keys();
                     if may_miss {
-                        match Box::pin(self.reads.unless_stuck(self.wait_for_prepared(|_| true))).await {
-                            Some(true) => {}
-                            Some(false) => return Executed::Refused(SLOTS_LOCKED),
-                            None => return Executed::NotLeader(self.leader()),
+                        let commits = self.reads.unless_stuck(self.wait_for_prepared(|_| true));
+                        match Box::pin(unless_left(self, batch, mailbox, commits)).await {
+                            Some(Some(true)) => {}
+                            Some(Some(false)) => return Executed::Refused(SLOTS_LOCKED),
+                            Some(None) => return Executed::NotLeader(self.leader()),
+                            None => return Executed::Refused(CLIENT_LEFT),
                         }
                     }
                     self.read_batch(batch, ReadPoint { term, asked_at, told }, barrier_at, mailbox, options).await

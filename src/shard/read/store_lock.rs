@@ -25,6 +25,8 @@ const MACHINE_TIMEOUT: Duration = Duration::from_millis(1);
 pub(super) const READ_TIMEOUT: Duration = Duration::from_millis(5);
 /// How often a waiting read retries the lock without being notified.
 const BUSY_POLL: Duration = Duration::from_millis(50);
+/// An asynchronous wait doubles its interval up to this, because thousands may wait behind a long script.
+const BUSY_POLL_MAX: Duration = Duration::from_millis(400);
 
 /// Returns whether this replica is a follower with a stalled disk, so that waiting requests should go elsewhere.
 pub(in crate::shard) fn is_stuck_follower(shard: &Shard) -> bool {
@@ -83,18 +85,21 @@ impl Shard {
     /// Read-locks the store, waiting asynchronously if necessary. Returns `None` if this replica is a follower whose
     /// disk is stalled, in which case the request should go to the leader.
     pub(crate) async fn wait_for_read(&self) -> Option<RwLockReadGuard<'_, Store>> {
+        let mut interval = BUSY_POLL;
         loop {
             let free = self.reads.free_again.notified();
             if let Some(store) = self.lock_for_read() {
                 return Some(store);
             }
-            // Retry after a timeout, because a reader may have set `busy` just after the store was released.
-            if self.reads.unless_stuck(tokio::time::timeout(BUSY_POLL, free)).await?.is_err()
-                && let Some(store) = self.try_lock_for_read()
+            // Retry after a timeout, because a reader may have set `busy` just after the store was released. The
+            // retry must not block: a few waiters would then occupy the thread.
+            if self.reads.unless_stuck(tokio::time::timeout(interval, free)).await?.is_err()
+                && let Some(store) = self.store.try_read()
             {
                 self.reads.note_free();
                 return Some(store);
             }
+            interval = BUSY_POLL_MAX.min(2 * interval);
         }
     }
 

@@ -19,6 +19,8 @@ use crate::types::{Db, NodeId, UnixMs};
 /// How long a WATCH waits for a locked key, extended while the shard's transactions make progress. After that the watch
 /// starts anyway, and its EXEC may get nil.
 const WATCH_WAIT_MAX: Duration = Duration::from_secs(1);
+/// The limit of that extension. A WATCH does not notice that its client has left, and another node waits five seconds.
+const EXTENDED_WATCH_WAIT_MAX: Duration = Duration::from_secs(4);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Watched {
@@ -55,7 +57,8 @@ impl Shard {
             self.locks.has_locks() && self.wait_for_read().await.is_some_and(|it| has_locked_key(self, &it, keys));
         let _ticket = if is_locked {
             let names = keys.iter().map(|key| LockName::of_key(key)).collect();
-            self.wait_in_line(names, Mode::Shared, clock::instant() + WATCH_WAIT_MAX).await
+            let turn = self.wait_in_line(names, Mode::Shared, clock::instant() + WATCH_WAIT_MAX);
+            tokio::time::timeout(EXTENDED_WATCH_WAIT_MAX, turn).await.ok().flatten()
         } else {
             None
         };

@@ -9,9 +9,9 @@ use crate::clock;
 use crate::cluster::forwarding::recovery::recover;
 use crate::cluster::forwarding::remote_wait::{self, Answer};
 use crate::cluster::forwarding::reroute::Hints;
-use crate::cluster::node::errors;
 use crate::cluster::node::leader::{LeaderSearch, Replica};
 use crate::cluster::node::router::Target;
+use crate::cluster::node::{errors, outage};
 use crate::command::CommandOutcome;
 use crate::limits::{FORWARD_RETRY, FORWARD_TIMEOUT};
 use crate::server::replies::{CANNOT_SERVE_TEXT, LateReply};
@@ -82,7 +82,9 @@ impl Blocking {
                     errors::NO_LEADER
                 }
             };
-            if wait.last_seen_at_leader.elapsed() > FORWARD_TIMEOUT {
+            if wait.last_seen_at_leader.elapsed() > FORWARD_TIMEOUT
+                || outage::ends_wait(self.server.cluster.as_deref(), target)
+            {
                 return End::Failed(failure.to_owned());
             }
         }

@@ -7,8 +7,8 @@ use super::queues::{OVERDUE, Topic};
 use crate::clock;
 use crate::cluster::forwarding::reroute::Hints;
 use crate::cluster::forwarding::{confirm, remote_probe};
-use crate::cluster::node::errors;
 use crate::cluster::node::leader::{LeaderSearch, Replica};
+use crate::cluster::node::{errors, outage};
 use crate::cluster::relay::awaited;
 use crate::command::Group;
 use crate::level::Level;
@@ -80,7 +80,7 @@ pub(super) async fn probe_for_reply(
                 errors::NO_LEADER
             }
         };
-        if clock::instant() >= until {
+        if clock::instant() >= until || outage::ends_wait(node, target) {
             return Err(failure);
         }
     }
