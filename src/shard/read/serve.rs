@@ -125,12 +125,12 @@ impl Shard {
         (tally, missed): (&mut Tally, &mut Vec<Notification>),
     ) -> StorageResult<CommandOutcome> {
         if !context.shared.events.has(EventClass::KeyMiss) {
-            return self.call_read_handler(spec, context, args, reply, tally);
+            return call_read_handler(self, spec, context, args, reply, tally);
         }
         let shared = &Shared { events: EventFilter::OFF, ..*context.shared };
         let (rng, hits, misses, found_nothing) = (context.rng.clone(), 0.into(), 0.into(), Cell::default());
         let quiet = ReadContext { shared, rng, hits, misses, found_nothing, ..*context };
-        let outcome = self.call_read_handler(spec, &quiet, args, reply, tally);
+        let outcome = call_read_handler(self, spec, &quiet, args, reply, tally);
         missed.extend(misses_of_read(&quiet, spec, args));
         outcome
     }
@@ -147,52 +147,52 @@ impl Shard {
         reply: &mut Reply<'_>,
         tally: &mut Tally,
     ) -> StorageResult<CommandOutcome> {
-        read_within_memory(context.store, reply, |reply| self.call_read_handler(spec, context, args, reply, tally))
+        read_within_memory(context.store, reply, |reply| call_read_handler(self, spec, context, args, reply, tally))
     }
+}
 
-    #[inline]
-    fn call_read_handler(
-        &self,
-        spec: &'static CommandSpec,
-        context: &ReadContext<'_>,
-        args: &[&[u8]],
-        reply: &mut Reply<'_>,
-        tally: &mut Tally,
-    ) -> StorageResult<CommandOutcome> {
-        let Handler::Read(handler) = spec.handler else {
-            let detail = format!("{} is not a read", spec.name);
-            return Err(StorageError::Corrupt { what: "batch of commands", detail });
-        };
-        if reply.is_cut() {
-            // The output limit is already exceeded, so the reply would be discarded.
-            return Ok(CommandOutcome::Done);
+#[inline]
+fn call_read_handler(
+    shard: &Shard,
+    spec: &'static CommandSpec,
+    context: &ReadContext<'_>,
+    args: &[&[u8]],
+    reply: &mut Reply<'_>,
+    tally: &mut Tally,
+) -> StorageResult<CommandOutcome> {
+    let Handler::Read(handler) = spec.handler else {
+        let detail = format!("{} is not a read", spec.name);
+        return Err(StorageError::Corrupt { what: "batch of commands", detail });
+    };
+    if reply.is_cut() {
+        // The output limit is already exceeded, so the reply would be discarded.
+        return Ok(CommandOutcome::Done);
+    }
+    let start = reply.len();
+    let result = catch_unwind(AssertUnwindSafe(|| {
+        assert!(!shard.counters.planted.has(Bug::PanicInReads), "DEBUG PLANT: this read was to panic");
+        if spec.flags.has(Flags::DANGEROUS) {
+            // KEYS and SORT_RO may take long.
+            block_in_place(|| handler(context, args, reply))
+        } else if spec.flags.has(Flags::SCRIPT) {
+            shard.read_script(context, (spec, args), reply, tally)
+        } else {
+            handler(context, args, reply)
         }
-        let start = reply.len();
-        let result = catch_unwind(AssertUnwindSafe(|| {
-            assert!(!self.counters.planted.has(Bug::PanicInReads), "DEBUG PLANT: this read was to panic");
-            if spec.flags.has(Flags::DANGEROUS) {
-                // KEYS and SORT_RO may take long.
-                block_in_place(|| handler(context, args, reply))
-            } else if spec.flags.has(Flags::SCRIPT) {
-                self.read_script(context, (spec, args), reply, tally)
-            } else {
-                handler(context, args, reply)
-            }
-        }));
-        if is_interrupted() {
-            return Ok(CommandOutcome::Done);
-        }
-        tally.hits += context.hits.get();
-        tally.misses += context.misses.get();
-        if context.shared.events.has(EventClass::KeyMiss) {
-            self.events.notify_all(context.shared.events, &misses_of_read(context, spec, args));
-        }
-        match result {
-            Ok(result) => conclude(result, context.found_nothing.get(), reply, start),
-            Err(_) => {
-                self.recovery.log_panic(self.applied_index(), 0, spec, args);
-                Ok(fail(CommandError::Static(SKIPPED_AFTER_PANIC), reply, start))
-            }
+    }));
+    if is_interrupted() {
+        return Ok(CommandOutcome::Done);
+    }
+    tally.hits += context.hits.get();
+    tally.misses += context.misses.get();
+    if context.shared.events.has(EventClass::KeyMiss) {
+        shard.events.notify_all(context.shared.events, &misses_of_read(context, spec, args));
+    }
+    match result {
+        Ok(result) => conclude(result, context.found_nothing.get(), reply, start),
+        Err(_) => {
+            shard.recovery.log_panic(shard.applied_index(), 0, spec, args);
+            Ok(fail(CommandError::Static(SKIPPED_AFTER_PANIC), reply, start))
         }
     }
 }
