@@ -168,7 +168,7 @@ impl PubSub {
         (all.len() <= max).then_some(all)
     }
 
-    /// Queues the next piece of all subscriber counts for a node, if it lacks any. Call this after each delivered chunk.
+    /// Queues the next piece of all subscriber counts for a node, if it lacks any. Call this after each chunk.
     pub fn send_counts(&self, peer: &Peer, is_asking: bool) {
         self.state.lock().send_counts(peer, is_asking);
     }

@@ -1,7 +1,7 @@
 //! The channels and patterns that have subscribers on other nodes, so that PUBLISH can count them without a round trip.
 //!
 //! Each node sends changed subscriber counts along with its messages, and [all counts](super::count_transfer) to a node
-//! that lacks some. A node with subscribers sends something every second, so its counts can expire once it falls silent.
+//! that lacks some. A node with subscribers sends something every second, so its counts can expire in a silence.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

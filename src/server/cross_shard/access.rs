@@ -13,6 +13,7 @@ use super::mirrors::Mirrors;
 use super::predictions::Predictions;
 use super::refusal::Refusal;
 use super::routes::{Routes, brief};
+use super::turns::CALL_COUNTED_MAX;
 use crate::clock;
 use crate::cluster::participants::{Patience, Replica};
 use crate::ordered::VecMap;
@@ -61,6 +62,8 @@ pub(super) struct RetryHints {
     pub(super) copies_documents: bool,
     /// Limit on the requests in the next run, if an earlier run has shown that the transaction must end early.
     pub(super) members_max: Option<usize>,
+    /// How long each request has taken in all runs so far.
+    pub(super) spent: Vec<Duration>,
 }
 
 /// A run under the locks of an attempt.
@@ -90,6 +93,8 @@ pub(super) struct Access {
     /// The client on whose behalf the calls that are not sent yet were made (`deferring.rs`).
     deferring_client: Client,
     calls: usize,
+    /// The current request's waits that do not count towards its [turn](super::turns).
+    pub(super) excused: Duration,
     failure: Option<Failure>,
     client: Client,
     time: UnixMs,
@@ -112,6 +117,7 @@ impl Access {
             mirrors: Mirrors::default(),
             deferring_client: Client::default(),
             calls: 0,
+            excused: Duration::ZERO,
             failure: None,
             client: Client::default(),
             time: clock::now(),
@@ -139,7 +145,7 @@ impl Access {
     }
 
     pub(super) fn begin_request(&mut self) {
-        self.calls = 0;
+        (self.calls, self.excused) = (0, Duration::ZERO);
     }
 
     /// Runs actions, in order on each shard and concurrently across shards. Returns their outcomes in the order of the
@@ -180,6 +186,7 @@ impl Access {
         &mut self,
         shares: VecMap<ShardId, Vec<Action>>,
     ) -> Result<VecMap<ShardId, Vec<Outcome>>, Stop> {
+        let begun = clock::instant();
         let responses = {
             let mut calling = Vec::with_capacity(shares.len());
             for (shard, actions) in shares {
@@ -187,6 +194,7 @@ impl Access {
             }
             join_all(calling).await
         };
+        self.excused += begun.elapsed().saturating_sub(CALL_COUNTED_MAX);
         let (mut all, mut failure) = (VecMap::new(), None);
         for (shard, response, replica) in responses {
             let is_remote = matches!(replica, Some(Replica::At(_)));
@@ -225,7 +233,8 @@ impl Access {
         }
     }
 
-    fn stop_for(&mut self, failure: Failure) -> Stop {
+    /// Ends the run with a failure of its attempt.
+    pub(super) fn stop_for(&mut self, failure: Failure) -> Stop {
         if let Failure::Refused(why) = failure {
             return Stop::Failed(why);
         }
@@ -345,6 +354,7 @@ impl Access {
     /// Extends the run's deadline, so that a wait does not count towards its time limit.
     pub(super) fn excuse(&mut self, waited: Duration) {
         self.deadline += waited;
+        self.excused += waited;
     }
 
     pub(super) fn may_write(&self) -> bool {

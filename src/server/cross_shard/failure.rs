@@ -49,6 +49,8 @@ pub(super) enum Failure {
     NeedsMigration(usize, NeedsMigration),
     /// Clients that are blocked on the keys must pop first. Sending these probes waits until they have.
     Claimed(Vec<Probe>),
+    /// The member at this position has delayed the others for too long, and must [run alone](super::turns).
+    Slow(usize),
     /// The client of a member has disconnected while its request was delayed.
     ClientLeft,
     /// A pipeline must wait for a shard. A request may have run if its [stall](super::stalls) resolves to an error.
@@ -79,6 +81,7 @@ impl Failure {
                 | Self::Stopped(..)
                 | Self::NeedsMigration(..)
                 | Self::Claimed(_)
+                | Self::Slow(_)
                 | Self::ClientLeft
                 | Self::Stalled
                 | Self::Unknown
@@ -92,7 +95,7 @@ impl Failure {
             Self::Conflict | Self::NeedsMoreLocks(_) | Self::Claimed(_) => 1,
             Self::Moved(_) => 2,
             Self::NoLeader(_) => 3,
-            Self::Refused(_) | Self::Stopped(..) | Self::NeedsMigration(..) | Self::ClientLeft => 4,
+            Self::Refused(_) | Self::Stopped(..) | Self::NeedsMigration(..) | Self::Slow(_) | Self::ClientLeft => 4,
             Self::Stalled | Self::Unknown => 5,
         };
         other.filter(|other| rank(other) >= rank(&self)).unwrap_or(self)
@@ -101,7 +104,7 @@ impl Failure {
     /// Returns the error for the client if there is no further attempt.
     pub(super) fn text(&self) -> Cow<'static, str> {
         Cow::Borrowed(match self {
-            Self::Conflict | Self::NeedsMoreLocks(_) | Self::Claimed(_) => SLOTS_LOCKED,
+            Self::Conflict | Self::NeedsMoreLocks(_) | Self::Claimed(_) | Self::Slow(_) => SLOTS_LOCKED,
             Self::Void => LOCKS_LOST_ERROR,
             Self::ClientLeft => CLIENT_LEFT,
             Self::Moved(_) | Self::NeedsMigration(..) => STILL_MIGRATING,

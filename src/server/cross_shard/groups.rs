@@ -20,6 +20,9 @@ pub(super) struct Size {
 }
 
 impl Size {
+    /// The size of a request that shares its group with no other.
+    pub(super) const ALONE: Self = Self { requests: 1, bytes: BYTES_MAX + 1 };
+
     pub(super) fn plus(self, other: Self) -> Self {
         Self { requests: self.requests + other.requests, bytes: self.bytes + other.bytes }
     }
@@ -155,6 +158,13 @@ impl<T> Groups<T> {
     /// Returns whether any request waits for the end of a group with these names.
     pub(super) fn is_awaited(&self, names: &[LockName]) -> bool {
         self.lacks_places || self.is_any_wanted(names)
+    }
+
+    /// Removes some waiters. Call [`split_waiters`](Self::split_waiters) next, which starts those behind them.
+    pub(super) fn remove_waiters(&mut self, is_removed: impl Fn(&T) -> bool) -> Vec<T> {
+        let removed = Vec::from_iter(self.waiters.extract_if(.., |waiter| is_removed(&waiter.item)));
+        removed.iter().for_each(|waiter| self.stop_wanting(&waiter.names));
+        removed.into_iter().map(|waiter| waiter.item).collect()
     }
 
     /// Applies `split` to each waiter that has several requests, and returns the groups that can start now.
@@ -303,6 +313,29 @@ mod tests {
         let next = finish(&mut groups, &first);
         assert_eq!(items(&next), [(1..=REQUESTS_MAX).collect(), vec![9999]]);
         assert_eq!(items(&finish(&mut groups, &next[0])), [[REQUESTS_MAX + 1]]);
+    }
+
+    #[test]
+    fn a_slow_request_shares_no_group() {
+        let mut groups = Groups::new();
+        let mut running = vec![enter(&mut groups, 0, &[1]).unwrap()];
+        for (item, size) in [(1, ONE), (2, Size::ALONE), (3, ONE), (4, ONE)] {
+            assert!(groups.enter(item, LockName::of_slots([Slot(1)]), size).is_none());
+        }
+        for expected in [&[1][..], &[2], &[3, 4]] {
+            running = finish(&mut groups, &running[0]);
+            assert_eq!(items(&running), [expected]);
+        }
+    }
+
+    #[test]
+    fn a_removed_waiter_holds_up_nobody() {
+        let mut groups = Groups::new();
+        let first = enter(&mut groups, 0, &[1]).unwrap();
+        assert!(enter(&mut groups, 1, &[1, 2]).is_none() && enter(&mut groups, 2, &[2]).is_none());
+        assert_eq!(groups.remove_waiters(|&item| item == 1), [1]);
+        assert_eq!(items(&groups.split_waiters(|_| unreachable!())), [[2]]);
+        assert!(!groups.is_awaited(&first.names));
     }
 
     #[test]

@@ -9,6 +9,7 @@ use super::routes::Routes;
 use super::{Job, running, shared_reads};
 use crate::cluster::node::errors::NO_LEADER;
 use crate::cluster::node::outage;
+use crate::runtime;
 use crate::server::Server;
 use crate::shard::{ExecuteOptions, Replies};
 
@@ -23,10 +24,15 @@ impl Server {
             let lost = members.extract_if(.., |member| routes.doubtful(&member.slots).into_iter().any(is_lost));
             lost.for_each(|member| member.refuse(self, NO_LEADER));
         }
-        if members.iter().all(Member::only_reads) {
-            members = Box::pin(shared_reads::read(self, members, policy)).await;
+        if !members.iter().all(Member::only_reads) {
+            running::submit(self, members);
+        } else if members.iter().any(Member::has_script) {
+            // A script blocks its task while it waits for a lock, and the connection's task must watch its client.
+            let server = Arc::clone(self);
+            runtime::spawn(async move { running::submit(&server, shared_reads::read(&server, members, policy).await) });
+        } else {
+            running::submit(self, Box::pin(shared_reads::read(self, members, policy)).await);
         }
-        running::submit(self, members);
         let (mut replies, count) = (Replies { bytes: mailbox.take_buffer(), ..Replies::default() }, answers.len());
         for answer in answers {
             let reply = answer.await.unwrap_or_else(|_| {

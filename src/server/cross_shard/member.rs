@@ -23,7 +23,7 @@ use crate::script::{Invocation, Source, as_sent};
 use crate::server::Server;
 use crate::server::search::Caller;
 use crate::shard::locks::{Client, LockName};
-use crate::shard::{Mailbox, Replies, Request, Step};
+use crate::shard::{Mailbox, Replies, Request, Requester, Step};
 use crate::stats::counters::Tally;
 use crate::types::rng::Rng;
 use crate::types::{Slot, SlotSet};
@@ -83,6 +83,8 @@ pub(super) struct Member {
     pub(super) yields: bool,
     /// How often the request may still be [deferred](super::overtaking) to a later transaction.
     pub(super) deferrals_left: u8,
+    /// The request has proved slow, and [runs alone](super::turns).
+    pub(super) is_slow: bool,
     /// While held, delays the next [gathering](super::gathering).
     pub(super) gathering: Option<OwnedMutexGuard<()>>,
     mailbox: Arc<Mailbox>,
@@ -158,6 +160,7 @@ impl Member {
                 migrated: (server.cluster.is_some() && Level::LONG_TRANSACTIONS.is_in_force()).then(Vec::new),
                 yields,
                 deferrals_left: if Level::ORDER.is_in_force() { DEFERRALS_MAX } else { 0 },
+                is_slow: false,
                 gathering: None,
                 mailbox: Arc::clone(&mailbox),
                 is_counted: options.count,
@@ -190,12 +193,25 @@ impl Member {
         self.mailbox.drops_write()
     }
 
+    pub(super) fn requester(&self) -> Option<Arc<Requester>> {
+        self.mailbox.requester().cloned()
+    }
+
+    pub(super) fn is_of_client(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.mailbox, &other.mailbox)
+    }
+
+    /// Records the cost of the request's transaction, to which its connection adapts the size of later jobs.
+    pub(super) fn note_work(&self, work: Duration) {
+        self.mailbox.note_work(work + Duration::from_nanos(self.mailbox.take_work_ns()));
+    }
+
     pub(super) fn has_script(&self) -> bool {
         self.request.steps.iter().any(|step| step.spec.flags.has(Flags::SCRIPT))
     }
 
     pub(super) fn size(&self) -> Size {
-        Size { requests: 1, bytes: self.bytes }
+        if self.is_slow { Size::ALONE } else { Size { requests: 1, bytes: self.bytes } }
     }
 
     /// Returns the reply to a MULTI block whose watch has failed.
@@ -286,14 +302,27 @@ pub(super) fn deadline_of(members: &[Member]) -> Instant {
 
 /// Returns whether any member's client has abandoned its request. `failed_us` is when one of their shards last failed.
 pub(super) fn has_client_left(members: &[Member], failed_us: i64) -> bool {
-    let clients = members.chunk_by(|one, next| Arc::ptr_eq(&one.mailbox, &next.mailbox));
+    let clients = members.chunk_by(Member::is_of_client);
     let mut requesters = clients.filter_map(|own| own[0].mailbox.requester());
     requesters.clone().for_each(|requester| requester.note_failure(failed_us));
     requesters.any(|requester| requester.drops_write())
 }
 
+/// Returns whether a client has abandoned its request, and the request is known to be delayed.
+pub(super) fn is_any_abandoned(members: &[Member]) -> bool {
+    members.chunk_by(Member::is_of_client).any(|own| own[0].drops_write())
+}
+
+/// Completes when a member's client has abandoned its request.
+pub(super) async fn until_abandoned(requester: Option<&Requester>) {
+    match requester {
+        Some(requester) => requester.wait_given_up().await,
+        None => std::future::pending().await,
+    }
+}
+
 pub(super) fn counts_by_client(members: &[Member]) -> Vec<usize> {
-    members.chunk_by(|one, next| Arc::ptr_eq(&one.mailbox, &next.mailbox)).map(<[Member]>::len).collect()
+    members.chunk_by(Member::is_of_client).map(<[Member]>::len).collect()
 }
 
 /// Splits members into sequences of consecutive members from the same client.

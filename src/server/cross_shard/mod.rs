@@ -13,7 +13,8 @@
 //! trial is a *plain pipeline*: it needs order but no atomicity. A node has at most one transaction in flight for each
 //! declared key, so members that wait for the same keys form a *group* and share the next transaction (`groups.rs`).
 //! `places.rs` bounds the number of groups in flight, and `gathering.rs` merges the concurrent jobs of several clients.
-//! One task runs each group (`running.rs`), in *attempts* that each have their own transaction ID.
+//! One task runs each group (`running.rs`), in *attempts* that each have their own transaction ID. Slow members and
+//! slow pipelines leave their group (`turns.rs`).
 //!
 //! Commands whose writes depend on other shards, and scripts, first run in a trial that writes nothing (`trial.rs`,
 //! `execute/`). A trial may take several *runs*: a run is *void*, and is repeated, if it used an unlocked slot or
@@ -56,6 +57,7 @@ mod shared_reads;
 mod stalls;
 mod tolerance;
 mod trial;
+mod turns;
 mod validated;
 mod ways;
 

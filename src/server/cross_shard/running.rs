@@ -14,11 +14,13 @@ use super::failure::{ENDING, Failure, NeedsMigration};
 use super::gathering::Gathering;
 use super::groups::{Group, Size};
 use super::member::{
-    Member, by_client, counts_by_client, deadline_of, names_of, size_of_all, slots_of, stalls_of, unrelated,
+    Member, by_client, counts_by_client, deadline_of, is_any_abandoned, names_of, size_of_all, slots_of, stalls_of,
+    unrelated,
 };
-use super::places::Claim;
+use super::places::{Claim, OVERLOAD_PATIENCE, patience};
 use super::refusal::Refusal;
 use super::routes::Routes;
+use super::turns::{self, TURN, has_had_turn, take_job};
 use super::ways::drive;
 use crate::clock;
 use crate::cluster::node::errors::NO_LEADER;
@@ -169,6 +171,13 @@ async fn enter_after_pops(server: Arc<Server>, mut members: VecDeque<Member>, pr
     by_client(members.into()).into_iter().for_each(|own| submit(&server, own));
 }
 
+/// Resubmits a job that leaves its group, behind the requests that already wait.
+fn leave_group(server: &Arc<Server>, mut members: VecDeque<Member>) {
+    members.iter_mut().for_each(|member| member.gathering = None);
+    renew_deadlines(&mut members);
+    submit(server, members.into());
+}
+
 /// Holds the lock names of a group in flight. However the group's task ends, the names pass to the next groups.
 struct GroupGuard {
     server: Arc<Server>,
@@ -179,10 +188,9 @@ struct GroupGuard {
 }
 
 impl GroupGuard {
-    /// Moves the names that overlap `names` to a separate group.
-    fn split_off(&mut self, names: Vec<LockName>) -> Self {
-        let wanted = LockNames::of(&names);
-        let names = self.names.extract_if(.., |name| wanted.conflicts_with(*name)).collect();
+    /// Moves some names to a separate group.
+    fn split_off(&mut self, is_moved: impl Fn(LockName) -> bool) -> Self {
+        let names = self.names.extract_if(.., |name| is_moved(*name)).collect();
         let claim = self.server.driver.groups.lock().note_split();
         Self { server: Arc::clone(&self.server), names, claim, is_stuck: false }
     }
@@ -218,7 +226,8 @@ fn start(server: &Arc<Server>, group: Group<Vec<Member>>, stuck: &[LockName]) {
         let is_shared = counts_by_client(members.make_contiguous()).len() > 1;
         let held_up = run(&mut guard, members, is_shared.then_some(width)).await;
         for members in unrelated(held_up.into()) {
-            let mut own = guard.split_off(names_of(&members));
+            let wanted = LockNames::of(&names_of(&members));
+            let mut own = guard.split_off(|name| wanted.conflicts_with(name));
             runtime::spawn(async move { drop(run(&mut own, members.into(), None).await) });
         }
     });
@@ -234,8 +243,12 @@ pub(super) fn is_overloaded(server: &Server) -> bool {
     replicas.iter().any(|it| it.locks.has_recent_commit()) && !replicas.iter().any(|it| it.locks.has_stuck_lock())
 }
 
-/// Frees the places of stuck groups (`places.rs`), splits merged waiters by client, and starts those that can now run.
+/// Drops the waiters whose clients have left, frees the places of stuck groups (`places.rs`), splits merged waiters by
+/// client, and starts those that can now run.
 pub(super) fn unblock_waiters(server: &Arc<Server>) {
+    let are_abandoned = |members: &Vec<Member>| members.chunk_by(Member::is_of_client).all(is_any_abandoned);
+    let abandoned = server.driver.groups.lock().remove_waiters(are_abandoned);
+    abandoned.into_iter().flatten().for_each(|member| member.refuse(server, CLIENT_LEFT));
     let is_overloaded = is_overloaded(server);
     server.driver.groups.lock().reclaim_places(is_overloaded);
     let groups =
@@ -270,43 +283,60 @@ pub(super) fn renew_deadlines(pending: &mut VecDeque<Member>) {
 }
 
 /// Waits out a cluster-wide pause. Nodes learn of it at different times, so a leader may be paused but not this node.
-async fn wait_for_pause_end(server: &Server) {
+async fn wait_for_pause_end(server: &Server, members: &[Member]) {
     tokio::time::sleep(PAUSE_RETRY).await;
-    while server.cluster.as_deref().is_some_and(is_cluster_paused) && !server.driver.is_ending.load(Relaxed) {
+    let is_wanted = || !server.driver.is_ending.load(Relaxed) && !is_any_abandoned(members);
+    while server.cluster.as_deref().is_some_and(is_cluster_paused) && is_wanted() {
         tokio::time::sleep(PAUSE_RETRY).await;
     }
 }
 
 /// Runs a group's members. `width` is set if they are from several clients. Such a group stops if it times out on a
-/// lock or a leader, and returns the remaining members for the caller to split.
+/// lock or a leader, or if its trials take as long, and returns the remaining members for the caller to split.
 async fn run(guard: &mut GroupGuard, mut pending: VecDeque<Member>, width: Option<usize>) -> VecDeque<Member> {
-    let (GroupGuard { server, names, is_stuck, .. }, is_shared) = (guard, width.is_some());
+    let (server, is_shared, mut tried_for) = (&Arc::clone(&guard.server), width.is_some(), Duration::ZERO);
     // A stack of size limits for the next batches, after a failure that batching may have caused.
     let mut counts_max: Vec<usize> = Vec::new();
     let mut is_first = true;
     // Once a batch has timed out and been split, deadlines are no longer renewed. Otherwise each part that needs a
     // stuck lock would delay the rest again.
     let mut is_late = false;
-    while !pending.is_empty() {
+    let stays_whole = |tried_for: Duration| {
+        width.is_none_or(|width| tried_for < patience(width))
+            || (tried_for < OVERLOAD_PATIENCE && is_overloaded(server))
+    };
+    while !pending.is_empty() && stays_whole(tried_for) {
         if server.driver.is_ending.load(Relaxed) {
             pending.drain(..).for_each(|member| member.refuse(server, ENDING));
             break;
         }
         let mut batch = take_batch(&mut pending, counts_max.pop().unwrap_or(usize::MAX));
         let may_grow = std::mem::take(&mut is_first) && pending.is_empty();
-        let driven = drive(server, &mut batch, may_grow, width).await;
+        let is_slow = batch[0].is_slow;
+        if is_slow {
+            let own = LockNames::of(&batch[0].names);
+            drop(guard.split_off(|name| !own.conflicts_with(name)));
+        }
+        let driven = drive(server, &mut batch, (pending.make_contiguous(), &guard.names), may_grow, width).await;
+        // The position of a member whose job leaves the group.
+        let mut leaving = None;
         let has_advanced = driven.as_ref().err().is_none_or(|it| !it.is_transient() && *it != Failure::Unknown);
-        *is_stuck = !has_advanced;
+        guard.is_stuck = !has_advanced;
         match driven {
             Ok((answers, attempt)) => {
                 // Delay the next gathering until the attempt has finished. That gathering would mostly wait for these
                 // locks anyway, and meanwhile these clients can join it.
                 let answered = &mut batch[..if is_shared { answers.len() } else { 0 }];
                 let gatherings = Vec::from_iter(answered.iter_mut().filter_map(|member| member.gathering.take()));
+                let (answered, later) = batch.split_at(answers.len());
+                let next = later.first().or(pending.front());
+                leaving = next.is_some_and(|next| has_had_turn(answered, &answers, next)).then_some(0);
+                tried_for += answers.iter().map(|answer| answer.took).sum::<Duration>();
+                turns::note_work(answered, attempt.work);
                 for (member, answered) in batch.drain(..answers.len()).zip(answers) {
                     member.answer(server, answered);
                 }
-                let is_wanted = !gatherings.is_empty() || server.driver.groups.lock().is_awaited(names);
+                let is_wanted = !gatherings.is_empty() || server.driver.groups.lock().is_awaited(&guard.names);
                 attempt.finish(is_wanted || !batch.is_empty() || !pending.is_empty()).await;
             }
             Err(Failure::Stopped(position, why)) if position > 0 && why.is_shared_limit() => counts_max.push(position),
@@ -326,10 +356,19 @@ async fn run(guard: &mut GroupGuard, mut pending: VecDeque<Member>, width: Optio
                 pending = others;
                 runtime::spawn(enter_after_pops(Arc::clone(server), yielding, probes));
             }
+            Err(Failure::Slow(position)) => {
+                server.counters.cross_shard.reruns.fetch_add(batch[position].has_script().into(), Relaxed);
+                (batch[position].is_slow, leaving) = (true, Some(position));
+                tried_for += TURN;
+            }
             Err(Failure::ClientLeft) => {
-                batch
-                    .extract_if(.., |member| member.drops_write())
-                    .for_each(|member| member.refuse(server, CLIENT_LEFT));
+                for own in by_client(batch.drain(..).chain(pending.drain(..)).collect()) {
+                    if is_any_abandoned(&own) {
+                        own.into_iter().for_each(|member| member.refuse(server, CLIENT_LEFT));
+                    } else {
+                        pending.extend(own);
+                    }
+                }
             }
             Err(Failure::Stalled) => {
                 for own in by_client(batch.drain(..).chain(pending.drain(..)).collect()) {
@@ -338,7 +377,7 @@ async fn run(guard: &mut GroupGuard, mut pending: VecDeque<Member>, width: Optio
             }
             Err(Failure::Refused(Refusal::Paused)) => {
                 is_late = false;
-                wait_for_pause_end(server).await;
+                wait_for_pause_end(server, &batch).await;
             }
             Err(Failure::Refused(_)) if batch.len() > 1 => counts_max = vec![1; batch.len()],
             Err(Failure::Conflict | Failure::NoLeader(_)) if is_shared => {
@@ -370,6 +409,12 @@ async fn run(guard: &mut GroupGuard, mut pending: VecDeque<Member>, width: Optio
             }
         }
         put_back(&mut pending, batch);
+        if is_slow {
+            // The group has released the names of the remaining members.
+            by_client(pending.drain(..).collect()).into_iter().for_each(|own| leave_group(server, own.into()));
+        } else if let Some(position) = leaving {
+            leave_group(server, take_job(&mut pending, position));
+        }
         if has_advanced && !is_late {
             renew_deadlines(&mut pending);
         }

@@ -1,12 +1,14 @@
 //! Dry-runs the requests (*members*) of a group, one after the other. Nothing is written.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::access::{Access, Stop};
 use super::execute::{Results, TrialExecutor};
 use super::failure::Failure;
 use super::member::{Answered, Member};
 use super::refusal::Refusal;
+use super::turns::TURN;
 use crate::clock;
 use crate::ordered::IntoTree;
 use crate::server::Server;
@@ -23,17 +25,21 @@ pub(super) struct Ran {
 }
 
 /// Runs the members once. `watched` has the keys that each member watches, or `None` if one of them has changed. If
-/// `is_checked`, the run fails when it uses slots that are not locked.
+/// `is_checked`, the run fails when it uses slots that are not locked. The members from position `first_limited`
+/// on are stopped once they have had their [turn](super::turns).
 pub(super) async fn run(
     server: &Arc<Server>,
-    access: Access,
+    mut access: Access,
     members: &[Member],
     watched: &[Option<WatchedKeys>],
     is_checked: bool,
+    first_limited: usize,
 ) -> (Access, Result<Ran, Failure>) {
     let last_begin = clock::instant() + server.counters.cross_shard.overdue_after() / TIME_SHARE;
     let methods = |access: &Access| (access.hints.needs_overlay, access.hints.copies_documents);
     let (mut members_max, methods_before) = (access.hints.members_max, methods(&access));
+    let mut spent = std::mem::take(&mut access.hints.spent);
+    spent.resize(members.len(), Duration::ZERO);
     let mut executor =
         TrialExecutor::new(Arc::clone(server), access, watched.iter().flatten().flatten().cloned().into_set());
     let (mut answers, mut stop) = (Vec::new(), None);
@@ -45,13 +51,14 @@ pub(super) async fn run(
             break;
         }
         let holds = keys.as_ref().is_some_and(|keys| keys.iter().all(|key| executor.is_unchanged(key)));
-        let reply = if holds {
-            executor.run(member, (members.len() > 1).then_some(answers.len())).await
-        } else {
-            Ok(member.nil())
-        };
+        let position = answers.len();
+        executor.turn = (position >= first_limited).then(|| (position, begun + TURN.saturating_sub(spent[position])));
+        let reply =
+            if holds { executor.run(member, (members.len() > 1).then_some(position)).await } else { Ok(member.nil()) };
+        let took = begun.elapsed();
+        spent[position] += took.saturating_sub(executor.excused());
         match reply {
-            Ok(reply) => answers.push(Answered { reply, took: begun.elapsed() }),
+            Ok(reply) => answers.push(Answered { reply, took }),
             Err(why) => {
                 stop = Some(why);
                 break;
@@ -60,7 +67,7 @@ pub(super) async fn run(
     }
     let (mut access, results) = executor.finish();
     let stop = stop.or(access.check_predictions().await.err());
-    access.hints.members_max = members_max;
+    (access.hints.members_max, access.hints.spent) = (members_max, spent);
     if let Some(failure) = access.take_failure() {
         return (access, Err(failure));
     }

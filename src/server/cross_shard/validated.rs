@@ -3,11 +3,12 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use super::access::{Access, Stop};
 use super::division::{Assembly, Division, ShardReplies};
 use super::failure::Failure;
-use super::member::{Answered, Member, deadline_of, slots_of};
+use super::member::{Answered, Member, deadline_of, slots_of, until_abandoned};
 use super::refusal::Refusal;
 use super::routes::{Rounds, Routes, patient};
 use super::running::{put_back, renew_deadlines, take_batch};
@@ -21,6 +22,9 @@ use crate::types::{ReadPolicy, ShardId};
 
 /// The reads fall back to locks after this many conflicts or void attempts.
 const CONFLICTS_MAX: u32 = 2;
+/// A read that has taken this long is assumed to wait for a lock, and ends with its client. A read that is merely slow
+/// is completed, because dropping it would also drop the later requests of a client that streams and then closes.
+const WAITING_AFTER: Duration = Duration::from_secs(1);
 
 impl Server {
     /// Returns a value that changes whenever one of the shards prepares a transaction other than a plain pipeline, or
@@ -39,12 +43,21 @@ impl Server {
     }
 }
 
-/// Executes read-only members without locks. Returns the members that need locks after all, and all that follow them.
+/// Executes a job's read-only members without locks. Returns those that need locks after all, and all behind them.
 pub(super) async fn read(server: &Arc<Server>, members: Vec<Member>, policy: ReadPolicy) -> Vec<Member> {
     let mut pending = VecDeque::from(members);
     while !pending.is_empty() {
         let mut batch = take_batch(&mut pending, usize::MAX);
-        let read = read_batch(server, &batch, policy).await;
+        let (requester, waiting_at) = (batch[0].requester(), clock::instant() + WAITING_AFTER);
+        let abandoned = async {
+            until_abandoned(requester.as_deref()).await;
+            tokio::time::sleep_until(waiting_at.into()).await;
+        };
+        let read = tokio::select! {
+            biased;
+            read = read_batch(server, &batch, policy) => read,
+            () = abandoned => Err(Failure::ClientLeft),
+        };
         match read {
             Ok(answers) => {
                 server.counters.cross_shard.validated.fetch_add(answers.len() as u64, Relaxed);
@@ -93,7 +106,8 @@ async fn read_batch(server: &Arc<Server>, batch: &[Member], policy: ReadPolicy) 
 
 async fn read_by_trial(server: &Arc<Server>, routes: Routes, batch: &[Member]) -> Result<Vec<Answered>, Failure> {
     let watched = vec![Some(WatchedKeys::new()); batch.len()];
-    let (access, ran) = trial::run(server, Access::unlocked(routes, deadline_of(batch)), batch, &watched, true).await;
+    let (access, ran) =
+        trial::run(server, Access::unlocked(routes, deadline_of(batch)), batch, &watched, true, batch.len()).await;
     let ran = ran?;
     access.validate().await?;
     ran.results.events.iter().for_each(|(_, event)| event.publish(&server.pubsub, server.shared().events));

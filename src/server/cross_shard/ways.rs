@@ -9,7 +9,8 @@ use super::attempt::{Attempt, Proposal};
 use super::division::{Assembly, Division};
 use super::failure::{Failure, REPLY_LOST};
 use super::member::{
-    Answered, Member, client_of, deadline_of, error_reply, has_client_left, names_of, size_of_all, slots_of, stalls_of,
+    Answered, Member, client_of, deadline_of, error_reply, has_client_left, is_any_abandoned, names_of, size_of_all,
+    slots_of, stalls_of,
 };
 use super::places::{OVERLOAD_PATIENCE, patience};
 use super::refusal::Refusal;
@@ -17,11 +18,12 @@ use super::routes::{Rounds, Routes};
 use super::running::is_overloaded;
 use super::stalls::{self, STALLS_MAX, Stall};
 use super::trial::{self, Ran};
+use super::turns::first_delays_others;
 use crate::clock;
 use crate::fail_point::FailPoint;
 use crate::ordered::VecMap;
 use crate::server::Server;
-use crate::shard::locks::Client;
+use crate::shard::locks::{Client, LockName};
 use crate::stats::planted::Bug;
 use crate::types::{ShardId, Slot, SlotSet};
 
@@ -78,6 +80,8 @@ struct Transaction<'a> {
     batch: &'a mut Vec<Member>,
     /// Whether waiters for the same locks may still join.
     may_grow: bool,
+    /// The position of the first member that a trial stops after its [turn](super::turns).
+    first_limited: usize,
     /// The declared slots and those that runs have discovered, in ascending order.
     slots: Vec<Slot>,
     /// No member uses undeclared keys, so it is enough to lock the declared ones.
@@ -93,12 +97,15 @@ struct Transaction<'a> {
 /// Executes a batch as one transaction. Returns the replies of its leading members, at least one; the others are not
 /// executed.
 ///
+/// `behind` and `names` are the group's remaining members and its lock names.
+///
 /// `width` is set for a group of several clients (`places.rs`). A transient failure is returned only after the earliest
 /// deadline, or once such a group has waited so long that it should be split. With `may_grow`, members may be appended.
 /// The caller must [finish](Attempt::finish) the attempt.
 pub(super) async fn drive(
     server: &Arc<Server>,
     batch: &mut Vec<Member>,
+    (behind, names): (&[Member], &[LockName]),
     may_grow: bool,
     width: Option<usize>,
 ) -> Result<(Vec<Answered>, Attempt), Failure> {
@@ -106,6 +113,7 @@ pub(super) async fn drive(
     let mut transaction = Transaction {
         server,
         locks_keys: batch.iter().all(|member| member.locks_keys),
+        first_limited: usize::from(!first_delays_others(names, batch.iter().chain(behind))),
         batch,
         may_grow,
         slots,
@@ -153,10 +161,12 @@ pub(super) async fn drive(
             counters.conflicts.fetch_add(1, Relaxed);
             transaction.has_conflicted |= !may_queue;
         }
-        if !failure.is_transient() || clock::instant() >= deadline || (is_held_up && begun.elapsed() >= wait_max) {
+        let is_final =
+            !failure.is_transient() || clock::instant() >= deadline || (is_held_up && begun.elapsed() >= wait_max);
+        if is_final || is_any_abandoned(behind) {
             // The parts of a split group keep its extended deadline.
             transaction.batch.iter_mut().for_each(|member| member.deadline = member.deadline.max(deadline));
-            return Err(failure);
+            return Err(if is_final { failure } else { Failure::ClientLeft });
         }
         transaction.failed_attempts += u32::from(!may_queue);
         rounds.learn(&failure);
@@ -322,7 +332,7 @@ impl Transaction<'_> {
             let access =
                 Access::locked(attempt, self.runs, has_script || batch.len() > 1, std::mem::take(&mut self.hints));
             let is_checked = self.strayed_runs > 0 || !server.counters.planted.has(Bug::FirstRunCounts);
-            let (access, ran) = trial::run(server, access, batch, &watched, is_checked).await;
+            let (access, ran) = trial::run(server, access, batch, &watched, is_checked, self.first_limited).await;
             self.hints = access.hints;
             self.runs += 1;
             // The deadline limits waiting, not work. It must still end a transaction that keeps failing.

@@ -90,6 +90,7 @@ impl Attempt {
         if proposal.needs_replies {
             kept = KeptReplies::request(&self.routes, &mut proposal.operations, proposal.client.protocol());
         }
+        let begun = clock::instant();
         let mut votes = self.prepare(&shards, &mut proposal).await;
         if let Some(replies) = votes.committed.take() {
             self.note_commit();
@@ -123,7 +124,9 @@ impl Attempt {
             self.deferred = Some((calls, permit));
             return Ok(ShardReplies::new());
         }
+        let prepared = clock::instant();
         let mut replies = self.send_commits(calls).await;
+        self.work = prepared.elapsed().saturating_sub(prepared - begun);
         kept.recover(&self.routes, &mut replies, self.finish_by()).await;
         Ok(replies)
     }

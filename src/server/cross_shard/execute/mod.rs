@@ -28,9 +28,10 @@ mod whole;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::access::{Access, Stop};
+use super::failure::Failure;
 use super::member::Member;
 use super::overtaking::Overtaking;
 use crate::clock;
@@ -39,9 +40,9 @@ use crate::resp::{Protocol, Reply};
 use crate::server::Server;
 use crate::server::cross_shard::refusal::Refusal;
 use crate::server::search::Caller;
-use crate::shard::Step;
 use crate::shard::locks::{Action, Client, Event, Operation};
 use crate::shard::search::Uncommitted;
+use crate::shard::{Requester, Step};
 use crate::types::rng::Rng;
 use crate::types::{Db, Slot};
 use calls::Calls;
@@ -82,6 +83,9 @@ pub(super) struct TrialExecutor {
     client: Client,
     /// The sender of the current request, if the request may search.
     caller: Option<Arc<Caller>>,
+    requester: Option<Arc<Requester>>,
+    /// The position of the current request and the end of its [turn](super::turns), if it may delay others.
+    pub(super) turn: Option<(usize, Instant)>,
     seeds: Rng,
     begun: Instant,
     scripts_begun: u64,
@@ -117,6 +121,8 @@ impl TrialExecutor {
             access,
             client: Client::default(),
             caller: None,
+            requester: None,
+            turn: None,
             begun: clock::instant(),
             scripts_begun: 0,
             results: Results::default(),
@@ -142,6 +148,7 @@ impl TrialExecutor {
         self.may_migrate = member.migrated.is_some();
         self.watched = member.watches.iter().flat_map(|watch| watch.slots.iter().copied()).collect();
         self.caller.clone_from(&member.caller);
+        self.requester = member.requester();
         self.access.begin_request();
         // Another client may see different shards.
         self.read_ahead = None;
@@ -153,7 +160,10 @@ impl TrialExecutor {
         let (writes_before, mut may_add_data) = (self.results.writes.len(), false);
         // Consecutive `Plan::Direct` commands can share one round trip, because a shard executes its actions in order.
         let mut waiting: Vec<Direct> = Vec::new();
-        for step in &request.steps {
+        for (number, step) in request.steps.iter().enumerate() {
+            if number > 0 {
+                self.check_turn(clock::instant())?;
+            }
             let args = step.borrowed();
             let command = (step.spec, step.db, args.as_slice());
             if step.spec.flags.has(Flags::SCRIPT) {
@@ -184,6 +194,11 @@ impl TrialExecutor {
     /// Returns whether no request of this run has changed the watched key.
     pub(super) fn is_unchanged(&self, key: &Key) -> bool {
         self.unchanged.contains(key)
+    }
+
+    /// Returns how much of the last request's time does not count towards its turn.
+    pub(super) fn excused(&self) -> Duration {
+        self.access.excused
     }
 
     pub(super) fn finish(self) -> (Access, Results) {
@@ -225,6 +240,15 @@ impl TrialExecutor {
 
     fn check_deadline(&self) -> Result<(), Stop> {
         if clock::instant() > self.access.deadline() { Err(self.access.overdue()) } else { Ok(()) }
+    }
+
+    fn check_turn(&mut self, now: Instant) -> Result<(), Stop> {
+        match self.turn {
+            Some((position, end)) if now >= end + self.access.excused => {
+                Err(self.access.stop_for(Failure::Slow(position)))
+            }
+            _ => Ok(()),
+        }
     }
 
     fn check_bytes(&self, bytes: u64) -> Result<(), Stop> {

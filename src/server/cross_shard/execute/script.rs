@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
+use futures_util::future::OptionFuture;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
@@ -20,7 +21,10 @@ use crate::resp::{Reply, ReplyBuffer, ReplyReader};
 use crate::runtime::block_in_place;
 use crate::script::{self, Abort, Environment, Event, Fault, Host, Invocation, TRANSACTION_DISCARDED};
 use crate::server::cross_shard::access::Stop;
+use crate::server::cross_shard::failure::Failure;
+use crate::server::cross_shard::member::until_abandoned;
 use crate::server::cross_shard::refusal::Refusal;
+use crate::server::cross_shard::turns::THREAD_WAIT_MAX;
 use crate::shard::NOT_OWNED;
 use crate::shard::locks::Client;
 use crate::stats::scripts::LongScript;
@@ -65,7 +69,17 @@ impl TrialExecutor {
     /// A trial cannot undo a part of a request, so a script whose writes must be discarded fails its whole block.
     pub(super) async fn script(&mut self, db: Db, args: &[&[u8]], is_in_block: bool) -> Result<Vec<u8>, Stop> {
         let begun = clock::instant();
-        let _permit = THREADS[usize::from(self.access.may_write())].acquire().await;
+        let too_long = self.turn.map(|(position, _)| async move {
+            tokio::time::sleep(THREAD_WAIT_MAX).await;
+            position
+        });
+        let permit = tokio::select! {
+            biased;
+            permit = THREADS[usize::from(self.access.may_write())].acquire() => Ok(permit),
+            Some(position) = OptionFuture::from(too_long) => Err(Failure::Slow(position)),
+            () = until_abandoned(self.requester.as_deref()) => Err(Failure::ClientLeft),
+        };
+        let _permit = permit.map_err(|failure| self.access.stop_for(failure))?;
         self.access.excuse(begun.elapsed());
         let client = self.client;
         let reply = block_in_place(|| self.run_script(db, args, is_in_block));
@@ -150,6 +164,7 @@ impl Run<'_> {
         if self.long.as_ref().is_some_and(|script| script.is_killed.load(Relaxed)) {
             return Err(self.abort(Stop::Failed(Refusal::Killed)));
         }
+        self.executor.check_turn(now).map_err(|stop| self.abort(stop))?;
         if now - self.reviewed.0 >= REVIEW_INTERVAL {
             self.review(now).map_err(|stop| self.abort(stop))?;
         }

@@ -1,5 +1,8 @@
 //! Passes the requests of a pipeline that no shard has executed to the driver.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use smallvec::SmallVec;
 
 use super::{How, Item, PendingBatches};
@@ -75,6 +78,9 @@ impl PendingBatches {
         let (mailbox, options) = (how.mailbox.sibling(), ExecuteOptions { policy, ..how.options });
         mailbox.limit_replies(self.replies_max_bytes);
         let (watches, is_redirected) = (Vec::new(), how.is_redirected);
-        how.server.transact(Job { requests, watches, mailbox, options, is_redirected, caller: None }).await
+        let job = Job { requests, watches, mailbox: Arc::clone(&mailbox), options, is_redirected, caller: None };
+        let replies = how.server.transact(job).await;
+        how.mailbox.note_work(Duration::from_nanos(how.mailbox.take_work_ns().max(mailbox.take_work_ns())));
+        replies
     }
 }
