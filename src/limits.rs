@@ -286,7 +286,7 @@ pub const BUS_GUEST_QUEUE_MAX_BYTES: usize = 16 * 1024;
 pub const BUS_GUEST_REQUESTS_IN_FLIGHT_MAX: usize = 4;
 /// Largest payload of a bus frame that is buffered without first checking that the frame has a recipient.
 pub const BUS_SHORT_FRAME_BYTES: usize = 64 * 1024;
-/// Maximum requests of one bus connection that are handled concurrently. At this limit, the connection is not read.
+/// Maximum requests of one bus connection that are in flight in one round; see `bus/places.rs`.
 pub const BUS_REQUESTS_IN_FLIGHT_MAX: usize = 4096;
 /// Maximum clients of other nodes that may block on the shards that a node leads. Further clients must poll.
 pub const REMOTE_WAITS_MAX: usize = 1 << 17;
