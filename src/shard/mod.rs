@@ -121,6 +121,7 @@ pub use read::together::Together;
 pub(crate) use read::wait_done_or_give_up;
 pub use recovery::Recovery;
 pub use recovery::departure::Departure;
+pub(crate) use recovery::integrity::check_only_copy_is_lost;
 pub use recovery::remedy::{Remedy, ShardError};
 pub use recovery::scrub::DigestState;
 pub use scratch::Scratch;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use crate::cluster::metadata::Metadata;
 use crate::raft::StallReason;
 use crate::server::Server;
-use crate::shard::Shard;
+use crate::shard::{Shard, check_only_copy_is_lost};
 
 impl Server {
     /// Looks for missing files, and stalls or resumes the log. Blocking.
@@ -27,7 +27,7 @@ impl Server {
     fn has_lost_files(&self) -> bool {
         let lacks_folder = |shard| self.data_dir.lacks_folder_of(shard);
         let lacks_metadata = |metadata: &Arc<Metadata>| lacks_folder(None) || metadata.group().lacks_snapshot();
-        let lacks_data = |shard: &Shard| lacks_folder(Some(shard.id())) || shard.check_only_copy_is_lost();
+        let lacks_data = |shard: &Shard| lacks_folder(Some(shard.id())) || check_only_copy_is_lost(shard);
         // A removed replica is closed before its folder is deleted, so a missing folder is a loss only for an open one.
         let is_open = |shard: &Arc<Shard>| self.replicas().iter().any(|it| Arc::ptr_eq(it, shard));
         self.settings.is_durable()

@@ -84,24 +84,6 @@ impl Shard {
         }
     }
 
-    /// Looks for a deleted snapshot or engine directory. If other replicas can rebuild this one, reports it as damaged.
-    /// Otherwise returns true: a restart would lose the shard's keys. Blocking.
-    pub fn check_only_copy_is_lost(&self) -> bool {
-        let lacks_engine_files = &self.recovery.integrity.lacks_engine_files;
-        // A long script may hold the lock, so keep the last result until then.
-        if let Some(store) = self.store.try_read() {
-            lacks_engine_files.store(store.lacks_files(), Relaxed);
-        }
-        if !(lacks_engine_files.load(Relaxed) || self.group().lacks_snapshot()) || self.lifecycle.is_stopped() {
-            return false;
-        }
-        let can_be_rebuilt = self.has_other_voters();
-        if can_be_rebuilt {
-            self.report_damage("some of its files were deleted");
-        }
-        !can_be_rebuilt
-    }
-
     fn has_other_voters(&self) -> bool {
         self.is_replicated() && self.status().voters.iter().any(|voter| *voter != self.node)
     }
@@ -156,6 +138,24 @@ impl Shard {
         }
         *self.recovery.integrity.convert_at.lock() = clock::instant() + pause;
     }
+}
+
+/// Looks for a deleted snapshot or engine directory. If other replicas can rebuild this one, reports it as damaged.
+/// Otherwise returns true: a restart would lose the shard's keys. Blocking.
+pub(crate) fn check_only_copy_is_lost(shard: &Shard) -> bool {
+    let lacks_engine_files = &shard.recovery.integrity.lacks_engine_files;
+    // A long script may hold the lock, so keep the last result until then.
+    if let Some(store) = shard.store.try_read() {
+        lacks_engine_files.store(store.lacks_files(), Relaxed);
+    }
+    if !(lacks_engine_files.load(Relaxed) || shard.group().lacks_snapshot()) || shard.lifecycle.is_stopped() {
+        return false;
+    }
+    let can_be_rebuilt = shard.has_other_voters();
+    if can_be_rebuilt {
+        shard.report_damage("some of its files were deleted");
+    }
+    !can_be_rebuilt
 }
 
 impl Recovery {
