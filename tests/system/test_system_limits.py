@@ -102,8 +102,9 @@ def test_a_maxmemory_above_the_memory_limit_is_named(server, tmp_path):
 @pytest.mark.parametrize("count", [1, pytest.param(3, marks=pytest.mark.heavy)])
 def test_a_node_that_refuses_new_clients_is_not_healthy(server, cluster, count):
     nodes = cluster(settings={"maxclients": 20}).nodes if count > 1 else [server({"maxclients": 20})]
+    full, asked = nodes[0], nodes[-1]
     with contextlib.ExitStack() as stack:
         for _ in range(21):
-            stack.enter_context(nodes[0].client())
-        wait_for_problem(nodes[-1], "clients-refused", "maxclients")
-    wait_until("clients are admitted", lambda: "clients-refused" not in codes(nodes[-1]))
+            stack.enter_context(full.client())
+        wait_for_problem(asked, "clients-refused", "maxclients")
+    wait_until("clients are admitted", lambda: "clients-refused" not in codes(asked))
