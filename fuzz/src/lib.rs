@@ -66,6 +66,21 @@ pub mod storage {
         pub use super::kind::Kind;
     }
 
+    /// Named by the RDB writer, for the long strings of an engine.
+    mod strings {
+        pub struct StringRead<'a>(&'a [u8]);
+
+        impl StringRead<'_> {
+            pub fn len(&self) -> usize {
+                self.0.len()
+            }
+
+            pub fn slice(&self, range: std::ops::Range<usize>) -> super::StorageResult<std::borrow::Cow<'_, [u8]>> {
+                Ok(self.0[range].into())
+            }
+        }
+    }
+
     /// Named by the engine trait in [`extension`], which nothing here implements.
     pub enum Expiry {}
 
