@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use super::tokens::Token::{self, Name, String, Symbol};
 use super::tokens::{Tokens, is_in_name};
-use crate::command::{CommandSpec, Handler, Holds, ServerCommand, find};
+use crate::command::{CommandSpec, Growth, Handler, Holds, ServerCommand, find};
 use crate::ordered::IntoTree;
 use channels::Templates;
 
@@ -31,7 +31,12 @@ pub struct Usage {
     names_pubsub: bool,
     names_search: bool,
     names_flush: bool,
+    /// The script names a command that may build a whole value in memory.
     names_builder: bool,
+    /// The script has such a command's name in a place from which it may reach a call through a variable.
+    stores_builder: bool,
+    /// The script names a command such as SETBIT, which can make a string long with few arguments.
+    pub extends_strings: bool,
     /// The script calls commands whose names are not literals.
     has_variable_commands: bool,
     pub may_publish: bool,
@@ -51,6 +56,7 @@ impl Usage {
     pub(super) fn of(text: &[u8]) -> Self {
         let mut usage = Self { channels: Templates::of(text), ..Self::default() };
         usage.scan(&text.to_ascii_lowercase(), NESTING_MAX);
+        usage.names_builder |= usage.stores_builder && usage.has_variable_commands;
         usage.may_publish = usage.names_publish || usage.has_variable_commands;
         if usage.sections.len() > SECTIONS_MAX || (usage.stores_info && usage.has_variable_commands) {
             usage.sections = [EVERYTHING.to_vec()].into_set();
@@ -103,6 +109,8 @@ impl Usage {
             Holds::ValuesIf(holds_values) => role != Role::Data && holds_values(&guessed_request(spec, behind.clone())),
             _ => spec.builds_values(),
         };
+        self.stores_builder |= spec.builds_values() && !matches!(role, Role::Command { .. });
+        self.extends_strings |= matches!(spec.growth, Growth::Offset(_));
         self.names_all_keys |= spec.is_about_all_keys() && !spec.is_swap() && !spec.is_key_range();
         self.names_publish |= spec.is_message();
         self.counts_receivers |= spec.is_message() && role != Role::Command { drops_reply: true };
@@ -303,6 +311,7 @@ mod tests {
             ("'XADD', unpack(a)", "'XADD', k, 'MAXLEN', n, 'DELREF', '*', f, v"),
             ("'ZRANGE', k, 0, 9", "'ZUNION', 1, k"),
             ("'GET', ARGV[1]", "ARGV[1], a, b"),
+            ("'GET', a and 'LPOP' or 'RPOP'", "a and 'LPOP' or 'RPOP', k, n"),
         ] {
             assert!(!builds(bounded) && builds(unbounded), "{bounded}; {unbounded}");
         }

@@ -43,8 +43,10 @@ WIDEST = {
 class Limited:
     """A server that sees a memory limit. Nothing enforces the limit, so `check` compares it with the highest use."""
 
-    def __init__(self, server, tmp_path, engine, directory=None, **settings):
+    def __init__(self, server, tmp_path, engine, directory=None, has_conditions=False, **settings):
         self.node = server(SETTINGS | settings, engine, prefix=seeing_limit(tmp_path, LIMIT_MB), directory=directory, start=False)
+        if has_conditions:
+            self.node.impose()
         self.start()
 
     def start(self):
@@ -175,7 +177,7 @@ def test_every_command_fits_and_the_server_restarts(server, tmp_path, engine, ki
 def test_a_write_of_a_long_string_is_refused_on_every_path(server, tmp_path, engine):
     config = tmp_path / "two.toml"
     config.write_text('[[keyspace]]\nname = "memory"\nprefix = "memory:"\nengine = "hash"\n')
-    limited = Limited(server, tmp_path, engine, shards=4, config=config)
+    limited = Limited(server, tmp_path, engine, shards=4, config=config, **{"script-max-steps": 10**10})
     limited.fill("string", "large")
     others = [("SET", f"key:{it}", 1) for it in range(8)]
     for requests in [
@@ -186,10 +188,86 @@ def test_a_write_of_a_long_string_is_refused_on_every_path(server, tmp_path, eng
         [("MULTI",), *others, ("GETDEL", "large"), ("EXEC",)],
         [("MULTI",), *others, ("BITOP", "NOT", "{large}not", "large"), ("EXEC",)],
         [("EVAL", "redis.call('SET', KEYS[1], 1) redis.call('GETDEL', KEYS[2])", 2, "key:0", "large")],
+        [("EVAL", "redis.call('BITOP', 'NOT', '{large}not', 'large')", 0)],
+        [("EVAL", "redis.call('BITOP', 'NOT', KEYS[1], 'large')", 1, "{large}not")],
+        [("EVAL", f"redis.call('SETBIT', KEYS[1], {LAST_BIT}, 1) redis.call('BITOP', 'NOT', KEYS[1], KEYS[1])", 1, "new")],
     ]:
         assert "free memory" in str(limited.send(*requests)), requests
     limited.restart()
     assert (limited.send(("DBSIZE",)), limited.send(("BITPOS", "large", 1))) == (1, LAST_BIT)
+
+
+@pytest.mark.heavy
+@DISK_ENGINES
+def test_a_write_is_refused_however_it_reaches_its_values(server, tmp_path, engine):
+    limited = Limited(server, tmp_path, engine, **{"script-max-steps": 10**10})
+    limited.fill("string", "large")
+    medium, copies = ("SETBIT", "medium", 8 << 20, 1), [f"copy:{it}" for it in range(150)]
+    negations = [("BITOP", "NOT", copy, "medium") for copy in copies]
+    assert "free memory" in str(limited.send(("MULTI",), medium, *negations, ("EXEC",)))
+    limited.send(medium)
+    for requests in [
+        [("MULTI",), *negations, ("EXEC",)],
+        [("EVAL", "for at = 2, #KEYS do redis.call('BITOP', 'NOT', KEYS[at], KEYS[1]) end", 151, "medium", *copies)],
+        [("EVAL", "redis.call('DBSIZE') redis.call('BITOP', 'NOT', KEYS[2], KEYS[1])", 2, "large", "not")],
+        [("EVAL", "redis.call(ARGV[1] and 'BITOP' or 'PING', 'NOT', KEYS[2], KEYS[1])", 2, "large", "not", "yes")],
+        [("SELECT", 1), ("MULTI",), ("SWAPDB", 0, 1), ("BITOP", "NOT", "not", "large"), ("EXEC",)],
+        [("EVAL", f"redis.call('FLUSHALL') redis.call('SETBIT', 'a', {LAST_BIT}, 1) redis.call('BITOP', 'NOT', 'b', 'a')", 0)],
+    ]:
+        assert "free memory" in str(limited.send(*requests)), requests
+    limited.restart()
+    assert (limited.send(("DBSIZE",)), limited.send(("BITPOS", "large", 1))) == (2, LAST_BIT)
+
+
+@pytest.mark.heavy
+@DISK_ENGINES
+def test_a_transaction_across_shards_copies_only_what_fits(server, tmp_path, engine):
+    limited, keys = Limited(server, tmp_path, engine, shards=4), [f"{{a}}{it}" for it in range(40)]
+    limited.send(*[("SETBIT", key, 3 << 23, 1) for key in keys])
+    for request in [("BITOP", "OR", "b", *keys), ("PFCOUNT", "b", *keys)]:
+        assert "an eighth of the memory" in str(limited.send(request))
+
+
+@pytest.mark.heavy
+def test_a_blocked_pop_takes_only_what_fits(server, tmp_path):
+    limited = Limited(server, tmp_path, "lsm")
+    limited.fill("list", "large")
+    with limited.node.client(120) as popper:
+        for source, is_refused in [("large", True), ("small", False)]:
+            popper.send(popper.encode(("BLMPOP", 0, 1, f"{source}-queue", "LEFT", "COUNT", 10**6)))
+            wait_until("it is blocked", lambda: b"blocked_clients:1" in limited.node.call("INFO", "clients"))
+            limited.send(("RPUSH", "small", 1), ("RENAME", source, f"{source}-queue"))
+            reply = popper.read()
+            assert "free memory" in str(reply) if is_refused else reply == [b"small-queue", [b"1", b"1"]]
+    assert limited.send(("LLEN", "large-queue")) == ELEMENTS
+
+
+def test_a_script_that_is_killed_in_its_trial_does_not_run(cluster):
+    settings = {"script-max-steps": 10**12, "busy-reply-threshold": 100}
+    [node] = cluster(nodes=1, shards=1, replicas=1, settings=settings, engine="lsm").nodes
+    with node.client(60) as client:
+        client.send(client.encode(("EVAL", "redis.call('GETDEL', 'undeclared') while true do end", 0)))
+        wait_until("the script is killed", lambda: node.call("SCRIPT", "KILL"))
+        assert "killed" in str(client.read())
+
+
+@pytest.mark.heavy
+@DISK_ENGINES
+@pytest.mark.parametrize("enlargement", [("SETBIT", "new", LAST_BIT, 1), ("RENAME", "large", "new")], ids=lambda it: it[0])
+def test_a_write_is_judged_by_what_a_write_in_flight_leaves(server, tmp_path, engine, enlargement):
+    limited = Limited(server, tmp_path, engine, has_conditions=True)
+    limited.fill("string", "large")
+    node, requests = limited.node, [enlargement, ("BITOP", "NOT", "not", "new")]
+    with node.client(120) as first, node.client(120) as second:
+        node.impose(is_disk_hung=True)
+        for client, request in zip((first, second), requests, strict=True):
+            client.send(client.encode(request))
+            wait_until("the request is read", lambda it=request: f" cmd={it[0].lower()} ".encode() in node.call("CLIENT", "LIST"))
+        node.impose(is_disk_hung=False)
+        assert first.read() in (0, "OK")
+        # BITOP finds no key if it has overtaken the first write.
+        assert (reply := second.read()) == 0 or "free memory" in str(reply)
+    limited.check(requests)
 
 
 @pytest.mark.heavy

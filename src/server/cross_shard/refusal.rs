@@ -9,7 +9,10 @@ const ADVICE: &str = "nothing was written. Give the keys a common hash tag, or r
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Refusal {
-    #[error("ERR the transaction across shards exceeds cross-shard-max-bytes ({0}); {ADVICE}")]
+    #[error(
+        "ERR the transaction across shards exceeds cross-shard-max-bytes ({0}), which is capped at an eighth of the \
+         memory; {ADVICE}"
+    )]
     TooLarge(u64),
     #[error("ERR the transaction across shards exceeds cross-shard-max-ms ({}); {ADVICE}", .0.as_millis())]
     TooSlow(Duration),

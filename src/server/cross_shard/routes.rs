@@ -18,6 +18,7 @@ use crate::limits::{CROSS_SHARD_MAX_MS_DEFAULT, DRIVER_SILENCE_MAX, TRANSACTION_
 use crate::ordered::{IntoTree, VecMap};
 use crate::runtime::join_all;
 use crate::server::Server;
+use crate::shard::MEMORY_BYTES;
 use crate::shard::locks::{Call, Response, TransactionId};
 use crate::types::{ReadPolicy, ShardId, Slot, UnixMs};
 
@@ -32,6 +33,8 @@ const BUSY_MAX: Duration = Duration::from_secs(70);
 /// The highest values of `cross-shard-max-ms` and `cross-shard-max-bytes`.
 const ONLY_SHARD_LIMITS: (Duration, u64) =
     (Duration::from_millis(CROSS_SHARD_MAX_MS_DEFAULT), TRANSACTION_MAX_BYTES as u64);
+/// A run's values exist about four times on the driver's node, so they may take the memory divided by this.
+const MEMORY_DIVISOR: u64 = 8;
 
 /// Returns timeouts with only a short leader search, for calls that change nothing and can simply be retried.
 pub(super) fn brief(deadline: Instant) -> Patience {
@@ -95,9 +98,10 @@ impl Routes {
     }
 
     /// Returns a run's time and size limits. With one shard these are the maximums: no request then crosses shards, so
-    /// the `cross-shard-max-*` settings do not apply.
+    /// the `cross-shard-max-*` settings do not apply. The memory always bounds the size.
     pub(super) fn limits(&self) -> (Duration, u64) {
-        self.only_shard().map_or_else(|| self.server.cross_shard_limits(), |_| ONLY_SHARD_LIMITS)
+        let (time, bytes) = self.only_shard().map_or_else(|| self.server.cross_shard_limits(), |_| ONLY_SHARD_LIMITS);
+        (time, bytes.min(*MEMORY_BYTES / MEMORY_DIVISOR))
     }
 
     pub(super) fn divide(&self, slots: impl IntoIterator<Item = Slot>) -> VecMap<ShardId, Vec<Slot>> {

@@ -395,14 +395,17 @@ impl Shard {
         if let Some(refusal) = steps.as_deref().and_then(cross_engine::refusal) {
             return Executed::Done(Replies::error(&refusal, 1, options.protocol));
         }
-        let no_memory = match steps {
-            Some(_) => large_values::refusal_across_engines(self, batch),
-            None if large_values::needs_trial(self, batch) => Box::pin(large_values::refusal(self, &batch.log)).await,
-            None => None,
+        let admitted = match steps {
+            Some(_) => large_values::refusal_across_engines(self, batch).map_or(Ok(None), Err),
+            None if large_values::needs_memory_check(self, batch) => {
+                Box::pin(large_values::admit(self, &batch.log)).await
+            }
+            None => Ok(None),
         };
-        if let Some(refusal) = no_memory {
-            return Executed::Refused(refusal);
-        }
+        let _enlargement = match admitted {
+            Ok(permit) => permit,
+            Err(refusal) => return Executed::Refused(refusal),
+        };
         batch.want_ends();
         batch.only_whole = batch.scope.as_ref().is_some_and(|scope| self.is_too_large_to_flush_by_key(batch, scope));
         loop {

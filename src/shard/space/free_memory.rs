@@ -24,7 +24,7 @@ const FREE_MIN_BYTES: u64 = 16 << 20;
 /// The free memory is read again once the work has grown by its size divided by this.
 const GROWTH_DIVISOR: u64 = 8;
 
-pub(super) static MEMORY_BYTES: LazyLock<u64> = LazyLock::new(machine::allowed_total);
+pub(crate) static MEMORY_BYTES: LazyLock<u64> = LazyLock::new(machine::allowed_total);
 /// The large allocations that running work has announced. Their pages may not be resident yet.
 static ANNOUNCED_BYTES: AtomicU64 = AtomicU64::new(0);
 

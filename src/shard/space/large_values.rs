@@ -2,11 +2,12 @@
 //!
 //! Once logged, such a write would crash every replica, and again at each start. Its memory use depends on its
 //! arguments and on the data. A command declares what it may hold ([`Holds`]), and a key's rows give the value's size.
-//! If the two allow a large amount, the leader first runs a trial of the write on a [view](Store::view).
+//! If the two allow a large amount, or the size is unknown, the leader first runs a trial of the write on a
+//! [view](Store::view).
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::free_memory::{self, MEMORY_BYTES, NO_MEMORY_TO_WRITE, Work};
 use crate::clock;
@@ -25,55 +26,131 @@ use crate::storage::Address;
 use crate::storage::store::Store;
 use crate::types::{Db, UnixMs};
 
-/// A value below the process's memory divided by this is assumed to fit, even if it consists of tiny elements.
+/// Values below the process's memory divided by this are assumed to fit, even if they consist of tiny elements.
 const SMALL_DIVISOR: u64 = 64;
 /// Assumed number of in-memory copies of a value that moves between engines.
 const COPIES: u64 = 4;
+/// A write at an offset up to this is not worth a lookup of its key's size.
+const GROWTH_IGNORED_BYTES: u64 = 64 << 10;
 const SAMPLED_ELEMENTS: usize = 16;
 
-/// Each trial assumes that all free memory is available to it, so only one runs at a time.
-static TRIALS: Semaphore = Semaphore::const_new(1);
+/// The writes in flight after which the store's sizes are too low. Each holds one permit.
+pub(super) struct Enlargements(Semaphore);
 
+impl Enlargements {
+    const PERMITS: u32 = 1 << 24;
+
+    pub(super) fn new() -> Self {
+        Self(Semaphore::new(Self::PERMITS as usize))
+    }
+
+    fn are_in_flight(&self) -> bool {
+        self.0.available_permits() < Self::PERMITS as usize
+    }
+
+    async fn wait_until_applied(&self) {
+        if self.are_in_flight() {
+            drop(self.0.acquire_many(Self::PERMITS).await);
+        }
+    }
+}
+
+#[derive(Clone, Copy, Default)]
+struct Forecast {
+    needs_trial: bool,
+    /// A command makes or moves a large value, or changes its consumer groups. Until it is applied, the store does not
+    /// show what later commands will find.
+    enlarges: bool,
+}
+
+/// Returns whether a batch must pass [`admit`] before it is logged.
 #[inline]
-pub(crate) fn needs_trial(shard: &Shard, batch: &CommandBatch) -> bool {
+pub(crate) fn needs_memory_check(shard: &Shard, batch: &CommandBatch) -> bool {
     let is_candidate = |op: &Op| match op {
         // A SET with options is heavy, so a batch of plain SETs is not decoded.
         Op::Write { spec } if matches!(spec.holds, Holds::StringWithGet) => batch.heavy() > 0,
-        Op::Write { spec } => !matches!(spec.holds, Holds::Arguments),
+        Op::Write { spec } => !matches!(spec.holds, Holds::Arguments) || may_enlarge(spec),
         _ => false,
     };
-    shard.keyspaces.has_row_engines() && batch.ops.iter().any(is_candidate) && may_outgrow_memory(shard, &batch.log)
+    shard.keyspaces.has_row_engines() && batch.ops.iter().any(is_candidate) && {
+        let Forecast { needs_trial, enlarges } = forecast(shard, &batch.log);
+        needs_trial || enlarges
+    }
 }
 
-fn may_outgrow_memory(shard: &Shard, log: &[u8]) -> bool {
-    let holds = |test: &dyn Fn(&Store) -> bool| shard.replica_unless_busy().is_none_or(|store| test(&store));
+fn may_enlarge(spec: &CommandSpec) -> bool {
+    matches!(spec.growth, Growth::Offset(_))
+        || spec.transfers_value()
+        || spec.is_swap()
+        || spec.manages_consumer_groups()
+}
+
+fn forecast(shard: &Shard, log: &[u8]) -> Forecast {
     let small_bytes = *MEMORY_BYTES / SMALL_DIVISOR;
-    // `is_unforeseen` is set once a command makes or moves a large value, or changes its consumer groups. The store
-    // then no longer shows what the later commands of the batch will find.
-    let (mut records, mut args, mut is_unforeseen) = (Records::over(log), Vec::new(), false);
+    let measure = |bytes: &dyn Fn(&Store) -> u64| shard.replica_unless_busy().map_or(u64::MAX, |store| bytes(&store));
+    // Read before the store, so that a write that is applied in between shows in one of the two.
+    let is_store_behind = shard.space.enlargements.are_in_flight();
+    // An entry keeps all its rows in memory, so `held_bytes` is a sum. `unseen_bytes` is the largest value that earlier
+    // commands have made or moved.
+    let (mut records, mut args, mut held_bytes, mut unseen_bytes) = (Records::over(log), Vec::new(), 0u64, 0);
     while let Some((spec, db)) = next_write(&mut records, &mut args) {
         let write = (spec, db, &args[..]);
-        let is_large = |store: &Store| row_bytes(store, write) > small_bytes;
         let is_bounded = |store: &Store| match spec.holds {
             Holds::Range => store.trims_in_bounded_memory(Address::new(db, args[1])),
             _ => is_caught_up(store, write),
         };
-        if may_hold_values(write)
-            && (is_unforeseen || stores_by_pattern(write) || holds(&|store| !is_bounded(store) && is_large(store)))
-        {
-            return true;
-        }
-        is_unforeseen |= (matches!(spec.growth, Growth::Offset(_)) && spec.growth.bytes(&args) > small_bytes)
-            || ((spec.moves_value() || spec.manages_consumer_groups()) && holds(&is_large));
+        held_bytes = held_bytes.saturating_add(match held_values(write) {
+            Held::Nothing => 0,
+            Held::OwnKeys { copies } if !is_store_behind => {
+                let seen_bytes = measure(&|store| if is_bounded(store) { 0 } else { row_bytes(store, write) });
+                seen_bytes.saturating_add(unseen_bytes).saturating_mul(copies)
+            }
+            Held::OwnKeys { .. } | Held::Unknown => u64::MAX,
+        });
+        unseen_bytes = unseen_bytes.max(match spec.growth {
+            Growth::Offset(_) => match spec.growth.bytes(&args) {
+                0..=GROWTH_IGNORED_BYTES => 0,
+                end => end.min(measure(&|store| {
+                    if store.is_in_memory(db, args[1]) { 0 } else { end.saturating_sub(row_bytes(store, write)) }
+                })),
+            },
+            _ if spec.is_swap() => u64::MAX,
+            _ if may_enlarge(spec) => measure(&|store| row_bytes(store, write)),
+            _ => 0,
+        });
     }
-    false
+    Forecast { needs_trial: held_bytes > small_bytes, enlarges: unseen_bytes > small_bytes }
 }
 
-fn may_hold_values((spec, _, args): Write<'_>) -> bool {
-    let Holds::Script = spec.holds else { return spec.holds.is_unbounded(args) };
-    Invocation::split(args).is_some_and(|(invocation, request)| {
-        Source::find(&invocation.source).is_some_and(|source| source.usage().may_build_values(&request[2..]))
-    })
+/// The stored values of which a write may hold an unbounded part.
+enum Held {
+    Nothing,
+    /// So many times the values of its keys. A script can store a copy in each of them.
+    OwnKeys {
+        copies: u64,
+    },
+    /// Values whose size cannot be looked up beforehand.
+    Unknown,
+}
+
+fn held_values(write @ (spec, _, args): Write<'_>) -> Held {
+    if !matches!(spec.holds, Holds::Script) {
+        return match spec.holds.is_unbounded(args) {
+            false => Held::Nothing,
+            true if stores_by_pattern(write) => Held::Unknown,
+            true => Held::OwnKeys { copies: 1 },
+        };
+    }
+    let source = Invocation::split(args).and_then(|(invocation, request)| {
+        Source::find(&invocation.source).filter(|source| source.usage().may_build_values(&request[2..]))
+    });
+    match source {
+        None => Held::Nothing,
+        Some(source) if source.keeps_to_declared_keys() && !source.usage().extends_strings => {
+            Held::OwnKeys { copies: keys_of(spec, args).map_or(1, |keys| keys.len() as u64) }
+        }
+        Some(_) => Held::Unknown,
+    }
 }
 
 /// Returns whether a write reads keys that patterns name, whose sizes are unknown.
@@ -117,18 +194,28 @@ fn row_bytes(store: &Store, (spec, db, args): Write<'_>) -> u64 {
     on_disk.filter_map(bytes).sum::<usize>() as u64
 }
 
-/// Runs a trial of a batch's log records, and returns an error if they do not fit into memory. Leader only.
-pub(in crate::shard) async fn refusal(shard: &Shard, log: &[u8]) -> Option<&'static str> {
-    let (_permit, store) = shard.wait_for_read_with(Some(&TRIALS)).await?;
-    let view = store.view().ok();
-    drop(store);
-    let view = view?;
-    let trial = AssertUnwindSafe(|| free_memory::watch(Work::Write, || fits(shard, log, view)));
-    // Admit a batch that panicked: the state machine has its own panic handling.
-    matches!(block_in_place(|| catch_unwind(trial)), Ok(None | Some(false))).then_some(NO_MEMORY_TO_WRITE)
+/// Returns an error if a batch's log records do not fit into memory. Keep the permit until they are applied. Leader only.
+pub(in crate::shard) async fn admit<'s>(
+    shard: &'s Shard,
+    log: &[u8],
+) -> Result<Option<SemaphorePermit<'s>>, &'static str> {
+    let Forecast { needs_trial, enlarges } = forecast(shard, log);
+    if needs_trial && let Some(refusal) = refusal(shard, log).await {
+        return Err(refusal);
+    }
+    Ok(if enlarges { shard.space.enlargements.0.acquire().await.ok() } else { None })
 }
 
-/// Like `needs_trial` followed by `refusal`, for the commands that a transaction across shards prepares.
+async fn refusal(shard: &Shard, log: &[u8]) -> Option<&'static str> {
+    shard.space.enlargements.wait_until_applied().await;
+    let _turn = shard.space.trial.lock().await;
+    let view = shard.wait_for_read().await?.view().ok()?;
+    let trial = AssertUnwindSafe(|| free_memory::watch(Work::Write, || try_on(view, shard, log)));
+    // Admit a batch that panicked: the state machine has its own panic handling.
+    block_in_place(|| catch_unwind(trial)).ok()?.unwrap_or(Some(NO_MEMORY_TO_WRITE))
+}
+
+/// Like `admit`, for the commands that a transaction across shards prepares.
 pub(in crate::shard) async fn refusal_of_commands(
     shard: &Shard,
     commands: &[(Db, &[Vec<u8>])],
@@ -138,31 +225,31 @@ pub(in crate::shard) async fn refusal_of_commands(
         borrowed.clear();
         borrowed.extend(args.iter().map(Vec::as_slice));
         // Until the first write that may hold a value, only those matter that can make a key large.
-        let matters = |spec: &CommandSpec| {
-            spec.holds.is_unbounded(&borrowed) || spec.moves_value() || matches!(spec.growth, Growth::Offset(_))
-        };
+        let matters = |spec: &CommandSpec| spec.holds.is_unbounded(&borrowed) || may_enlarge(spec);
         if find(&args[0]).is_some_and(|spec| spec.is_write() && (!log.is_empty() || matters(spec))) {
             Encoder(&mut log).command(db, &borrowed);
         }
     }
-    if may_outgrow_memory(shard, &log) { Box::pin(refusal(shard, &log)).await } else { None }
+    if forecast(shard, &log).needs_trial { Box::pin(refusal(shard, &log)).await } else { None }
 }
 
-fn fits(shard: &Shard, log: &[u8], mut view: Store) -> bool {
+/// Returns an error if the memory runs out, or if a script is killed or exceeds its CPU time.
+fn try_on(mut view: Store, shard: &Shard, log: &[u8]) -> Option<&'static str> {
     // The store has the level of its last entry, or none yet.
     view.set_row_level(Level::in_force());
     let (now, mut replies) = (shard.time.of_read(clock::now()), ReplyBuffer::default());
     let (mut records, mut args) = (Records::over(log), Vec::new());
     while free_memory::has_room(0) {
-        let Some((spec, db)) = next_write(&mut records, &mut args) else { return true };
+        let (spec, db) = next_write(&mut records, &mut args)?;
         let step = Step { spec, db, args: args.iter().map(|arg| arg.to_vec()).collect() };
         // If the memory was the cause of an error, the caller learns that from `watch`.
-        if ScratchRun::new(shard, &mut view, now).run_steps(0, &[step], false, replies.reply(Protocol::Resp2)).is_err()
-        {
-            return true;
+        let run = ScratchRun::new(shard, &mut view, now);
+        let (changes, _) = run.run_steps(0, &[step], false, replies.reply(Protocol::Resp2)).ok()?;
+        if changes.interruption.is_some() {
+            return changes.interruption;
         }
     }
-    false
+    Some(NO_MEMORY_TO_WRITE)
 }
 
 /// Returns an error if cross-engine commands do not fit into memory. They are executed on whole copies of their values.

@@ -32,6 +32,9 @@ pub struct Space {
     /// The store's disk demand, as of the last time that it could be read without waiting.
     demand: Mutex<Demand>,
     stalls: stalls::Stalls,
+    enlargements: large_values::Enlargements,
+    /// Held during the trial of a large write, so that a burst of these takes only one thread.
+    trial: tokio::sync::Mutex<()>,
 }
 
 impl Space {
@@ -45,6 +48,8 @@ impl Space {
             majority_is_full: AtomicBool::new(false),
             demand: Mutex::new(store.demand()),
             stalls: stalls::Stalls::default(),
+            enlargements: large_values::Enlargements::new(),
+            trial: tokio::sync::Mutex::default(),
         }
     }
 

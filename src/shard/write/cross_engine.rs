@@ -107,7 +107,7 @@ pub(in crate::shard) struct Changes {
     notifications: Vec<Notification>,
     messages: Vec<Step>,
     /// The error of a script that was killed or took too long. If set, the changes are discarded.
-    interruption: Option<&'static str>,
+    pub(in crate::shard) interruption: Option<&'static str>,
     /// The error of a script that has changed something and then met a limit. If set, the changes are discarded.
     discarded_by: Option<String>,
     /// Whether a script must be handed back. If set, the changes are discarded.
@@ -428,7 +428,9 @@ impl<'a> ScratchRun<'a> {
                 let (how, may_leave) = ((environment, Occasion::DryRun), is_undoable(spec, args));
                 let before = (self.changes.count, self.changes.messages.len());
                 let ran = shard.run_script(args, how, reply, &mut |spec, db, args, reply| {
-                    if !matches!(spec.handler, Handler::Server(_)) && spec.keys.is_empty() {
+                    // Unlike a working set, a view has all keys.
+                    if !matches!(spec.handler, Handler::Server(_)) && spec.keys.is_empty() && !self.scratch.has_files()
+                    {
                         return if may_leave {
                             Err(Abort::Left)
                         } else {

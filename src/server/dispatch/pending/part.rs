@@ -14,7 +14,7 @@ use crate::server::dispatch::plan::Place;
 use crate::server::replies::CANNOT_SERVE_TEXT;
 use crate::shard::outcomes::Position;
 use crate::shard::{
-    CLIENT_LEFT, CommandBatch, ExecuteOptions, Executed, Mailbox, Refusal, Submission, needs_trial, wait_done,
+    CLIENT_LEFT, CommandBatch, ExecuteOptions, Executed, Mailbox, Refusal, Submission, needs_memory_check, wait_done,
     wait_done_or_give_up,
 };
 use crate::types::ReadPolicy;
@@ -177,7 +177,7 @@ pub(super) async fn submit(
     if shard.reads.prefetches_rows() {
         Box::pin(shard.prefetch_rows(batch)).await;
     }
-    if needs_trial(shard, batch) {
+    if needs_memory_check(shard, batch) {
         return State::Elsewhere;
     }
     if shard.space.must_wait_for_eviction(batch) && !Box::pin(how.counters.budget.room()).await {

@@ -266,6 +266,9 @@ impl<'a> BlockingRequest<'a> {
         let is_read = self.batch.is_read_only();
         let (wake, given) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
         let group = consumer_group(&step.borrowed());
+        let pops_many = waiting.kind != Kind::Stream
+            && step.spec.holds.is_unbounded(&step.borrowed())
+            && keys.iter().any(|(db, key)| !store.is_in_memory(*db, key));
         let mut is_prepared = true;
         if !store.owns_all() {
             if keys.first().is_some_and(|(_, key)| !store.owns(slot_of(key))) {
@@ -309,6 +312,7 @@ impl<'a> BlockingRequest<'a> {
             wake: Arc::clone(&wake),
             given: Arc::clone(&given),
             is_read,
+            pops_many,
             again: false,
             is_speculative: false,
             is_leaving: false,

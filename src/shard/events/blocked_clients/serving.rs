@@ -170,9 +170,9 @@ impl BlockedClient {
         true
     }
 
-    /// Returns whether the client's own task must run its command, because it is a read or a cross-engine command.
+    /// Returns whether the client's own task must run its command, as for a read, or a write that needs a trial.
     pub(super) fn has_own_task(&self, shard: &Shard) -> bool {
-        self.is_read || shard.executes_alone(&self.batch)
+        self.is_read || self.pops_many || shard.executes_alone(&self.batch)
     }
 }
 
