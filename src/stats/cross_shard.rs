@@ -103,6 +103,11 @@ impl CrossShard {
         if Level::LONG_TRANSACTIONS.is_in_force() { twice.min(DRIVER_SILENCE_MAX) } else { twice }
     }
 
+    /// Returns how long a transaction may wait for a lock while it holds others.
+    pub fn brief_wait(&self) -> Duration {
+        self.overdue_after() / 2
+    }
+
     /// Returns the time without progress after which a lock holder counts as stuck: `overdue_after`, plus the time to
     /// finish an abandoned transaction despite an election.
     pub fn stuck_after(&self) -> Duration {

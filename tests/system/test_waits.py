@@ -131,6 +131,25 @@ def test_waits_for_a_lock_end_with_their_clients(cluster, send):
     assert driver.call("KEYS", "*") == []
 
 
+@pytest.mark.parametrize("at_driver", [True, False], ids=["same_node", "other_node"])
+def test_a_request_that_waits_for_a_script_holds_up_no_other_keys(cluster, send, at_driver):
+    nodes, keys = nodes_and_keys(cluster(shards=3, settings=SETTINGS))
+    hot, own, _ = keys
+    leader, driver, third = nodes
+    node, others = driver if at_driver else third, [f"other:{number}" for number in range(12)]
+    lock(send, driver, leader, hot, own)
+    requests = [[("FLUSHALL",)], [("MULTI",), ("DBSIZE",), ("SET", own, 1), ("EXEC",)], [("SAVE",)]]
+    waiting = [send(node, *commands) for commands in requests]
+    # An attempt that waits while it holds locks would be repeated, and take them again.
+    wait_until("they wait without locks", lambda: sum(figure(it, "cross_shard_conflicts") for it in nodes) >= len(requests))
+    for it in nodes * 5:
+        with it.client() as client:
+            assert client.call("MSET", *(word for key in others for word in (key, 0))) == "OK"
+            assert [client.call("INCR", key) for key in others] == [1] * len(others)
+    unlock(driver)
+    assert waiting[0].recv(100) == b"+OK\r\n"
+
+
 def test_a_write_that_is_sent_and_closed_at_once_outwaits_a_lock(cluster, send):
     nodes, (own, hot, _) = nodes_and_keys(cluster(shards=3, settings=SETTINGS))
     lock(send, nodes[0], nodes[1], hot, own)

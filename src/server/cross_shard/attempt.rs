@@ -46,6 +46,8 @@ pub(super) struct Attempt {
     pub(super) lag_max: Option<Duration>,
     /// A shard has rejected the `Prepare`, because it would have had to wait for a newer transaction (`ids.rs`).
     pub(super) is_outranked: bool,
+    /// The shard at which a wait for locks has ended without them. The next attempt waits there, holding none.
+    pub(super) blocked_at: Option<ShardId>,
     /// How much longer `Commit` took than `Prepare`. Both take one log round, so this estimates the shards' work.
     pub(super) work: Duration,
     /// The locked keys on each shard. If the map is empty, the attempt locks whole slots.
@@ -69,6 +71,7 @@ impl Attempt {
         Self {
             renewing: routes.server.driver.renewals.begin(id),
             is_outranked: false,
+            blocked_at: None,
             work: Duration::ZERO,
             keys: VecMap::new(),
             is_in_trial: false,

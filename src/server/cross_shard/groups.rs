@@ -17,20 +17,28 @@ const BYTES_MAX: usize = 1024 * 1024;
 pub(super) struct Size {
     pub(super) requests: usize,
     pub(super) bytes: usize,
+    /// A request locks all slots. It shares a group only with its like, because it may have to wait for any lock.
+    pub(super) has_all_slots: bool,
 }
 
 impl Size {
     /// The size of a request that shares its group with no other.
-    pub(super) const ALONE: Self = Self { requests: 1, bytes: BYTES_MAX + 1 };
+    pub(super) const ALONE: Self = Self { requests: 1, bytes: BYTES_MAX + 1, has_all_slots: false };
 
     pub(super) fn plus(self, other: Self) -> Self {
-        Self { requests: self.requests + other.requests, bytes: self.bytes + other.bytes }
+        let has_all_slots = self.has_all_slots || other.has_all_slots;
+        Self { requests: self.requests + other.requests, bytes: self.bytes + other.bytes, has_all_slots }
     }
 
-    /// Returns whether a group of this size can take another member. An empty group takes any.
+    /// Returns whether a transaction of this size can take another member. An empty one takes any.
     pub(super) fn has_room_for(self, other: Self) -> bool {
         let both = self.plus(other);
         self.requests == 0 || (both.requests <= REQUESTS_MAX && both.bytes <= BYTES_MAX)
+    }
+
+    /// Returns whether a group of this size can take another job.
+    fn may_join(self, other: Self) -> bool {
+        self.has_room_for(other) && (self.requests == 0 || self.has_all_slots == other.has_all_slots)
     }
 }
 
@@ -63,7 +71,7 @@ impl<T> Forming<T> {
     }
 
     fn has_room_for(&self, waiter: &Waiter<T>) -> bool {
-        self.size.has_room_for(waiter.size) && (self.width < WIDTH_MAX || !self.widens(waiter))
+        self.size.may_join(waiter.size) && (self.width < WIDTH_MAX || !self.widens(waiter))
     }
 
     fn add(&mut self, waiter: Waiter<T>) {
@@ -167,6 +175,21 @@ impl<T> Groups<T> {
         removed.into_iter().map(|waiter| waiter.item).collect()
     }
 
+    /// Starts the waiters for all slots that have waited for `age`, as groups without names. A long script may hold them
+    /// up, and they would hold up everything else. Call [`split_waiters`](Self::split_waiters) next.
+    pub(super) fn release_waiters_for_all_slots(&mut self, age: Duration) -> Vec<Group<T>> {
+        let is_due = |waiter: &mut Waiter<T>| waiter.size.has_all_slots && waiter.since.elapsed() >= age;
+        let mut forming: Vec<Forming<T>> = Vec::new();
+        for waiter in Vec::from_iter(self.waiters.extract_if(.., is_due)) {
+            self.stop_wanting(&waiter.names);
+            if forming.last().is_none_or(|group| !group.has_room_for(&waiter)) {
+                forming.push(Forming::new());
+            }
+            forming.last_mut().expect("there is one now").add(Waiter { names: Vec::new(), ..waiter });
+        }
+        forming.into_iter().map(|group| self.begin(group.items, Vec::new(), 1)).collect()
+    }
+
     /// Applies `split` to each waiter that has several requests, and returns the groups that can start now.
     pub(super) fn split_waiters(&mut self, split: impl Fn(T) -> Vec<(Vec<LockName>, Size, T)>) -> Vec<Group<T>> {
         for waiter in std::mem::take(&mut self.waiters) {
@@ -233,7 +256,7 @@ impl<T> Groups<T> {
         for waiter in std::mem::take(&mut self.waiters) {
             let is_held = |name: &LockName| [*name, name.whole_slot()].iter().any(|it| names.binary_search(it).is_ok());
             let is_within = waiter.names.iter().all(is_held) && !reserved.conflicts_with_any(&waiter.names);
-            if is_within && may_join(&waiter.item) && size.has_room_for(waiter.size) {
+            if is_within && may_join(&waiter.item) && size.may_join(waiter.size) {
                 self.stop_wanting(&waiter.names);
                 size = size.plus(waiter.size);
                 taken.push(waiter.item);
@@ -273,7 +296,7 @@ mod tests {
     use crate::types::Slot;
     use crate::types::rng::Rng;
 
-    const ONE: Size = Size { requests: 1, bytes: 10 };
+    const ONE: Size = Size { requests: 1, bytes: 10, has_all_slots: false };
 
     fn enter(groups: &mut Groups<usize>, item: usize, slots: &[u16]) -> Option<Group<usize>> {
         groups.enter(item, LockName::of_slots(slots.iter().copied().map(Slot)), ONE)
@@ -307,9 +330,7 @@ mod tests {
         let mut groups = Groups::new();
         let first = enter(&mut groups, 0, &[1, 2]).unwrap();
         assert!((1..=REQUESTS_MAX + 1).all(|item| enter(&mut groups, item, &[1]).is_none()));
-        assert!(
-            groups.enter(9999, LockName::of_slots([Slot(2)]), Size { requests: 1, bytes: 2 * BYTES_MAX }).is_none()
-        );
+        assert!(groups.enter(9999, LockName::of_slots([Slot(2)]), Size { bytes: 2 * BYTES_MAX, ..ONE }).is_none());
         let next = finish(&mut groups, &first);
         assert_eq!(items(&next), [(1..=REQUESTS_MAX).collect(), vec![9999]]);
         assert_eq!(items(&finish(&mut groups, &next[0])), [[REQUESTS_MAX + 1]]);
@@ -326,6 +347,19 @@ mod tests {
             running = finish(&mut groups, &running[0]);
             assert_eq!(items(&running), [expected]);
         }
+    }
+
+    #[test]
+    fn a_waiter_for_all_slots_shares_no_group_with_others_and_steps_aside() {
+        let (mut groups, all) = (Groups::new(), Size { has_all_slots: true, ..ONE });
+        let first = enter(&mut groups, 0, &[1]).unwrap();
+        for (item, size) in [(1, all), (2, all), (3, ONE), (4, all)] {
+            assert!(groups.enter(item, LockName::of_slots((u16::from(size == ONE) + 1..3).map(Slot)), size).is_none());
+        }
+        let second = finish(&mut groups, &first);
+        assert_eq!(items(&second), [[1, 2]]);
+        assert_eq!(items(&groups.release_waiters_for_all_slots(Duration::ZERO)), [[4]]);
+        assert_eq!(items(&finish(&mut groups, &second[0])), [[3]]);
     }
 
     #[test]
@@ -375,7 +409,7 @@ mod tests {
                     let slot = LockName::of_slot(Slot(first + rng.below(8) as u16));
                     if rng.below(4) == 0 { slot } else { slot.with_hash(2 * rng.below(3)) }
                 }));
-                let size = Size { requests: 1 + (rng.next_u64() % 600) as usize, bytes: 0 };
+                let size = Size { requests: 1 + (rng.next_u64() % 600) as usize, ..Size::default() };
                 running.extend(groups.enter(entered, slots, size));
                 entered += 1;
             } else {

@@ -26,7 +26,7 @@ use crate::shard::locks::{Client, LockName};
 use crate::shard::{Mailbox, Replies, Request, Requester, Step};
 use crate::stats::counters::Tally;
 use crate::types::rng::Rng;
-use crate::types::{Slot, SlotSet};
+use crate::types::{SLOT_COUNT, Slot, SlotSet};
 
 /// Limit on the combined replies of several clients, unless the limit for one client is higher.
 const GROUP_REPLIES_MAX_BYTES: usize = 1024 * 1024 * 1024;
@@ -211,7 +211,8 @@ impl Member {
     }
 
     pub(super) fn size(&self) -> Size {
-        if self.is_slow { Size::ALONE } else { Size { requests: 1, bytes: self.bytes } }
+        let size = if self.is_slow { Size::ALONE } else { Size { requests: 1, bytes: self.bytes, ..Size::default() } };
+        Size { has_all_slots: self.slots.len() == usize::from(SLOT_COUNT), ..size }
     }
 
     /// Returns the reply to a MULTI block whose watch has failed.

@@ -224,7 +224,19 @@ fn start(server: &Arc<Server>, group: Group<Vec<Member>>, stuck: &[LockName]) {
     spawn_on(&runtime, async move {
         let mut guard = GroupGuard { server, names, claim, is_stuck: false };
         let is_shared = counts_by_client(members.make_contiguous()).len() > 1;
-        let held_up = run(&mut guard, members, is_shared.then_some(width)).await;
+        // A group with all slots keeps its names for one turn. After that it may be waiting for a long script.
+        let all_names = size_of_all(members.make_contiguous()).has_all_slots.then(|| guard.split_off(|_| true));
+        let expiry = async move {
+            if let Some(_all_names) = all_names {
+                tokio::time::sleep(TURN).await;
+            }
+            std::future::pending().await
+        };
+        let held_up = tokio::select! {
+            biased;
+            held_up = run(&mut guard, members, is_shared.then_some(width)) => held_up,
+            never = expiry => never,
+        };
         for members in unrelated(held_up.into()) {
             let wanted = LockNames::of(&names_of(&members));
             let mut own = guard.split_off(|name| wanted.conflicts_with(name));
@@ -251,9 +263,10 @@ pub(super) fn unblock_waiters(server: &Arc<Server>) {
     abandoned.into_iter().flatten().for_each(|member| member.refuse(server, CLIENT_LEFT));
     let is_overloaded = is_overloaded(server);
     server.driver.groups.lock().reclaim_places(is_overloaded);
+    let released = server.driver.groups.lock().release_waiters_for_all_slots(TURN);
     let groups =
         server.driver.groups.lock().split_waiters(|members| by_client(members).into_iter().map(describe).collect());
-    groups.into_iter().for_each(|group| start(server, group, &[]));
+    released.into_iter().chain(groups).for_each(|group| start(server, group, &[]));
 }
 
 /// Takes the leading members that form one transaction, at most `count_max`.

@@ -87,6 +87,8 @@ struct Transaction<'a> {
     /// No member uses undeclared keys, so it is enough to lock the declared ones.
     locks_keys: bool,
     has_conflicted: bool,
+    /// See [`Attempt::blocked_at`].
+    blocked_at: Option<ShardId>,
     failed_attempts: u32,
     runs: u32,
     /// Number of runs that have used unlocked slots although their predictions were correct.
@@ -118,6 +120,7 @@ pub(super) async fn drive(
         may_grow,
         slots,
         has_conflicted: false,
+        blocked_at: None,
         failed_attempts: 0,
         runs: 0,
         strayed_runs: 0,
@@ -139,7 +142,7 @@ pub(super) async fn drive(
                     Err(failure) => failure,
                 };
                 counters.aborts.fetch_add(u64::from(failure != Failure::Unknown), Relaxed);
-                deadline = attempt.deadline;
+                (deadline, transaction.blocked_at) = (attempt.deadline, attempt.blocked_at);
                 outranked += u32::from(attempt.is_outranked);
                 may_queue = attempt.is_outranked && failure == Failure::Conflict && outranked <= OUTRANKED_MAX;
                 // Do not split the group under overload: its parts would cost far more, and slow down other groups.
@@ -186,8 +189,7 @@ impl Transaction<'_> {
         let locks_first = need.locks_first(wanted.len(), self.has_conflicted, self.failed_attempts);
         if locks_first {
             if self.has_conflicted {
-                let lowest: VecMap<_, _> = wanted.clone().into_iter().take(1).collect();
-                attempt.lock(&lowest).await?;
+                attempt.lock_first(&wanted, self.blocked_at).await?;
             } else {
                 attempt.lock(&wanted).await?;
             }

@@ -18,7 +18,6 @@ use crate::runtime::block_in_place;
 use crate::search::{Budget, Definition, Result, SearchError, quoted};
 use crate::server::Server;
 use crate::shard::Moved;
-use crate::shard::locks::SLOTS_LOCKED;
 use crate::shard::search::{Answer, Output, Question, Task, Uncommitted};
 use crate::types::slot::slot_of;
 use crate::types::{NodeId, ReadPolicy, SlotSet};
@@ -54,18 +53,21 @@ impl FanOut<'_> {
             && server.has_transactions()
             && !server.splits_commands()
             && self.policy != ReadPolicy::Stale;
-        for _ in 0..UNLOCKED_ROUNDS_MAX {
-            let outputs = self.round(&task, checks).await?;
-            if !outputs.iter().any(|output| matches!(output, Output::Skipped)) {
-                return Ok(outputs);
+        // Unlocked rounds resume if the locks are not to be had, because a long script may hold one of the slots.
+        let mut has_locked = false;
+        while !has_locked || clock::instant() < self.deadline {
+            for _ in 0..UNLOCKED_ROUNDS_MAX {
+                let outputs = self.round(&task, checks).await?;
+                if !outputs.iter().any(|output| matches!(output, Output::Skipped)) {
+                    return Ok(outputs);
+                }
             }
-        }
-        server.search.locked_queries.fetch_add(1, Relaxed);
-        while clock::instant() < self.deadline {
-            let hold = server.hold_slots(self.index.slots().iter().collect(), &[]).await;
-            let (hold, outputs) = (hold.ok_or_else(|| unavailable(SLOTS_LOCKED))?, self.round(&task, false).await);
-            if hold.release().await {
-                return outputs;
+            server.search.locked_queries.fetch_add(u64::from(!std::mem::replace(&mut has_locked, true)), Relaxed);
+            if let Some(hold) = server.try_hold_slots(self.index.slots().iter()).await {
+                let outputs = self.round(&task, false).await;
+                if hold.release().await {
+                    return outputs;
+                }
             }
         }
         Err(SearchError::TimedOut)

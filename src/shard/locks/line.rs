@@ -4,8 +4,8 @@
 //! ticket conflicts with it. So a stream of transactions cannot starve other requests. The line only provides fairness;
 //! guards provide safety.
 //!
-//! A ticket that waits for an overdue lock is *parked*. It keeps its number but reserves nothing, so a stuck
-//! transaction does not block the ticket's other names.
+//! A ticket that waits for a *lasting* lock, of a stuck transaction or a long script, is *parked*. It keeps its number
+//! but reserves nothing, so that lock does not block the ticket's other names.
 //!
 //! A [ranked](Mode::Ranked) ticket belongs to a transaction that waits at several shards at once. To rule out a
 //! deadlock, it may only wait for transactions of a lower [`Rank`], directly or through other tickets.
@@ -117,7 +117,7 @@ struct State {
     locked: LockNames,
     /// The locks that are released early. Their `Commit` or `Abort` is queued, so a later step will find them free.
     releasing: LockNames,
-    overdue: LockNames,
+    lasting: LockNames,
 }
 
 impl State {
@@ -155,13 +155,16 @@ impl State {
         }
     }
 
-    /// Parks the tickets that wait for overdue locks, and unparks the others.
+    /// Parks the tickets that wait for lasting locks, and unparks the others.
     fn rearrange(&mut self) {
         for (&number, waiter) in &mut self.waiters {
-            match (waiter.stage, self.overdue.conflicts_with_any(&waiter.names)) {
+            match (waiter.stage, self.lasting.conflicts_with_any(&waiter.names)) {
                 (Stage::Waiting, true) => {
                     self.reserved.remove(number, waiter);
                     waiter.stage = Stage::Parked;
+                    if let Some(waker) = waiter.waker.take() {
+                        waker.wake();
+                    }
                 }
                 (Stage::Parked, false) => {
                     self.reserved.add(number, waiter);
@@ -194,7 +197,7 @@ impl Line {
         }
         state.last_number += 1;
         let number = state.last_number;
-        let is_parked = state.overdue.conflicts_with_any(&names);
+        let is_parked = state.lasting.conflicts_with_any(&names);
         let (stage, mut awaited) = if is_parked { (Stage::Parked, Rank::UNRANKED) } else { (Stage::Waiting, holders) };
         if mode != Mode::Exclusive && !state.waiters.is_empty() {
             let preceding = names.iter().flat_map(|&name| state.reserved.preceding(name, number, mode));
@@ -228,12 +231,12 @@ impl Line {
     pub(super) fn set_locked(&self, taken: &[LockName], freed: &[LockName], has_locks: bool) {
         self.has_locks.store(has_locks, Relaxed);
         let mut state = self.state.lock();
-        let was_overdue = freed.iter().any(|&name| state.overdue.contains(name));
+        let was_lasting = freed.iter().any(|&name| state.lasting.contains(name));
         state.locked.remove(freed);
         state.releasing.remove(freed);
-        state.overdue.remove(freed);
+        state.lasting.remove(freed);
         state.locked.add(taken);
-        if was_overdue {
+        if was_lasting {
             state.rearrange();
         } else if !state.waiters.is_empty() {
             state.advance(freed, usize::MAX);
@@ -248,10 +251,10 @@ impl Line {
         EarlyRelease { line: Arc::clone(self), names }
     }
 
-    pub(super) fn set_overdue(&self, overdue: LockNames) {
+    pub(super) fn set_lasting(&self, lasting: LockNames) {
         let mut state = self.state.lock();
-        if overdue != state.overdue {
-            state.overdue = overdue;
+        if lasting != state.lasting {
+            state.lasting = lasting;
             state.rearrange();
         }
     }
@@ -283,10 +286,17 @@ impl Ticket {
     }
 
     pub(in crate::shard) async fn granted(&self) {
+        self.reaches(|stage| stage == Stage::Granted).await;
+    }
+
+    pub(super) async fn granted_or_parked(&self) {
+        self.reaches(|stage| stage != Stage::Waiting).await;
+    }
+
+    async fn reaches(&self, is_awaited: fn(Stage) -> bool) {
         std::future::poll_fn(|context| {
             let mut state = self.line.state.lock();
-            let Some(waiter) = state.waiters.get_mut(&self.number).filter(|waiter| waiter.stage != Stage::Granted)
-            else {
+            let Some(waiter) = state.waiters.get_mut(&self.number).filter(|waiter| !is_awaited(waiter.stage)) else {
                 return Poll::Ready(());
             };
             waiter.waker = Some(context.waker().clone());

@@ -72,6 +72,9 @@ use line::Line;
 use step::Rank;
 use trials::Trials;
 
+/// A transaction that has held a lock this long without preparing is assumed to run a long script.
+const LASTING_AFTER: Duration = Duration::from_millis(500);
+
 #[derive(Default)]
 pub struct Locking {
     /// Changed by the state machine under the store's write lock. `renew` updates timestamps without that lock.
@@ -351,7 +354,7 @@ impl Shard {
         store.set_locked(taken, freed, locks.oldest().filter(|_| !self.counters.planted.has(Bug::SweepPastLock)));
     }
 
-    /// Marks overdue locks, drops abandoned trials and flushes pending `Forget` steps. Called by the ticker.
+    /// Marks lasting locks, drops abandoned trials and flushes pending `Forget` steps. Called by the ticker.
     pub(super) fn maintain_locks(&self) {
         let overdue_after = self.counters.cross_shard.overdue_after();
         self.locks.trials.remove_idle(overdue_after);
@@ -360,7 +363,10 @@ impl Shard {
             self.locks.with_locks(|locks| {
                 let mut names = LockNames::default();
                 overdue.iter().for_each(|transaction| names.add(locks.names_of(transaction.id)));
-                self.locks.line.set_overdue(names);
+                let long_ago = UnixMs(clock::now().0 - LASTING_AFTER.as_millis() as i64);
+                let running = locks.transactions().filter(|it| it.phase == Phase::Locked && it.since <= long_ago);
+                running.for_each(|transaction| names.add(locks.names_of(transaction.id)));
+                self.locks.line.set_lasting(names);
                 if !is_busy && locks.oldest().is_none() {
                     self.queue.set_guards_name_keys(false);
                 }

@@ -176,7 +176,9 @@ impl Steps {
             Ok(encoded) => encoded,
             Err(refusal) => return refusal,
         };
-        let ticket = match admission.wait_for_slots(until).await {
+        // A driver that holds other locks asks for a brief wait. It must free these instead of waiting for a long script.
+        let is_brief = Duration::from_millis(wait_ms) <= shard.counters.cross_shard.brief_wait();
+        let ticket = match admission.wait_for_slots(until, is_brief).await {
             Ok(ticket) => ticket,
             Err(refusal) => return refusal,
         };
@@ -345,7 +347,7 @@ impl StepAdmission<'_> {
     }
 
     /// Waits in line for the locks that the steps would newly take. Returns no ticket if there are none.
-    async fn wait_for_slots(&self, until: Instant) -> Result<Option<Ticket>, Response> {
+    async fn wait_for_slots(&self, until: Instant, is_brief: bool) -> Result<Option<Ticket>, Response> {
         let (shard, wanted) = (self.shard, self.wanted_names());
         if wanted.is_empty() {
             return Ok(None);
@@ -370,7 +372,7 @@ impl StepAdmission<'_> {
             let awaited = ticket.awaited;
             return Err(if awaited == Rank::UNRANKED { self.busy() } else { Response::Outranked(awaited.number) });
         }
-        let ticket = wait_for_turn(shard, ticket, mode, until).await.ok_or_else(|| self.busy())?;
+        let ticket = wait_for_turn(shard, ticket, mode, until, is_brief).await.ok_or_else(|| self.busy())?;
         // A slot's hand-over may have been ahead in the line, so check ownership again.
         let given = lacking();
         if given.is_empty() { Ok(Some(ticket)) } else { Err(shard.moved_slots(given)) }

@@ -54,11 +54,18 @@ impl Shard {
         mode: Mode,
         until: Instant,
     ) -> Option<Ticket> {
-        wait_for_turn(self, self.locks.take_ticket(names, mode), mode, until).await
+        wait_for_turn(self, self.locks.take_ticket(names, mode), mode, until, false).await
     }
 }
 
-pub(super) async fn wait_for_turn(shard: &Shard, ticket: Ticket, mode: Mode, until: Instant) -> Option<Ticket> {
+/// With `is_brief`, the wait also ends as soon as the ticket is parked.
+pub(super) async fn wait_for_turn(
+    shard: &Shard,
+    ticket: Ticket,
+    mode: Mode,
+    until: Instant,
+    is_brief: bool,
+) -> Option<Ticket> {
     if ticket.is_granted() {
         return Some(ticket);
     }
@@ -80,7 +87,8 @@ pub(super) async fn wait_for_turn(shard: &Shard, ticket: Ticket, mode: Mode, unt
     };
     let is_granted = tokio::select! {
         biased;
-        () = ticket.granted() => true,
+        () = ticket.granted_or_parked(), if is_brief => ticket.is_granted(),
+        () = ticket.granted(), if !is_brief => true,
         () = other_leads => false,
         () = time_is_over => false,
     };

@@ -25,7 +25,8 @@ impl Hold {
 }
 
 impl Server {
-    /// Like `hold_slots`, for whole shards. Takes no locks for a single shard, or without transactions across shards.
+    /// Locks all slots of the shards, and waits until `replicas` have applied the locks. Returns `None` on failure. Takes
+    /// no locks for a single shard, or without transactions across shards.
     pub(in crate::server) async fn hold_shards(
         self: &Arc<Self>,
         ids: &[ShardId],
@@ -36,30 +37,37 @@ impl Server {
         }
         let routes = Routes::new(self);
         let slots: Vec<Slot> = SlotSet::all().iter().filter(|&slot| ids.contains(&routes.shard_of(slot))).collect();
-        self.hold_slots(slots, replicas).await
-    }
-
-    /// Locks the slots, and waits until `replicas` have applied the locks. Returns `None` on failure.
-    pub(in crate::server) async fn hold_slots(
-        self: &Arc<Self>,
-        slots: Vec<Slot>,
-        replicas: &[Arc<Shard>],
-    ) -> Option<Hold> {
-        let (mut rounds, mut deadline) = (Rounds::default(), clock::instant() + LOCK_WAIT_MAX);
+        let (mut rounds, mut deadline, mut blocked_at) = (Rounds::default(), clock::instant() + LOCK_WAIT_MAX, None);
         while clock::instant() < deadline {
             let Ok(routes) = rounds.next(self, &slots, deadline).await else { continue };
             let (wanted, mut attempt) = (routes.divide(slots.iter().copied()), Attempt::new(routes, deadline));
-            let locked = attempt.lock(&wanted).await;
+            let first = if blocked_at.is_some() { attempt.lock_first(&wanted, blocked_at).await } else { Ok(()) };
+            let locked = if first.is_ok() { attempt.lock(&wanted).await } else { first };
             if locked.is_ok() && attempt.is_applied_by(replicas).await {
                 return Some(Hold(Some(attempt)));
             }
-            deadline = attempt.deadline;
+            (deadline, blocked_at) = (attempt.deadline, attempt.blocked_at);
             attempt.abort().await;
             match locked {
                 Err(failure) if failure.is_transient() => rounds.learn(&failure),
                 _ => break,
             }
         }
+        None
+    }
+
+    /// Makes one attempt to lock the slots, which does not wait for a long script.
+    pub(in crate::server) async fn try_hold_slots(
+        self: &Arc<Self>,
+        slots: impl IntoIterator<Item = Slot>,
+    ) -> Option<Hold> {
+        let routes = Routes::new(self);
+        let (wanted, mut attempt) = (routes.divide(slots), Attempt::new(routes, clock::instant() + LOCK_WAIT_MAX));
+        attempt.wait_max = self.counters.cross_shard.brief_wait();
+        if attempt.lock(&wanted).await.is_ok() {
+            return Some(Hold(Some(attempt)));
+        }
+        attempt.abort().await;
         None
     }
 }

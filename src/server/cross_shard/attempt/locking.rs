@@ -50,11 +50,22 @@ impl Attempt {
             busy = self.take_round(&round, wanted).await?;
             if busy.is_some() {
                 if round.waits {
+                    self.blocked_at = busy;
                     return Err(Failure::Conflict);
                 }
                 self.count_conflict();
             }
         }
+    }
+
+    /// Like `lock`, for only one of the wanted shards: `preferred` if it is one of them, or else the lowest.
+    pub(in crate::server::cross_shard) async fn lock_first(
+        &mut self,
+        wanted: &VecMap<ShardId, Vec<Slot>>,
+        preferred: Option<ShardId>,
+    ) -> Result<(), Failure> {
+        let first = wanted.iter().find(|(shard, _)| Some(**shard) == preferred).or_else(|| wanted.iter().next());
+        self.lock(&first.into_iter().map(|(&shard, slots)| (shard, slots.clone())).collect()).await
     }
 
     /// Locks additional slots. Does not wait for them, because the attempt keeps all its locks and could deadlock.
@@ -76,8 +87,7 @@ impl Attempt {
             // Not `Abort`: a delayed `Abort` could remove this transaction after its `Prepare`.
             calls.push((shard, Call::from(Step::Release { id, time: UnixMs::default(), slots: Vec::new() })));
         }
-        let wait_ms =
-            if round.waits { self.wait_ms(self.routes.server.counters.cross_shard.overdue_after() / 2) } else { 0 };
+        let wait_ms = if round.waits { self.wait_ms(self.routes.server.counters.cross_shard.brief_wait()) } else { 0 };
         for &shard in &round.lock {
             let steps = self.with_keys(shard, vec![Step::Lock { id, slots: wanted[&shard].clone() }]);
             calls.push((shard, Call::Steps(Steps { steps, wait_ms, ..Steps::default() })));

@@ -51,13 +51,13 @@ fn a_slot_that_was_free_at_the_last_check_still_counts() {
 }
 
 #[test]
-fn a_ticket_behind_an_overdue_lock_reserves_nothing_and_keeps_its_place() {
+fn a_ticket_behind_a_lasting_lock_reserves_nothing_and_keeps_its_place() {
     let line = &Arc::new(Line::default());
     line.set_locked(&[A], &[], true);
     let both = enter(line, &[A, B], Mode::Exclusive);
     let other = enter(line, &[B], Mode::Exclusive);
     assert!(!other.is_granted());
-    line.set_overdue(LockNames::of(&[A]));
+    line.set_lasting(LockNames::of(&[A]));
     assert!(other.is_granted());
     drop(other);
     let later = enter(line, &[A], Mode::Exclusive);
