@@ -1,8 +1,9 @@
 """Requests with keys on several shards are atomic and strictly serializable under faults.
 
 Each fault has one round, and KVORUM_SEED is added to its seed. KVORUM_ROUNDS adds the long form: so many rounds with
-consecutive seeds, of which a third run on six nodes. It also asserts the time in which a dead driver's slots become free, so
-it needs a quiet machine. `-s` shows a line for each round.
+consecutive seeds, of which a third run on six nodes. Every tenth is played again with a crowd. The long form also
+asserts how soon a dead driver's slots are free, and how long bystanders wait, so it needs a quiet machine.
+`-s` shows a line for each round.
 """
 
 import os
@@ -12,6 +13,7 @@ from dataclasses import replace
 import pytest
 from atomicity.appends import Appends, Skews
 from atomicity.bank import Bank
+from atomicity.crowd import CrowdedRound, has_enough_descriptors
 from atomicity.load import Load
 from atomicity.queues import Sleepers
 from atomicity.registers import PlainRegisters, Registers, SlowRenewals
@@ -25,6 +27,7 @@ pytestmark = [pytest.mark.required_in_ci, pytest.mark.heavy]
 LONG_PLANS = [plan(SEED + number) for number in range(int(os.environ.get("KVORUM_ROUNDS", 0)))]
 ROUNDS_OF_A_CLUSTER = 20
 FREE_WITHIN_S = 3.5
+BYSTANDER_EXCESS_S = 1.0
 # For each defect, the faults and the workloads that may reveal it.
 PLANTED = {
     "sweep-past-lock": (("transfer",), (SlowRenewals,)),
@@ -77,7 +80,25 @@ def test_transactions_survive_on_six_nodes(stage, fault):
     play(stage, fault, is_wide=True)
 
 
+def play_crowded(stage, planned):
+    if not has_enough_descriptors():
+        pytest.skip("needs more file descriptors")
+    print(planned)
+    played = CrowdedRound(stage(planned.engine), planned)
+    print(played.play())
+    return played
+
+
+@pytest.mark.parametrize("fault", ["pause", "kill"])
+def test_a_crowd_survives(stage, fault):
+    play_crowded(stage, replace(plan(seed_of(f"crowd {fault}")), fault=fault))
+
+
 if LONG_PLANS:
+
+    @pytest.mark.parametrize("planned", LONG_PLANS[::10], ids=lambda it: f"{it.seed}-{it.fault}")
+    def test_bystanders_of_a_crowd_wait_only_for_a_leader(stage, planned):
+        assert play_crowded(stage, planned).excess_s <= BYSTANDER_EXCESS_S
 
     @pytest.mark.parametrize(("plans", "is_wide"), list(long_groups()))
     def test_transactions_survive_many_faults(stage, plans, is_wide, summary):

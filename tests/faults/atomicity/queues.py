@@ -110,6 +110,13 @@ class Jobs(Moves):
         return bool(self.delivered)
 
 
+def has_input(client: Client, within_ms: int) -> bool:
+    """A crowded round has more descriptors than `select` accepts."""
+    poll = select.poll()
+    poll.register(client.socket, select.POLLIN)
+    return bool(poll.poll(within_ms))
+
+
 class Sleepers(Workload):
     """A client waits without a time limit for new keys, and a transaction gives one of them an element."""
 
@@ -156,14 +163,14 @@ class Sleepers(Workload):
         """Silence alone is no `Violation`. It is one if the element is there, and the node keeps serving later clients."""
         node = next(node for node in session.nodes if node.port == client.socket.getpeername()[1])
         overtakers = 0
-        while not select.select([client.socket], [], [], 0.1)[0]:
+        while not has_input(client, 100):
             if not self.healed_at:
                 continue
             waited_s = time.monotonic() - max(pushed_at, self.healed_at)
             assert waited_s < ANSWERED_WITHIN_S, f"{wait} has no reply after {waited_s:.0f} s"
             overtakers = overtakers + 1 if self.overtake(Session([node], session.chance), wait, key) else 0
             if overtakers >= OVERTAKERS and waited_s > GRACE_S and session.call("LLEN", key):
-                if not select.select([client.socket], [], [], 0)[0]:
+                if not has_input(client, 0):
                     raise Violation(f"asleep: {key} has an element, and {overtakers} later clients overtook {wait}")
 
     def overtake(self, session: Session, wait: Sequence[object], key: str) -> bool:

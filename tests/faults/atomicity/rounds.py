@@ -84,11 +84,11 @@ class Round:
 
     def play(self) -> str:
         """Returns a summary."""
-        begun, fault = time.monotonic(), self.plan.fault
+        begun = time.monotonic()
         wait_until("the policy is set", lambda: self.nodes[0].call("CONFIG", "SET", "read-policy", self.plan.policy))
         with self.load:
             self.load.wait_for_successes(1)
-            (self.fail_point if fault in FAIL_POINTS + SETTLING_POINTS else getattr(self, fault))()
+            self.strike()
             self.stage.owners.wait()
             self.load.note_healed()
             self.load.wait_for_successes(SUCCESSES)
@@ -97,6 +97,9 @@ class Round:
         counts = f"{self.load.successes.total()} operations succeeded, {self.load.failures.total()} did not"
         freed = "" if self.freed_after_s is None else f", slots free {self.freed_after_s:.2f} s after the kill"
         return f"{self.plan}: {counts}{freed} ({time.monotonic() - begun:.1f} s)"
+
+    def strike(self) -> None:
+        (self.fail_point if self.plan.fault in FAIL_POINTS + SETTLING_POINTS else getattr(self, self.plan.fault))()
 
     def leader(self) -> Server:
         """A node that leads a shard. Every node drives transactions."""
