@@ -119,18 +119,23 @@ async fn a_snapshot_of_a_time_with_row_engines_is_not_sent_without_their_rows() 
     let shard = open(dir.path(), EngineKind::Lsm).await;
     reply(&set(&shard).unwrap()).await;
     shard.snapshot().await.expect("a snapshot");
+    // The shard takes a snapshot by itself once its keys have moved, which removes this one.
+    let ((path, offset), kept) = (newest_snapshot(dir.path()), dir.path().join("kept"));
+    std::fs::copy(path, &kept).unwrap();
     shard.want_keyspaces(&Arc::new(KeyspaceRules::new(EngineKind::Hash, Vec::new())));
     while shard.keyspaces.progress().is_some() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     assert_eq!(shard.store.read().row_engine_bits(), 0);
-    let is_made_anew = || {
-        let (path, offset) = newest_snapshot(dir.path());
+    let is_made_anew = |(path, offset): (std::path::PathBuf, u64)| {
         Machine::new(Arc::clone(&shard)).begin_whole_snapshot(Some((&path, offset))).unwrap().is_some()
     };
-    assert!(is_made_anew(), "the newest rests on files that another replica does not have");
-    shard.snapshot().await.expect("a snapshot");
-    assert!(!is_made_anew());
+    assert!(is_made_anew((kept, offset)), "it rests on files that another replica does not have");
+    while let Err(error) = shard.snapshot().await {
+        assert!(matches!(error, crate::raft::SnapshotError::InProgress), "{error}");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    assert!(!is_made_anew(newest_snapshot(dir.path())));
     shard.shutdown().await;
 }
 
