@@ -242,6 +242,25 @@ def test_a_blocked_pop_takes_only_what_fits(server, tmp_path):
     assert limited.send(("LLEN", "large-queue")) == ELEMENTS
 
 
+def test_a_blocked_pop_of_many_keeps_its_turn(server):
+    node = server(SETTINGS, "lsm")
+    with node.client() as popper, node.client() as pusher:
+        popper.send(popper.encode(("BLMPOP", 0, 1, "queue", "LEFT", "COUNT", 5000)))
+        wait_until("it is blocked", lambda: b"blocked_clients:1" in node.call("INFO", "clients"))
+        assert pusher.pipeline([("RPUSH", "queue", 1), ("LPOP", "queue")]) == [1, None]
+        assert popper.read() == [b"queue", [b"1"]]
+
+
+def test_a_script_on_keys_in_memory_is_not_refused(server, tmp_path):
+    config = tmp_path / "two.toml"
+    config.write_text('[[keyspace]]\nname = "memory"\nprefix = "memory:"\nengine = "hash"\n')
+    limited = Limited(server, tmp_path, "lsm", config=config, **{"script-max-steps": 10**10})
+    limited.send(("SET", "memory:a", 1))
+    script = f"""if redis.call('EXISTS', 'memory:a') == 1 then return 'kept' end
+        redis.call('SETBIT', 'memory:a', {LAST_BIT}, 1) redis.call('BITOP', 'NOT', 'memory:a', 'memory:a')"""
+    assert [limited.send(("EVAL", script, *keys)) for keys in [(0,), (1, "memory:a")]] == [b"kept"] * 2
+
+
 def test_a_script_that_is_killed_in_its_trial_does_not_run(cluster):
     settings = {"script-max-steps": 10**12, "busy-reply-threshold": 100}
     [node] = cluster(nodes=1, shards=1, replicas=1, settings=settings, engine="lsm").nodes

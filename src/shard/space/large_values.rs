@@ -34,6 +34,9 @@ const COPIES: u64 = 4;
 const GROWTH_IGNORED_BYTES: u64 = 64 << 10;
 const SAMPLED_ELEMENTS: usize = 16;
 
+const SCRIPT_STOPPED: &str = "ERR a script was killed or exceeded its time limit; it was not executed, nor were the \
+    commands that were sent with it";
+
 /// The writes in flight after which the store's sizes are too low. Each holds one permit.
 pub(super) struct Enlargements(Semaphore);
 
@@ -44,7 +47,7 @@ impl Enlargements {
         Self(Semaphore::new(Self::PERMITS as usize))
     }
 
-    fn are_in_flight(&self) -> bool {
+    pub(super) fn are_in_flight(&self) -> bool {
         self.0.available_permits() < Self::PERMITS as usize
     }
 
@@ -101,6 +104,7 @@ fn forecast(shard: &Shard, log: &[u8]) -> Forecast {
         };
         held_bytes = held_bytes.saturating_add(match held_values(write) {
             Held::Nothing => 0,
+            Held::Unknown if measure(&|store| u64::from(!is_in_memory(store, write))) == 0 => 0,
             Held::OwnKeys { copies } if !is_store_behind => {
                 let seen_bytes = measure(&|store| if is_bounded(store) { 0 } else { row_bytes(store, write) });
                 seen_bytes.saturating_add(unseen_bytes).saturating_mul(copies)
@@ -186,6 +190,14 @@ fn next_write<'a>(records: &mut Records<'a>, args: &mut Vec<&'a [u8]>) -> Option
     }
 }
 
+/// Returns whether a script declares keys, and all are in memory. It cannot use a second engine.
+fn is_in_memory(store: &Store, (spec, db, args): Write<'_>) -> bool {
+    let keys = keys_of(spec, args).unwrap_or_default();
+    matches!(spec.holds, Holds::Script)
+        && !keys.is_empty()
+        && keys.iter().all(|&(at, _)| store.is_in_memory(db, args[at]))
+}
+
 /// Estimates the total size of a command's values in disk engines.
 fn row_bytes(store: &Store, (spec, db, args): Write<'_>) -> u64 {
     let keys = keys_of(spec, args).unwrap_or_default();
@@ -246,7 +258,7 @@ fn try_on(mut view: Store, shard: &Shard, log: &[u8]) -> Option<&'static str> {
         let run = ScratchRun::new(shard, &mut view, now);
         let (changes, _) = run.run_steps(0, &[step], false, replies.reply(Protocol::Resp2)).ok()?;
         if changes.interruption.is_some() {
-            return changes.interruption;
+            return Some(SCRIPT_STOPPED);
         }
     }
     Some(NO_MEMORY_TO_WRITE)

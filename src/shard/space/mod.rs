@@ -53,6 +53,11 @@ impl Space {
         }
     }
 
+    /// Returns whether a write in flight makes or moves a large value.
+    pub(super) fn is_enlarging(&self) -> bool {
+        self.enlargements.are_in_flight()
+    }
+
     pub(crate) fn stalls(&self) -> &stalls::Stalls {
         &self.stalls
     }

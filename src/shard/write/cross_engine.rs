@@ -437,6 +437,10 @@ impl<'a> ScratchRun<'a> {
                             Ok(CommandOutcome::Failed(CommandError::Static(ALL_KEYS)))
                         };
                     }
+                    // A view lacks the keys in memory, so its trial ends at the first of these.
+                    if self.scratch.has_files() && uses_memory(self.scratch, (spec, db, args)) {
+                        return Err(Abort::Steps);
+                    }
                     let command = (spec, db, args);
                     growth.before(self.scratch, command)?;
                     let outcome = self.run_step(rng.next_u64(), command, reply).map_err(Abort::Storage)?;
@@ -493,6 +497,10 @@ impl<'a> ScratchRun<'a> {
             }
         })
     }
+}
+
+fn uses_memory(store: &Store, (spec, db, args): (&CommandSpec, Db, &[&[u8]])) -> bool {
+    keys_of(spec, args).is_ok_and(|keys| keys.iter().any(|&(at, _)| store.is_in_memory(db, args[at])))
 }
 
 impl WorkingSet<'_> {

@@ -103,7 +103,7 @@ impl Place<'_> {
     /// Resubmits the command of a client that hit a lock. Returns false if the queue is full.
     fn serve_in_turn(&self) -> bool {
         let mut state = self.shard.events.blocked.state.lock();
-        state.clients.get_mut(&self.order).is_some_and(|client| client.serve(self.shard))
+        state.clients.get_mut(&self.order).is_some_and(|client| client.serve(self.shard, true))
     }
 }
 

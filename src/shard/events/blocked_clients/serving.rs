@@ -8,6 +8,7 @@ use super::{BlockedClient, Stage, State};
 use crate::clock;
 use crate::command::streams::has_work;
 use crate::command::{Handler, ReadContext};
+use crate::limits::FEW_ELEMENTS_MAX;
 use crate::ordered::IntoTree;
 use crate::shard::Shard;
 use crate::shard::events::key_events::KeySubscriber;
@@ -63,6 +64,7 @@ impl Shard {
             let Some(orders) = waiting.get(*db, key) else { continue };
             let context = self.read_context(&store, &shared, *db, now);
             let (kind, mut left) = available(&context, key);
+            let has_many = left as u64 > FEW_ELEMENTS_MAX;
             if kind.is_none() && *readers == 0 {
                 left = 0;
             }
@@ -113,7 +115,7 @@ impl Shard {
                 if let Some(group) = client.group.clone().filter(|_| is_idle) {
                     groups.insert(group);
                 }
-                if !client.serve(self) {
+                if !client.serve(self, has_many) {
                     self.events.blocked.retry.store(true, Ordering::Relaxed);
                     return false;
                 }
@@ -143,7 +145,7 @@ impl Shard {
                 if client.stage != Stage::Idle || client.kind != push.kind || client.has_own_task(self) {
                     continue;
                 }
-                if !client.serve(self) {
+                if !client.serve(self, false) {
                     self.events.blocked.retry.store(true, Ordering::Relaxed);
                     return;
                 }
@@ -158,10 +160,11 @@ impl Shard {
 }
 
 impl BlockedClient {
-    /// Starts the client's command. Returns false if the queue is full.
-    pub(super) fn serve(&mut self, shard: &Shard) -> bool {
+    /// Starts the client's command. Returns false if the queue is full. `has_many` is whether its key may have so
+    /// many elements that popping them needs a trial.
+    pub(super) fn serve(&mut self, shard: &Shard, has_many: bool) -> bool {
         let options = self.options;
-        if self.has_own_task(shard) {
+        if self.has_own_task(shard) || (self.pops_many && has_many) {
             self.wake.notify_one();
         } else if shard.queue.submit(&self.batch, &self.mailbox, options.protocol, options.touch).is_err() {
             return false;
@@ -172,7 +175,7 @@ impl BlockedClient {
 
     /// Returns whether the client's own task must run its command, as for a read, or a write that needs a trial.
     pub(super) fn has_own_task(&self, shard: &Shard) -> bool {
-        self.is_read || self.pops_many || shard.executes_alone(&self.batch)
+        self.is_read || shard.executes_alone(&self.batch) || (self.pops_many && shard.space.is_enlarging())
     }
 }
 
