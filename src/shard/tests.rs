@@ -127,7 +127,7 @@ async fn a_snapshot_of_a_time_with_row_engines_is_not_sent_without_their_rows() 
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     assert_eq!(shard.store.read().row_engine_bits(), 0);
-    let is_made_anew = |(path, offset): (std::path::PathBuf, u64)| {
+    let is_made_anew = |(path, offset): (PathBuf, u64)| {
         Machine::new(Arc::clone(&shard)).begin_whole_snapshot(Some((&path, offset))).unwrap().is_some()
     };
     assert!(is_made_anew((kept, offset)), "it rests on files that another replica does not have");
