@@ -196,11 +196,12 @@ def test_marks_beside_a_copy_clock_steps_and_an_expiry_rule(tmp_path, servers, s
         path.unlink(missing_ok=True)
 
     target, refused, names = server(), 0, chance.sample(sorted(named), min(MARKS, len(named)))
-    archive.restore(target)
+    # An expired chain from a clock that was ahead can seem to have the newest users. A restore that needs them is refused.
+    archive.restore(target, "--keep-users")
     assert check_state(target, workloads, last) == len(workloads) and not target.call("EXISTS", "of-the-copy")
     for name in names:
         try:
-            archive.restore(target, "--mark", name, "--replace")
+            archive.restore(target, "--mark", name, "--replace", "--keep-users")
         except AssertionError as refusal:
             assert "exit code 1\n" in str(refusal)
             refused += 1
