@@ -110,8 +110,9 @@ class CrowdedRound(Round):
                 finite = self.send(driver, "FCALL", "hold", 2, hot, mirror, FINITE_STEPS)
                 readers, writers = self.gather(driver, hot)
                 bystanders.wait_for_successes()
+                # A migration of a locked slot ends only after the script.
                 super().strike()
-                self.stage.owners.wait()
+                self.load.wait_for_successes(1)
                 bystanders.wait_for_successes()
             self.judge(hot, mirror, finite, readers, writers)
         self.excess_s = bystanders.longest_excess_s()
