@@ -103,9 +103,9 @@ impl CrossShard {
         if Level::LONG_TRANSACTIONS.is_in_force() { twice.min(DRIVER_SILENCE_MAX) } else { twice }
     }
 
-    /// Returns how long a transaction may wait for a lock while it holds others.
+    /// Returns the longest wait for a lock that a leader ends early if the lock is a lasting one.
     pub fn brief_wait(&self) -> Duration {
-        self.overdue_after() / 2
+        self.overdue_after() * 3 / 8
     }
 
     /// Returns the time without progress after which a lock holder counts as stuck: `overdue_after`, plus the time to

@@ -12,6 +12,10 @@ use crate::shard::WatchId;
 use crate::shard::locks::{Answer, Call, Response, Step, Steps, WatchedKeys};
 use crate::types::{ShardId, Slot, UnixMs};
 
+/// If an attempt's rounds take longer, ordinary locks last as long as a script's. The attempt then does not give way to
+/// a lasting lock, because a transaction with distant leaders would starve.
+const QUICK_ATTEMPT_MAX: Duration = Duration::from_millis(500);
+
 #[derive(Debug, PartialEq, Eq)]
 struct Round {
     lock: Vec<ShardId>,
@@ -41,6 +45,7 @@ impl Attempt {
     ) -> Result<(), Failure> {
         let mut busy = None;
         loop {
+            let is_first_round = busy.is_none() && self.held.is_empty();
             let missing: Vec<ShardId> = wanted.keys().copied().filter(|it| !self.held.contains_key(it)).collect();
             if missing.is_empty() {
                 return Ok(());
@@ -50,7 +55,7 @@ impl Attempt {
             busy = self.take_round(&round, wanted).await?;
             if busy.is_some() {
                 if round.waits {
-                    self.blocked_at = busy;
+                    self.blocked_at = busy.filter(|_| is_first_round || self.is_quick());
                     return Err(Failure::Conflict);
                 }
                 self.count_conflict();
@@ -75,6 +80,10 @@ impl Attempt {
         if self.take_round(&round, &wanted).await?.is_some() { Err(Failure::Conflict) } else { Ok(()) }
     }
 
+    fn is_quick(&self) -> bool {
+        self.begun.elapsed() < QUICK_ATTEMPT_MAX
+    }
+
     /// Returns the lowest shard that was busy.
     async fn take_round(
         &mut self,
@@ -87,7 +96,9 @@ impl Attempt {
             // Not `Abort`: a delayed `Abort` could remove this transaction after its `Prepare`.
             calls.push((shard, Call::from(Step::Release { id, time: UnixMs::default(), slots: Vec::new() })));
         }
-        let wait_ms = if round.waits { self.wait_ms(self.routes.server.counters.cross_shard.brief_wait()) } else { 0 };
+        let counters = &self.routes.server.counters.cross_shard;
+        let holding_max = if self.is_quick() { counters.brief_wait() } else { counters.overdue_after() / 2 };
+        let wait_ms = if round.waits { self.wait_ms(holding_max) } else { 0 };
         for &shard in &round.lock {
             let steps = self.with_keys(shard, vec![Step::Lock { id, slots: wanted[&shard].clone() }]);
             calls.push((shard, Call::Steps(Steps { steps, wait_ms, ..Steps::default() })));
