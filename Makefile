@@ -45,8 +45,6 @@ ARGS ?=
 # The commits of the releases from which tests upgrade, oldest first.
 RELEASES := 12815b5 e482f425 99a7d003 ef2a18c1 0d8e9393
 LAST_RELEASE_BIN := $(CACHE)/releases/$(lastword $(RELEASES))/kvorum
-# The release of feature level 4, whose B+ tree has no checksums.
-RELEASE_BIN := $(CACHE)/releases/12815b5/kvorum
 # Test programs use the Python that scripts/setup has chosen, because the system's `python3` may be too old.
 PYTEST := PATH="$(CACHE)/python-tools/bin:$$PATH" pytest
 # Most tests wait more than they compute, but seven workers keep two cores busy.
@@ -246,103 +244,47 @@ failover: setup build ## kill and pause leaders: 50 rounds of kill -9, 100 of SI
 simulate: setup-build ## simulate raft groups under seeded faults (SIMULATIONS=500)
 	KVORUM_SIMULATIONS=$(SIMULATIONS) scripts/cargo-tests test --release --locked --lib seeded_faults -- --nocapture $(ARGS)
 
-.PHONY: bench
-# The published figures are those of a single codegen unit, whatever the number of cores.
-# All published results come from the same program.
+.PHONY: bench bench-search bench-transactions bench-shards bench-backup bench-planner bench-balance
+# All published results come from the same program, built as a single codegen unit whatever the number of cores.
 bench bench-scaling bench-search bench-transactions bench-shards bench-large: export CODEGEN_UNITS := 1
 bench: setup build ## throughput, CPU and memory beside Valkey, Redis and Kvrocks; writes the performance pages
 	benches/compare/run.py $(ARGS)
-
-.PHONY: bench-instructions
-bench-instructions: setup build ## instructions per GET, SET and forwarded SET (ARGS="--before EARLIER_KVORUM"); needs valgrind
-	benches/instructions/run.py $(ARGS)
-
-.PHONY: bench-growth
-bench-growth: setup build ## cost per request with N and 10 N of keys, clients, keyspaces and more
-	benches/growth/run.py $(ARGS)
-
-.PHONY: bench-ageing
-bench-ageing: setup build ## resident memory under churn and after deletions, beside Redis
-	benches/ageing/run.py $(ARGS)
-
-.PHONY: bench-scaling
-bench-scaling: setup $(if $(KVORUM_BIN),,build) ## growth of throughput from 3 to 12 nodes, beside Valkey Cluster; writes benches/scaling/RESULTS.md
-	benches/scaling/run.py $(ARGS)
-
-.PHONY: bench-resizing
-bench-resizing: setup build ## cost per job and capacity on three, four and six nodes
-	benches/resizing/run.py $(ARGS)
-
-.PHONY: bench-cluster
-bench-cluster: setup build ## what a cluster costs, beside standalone and etcd
-	benches/cluster/run.py $(ARGS)
-
-.PHONY: bench-conditions
-bench-conditions: setup $(if $(KVORUM_BIN),,build) ## hung and slow disks, distant nodes, full links and overload, beside etcd (ARGS=--quick)
-	benches/slow_machines/run.py $(ARGS)
-
-.PHONY: bench-features
-bench-features: setup build ## scripts, transactions, PUBLISH and tracking beside redis-server
-	scripts/cargo build --release --locked --example load
-	benches/features/run.py $(ARGS)
-
-.PHONY: bench-extensions
-bench-extensions: setup $(if $(KVORUM_BIN),,build) ## JSON and Bloom filters beside Kvrocks, and large values beside small ones
-	benches/extensions/run.py $(ARGS)
-
-.PHONY: bench-search
 bench-search: setup $(if $(KVORUM_BIN),,build) ## vectors beside VSIM, faiss and Kvrocks, and text beside FTS5 and tantivy; writes the pages in benches/search
 	python3 -m venv $(CACHE)/search-bench
 	$(CACHE)/search-bench/bin/pip install --quiet --requirement benches/search/requirements.txt
 	OPENBLAS_NUM_THREADS=1 $(CACHE)/search-bench/bin/python benches/search/run.py $(ARGS)
 	$(CACHE)/search-bench/bin/python benches/search/texts.py | tee benches/search/TEXTS.md
-
-.PHONY: bench-transactions
 bench-transactions: setup build ## transactions across shards against their targets; writes benches/transactions/RESULTS.md
 	scripts/cargo build --release --locked --example load
 	benches/transactions/run.py $(ARGS) | tee benches/transactions/RESULTS.md
-
-.PHONY: bench-shards
 bench-shards: setup build ## ordered pipelines and long scripts on eight shards; writes benches/transactions/SHARDS.md
 	benches/transactions/shards.py $(ARGS) | tee benches/transactions/SHARDS.md
-
-.PHONY: bench-members
-bench-members: setup build ## what growing, shrinking and repair cost
-	benches/membership/run.py $(ARGS)
-
-.PHONY: bench-values
-bench-values: setup-build build ## how long clients wait while a snapshot takes ten million elements
-	benches/values/run.py $(ARGS)
-
-.PHONY: bench-slots
-bench-slots: setup build ## migrations of slots under load, and 1, 3 and 5 nodes
-	benches/slots/run.py $(ARGS)
-
-.PHONY: bench-integrity
-bench-integrity: setup build ## what checksums and the scrub cost the B+ tree
-	scripts/build-release 12815b5 $(RELEASE_BIN)-optimised 3
-	KVORUM_OLD_BIN=$(RELEASE_BIN)-optimised benches/integrity/run.py $(ARGS)
-
-.PHONY: bench-backup
 bench-backup: setup build ## what backups cost in throughput, latency and memory
 	benches/backup/run.py $(ARGS)
 	benches/backup/run.py $(ARGS) --nodes 1 --only cost
-
-.PHONY: bench-step-down
-bench-step-down: setup-build build ## how soon a node that cannot serve stops leading
-	benches/step_down/run.py $(ARGS)
-
-.PHONY: bench-planner
 bench-planner: setup-build ## the planner with up to 1,000 simulated nodes
 	scripts/cargo run --release --locked --example planner_scale
-
-.PHONY: bench-balance
 bench-balance: setup-build ## the balance of up to 1,000 simulated nodes; draws balance.svg in the build directory
 	scripts/cargo run --release --locked --example balance -- $(CARGO_TARGET_DIR)/balance.svg
 
-.PHONY: bench-large
+# bench-NAME runs the script in benches/NAME, or in the folder that FOLDER_NAME gives.
+BENCHMARKS := $(addprefix bench-,ageing cluster conditions extensions growth instructions large members scaling slots)
+FOLDER_conditions := slow_machines
+FOLDER_large := larger_than_memory
+FOLDER_members := membership
+.PHONY: $(BENCHMARKS)
+$(BENCHMARKS): bench-%:
+	benches/$(or $(FOLDER_$*),$*)/run.py $(ARGS)
+bench-ageing: setup build ## resident memory under churn and after deletions, beside Redis
+bench-cluster: setup build ## what a cluster costs, beside standalone and etcd
+bench-conditions: setup $(if $(KVORUM_BIN),,build) ## hung and slow disks, distant nodes, full links and overload, beside etcd (ARGS=--quick)
+bench-extensions: setup $(if $(KVORUM_BIN),,build) ## JSON and Bloom filters beside Kvrocks, and large values beside small ones
+bench-growth: setup build ## cost per request with N and 10 N of keys, clients, keyspaces and more
+bench-instructions: setup build ## instructions per GET, SET and forwarded SET (ARGS="--before EARLIER_KVORUM"); needs valgrind
 bench-large: setup build ## the disk engines beside Kvrocks, with up to ten times more data than memory (root); writes benches/larger_than_memory/RESULTS.md
-	benches/larger_than_memory/run.py $(ARGS)
+bench-members: setup build ## what growing, shrinking and repair cost
+bench-scaling: setup $(if $(KVORUM_BIN),,build) ## growth of throughput from 3 to 12 nodes, beside Valkey Cluster; writes benches/scaling/RESULTS.md
+bench-slots: setup build ## migrations of slots under load, and 1, 3 and 5 nodes
 
 .PHONY: microbench
 microbench: setup-build ## criterion benchmarks of single parts
