@@ -400,7 +400,7 @@ def test_a_joining_node_gets_the_password_of_its_cluster(server, level):
     first = server({**common, "cluster-port": port, "cluster-initial-replicas": 1, "requirepass": "a"}, start=False)
     restart(first)
     change(first, "a", "SET key value")
-    joining = server({**common, "cluster-port": free_port()})
+    restart(joining := server({**common, "cluster-port": free_port()}, start=False))
 
     def asks_for_the_password():
         with joining.client() as client:
