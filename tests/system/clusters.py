@@ -87,6 +87,12 @@ def wait_healthy(node):
     wait_until("the cluster is healthy and settled", lambda: (now := status(node))["healthy"] and now["settled"])
 
 
+def wait_counted(node, channel, subcommand="NUMSUB"):
+    """Waits until a node counts another's subscriber, which SUBSCRIBE awaits only briefly. A script sees that count."""
+    script = f"return redis.call('PUBSUB', '{subcommand}', ARGV[1])[2]"
+    wait_until(f"{node.address} counts the subscriber of {channel}", lambda: node.call("EVAL", script, 0, channel))
+
+
 def all_codes(node):
     return {it["code"] for it in status(node)["problem_list"]}
 

@@ -4,7 +4,7 @@ import select
 import signal
 
 import pytest
-from clusters import leader_first, start_behind_proxies
+from clusters import leader_first, start_behind_proxies, wait_counted
 from harness import Client, Disconnected, info, wait_until
 
 STILL = {"cluster-balance": "off"}
@@ -66,6 +66,7 @@ def test_a_counted_message_has_reached_the_node_of_its_subscriber(cluster, reque
 def test_a_pipeline_of_messages_shares_its_round_trips(cluster, subscribe, events):
     sender, receiver = cluster(nodes=2, replicas=2, settings={"notify-keyspace-events": events}).nodes
     subscriber, count = subscribe(receiver), 2000
+    wait_counted(sender, "news")
     with sender.client() as client:
         before = int(info(client, "everything")["cluster_bus_bytes_in"])
         replies = client.pipeline([it for n in range(count) for it in (("PUBLISH", "news", n), ("ECHO", n))])
@@ -97,6 +98,7 @@ def test_a_crash_after_a_stall_closes_subscribers(cluster, request, subscribe):
     network = start_behind_proxies(made, request)
     _, sender, receiver = leader_first(made)
     subscriber = subscribe(receiver)
+    wait_counted(sender, "news")
     sender.call("PUBLISH", "news", "first")
     assert subscriber.read()[-1] == b"first"
     network.cut(network.links(sender, inward=False))
@@ -113,6 +115,7 @@ def test_a_third_node_reports_the_messages_that_a_failed_leader_has_counted(clus
     network = start_behind_proxies(made, request)
     leader, _, receiver = leader_first(made)
     subscriber = subscribe(receiver)
+    wait_counted(leader, "news")
     network.cut([(made.nodes.index(leader), made.nodes.index(receiver))])
     publish(leader, way)
     # The receiver cannot tell this from a power loss: no connection ends.
@@ -128,6 +131,7 @@ def test_a_failed_leader_closes_only_subscribers_of_notifications(cluster, subsc
     leader, follower, other = leader_first(made)
     worker = subscribe(follower)
     watchers = [subscribe(follower, "PSUBSCRIBE", "__keyspace@*"), subscribe(other, "SUBSCRIBE", "__keyspace@0__:key")]
+    wait_counted(leader, "news")
     assert [publish(leader, way) for way in ("publish", "script")] == [1, 1]
     assert [worker.read()[-1] for _ in range(2)] == [b"m", b"m"]
     (leader.freeze if failure == "freeze" else leader.kill)()

@@ -1,6 +1,7 @@
 """PUBLISH in a script counts its receivers however many channels have subscribers, or fails."""
 
 import pytest
+from clusters import wait_counted
 from harness import ReplyError
 
 # Each is called with the arguments 7, the command's name, and that name in JSON.
@@ -18,6 +19,7 @@ SCRIPTS = [
 def check_counts(node, subscriber):
     for prefix in ("", "S"):
         subscriber.pipeline([(f"{prefix}SUBSCRIBE", f"room:{number}") for number in range(1500)])
+        wait_counted(node, "room:1499", "SHARDNUMSUB" if prefix else "NUMSUB")
         for script in SCRIPTS:
             name = f"{prefix}PUBLISH"
             assert node.call("EVAL", script.format(name), 0, 7, name, f'["{name}"]') == 1, script
