@@ -1,6 +1,7 @@
 """A server that knows a write to be unsafe refuses it."""
 
 import shutil
+import signal
 
 import pytest
 from clusters import codes, leader_first, wait_for_problem
@@ -11,10 +12,13 @@ DELETED = ["*", "log/*", "log/*.log", "metadata", "shard-1"]
 
 
 def delete(node, pattern):
+    # A running node creates and renames files meanwhile.
+    node.freeze()
     paths = list(node.directory.glob(pattern))
     assert paths
     for path in paths:
         shutil.rmtree(path) if path.is_dir() else path.unlink()
+    node.process.send_signal(signal.SIGCONT)
 
 
 def error_of(node, *command):
@@ -49,7 +53,7 @@ def test_a_server_without_its_files_serves_only_reads(server, deleted):
 
 @pytest.mark.parametrize(
     ("engine", "deleted"),
-    [("hash", "shard-1/snapshot-*"), ("hash", "metadata/snapshot-*"), ("lsm", "shard-1/lsm"), ("btree", "shard-1/btree/*")],
+    [("hash", "shard-1/snapshot-*.kvs"), ("hash", "metadata/snapshot-*.kvs"), ("lsm", "shard-1/lsm"), ("btree", "shard-1/btree/*")],
 )
 def test_a_server_without_the_files_behind_its_log_serves_only_reads(server, engine, deleted):
     fill(node := server({"enable-debug-command": "yes"}, engine=engine))

@@ -3,6 +3,7 @@
 import os
 import re
 import shutil
+import signal
 
 import pytest
 import test_copy_sources
@@ -78,7 +79,10 @@ def test_an_export_needs_neither_writes_nor_the_data_directory(server, tmp_path)
     node.call("CLIENT", "PAUSE", 600_000, "WRITE")
     assert "exported 20 keys" in kvorum("export", tmp_path / "paused.rdb", "--node", node.address)
     node.call("CLIENT", "UNPAUSE")
+    # A running server creates and renames files meanwhile.
+    node.freeze()
     shutil.rmtree(node.directory)
+    node.process.send_signal(signal.SIGCONT)
     assert "exported 20 keys" in kvorum("export", tmp_path / "rescued.rdb", "--node", node.address)
 
 
