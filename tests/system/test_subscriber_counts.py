@@ -7,6 +7,7 @@ from traffic import Traffic
 pytestmark = pytest.mark.heavy
 
 
+@pytest.mark.quiet  # A starting node skips a peer that is silent for two seconds.
 def test_a_restarted_node_counts_subscribers_at_once(cluster):
     steady, restarted, third = cluster().nodes
     with steady.client() as channel, third.client() as pattern:
@@ -17,6 +18,7 @@ def test_a_restarted_node_counts_subscribers_at_once(cluster):
             assert restarted.start().call("PUBLISH", "news", "m") == 2
 
 
+@pytest.mark.quiet  # A starting node skips a peer that is silent for two seconds.
 @pytest.mark.parametrize("fault", ["kill", "freeze"])
 def test_a_node_starts_without_the_counts_of_a_lost_one(cluster, fault):
     steady, restarted, lost = cluster().nodes

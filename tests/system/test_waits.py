@@ -95,6 +95,7 @@ def block_shard(send, leader, key):
     wait_until("the script runs", lambda: send(leader, ("GET", key)).recv(100).startswith(b"-BUSY"))
 
 
+@pytest.mark.quiet  # A second of silence breaks a bus connection.
 def test_waiting_requests_do_not_fill_the_bus(cluster, send):
     count, (_, hard) = BUS_PLACES + 100, resource.getrlimit(resource.RLIMIT_NOFILE)
     if hard < 2 * count:
@@ -150,6 +151,7 @@ def test_a_request_that_waits_for_a_script_holds_up_no_other_keys(cluster, send,
     assert waiting[0].recv(100) == b"+OK\r\n"
 
 
+@pytest.mark.quiet  # A node that stalls for 600 ms drops the writes of closed connections.
 def test_a_write_that_is_sent_and_closed_at_once_outwaits_a_lock(cluster, send):
     nodes, (own, hot, _) = nodes_and_keys(cluster(shards=3, settings=SETTINGS))
     lock(send, nodes[0], nodes[1], hot, own)
