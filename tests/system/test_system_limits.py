@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from clusters import codes, leader_first, wait_for_problem
-from harness import wait_until
+from harness import info, wait_until
 from test_full_disk import answer, assert_holds, wait_writable, write
 from test_large_collections import seeing_limit
 
@@ -104,7 +104,10 @@ def test_a_node_that_refuses_new_clients_is_not_healthy(server, cluster, count):
     nodes = cluster(settings={"maxclients": 20}).nodes if count > 1 else [server({"maxclients": 20})]
     full, asked = nodes[0], nodes[-1]
     with contextlib.ExitStack() as stack:
-        for _ in range(21):
+        # A closed connection that still counts would cost one of these its place, and then leave that place free.
+        first = stack.enter_context(full.client())
+        wait_until("earlier connections are gone", lambda: info(first, "clients")["connected_clients"] == "1")
+        for _ in range(20):
             stack.enter_context(full.client())
         wait_for_problem(asked, "clients-refused", "maxclients")
     wait_until("clients are admitted", lambda: "clients-refused" not in codes(asked))

@@ -71,9 +71,8 @@ class CrowdedRound(Round):
         self.excess_s = 0.0
 
     def play(self) -> str:
-        before = self.connections()
         summary = super().play()
-        wait_until(f"the nodes have {before} connections again", lambda: self.connections() == before)
+        wait_until("the nodes have no connections left", lambda: not any(self.connections()))
         return f"{summary}, bystanders waited up to {self.excess_s:.2f} s"
 
     def outlive(self, victim: Server) -> None:
