@@ -100,8 +100,8 @@ def scripted_master():
 
 def import_until_settled(node, port):
     node.call("REPLICAOF", HOST, port)
-    wait_until("the import settles", lambda: replication(node)["import_state"] in ("level", "stopped"))
-    return replication(node)
+    # A late poll of the source turns "level" into "behind" again.
+    return wait_until("the import settles", lambda: (now := replication(node))["import_state"] in ("level", "stopped") and now)
 
 
 def test_import_takes_field_options_in_the_order_of_redis_8_8(server, scripted_master):
