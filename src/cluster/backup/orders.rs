@@ -15,7 +15,7 @@ use crate::clock;
 use crate::cluster::node::{ClusterNode, services};
 use crate::codec::{Decode, Encode};
 use crate::level::Level;
-use crate::types::UnixMs;
+use crate::types::{NodeId, UnixMs};
 
 /// How long a request waits for a startup step: a coordinator, the claim of the archive, or the first full backup.
 const READY_TIMEOUT: Duration = Duration::from_secs(3);
@@ -63,8 +63,14 @@ impl Backups {
         self.wait_for_lease().await;
         // The mark of this order must know of the flushes that this node has run.
         wait_until(|| !self.has_unrecorded_flush()).await;
-        let (mut request, deadline) = (Request::Order(order), Instant::now() + MARK_TIMEOUT);
+        let (mut request, deadline) = (Request::Order(order.clone()), Instant::now() + MARK_TIMEOUT);
+        let mut coordinator = self.coordinator();
         loop {
+            // Only the coordinator that took a mark finds it reached, and a stopping one may have exited.
+            let before = std::mem::replace(&mut coordinator, self.coordinator());
+            if before != coordinator && matches!(order, Order::Present) {
+                request = Request::Order(Order::Present);
+            }
             let answer = timeout_at(deadline + READY_TIMEOUT, self.ask_coordinator(request.clone())).await;
             match answer.map_err(|_| BackupError::ArchiveBehind)?? {
                 Answer::Done(time) => return Ok(time),
@@ -122,11 +128,15 @@ impl Backups {
         Ok(self.archive.release(name).await?)
     }
 
+    /// Returns the metadata's leader, or `None` on a standalone server.
+    fn coordinator(&self) -> Option<NodeId> {
+        self.node()?.metadata()?.group().leadership().borrow().leader
+    }
+
     async fn ask_coordinator(self: &Arc<Self>, request: Request) -> Result<Answer, BackupError> {
         let Some(node) = self.node() else { return self.answer(request).await };
-        let leader = || node.metadata()?.group().leadership().borrow().leader;
-        wait_until(|| leader().is_some()).await;
-        match leader().ok_or(BackupError::NoCoordinator)? {
+        wait_until(|| self.coordinator().is_some()).await;
+        match self.coordinator().ok_or(BackupError::NoCoordinator)? {
             own if own == node.number => self.answer(request).await,
             other => Ok(node.call(other, services::BACKUP_ORDER, &request).await?),
         }

@@ -41,7 +41,8 @@ pub(super) struct Point {
     pub(super) indexes: Vec<(ShardId, LogIndex)>,
 }
 
-/// The uploaded marks that the segments do not reach yet, oldest first.
+/// The uploaded marks that the segments do not reach yet. They are not sorted by time: a mark that repeats the archived
+/// state needs no upload, and can overtake an older one.
 #[derive(Default)]
 pub(super) struct Pending(VecDeque<Point>);
 
@@ -98,10 +99,29 @@ impl Pending {
         self.0.push_back(point);
     }
 
-    /// Removes the marks that the segments reach, and advances `progress.reached`.
+    /// Advances `progress.reached` to the newest mark that the segments reach, and removes the marks up to it.
     pub(super) fn settle(&mut self, progress: &mut Progress) {
-        if let Some(newest) = self.0.iter().rposition(|point| progress.reaches(point)) {
-            progress.reached = progress.reached.max(self.0.drain(..=newest).next_back().map(|point| point.time));
+        let newest = self.0.iter().filter(|point| progress.reaches(point)).map(|point| point.time).max();
+        progress.reached = progress.reached.max(newest);
+        self.0.retain(|point| Some(point.time) > progress.reached);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_newest_reached_mark_counts_in_any_order_of_arrival() {
+        let (mut pending, mut progress) = (Pending::default(), Progress::default());
+        for (time, index) in [(10, 5), (30, 5), (40, 6), (20, 5)] {
+            pending.push(Point { time: UnixMs(time), indexes: vec![(ShardId(1), LogIndex(index))] });
         }
+        for (archived, reached) in [(4, None), (5, Some(30)), (6, Some(40))] {
+            progress.note_archived(ShardId(1), LogIndex(archived));
+            pending.settle(&mut progress);
+            assert_eq!(progress.reached, reached.map(UnixMs));
+        }
+        assert!(pending.0.is_empty());
     }
 }
