@@ -1,6 +1,14 @@
 //! What a node knows about another node's stream of records, to judge whether that stream was cut short.
 
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::{Gap, Missed};
 use crate::types::NodeId;
+
+/// A node with subscribers gets a chunk from every running node within this time.
+const CHUNK_INTERVAL_MAX: Duration = Duration::from_millis(1500);
 
 #[derive(Clone, Default)]
 pub struct Sender {
@@ -14,6 +22,9 @@ pub struct Sender {
     pub has_left: bool,
     /// The number of the node's earlier processes that ended without `has_left`.
     pub crashes: u64,
+    /// The notifications that the last of these may not have sent. Its end may be noticed much later.
+    pub crash_gap: Option<Gap>,
+    chunk_at: Option<Instant>,
     /// The nodes for which the process holds counted messages that they have not confirmed.
     pub(super) late_nodes: Vec<NodeId>,
 }
@@ -22,10 +33,15 @@ impl Sender {
     /// Records a chunk. If it is from a new process, returns the late nodes of the previous one.
     pub(super) fn note_chunk(&mut self, process: u64) -> Vec<NodeId> {
         self.chunks += 1;
+        let now = Instant::now();
+        let ended_by = self.chunk_at.replace(now).map_or(now, |before| now.min(before + CHUNK_INTERVAL_MAX));
         if self.process.replace(process).is_none_or(|before| before == process) {
             return Vec::new();
         }
-        self.crashes += u64::from(!std::mem::take(&mut self.has_left));
+        if !std::mem::take(&mut self.has_left) {
+            self.crashes += 1;
+            self.crash_gap = Some(Gap { missed: Missed::Events, until: ended_by });
+        }
         std::mem::take(&mut self.late_nodes)
     }
 

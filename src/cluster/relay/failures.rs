@@ -4,33 +4,39 @@
 //! publisher gets its reply (`confirming`), so a sudden failure loses none. But a node that publishes, stalls and
 //! then crashes may have stopped waiting for confirmations.
 
+use std::time::Duration;
+
+use super::confirming::CONFIRM_TIMEOUT;
 use crate::pubsub::{Gap, Missed};
 
+/// The pause between two observations. A busy or suspended process pauses for longer.
+pub(super) const ROUND: Duration = Duration::from_millis(500);
 /// A node has failed once it is down in this many consecutive rounds. Any node may seem down for a moment after this
 /// process was suspended.
 const DOWN_ROUNDS: u32 = 3;
 /// The number of rounds for which a former leader may still hold notifications, and in which a node may reconnect.
 const RETRY_ROUNDS: u32 = 20;
-/// A silence of `confirming::CONFIRM_TIMEOUT` lasts at least this many rounds.
-const STALL_ROUNDS: u32 = 3;
-/// A node with subscribers gets a chunk from every running node within this many rounds.
-const HEARTBEAT_ROUNDS: u32 = 2;
+/// A silence of `CONFIRM_TIMEOUT` is observed for longer than this: it may have begun a round before it was noticed.
+const STALL_MIN: Duration = CONFIRM_TIMEOUT.saturating_sub(ROUND);
 /// A node counts as a publisher for this many rounds after its last message.
 const PUBLISHER_ROUNDS: u32 = 2 * RETRY_ROUNDS;
 
 /// The state of a node in one round of `gaps::watch`.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Observation {
+    /// The time since the previous round.
+    pub(super) elapsed: Duration,
     pub(super) is_down: bool,
     /// The node leads a shard, or publishes notifications without leading one.
     pub(super) notifies: bool,
     /// The bytes received on the node's open connections. `None` once the node has closed them all, which a machine
     /// that loses its power or network does not do.
     pub(super) bytes_in: Option<u64>,
-    /// These four are the fields of [`Sender`](crate::pubsub::Sender).
+    /// These five are fields of [`Sender`](crate::pubsub::Sender).
     pub(super) chunks: u64,
     pub(super) messages: u64,
     pub(super) crashes: u64,
+    pub(super) crash_gap: Option<Gap>,
     pub(super) has_left: bool,
 }
 
@@ -39,10 +45,8 @@ pub(super) struct Failures {
     last: Observation,
     down_rounds: u32,
     silent_rounds: u32,
-    /// The number of rounds since the last chunk.
-    quiet_rounds: u32,
-    /// The gap that a crash of the last chunk's sender would leave. A restart may be noticed much later.
-    last_heartbeat: Option<Gap>,
+    /// The time since the last round in which bytes had arrived.
+    silence: Duration,
     /// Counts down from the last round in which the node could publish notifications.
     notifying_rounds: u32,
     /// Counts down from the last round in which a message arrived.
@@ -60,11 +64,7 @@ impl Failures {
     pub(super) fn observe(&mut self, now: Observation) -> Option<Gap> {
         let last = std::mem::replace(&mut self.last, now);
         // A node that restarts quickly is never seen to have failed.
-        let restart = self.last_heartbeat.filter(|_| now.crashes > last.crashes && !self.has_failed());
-        self.quiet_rounds = if now.chunks == last.chunks { self.quiet_rounds.saturating_add(1) } else { 0 };
-        if self.quiet_rounds <= HEARTBEAT_ROUNDS {
-            self.last_heartbeat = Some(Gap::until_now(Missed::Events));
-        }
+        let restart = now.crash_gap.filter(|_| now.crashes > last.crashes && !self.has_failed());
         self.down_rounds = if now.is_down && !now.has_left { self.down_rounds.saturating_add(1) } else { 0 };
         // A leader that only this node cannot reach keeps publishing until it is replaced.
         let is_replaced = self.has_failed() && last.notifies && !now.notifies;
@@ -75,16 +75,19 @@ impl Failures {
     }
 
     fn after_stall(&mut self, last: Observation, now: Observation) -> Option<Gap> {
-        let has_crashed = now.crashes > last.crashes;
-        let has_closed = has_crashed || (now.bytes_in.is_none() && !now.has_left);
-        // After a longer silence, the machine itself has more likely failed, and its connections have only timed out.
-        if has_closed && self.publishing_rounds > 0 && (STALL_ROUNDS..=RETRY_ROUNDS).contains(&self.silent_rounds) {
-            self.stall = Some((Gap::until_now(Missed::Messages), 0));
-        }
         self.publishing_rounds =
             if now.messages == last.messages { self.publishing_rounds.saturating_sub(1) } else { PUBLISHER_ROUNDS };
+        let has_crashed = now.crashes > last.crashes;
+        let has_closed = has_crashed || (now.bytes_in.is_none() && !now.has_left);
+        let silence = self.silence + now.elapsed;
+        // After a longer silence, the machine itself has more likely failed, and its connections have only timed out.
+        let has_stalled = last.bytes_in.is_some() && silence > STALL_MIN && self.silent_rounds <= RETRY_ROUNDS;
+        if has_closed && has_stalled && self.publishing_rounds > 0 {
+            self.stall = Some((Gap::until_now(Missed::Messages), 0));
+        }
         let is_silent = now.bytes_in.is_some() && now.bytes_in == last.bytes_in;
-        self.silent_rounds = if is_silent { self.silent_rounds.saturating_add(1) } else { 0 };
+        (self.silent_rounds, self.silence) =
+            if is_silent { (self.silent_rounds.saturating_add(1), silence) } else { (0, Duration::ZERO) };
         let (gap, rounds) = self.stall.take()?;
         if has_crashed || rounds == RETRY_ROUNDS {
             return Some(gap);
@@ -100,13 +103,17 @@ mod tests {
     use super::*;
 
     /// Plays one round for each letter: `u`p, `p`ublishing, `s`ilent, silent and `d`own, `c`losed, `r`estarted, or has `l`eft.
+    /// A round in upper case comes a second late.
     fn missed(is_leader: bool, rounds: &str) -> Vec<Missed> {
         let (mut failures, mut now) = (Failures::default(), Observation::default());
         let gaps = rounds.chars().filter_map(|round| {
+            now.elapsed = if round.is_uppercase() { 3 * ROUND } else { ROUND };
+            let round = round.to_ascii_lowercase();
             let is_up = matches!(round, 'u' | 'p' | 'r');
             now.messages += u64::from(round == 'p');
             now.chunks += u64::from(is_up);
             now.crashes += u64::from(round == 'r');
+            now.crash_gap = (now.crashes > 0).then(|| Gap::until_now(Missed::Events));
             now.bytes_in = (!matches!(round, 'c' | 'l')).then_some(now.chunks);
             (now.is_down, now.has_left) = (matches!(round, 'd' | 'c' | 'l'), round == 'l');
             now.notifies = is_leader && is_up;
@@ -129,6 +136,10 @@ mod tests {
             (false, format!("upsssscc{}", "u".repeat(30)), &[]),
             (false, format!("upsss{closed}"), &[Missed::Messages]),
             (false, "upsssr".to_owned(), &[Missed::Messages]),
+            (false, format!("upS{closed}"), &[Missed::Messages]),
+            (false, format!("upsC{closed}"), &[Missed::Messages]),
+            (false, format!("ups{closed}"), &[]),
+            (false, format!("upcC{closed}"), &[]),
             (false, format!("uusss{closed}"), &[]),
             (false, format!("p{}sss{closed}", "u".repeat(50)), &[]),
         ] {

@@ -4,8 +4,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::time::Instant;
+
 use super::clients::live_peers;
-use super::failures::{Failures, Observation};
+use super::failures::{Failures, Observation, ROUND};
 use crate::bus::Class;
 use crate::cluster::node::ClusterNode;
 use crate::command::events::{EventClass, EventFilter};
@@ -15,7 +17,6 @@ use crate::pubsub::{Channels, Gap, Missed};
 use crate::settings::Setting;
 use crate::types::NodeId;
 
-const ROUND: Duration = Duration::from_millis(500);
 /// Subscribers are disconnected after this many consecutive checks that find no majority of the nodes reachable. Checks
 /// are counted instead of time, so that a suspension of this process counts only once.
 const CUT_OFF_ROUNDS: u32 = 20;
@@ -42,7 +43,7 @@ impl ClusterNode {
     }
 
     /// Disconnects the subscribers whose messages or notifications another node's failure may have lost.
-    fn watch_peers(&self, all: &mut VecMap<NodeId, Failures>, leaders: &[NodeId]) {
+    fn watch_peers(&self, all: &mut VecMap<NodeId, Failures>, leaders: &[NodeId], elapsed: Duration) {
         let (pubsub, filter, connections) = (&self.factory.pubsub, self.event_filter(), self.bus.peers());
         let peers = pubsub.peers();
         all.retain(|id, _| peers.contains_key(id));
@@ -53,12 +54,14 @@ impl ClusterNode {
             let open = open.filter(|_| Level::CONFIRMED_MESSAGES.is_in_force());
             let (sender, failures) = (pubsub.sender(id), all.entry(id).or_default());
             let gap = failures.observe(Observation {
+                elapsed,
                 is_down: self.is_down(id),
                 notifies: filter.is_on() && (leaders.contains(&id) || filter.has(EventClass::KeyMiss)),
                 bytes_in: open.map(|it| it.bytes_in).reduce(u64::wrapping_add),
                 chunks: sender.chunks,
                 messages: sender.messages,
                 crashes: sender.crashes,
+                crash_gap: sender.crash_gap,
                 has_left: sender.has_left,
             });
             if let Some(gap) = gap {
@@ -79,10 +82,11 @@ pub(super) async fn watch(node: Arc<ClusterNode>) {
     let close = |missed, why| node.factory.pubsub.close_subscribers(Gap::until_now(missed), why);
     let (mut cut_off_rounds, mut was_primary, mut failures) = (0, false, VecMap::new());
     loop {
+        let began = Instant::now();
         tokio::time::sleep(ROUND).await;
         let Some(state) = node.state() else { continue };
         let leaders = state.shards_in_use().filter_map(|shard| node.target(&state, shard).known_leader());
-        node.watch_peers(&mut failures, &Vec::from_iter(leaders));
+        node.watch_peers(&mut failures, &Vec::from_iter(leaders), began.elapsed());
         let has_majority = 2 * (1 + live_peers(&node).len()) > state.nodes.len();
         cut_off_rounds = if has_majority { 0 } else { cut_off_rounds % CUT_OFF_ROUNDS + 1 };
         let is_primary = node.shards.all().iter().any(|shard| shard.is_leader());
