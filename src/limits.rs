@@ -261,7 +261,7 @@ pub const ADMINISTRATORS_UNKNOWN_MAX: usize = 8;
 pub const CLIENT_LABEL_MAX_BYTES: usize = 4096;
 /// Maximum buffered size of a request while the data is loading.
 pub const LOADING_REQUEST_MAX_BYTES: usize = 64 * 1024;
-/// A write that affects at most this many elements of a collection is admitted without first measuring its memory use.
+/// The memory use of a write that takes at most this many elements of a collection is estimated from their mean size.
 pub(crate) const FEW_ELEMENTS_MAX: u64 = 1000;
 /// Maximum file descriptors per LSM engine that are withheld from clients.
 pub const LSM_FILES_MAX: u64 = 1024;

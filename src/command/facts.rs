@@ -123,7 +123,7 @@ impl CommandSpec {
         match self.handler {
             // A script measures the value that RESTORE replaces.
             Handler::Write(_) => {
-                matches!(self.holds, Holds::Values | Holds::ValuesIf(_)) || self.flags.has(Flags::DESERIALIZES)
+                matches!(self.holds, Holds::Values | Holds::Elements(_)) || self.flags.has(Flags::DESERIALIZES)
             }
             _ => {
                 let searches_area = self.name.starts_with("GEORADIUS") || self.name == "GEOSEARCH";

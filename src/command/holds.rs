@@ -10,8 +10,8 @@ use crate::types::number::parse_i64;
 pub enum Holds {
     /// Any part of the values of its keys. This is the default, so a missing declaration only costs speed.
     Values,
-    /// Like `Values` if the function returns true for the arguments, and otherwise like `Arguments`.
-    ValuesIf(fn(&[&[u8]]) -> bool),
+    /// As many elements of each key as the function returns for the arguments. More than a few are like `Values`.
+    Elements(fn(&[&[u8]]) -> u64),
     /// The old string, if there is a GET option.
     StringWithGet,
     /// A tombstone for each element of a range, unless the engine can copy the rest instead.
@@ -22,33 +22,41 @@ pub enum Holds {
     Arguments,
 }
 
+const ALL: u64 = u64::MAX;
+
 impl Holds {
     /// The argument after the key is the number of elements to remove.
-    pub(super) const COUNTED: Self = Self::ValuesIf(|args| args.get(2).is_some_and(|count| is_many(count)));
+    pub(super) const COUNTED: Self = Self::Elements(|args| args.get(2).and_then(|it| count_of(it)).unwrap_or(0));
     /// Like `COUNTED`, but a negative number counts from the tail.
     pub(super) const COUNTED_FROM_AN_END: Self =
-        Self::ValuesIf(|args| is_many(args[2].strip_prefix(b"-").unwrap_or(args[2])));
+        Self::Elements(|args| count_of(args[2].strip_prefix(b"-").unwrap_or(args[2])).unwrap_or(0));
     /// One element or a few, unless a COUNT option asks for more.
-    pub(super) const COUNT_OPTION: Self = Self::ValuesIf(|args| counts(args).any(is_many));
+    pub(super) const COUNT_OPTION: Self = Self::Elements(|args| count_option(args).unwrap_or(0));
     /// All elements, unless a COUNT option limits them.
-    pub(super) const ALL_OR_COUNT: Self =
-        Self::ValuesIf(|args| counts(args).all(|count| parse_i64(count).is_none()) || counts(args).any(is_many));
+    pub(super) const ALL_OR_COUNT: Self = Self::Elements(|args| count_option(args).unwrap_or(ALL));
     /// A stream's entries are deleted in the background, unless the trim must look at the consumer groups for each.
-    pub(super) const STREAM_TRIM: Self = Self::ValuesIf(|args| {
+    pub(super) const STREAM_TRIM: Self = Self::Elements(|args| {
         let has = |word| has_option(args, word);
-        (has("MAXLEN") || has("MINID")) && (has("DELREF") || has("ACKED")) && (!has("~") || has("LIMIT"))
+        let looks = (has("MAXLEN") || has("MINID")) && (has("DELREF") || has("ACKED"));
+        if looks && (!has("~") || has("LIMIT")) { ALL } else { 0 }
     });
     /// XGROUP DELCONSUMER removes all pending entries of a consumer.
-    pub(super) const CONSUMER: Self = Self::ValuesIf(|args| args[1].eq_ignore_ascii_case(b"DELCONSUMER"));
+    pub(super) const CONSUMER: Self =
+        Self::Elements(|args| if args[1].eq_ignore_ascii_case(b"DELCONSUMER") { ALL } else { 0 });
+
+    /// Returns how many stored elements a request, whose arity is valid, may hold beyond those that it names.
+    pub(crate) fn elements(self, args: &[&[u8]]) -> u64 {
+        match self {
+            Self::Elements(count) => count(args),
+            Self::StringWithGet if !has_option(&args[1..], "GET") => 0,
+            Self::Values | Self::Range | Self::Script | Self::StringWithGet => ALL,
+            Self::Arguments => 0,
+        }
+    }
 
     /// Returns whether a request, whose arity is valid, may hold an unbounded part of a value.
     pub(crate) fn is_unbounded(self, args: &[&[u8]]) -> bool {
-        match self {
-            Self::Values | Self::Range | Self::Script => true,
-            Self::ValuesIf(holds_values) => holds_values(args),
-            Self::StringWithGet => has_option(&args[1..], "GET"),
-            Self::Arguments => false,
-        }
+        self.elements(args) > FEW_ELEMENTS_MAX
     }
 }
 
@@ -56,14 +64,15 @@ fn has_option(args: &[&[u8]], word: &str) -> bool {
     args.iter().skip(2).any(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
 }
 
-/// Returns the argument after each `COUNT`. A key or a consumer can have that name too.
-fn counts<'a>(args: &[&'a [u8]]) -> impl Iterator<Item = &'a [u8]> {
-    args.windows(2).skip(2).filter(|pair| pair[0].eq_ignore_ascii_case(b"COUNT")).map(|pair| pair[1])
+/// Returns the largest number after a `COUNT`. A key or a consumer can have that name too.
+fn count_option(args: &[&[u8]]) -> Option<u64> {
+    let options = args.windows(2).skip(2).filter(|pair| pair[0].eq_ignore_ascii_case(b"COUNT"));
+    options.filter_map(|pair| count_of(pair[1])).max()
 }
 
 /// A count that is not positive can mean no limit.
-fn is_many(count: &[u8]) -> bool {
-    parse_i64(count).is_some_and(|count| count <= 0 || count.unsigned_abs() > FEW_ELEMENTS_MAX)
+fn count_of(word: &[u8]) -> Option<u64> {
+    parse_i64(word).map(|count| if count > 0 { count.unsigned_abs() } else { ALL })
 }
 
 #[cfg(test)]

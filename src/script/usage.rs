@@ -106,7 +106,7 @@ impl Usage {
         self.names_search |= spec.reads_indexes();
         self.names_flush |= spec.is_flush();
         self.names_builder |= match spec.holds {
-            Holds::ValuesIf(holds_values) => role != Role::Data && holds_values(&guessed_request(spec, behind.clone())),
+            Holds::Elements(_) => role != Role::Data && spec.holds.is_unbounded(&guessed_request(spec, behind.clone())),
             _ => spec.builds_values(),
         };
         self.stores_builder |= spec.builds_values() && !matches!(role, Role::Command { .. });

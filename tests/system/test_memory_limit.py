@@ -5,6 +5,7 @@ import hashlib
 import itertools
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from harness import wait_until
@@ -46,7 +47,8 @@ class Limited:
     def __init__(self, server, tmp_path, engine, directory=None, has_conditions=False, **settings):
         self.node = server(SETTINGS | settings, engine, prefix=seeing_limit(tmp_path, LIMIT_MB), directory=directory, start=False)
         if has_conditions:
-            self.node.impose()
+            # With faster syncs, the client's own thread would sync, and a hung disk would block it.
+            self.node.impose(sync_ms=1)
         self.start()
 
     def start(self):
@@ -76,12 +78,12 @@ class Limited:
         self.node.kill()
         self.start()
 
-    def fill(self, kind, key):
+    def fill(self, kind, key, elements=ELEMENTS, element_bytes=ELEMENT_BYTES):
         if kind == "string":
             self.send(("SETBIT", key, LAST_BIT, 1))
             return
-        for first in range(0, ELEMENTS, 20):
-            self.client.pipeline([ADD[kind](key, it, (b"%d" % it).ljust(ELEMENT_BYTES)) for it in range(first, first + 20)])
+        for first in range(0, elements, 20):
+            self.client.pipeline([ADD[kind](key, it, (b"%d" % it).ljust(element_bytes)) for it in range(first, first + 20)])
         if kind == "stream":
             self.client.call("XGROUP", "CREATE", key, "word", 0)
         # The buffers of a burst of writes, and of its replay, depend on the disk's speed. So both are left out.
@@ -240,6 +242,77 @@ def test_a_blocked_pop_takes_only_what_fits(server, tmp_path):
             reply = popper.read()
             assert "free memory" in str(reply) if is_refused else reply == [b"small-queue", [b"1", b"1"]]
     assert limited.send(("LLEN", "large-queue")) == ELEMENTS
+
+
+@pytest.mark.heavy
+@DISK_ENGINES
+@pytest.mark.parametrize(
+    ("kind", "pops"),
+    [
+        ("list", ["LPOP large {}", "RPOP large {}", "LMPOP 1 large LEFT COUNT {}", "BLMPOP 0 1 large LEFT COUNT {}"]),
+        ("set", ["SPOP large {}"]),
+        ("sorted-set", ["ZPOPMIN large {}", "BZMPOP 0 1 large MAX COUNT {}"]),
+        ("stream", [f"XREADGROUP GROUP word reader COUNT {{}} {it} STREAMS large >" for it in ("", "BLOCK 0")]),
+    ],
+    ids=["list", "set", "sorted-set", "stream"],
+)
+def test_a_pop_of_a_few_long_elements_takes_only_what_fits(server, tmp_path, engine, kind, pops):
+    limited = Limited(server, tmp_path, engine)
+    limited.fill(kind, "large", elements=300, element_bytes=200_000)
+    for pop in pops:
+        assert "free memory" in str(limited.send(pop.format(300).split())), pop
+    assert limited.send((LENGTH[kind], "large")) == 300
+    for pop in pops:
+        assert isinstance(limited.send(pop.format(2).split()), list), pop
+
+
+@pytest.mark.heavy
+@DISK_ENGINES
+def test_the_writes_of_many_clients_fit_together(server, tmp_path, engine):
+    limited, value_bytes = Limited(server, tmp_path, engine, has_conditions=True), 1 << 20
+    node = limited.node
+    limited.send(("SETBIT", "medium", value_bytes * 8 - 1, 1))
+    with contextlib.ExitStack() as stack:
+        clients = [stack.enter_context(node.client(300)) for _ in range(2 * LIMIT_MB)]
+        # Without commits, all the writes gather for one entry.
+        node.impose(is_disk_hung=True)
+        for number, client in enumerate(clients):
+            client.send(client.encode(("BITOP", "NOT", f"copy:{number}", "medium")))
+        wait_until("the requests are read", lambda: node.call("CLIENT", "LIST").count(b" cmd=bitop ") == len(clients))
+        node.impose(is_disk_hung=False)
+        assert [client.read() for client in clients] == [value_bytes] * len(clients)
+    limited.check("the writes")
+
+
+@pytest.mark.heavy
+def test_a_write_that_enlarges_and_pops_does_not_deadlock_with_a_trial(server, tmp_path):
+    limited = Limited(server, tmp_path, "lsm")
+    limited.send(("SETBIT", "medium", 12 << 20, 1), ("RPUSH", "queue", *[b"x" * 2000] * 400))
+
+    def repeat(requests):
+        with limited.node.client(120) as client:
+            return [client.pipeline(requests(number)) for number in range(100)]
+
+    with ThreadPoolExecutor() as pool:
+        tried = pool.submit(repeat, lambda _: [("BITOP", "NOT", "not", "medium")])
+        enlarging = pool.submit(repeat, lambda it: [("LPOP", "queue", 4), ("SETBIT", f"new:{it}", LAST_BIT, 1)])
+        assert tried.result() == [[(12 << 17) + 1]] * 100
+        assert enlarging.result() == [[[b"x" * 2000] * 4, 0]] * 100
+
+
+@pytest.mark.heavy
+@pytest.mark.parametrize("rewind", ["XGROUP SETID queue word 0", "RENAME large queue"])
+def test_a_blocked_group_read_takes_only_what_fits(server, tmp_path, rewind):
+    limited = Limited(server, tmp_path, "lsm")
+    limited.fill("stream", "large", elements=300, element_bytes=200_000)
+    limited.fill("stream", "queue", elements=300, element_bytes=200_000)
+    limited.send(("XGROUP", "SETID", "queue", "word", "$"))
+    with limited.node.client(120) as reader:
+        reader.send(reader.encode(("XREADGROUP", "GROUP", "word", "reader", "BLOCK", 0, "STREAMS", "queue", ">")))
+        wait_until("it is blocked", lambda: b"blocked_clients:1" in limited.node.call("INFO", "clients"))
+        assert limited.send(rewind.split()) == "OK"
+        assert "free memory" in str(reader.read())
+    assert limited.send(("XPENDING", "queue", "word"))[0] == 0
 
 
 def test_a_blocked_pop_of_many_keeps_its_turn(server):

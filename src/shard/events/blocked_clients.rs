@@ -83,8 +83,8 @@ struct BlockedClient {
     given: Arc<Notify>,
     /// Whether the command is a read, which is not logged.
     is_read: bool,
-    /// Whether the command may pop more of a value on disk than fits into memory.
-    pops_many: bool,
+    /// How many elements the command may take from a value on disk, if it takes more than one.
+    disk_elements: u64,
     /// Whether a key changed while the client was being served, so that its keys must be checked again.
     again: bool,
     /// Whether the command was queued right after a push that was not applied yet. Happens only below level 5.

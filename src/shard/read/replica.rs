@@ -28,7 +28,7 @@ use crate::shard::log_entry::Records;
 use crate::shard::moving::KEYS_ARE_MOVING;
 use crate::shard::queue::command_batch::{Op, Step};
 use crate::shard::scripts::run::READING_SCRIPTS;
-use crate::shard::space::large_values;
+use crate::shard::space::large_values::{self, Permits};
 use crate::shard::write::cross_engine;
 use crate::shard::{CLIENT_LEFT, CommandBatch, Mailbox, Moved, Read, Refusal, Replies, Shard, owns_keys, serves_keys};
 use crate::stats::counters::{ReplicaUsage, Tally};
@@ -396,14 +396,14 @@ impl Shard {
             return Executed::Done(Replies::error(&refusal, 1, options.protocol));
         }
         let admitted = match steps {
-            Some(_) => large_values::refusal_across_engines(self, batch).map_or(Ok(None), Err),
+            Some(_) => large_values::refusal_across_engines(self, batch).map_or(Ok(Permits::default()), Err),
             None if large_values::needs_memory_check(self, batch) => {
                 Box::pin(large_values::admit(self, &batch.log)).await
             }
-            None => Ok(None),
+            None => Ok(Permits::default()),
         };
-        let _enlargement = match admitted {
-            Ok(permit) => permit,
+        let _permits = match admitted {
+            Ok(permits) => permits,
             Err(refusal) => return Executed::Refused(refusal),
         };
         batch.want_ends();

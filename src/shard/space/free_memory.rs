@@ -42,6 +42,8 @@ struct Account {
     work: Work,
     /// The thread's allocated bytes at the first check.
     before: Option<i64>,
+    /// The most that the work has used at a check.
+    peak_bytes: u64,
     /// The work may use this much without a look at the free memory.
     approved_bytes: u64,
     /// The work's part of `ANNOUNCED_BYTES`.
@@ -69,7 +71,8 @@ pub(in crate::shard) fn watch<T>(work: Work, run: impl FnOnce() -> T) -> Option<
     if ACCOUNT.get().is_some() {
         return Some(run());
     }
-    ACCOUNT.set(Some(Account { work, before: None, approved_bytes: FREE_MIN_BYTES / work as u64, announced_bytes: 0 }));
+    let approved_bytes = FREE_MIN_BYTES / work as u64;
+    ACCOUNT.set(Some(Account { work, before: None, peak_bytes: 0, approved_bytes, announced_bytes: 0 }));
     let _close = Close;
     within_memory(has_room, run)
 }
@@ -79,6 +82,7 @@ pub(super) fn has_room(upcoming_bytes: usize) -> bool {
     let Some(mut account) = ACCOUNT.get() else { return true };
     let (now, upcoming_bytes) = (thread_allocated_bytes(), upcoming_bytes as u64);
     let used_bytes = (now - *account.before.get_or_insert(now)).max(0).cast_unsigned() + upcoming_bytes;
+    account.peak_bytes = account.peak_bytes.max(used_bytes);
     let mut fits = used_bytes <= account.approved_bytes;
     if !fits {
         let of_others = ANNOUNCED_BYTES.fetch_add(upcoming_bytes, Relaxed) - account.announced_bytes;
@@ -93,6 +97,11 @@ pub(super) fn has_room(upcoming_bytes: usize) -> bool {
     }
     ACCOUNT.set(Some(account));
     fits
+}
+
+/// Returns the most memory that the watched work has used so far.
+pub(super) fn peak_bytes() -> u64 {
+    ACCOUNT.get().map_or(0, |account| account.peak_bytes)
 }
 
 /// Bounds the replies to logged commands. A trial does not see the writes in flight, which may make a string long.

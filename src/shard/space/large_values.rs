@@ -3,13 +3,14 @@
 //! Once logged, such a write would crash every replica, and again at each start. Its memory use depends on its
 //! arguments and on the data. A command declares what it may hold ([`Holds`]), and a key's rows give the value's size.
 //! If the two allow a large amount, or the size is unknown, the leader first runs a trial of the write on a
-//! [view](Store::view).
+//! [view](Store::view). Many clients' writes share a log entry, so each also reserves its amount until it is applied.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::SemaphorePermit;
 
 use super::free_memory::{self, MEMORY_BYTES, NO_MEMORY_TO_WRITE, Work};
+use super::in_flight::Enlargement;
 use crate::clock;
 use crate::command::{CommandSpec, Flags, Growth, Holds, MultiKey, find, keys_of};
 use crate::level::Level;
@@ -28,6 +29,8 @@ use crate::types::{Db, UnixMs};
 
 /// Values below the process's memory divided by this are assumed to fit, even if they consist of tiny elements.
 const SMALL_DIVISOR: u64 = 64;
+/// A write that holds less than the process's memory divided by this reserves nothing. Those of 10,000 clients fit.
+const TINY_DIVISOR: u64 = 1 << 16;
 /// Assumed number of in-memory copies of a value that moves between engines.
 const COPIES: u64 = 4;
 /// A write at an offset up to this is not worth a lookup of its key's size.
@@ -37,34 +40,24 @@ const SAMPLED_ELEMENTS: usize = 16;
 const SCRIPT_STOPPED: &str = "ERR a script was killed or exceeded its time limit; it was not executed, nor were the \
     commands that were sent with it";
 
-/// The writes in flight after which the store's sizes are too low. Each holds one permit.
-pub(super) struct Enlargements(Semaphore);
+pub(super) fn small_bytes() -> u64 {
+    *MEMORY_BYTES / SMALL_DIVISOR
+}
 
-impl Enlargements {
-    const PERMITS: u32 = 1 << 24;
-
-    pub(super) fn new() -> Self {
-        Self(Semaphore::new(Self::PERMITS as usize))
-    }
-
-    pub(super) fn are_in_flight(&self) -> bool {
-        self.0.available_permits() < Self::PERMITS as usize
-    }
-
-    async fn wait_until_applied(&self) {
-        if self.are_in_flight() {
-            drop(self.0.acquire_many(Self::PERMITS).await);
-        }
-    }
+fn is_tiny(bytes: u64) -> bool {
+    bytes <= *MEMORY_BYTES / TINY_DIVISOR
 }
 
 #[derive(Clone, Copy, Default)]
 struct Forecast {
-    needs_trial: bool,
+    /// An estimate of the stored values that the commands hold, or `u64::MAX` if their size is unknown.
+    held_bytes: u64,
     /// A command makes or moves a large value, or changes its consumer groups. Until it is applied, the store does not
     /// show what later commands will find.
     enlarges: bool,
 }
+
+pub(in crate::shard) type Permits<'s> = (Option<SemaphorePermit<'s>>, Option<Enlargement<'s>>);
 
 /// Returns whether a batch must pass [`admit`] before it is logged.
 #[inline]
@@ -76,9 +69,16 @@ pub(crate) fn needs_memory_check(shard: &Shard, batch: &CommandBatch) -> bool {
         _ => false,
     };
     shard.keyspaces.has_row_engines() && batch.ops.iter().any(is_candidate) && {
-        let Forecast { needs_trial, enlarges } = forecast(shard, &batch.log);
-        needs_trial || enlarges
+        let Forecast { held_bytes, enlarges } = forecast(shard, &batch.log);
+        !is_tiny(held_bytes) || enlarges
     }
+}
+
+/// Returns whether the command of a blocked client would take so much that it must pass [`admit`].
+pub(in crate::shard) fn takes_much(store: &Store, batch: &CommandBatch) -> bool {
+    let mut args = Vec::new();
+    let write = next_write(&mut Records::over(&batch.log), &mut args);
+    write.is_some_and(|(spec, db)| !is_tiny(taken_bytes(store, (spec, db, &args))))
 }
 
 fn may_enlarge(spec: &CommandSpec) -> bool {
@@ -89,7 +89,6 @@ fn may_enlarge(spec: &CommandSpec) -> bool {
 }
 
 fn forecast(shard: &Shard, log: &[u8]) -> Forecast {
-    let small_bytes = *MEMORY_BYTES / SMALL_DIVISOR;
     let measure = |bytes: &dyn Fn(&Store) -> u64| shard.replica_unless_busy().map_or(u64::MAX, |store| bytes(&store));
     // Read before the store, so that a write that is applied in between shows in one of the two.
     let is_store_behind = shard.space.enlargements.are_in_flight();
@@ -98,17 +97,13 @@ fn forecast(shard: &Shard, log: &[u8]) -> Forecast {
     let (mut records, mut args, mut held_bytes, mut unseen_bytes) = (Records::over(log), Vec::new(), 0u64, 0);
     while let Some((spec, db)) = next_write(&mut records, &mut args) {
         let write = (spec, db, &args[..]);
-        let is_bounded = |store: &Store| match spec.holds {
-            Holds::Range => store.trims_in_bounded_memory(Address::new(db, args[1])),
-            _ => is_caught_up(store, write),
-        };
         held_bytes = held_bytes.saturating_add(match held_values(write) {
             Held::Nothing => 0,
             Held::Unknown if measure(&|store| u64::from(!is_in_memory(store, write))) == 0 => 0,
             Held::OwnKeys { copies } if !is_store_behind => {
-                let seen_bytes = measure(&|store| if is_bounded(store) { 0 } else { row_bytes(store, write) });
-                seen_bytes.saturating_add(unseen_bytes).saturating_mul(copies)
+                measure(&|store| taken_bytes(store, write)).saturating_add(unseen_bytes).saturating_mul(copies)
             }
+            Held::OwnKeys { .. } if measure(&|store| keys_on_disk(store, write).count() as u64) == 0 => 0,
             Held::OwnKeys { .. } | Held::Unknown => u64::MAX,
         });
         unseen_bytes = unseen_bytes.max(match spec.growth {
@@ -123,10 +118,21 @@ fn forecast(shard: &Shard, log: &[u8]) -> Forecast {
             _ => 0,
         });
     }
-    Forecast { needs_trial: held_bytes > small_bytes, enlarges: unseen_bytes > small_bytes }
+    Forecast { held_bytes, enlarges: unseen_bytes > small_bytes() }
 }
 
-/// The stored values of which a write may hold an unbounded part.
+/// Like `forecast`, but waits for a store that is busy or behind. That is far cheaper than a trial.
+async fn settled_forecast(shard: &Shard, log: &[u8]) -> Forecast {
+    let first = forecast(shard, log);
+    if first.held_bytes < u64::MAX {
+        return first;
+    }
+    shard.space.enlargements.wait_until_applied().await;
+    drop(shard.wait_for_read().await);
+    forecast(shard, log)
+}
+
+/// The stored values of which a write may hold more than one element.
 enum Held {
     Nothing,
     /// So many times the values of its keys. A script can store a copy in each of them.
@@ -139,10 +145,10 @@ enum Held {
 
 fn held_values(write @ (spec, _, args): Write<'_>) -> Held {
     if !matches!(spec.holds, Holds::Script) {
-        return match spec.holds.is_unbounded(args) {
-            false => Held::Nothing,
-            true if stores_by_pattern(write) => Held::Unknown,
-            true => Held::OwnKeys { copies: 1 },
+        return match spec.holds.elements(args) {
+            0 | 1 => Held::Nothing,
+            _ if stores_by_pattern(write) => Held::Unknown,
+            _ => Held::OwnKeys { copies: 1 },
         };
     }
     let source = Invocation::split(args).and_then(|(invocation, request)| {
@@ -162,21 +168,31 @@ fn stores_by_pattern((spec, _, args): Write<'_>) -> bool {
     spec.flags.has(Flags::READS_BY_PATTERN) && args[2..].iter().any(|arg| arg.contains(&b'*'))
 }
 
-/// Returns whether this is a consumer group read with few entries to deliver. Consumers often poll without COUNT.
-fn is_caught_up(store: &Store, (spec, db, args): Write<'_>) -> bool {
-    if spec.multi_key != MultiKey::ReadStreams {
-        return false;
+/// Estimates how much of its keys' values on disk a write holds.
+fn taken_bytes(store: &Store, write @ (spec, db, args): Write<'_>) -> u64 {
+    if matches!(spec.holds, Holds::Range) && store.trims_in_bounded_memory(Address::new(db, args[1])) {
+        return 0;
     }
-    let keys = keys_of(spec, args).unwrap_or_default();
-    let takes_pending = args.iter().any(|arg| arg.eq_ignore_ascii_case(b"CLAIM"))
-        || args.iter().rev().take(keys.len()).any(|id| *id != b">");
-    let has_few = |key| -> Option<bool> {
-        let stream = store.engine(db, key).stream(Address::new(db, key), UnixMs(i64::MIN)).ok()??;
-        let (head, (_, group)) = (stream.head(), stream.group(args[2]).ok()??);
-        let unread = if group.last >= head.last { 0 } else { head.added.saturating_sub(group.entries_read?) };
-        Some(unread + if takes_pending { group.pending } else { 0 } <= FEW_ELEMENTS_MAX)
+    let count = spec.holds.elements(args);
+    let of_key = |at: Address<'_>| match count.min(deliverable(store, write, at).unwrap_or(u64::MAX)) {
+        0 | 1 => 0,
+        count @ ..=FEW_ELEMENTS_MAX => store.bytes_of_elements(at, count, SAMPLED_ELEMENTS.min(count as usize)),
+        _ => value_bytes(store, at),
     };
-    keys.iter().all(|&(at, _)| has_few(args[at]) == Some(true))
+    keys_on_disk(store, write).map(of_key).sum()
+}
+
+/// Returns how many entries of a stream a consumer group read can deliver. Consumers often poll without COUNT.
+fn deliverable(store: &Store, (spec, _, args): Write<'_>, at: Address<'_>) -> Option<u64> {
+    if spec.multi_key != MultiKey::ReadStreams {
+        return None;
+    }
+    let takes_pending = args.iter().any(|arg| arg.eq_ignore_ascii_case(b"CLAIM"))
+        || args.iter().rev().take(keys_of(spec, args).unwrap_or_default().len()).any(|id| *id != b">");
+    let stream = store.engine(at.db, at.key).stream(at, UnixMs(i64::MIN)).ok()??;
+    let (head, (_, group)) = (stream.head(), stream.group(args[2]).ok()??);
+    let unread = if group.last >= head.last { 0 } else { head.added.saturating_sub(group.entries_read?) };
+    Some(unread + if takes_pending { group.pending } else { 0 })
 }
 
 /// Returns the next command in a batch's log records, skipping unknown ones and those with the wrong arity.
@@ -198,33 +214,48 @@ fn is_in_memory(store: &Store, (spec, db, args): Write<'_>) -> bool {
         && keys.iter().all(|&(at, _)| store.is_in_memory(db, args[at]))
 }
 
+fn keys_on_disk<'a>(store: &'a Store, (spec, db, args): Write<'a>) -> impl Iterator<Item = Address<'a>> {
+    let keys = keys_of(spec, args).unwrap_or_default().into_iter().map(move |(at, _)| Address::new(db, args[at]));
+    keys.filter(|at| !store.is_in_memory(at.db, at.key))
+}
+
+fn value_bytes(store: &Store, at: Address<'_>) -> u64 {
+    store.engine(at.db, at.key).memory_usage(at, SAMPLED_ELEMENTS, UnixMs(i64::MIN)).ok().flatten().unwrap_or(0) as u64
+}
+
 /// Estimates the total size of a command's values in disk engines.
-fn row_bytes(store: &Store, (spec, db, args): Write<'_>) -> u64 {
-    let keys = keys_of(spec, args).unwrap_or_default();
-    let on_disk = keys.iter().map(|&(at, _)| Address::new(db, args[at])).filter(|at| !store.is_in_memory(db, at.key));
-    let bytes = |at: Address<'_>| store.engine(db, at.key).memory_usage(at, SAMPLED_ELEMENTS, UnixMs(i64::MIN)).ok()?;
-    on_disk.filter_map(bytes).sum::<usize>() as u64
+fn row_bytes(store: &Store, write: Write<'_>) -> u64 {
+    keys_on_disk(store, write).map(|at| value_bytes(store, at)).sum()
 }
 
-/// Returns an error if a batch's log records do not fit into memory. Keep the permit until they are applied. Leader only.
-pub(in crate::shard) async fn admit<'s>(
-    shard: &'s Shard,
-    log: &[u8],
-) -> Result<Option<SemaphorePermit<'s>>, &'static str> {
-    let Forecast { needs_trial, enlarges } = forecast(shard, log);
-    if needs_trial && let Some(refusal) = refusal(shard, log).await {
-        return Err(refusal);
+/// Returns an error if a batch's log records do not fit into memory. Keep the permits until they are applied. Leader
+/// only.
+pub(in crate::shard) async fn admit<'s>(shard: &'s Shard, log: &[u8]) -> Result<Permits<'s>, &'static str> {
+    let (space, Forecast { held_bytes, enlarges }) = (&shard.space, settled_forecast(shard, log).await);
+    // The turn must come before the reservation, for which the turn's holder may be waiting.
+    let mut turn = if enlarges { Some(space.trial.lock().await) } else { None };
+    // An estimate is often far too high. So a write whose estimate finds no room is measured instead of waiting.
+    let mut reserved = if held_bytes <= small_bytes() { space.reservations.try_reserve(held_bytes) } else { None };
+    if reserved.is_none() {
+        if turn.is_none() {
+            turn = Some(space.trial.lock().await);
+        }
+        let measured_bytes = measure_in_trial(shard, log).await?;
+        reserved = space.reservations.reserve(measured_bytes).await;
     }
-    Ok(if enlarges { shard.space.enlargements.0.acquire().await.ok() } else { None })
+    let enlargement = if enlarges { space.enlargements.begin().await } else { None };
+    drop(turn);
+    Ok((reserved, enlargement))
 }
 
-async fn refusal(shard: &Shard, log: &[u8]) -> Option<&'static str> {
+/// Returns the memory that the log records take. The caller must hold `Space::trial`.
+async fn measure_in_trial(shard: &Shard, log: &[u8]) -> Result<u64, &'static str> {
     shard.space.enlargements.wait_until_applied().await;
-    let _turn = shard.space.trial.lock().await;
-    let view = shard.wait_for_read().await?.view().ok()?;
-    let trial = AssertUnwindSafe(|| free_memory::watch(Work::Write, || try_on(view, shard, log)));
+    let Some(view) = shard.wait_for_read().await.and_then(|store| store.view().ok()) else { return Ok(0) };
+    let measure = || try_on(view, shard, log).map_or_else(|| Ok(free_memory::peak_bytes()), Err);
+    let trial = AssertUnwindSafe(|| free_memory::watch(Work::Write, measure).unwrap_or(Err(NO_MEMORY_TO_WRITE)));
     // Admit a batch that panicked: the state machine has its own panic handling.
-    block_in_place(|| catch_unwind(trial)).ok()?.unwrap_or(Some(NO_MEMORY_TO_WRITE))
+    block_in_place(|| catch_unwind(trial)).unwrap_or(Ok(0))
 }
 
 /// Like `admit`, for the commands that a transaction across shards prepares.
@@ -237,12 +268,16 @@ pub(in crate::shard) async fn refusal_of_commands(
         borrowed.clear();
         borrowed.extend(args.iter().map(Vec::as_slice));
         // Until the first write that may hold a value, only those matter that can make a key large.
-        let matters = |spec: &CommandSpec| spec.holds.is_unbounded(&borrowed) || may_enlarge(spec);
+        let matters = |spec: &CommandSpec| spec.holds.elements(&borrowed) > 1 || may_enlarge(spec);
         if find(&args[0]).is_some_and(|spec| spec.is_write() && (!log.is_empty() || matters(spec))) {
             Encoder(&mut log).command(db, &borrowed);
         }
     }
-    if forecast(shard, &log).needs_trial { Box::pin(refusal(shard, &log)).await } else { None }
+    if Box::pin(settled_forecast(shard, &log)).await.held_bytes <= small_bytes() {
+        return None;
+    }
+    let _turn = shard.space.trial.lock().await;
+    Box::pin(measure_in_trial(shard, &log)).await.err()
 }
 
 /// Returns an error if the memory runs out, or if a script is killed or exceeds its CPU time.
@@ -268,6 +303,5 @@ fn try_on(mut view: Store, shard: &Shard, log: &[u8]) -> Option<&'static str> {
 pub(in crate::shard) fn refusal_across_engines(shard: &Shard, batch: &CommandBatch) -> Option<&'static str> {
     let (store, steps) = (shard.replica(), batch.alone()?);
     let bytes: u64 = steps.iter().map(|step| row_bytes(&store, (step.spec, step.db, &step.borrowed()))).sum();
-    (bytes > *MEMORY_BYTES / SMALL_DIVISOR && bytes * COPIES > machine::free_for_process())
-        .then_some(NO_MEMORY_TO_WRITE)
+    (bytes > small_bytes() && bytes * COPIES > machine::free_for_process()).then_some(NO_MEMORY_TO_WRITE)
 }

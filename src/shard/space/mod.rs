@@ -5,6 +5,7 @@ pub(super) mod compaction;
 pub(super) mod eviction;
 pub(super) mod free_memory;
 pub(super) mod full_disk;
+mod in_flight;
 pub(super) mod large_values;
 pub(super) mod stalls;
 
@@ -32,8 +33,10 @@ pub struct Space {
     /// The store's disk demand, as of the last time that it could be read without waiting.
     demand: Mutex<Demand>,
     stalls: stalls::Stalls,
-    enlargements: large_values::Enlargements,
-    /// Held during the trial of a large write, so that a burst of these takes only one thread.
+    enlargements: in_flight::Enlargements,
+    reservations: in_flight::Reservations,
+    /// Held from the trial of a large write until its admission. So a burst of these takes only one thread, and no
+    /// write that enlarges a value overtakes a trial.
     trial: tokio::sync::Mutex<()>,
 }
 
@@ -48,7 +51,8 @@ impl Space {
             majority_is_full: AtomicBool::new(false),
             demand: Mutex::new(store.demand()),
             stalls: stalls::Stalls::default(),
-            enlargements: large_values::Enlargements::new(),
+            enlargements: in_flight::Enlargements::new(),
+            reservations: in_flight::Reservations::new(large_values::small_bytes()),
             trial: tokio::sync::Mutex::default(),
         }
     }

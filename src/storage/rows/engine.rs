@@ -40,6 +40,17 @@ impl RowEngine {
         self.replace(at, old, Some(&meta))
     }
 
+    /// Estimates the size of `count` elements of the collection at a key, from the size of its first `samples`.
+    pub(in crate::storage) fn bytes_of_elements(&self, at: Address<'_>, count: u64, samples: usize) -> u64 {
+        let Ok(Some(Known { kind, collection: Some((_, len @ 1..)), .. })) = self.known(at) else { return 0 };
+        let bytes = match kind {
+            // The member rows of a queue begin with tombstones, which each call would have to skip.
+            Kind::Zset => self.sampled_order_bytes(at, samples, UnixMs(i64::MIN)).ok(),
+            _ => self.memory_usage(at, samples, UnixMs(i64::MIN)).ok().flatten(),
+        };
+        bytes.unwrap_or(0) as u64 / len * count.min(len)
+    }
+
     /// Estimates the size of a collection's element rows from the first `samples` rows, or from all if `samples` is 0.
     fn sampled_element_bytes(
         &self,

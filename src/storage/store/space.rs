@@ -103,6 +103,11 @@ impl Store {
         self.lsm.iter_mut().chain(&mut self.btree).for_each(|engine| engine.level = level);
     }
 
+    /// Estimates the size of `count` elements of the collection at a key. Returns 0 if the key is in memory.
+    pub(crate) fn bytes_of_elements(&self, at: Address<'_>, count: u64, samples: usize) -> u64 {
+        self.row_engine_of(at).map_or(0, |engine| engine.bytes_of_elements(at, count, samples))
+    }
+
     /// Returns whether every trim of the list or sorted set at a key would take bounded memory. A row engine does a
     /// long trim by copying the remaining elements, so this is false if the disk lacks room for the copy.
     pub(crate) fn trims_in_bounded_memory(&self, at: Address<'_>) -> bool {

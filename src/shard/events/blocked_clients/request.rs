@@ -102,8 +102,10 @@ impl Place<'_> {
 
     /// Resubmits the command of a client that hit a lock. Returns false if the queue is full.
     fn serve_in_turn(&self) -> bool {
+        let store = self.shard.replica_unless_busy();
         let mut state = self.shard.events.blocked.state.lock();
-        state.clients.get_mut(&self.order).is_some_and(|client| client.serve(self.shard, true))
+        let Some(client) = state.clients.get_mut(&self.order) else { return false };
+        client.serve(self.shard, client.needs_memory_check(store.as_deref()))
     }
 }
 
@@ -266,9 +268,8 @@ impl<'a> BlockingRequest<'a> {
         let is_read = self.batch.is_read_only();
         let (wake, given) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
         let group = consumer_group(&step.borrowed());
-        let pops_many = waiting.kind != Kind::Stream
-            && step.spec.holds.is_unbounded(&step.borrowed())
-            && keys.iter().any(|(db, key)| !store.is_in_memory(*db, key));
+        let writes_to_disk = !is_read && keys.iter().any(|(db, key)| !store.is_in_memory(*db, key));
+        let disk_elements = if writes_to_disk { step.spec.holds.elements(&step.borrowed()) } else { 0 };
         let mut is_prepared = true;
         if !store.owns_all() {
             if keys.first().is_some_and(|(_, key)| !store.owns(slot_of(key))) {
@@ -312,7 +313,7 @@ impl<'a> BlockingRequest<'a> {
             wake: Arc::clone(&wake),
             given: Arc::clone(&given),
             is_read,
-            pops_many,
+            disk_elements,
             again: false,
             is_speculative: false,
             is_leaving: false,

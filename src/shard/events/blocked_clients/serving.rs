@@ -8,13 +8,14 @@ use super::{BlockedClient, Stage, State};
 use crate::clock;
 use crate::command::streams::has_work;
 use crate::command::{Handler, ReadContext};
-use crate::limits::FEW_ELEMENTS_MAX;
 use crate::ordered::IntoTree;
 use crate::shard::Shard;
 use crate::shard::events::key_events::KeySubscriber;
 use crate::shard::queue::command_batch::{CommandBatch, Push};
 use crate::shard::read::store_lock::read_unless_stuck;
+use crate::shard::space::large_values::takes_much;
 use crate::storage::Kind;
+use crate::storage::store::Store;
 use crate::types::Db;
 
 impl Shard {
@@ -64,7 +65,6 @@ impl Shard {
             let Some(orders) = waiting.get(*db, key) else { continue };
             let context = self.read_context(&store, &shared, *db, now);
             let (kind, mut left) = available(&context, key);
-            let has_many = left as u64 > FEW_ELEMENTS_MAX;
             if kind.is_none() && *readers == 0 {
                 left = 0;
             }
@@ -115,7 +115,7 @@ impl Shard {
                 if let Some(group) = client.group.clone().filter(|_| is_idle) {
                     groups.insert(group);
                 }
-                if !client.serve(self, has_many) {
+                if !client.serve(self, client.needs_memory_check(Some(&store))) {
                     self.events.blocked.retry.store(true, Ordering::Relaxed);
                     return false;
                 }
@@ -160,11 +160,10 @@ impl Shard {
 }
 
 impl BlockedClient {
-    /// Starts the client's command. Returns false if the queue is full. `has_many` is whether its key may have so
-    /// many elements that popping them needs a trial.
-    pub(super) fn serve(&mut self, shard: &Shard, has_many: bool) -> bool {
+    /// Starts the client's command. Returns false if the queue is full.
+    pub(super) fn serve(&mut self, shard: &Shard, needs_memory_check: bool) -> bool {
         let options = self.options;
-        if self.has_own_task(shard) || (self.pops_many && has_many) {
+        if needs_memory_check || self.has_own_task(shard) {
             self.wake.notify_one();
         } else if shard.queue.submit(&self.batch, &self.mailbox, options.protocol, options.touch).is_err() {
             return false;
@@ -173,9 +172,14 @@ impl BlockedClient {
         true
     }
 
-    /// Returns whether the client's own task must run its command, as for a read, or a write that needs a trial.
+    /// Returns whether the client's own task must run its command, as for a read, or a write that needs a memory check.
     pub(super) fn has_own_task(&self, shard: &Shard) -> bool {
-        self.is_read || shard.executes_alone(&self.batch) || (self.pops_many && shard.space.is_enlarging())
+        self.is_read || shard.executes_alone(&self.batch) || (self.disk_elements > 1 && shard.space.is_enlarging())
+    }
+
+    /// Returns whether the command takes much of a value on disk. `store` is `None` if busy.
+    pub(super) fn needs_memory_check(&self, store: Option<&Store>) -> bool {
+        self.disk_elements > 1 && store.is_none_or(|store| takes_much(store, &self.batch))
     }
 }
 
