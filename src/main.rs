@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use kvorum::cli::arguments::{Invocation, command};
 use kvorum::cli::terminal::{print, print_error};
 use kvorum::cli::{EXIT_ERROR, EXIT_OK, EXIT_USAGE, secrets};
+use kvorum::server::persistence::repair;
 use kvorum::server::process::{daemon, restart, runtime_files};
 
 /// jemalloc keeps fragmentation low in a long-running process. INFO and MEMORY read its statistics.
@@ -52,7 +53,7 @@ fn main() -> ExitCode {
         Invocation::Backup(options) => options.execute().map(Some),
         Invocation::Import(options) => kvorum::cli::import(options).map(with_code).map_err(Into::into),
         Invocation::Export(options) => kvorum::cli::export(options).map(with_code).map_err(Into::into),
-        Invocation::Repair(options) => kvorum::server::repair(options).map(|text| Some((text, EXIT_OK))),
+        Invocation::Repair(options) => repair::repair(options).map(|text| Some((text, EXIT_OK))),
         Invocation::Reference(reference) => {
             reference.generate(command()).map(|text| Some((text, EXIT_OK))).map_err(Into::into)
         }

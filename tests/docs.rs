@@ -1,7 +1,6 @@
 //! The pages generated from the code are up to date. `UPDATE_DOCS=1` writes them (`make docs`).
 
 mod command_facts;
-mod moved_paths;
 
 use kvorum::command::docs::commands_page;
 use kvorum::settings::settings_page;

@@ -214,20 +214,3 @@ fn the_shortcut_agrees_with_the_planner() {
     }
     assert!(shortcuts > 1000);
 }
-
-#[test]
-fn programs_written_for_0_6_find_their_items() {
-    #[expect(unused_imports, reason = "the module has no public items")]
-    use kvorum::server::connection::arrival;
-    use kvorum::stats::awaited::KeyHash;
-
-    let _: fn() -> u64 = kvorum::raft::reserved_bytes;
-    let _: fn(&[&[u8]]) -> Habit = Habit::of;
-    let _: fn(KeyHash) -> [KeyHash; 2] = KeyHash::ends;
-    let _: fn(KeyHash) -> KeyHash = KeyHash::moved;
-    let _: fn(&kvorum::stats::Counters) -> u64 = |counters| counters.hits.load(std::sync::atomic::Ordering::Relaxed);
-
-    let mut pending = PendingBatches::default();
-    pending.push_transaction(2, &[(find(b"GET").unwrap(), Db(0), [&b"GET"[..], b"key"].into_iter().collect())]);
-    assert!(pending.concern(2) && pending.begin_with_transaction());
-}

@@ -17,7 +17,7 @@ use super::StateMachine;
 use super::blocking::blocking;
 use super::copies::Absence;
 use super::direct::{Direct, Pending};
-use super::errors::stopped;
+use super::errors::{GroupError, ProposeError, SnapshotError, stopped};
 use super::lease::{Gate, Leadership};
 use super::log::{GroupLog, GroupView};
 use super::network::BusPeers;
@@ -34,10 +34,6 @@ use crate::limits::{LOG_PAYLOAD_MAX_BYTES, LOG_TAIL_KEPT_ENTRIES, PROPOSAL_QUEUE
 use crate::ordered::IntoTree;
 use crate::runtime::{self};
 use crate::types::{LogIndex, NodeId, ShardId};
-
-// Keeps the public paths of version 0.5.0 valid.
-#[doc(hidden)]
-pub use super::errors::{GroupError, ProposeError, SnapshotError};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupStatus {

@@ -116,12 +116,6 @@ pub use role::Role;
 pub use screen::Screen;
 pub use threads::start_runtime;
 
-/// Returns the bytes that raft preallocates for its queues: 0, because the queues grow on demand.
-#[doc(hidden)]
-pub fn reserved_bytes() -> u64 {
-    0
-}
-
 use crate::types::LogIndex;
 
 /// The state that a group replicates.

@@ -8,7 +8,6 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::invocation::Invocation;
-use crate::command::split_keys;
 use crate::types::slot::hashed_part;
 
 const TABLE_ENTRIES: usize = 1 << 14;
@@ -33,18 +32,6 @@ pub enum Habit {
 }
 
 impl Habit {
-    /// Returns the prediction for a request that ends with an [`Invocation`].
-    #[doc(hidden)]
-    pub fn of(args: &[&[u8]]) -> Self {
-        let Some((invocation, request)) = Invocation::split(args).filter(|(it, _)| it.is_undoable) else {
-            return Self::Stays;
-        };
-        match split_keys(request) {
-            Ok(([], _)) | Err(_) => Self::Leaves,
-            Ok((keys, _)) => Self::of_call(&invocation, keys),
-        }
-    }
-
     /// Returns the prediction for an undoable call with these declared keys.
     pub fn of_call(invocation: &Invocation<'_>, keys: &[&[u8]]) -> Self {
         HabitKey::new(invocation, keys).habit()

@@ -56,20 +56,5 @@ mod search;
 pub mod state;
 pub mod version;
 
-pub use persistence::repair::repair;
 pub use process::threads::serve;
 pub use state::Server;
-
-// Re-exports that keep the public paths of version 0.5.0 working.
-#[doc(hidden)]
-pub use access::registry;
-#[doc(hidden)]
-pub use monitoring::{logging, memory};
-#[doc(hidden)]
-pub use network::tls;
-#[doc(hidden)]
-pub use persistence::{repair, save};
-#[doc(hidden)]
-pub use process::run::run;
-#[doc(hidden)]
-pub use process::{banner, configuration, daemon, restart, run, runtime_files};

@@ -96,8 +96,6 @@ use parking_lot::RwLock;
 
 pub use apply::guard::{Moved, NOT_OWNED, Needs, SentTo, owns_keys, serves_keys};
 pub use events::Events;
-#[doc(hidden)]
-pub use events::blocked_clients::claims::QueuePosition as Turn;
 pub use events::blocked_clients::claims::{IdleClaim, PATIENCE, QueuePosition, arrival_order};
 pub use events::blocked_clients::probes::{Finding, PROBE_WAIT_MAX, Probe, Probed};
 pub use events::blocked_clients::yielding::{adds_elements, pushed_keys, sees_elements};

@@ -25,18 +25,6 @@ impl KeyHash {
     pub fn of(key: &[u8]) -> Self {
         Self(crc16(key))
     }
-
-    /// Returns the hashes by which a node of version 0.6.0 names the key's left and right end.
-    #[doc(hidden)]
-    pub fn ends(self) -> [Self; 2] {
-        [Self(self.0 ^ 0x5555), Self(self.0 ^ 0xaaaa)]
-    }
-
-    /// Returns the hash by which a node of version 0.6.0 says that a client moves the key's elements.
-    #[doc(hidden)]
-    pub fn moved(self) -> Self {
-        Self(!self.0)
-    }
 }
 
 #[derive(Default)]

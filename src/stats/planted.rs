@@ -50,6 +50,8 @@ bugs! {
     RepeatLostWrite = "REPEAT-LOST-WRITE",
     /// A write whose reply was lost gets an error, and may still be executed later.
     NoFence = "NO-FENCE",
+    /// Writes are retried although their clients have disconnected.
+    Resend = "RESEND",
 }
 
 impl Bug {
@@ -57,10 +59,6 @@ impl Bug {
         NAMES.iter().find(|(_, known)| name.eq_ignore_ascii_case(known.as_bytes())).map(|(bug, _)| *bug)
     }
 }
-
-/// The bit and name of a bug that retries writes although their clients have disconnected. It is not a variant of
-/// [`Bug`], because a new variant would break that public, exhaustive enum.
-const RESEND: (u32, &str) = (1 << 31, "RESEND");
 
 /// The bugs that are planted in this process. Only a restart removes them.
 #[derive(Default)]
@@ -76,19 +74,9 @@ impl PlantedBugs {
         self.0.load(Relaxed) & (1 << bug as u32) != 0
     }
 
-    /// Plants [`RESEND`] if `name` is its name, and returns whether it is.
-    pub(crate) fn plant_resend(&self, name: &[u8]) -> bool {
-        name.eq_ignore_ascii_case(RESEND.1.as_bytes()).then(|| self.0.fetch_or(RESEND.0, Relaxed)).is_some()
-    }
-
-    #[inline]
-    pub(crate) fn resends(&self) -> bool {
-        self.0.load(Relaxed) & RESEND.0 != 0
-    }
-
     /// Returns the names of the planted bugs, separated by commas.
     pub fn names(&self) -> String {
         let names = NAMES.iter().filter(|(bug, _)| self.has(*bug)).map(|(_, name)| *name);
-        names.chain(self.resends().then_some(RESEND.1)).collect::<Vec<_>>().join(",")
+        names.collect::<Vec<_>>().join(",")
     }
 }

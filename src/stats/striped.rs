@@ -1,7 +1,7 @@
 //! A counter that many threads add to without contending for one cache line.
 
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 /// Threads beyond this number share stripes.
 pub(super) const STRIPES: usize = 16;
@@ -31,13 +31,7 @@ impl StripedCounter {
     }
 
     pub fn sum(&self) -> u64 {
-        self.load(Relaxed)
-    }
-
-    /// Like `sum`, for callers that treat the counter as an `AtomicU64`.
-    #[doc(hidden)]
-    pub fn load(&self, order: Ordering) -> u64 {
-        self.0.iter().fold(0, |sum, stripe| sum.wrapping_add(stripe.0.load(order)))
+        self.0.iter().fold(0, |sum, stripe| sum.wrapping_add(stripe.0.load(Relaxed)))
     }
 
     pub fn reset(&self) {

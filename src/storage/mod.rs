@@ -193,7 +193,6 @@ pub trait Engine:
     /// Returns the string at a key, or `WrongType` if the key holds another kind.
     fn string(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<StringValue<'_>>>;
     /// Like `string`, but returns a view that reads only the requested parts of a long string.
-    #[doc(hidden)]
     fn read_string(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<strings::StringRead<'_>>> {
         Ok(self.string(at, now)?.map(|value| strings::StringRead::Whole(value.into_bytes())))
     }
@@ -225,7 +224,6 @@ pub trait Engine:
         self.edit_string(at, now, edit)
     }
     /// Like `edit_string`, for a list of patches. An engine that stores a string in pages rewrites only those patched.
-    #[doc(hidden)]
     fn write_string(&mut self, at: Address<'_>, now: UnixMs, patches: &[strings::Patch<'_>]) -> StorageResult<()> {
         let ranges: smallvec::SmallVec<[_; 4]> = patches.iter().map(|&(start, it)| start..start + it.len()).collect();
         self.patch_string(at, now, &ranges, &mut |bytes| patches.iter().for_each(|&it| strings::apply(bytes, it)))

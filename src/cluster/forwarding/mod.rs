@@ -23,9 +23,6 @@ pub(super) use call::connect;
 pub use client::{execute, execute_at, reroute};
 pub(crate) use confirm::confirm;
 pub use server::must_flush_messages;
-// Re-exported to keep a public path of version 0.5.0.
-#[doc(hidden)]
-pub use state::ForwardingState;
 
 use super::node::ClusterNode;
 use crate::runtime::spawn_on;

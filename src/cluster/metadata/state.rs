@@ -40,7 +40,7 @@ use std::sync::{Arc, LazyLock};
 use super::keyspace_records;
 use super::owners::{Claims, Owners};
 use super::records::{
-    Endpoint, ImportRecord, Job, JobKind, JobState, MoveRecord, NodeDetails, NodeRecord, Reason, RestoreRecord,
+    Endpoint, ImportRecord, Job, JobKind, JobState, Map, MoveRecord, NodeDetails, NodeRecord, Reason, RestoreRecord,
     ShardCount, ShardRecord, Sharding,
 };
 use super::ring::Ring;
@@ -51,10 +51,6 @@ use crate::limits::SHARDS_MAX;
 use crate::ordered::{ColdSort, IntoTree};
 use crate::storage::KeyspaceRules;
 use crate::types::{NodeId, ShardId};
-
-// Re-exported to keep a public path of version 0.5.0.
-#[doc(hidden)]
-pub use super::records::Map;
 
 /// Values to set (`Some`) and names to remove (`None`).
 pub type Changes = Vec<(String, Option<Vec<u8>>)>;

@@ -9,7 +9,6 @@ pub use crate::command::error::OUT_OF_MEMORY;
 use crate::datadir::DataDirError;
 use crate::level::UnknownLevel;
 use crate::raft::MembershipError;
-use crate::resp::error_kind::ErrorKind;
 pub use crate::resp::error_kind::{NO_LEADER, REPLIES_OVER_LIMIT, REPLY_TOO_LONG};
 use crate::storage::StorageError;
 
@@ -62,11 +61,6 @@ pub(in crate::cluster) const LOST_READ: &str = "CLUSTERDOWN The shard's leader w
 /// The error for reads that panicked on the leader. They are not retried, because another leader would panic too.
 pub(in crate::cluster) const PANICKED: &str =
     "ERR the command failed with an internal error; see the log of the shard's leader";
-
-/// Returns whether an error replaces the reply of a command that was executed.
-pub fn says_executed(error: &str) -> bool {
-    ErrorKind::of(error) == ErrorKind::ReplyTooLong
-}
 
 pub const UNKNOWN: &str =
     "ERR outcome unknown: the connection to the shard's leader was lost; the command may or may not be executed";

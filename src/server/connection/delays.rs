@@ -14,6 +14,7 @@ use crate::cluster::node::router::Router;
 use crate::limits::REQUEST_DELAYED_AFTER;
 use crate::server::Server;
 use crate::shard::Requester;
+use crate::stats::planted::Bug;
 
 pub(super) struct DelayWatch<'a> {
     server: &'a Server,
@@ -43,7 +44,7 @@ impl<'a> DelayWatch<'a> {
         let now_us = clock::steady_us();
         self.requester.begin(now_us);
         outage::note_time(now_us);
-        if self.server.counters.planted.resends() {
+        if self.server.counters.planted.has(Bug::Resend) {
             self.requester.make_unstoppable();
         }
         // If this process has stalled, the requests may have waited in the socket for longer than the client's timeout.

@@ -25,7 +25,3 @@ pub mod stream;
 pub(in crate::server) mod tracking;
 pub mod waiter;
 mod waiting;
-
-/// Empty, and kept only because its path was public. `runtime` keeps connections in their order of arrival.
-#[doc(hidden)]
-pub mod arrival {}

@@ -9,9 +9,6 @@ use parking_lot::Mutex;
 use crate::script::Libraries;
 use crate::shard::Feed;
 
-#[doc(hidden)]
-pub use ReplicaOptions as Wishes;
-
 #[derive(Clone, Copy, Default)]
 pub struct ReplicaOptions {
     /// The port on which the replica serves its own clients.

@@ -31,7 +31,3 @@ mod settings;
 mod slot_scan;
 pub mod transact;
 pub mod transaction;
-
-// Keeps a public path of version 0.6.0 working.
-#[doc(hidden)]
-pub use execute::scatter as gather;

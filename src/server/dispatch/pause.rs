@@ -17,7 +17,7 @@ use crate::types::UnixMs;
 
 /// The commands that `CLIENT PAUSE` blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PauseMode {
+pub(crate) enum PauseMode {
     Write,
     All,
 }

@@ -191,11 +191,6 @@ impl PendingBatches {
         &mut self.parts[index]
     }
 
-    #[doc(hidden)]
-    pub fn push_transaction(&mut self, position: usize, commands: &[(&'static CommandSpec, Db, Args<'_>)]) {
-        self.push_block(Place::Shard(position), commands);
-    }
-
     pub(super) fn push_block(
         &mut self,
         place: Place,

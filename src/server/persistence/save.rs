@@ -33,6 +33,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use tokio::sync::mpsc;
 
 use self::contents::{Unportable, write_file, write_stream};
+use self::error::SaveError;
 use self::images::{Images, Scope};
 use self::ownership::RdbFiles;
 use self::state::Occasion;
@@ -45,10 +46,6 @@ use crate::server::connection::redis_replica::ReplicaOptions;
 use crate::settings::Setting;
 use crate::shard::Feed;
 use crate::storage::rdb::Dialect;
-
-// Re-exports that keep the public paths of version 0.5.0 working.
-#[doc(hidden)]
-pub use self::{error::SaveError, state::Saves};
 
 impl Server {
     fn changes(&self) -> u64 {

@@ -14,10 +14,3 @@ pub(super) mod signals;
 pub(super) mod supervisor;
 pub mod threads;
 mod upgrade;
-
-// Re-exports that keep the public paths of version 0.5.0 working.
-#[doc(hidden)]
-pub use crate::server::{
-    dispatch::pause::PauseMode,
-    state::{Data, HotLimits, OutputLimit, Server},
-};

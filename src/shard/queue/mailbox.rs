@@ -64,12 +64,8 @@ impl Mailbox {
         Arc::default()
     }
 
-    /// Creates a mailbox for a forwarded batch. It collects entries for the command logs of the client's node.
-    pub fn with_relay() -> Arc<Self> {
-        Arc::new(Self { relay: Some(OnceLock::new()), ..Self::default() })
-    }
-
-    /// Creates a mailbox for a batch that arrived on a bus connection, optionally [with a relay](Self::with_relay).
+    /// Creates a mailbox for a batch that arrived on a bus connection. With a relay, it collects entries for the
+    /// command logs of the client's node.
     pub fn of_connection(has_ended: Arc<watch::Sender<bool>>, has_relay: bool) -> Arc<Self> {
         Arc::new(Self { relay: has_relay.then(OnceLock::new), sender_has_left: Some(has_ended), ..Self::default() })
     }
@@ -132,7 +128,7 @@ impl Mailbox {
         self.lost.swap(0, Ordering::Relaxed).checked_sub(1).map(LogIndex)
     }
 
-    /// Removes and returns the [collected](Self::with_relay) command log entries.
+    /// Removes and returns the [collected](Self::of_connection) command log entries.
     pub fn take_relayed(&self) -> VecDeque<Relayed> {
         let relay = self.relay.as_ref().and_then(OnceLock::get);
         relay.map(|relay| std::mem::take(&mut *relay.lock())).unwrap_or_default()

@@ -70,10 +70,6 @@ pub(super) fn panic(call: &mut Call<'_>) -> Executed {
 /// A panic tied to a key is recorded in the log entries that this node proposes, so it also happens on every replica
 /// and in every replay.
 pub(super) fn plant(call: &mut Call<'_>) -> Executed {
-    if call.server.counters.planted.plant_resend(call.args[2]) {
-        tracing::error!(bug = "Resend", "DEBUG PLANT: injected a bug into this node");
-        return call.ok();
-    }
     let (bug, key) = (Bug::named(call.args[2]).ok_or(SYNTAX)?, call.args.get(3).copied());
     if key.is_none() && matches!(bug, Bug::Panic | Bug::PanicHalfWay | Bug::PanicExpiry) {
         return Err(SYNTAX);

@@ -3,7 +3,7 @@
 mod all_slots;
 mod alone;
 mod batch;
-pub mod scatter;
+pub(super) mod scatter;
 
 use super::dispatcher::{Dispatcher, Outcome};
 use super::plan::{self, Footprint, Plan, Reach};
