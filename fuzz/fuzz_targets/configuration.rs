@@ -3,11 +3,11 @@
 
 #![no_main]
 
-use kvorum_fuzz::configuration::{BYTE_ORDER_MARK, lines, quote, words};
+use kvorum_fuzz::configuration::{lines, quote, words};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|text: &[u8]| {
-    assert_eq!(lines(text).collect::<Vec<_>>().concat(), text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text));
+    assert_eq!(lines(text).collect::<Vec<_>>().concat(), text);
     for line in lines(text) {
         let Ok(found) = words(line) else { continue };
         assert!(found.iter().map(Vec::len).sum::<usize>() <= line.len());

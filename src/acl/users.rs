@@ -36,7 +36,6 @@ impl Users {
 
     /// Parses only the users that an ACL file names, so the result may lack the default user.
     pub(super) fn parse_named(text: &[u8], channels: Channels) -> Result<Self, AclError> {
-        let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
         let mut named = Self(BTreeMap::new());
         for (number, line) in (1..).zip(text.split(|&byte| byte == b'\n')) {
             named.add_line(line, channels).map_err(|why| AclError::Line { number, why })?;

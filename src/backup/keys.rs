@@ -4,7 +4,7 @@
 //! encrypted with AES-256-GCM, using the block number as the nonce. An empty final block is authenticated too, so
 //! truncation is detected.
 
-use std::io::{self, Read};
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -14,13 +14,13 @@ use ring::hmac;
 use ring::rand::{SecureRandom, SystemRandom};
 
 use super::error::{ArchiveError, Result};
+use crate::disk::text;
 
 pub(super) const TAG_BYTES: usize = 16;
 pub(super) const KEY_ID_BYTES: usize = 8;
 /// Length of a *seal*: the key ID followed by the salt.
 pub(super) const SEAL_BYTES: usize = KEY_ID_BYTES + 32;
 const KEY_MIN_BYTES: usize = 32;
-const FILE_MAX_BYTES: usize = 64 << 10;
 
 /// The operator's keys. The first encrypts new objects; without any, objects are written unencrypted.
 #[derive(Clone, Default)]
@@ -39,7 +39,7 @@ fn key_id(key: &str) -> Vec<u8> {
 
 /// Formats the key ID at the start of a seal for operators. It does not reveal the key.
 pub(super) fn format_key_id(seal: &[u8]) -> String {
-    seal.iter().take(KEY_ID_BYTES).map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(&seal[..seal.len().min(KEY_ID_BYTES)])
 }
 
 impl Keys {
@@ -58,18 +58,15 @@ impl Keys {
                 path.display()
             ))
         };
-        let text = std::fs::File::open(path).and_then(|file| io::read_to_string(file.take(FILE_MAX_BYTES as u64 + 1)));
-        Self::parse(&text.map_err(|error| refuse(&error))?).map_err(|why| refuse(&why))
+        Self::parse(&text::read_secret(path).map_err(|error| refuse(&error))?).map_err(|why| refuse(&why))
     }
 
     pub(super) fn parse(text: &str) -> Result<Self, &'static str> {
-        let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
+        let lines = text.lines().map(str::trim);
         let keys: Arc<[String]> =
             lines.filter(|it| !it.is_empty() && !it.starts_with('#')).map(str::to_owned).collect();
         let is_key = |key: &String| key.len() >= KEY_MIN_BYTES && key.bytes().all(|byte| byte.is_ascii_graphic());
-        if text.len() > FILE_MAX_BYTES {
-            Err("it is larger than 64 KiB")
-        } else if keys.is_empty() || !keys.iter().all(is_key) {
+        if keys.is_empty() || !keys.iter().all(is_key) {
             Err("each line must be a key of at least 32 ASCII characters without spaces")
         } else {
             Ok(Self(keys))

@@ -24,9 +24,6 @@ pub use verify::{Authorities, Names, check_server};
 use x509_cert::der::Decode;
 use x509_cert::{Certificate, Version};
 
-/// The maximum size of a PEM file. A bundle of all public CAs has a few hundred kilobytes.
-const FILE_MAX_BYTES: u64 = 16 << 20;
-
 /// The name of a setting or option, and the file that it specifies.
 #[derive(Clone, Copy, Debug)]
 pub struct Source<'a>(pub &'static str, pub &'a Path);
@@ -50,17 +47,11 @@ pub struct FileError {
 enum Problem {
     #[error("{0}")]
     Unreadable(std::io::Error),
-    #[error("the file is larger than {} MiB", FILE_MAX_BYTES >> 20)]
-    TooLarge,
-    #[error("the file is in DER or PKCS#12 format; convert it to PEM with 'openssl x509', 'pkey' or 'pkcs12'")]
-    Binary,
-    #[error("the file is encoded in UTF-16; save it as UTF-8")]
-    Utf16,
     #[error("a PEM section is truncated or damaged")]
     Damaged,
-    #[error("the file contains no certificate")]
+    #[error("the file contains no certificate in PEM format")]
     NoCertificate,
-    #[error("the file contains no private key in PKCS#8, PKCS#1 or SEC1 format")]
+    #[error("the file contains no private key in PEM format (PKCS#8, PKCS#1 or SEC1)")]
     NoKey,
     #[error("encrypted private keys are not supported; decrypt it with 'openssl pkey -in FILE -out NEW'")]
     EncryptedKey,

@@ -1,7 +1,5 @@
 //! Reads PEM files, tolerating OpenSSL's section variants and byte order marks.
 
-use std::fs::File;
-use std::io::Read;
 use std::path::Path;
 
 use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
@@ -9,8 +7,11 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use x509_cert::der::asn1::{AnyRef, ObjectIdentifier};
 use x509_cert::der::{self, Decode, Reader, SliceReader};
 
-use super::{FILE_MAX_BYTES, Problem};
+use super::Problem;
+use crate::disk::text;
 
+/// The maximum size of a PEM file. A bundle of all public CAs has a few hundred kilobytes.
+const FILE_MAX_BYTES: usize = 16 << 20;
 const ANY_PURPOSE: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.37.0");
 const SEQUENCE_TAG: u8 = 0x30;
 const REJECTED_TAG: u8 = 0xa0;
@@ -93,14 +94,6 @@ fn damage(text: &str) -> Problem {
 
 /// Reads a file as text, and removes all byte order marks. Concatenated files may have several.
 fn read(path: &Path) -> Result<String, Problem> {
-    let mut bytes = Vec::new();
-    File::open(path)
-        .and_then(|file| file.take(FILE_MAX_BYTES + 1).read_to_end(&mut bytes))
-        .map_err(Problem::Unreadable)?;
-    match bytes.as_slice() {
-        all if all.len() as u64 > FILE_MAX_BYTES => Err(Problem::TooLarge),
-        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => Err(Problem::Utf16),
-        all @ [SEQUENCE_TAG, ..] if str::from_utf8(all).is_err() => Err(Problem::Binary),
-        all => Ok(String::from_utf8_lossy(all).replace('\u{feff}', "")),
-    }
+    let bytes = text::read_file(path, FILE_MAX_BYTES).map_err(Problem::Unreadable)?;
+    Ok(String::from_utf8_lossy(&bytes).replace('\u{feff}', ""))
 }

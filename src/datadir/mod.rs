@@ -532,11 +532,7 @@ fn is_hex(text: &str, digits: usize) -> bool {
 pub fn random_id() -> io::Result<String> {
     let mut bytes = [0; NODE_ID_DIGITS / 2];
     File::open("/dev/urandom")?.read_exact(&mut bytes)?;
-    let mut id = String::with_capacity(NODE_ID_DIGITS);
-    for byte in bytes {
-        write!(id, "{byte:02x}").expect("writing to a string does not fail");
-    }
-    Ok(id)
+    Ok(hex::encode(bytes))
 }
 
 /// Returns the trimmed content of a file, or `None` if it does not exist.

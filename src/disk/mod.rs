@@ -17,6 +17,7 @@ mod locked_file;
 pub mod own_files;
 mod readers;
 mod reserve;
+pub mod text;
 #[allow(unsafe_code, reason = "a system call that rustix lacks; see the module")]
 mod usage;
 

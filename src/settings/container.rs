@@ -1,12 +1,10 @@
 //! Defaults that come from a container: its memory limit, and a password in a mounted file or the environment.
 
-use std::fs::File;
-
 use super::error::{LoadError, Place, excerpt};
 use super::loader::Loader;
-use super::redis::read_bounded;
 use super::spec::Value;
 use super::table::Setting;
+use crate::disk::text;
 
 /// The caches that `maxmemory` does not count, each with its maximum percentage of the container's limit.
 const CACHE_PERCENTS: [(Setting, u64); 2] = [(Setting::LsmBlockCacheBytes, 10), (Setting::LsmWriteBufferBytes, 5)];
@@ -69,10 +67,9 @@ impl Loader {
             value: excerpt(&name),
             reason,
         };
-        let bytes = File::open(self.settings.path(Setting::RequirepassFile)).and_then(read_bounded);
-        let bytes = bytes.map_err(|error| refuse(error.to_string()))?;
-        let text = String::from_utf8(bytes).map_err(|_| refuse("the file is not UTF-8 text".to_owned()))?;
-        let password = text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']);
+        let text = text::read_secret(&self.settings.path(Setting::RequirepassFile));
+        let text = text.map_err(|error| refuse(error.to_string()))?;
+        let password = text.trim_end_matches(['\r', '\n']);
         if password.is_empty() || password.contains('\n') {
             return Err(refuse("the file must hold one line, the password".to_owned()));
         }

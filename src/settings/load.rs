@@ -1,17 +1,17 @@
 //! Loads the settings from configuration files, stdin and the command line.
 
-use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use super::error::{LoadError, Place};
 use super::loader::Loader;
-use super::redis::{self, read_bounded, syntax};
+use super::redis::{self, TEXT_MAX_BYTES, syntax};
 use super::spec::Value;
 use super::store::Settings;
 use super::table::Setting;
 use super::toml::TomlFile;
 use crate::datadir::{DataDir, data_directories};
+use crate::disk::text;
 
 const STANDARD_INPUT: &str = "standard input";
 
@@ -100,7 +100,7 @@ fn join_lists(flags: &[Flag]) -> Vec<Flag> {
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, LoadError> {
-    File::open(path).and_then(read_bounded).map_err(unreadable(path))
+    text::read_file(path, TEXT_MAX_BYTES).map_err(unreadable(path))
 }
 
 fn unreadable(path: &Path) -> impl Fn(io::Error) -> LoadError {
@@ -121,7 +121,7 @@ impl Settings {
 
         let input_name = Path::new(STANDARD_INPUT);
         let file = sources.file.as_deref().map(read).transpose()?;
-        let input = sources.reads_standard_input.then(|| read_bounded(io::stdin()));
+        let input = sources.reads_standard_input.then(|| text::read(io::stdin(), TEXT_MAX_BYTES));
         let input = input.transpose().map_err(unreadable(input_name))?;
         let mut texts = Vec::new();
         if let Some((path, text)) = sources.file.as_deref().zip(file.as_deref()) {

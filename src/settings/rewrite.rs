@@ -16,11 +16,12 @@ use toml_edit::{DocumentMut, Item, Value as TomlValue};
 
 use super::bytes;
 use super::error::RewriteError;
-use super::redis::read_bounded;
+use super::redis::TEXT_MAX_BYTES;
 use super::spec::{Kind, Value};
 use super::store::Settings;
 use super::table::{SETTINGS, Setting};
 use super::toml::text_of;
+use crate::disk::text;
 
 impl Settings {
     pub fn rewrite_config_file(&self) -> Result<(), RewriteError> {
@@ -35,7 +36,7 @@ impl Settings {
         if fs::metadata(path).is_ok_and(|metadata| !metadata.is_file()) {
             return Err(io::Error::other("it is not a regular file").into());
         }
-        let text = match File::open(path).and_then(read_bounded) {
+        let text = match text::read_file(path, TEXT_MAX_BYTES) {
             Ok(text) => text,
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             Err(error) => return Err(error.into()),

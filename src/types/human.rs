@@ -25,9 +25,11 @@ pub fn duration(seconds: f64) -> String {
 pub fn table<const N: usize>(head: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
     let rows = rows.map(|row| row.map(|cell| super::text::one_line(cell).to_string()));
     let rows: Vec<[String; N]> = [head.map(str::to_owned)].into_iter().chain(rows).collect();
-    let widths: [usize; N] = std::array::from_fn(|column| rows.iter().map(|row| row[column].len()).max().unwrap_or(0));
+    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
+    let widths: [usize; N] = std::array::from_fn(width);
     let line = |row: &[String; N]| {
-        let cells = row.iter().zip(widths).map(|(cell, width)| cell.clone() + &" ".repeat(width - cell.len() + 2));
+        let pad = |(cell, width): (&String, usize)| cell.clone() + &" ".repeat(width - cell.chars().count() + 2);
+        let cells = row.iter().zip(widths).map(pad);
         cells.collect::<String>().trim_end().to_owned() + "\n"
     };
     rows.iter().map(line).collect()
@@ -41,5 +43,11 @@ mod tests {
     fn quantities_for_people() {
         assert_eq!((bytes(1023), bytes(1536)), ("1023 B".to_owned(), "1.5 KiB".to_owned()));
         assert_eq!((duration(59.6), duration(3_725.0)), ("1:00".to_owned(), "1:02:05".to_owned()));
+    }
+
+    #[test]
+    fn columns_are_aligned_by_characters() {
+        let rows = [["Zürich", "1"], ["Oslo", "2"]].map(|row| row.map(str::to_owned));
+        assert_eq!(table(["site", "id"], rows.into_iter()), "site    id\nZürich  1\nOslo    2\n");
     }
 }

@@ -138,8 +138,8 @@ def test_files_that_cannot_be_used_are_refused_with_the_cause(server):
         ("self.pem", "legacy.key", "legacy.key: encrypted"),
         ("self.pem", "other.key", "their public keys differ"),
         ("self.pem", "self.pem", "no private key"),
-        ("self.der", "self.key", "self.der: the file is in DER"),
-        ("utf16.pem", "self.key", "UTF-16"),
+        ("self.der", "self.key", "self.der: the file contains no certificate in PEM format"),
+        ("utf16.pem", "self.key", "utf16.pem: the file contains no certificate in PEM format"),
         ("cut.pem", "self.key", "truncated"),
         ("v1.pem", "self.key", "v1.pem: X.509 version 1"),
     ]:

@@ -218,6 +218,17 @@ def test_the_password_comes_from_a_file_and_stays_there(server, tmp_path):
     assert "sesame" not in config.read_text()
 
 
+def test_a_byte_order_mark_is_no_part_of_the_cluster_secret(cluster, tmp_path):
+    made = cluster(nodes=2, replicas=2, start=False)
+    for node, mark in zip(made.nodes, ["\ufeff", ""], strict=True):
+        (file := tmp_path / f"secret-{len(mark)}").write_text(f"{mark}known-to-every-node\r\n")
+        node.settings["cluster-secret-file"] = file
+    made.start().wait_healthy()
+    first, second = made.nodes
+    first.call("SET", "key", "value")
+    assert second.call("GET", "key") == b"value"
+
+
 @pytest.mark.root
 @pytest.mark.parametrize(
     ("limit", "settings", "expected"),

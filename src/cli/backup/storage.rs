@@ -12,6 +12,7 @@ use super::orders;
 use crate::backup::{Access, Archive, Credentials, Keys};
 use crate::cli::Node;
 use crate::cli::pipeline::Pipeline;
+use crate::disk::text;
 use crate::runtime::start_threads;
 
 const THREADS: usize = 2;
@@ -119,8 +120,8 @@ impl Storage {
 }
 
 fn read_secret(path: &Path) -> anyhow::Result<String> {
-    let text = std::fs::read_to_string(path).map_err(|error| anyhow!("{}: {error}", path.display()))?;
-    let secret = text.trim_start_matches('\u{feff}').trim();
+    let text = text::read_secret(path).map_err(|error| anyhow!("{}: {error}", path.display()))?;
+    let secret = text.trim();
     (!secret.is_empty()).then(|| secret.to_owned()).with_context(|| format!("{} is empty", path.display()))
 }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::backup::{Access, Archive, ArchiveError, Credentials, Keys};
+use crate::disk::text;
 use crate::settings::{Setting, Settings, minute_of_day};
 
 #[derive(Clone, Debug)]
@@ -28,7 +29,7 @@ pub struct Configured {
 /// Why the settings cannot be used. No message contains a secret.
 #[derive(Debug, thiserror::Error)]
 pub enum OptionsError {
-    #[error("backup-url requires 'appendonly yes'")]
+    #[error("backup-url requires 'appendonly yes' or save points")]
     NotDurable,
     #[error("backup-full-at requires a backup-full-interval above 0")]
     NoSchedule,
@@ -137,13 +138,13 @@ fn key(settings: &Settings, value: Setting, file: Setting) -> Result<Option<Stri
     }
     let path = settings.path(file);
     let unreadable = |why| OptionsError::File { name, path: path.display().to_string(), why };
-    let key = word(name, &std::fs::read_to_string(&path).map_err(unreadable)?)?;
+    let key = word(name, &text::read_secret(&path).map_err(unreadable)?)?;
     key.map(Some).ok_or_else(|| unreadable(std::io::Error::other("the file is empty")))
 }
 
-/// Strips a byte order mark and surrounding whitespace from a key. Returns `None` if nothing is left.
+/// Strips surrounding whitespace from a key. Returns `None` if nothing is left.
 fn word(name: &'static str, text: &str) -> Result<Option<String>, OptionsError> {
-    let word = text.trim_start_matches('\u{feff}').trim();
+    let word = text.trim();
     if !word.bytes().all(|byte| byte.is_ascii_graphic()) {
         return Err(OptionsError::BadKey(name));
     }

@@ -5,6 +5,7 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use anyhow::Context as _;
 
 use crate::bus::{Secrets, Tls};
+use crate::disk::text;
 use crate::settings::{Setting, Settings, cluster_secret};
 
 /// The file in the data directory that holds the secret if no setting provides one.
@@ -102,7 +103,7 @@ fn load_secrets(settings: &Settings) -> anyhow::Result<Secrets> {
         return Ok(Secrets::new(text.split_whitespace()));
     }
     anyhow::ensure!(text.is_empty(), "cluster-secret and cluster-secret-file are both set: set only one of them");
-    let text = std::fs::read_to_string(&*path).with_context(|| format!("cluster-secret-file {path}"))?;
+    let text = text::read_secret(path.as_ref()).with_context(|| format!("cluster-secret-file {path}"))?;
     let text =
         cluster_secret("", &text).map_err(|reason| anyhow::anyhow!("the secret in {path} cannot be used: {reason}"))?;
     anyhow::ensure!(!text.is_empty(), "there is no secret in {path} (setting cluster-secret-file)");

@@ -14,6 +14,7 @@ use crate::cluster::shared::own_users::log_outdated;
 use crate::cluster::shared::users::SharedUsers;
 use crate::command::find;
 use crate::datadir::{self, data_directories};
+use crate::disk::text;
 use crate::level::Level;
 use crate::ordered::IntoTree;
 use crate::pubsub::Subscription::{Channel, Pattern, ShardChannel};
@@ -50,7 +51,7 @@ pub(in crate::server) fn read_declared(settings: &Settings) -> Result<Declared, 
     let lines = settings.string(Setting::Users);
     let (origin, text) = match acl_file(settings) {
         None => ("setting users".to_owned(), Ok(lines.as_bytes().to_vec())),
-        Some(path) if lines.is_empty() => (format!("ACL file {}", path.display()), std::fs::read(path)),
+        Some(path) if lines.is_empty() => (format!("ACL file {}", path.display()), text::read_file(&path, usize::MAX)),
         Some(_) => return Err(UsersError::TwoSources),
     };
     let text = text.map_err(|cause| UsersError::Unreadable { origin: origin.clone(), cause })?;

@@ -2,31 +2,22 @@
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
-use std::io::{self, Read};
+use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use crate::disk::text;
 use crate::ordered::ColdSort;
 use crate::types::glob;
 
 /// Maximum size of one configuration file, and of all included files together.
-const TEXT_MAX_BYTES: usize = 16 << 20;
+pub(in crate::settings) const TEXT_MAX_BYTES: usize = 16 << 20;
 const DEPTH_MAX: usize = 16;
 /// Maximum number of included files. A file that is included twice counts twice.
 const FILES_MAX: usize = 4096;
 /// Maximum number of directory entries that all wildcards together may examine.
 const ENTRIES_MAX: usize = 100_000;
-
-/// Reads a file or a pipe to its end. Fails if it exceeds `TEXT_MAX_BYTES`.
-pub(in crate::settings) fn read_bounded(source: impl Read) -> io::Result<Vec<u8>> {
-    let mut text = Vec::new();
-    source.take(TEXT_MAX_BYTES as u64 + 1).read_to_end(&mut text)?;
-    if text.len() > TEXT_MAX_BYTES {
-        return Err(io::Error::other(format!("it is larger than the limit of {} MiB", TEXT_MAX_BYTES >> 20)));
-    }
-    Ok(text)
-}
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum IncludeError {
@@ -113,7 +104,7 @@ impl Includes {
         }
         self.open.push(identity);
         self.files += 1;
-        let text = read_bounded(file)?;
+        let text = text::read(file, TEXT_MAX_BYTES)?;
         self.bytes += text.len();
         match () {
             () if self.open.len() > DEPTH_MAX => Err(IncludeError::Depth),

@@ -7,7 +7,7 @@ pub mod syntax;
 
 pub(super) use directives::Progress;
 pub use directives::Rename;
-pub(super) use include::read_bounded;
+pub(super) use include::TEXT_MAX_BYTES;
 
 use super::table::Setting;
 

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use super::directives::user_line;
-use super::syntax::{self, BYTE_ORDER_MARK, quote};
+use super::syntax::{self, quote};
 use crate::ordered::{IntoTree, VecMap};
 use crate::settings::bytes;
 use crate::settings::error::RewriteError;
@@ -90,8 +90,7 @@ impl Settings {
                 }
             }
         }
-        let mark = if text.starts_with(BYTE_ORDER_MARK) { BYTE_ORDER_MARK } else { &[] };
-        Ok([mark, &draft.text()].concat())
+        Ok(draft.text())
     }
 
     /// Keeps the lines of unchanged users, and replaces the others. Fails if a user from an included file has changed,

@@ -6,21 +6,18 @@
 
 use crate::types::words::split_words;
 
-/// The byte order mark that some editors put before UTF-8.
-pub const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SyntaxError {
     #[error("unbalanced quotes: a quote must be closed, and a space must follow the closing quote")]
     Quotes,
     /// Rejected, because Redis would silently drop the rest of the line.
-    #[error("the line contains a NUL byte; if the file is UTF-16, convert it to UTF-8")]
+    #[error("the line contains a NUL byte")]
     Nul,
 }
 
-/// Splits a file into lines with their line endings, skipping a byte order mark.
+/// Splits a file into lines with their line endings.
 pub fn lines(text: &[u8]) -> impl Iterator<Item = &[u8]> {
-    text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text).split_inclusive(|&byte| byte == b'\n')
+    text.split_inclusive(|&byte| byte == b'\n')
 }
 
 /// Splits a line into words. A comment has none.

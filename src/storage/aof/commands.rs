@@ -2,7 +2,7 @@
 
 use std::io::{self, BufRead, Read};
 
-use super::strip_byte_order_mark;
+use crate::disk::text::without_byte_order_mark;
 use crate::limits::{BULK_MAX_BYTES_MAX, MULTIBULK_MAX_ARGS};
 use crate::types::number::parse_i64;
 
@@ -110,7 +110,7 @@ impl<R: BufRead> CommandReader<R> {
             return Err(AofError::Damaged { reason: "a line is longer than 64 KiB", offset });
         }
         if offset == 0 {
-            self.line = strip_byte_order_mark(&self.line).to_vec();
+            self.line = without_byte_order_mark(&self.line).to_vec();
         }
         Ok(())
     }

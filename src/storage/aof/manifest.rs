@@ -6,7 +6,7 @@
 //! file appendonly.aof.2.incr.aof seq 2 type i          later writes, in sequence order
 //! ```
 
-use super::strip_byte_order_mark;
+use crate::disk::text::without_byte_order_mark;
 use crate::types::number::parse_i64;
 
 pub const MAX_BYTES: usize = 1 << 20;
@@ -26,7 +26,7 @@ pub fn parse(text: &[u8]) -> Result<Vec<Vec<u8>>, ManifestError> {
     if text.len() > MAX_BYTES {
         return Err(ManifestError::TooLarge);
     }
-    let text = strip_byte_order_mark(text);
+    let text = without_byte_order_mark(text);
     if text.trim_ascii().is_empty() {
         return Err(ManifestError::Empty);
     }

@@ -16,8 +16,7 @@ use std::path::Path;
 
 pub use commands::{AofError, Command, CommandReader};
 
-/// The UTF-8 byte order mark, which a text editor may have added.
-const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
+use crate::disk::text::without_byte_order_mark;
 
 /// Returns whether an auxiliary field marks an RDB file as the base of a multi-part AOF (Redis 7 and later).
 pub fn marks_base(name: &[u8], value: &[u8]) -> bool {
@@ -38,9 +37,5 @@ pub fn has_part_name(path: &Path) -> bool {
 
 /// Returns whether the bytes start with a command or an annotation.
 pub fn has_text_start(bytes: &[u8]) -> bool {
-    matches!(strip_byte_order_mark(bytes), [b'*', b'1'..=b'9', ..] | [b'#', ..])
-}
-
-fn strip_byte_order_mark(bytes: &[u8]) -> &[u8] {
-    bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(bytes)
+    matches!(without_byte_order_mark(bytes), [b'*', b'1'..=b'9', ..] | [b'#', ..])
 }

@@ -86,20 +86,12 @@ impl Keys {
     }
 }
 
-fn hex(digest: &[u8]) -> String {
-    digest.iter().fold(String::new(), |mut text, byte| {
-        // Writing to a string cannot fail.
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
-}
-
 /// `DEBUG DIGEST`: a digest of all data. Each shard's leader scans its keys on a blocking thread.
 pub(super) fn digest(call: &mut Call<'_>) -> Executed {
     let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
     Ok(Some(Box::pin(async move {
         match server.digest().await {
-            Ok(digest) => format!("+{}\r\n", hex(&digest)).into_bytes().into(),
+            Ok(digest) => format!("+{}\r\n", hex::encode(digest)).into_bytes().into(),
             Err(error) => late_error(protocol, &format!("ERR the digest failed: {error}")),
         }
     })))
@@ -113,7 +105,7 @@ pub(super) fn replica_digests(call: &mut Call<'_>) -> Executed {
         let work = move || -> Result<Vec<_>, crate::storage::StorageError> {
             let of = |shard: &Arc<crate::shard::Shard>| {
                 let (applied, digest) = shard.replica_digest(None);
-                Ok((shard.id().0, applied.0, hex(&digest?)))
+                Ok((shard.id().0, applied.0, hex::encode(digest?)))
             };
             shards.iter().map(of).collect()
         };
@@ -148,7 +140,7 @@ pub(super) fn digest_value(keys: &Keys, reply: &mut Reply<'_>) -> Result<(), Com
     }
     reply.array(digests.len());
     for digest in &digests {
-        reply.simple(&hex(digest));
+        reply.simple(&hex::encode(digest));
     }
     Ok(())
 }
