@@ -116,11 +116,10 @@ def test_the_pieces_of_a_word_match_as_a_phrase(server):
         assert found(node, f"inn{separator}arcy") == ["d:0"]
 
 
-def test_the_last_sortby_of_a_search_counts(server):
+def test_a_search_takes_one_sortby(server):
     create(node := server())
-    for number, text in enumerate(["blue", "red", "green"]):
-        node.call("HSET", f"d:{number}", "t", text, "n", number)
-    assert found(node, "*", "SORTBY", "n", "DESC", "SORTBY", "t") == ["d:0", "d:2", "d:1"]
+    with pytest.raises(ReplyError, match="Multiple SORTBY steps"):
+        found(node, "*", "SORTBY", "n", "DESC", "SORTBY", "t")
 
 
 def test_summaries_have_the_passages_with_most_words(server):

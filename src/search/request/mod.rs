@@ -207,6 +207,7 @@ impl<'q> Page<'q> {
             "WITHPAYLOADS" => self.layout.payloads = true,
             "WITHSORTKEYS" => self.layout.sort_keys = true,
             "RETURN" => self.layout.omits_content |= self.returned.insert(args.counted(word)?).0.is_empty(),
+            "SORTBY" if self.sort.is_some() => return invalid("Multiple SORTBY steps are not allowed"),
             "SORTBY" => self.sort = Some((bare(args.value(word)?), !args.accept("ASC") && args.accept("DESC"))),
             "LIMIT" => check_count(self.range.insert(limit(args)?).len(), Limits::current().search_results)?,
             "INKEYS" => self.keys = Some(args.counted(word)?.0.iter().map(|key| key.to_vec()).collect()),
