@@ -16,17 +16,16 @@
 //!   of voters, because recovery must know every node that may vote. Only the coordinator ends a move, so leaders do
 //!   not compete for the metadata. Before a node deletes a replica that is no longer assigned to it, it asks the
 //!   shard's leader, unless the shard is retired; a retired shard's number is never reused.
-//! - It changes the ring, to add or retire shards (`docs/internals/resharding.md`) and to balance the load
-//!   (`docs/internals/balancing.md`). Each shard's leader then migrates the slots that the ring assigns elsewhere
-//!   (`docs/internals/migration.md`). The two shards' logs decide who owns a slot, and no timer takes one back. A batch
-//!   that reaches the wrong shard is rerouted (`docs/internals/routing.md`), and commands on all keys name the slots
-//!   that they cover (`docs/internals/all-keys.md`).
+//! - It changes the ring, to add or retire shards and to balance the load. Each shard's leader then migrates the slots
+//!   that the ring assigns elsewhere (`docs/internals/resharding.md`). The two shards' logs decide who owns a slot,
+//!   and no timer takes one back. A batch that reaches the wrong shard is rerouted (`docs/internals/routing.md`), and
+//!   commands on all keys name the slots that they cover (`docs/internals/all-keys.md`).
 //!
 //! `coordinator/forming` creates or joins a cluster from `cluster-peers`. It creates one only if every listed peer says
 //! that it is not a member of one.
 //!
 //! # Backups
-//! [`backup`] uploads images and logs (`docs/internals/archiving.md`), and takes *marks*: the entry that each shard had
+//! [`backup`] uploads images and logs (`docs/internals/backup.md`), and takes *marks*: the entry that each shard had
 //! reached at one real instant. Writes never wait for the archive; if the log cannot be retained any longer, the
 //! archive gets a gap. An archive has one writer, which holds a lease stored in the archive.
 //!
@@ -38,7 +37,7 @@
 //!   log entry.
 //! - An impaired leader steps down by itself (`controller/step_down.rs`), based on all nodes' probes (`reachability`),
 //!   because the coordinator may be the node that is cut off.
-//! - Data moves only to where it fits (`docs/internals/capacity.md`). The coordinator accounts for the moves in flight,
+//! - Data moves only to where it fits (`docs/internals/resharding.md`). The coordinator accounts for the moves in flight,
 //!   and a migration reserves space on every reachable replica of its target.
 //!
 //! # Layering

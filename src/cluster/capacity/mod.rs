@@ -1,4 +1,4 @@
-//! Keeps replica moves and slot migrations within the nodes' memory and disk. See `docs/internals/capacity.md`.
+//! Keeps replica moves and slot migrations within the nodes' memory and disk. See `docs/internals/resharding.md`.
 //!
 //! On the coordinator, `forecast` gives the planner each node's free space, net of the moves in flight. On every node,
 //! `admission` handles the requests of migrations for space and records the reservations in the `ledger`. When disk

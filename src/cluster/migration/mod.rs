@@ -1,4 +1,4 @@
-//! Migrates slots between shards while clients keep working. See `docs/internals/migration.md`.
+//! Migrates slots between shards while clients keep working. See `docs/internals/resharding.md`.
 //!
 //! During its term, each shard's leader runs the jobs below. It keeps no state that a successor would need.
 //!

@@ -1,4 +1,4 @@
-//! A shard's side of slot migration. See `docs/internals/migration.md` for the protocol.
+//! A shard's side of slot migration. See `docs/internals/resharding.md` for the protocol.
 
 mod capture;
 mod copy;

@@ -1,4 +1,4 @@
-//! Uploads the log segments and images of the shards that this node leads. See `docs/internals/archiving.md`.
+//! Uploads the log segments and images of the shards that this node leads. See `docs/internals/backup.md`.
 //!
 //! `segments` finds the archive's end and uploads the applied entries after it. If the leader's log lacks some, another
 //! replica uploads them (`peers`). `images` uploads a shard's whole state, for a full backup and as its first object in
@@ -278,7 +278,7 @@ fn entry_id(id: LogId) -> EntryId {
 /// Fails if replaying the replica's applied entries after `end` may not yield its state.
 fn check_continuity(backups: &Backups, shard: &Shard, end: LogIndex) -> Result<(), Setback> {
     if backups.log.policy() == FsyncPolicy::Memory {
-        return Err(Setback::Broken("the log is not written to disk (appendonly no)".to_owned()));
+        return Err(Setback::Broken("the log is not written to disk (appendonly no without save points)".to_owned()));
     }
     match shard.recovery.last_departure().filter(|departure| departure.index > end) {
         Some(departure) => Err(Setback::Broken(departure.reason)),

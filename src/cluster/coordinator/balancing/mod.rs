@@ -2,7 +2,7 @@
 //!
 //! A decision only changes the desired state: a shard's preferred leader, a move or the ring. The shard leaders carry
 //! it out. Operator requests are forwarded to the coordinator, because only it has the load history. See
-//! `docs/internals/balancing.md`.
+//! `docs/internals/resharding.md`.
 
 mod demand;
 mod text;

@@ -1,5 +1,5 @@
 //! Evens out the nodes' load: first by exchanging leaders, then replicas, then by migrating slots. See
-//! `docs/internals/balancing.md`.
+//! `docs/internals/resharding.md`.
 //!
 //! The [`Balancer`] keeps a moving average of each slot's load, and derives a node's load from these and the layout. So
 //! a decision is reflected in the loads immediately, and the averages stay valid across the changes that they cause.
