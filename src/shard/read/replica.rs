@@ -28,6 +28,7 @@ use crate::shard::log_entry::Records;
 use crate::shard::moving::KEYS_ARE_MOVING;
 use crate::shard::queue::command_batch::{Op, Step};
 use crate::shard::scripts::run::READING_SCRIPTS;
+use crate::shard::space::forecast::needs_memory_check;
 use crate::shard::space::large_values::{self, Permits};
 use crate::shard::write::cross_engine;
 use crate::shard::{CLIENT_LEFT, CommandBatch, Mailbox, Moved, Read, Refusal, Replies, Shard, owns_keys, serves_keys};
@@ -397,9 +398,7 @@ impl Shard {
         }
         let admitted = match steps {
             Some(_) => large_values::refusal_across_engines(self, batch).map_or(Ok(Permits::default()), Err),
-            None if large_values::needs_memory_check(self, batch) => {
-                Box::pin(large_values::admit(self, &batch.log)).await
-            }
+            None if needs_memory_check(self, batch) => Box::pin(large_values::admit(self, &batch.log)).await,
             None => Ok(Permits::default()),
         };
         let _permits = match admitted {

@@ -3,6 +3,7 @@
 pub(super) mod admission;
 pub(super) mod compaction;
 pub(super) mod eviction;
+pub(super) mod forecast;
 pub(super) mod free_memory;
 pub(super) mod full_disk;
 mod in_flight;
@@ -52,7 +53,7 @@ impl Space {
             demand: Mutex::new(store.demand()),
             stalls: stalls::Stalls::default(),
             enlargements: in_flight::Enlargements::new(),
-            reservations: in_flight::Reservations::new(large_values::small_bytes()),
+            reservations: in_flight::Reservations::new(forecast::small_bytes()),
             trial: tokio::sync::Mutex::default(),
         }
     }

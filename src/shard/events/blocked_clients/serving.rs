@@ -13,7 +13,7 @@ use crate::shard::Shard;
 use crate::shard::events::key_events::KeySubscriber;
 use crate::shard::queue::command_batch::{CommandBatch, Push};
 use crate::shard::read::store_lock::read_unless_stuck;
-use crate::shard::space::large_values::takes_much;
+use crate::shard::space::forecast::takes_much;
 use crate::storage::Kind;
 use crate::storage::store::Store;
 use crate::types::Db;
