@@ -60,6 +60,8 @@ class Network:
         self.loss = 0.0
         self.connections = set()
         self.lock = threading.Lock()
+        # Held streams sleep on this. Hundreds of polling threads would take a core from the nodes, and prolong a stall.
+        self.changed = threading.Condition()
         self.closed = False
         self.listeners = []
         self.uplinks = [Uplink(node.conditions) for node in self.nodes if getattr(node, "conditions", None)]
@@ -133,9 +135,11 @@ class Network:
                     wait_s *= 2
                 if self.stalled and not self._hold(pair, forward):
                     break
-                while direction in self.blocked and not self.closed:
+                if direction in self.blocked:
                     self.held_back = True
-                    time.sleep(0.002)
+                    with self.changed:
+                        while direction in self.blocked and not self.closed:
+                            self.changed.wait()
                 if line:
                     line.send(data, self._arrival(direction, len(data)))
                 else:
@@ -144,8 +148,7 @@ class Network:
             pass
         if line:
             line.close()
-        while any(self._is_stalled(pair, way, LINGER_S) for way in (True, False)):
-            time.sleep(0.01)
+        self._outlast_stall(pair, (True, False), LINGER_S)
         with self.lock:
             self.connections.discard(pair)
             self.diallers.pop(pair, None)
@@ -170,19 +173,23 @@ class Network:
             return left_at
         return left_at + max(self.nodes[index].conditions.round_trip_ms for index in known) / 2000
 
-    def _is_stalled(self, pair, forward, longer_s=0.0) -> bool:
-        return time.monotonic() < self.stalled.get((pair, forward), -math.inf) + longer_s
+    def _stall_left_s(self, pair, ways) -> float:
+        return max(self.stalled.get((pair, way), -math.inf) for way in ways) - time.monotonic()
+
+    def _outlast_stall(self, pair, ways, longer_s=0.0):
+        with self.changed:
+            while (left_s := self._stall_left_s(pair, ways) + longer_s) > 0:
+                self.changed.wait(None if math.isinf(left_s) else left_s)
 
     def _hold(self, pair, forward) -> bool:
         """Waits for the end of a stall. Returns whether the held bytes are delivered."""
-        if not self._is_stalled(pair, forward):
+        if self._stall_left_s(pair, [forward]) <= 0:
             return True
         self.held_back = True
         sender = select.poll()
         # A reset raises POLLHUP. An orderly close does so only once bytes reach the closed socket, which then resets.
         sender.register(pair[not forward], select.POLLHUP)
-        while self._is_stalled(pair, forward):
-            time.sleep(0.01)
+        self._outlast_stall(pair, [forward])
         return self.despite_reset or not sender.poll(0)
 
     def links(self, node, inward=True, outward=True) -> list:
@@ -206,12 +213,15 @@ class Network:
 
     def resume(self, late_s=math.inf):
         """Ends a stall for new connections. Those that were open have backed off, and follow after `late_s` or at `heal`."""
-        self.blocked, due = set(), time.monotonic() + late_s
+        due = time.monotonic() + late_s
         self.stalled = {stream: min(until, due) for stream, until in self.stalled.items()}
+        self.cut([])
 
     def cut(self, pairs):
         """Holds back everything between ordered pairs."""
-        self.blocked = set(pairs)
+        with self.changed:
+            self.blocked = set(pairs)
+            self.changed.notify_all()
 
     def refuse(self, pairs):
         """Ends the connections that the first of an ordered pair dials to the second, now and from now on."""
