@@ -1,5 +1,7 @@
 """A cluster has as few shards as it needs, and they are led where the clients are."""
 
+from contextlib import ExitStack
+
 import pytest
 from clusters import identity, leaders, status, terms, wait_healthy
 from harness import free_port, info, wait_until
@@ -59,9 +61,10 @@ def test_leaders_follow_the_clients(cluster, nodes, shards):
     cluster = cluster(nodes=nodes, shards=shards, settings=QUICK)
 
     def read_at(*used):
-        for node in used:
-            with node.client() as client:
-                assert not any(client.call("GET", key) for key in KEYS)
+        with ExitStack() as stack:
+            clients = [stack.enter_context(node.client()) for node in used]
+            # Alternating keeps the nodes' shares equal in every interval, however slow the reads are.
+            assert not any(client.call("GET", key) for key in KEYS for client in clients)
 
     def leads_its_shards(node):
         read_at(node)
