@@ -125,7 +125,7 @@ use std::sync::atomic::Ordering::Relaxed;
 pub struct Level(pub u8);
 
 /// The level in force. It can be global because a process runs only one server or node.
-static IN_FORCE: AtomicU8 = AtomicU8::new(Level::FIRST.0);
+static IN_FORCE: AtomicU8 = AtomicU8::new(Level::LAST_RELEASE.0);
 
 /// The value of `max-feature-level`.
 static HELD: AtomicU8 = AtomicU8::new(u8::MAX);
@@ -275,6 +275,8 @@ impl Level {
     /// A transfer of subscriber counts has an end marker, and a starting node asks for the counts.
     pub(crate) const COUNTS_IN_PIECES: Self = Self(9);
 
+    /// The oldest level that this build writes and speaks. Earlier levels occur only in stored data.
+    pub const LAST_RELEASE: Self = Self(8);
     /// The newest level that this build implements. It may still change; all earlier levels are released.
     pub const OF_BUILD: Self = Self(9);
 
