@@ -54,7 +54,7 @@ impl Single {
 
     /// Executes the request at a shard, and at the driver if the shard returns it unexecuted.
     pub(in crate::server) async fn at_shard(mut self, server: &Arc<Server>, target: &Target) -> Replies {
-        let may_transact = server.has_transactions() && !self.is_redirected;
+        let may_transact = !self.is_redirected;
         self.mailbox.limit_replies(server.limits.replies_max_bytes.load(Relaxed));
         let replies = execute_limited(server, target, &mut self.batch, &self.mailbox, self.options, may_transact).await;
         if replies.ends.is_empty() && is_whole(&replies.bytes, &replies.ends) {
